@@ -60,6 +60,9 @@ pub(super) struct RestoreArgs {
     /// Restore into shards that serve clients, and replace keys of the same names. Without it the shards must be empty
     #[arg(long)]
     live: bool,
+    /// Check the target, and list each key that would be replaced or created; write nothing
+    #[arg(long)]
+    dry_run: bool,
     /// Maximum keys to write per second [default: 0, no limit]
     #[arg(long, value_name = "KEYS")]
     rate: Option<u64>,
@@ -68,7 +71,7 @@ pub(super) struct RestoreArgs {
 impl RestoreArgs {
     pub(super) fn run(self) -> Result<()> {
         let selection = Selection { patterns: self.patterns.into_iter().map(OsString::into_encoded_bytes).collect(), databases: self.db };
-        let order = Order { from: self.from, selection, is_live: self.live, rate: self.rate };
+        let order = Order { from: self.from, selection, is_live: self.live, is_dry_run: self.dry_run, rate: self.rate };
         self.source.run(|config| crate::ops::backup::restore(config, &order))
     }
 }

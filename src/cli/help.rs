@@ -52,6 +52,7 @@ pub(super) const BACKUP: &str = "Examples:
 
 pub(super) const RESTORE: &str = "Examples:
   weft restore --upstream redis://127.0.0.1:6379 --from monday
+  weft restore --config proxy.yaml --from monday --match 'cart:*' --live --dry-run
   weft restore --config proxy.yaml --from monday --match 'cart:*' --live";
 
 pub(super) const DECLARE_LOST: &str = "Examples:

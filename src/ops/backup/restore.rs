@@ -12,6 +12,7 @@ mod log;
 mod needs;
 mod output;
 mod plan;
+mod preview;
 mod proxy;
 mod replay;
 mod scratch;
@@ -60,6 +61,8 @@ pub struct Order {
     pub selection: Selection,
     /// Whether the shards serve. The keys then replace those of the same names.
     pub is_live: bool,
+    /// Whether only to check the target, and to list the keys.
+    pub is_dry_run: bool,
     /// The most keys to write in a second.
     pub rate: Option<u64>,
 }
@@ -97,6 +100,9 @@ pub fn restore(config: &Config, order: &Order) -> Result<()> {
         plan.warnings.iter().for_each(|warning| say(&format!("warning: {warning}")));
         let mut restore = Restore { config: &config, order, input, plan, keys: 0 };
         let (mut target, layout) = restore.admit().await.context("nothing is restored")?;
+        if order.is_dry_run {
+            return preview::print(&restore.input, &restore.plan, &order.selection, &mut target.servers).await;
+        }
         let counts = if order.is_live { restore.replace(&mut target).await? } else { restore.fill(&mut target, layout).await? };
         say(&format!("{from} is restored, after {:.1} s", start.elapsed().as_secs_f64()));
         say(&counts.to_string());
@@ -129,7 +135,7 @@ struct Restore<'a> {
 }
 
 impl Restore<'_> {
-    /// Checks that the shards can take the keys, and seals them unless they serve. Returns them with their layout.
+    /// Checks that the shards can take the keys, and seals those that it is to fill. Returns them with their layout.
     async fn admit(&mut self) -> Result<(Target, Option<Layout>)> {
         let (config, is_live) = (self.config, self.order.is_live);
         let (topology, name) = (find_shards(config).await?, format!("{NAME}{}", new_attempt()));
@@ -160,7 +166,7 @@ impl Restore<'_> {
         let dump_bytes_max = needs.try_lengths(!is_live, async || connect(config, &topology, &name).await).await?;
         needs.trial.judge(&mut servers).await?;
         self.keys = needs.keys;
-        if !is_live {
+        if !is_live && !self.order.is_dry_run {
             claim(config, &mut servers, layout.as_ref(), &sealed).await?;
         }
         Ok((Target::new(servers, dump_bytes_max), layout))
@@ -305,7 +311,7 @@ fn refresh_interval(config: &Config) -> Duration {
 /// Fails if a server has data that no earlier restore has `sealed`.
 async fn ensure_empty(servers: &mut Servers, sealed: &[bool]) -> Result<()> {
     for at in (0..sealed.len()).filter(|at| !sealed[*at]) {
-        servers.find_data(at).await?.map_or(Ok(()), |finding| bail!("{finding}; --live replaces keys at shards that serve"))?;
+        servers.find_data(at).await?.map_or(Ok(()), |finding| bail!("{finding}; --live replaces keys at shards that serve, and with --dry-run lists them"))?;
     }
     Ok(())
 }

@@ -12,7 +12,8 @@ fn selected_keys_replace_those_that_serve_and_wait_for_their_locks() {
         abandon(&target, "before-commit", &["SET other new".into(), "SET user:3 3".into()], &["INCR user:1".into(), format!("INCR {far}")]);
         let (operator, restore) = (Operator::of(&target), format!("restore --from {} --match user:*", backup.path("b")));
         operator.must_fail(&restore, "--live");
-        assert!(operator.must_run(&format!("{restore} --live")).contains("2 keys restored, 0 expired, 1 left out"));
+        let log = operator.must_run(&format!("{restore} --live"));
+        assert!(log.contains("restored `user:2` in database 0") && log.contains("2 keys restored, 0 expired, 1 left out"), "{log}");
         // A write past the lock would have been incremented.
         Weft::start(&target)
             .client()
@@ -30,10 +31,29 @@ fn a_pending_transaction_is_finished_for_the_selected_keys_only() {
     operator.must_run(&format!("{BACKUP} b"));
     for flag in ["", " --live"] {
         let target = Shards::fixed(Flavor::Redis, 3);
+        let log = Operator::of(&target).must_run(&format!("restore --from {} --match k{flag} --dry-run", operator.path("b")));
+        assert!(log.contains("would create `k` in database 0, unless") && log.contains("and 1 created"), "{log}");
+        assert!(target.internal_keys().is_empty() && target.client_keys().is_empty());
         Operator::of(&target).must_run(&format!("restore --from {} --match k{flag}", operator.path("b")));
         let weft = Weft::start(&target);
         weft.client().must_bulk("GET k", "6");
         weft.client().must_int("PEXPIRETIME k", 4_000_000_000_000);
         weft.client().must_int("DBSIZE", 1);
+    }
+}
+
+#[test]
+fn a_dry_run_names_the_keys_and_changes_none() {
+    let backup = backup_of(Flavor::Redis, |client| client.must_ok("MSET user:1 old user:2 old other old"));
+    for mode in Mode::ALL {
+        let target = Shards::start(mode, Flavor::Redis, 2);
+        let mut client = target.servers()[target.shard_of("user:1")].client();
+        client.must_ok("SET user:1 new");
+        let log = Operator::of(&target).must_run(&format!("restore --from {} --match user:* --live --dry-run", backup.path("b")));
+        for line in ["would replace `user:1` in database 0\n", "would create `user:2`", "1 keys would be replaced, and 1 created"] {
+            assert!(log.contains(line), "{log}");
+        }
+        client.must_bulk("GET user:1", "new");
+        assert!(target.internal_keys().is_empty() && target.client_keys().len() == 1);
     }
 }

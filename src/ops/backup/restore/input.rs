@@ -131,7 +131,27 @@ fn open(path: &Path) -> Result<(String, File)> {
     // A replica may keep its primary's snapshot as its base, which then has no `aof-base 1`.
     ensure!(!name(&path).ends_with(".base.rdb"), only_a_base(&name(&path)));
     let file = File::open(&path).with_context(|| format!("cannot read {}", path.display()))?;
-    if file.metadata()?.is_file() { Ok((name(&path), file)) } else { spool(name(&path), file) }
+    if !file.metadata()?.is_file() {
+        return spool(name(&path), file);
+    }
+    read_start(&name(&path), &file)?;
+    Ok((name(&path), file))
+}
+
+/// The first bytes of `input`. Fails if they are those of a packed file, and names the program that unpacks it.
+fn read_start(name: &str, input: impl Read) -> Result<Vec<u8>> {
+    let mut start = Vec::new();
+    input.take(16).read_to_end(&mut start).with_context(|| format!("cannot read {name}"))?;
+    let program = match start.as_slice() {
+        [0x1f, 0x8b, ..] => "gzip -dc",
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => "zstd -dc",
+        [0xfd, b'7', b'z', b'X', b'Z', ..] => "xz -dc",
+        [0x04, 0x22, 0x4d, 0x18, ..] => "lz4 -dc",
+        [b'B', b'Z', b'h', ..] => "bzip2 -dc",
+        [b'P', b'K', 3, 4, ..] => "unzip -p",
+        _ => return Ok(start),
+    };
+    bail!("{name} is compressed; unpack it with `{program}`, into a file or into a pipe that weft reads as `-`")
 }
 
 fn only_a_base(name: &str) -> String {
@@ -143,8 +163,7 @@ fn only_a_base(name: &str) -> String {
 
 /// Nothing is restored before all is checked, and a pipe can be read only once. So it goes to a file without a name.
 fn spool(name: String, mut pipe: impl Read) -> Result<(String, File)> {
-    let mut start = Vec::new();
-    pipe.by_ref().take(16).read_to_end(&mut start).with_context(|| format!("cannot read {name}"))?;
+    let start = read_start(&name, &mut pipe)?;
     ensure!(start.starts_with(file::MAGIC) || Snapshot::version(&start).is_some(), "{name} has no backup and no RDB file");
     let copied = tempfile::tempfile().and_then(|mut file| io::copy(&mut start.as_slice().chain(pipe), &mut file).map(|_| file));
     let file = copied.with_context(|| format!("cannot keep {name} in {}; set TMPDIR", std::env::temp_dir().display()))?;

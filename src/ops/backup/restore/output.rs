@@ -9,7 +9,8 @@ use redis::aio::MultiplexedConnection;
 use super::{BATCH_BYTES, Selection, Target, proxy};
 use crate::dump::{Content, Format};
 use crate::ops::copier::Entry;
-use crate::ops::job::{Progress, unix_ms};
+use crate::ops::job::{Progress, say, unix_ms};
+use crate::topology::layout::key_text;
 
 /// Takes each key once, as it was at the cut.
 pub(super) struct Output<'a> {
@@ -21,6 +22,8 @@ pub(super) struct Output<'a> {
     /// What is not sent yet, by database.
     batch: BTreeMap<u32, Vec<Entry>>,
     bytes: usize,
+    /// How many keys have gone through the proxy.
+    replaced: usize,
 }
 
 /// What became of the keys.
@@ -33,7 +36,7 @@ pub(super) struct Counts {
 
 impl<'a> Output<'a> {
     pub(super) fn new(selection: &'a Selection, proxy: Option<&'a mut MultiplexedConnection>, progress: Progress) -> Self {
-        Self { selection, proxy, progress, counts: Counts::default(), batch: BTreeMap::new(), bytes: 0 }
+        Self { selection, proxy, progress, counts: Counts::default(), batch: BTreeMap::new(), bytes: 0, replaced: 0 }
     }
 
     pub(super) async fn put(&mut self, db: u32, entry: Entry, target: &mut Target) -> Result<()> {
@@ -58,11 +61,26 @@ impl<'a> Output<'a> {
         while let Some((db, entries)) = self.batch.pop_first() {
             self.progress.advance(entries.len(), entries.len()).await;
             match &mut self.proxy {
-                Some(proxy) => proxy::put(db, &entries, proxy).await?,
+                Some(proxy) => {
+ proxy::put(db, &entries, proxy).await?;
+ self.announce(db, &entries);
+}
                 None => target.put(db, entries).await?,
             }
         }
         Ok(())
+    }
+
+    /// Names the first keys that have changed under the clients.
+    fn announce(&mut self, db: u32, entries: &[Entry]) {
+        for entry in entries {
+            match self.replaced {
+                0..NAMED_KEYS_MAX => say(&format!("restored {}", key_text(db, &entry.key))),
+                NAMED_KEYS_MAX => say("further keys are not named; --dry-run lists all"),
+                _ => {}
+            }
+            self.replaced += 1;
+        }
     }
 }
 
@@ -77,3 +95,5 @@ pub(super) fn has_expired(entry: &Entry) -> bool {
     let is_emptied = || Content::read(&entry.dump).is_ok_and(|hash| hash.comparable(unix_ms()).is_none());
     entry.expiry > 0 && entry.expiry <= unix_ms() || entry.format().is_some_and(Format::has_expiring_fields) && is_emptied()
 }
+
+const NAMED_KEYS_MAX: usize = 20;

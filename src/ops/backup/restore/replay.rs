@@ -81,6 +81,11 @@ impl Replay {
         Ok(())
     }
 
+    /// The keys of the selected commands, each with its database.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &(u32, Bytes)> {
+        self.keys.keys()
+    }
+
     pub(super) fn uses(&self, db: u32, key: &Bytes) -> bool {
         !self.keys.is_empty() && self.keys.contains_key(&(db, key.clone()))
     }
