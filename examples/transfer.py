@@ -12,19 +12,36 @@ TRANSIENT = re.compile("LOCKWAIT|UNAVAILABLE|NOREPLICAS|UNKNOWN|TXNLOST|TXNPENDI
 def transfer(client: redis.Redis, transfer_id: str, source: str, target: str, amount: int) -> bool:
     """Returns False if an earlier try has made the transfer."""
     done = f"done:{transfer_id}"
-    # redis-py's own transactions send a bare EXEC, so this one is spelt out.
-    pipe = client.pipeline(transaction=False)
-    pipe.execute_command("MULTI")
-    pipe.decrby(source, amount)
-    pipe.incrby(target, amount)
-    pipe.set(done, 1, ex=3600)
-    pipe.execute_command("EXEC", "NX", done)
-    replies = pipe.execute()[-1]
-    # Redis has no rollback: if a balance is no integer, the other commands still apply.
-    for reply in replies or []:
-        if isinstance(reply, redis.ResponseError):
-            raise reply
-    return replies is not None
+    if amount <= 0 or source == target:
+        raise ValueError("a transfer needs two accounts and an amount above 0")
+    while True:
+        # The marker is read last: if the balances show an earlier try, so does the marker.
+        debited = client.get(source)
+        credited = client.get(target)
+        if client.exists(done):
+            return False
+        if balance(debited) < amount:
+            raise ValueError("insufficient funds")
+        # redis-py's own transactions send a bare EXEC, so this one is spelt out.
+        # Redis has no rollback, so it has only commands that no value can make fail.
+        pipe = client.pipeline(transaction=False)
+        pipe.execute_command("MULTI")
+        pipe.set(source, balance(debited) - amount)
+        pipe.set(target, balance(credited) + amount)
+        pipe.set(done, 1, ex=3600)
+        pipe.execute_command("EXEC", "NX", done, *unchanged(source, debited), *unchanged(target, credited))
+        if pipe.execute()[-1] is not None:
+            return True
+
+
+def balance(value: bytes | None) -> int:
+    if value is not None and not re.fullmatch(rb"-?\d+", value):
+        raise ValueError("a balance is not an integer")
+    return int(value or 0)
+
+
+def unchanged(key: str, value: bytes | None) -> tuple:
+    return ("NX", key) if value is None else ("IFEQ", key, value)
 
 
 if __name__ == "__main__":
@@ -35,6 +52,8 @@ if __name__ == "__main__":
         try:
             print("moved" if transfer(client, transfer_id, source, target, int(amount)) else "moved before")
             break
+        except ValueError as refusal:
+            sys.exit(str(refusal))
         except redis.RedisError as error:
             if isinstance(error, redis.ResponseError) and not TRANSIENT.search(str(error)):
                 raise

@@ -14,17 +14,22 @@ fn must_move_once(run: impl Fn(&[String]) -> String) {
     on_one(|stage| {
         let ([from, to, id], wire, mut client) = (stage.keys(), FaultProxy::start(stage.weft().address()), stage.client());
         let run = |number| run(&[format!("redis://{}", wire.address()), format!("{id}{number}"), from.clone(), to.clone(), "7".into()]);
+        client.must_ok(&["SET", &from, "21"]);
         assert_eq!([run(1), run(1)], ["moved", "moved before"]);
-        wire.set(Way::Replies, ":-14\r\n", Fault::Cut);
+        wire.set(Way::Replies, "*3\r\n+OK", Fault::Cut);
         assert_eq!(run(2), "moved before");
         wire.set(Way::Requests, "\r\nNX\r\n", Fault::Cut);
         assert_eq!(run(3), "moved");
         wire.must_spring();
-        client.must_bulk(&["GET", &from], "-21");
+        assert_eq!(run(3), "moved before");
+        assert!(run(4).contains("insufficient funds"));
+        client.must_bulk(&["GET", &from], "0");
         client.must_bulk(&["GET", &to], "21");
-        client.must_ok(&["SET", &from, "10.5"]);
-        let refusal = run(4);
-        assert!(refusal.contains("not an integer") && !refusal.contains("trying again:"), "{refusal}");
+        client.must_ok(&["MSET", &from, "7", &to, "10.5"]);
+        for refusal in [run(4), run(4)] {
+            assert!(refusal.contains("not an integer") && !refusal.contains("trying again:"), "{refusal}");
+        }
+        client.must_bulk(&["GET", &from], "7");
     });
 }
 
