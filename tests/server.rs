@@ -4,6 +4,7 @@ pub(crate) mod admin;
 mod hand_over;
 mod leaving;
 mod memory;
+mod messages;
 mod permissions;
 mod placement;
 mod proxy_protocol;

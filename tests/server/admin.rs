@@ -47,7 +47,7 @@ impl Administered {
     }
 }
 
-fn answer_at(address: SocketAddr, request: &str, headers: &str) -> (u16, String, String) {
+pub(crate) fn answer_at(address: SocketAddr, request: &str, headers: &str) -> (u16, String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     stream.write_all(format!("{request} HTTP/1.1\r\n{headers}Connection: close\r\n\r\n").as_bytes()).unwrap();

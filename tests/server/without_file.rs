@@ -1,13 +1,15 @@
 //! `weft --upstream`: the start from an address, options and variables.
 
+use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
 
+use super::admin::answer_at;
 use crate::support::{
-    Authority, Client, Flavor, Mode, PATIENCE, Process, Reply, Reservation, Shards, Weft, binary, eventually, eventually_some, in_tests,
+    Authority, Client, Flavor, Mode, Operator, PATIENCE, Process, Reply, Reservation, Shards, Weft, binary, eventually, eventually_some,
     reserved_port,
 };
 
@@ -86,7 +88,10 @@ fn an_error_names_its_option_or_variable_and_no_password() {
         (format!("{a}"), None, "a static shard of other wefts"),
         (format!("{a} --admin secret"), None, "--admin: not an IP address"),
         (format!("{a}"), Some(("WEFT_TRANSACTIONS_LEASE_MS", "1")), "WEFT_TRANSACTIONS_LEASE_MS: 1 is not between"),
-        (format!("{a}"), Some(("WEFT_UPSTREAM_PASWORD", "secret")), "WEFT_UPSTREAM_PASWORD"),
+        (format!("{a}"), Some(("WEFT_UPSTREAM_PASWORD", "secret")), "_PASWORD: unknown key; did you mean `WEFT_UPSTREAM_PASSWORD`"),
+        (format!("{a}"), Some(("WEFT_UPSTREAM_TLS_CA_CERT_FILE", "ca.crt")), "set `WEFT_UPSTREAM_TLS=true`, or unset it"),
+        (format!("{a} --listen tls:{a}"), None, "set `WEFT_TLS_CERT_FILE` and `WEFT_TLS_KEY_FILE`"),
+        (format!("{a}"), Some(("WEFT_ACL_FILE", "missing.acl")), "without a file: WEFT_ACL_FILE: "),
     ] {
         let mut weft = Started::with(&Vec::from_iter(["--upstream"].into_iter().chain(args.split(' '))), variable.as_slice());
         let (code, log) = (weft.process.must_exit().code(), weft.process.log());
@@ -95,18 +100,66 @@ fn an_error_names_its_option_or_variable_and_no_password() {
 }
 
 #[test]
-fn the_sidecar_of_the_manifest_serves_with_one_worker() {
-    let (shards, (admin, _reservation)) = (Shards::cluster(Flavor::Redis, 3), reserved_port());
-    let manifest = std::fs::read_to_string(in_tests("../deploy/kubernetes-sidecar.yaml")).unwrap();
-    let manifest = manifest.replace("redis-cluster:6379", &shards.servers()[0].address().to_string());
-    let manifest: serde_json::Value = serde_yaml::from_str(&manifest.replace("0.0.0.0:9380", &format!("127.0.0.1:{admin}"))).unwrap();
-    let list = |name: &str| manifest["spec"]["template"]["spec"]["initContainers"][0][name].as_array().unwrap().iter();
-    let variables = Vec::from_iter(list("env").filter_map(|variable| variable["name"].as_str().zip(variable["value"].as_str())));
-    let weft = Started::with(&Vec::from_iter(list("args").filter_map(|arg| arg.as_str())), &variables);
-    assert!(weft.must_serve(&shards).contains("workers:1\r"));
-    let mut probe = Client::connect(([127, 0, 0, 1], admin).into());
-    probe.send_raw("GET /readyz HTTP/1.1\r\n\r\n");
-    probe.must_receive("HTTP/1.1 200");
+fn every_command_takes_the_options_and_the_variables() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let [source, target] = [0, 1].map(|shard| shards.servers()[shard].address());
+    let mut clients = [0, 1].map(|shard| shards.servers()[shard].client());
+    for client in &mut clients {
+        client.must_ok("CONFIG SET requirepass sesame");
+    }
+    clients[0].must_ok("SET k v");
+    let folder = tempfile::tempdir().unwrap();
+    let must_tell = |args: &str, code: i32, told: &str| {
+        let mut command = Command::new(binary());
+        command.current_dir(folder.path()).env("WEFT_UPSTREAM", source.to_string()).env("WEFT_UPSTREAM_PASSWORD", "sesame");
+        let output = command.args(args.split(' ')).output().unwrap();
+        assert!(output.status.code() == Some(code) && format!("{output:?}").contains(told), "{args}: {output:?}");
+    };
+    must_tell("check --admin 9380", 0, "admin: 127.0.0.1:9380");
+    must_tell("check --listen 7 --admin 7", 64, "--admin: it overlaps");
+    must_tell("check --shards", 0, "main");
+    must_tell("reshard --status", 0, "main");
+    must_tell("migrate --status", 0, "main");
+    must_tell("declare-lost main", 1, "no shard would be left");
+    must_tell("backup --to b", 0, "has the backup");
+    must_tell(&format!("restore --from b --upstream {target}"), 0, "1 keys restored");
+    clients[1].must_bulk("GETDEL k", "v");
+
+    fs::write(folder.path().join("proxy.yaml"), format!("{}upstream: {{password: sesame}}", file_of(&format!("{{name: a, address: '{target}'}}")))).unwrap();
+    must_tell("restore --from b", 0, "using ./proxy.yaml and not WEFT_UPSTREAM");
+    clients[1].must_bulk("GET k", "v");
+
+    let (dead, _reservation) = reserved_port();
+    must_tell(&format!("check --upstream 127.0.0.1:{dead}"), 0, "assumes a cluster");
+    must_tell(&format!("doctor --upstream 127.0.0.1:{dead}"), 1, "`WEFT_UPSTREAM_TLS_SERVER_NAME`");
+}
+
+fn file_of(shards: &str) -> String {
+    format!("topology: {{static: {{shards: [{shards}]}}}}\n")
+}
+
+#[test]
+fn a_later_file_is_told_the_name_of_the_sidecars_shard() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let spare = Shards::fixed(Flavor::Redis, 1);
+    let [old, new] = [&shards, &spare].map(|shards| shards.servers()[0].address());
+    Started::with(&["--upstream", &old.to_string()], &[]).must_serve(&shards);
+    for address in [old.to_string(), format!("localhost:{}", old.port())] {
+        let operator = Operator::with(&file_of(&format!("{{name: b, address: '{new}'}}, {{name: a, address: '{address}'}}")));
+        operator.until("check --shards --config proxy.yaml", "call it `main`");
+    }
+}
+
+#[test]
+fn dev_serves_the_admin_port() {
+    let ports = [reserved_port(), reserved_port()];
+    let operator = Operator::with("");
+    let mut dev = operator.until(&format!("dev --shards 1 --listen {} --admin {}", ports[0].0, ports[1].0), "weft is serving");
+    let admin = SocketAddr::from(([127, 0, 0, 1], ports[1].0));
+    eventually(PATIENCE, "it is ready", || answer_at(admin, "GET /readyz", "Host: weft\r\n").0 == 200);
+    operator.must_fail(&format!("dev --listen {} --admin 0.0.0.0:{}", ports[0].0, ports[1].0), "loopback only");
+    dev.signal(Signal::TERM);
+    dev.must_succeed(PATIENCE);
 }
 
 #[test]

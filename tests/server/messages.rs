@@ -1,0 +1,112 @@
+//! The mistakes of a new user, and what weft says about them.
+
+use std::fs;
+
+use clap::{CommandFactory as _, Parser as _};
+use weft::cli::Cli;
+
+use crate::support::{Flavor, Operator, Reply, Shards, Weft};
+
+const SHARDS: &str = "topology: {static: {shards: [{name: a, address: 'unix:/missing/redis.sock'}]}}";
+const CHECK: &str = "check --config proxy.yaml";
+
+#[track_caller]
+fn must_refuse(operator: &Operator, args: &str, told: &str) {
+    let mut run = operator.begin(args);
+    let code = run.must_exit().code();
+    let log = run.log();
+    assert!(code == Some(64) && log.contains(told) && !log.contains("sesame"), "{code:?}, and not `{told}`: {log}");
+}
+
+#[test]
+fn an_error_in_the_file_says_how_to_write_it() {
+    for (line, told) in [
+        ("transactions.lease_ms: 3000", "transactions: {lease_ms: …}"),
+        ("lease_ms: 3000", "transactions: {lease_ms: …}"),
+        ("transactions: {multi_key.reads: split}", "transactions: {multi_key: {reads: …}}"),
+        ("limits: {workers: 1}", "set `workers`"),
+        ("upstream.sesame: 1", "unknown key with a dot"),
+        ("transactions: {lease_ms: 2s}", "not a whole number of milliseconds"),
+        ("replica_lag_ms_max: 1.5", "not a whole number of milliseconds"),
+        ("limits: {bulk_bytes_max: 512mb}", "not a whole number of bytes"),
+        ("affinity: [cart:{user}:*]", "quote it"),
+        ("affinity:\n  - {user}:*", "quote it"),
+        ("listen: [::1]:6380", "quote it"),
+        ("password: *sesame", "quote it"),
+        ("admin: 6380", "proxy.yaml:2: admin: it overlaps 127.0.0.1:6380 of `listen`"),
+        ("listen: localhost:7\nadmin: 0.0.0.0:7", "admin: it overlaps"),
+        ("listen: [7, localhost:7]", "localhost:7 overlaps 127.0.0.1:7"),
+        ("listen: /a\nhand_over: /a", "hand_over: it overlaps"),
+    ] {
+        must_refuse(&Operator::with(&format!("{SHARDS}\n{line}\n")), CHECK, told);
+    }
+}
+
+#[test]
+fn listen_and_admin_take_the_same_forms() {
+    for (lines, shown) in [
+        ("listen: 7000", "127.0.0.1:7000"),
+        ("admin: localhost:7000", "127.0.0.1:7000"),
+        ("listen: [7000, '[::]:7000']\npassword: p", "[::]:7000"),
+        ("listen: 7000\nadmin: 127.0.0.2:7000", "127.0.0.2:7000"),
+    ] {
+        assert!(Operator::with(&format!("{SHARDS}\n{lines}")).must_run(CHECK).contains(shown), "{lines}");
+    }
+}
+
+#[test]
+fn a_wrong_acl_rule_is_named_unless_it_may_be_a_password() {
+    let operator = Operator::with(&format!("{SHARDS}\nacl_file: users.acl"));
+    for (rules, told) in [
+        ("on >sesame alkeys", "users.acl:1: Error in applying operation 'alkeys': Syntax error"),
+        ("on cart:*", "'cart:*'"),
+        ("allkeys ~a", "'~a'"),
+        ("(+get %X~a)", "'(+get %X~a)'"),
+        ("on sesame", "rule 2 after the user's name: Syntax error"),
+        ("(+get >sesame)", "rule 1 after"),
+    ] {
+        fs::write(operator.path("users.acl"), format!("user app {rules}")).unwrap();
+        must_refuse(&operator, CHECK, told);
+    }
+}
+
+#[test]
+fn a_value_without_its_option_gets_a_tip() {
+    let operator = Operator::with("");
+    must_refuse(&operator, "proxy.yaml", "use '--config proxy.yaml'");
+    must_refuse(&operator, "check proxy.yaml", "use '--config proxy.yaml'");
+    must_refuse(&operator, "redis://:sesame@host", "use '--upstream redis://***@host'");
+}
+
+#[test]
+fn each_help_has_examples_that_are_understood() {
+    let weft = Cli::command();
+    for command in weft.get_subcommands().chain([&weft]) {
+        let examples = command.get_after_help().unwrap_or_else(|| panic!("{} has no example", command.get_name())).to_string();
+        for line in examples.lines().skip(1) {
+            assert!(Cli::try_parse_from(line.split_whitespace().take_while(|word| *word != ">")).is_ok(), "{line}");
+        }
+    }
+}
+
+#[test]
+fn a_compressed_file_is_not_called_damaged() {
+    let operator = Operator::with(SHARDS);
+    fs::write(operator.path("dump.rdb.gz"), b"\x1f\x8b\x08\0").unwrap();
+    operator.must_fail("restore --from dump.rdb.gz", "dump.rdb.gz is compressed; unpack it with `gzip -dc`");
+    fs::write(operator.path("dump.zst"), zstd::encode_all(&b"REDIS0010"[..], 1).unwrap()).unwrap();
+    operator.must_fail("backup --verify dump.zst", "`zstd -dc`");
+}
+
+#[test]
+fn the_file_and_config_set_know_the_same_log_levels() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    for (own, of_redis) in [("error", "nothing"), ("warn", "warning"), ("info", "notice")] {
+        client.must_ok(&format!("CONFIG SET loglevel {own}"));
+        client.must_reply("CONFIG GET loglevel", Reply::array(["loglevel", of_redis]));
+        let shown = Operator::with(&format!("{SHARDS}\nlog: {{level: {of_redis}}}")).must_run(CHECK);
+        assert!(shown.contains(&format!("level: {own}\n")), "{shown}");
+    }
+}
