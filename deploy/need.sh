@@ -27,6 +27,7 @@ debian_package() {
         php) echo php-cli ;;
         chromedriver) echo chromium-driver ;;
         dockerd) echo docker.io ;;
+        kubectl) echo kubernetes-client ;;
         luacheck) echo lua-check ;;
         *) echo "$1" ;;
     esac
@@ -109,7 +110,7 @@ if ! install >"$log" 2>&1; then
     exit 1
 fi
 if have systemctl; then
-    for service in redis-server nutcracker; do
+    for service in redis-server nutcracker prometheus; do
         case " $missing " in *" $service "*) as_root systemctl --quiet disable "$service" || true ;; esac
     done
 fi

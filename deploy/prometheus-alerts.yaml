@@ -2,6 +2,20 @@
 groups:
   - name: weft
     rules:
+      - alert: WeftDown
+        # In a job of another name, a target counts as a weft for a day after its last answer.
+        expr: up{job="weft"} == 0 or (up == 0 and on (job, instance) max_over_time(weft_build_info[1d]))
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer, so its other alerts cannot fire"
+      - alert: WeftAbsent
+        # A deleted pod is no target any more, and so has no `up`.
+        expr: absent(weft_build_info)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "No weft reports metrics"
       - alert: WeftShardDown
         expr: weft_upstream_up == 0
         for: 1m

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 mod hand_over;
+mod kubernetes;
 mod leaving;
 mod memory;
 mod messages;

@@ -20,5 +20,5 @@ cp "$here/../../README.md" "$here/../../CHANGELOG.md" "$here/../../LICENSE-MIT" 
 # In the layout of the repository, so that the manual's links to them hold.
 mkdir -p "$to/share/doc/weft/deploy"
 cp -R "$here/../../docs" "$here/../../proxy.yaml" "$to/share/doc/weft/"
-cp "$here"/../weft.* "$here"/../*.yaml "$here/../grafana-dashboard.json" "$to/share/doc/weft/deploy/"
+cp -R "$here/../kubernetes" "$here"/../weft.* "$here"/../*.yaml "$here/../grafana-dashboard.json" "$to/share/doc/weft/deploy/"
 chmod -R u=rwX,go=rX "$to"

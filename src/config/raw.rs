@@ -273,7 +273,8 @@ pub(super) struct RawLog {
 
 /// Reads the shape of `text`. An empty file is an empty configuration.
 pub(super) fn parse(text: &str, file: &str) -> Result<RawConfig, ConfigError> {
-    let config: Option<RawConfig> = serde_yaml::from_str(text).map_err(|error| shape_error(text, file, &error, "see the documented sample `proxy.yaml`"))?;
+    let config: Option<RawConfig> =
+        serde_yaml::from_str(text).map_err(|error| shape_error(text, file, &error, "see the documented sample `proxy.yaml`"))?;
     Ok(config.unwrap_or_default())
 }
 

@@ -125,7 +125,11 @@ fn every_command_takes_the_options_and_the_variables() {
     must_tell(&format!("restore --from b --upstream {target}"), 0, "1 keys restored");
     clients[1].must_bulk("GETDEL k", "v");
 
-    fs::write(folder.path().join("proxy.yaml"), format!("{}upstream: {{password: sesame}}", file_of(&format!("{{name: a, address: '{target}'}}")))).unwrap();
+    fs::write(
+        folder.path().join("proxy.yaml"),
+        format!("{}upstream: {{password: sesame}}", file_of(&format!("{{name: a, address: '{target}'}}"))),
+    )
+    .unwrap();
     must_tell("restore --from b", 0, "using ./proxy.yaml and not WEFT_UPSTREAM");
     clients[1].must_bulk("GET k", "v");
 

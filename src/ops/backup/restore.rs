@@ -311,7 +311,10 @@ fn refresh_interval(config: &Config) -> Duration {
 /// Fails if a server has data that no earlier restore has `sealed`.
 async fn ensure_empty(servers: &mut Servers, sealed: &[bool]) -> Result<()> {
     for at in (0..sealed.len()).filter(|at| !sealed[*at]) {
-        servers.find_data(at).await?.map_or(Ok(()), |finding| bail!("{finding}; --live replaces keys at shards that serve, and with --dry-run lists them"))?;
+        servers
+            .find_data(at)
+            .await?
+            .map_or(Ok(()), |finding| bail!("{finding}; --live replaces keys at shards that serve, and with --dry-run lists them"))?;
     }
     Ok(())
 }

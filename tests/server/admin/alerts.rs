@@ -2,6 +2,7 @@
 //!
 //! A rule must hold at every scrape for some seconds, which stand for its `for`.
 
+use std::process::Command;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use super::Administered;
@@ -156,4 +157,23 @@ fn an_unprotected_shard_and_what_its_failover_tears_are_told() {
     servers.primary().kill();
     servers.fail_over();
     torn.must_fire(&admin);
+}
+
+/// These expressions are about several wefts, so Prometheus's own tool evaluates them.
+#[test]
+fn promtool_finds_a_weft_that_is_gone_and_counts_a_dead_shard_once() {
+    let dashboard = std::fs::read_to_string(in_tests("../deploy/grafana-dashboard.json")).unwrap();
+    let dashboard: serde_json::Value = serde_json::from_str(&dashboard).unwrap();
+    let panel = dashboard["panels"].as_array().unwrap().iter().find(|panel| panel["title"] == "Shards that do not answer").unwrap();
+    let dead_shards = panel["targets"][0]["expr"].as_str().unwrap().replace("$instance", ".*");
+    let cases = std::fs::read_to_string(in_tests("server/admin/promtool.yaml")).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("cases.yaml"), cases.replace("DEAD_SHARDS", &dead_shards)).unwrap();
+    std::fs::copy(in_tests("../deploy/prometheus-alerts.yaml"), folder.path().join("alerts.yaml")).unwrap();
+    let output = Command::new("promtool")
+        .current_dir(folder.path())
+        .args(["test", "rules", "cases.yaml"])
+        .output()
+        .expect("promtool; run `make test`");
+    assert!(output.status.success(), "{output:?}");
 }

@@ -1,4 +1,4 @@
-//! A weft that may have as much memory as the container of `deploy/kubernetes-sidecar.yaml`, and clients that ask for more. An allocation
+//! A weft that may have as much memory as the container of `deploy/kubernetes/sidecar.yaml`, and clients that ask for more. An allocation
 //! beyond the limit ends the process.
 
 use std::io::ErrorKind;
@@ -9,7 +9,7 @@ use std::time::Instant;
 use super::MIB;
 use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually, read_some};
 
-/// The limit in `deploy/kubernetes-sidecar.yaml`.
+/// The limit in `deploy/kubernetes/sidecar.yaml`.
 const CONTAINER: u64 = 256 * MIB;
 
 /// Three shards, and a weft of limited memory before them.

@@ -62,9 +62,9 @@ impl<'a> Output<'a> {
             self.progress.advance(entries.len(), entries.len()).await;
             match &mut self.proxy {
                 Some(proxy) => {
- proxy::put(db, &entries, proxy).await?;
- self.announce(db, &entries);
-}
+                    proxy::put(db, &entries, proxy).await?;
+                    self.announce(db, &entries);
+                }
                 None => target.put(db, entries).await?,
             }
         }
