@@ -399,7 +399,7 @@ counters! {
     WayChain = "weft_ways_total" r#"way="chain""#;
     /// Groups of a client's requests that have kept their order under locks.
     WayHeldPipeline = "weft_ways_total" r#"way="held_pipeline""#;
-    /// Groups of a client's requests that have run on copies.
+    /// Always 0. Dashboards for weft 0.3.0 may ask for it.
     WayComputedPipeline = "weft_ways_total" r#"way="computed_pipeline""#;
     /// Plain commands that had met a lock or a redirect went again in one step.
     WayRepeatedTogether = "weft_ways_total" r#"way="repeated_together""#;

@@ -116,7 +116,7 @@ use monitor::Monitoring;
 use order::Lane;
 use placement::SessionState;
 use queue::Queue;
-use schedule::Schedule;
+use schedule::{Pace, Schedule};
 use subscriptions::Subscriptions;
 use tracking::{CacheTracking, Tracking};
 use weight::Weight;
@@ -239,6 +239,8 @@ struct Session {
     stalled: Option<Box<Pending>>,
     /// The unfinished jobs, if there are any.
     schedule: Option<Box<Schedule>>,
+    /// What its earlier jobs have shown, if it has had any.
+    pace: Option<Rc<Pace>>,
     mode: Mode,
     /// Set if reads may go to replicas.
     replica_reads: Option<Box<ReplicaReads>>,
@@ -343,6 +345,7 @@ fn begin(
         order: context.config.pipeline_order,
         lane: Lane::EMPTY,
         schedule: None,
+        pace: None,
         is_followed: false,
         context,
         client,

@@ -54,8 +54,6 @@ optimizations! {
     Chains = "chains";
     /// A connection's requests for several participants keep their order by locks, and run at once.
     HeldPipelines = "held_pipelines";
-    /// The scripts over shards among these are one computation.
-    ComputedPipelines = "computed_pipelines";
     /// The commands of a pipeline that has met a lock are sent again together.
     RepeatsTogether = "repeats_together";
     /// The commands that wait for a key follow the first write that gets through.
@@ -112,7 +110,7 @@ fn parse(text: &str) -> Result<(u32, u32), &str> {
 }
 
 /// Optimizations of earlier versions. Their switches are accepted, and do nothing.
-const RETIRED: &[&str] = &["last_agent", "adoption", "early_replies", "scriptless", "corking"];
+const RETIRED: &[&str] = &["last_agent", "adoption", "early_replies", "scriptless", "corking", "computed_pipelines"];
 
 static ON: AtomicU32 = AtomicU32::new(0);
 static OFF: AtomicU32 = AtomicU32::new(0);

@@ -68,8 +68,6 @@ struct Inner {
 pub(crate) struct ChainedScript {
     pub(crate) guarded: Arc<Guarded>,
     pub(crate) analysis: Arc<Analysis>,
-    /// It uses only KEYS, and not the clock, which could go backwards between the scripts of a computation that runs again.
-    pub(crate) is_simple: bool,
 }
 
 /// How weft calls a script.
@@ -191,8 +189,8 @@ impl Scripts {
         Called::AsItIs
     }
 
-    /// Notes what the cross-shard script `command` has needed beside its keys and their groups, on copies of `copied_bytes`.
-    pub(crate) fn note_run(&self, command: &CrossShardCommand, affinity: &Affinity, copied_bytes: usize) {
+    /// Notes what the cross-shard script `command` has needed beside its keys and their groups.
+    pub(crate) fn note_run(&self, command: &CrossShardCommand, affinity: &Affinity) {
         if let Some(Called::SandboxedScript(sandboxed)) =
             command.source.as_ref().map(|source| self.called_as(source, command.caller.is_some()))
         {
@@ -201,7 +199,6 @@ impl Scripts {
             let declared: HashSet<_> = declared.iter().flatten().collect();
             sandboxed.note(
                 match hidden.iter().all(|group| group.is_some_and(|group| declared.contains(&group))) && command.views.is_empty() {
-                    true if copied_bytes > CHEAP_COPIES_BYTES => Conduct::KeptToLargeKeys,
                     true => Conduct::Kept,
                     false => Conduct::Roamed,
                 },
@@ -213,8 +210,7 @@ impl Scripts {
     pub(crate) fn chained(&self, digest: &[u8], text: &[u8], source: &[u8]) -> Arc<ChainedScript> {
         self.chained.get(digest).unwrap_or_else(|| {
             let analysis = self.analysis(source);
-            let is_simple = analysis.uses_only_keys() && !analysis.may_read_clock();
-            self.chained.insert(digest, text.len(), ChainedScript { guarded: Arc::new(Guarded::new(text)), analysis, is_simple })
+            self.chained.insert(digest, text.len(), ChainedScript { guarded: Arc::new(Guarded::new(text)), analysis })
         })
     }
 
@@ -339,9 +335,6 @@ impl Scripts {
 fn digest_of(text: &[u8]) -> Vec<u8> {
     sha1_smol::Sha1::from(text).digest().to_string().into_bytes()
 }
-
-/// Copies of more bytes take a shard about a millisecond, and longer as the keys grow.
-const CHEAP_COPIES_BYTES: usize = 64 * 1024;
 
 /// A program has dozens of scripts of some kilobytes. A client that generates a script for each call evicts the others. Redis servers of
 /// today forget scripts of EVAL after 500.

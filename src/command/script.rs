@@ -122,11 +122,6 @@ impl Analysis {
         self.may_call_one_of(&["publish", "spublish"])
     }
 
-    /// Whether it may ask for the time.
-    pub fn may_read_clock(&self) -> bool {
-        self.may_call_one_of(&["time"])
-    }
-
     /// The command that a call with these KEYS and ARGV amounts to, if the script is like `return redis.call('SET', KEYS[1], ARGV[1])`.
     pub fn only_call(&self, keys: &[&[u8]], args: &[&[u8]]) -> Option<(&'static CommandSpec, Request)> {
         let words = self.only_call.as_ref()?.iter().map(|piece| word(piece, keys, args)).collect::<Option<Vec<_>>>()?;

@@ -140,7 +140,7 @@ impl Executor {
             Err(ExecError::Refused(_)) => Box::pin(self.send_chain(&chain, ChainKind::Pipeline, Form::Bare)).await?,
             replies => replies?,
         };
-        replies.pop().ok_or_else(|| ExecError::Rejected(error_reply::NOSCRIPT.to_owned()))
+        replies.pop().ok_or_else(|| ExecError::Rejected(error_reply::NOSCRIPT.to_owned()))?.map_err(ExecError::Unmet)
     }
 
     /// Lets the server compile a new text by itself, before that goes into a guard. Returns the replies to `call` if this has ended it.

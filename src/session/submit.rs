@@ -69,7 +69,8 @@ impl Session {
         self.note_write(&pending);
         let sent = self.leave_multi().map_or(Sent::Command(pending.request), Sent::Transaction);
         self.window.push_scheduled(sent);
-        self.schedule.get_or_insert_with(|| Box::new(Schedule::new(Rc::clone(&self.window), Rc::clone(&self.claim)))).push(job);
+        let pace = Rc::clone(self.pace.get_or_insert_default());
+        self.schedule.get_or_insert_with(|| Box::new(Schedule::new(Rc::clone(&self.window), Rc::clone(&self.claim), pace))).push(job);
         self.lane = Lane::CLOSED;
         self.leave_replicas();
         Step::Sent

@@ -3,13 +3,14 @@
 //! No script can call a client's script. So each *link* of a chain is a call of its own, inside a guard that checks its locks. A link may
 //! not run: a key is locked, the server lacks the script, or the sandbox stops it. Then no later link may run either. So each link that
 //! writes passes a *baton* on when it has ended, and the later ones run only with that. The baton is a key that exists only inside the
-//! chain's MULTI.
+//! chain's MULTI. The links share one reply and its time-out, so a link that is slow, or has a large reply, keeps the baton too.
 //!
 //! **Guarantee:** the links that have run are the first ones. The others have changed nothing. Of a
 //! [transaction](ChainKind::Transaction), all links run or none does.
 
 mod flight;
 mod guarded;
+mod requests;
 mod step;
 
 use std::sync::Arc;
@@ -20,13 +21,14 @@ use tokio::time::Instant;
 use self::flight::Flight;
 pub use self::guarded::Guarded;
 use self::guarded::Stop;
+use crate::command::returns_data;
 use crate::metrics::Counter;
 use crate::resp::{EXEC, MULTI, Proto};
 use crate::route::{Place, Routed};
 use crate::topology::{OutputLimit, Tenure};
 use crate::txn::one_phase::{lost, native_replies, refused};
 use crate::txn::outcome::ExecError;
-use crate::txn::protocol::TxnId;
+use crate::txn::protocol::{Condition, TxnId, Unmet, part};
 use crate::txn::shards::target::{Attempt, Redirect, Target};
 use crate::txn::wait::Waits;
 use crate::upstream::{call, call_dedicated, call_written, needs_own_conn, overflow};
@@ -35,24 +37,33 @@ use crate::ways::Optimization;
 /// What one request does at one participant.
 pub struct Link {
     commands: Vec<Routed>,
+    conditions: Vec<Condition>,
     script: Option<Arc<Guarded>>,
     writes: bool,
 }
 
+/// The replies to the commands of a link that has had its turn, unless one of its conditions was unmet.
+pub type LinkResult = Result<Vec<Bytes>, Unmet>;
+
 impl Link {
-    /// `commands` with keys. If one of them writes, all replies must survive Lua.
-    pub fn of_commands(commands: Vec<Routed>) -> Self {
-        Self { writes: commands.iter().any(Routed::writes), commands, script: None }
+    /// `commands` with keys, which a chain [can carry](can_carry) with these `conditions`.
+    pub fn of_commands(commands: Vec<Routed>, conditions: Vec<Condition>) -> Self {
+        Self { writes: commands.iter().any(Routed::writes), commands, conditions, script: None }
     }
 
     /// The `call` of a client's script, and the command that fetches its `notes`.
     pub fn of_script(script: Arc<Guarded>, call: Routed, notes: Option<Routed>, writes: bool) -> Self {
-        Self { commands: [call].into_iter().chain(notes).collect(), script: Some(script), writes }
+        Self { commands: [call].into_iter().chain(notes).collect(), conditions: Vec::new(), script: Some(script), writes }
     }
 
     /// Its commands, each of which gets a reply.
     pub fn commands(&self) -> &[Routed] {
         &self.commands
+    }
+
+    /// What must hold before its commands.
+    pub fn conditions(&self) -> &[Condition] {
+        &self.conditions
     }
 
     /// Whether it may change data.
@@ -107,6 +118,25 @@ pub struct ChainTerms {
     pub needs_own_conn: bool,
 }
 
+/// Whether plain `commands` can be a link. Only a script can wait for the baton, so all up to the last write run in Lua.
+pub fn can_carry<'a>(commands: impl Iterator<Item = &'a Routed> + Clone, conditions: &[Condition], proto: Proto) -> bool {
+    if !commands.clone().any(Routed::writes) {
+        return conditions.is_empty();
+    }
+    let mut rest = commands.skip_while(|command| part::reply_survives_lua(command, proto));
+    // The rest runs in Lua too if there are conditions or the server refuses MULTI, as it would outside a chain.
+    rest.all(|command| {
+        let is_restorable = part::reply_survives_lua(command, proto) || part::is_reply_restorable(command);
+        is_restorable && (!command.writes() || !conditions.is_empty())
+    })
+}
+
+/// Whether plain `commands` must not run in one atomic step with those of other requests. Their `conditions` would stop the others. What
+/// they take out of a key would be lost with a common reply that is too large.
+pub fn needs_own_step<'a>(mut commands: impl Iterator<Item = &'a Routed>, conditions: &[Condition]) -> bool {
+    !conditions.is_empty() || commands.any(|command| command.writes() && returns_data(command.spec, &command.request))
+}
+
 /// How many of `links` fit in one chain. A script that only reads cannot pass the baton, so no write may follow it.
 pub fn reach<'a>(links: impl Iterator<Item = &'a Link>) -> usize {
     let mut is_closed = false;
@@ -119,14 +149,14 @@ pub fn reach<'a>(links: impl Iterator<Item = &'a Link>) -> usize {
 }
 
 /// Sends `links` until the first has run. Returns the replies of those that have, or none if the server lacks the first one's script.
-pub(super) async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -> Result<Vec<Vec<Bytes>>, ExecError> {
+pub(super) async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -> Result<Vec<LinkResult>, ExecError> {
     assert!(terms.kind == ChainKind::Transaction || reach(links.iter().copied()) == links.len(), "the links fit in one chain");
     let holder = terms.kind.holder();
     let is_atomic_alone = links.len() == 1 && (holder.is_some() || links[0].script.is_some());
     assert!(terms.form != Form::Bare || is_atomic_alone, "without MULTI, only locks or a script keep a link atomic");
     let flight = Flight::of(links, terms, &waits.shards.upstreams.map()).ok_or(ExecError::Unreachable)?;
     if terms.form == Form::Reload {
-        load_elsewhere(waits, &flight.texts, links[0].commands[0].place, terms.proto);
+        load_elsewhere(waits, flight.requests.texts(), links[0].commands[0].place, terms.proto);
     }
     let writes = links.iter().any(|link| link.writes);
     let attempt = async |target: Target| match send(&target, &flight, terms, writes).await {
@@ -159,16 +189,16 @@ fn load_elsewhere(waits: &Waits, scripts: &[&Guarded], place: Place, proto: Prot
     }
 }
 
-async fn send(target: &Target, flight: &Flight<'_>, terms: ChainTerms, writes: bool) -> Attempt<Vec<Vec<Bytes>>> {
+async fn send(target: &Target, flight: &Flight<'_>, terms: ChainTerms, writes: bool) -> Attempt<Vec<LinkResult>> {
     let node = target.node();
     let is_bare = terms.form == Form::Bare;
-    let mut requests = Vec::with_capacity(flight.requests.len() + 3);
+    let mut requests = Vec::with_capacity(flight.requests.all().len() + 3);
     if !is_bare {
         requests.push(MULTI.clone());
         // A replica refuses the check of its role, and with that the whole MULTI.
         requests.extend(node.role_check().map(|check| check.bytes().clone()));
     }
-    requests.extend(flight.requests.iter().map(|request| request.bytes().clone()));
+    requests.extend(flight.requests.all().iter().map(|request| request.bytes().clone()));
     if !is_bare {
         requests.push(EXEC.clone());
     }
@@ -179,7 +209,7 @@ async fn send(target: &Target, flight: &Flight<'_>, terms: ChainTerms, writes: b
     };
     let executed = match replies {
         Ok(replies) if is_bare => Attempt::Done(replies),
-        Ok(replies) => native_replies(&replies, flight.requests.len()),
+        Ok(replies) => native_replies(&replies, flight.requests.all().len()),
         Err(error) => return lost(error, writes),
     };
     match executed {
@@ -193,7 +223,7 @@ async fn send(target: &Target, flight: &Flight<'_>, terms: ChainTerms, writes: b
 }
 
 /// The result of a chain whose first link has not run.
-fn stopped(stop: Stop) -> Attempt<Vec<Vec<Bytes>>> {
+fn stopped(stop: Stop) -> Attempt<Vec<LinkResult>> {
     match stop {
         Stop::NoScript => Attempt::Done(Vec::new()),
         Stop::Blocked => Attempt::Locked(None),

@@ -41,7 +41,7 @@ mod search;
 mod sort;
 mod steps;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 use std::rc::Rc;
@@ -101,8 +101,6 @@ pub struct CrossShardCommand {
     pub views: Vec<(Bytes, Rc<[Bytes]>)>,
     /// The caller of the script, if that client may not do everything.
     pub caller: Option<Arc<Caller>>,
-    /// Set when SCRIPT KILL ends it, for a caller that has to know which of the commands that was.
-    pub was_killed: Option<Rc<Cell<bool>>>,
 }
 
 impl CrossShardCommand {
@@ -122,7 +120,6 @@ impl CrossShardCommand {
             is_monitored: false,
             views: Vec::new(),
             caller: None,
-            was_killed: None,
         }
     }
 
@@ -272,9 +269,6 @@ impl Computations {
         mut items: Vec<Item>,
         watch: &mut Option<Watch>,
     ) -> Round<Executed> {
-        if steps.search.is_bound && steps.search.hold.is_none() {
-            return Err(ExecError::LockWait.into());
-        }
         let exec_start = watch.as_ref().map(ExecStart::of);
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
         let keys = keys(job.commands).map(|(place, key, write, _)| (place, key, write));
@@ -342,7 +336,7 @@ impl Computations {
 }
 
 /// Each key of each of `commands` with its place, whether that command may write it, and whether it is likely to use it.
-pub(super) fn keys(commands: &[CrossShardCommand]) -> impl Iterator<Item = (Place, Bytes, bool, bool)> {
+fn keys(commands: &[CrossShardCommand]) -> impl Iterator<Item = (Place, Bytes, bool, bool)> {
     commands.iter().flat_map(|command| {
         command.keys.iter().enumerate().map(|(position, (key, place))| {
             (

@@ -1,7 +1,6 @@
 //! The engine of one worker. It owns the parts of [`txn`](super), and sends each transaction to the part that carries it out.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,14 +14,14 @@ use crate::metrics::WorkerMetrics;
 use crate::resp::{Limits, Proto};
 use crate::route::{Place, Routed};
 use crate::topology::Topology;
-use crate::txn::chain::{self, ChainTerms, Link};
-use crate::txn::compute::{self, Computations, CrossShardCommand};
+use crate::txn::chain::{self, ChainTerms, Link, LinkResult};
+use crate::txn::compute::Computations;
 use crate::txn::coordinator::COMMANDS_AT_ONCE;
 use crate::txn::group::Groups;
 use crate::txn::hold::Hold;
 use crate::txn::keyspace::Keyspace;
 use crate::txn::outcome::{ExecError, Executed, require};
-use crate::txn::protocol::part::{self, Parts, divide, divide_if};
+use crate::txn::protocol::part::{Parts, divide, divide_if};
 use crate::txn::protocol::{Condition, LockKeys, TxnIds, condition, denial};
 use crate::txn::recovery::Recovery;
 use crate::txn::shards::Shards;
@@ -131,24 +130,15 @@ impl Engine {
         Hold::of_keys(&self.waits, keys)
     }
 
-    /// One hold for each of the `sets` of commands, and one more for what is `staged` or `computed`. `None` unless all can be had soon.
-    pub async fn hold_each(&self, sets: &[Vec<&Routed>], staged: &Parts, computed: &[CrossShardCommand]) -> Option<Vec<Hold>> {
-        let (map, mut locks, mut copied) = (self.shards.upstreams.map(), Vec::new(), BTreeMap::<Place, Vec<_>>::new());
-        for set in sets {
-            let mut places = BTreeMap::<Place, Vec<&Routed>>::new();
-            set.iter().for_each(|command| places.entry(command.place).or_default().push(command));
-            let keys = places
-                .into_iter()
-                .map(|(place, all)| Some((place, self.shards.batch_of(place, all.into_iter(), &[], Proto::Resp2).ok()?.keys)));
-            locks.push(keys.collect::<Option<Vec<_>>>()?);
-        }
-        if !staged.is_empty() {
-            let keys = staged.iter().map(|(place, part)| Some((*place, self.shards.batch_of_part(*place, part, Proto::Resp2).ok()?.keys)));
-            locks.push(keys.collect::<Option<_>>()?);
-        }
-        compute::keys(computed).for_each(|(place, key, writes, _)| copied.entry(place).or_default().push((key, writes)));
-        if !copied.is_empty() {
-            locks.push(copied.into_iter().map(|(place, keys)| (place, part::locks(map.affinity(), keys))).collect());
+    /// One hold for each of the `sets`, which have no key in common. `None` unless all can be had soon.
+    pub async fn hold_each(&self, sets: &[Parts]) -> Option<Vec<Hold>> {
+        let mut locks = Vec::with_capacity(sets.len());
+        for parts in sets {
+            let mut keys = Vec::with_capacity(parts.len());
+            for (place, part) in parts {
+                keys.push((*place, self.shards.batch_of_part(*place, part, Proto::Resp2).ok()?.keys));
+            }
+            locks.push(keys);
         }
         Hold::of_each(&self.waits, &locks).await
     }
@@ -167,7 +157,7 @@ impl Engine {
     ///
     /// # Errors
     /// See [`ExecError`].
-    pub async fn advance(&self, links: &[&Link], terms: ChainTerms) -> Result<Vec<Vec<Bytes>>, ExecError> {
+    pub async fn advance(&self, links: &[&Link], terms: ChainTerms) -> Result<Vec<LinkResult>, ExecError> {
         chain::advance(&self.waits, links, terms).await
     }
 

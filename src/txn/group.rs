@@ -176,14 +176,12 @@ impl Group {
     /// Whether `member` may join. A group that needs [anchors](crate::txn::coordinator::anchor) would take a third round trip.
     fn has_room(&self, member: &GroupMember) -> bool {
         let members = self.members.borrow();
-        // Prepare checks all conditions before any command, so no earlier member may write their keys.
-        let is_written = |condition: &Condition| {
+        // Prepare checks all conditions before any command, so no earlier member may write their keys, or find them expired.
+        let is_used = |condition: &Condition| {
             let earlier = members.iter().filter_map(|other| other.parts.get(&condition.place)).flat_map(|part| &part.commands);
-            earlier.flat_map(|(_, command)| command.written()).any(|(_, key)| key == condition.key)
+            earlier.flat_map(|(_, command)| command.key_names()).any(|key| key == condition.key)
         };
-        members.len() < GROUP_MAX
-            && self.places.borrow().len() + member.parts.len() <= NAMED_MAX
-            && !conditions(&member.parts).any(is_written)
+        members.len() < GROUP_MAX && self.places.borrow().len() + member.parts.len() <= NAMED_MAX && !conditions(&member.parts).any(is_used)
     }
 
     fn add(&self, member: GroupMember) {

@@ -1,5 +1,7 @@
 //! One connection with many requests in flight: they share their round trips, keep their order, and each has its own fate.
 
+mod fate;
+
 use weft::txn::Script;
 
 use crate::server::admin::Administered;
@@ -110,7 +112,8 @@ fn requests_of_each_kind_share_their_round_trips() {
         format!("EVAL {COUNT} 1 @"),
         format!("EVAL {COUNT} 1 same"),
         format!("EVAL {TAGGED} 1 {{@}}id {{@}}"),
-        format!("EVAL {MOVE} 2 @a @b"),
+        "MULTI; INCR @; PTTL @; EXEC".to_owned(),
+        "MULTI; INCR @; EXEC IFNE @ 0".to_owned(),
         "MULTI; INCR @; EXPIRE @ 60; EXEC".to_owned(),
         "MULTI; DECR @a; INCR @b; EXEC".to_owned(),
         "SELECT 0; MULTI; INCR @; SELECT 0; PING; EXEC".to_owned(),
@@ -203,6 +206,13 @@ fn a_refusal_fails_its_own_request_only() {
             let (before, after) = replies.split_at(replies.len() - 9);
             assert!(matches!(before.last(), Some(Reply::Error(text)) if text.starts_with(code)), "{replies:?}");
             assert_eq!([&before[..9], after], [2 * turn, 2 * turn + 1].map(|count| vec![Reply::Integer(count); 9]));
+        }
+        // The read runs outside Lua, behind its write.
+        shards.servers()[0].client().must_ok("ACL SETUSER default -pttl");
+        let replies = pipeline(&mut client, keys.iter().map(|key| format!("MULTI; INCR {{{key}}}n; PTTL {key}; EXEC; EXISTS {{{key}}}n")));
+        for (number, replies) in replies.chunks(5).enumerate() {
+            assert_eq!(matches!(replies[3], Reply::Error(_)), number % 3 == 0, "{replies:?}");
+            assert_eq!(replies[4], Reply::Integer(i64::from(number % 3 != 0)));
         }
         shards.servers()[1].client().must_ok("CONFIG SET maxmemory 1");
         let replies = pipeline(&mut client, keys.iter().map(|key| format!("INCR {key}; GET {key}; DEL {key}")));

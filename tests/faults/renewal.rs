@@ -53,7 +53,9 @@ fn a_pipeline_that_holds_the_key_waits_until_the_watcher_watches_again_or_is_dea
         let (mut writer, key) = eventually_some(PATIENCE, "a pipeline holds the key", || {
             let (mut writer, round) = (Party::start(&shards, 1, PATIENCE), rounds.next()?);
             let keys = Vec::from_iter((0..30).map(|number| shards.key_on(number % 3, &format!("k{round}-{number}-"))));
-            writer.client.must_int(&format!("{COUNT} first{round}"), 1);
+            // A connection's first scripts go a few at a time.
+            writer.client.send_raw(Vec::from_iter((0..8).flat_map(|number| encode(&format!("{COUNT} first{round}-{number}")))));
+            writer.client.must_receive(":1\r\n".repeat(8));
             watcher.client.must_ok("UNWATCH");
             watcher.client.must_ok(&["WATCH", &keys[16]]);
             writer.proxy.set(Way::Requests, ":__weft:client", Fault::Hold);

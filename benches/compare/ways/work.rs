@@ -68,7 +68,6 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         }
         "chains" => vec![one_connection("64 scripts of one key in flight, 1 ms away", EvalSha(A), Draw::HotKey)],
         "held_pipelines" => vec![one_connection("64 scripts of a key each in flight, 1 ms away", EvalSha(A), Draw::Apart(3))],
-        "computed_pipelines" => vec![one_connection("64 scripts across shards in flight, 1 ms away", Eval, Draw::TwoShards)],
         "repeats_together" => {
             let sets = work("pipelines of 64 SETs on 200 keys, beside transactions, 1 ms away", &[&[Set(A)]], Draw::FewKeys);
             vec![sets.pipelined(64).beside(80, TWO_SETS).through(2, 8).distant()]
@@ -106,7 +105,6 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "parking" => &["parked_watch"],
         "chains" => &["chain"],
         "held_pipelines" => &["held_pipeline"],
-        "computed_pipelines" => &["computed_pipeline"],
         "repeats_together" => &["repeated_together"],
         "convoys" => &["convoy"],
         "turnstiles" => &["turnstile"],

@@ -146,7 +146,7 @@ impl Context {
         if let Ok(Executed::Replies(replies)) = &executed {
             let called = commands.iter().zip(replies).filter(|(command, reply)| command.is_script() && is_loaded_by(reply));
             for (command, _) in called {
-                self.scripts.note_run(command, self.upstreams.map().affinity(), search.copied_bytes);
+                self.scripts.note_run(command, self.upstreams.map().affinity());
                 self.note_script(command.spec.name, &command.request).await;
             }
         }

@@ -5,7 +5,7 @@
 use std::rc::Rc;
 
 use super::job::{Job, Stage};
-use super::plan::Span;
+use super::profile::Span;
 use super::unit::Unit;
 use crate::clients::budget::Claim;
 use crate::command;
@@ -45,12 +45,12 @@ pub(in crate::session) async fn together(executor: &Executor, window: &Rc<Window
     if jobs.len() < 2 {
         return Together::Alone;
     }
-    let unit = Unit::new(executor, &jobs, claim, true);
+    let unit = Unit::new(executor, &jobs, claim);
     unit.supervise(unit.try_once()).await;
     if unit.has_lacked_room() {
         window.expect_large();
     }
-    if jobs[0].stage.get() != Stage::Answered {
+    if !jobs[0].is_answered() {
         return Together::Failed;
     }
     executor.context.counts.count(Counter::WayRepeatedTogether);

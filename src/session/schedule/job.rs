@@ -8,21 +8,26 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
-use super::plan::{Profile, Span};
-use crate::command::{CommandSpec, Handling};
+use super::pace::Sample;
+use super::profile::{Profile, Span};
+use super::unit::may_be_applied;
+use crate::command::{CommandSpec, Handling, returns_data};
 use crate::config::MultiKey;
+use crate::metrics::Counter;
 use crate::resp::{Proto, ReplyWriter, Request};
 use crate::route::{Place, Routed};
+use crate::session::Context;
 use crate::session::executor::Executor;
 use crate::session::order::Class;
 use crate::session::queue::Element;
 use crate::session::rescue;
 use crate::session::script::call::{ScriptCall, may_publish};
+use crate::session::script::chain::Chained;
 use crate::session::split;
 use crate::session::wake::{Effect, Writer};
 use crate::session::window::Window;
 use crate::topology::SlotMap;
-use crate::txn::compute::CrossShardCommand;
+use crate::txn::chain::{self, Link};
 use crate::txn::{Condition, ExecError, part};
 use crate::upstream::Upstreams;
 
@@ -34,9 +39,10 @@ pub(in crate::session) struct Job {
     /// Set for a script of one participant.
     pub(super) call: Option<ScriptCall>,
     pub(super) profile: Profile,
-    pub(super) writes: bool,
-    /// SCRIPT KILL has ended it, and with it the computation that it shared with others.
-    pub(super) was_killed: Rc<Cell<bool>>,
+    /// Its kind for the [pace](super::pace), unless its reply is certainly small.
+    pub(super) kind: Option<u64>,
+    /// Limits its units, after one has met an obstacle.
+    pub(super) unit_max: Cell<Option<usize>>,
     pub(super) stage: Cell<Stage>,
     /// The [placement](crate::topology::Moves::placement) by which it was routed.
     pub(super) placement: u64,
@@ -56,7 +62,9 @@ pub(super) enum Stage {
     Running,
     /// Nothing was applied, and it has to run exclusively, where it gets its own verdict and all the memory that its client may have.
     Apart,
-    Answered,
+    Answered {
+        reply_bytes: usize,
+    },
 }
 
 impl Job {
@@ -91,39 +99,36 @@ impl Job {
             [Element::Single(plain)] if call.is_none() && !is_exec => Class::of(plain.spec, writes),
             _ => Class::ATOMIC,
         };
-        let (publishes, is_confined, may_copy) = match (&call, &elements[..]) {
-            (Some(call), _) => (call.publishes, call.is_confined, call.may_copy),
+        let publishes = match (&call, &elements[..]) {
+            (Some(call), _) => call.publishes,
             (None, [Element::CrossShardCommand(script)]) if script.is_script() => {
-                let (digest, text) = context.known_text(script.spec, &script.request)?;
-                let (publishes, is_simple) =
-                    (may_publish(&text, &script.request), context.scripts.chained(&digest, &text, &text).is_simple);
-                (publishes, is_simple && !publishes, true)
+                let (_, text) = context.known_text(script.spec, &script.request)?;
+                may_publish(&text, &script.request)
             }
-            (None, _) => (span == Span::Published, true, conditions.is_empty() && requests().all(|(spec, _)| !tells_of_server(spec))),
+            (None, _) => span == Span::Published,
         };
-        let written = match call {
+        let used = match call {
             Some(_) => keys.clone(),
-            None => elements.iter().flat_map(Element::written).map(|(_, name)| name_id(name)).collect(),
+            None => elements.iter().flat_map(Element::keys).map(|(_, name)| name_id(name)).collect(),
         };
         let checked = checked().flat_map(|name| [name_id(name), key_id(&map, name)]).collect();
-        let is_confined = is_confined && !matches!(span, Span::Serving(_));
-        let profile = Profile { class, keys, written, checked, span, publishes, is_confined, may_copy };
-        let (stage, placement, weight) = (Cell::new(Stage::Waiting), context.barrier.placement(), bytes + (count + 1) * KEY_BYTES);
-        let (ticket, window, proto) = (window.next(), Rc::clone(window), executor.proto);
+        let is_confined = call.as_ref().is_none_or(|call| call.is_confined);
+        let profile = Profile { class, span, keys, used, checked, writes, is_script: call.is_some(), publishes, is_confined };
+        let kind = if span == Span::Published { None } else { kind(&elements) };
         Some(Self {
             elements,
             conditions,
             is_exec,
             call,
             profile,
-            writes,
-            was_killed: Rc::default(),
-            stage,
-            placement,
-            weight,
-            ticket,
-            window,
-            proto,
+            kind,
+            unit_max: Cell::new(None),
+            stage: Cell::new(Stage::Waiting),
+            placement: context.barrier.placement(),
+            weight: bytes + (count + 1) * KEY_BYTES,
+            ticket: window.next(),
+            window: Rc::clone(window),
+            proto: executor.proto,
         })
     }
 
@@ -134,19 +139,30 @@ impl Job {
 
     /// Whether a snapshot can answer it.
     pub(super) fn is_plain_read(&self) -> bool {
-        !self.writes && self.call.is_none() && !self.is_computed() && self.conditions.is_empty()
+        !self.profile.writes && self.call.is_none() && self.profile.span != Span::Computed && self.conditions.is_empty()
     }
 
-    pub(super) fn is_computed(&self) -> bool {
-        matches!(self.profile.span, Span::Computed(_))
+    /// See [`chain::needs_own_step`].
+    pub(super) fn needs_own_step(&self) -> bool {
+        chain::needs_own_step(self.commands(), &self.conditions)
     }
 
-    /// Its commands for a computation on copies.
-    pub(super) fn spread(&self) -> impl Iterator<Item = CrossShardCommand> {
-        self.elements.iter().flat_map(Element::spread).map(|mut command| {
-            command.was_killed = Some(Rc::clone(&self.was_killed));
-            command
-        })
+    /// The link for its `commands` at one participant.
+    pub(super) fn link_of(&self, commands: Vec<Routed>) -> Chained<'_> {
+        match &self.call {
+            Some(call) => Chained::Script(call),
+            None => Chained::Commands(Link::of_commands(commands, self.conditions.clone())),
+        }
+    }
+
+    pub(super) fn is_answered(&self) -> bool {
+        matches!(self.stage.get(), Stage::Answered { .. })
+    }
+
+    /// What the pace can learn from it.
+    pub(super) fn sample(&self) -> Option<Sample> {
+        let Stage::Answered { reply_bytes } = self.stage.get() else { return None };
+        Some(Sample { kind: self.kind?, reply_bytes })
     }
 
     /// Its commands for participants.
@@ -182,6 +198,21 @@ impl Job {
         self.finish(&pieces);
     }
 
+    /// Answers it after it has run among others, where the engine counts no transaction of one participant.
+    pub(super) fn conclude(&self, result: Result<Vec<Bytes>, ExecError>, context: &Context) {
+        if self.is_exec && self.profile.span.place().is_some() {
+            context.counts.count(match &result {
+                Ok(_) => Counter::OnePhaseCommitted,
+                Err(error) if may_be_applied(error) => Counter::OnePhaseUnknown,
+                Err(_) => Counter::OnePhaseRefused,
+            });
+        }
+        match result {
+            Ok(replies) => self.answer(&mut replies.into_iter()),
+            Err(error) => self.fail(&error, &context.upstreams),
+        }
+    }
+
     /// Answers it with `error`.
     pub(super) fn fail(&self, error: &ExecError, upstreams: &Upstreams) {
         let write = if self.is_exec { rescue::transaction } else { rescue::exec };
@@ -189,7 +220,8 @@ impl Job {
     }
 
     fn finish(&self, pieces: &[Bytes]) {
-        assert_eq!(self.stage.replace(Stage::Answered), Stage::Running, "a job is answered once, by the round that has it");
+        let answered = Stage::Answered { reply_bytes: pieces.iter().map(Bytes::len).sum() };
+        assert_eq!(self.stage.replace(answered), Stage::Running, "a job is answered once, by the round that has it");
         self.window.answer(self.ticket, pieces);
     }
 
@@ -215,6 +247,19 @@ fn name_id(name: &[u8]) -> u64 {
     FixedState::default().hash_one(name)
 }
 
+/// A hash of the script of `elements`, or of the names of their commands that return stored data.
+fn kind(elements: &[Element]) -> Option<u64> {
+    let mut names = SmallVec::<[&[u8]; 4]>::new();
+    for (spec, request) in elements.iter().flat_map(Element::requests) {
+        if spec.handling == Handling::Script {
+            names.push(request.arg(1));
+        } else if returns_data(spec, request) && !names.contains(&spec.name.as_bytes()) {
+            names.push(spec.name.as_bytes());
+        }
+    }
+    (!names.is_empty()).then(|| FixedState::default().hash_one(&names[..]))
+}
+
 /// Where and how `elements` run. `None` if only a session can run them.
 fn span(executor: &Executor, elements: &[Element], conditions: &[Condition], is_exec: bool) -> Option<Span> {
     let (context, commands) = (&executor.context, || elements.iter().flat_map(Element::commands));
@@ -224,7 +269,7 @@ fn span(executor: &Executor, elements: &[Element], conditions: &[Condition], is_
         _ if is_exec => {}
         [Element::Local(_)] => return Some(Span::Published),
         [Element::CrossShardCommand(command)] => {
-            return (command.is_script() || !tells_of_server(command.spec)).then_some(Span::Computed(shards));
+            return (command.is_script() || !tells_of_server(command.spec)).then_some(Span::Computed);
         }
         [Element::Single(script)] if script.is_script() => {
             return Some(if context.serves(script) { Span::Serving(script.place) } else { Span::Chained(script.place) });
@@ -246,10 +291,7 @@ fn span(executor: &Executor, elements: &[Element], conditions: &[Condition], is_
     let (place, writes) = (commands().next()?.place, commands().any(Routed::writes));
     let needs_replicas = is_exec && context.config.transactions.wait.is_required();
     Some(match (places().all(|other| other == place), writes) {
-        (true, _) if !conditions.is_empty() => Span::Native(place),
-        (true, true) if needs_replicas || !commands().all(|command| part::reply_survives_lua(command, executor.proto)) => {
-            Span::Native(place)
-        }
+        (true, _) if writes && needs_replicas || !chain::can_carry(commands(), conditions, executor.proto) => Span::Native(place),
         (true, _) => Span::Chained(place),
         (false, true) => Span::Transaction(shards),
         (false, false) => Span::Snapshot(shards),

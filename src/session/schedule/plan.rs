@@ -1,78 +1,13 @@
 //! Chooses which of a connection's waiting requests run next, and how they keep their order (pure).
 //!
 //! Order is free where requests wait for each other, or travel together. Locks are taken only where that would cost more round trips.
+//!
+//! Running together must only save time. So no request joins a first one of a lower [demand](Profile::demand), which would then wait for
+//! what it does not need. The requests behind the first have to wait for that one anyway.
 
-use foldhash::HashMap;
-use smallvec::SmallVec;
-
+use super::components::{Components, Contents};
+use super::profile::{Profile, Span};
 use crate::config::PipelineOrder;
-use crate::route::Place;
-use crate::session::order::Class;
-
-/// What the plan needs to know of a request.
-pub(super) struct Profile {
-    pub(super) class: Class,
-    /// A hash of each key, or of its group if it has one.
-    pub(super) keys: SmallVec<[u64; 4]>,
-    /// A hash of each key that it writes, or of each group that a script may write.
-    pub(super) written: SmallVec<[u64; 4]>,
-    /// The hashes of each key of its conditions, and of that key's group.
-    pub(super) checked: Vec<u64>,
-    pub(super) span: Span,
-    /// It is a message, or a script that may publish one.
-    pub(super) publishes: bool,
-    /// The locks of its keys and their groups certainly cover all that it uses.
-    pub(super) is_confined: bool,
-    /// It does the same on copies of its keys.
-    pub(super) may_copy: bool,
-}
-
-impl Profile {
-    /// Whether both can be in one unit. A script that has to find its keys would make all others of its computation run again.
-    fn goes_with(&self, other: &Self) -> bool {
-        self.span == other.span && (!matches!(self.span, Span::Computed(_)) || self.is_confined && other.is_confined)
-    }
-
-    /// Whether `earlier` may change what its conditions say. Requests that run together have all conditions checked before any command.
-    fn depends_on(&self, earlier: &Self) -> bool {
-        self.checked.iter().any(|key| earlier.written.contains(key))
-    }
-}
-
-/// Where and how a request runs. Requests of an equal span can travel together, and no shard can fail for one that the others do not need.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Span {
-    /// At one participant, where it can be a link of a chain.
-    Chained(Place),
-    /// The same for a script that serves blocked clients, before any plain command can take what it brings them.
-    Serving(Place),
-    /// At one participant, where no chain can carry it: it runs outside Lua, or has conditions.
-    Native(Place),
-    /// A snapshot of the shards with these bits.
-    Snapshot(u64),
-    /// A transaction over them.
-    Transaction(u64),
-    /// A computation on copies from them.
-    Computed(u64),
-    /// At several participants, which need not act at one moment.
-    Scattered,
-    /// A message.
-    Published,
-}
-
-impl Span {
-    fn place(self) -> Option<Place> {
-        if let Self::Chained(place) | Self::Serving(place) | Self::Native(place) = self { Some(place) } else { None }
-    }
-
-    fn round_trips(self) -> usize {
-        match self {
-            Self::Chained(_) | Self::Serving(_) | Self::Scattered | Self::Published => 1,
-            Self::Native(_) | Self::Snapshot(_) | Self::Transaction(_) => 2,
-            Self::Computed(_) => 5,
-        }
-    }
-}
 
 /// An unfinished request.
 #[derive(Clone, Copy)]
@@ -81,6 +16,8 @@ pub(super) struct Waiting<'a> {
     pub(super) number: usize,
     pub(super) profile: &'a Profile,
     pub(super) is_running: bool,
+    /// Set if it has met an obstacle together with others: how large a unit with it may be now. It joins no group.
+    pub(super) unit_max: Option<usize>,
 }
 
 /// Requests that begin together.
@@ -102,137 +39,170 @@ pub(super) struct Planner {
     pub(super) group_max: usize,
 }
 
-impl Planner {
-    /// Whether `later` must take effect after `earlier`.
-    fn follows(self, earlier: &Profile, later: &Profile) -> bool {
-        let is_ordered = self.order != PipelineOrder::None;
-        earlier.class.followers(self.order).contains(later.class)
-            || earlier.class == Class::MESSAGE && later.publishes
-            || is_ordered && earlier.span.place().is_some() && earlier.span.place() == later.span.place()
-            || earlier.keys.iter().any(|key| later.keys.contains(key))
-    }
+/// Where the requests are that one request must follow.
+enum Predecessors {
+    None,
+    /// All are in the unit with this index.
+    InUnit(usize),
+    Elsewhere,
+}
 
+impl Planner {
     /// The next round of `requests`. `may_lock` says by its number whether a request's keys may be locked for order's sake.
     pub(super) fn next(self, requests: &[Waiting<'_>], may_lock: impl Fn(usize) -> bool) -> Round {
-        let units = self.units(requests);
-        let is_message = |request: &Waiting<'_>| request.profile.class == Class::MESSAGE;
-        let rest = &requests[requests.iter().take_while(|request| is_message(request)).count()..];
-        if self.order == PipelineOrder::None
-            || !self.is_strict
-            || units.iter().map(Vec::len).sum::<usize>() == requests.len()
-            || requests.iter().any(|request| request.is_running && !is_message(request))
-        {
+        let mut units = self.units(requests);
+        let locks_keep_order = self.is_strict && self.order != PipelineOrder::None;
+        let all_can_begin = units.iter().map(Vec::len).sum::<usize>() == requests.len();
+        let is_any_running = requests.iter().any(|request| request.is_running && !request.profile.is_message());
+        if !locks_keep_order || all_can_begin || is_any_running {
             return Round::Free(units);
         }
-        if rest.len() < requests.len() && !requests[0].is_running {
-            return Round::Free(units.into_iter().take(1).collect());
+        // Leading messages get a round of their own, so that a group can begin beside them.
+        if requests[0].profile.is_message() && !requests[0].is_running {
+            units.truncate(1);
+            return Round::Free(units);
         }
-        // Messages follow the group, so it ends before a script whose own messages would pass them.
-        let mut has_message = false;
-        let fits = |request: &&Waiting<'_>| {
-            has_message |= is_message(request);
-            is_message(request) || !(has_message && request.profile.publishes) && request.profile.is_confined && may_lock(request.number)
-        };
-        let mut group =
-            Vec::from_iter(requests.iter().take_while(fits).filter(|request| !is_message(request)).take(self.group_max).copied());
-        let dependent = (0..group.len()).find(|at| group[..*at].iter().any(|earlier| group[*at].profile.depends_on(earlier.profile)));
-        group.truncate(dependent.unwrap_or(usize::MAX));
-        let is_computed = |request: &Waiting<'_>| matches!(request.profile.span, Span::Computed(_));
-        if let Some(computed) = group.iter().position(is_computed) {
-            let (_, staged) = components(&Vec::from_iter(group.iter().map(|request| request.profile)));
-            let unfit = group.iter().zip(staged).position(|(request, is_staged)| is_staged && !request.profile.may_copy);
-            group.truncate(unfit.map_or(usize::MAX, |unfit| unfit.max(computed)));
-        }
-        match self.exceeds(&group, if group.iter().any(is_computed) { COMPUTED_TRIPS } else { HELD_TRIPS }) {
-            true => Round::Held(group.iter().map(|request| request.number).collect()),
-            false => Round::Free(units),
-        }
+        let group = self.group(requests, may_lock);
+        if self.saves_round_trips(&group) { Round::Held(numbers(&group)) } else { Round::Free(units) }
     }
 
-    /// Whether `requests` take more round trips than `limit` without a group.
-    fn exceeds(self, requests: &[Waiting<'_>], limit: usize) -> bool {
-        let (mut rest, mut sum) = (requests.to_vec(), 0);
-        while !rest.is_empty() && sum <= limit {
-            let next = self.units(&rest).concat();
-            sum += rest
-                .extract_if(.., |request| next.contains(&request.number))
-                .map(|request| request.profile.span.round_trips())
-                .max()
-                .unwrap_or(1);
+    /// As many of the first `requests` as can be a held group. The messages among them are left to follow it.
+    fn group<'a>(self, requests: &[Waiting<'a>], may_lock: impl Fn(usize) -> bool) -> Vec<Waiting<'a>> {
+        let mut group: Vec<Waiting<'a>> = Vec::new();
+        let mut components = Components::default();
+        let mut has_left_message = false;
+        for request in requests {
+            let profile = request.profile;
+            if profile.is_message() {
+                has_left_message = true;
+                continue;
+            }
+            if group.len() == self.group_max || request.unit_max.is_some() || !profile.is_confined || !may_lock(request.number) {
+                break;
+            }
+            let passes_message = has_left_message && profile.publishes;
+            let delays_first = group.first().is_some_and(|first| profile.demand() > first.profile.demand());
+            if passes_message || delays_first || depends_on_any(profile, &group) || !can_run_held(profile, components.add(profile)) {
+                break;
+            }
+            group.push(*request);
         }
-        sum > limit
+        group
+    }
+
+    /// Whether the requests of `group` would take longer as units.
+    fn saves_round_trips(self, group: &[Waiting<'_>]) -> bool {
+        let mut rest = group.to_vec();
+        let mut round_trips = 0;
+        while !rest.is_empty() && round_trips <= HELD_ROUND_TRIPS {
+            let round = self.units(&rest).concat();
+            let begun = rest.extract_if(.., |request| round.contains(&request.number));
+            round_trips += begun.map(|request| request.profile.span.round_trips()).fold(1, usize::max);
+        }
+        round_trips > HELD_ROUND_TRIPS
     }
 
     /// The units that can begin now. A request can if all that it must follow is in its own unit.
     fn units(self, requests: &[Waiting<'_>]) -> Vec<Vec<usize>> {
-        let (mut units, mut unit_of): (Vec<Vec<usize>>, Vec<Option<usize>>) = Default::default();
-        for Waiting { number, profile, is_running } in requests {
-            let size_max = match profile.span {
-                Span::Chained(_) | Span::Serving(_) | Span::Native(_) | Span::Published => usize::MAX,
-                Span::Snapshot(_) | Span::Transaction(_) | Span::Computed(_) if self.is_strict => self.group_max,
-                _ => 1,
+        let mut units: Vec<Vec<Waiting<'_>>> = Vec::new();
+        let mut unit_of = Vec::with_capacity(requests.len());
+        for request in requests {
+            let new = units.len();
+            let chosen = match self.predecessors(request.profile, requests, &unit_of) {
+                _ if request.is_running => None,
+                // At one participant, units share a connection anyway.
+                Predecessors::None if request.profile.span.place().is_some() => Some(new),
+                // One request over shards costs about as much as many.
+                Predecessors::None => Some(units.iter().rposition(|unit| self.may_join(request, unit)).unwrap_or(new)),
+                Predecessors::InUnit(index) if self.may_join(request, &units[index]) => Some(index),
+                Predecessors::InUnit(_) | Predecessors::Elsewhere => None,
             };
-            let followed = requests.iter().zip(&unit_of).rev().filter(|(earlier, _)| self.follows(earlier.profile, profile));
-            let mut joined = followed.map(|(earlier, unit)| {
-                unit.filter(|unit| {
-                    earlier.profile.goes_with(profile) && !profile.depends_on(earlier.profile) && units[*unit].len() < size_max
-                })
-            });
-            let unit = match (!is_running).then(|| joined.next()) {
-                // One request over shards costs about as much as many. At one participant, they share a connection anyway.
-                Some(None) if profile.span.place().is_none() => {
-                    let alike = requests.iter().zip(&unit_of).rev().filter(|(earlier, _)| earlier.profile.goes_with(profile));
-                    alike.filter_map(|(_, unit)| *unit).find(|unit| units[*unit].len() < size_max).or(Some(units.len()))
-                }
-                Some(None) => Some(units.len()),
-                Some(Some(Some(unit))) if joined.all(|other| other == Some(unit)) => Some(unit),
-                _ => None,
-            };
-            match unit {
-                Some(unit) if unit < units.len() => units[unit].push(*number),
-                Some(_) => units.push(vec![*number]),
-                None if profile.class.followers(self.order).is_all() => break,
+            match chosen {
+                Some(index) if index == new => units.push(vec![*request]),
+                Some(index) => units[index].push(*request),
+                None if request.profile.class.followers(self.order).is_all() => break,
                 None => {}
             }
-            unit_of.push(unit);
+            unit_of.push(chosen);
         }
-        units
+        units.iter().map(|unit| numbers(unit)).collect()
+    }
+
+    /// `unit_of` has an entry for each of the `requests` before `later`.
+    fn predecessors(self, later: &Profile, requests: &[Waiting<'_>], unit_of: &[Option<usize>]) -> Predecessors {
+        let mut common = None;
+        for (earlier, unit) in requests.iter().zip(unit_of).rev() {
+            if !self.follows(earlier.profile, later) {
+                continue;
+            }
+            if unit.is_none() || common.is_some() && common != *unit {
+                return Predecessors::Elsewhere;
+            }
+            common = *unit;
+        }
+        common.map_or(Predecessors::None, Predecessors::InUnit)
+    }
+
+    /// Whether `later` must take effect after `earlier`.
+    fn follows(self, earlier: &Profile, later: &Profile) -> bool {
+        let is_ordered = self.order != PipelineOrder::None;
+        earlier.class.followers(self.order).contains(later.class)
+            || earlier.publishes && later.publishes
+            || is_ordered && earlier.span.place().is_some() && earlier.span.place() == later.span.place()
+            || earlier.keys.iter().any(|key| later.keys.contains(key))
+    }
+
+    fn may_join(self, request: &Waiting<'_>, unit: &[Waiting<'_>]) -> bool {
+        let first = &unit[0];
+        let profile = request.profile;
+        // A chain judges each condition in its turn.
+        let is_chain = matches!(profile.span, Span::Chained(_));
+        profile.span == first.profile.span
+            && profile.demand() <= first.profile.demand()
+            && unit.len() < self.unit_max(first).min(self.unit_max(request))
+            && (is_chain || !depends_on_any(profile, unit))
+    }
+
+    /// How many requests a unit with `request` may have.
+    fn unit_max(self, request: &Waiting<'_>) -> usize {
+        let by_span = match request.profile.span {
+            Span::Native(_) | Span::Snapshot(_) if request.profile.has_conditions() => 1,
+            Span::Chained(_) | Span::Serving(_) | Span::Native(_) | Span::Published => usize::MAX,
+            Span::Snapshot(_) | Span::Transaction(_) if self.is_strict => self.group_max,
+            Span::Snapshot(_) | Span::Transaction(_) | Span::Computed | Span::Scattered => 1,
+        };
+        by_span.min(request.unit_max.unwrap_or(usize::MAX))
     }
 }
 
-/// For each request of a group, the number of one that stands for all that common keys connect with it. Also whether it is *staged*:
-/// one of these needs a transaction.
-pub(super) fn components(group: &[&Profile]) -> (Vec<usize>, Vec<bool>) {
-    let (mut parents, mut users) = (Vec::from_iter(0..group.len()), HashMap::<u64, usize>::default());
-    let root = |parents: &[usize], mut at: usize| {
-        while parents[at] != at {
-            at = parents[at];
-        }
-        at
-    };
-    for (number, profile) in group.iter().enumerate() {
-        for key in &profile.keys {
-            let (own, other) = (root(&parents, number), root(&parents, *users.entry(*key).or_insert(number)));
-            parents[own.max(other)] = own.min(other);
-        }
+/// Whether a group has a way to run a request in a component with these `contents`: in its transaction, or in chains.
+fn can_run_held(profile: &Profile, contents: Contents) -> bool {
+    match profile.span {
+        Span::Serving(_) | Span::Computed | Span::Published => false,
+        // Records would keep the values of a read, which has nothing to recover. A script could hold up the commit.
+        _ if contents.contains(Contents::TRANSACTION) => !contents.intersects(Contents::READ | Contents::SCRIPT),
+        Span::Chained(_) | Span::Scattered => true,
+        Span::Snapshot(_) => !profile.has_conditions(),
+        Span::Native(_) | Span::Transaction(_) => false,
     }
-    let (roots, mut is_staged) = (Vec::from_iter((0..group.len()).map(|number| root(&parents, number))), vec![false; group.len()]);
-    for (profile, root) in group.iter().zip(&roots) {
-        is_staged[*root] |=
-            !profile.checked.is_empty() || matches!(profile.span, Span::Native(_) | Span::Transaction(_) | Span::Computed(_));
-    }
-    roots.iter().map(|root| (*root, is_staged[*root])).unzip()
+}
+
+fn depends_on_any(profile: &Profile, earlier: &[Waiting<'_>]) -> bool {
+    profile.has_conditions() && earlier.iter().any(|request| profile.depends_on(request.profile))
+}
+
+fn numbers(requests: &[Waiting<'_>]) -> Vec<usize> {
+    requests.iter().map(|request| request.number).collect()
 }
 
 /// A held group takes its locks, runs, and releases them.
-const HELD_TRIPS: usize = 3;
-
-/// The same with a computation in between.
-const COMPUTED_TRIPS: usize = 7;
+const HELD_ROUND_TRIPS: usize = 3;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::route::Place;
+    use crate::session::order::Class;
     use crate::topology::ShardId;
 
     /// Each word is a request: a letter for its kind, a digit for its shard, and a letter for its key.
@@ -245,24 +215,24 @@ mod tests {
                 b'W' => (Class::WRITE, chained),
                 b'P' => (Class::PUSH, chained),
                 b'S' => (Class::ATOMIC, chained),
-                b'C' => (Class::ATOMIC, Span::Computed(shard.into())),
+                b'T' => (Class::ATOMIC, Span::Transaction(shard.into())),
                 _ => (Class::MESSAGE, Span::Published),
             };
-            let keys = (kind != b'M').then_some(u64::from(key)).into_iter().collect();
             Profile {
                 class,
-                keys,
-                written: SmallVec::new(),
-                checked: Vec::new(),
                 span,
+                keys: (kind != b'M').then_some(u64::from(key)).into_iter().collect(),
+                used: smallvec::SmallVec::new(),
+                checked: Vec::new(),
+                writes: kind != b'R',
+                is_script: kind == b'S',
                 publishes: kind == b'M',
                 is_confined: true,
-                may_copy: kind != b'R',
             }
         };
         let profiles = Vec::from_iter(words.split(' ').map(profile));
-        let requests = Vec::from_iter(profiles.iter().enumerate().map(|(number, profile)| Waiting { number, profile, is_running: false }));
-        Planner { order, is_strict: true, group_max: 64 }.next(&requests, may_lock)
+        let requests = profiles.iter().enumerate().map(|(number, profile)| Waiting { number, profile, is_running: false, unit_max: None });
+        Planner { order, is_strict: true, group_max: 64 }.next(&Vec::from_iter(requests), may_lock)
     }
 
     fn free(units: &[&[usize]]) -> Round {
@@ -273,17 +243,28 @@ mod tests {
     fn locks_are_taken_only_where_waiting_would_cost_more() {
         for (order, words, expected) in [
             (PipelineOrder::Transactions, "S0a S0b R0c S0a W0d", free(&[&[0, 1, 2, 3, 4]])),
-            (PipelineOrder::Transactions, "S0a R1b R2c W1d", free(&[&[0]])),
+            (PipelineOrder::Transactions, "S0a R1b W2c R1d", free(&[&[0]])),
             (PipelineOrder::Transactions, "W1a P0q W2b P0q W1c M0- P0q", free(&[&[0, 4], &[2]])),
             (PipelineOrder::Transactions, "S0a S1b M0- S2c S0d", Round::Held(vec![0, 1, 3, 4])),
             (PipelineOrder::Transactions, "M0- S0a S1b S2c S0d", free(&[&[0]])),
-            (PipelineOrder::Transactions, "C0a S1b C1c", Round::Held(vec![0, 1, 2])),
-            (PipelineOrder::Transactions, "C0a C1b R0c R0a", Round::Held(vec![0, 1, 2])),
+            (PipelineOrder::Transactions, "T0a S1b T1c", Round::Held(vec![0, 1, 2])),
             (PipelineOrder::All, "W0a R1b W2c R0d", Round::Held(vec![0, 1, 2, 3])),
-            (PipelineOrder::None, "C0a C1b C0c", free(&[&[0, 2], &[1]])),
-            (PipelineOrder::None, "S0a S1b S0c R0a M0- C0b", free(&[&[0, 3], &[1], &[2], &[4]])),
+            (PipelineOrder::None, "T0a T1b T0c", free(&[&[0, 2], &[1]])),
+            (PipelineOrder::None, "S0a S1b S0c R0a M0- T0b", free(&[&[0, 3], &[1], &[2], &[4]])),
         ] {
             assert_eq!(plan(order, words, |_| true), expected, "{words}");
+        }
+    }
+
+    #[test]
+    fn no_request_is_tied_to_what_it_does_not_need() {
+        for (words, expected) in [
+            ("R0a R0b S0c", free(&[&[0, 1]])),
+            ("S0a T0b T1c", free(&[&[0]])),
+            ("T0a T1b W0a R0c R0a", Round::Held(vec![0, 1, 2, 3])),
+            ("T0a T1b S0c T0c", Round::Held(vec![0, 1, 2])),
+        ] {
+            assert_eq!(plan(PipelineOrder::Transactions, words, |_| true), expected, "{words}");
         }
     }
 

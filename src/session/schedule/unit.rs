@@ -7,7 +7,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use super::job::{Job, Stage};
-use super::plan::Span;
+use super::profile::Span;
 use super::share::Share;
 use crate::clients::budget::Claim;
 use crate::metrics::Counter;
@@ -16,7 +16,7 @@ use crate::session::executor::Executor;
 use crate::session::paused::or_detour;
 use crate::session::rescue;
 use crate::session::script::chain::{Chained, Ran};
-use crate::txn::chain::{self, ChainKind, Form, Link};
+use crate::txn::chain::{self, ChainKind, Form};
 use crate::txn::{ExecError, Executed};
 use crate::upstream::reply_room::{self, ReplyRoom as _};
 
@@ -30,9 +30,9 @@ pub(super) struct Unit<'a> {
 }
 
 impl<'a> Unit<'a> {
-    /// If it `may_drop` reads half way, they get less memory.
-    pub(super) fn new(executor: &'a Executor, jobs: &'a [Rc<Job>], claim: &Rc<Claim>, may_drop: bool) -> Self {
-        let reads_max = (may_drop && !jobs.iter().any(|job| job.writes)).then_some(READ_BYTES_MAX * jobs.len());
+    /// Reads get less memory, because they can be dropped half way.
+    pub(super) fn new(executor: &'a Executor, jobs: &'a [Rc<Job>], claim: &Rc<Claim>) -> Self {
+        let reads_max = jobs.iter().all(|job| !job.profile.writes).then_some(READ_BYTES_MAX * jobs.len());
         Self { executor, jobs, share: Share::new(claim, reads_max), has_unmet: Cell::new(false) }
     }
 
@@ -60,22 +60,65 @@ impl<'a> Unit<'a> {
 
     /// Runs jobs of one span.
     pub(super) async fn run(&self) {
+        let context = &self.executor.context;
+        let is_shared = self.jobs.len() > 1;
+        let needs_replicas =
+            context.config.transactions.wait.is_required() && self.jobs.iter().any(|job| job.is_exec && job.profile.writes);
         match self.jobs[0].profile.span {
             Span::Published => Box::pin(self.publish()).await,
-            Span::Computed(_) => Box::pin(self.compute()).await,
+            Span::Computed => Box::pin(self.compute()).await,
             _ if self.jobs.iter().any(|job| job.call.is_some()) => Box::pin(self.chain()).await,
+            Span::Chained(_) if is_shared && self.jobs.iter().any(|job| job.needs_own_step()) => Box::pin(self.chain()).await,
+            // Together, each job would wait for the locks of all.
+            Span::Chained(_) | Span::Native(_) if is_shared && !needs_replicas && self.is_well() => self.try_once().await,
             span => {
-                let replies = self.executor.context.writing(&mut { self.jobs }, async |_| self.commands(span).await).await;
+                let replies = context.writing(&mut { self.jobs }, async |_| self.commands(span).await).await;
                 self.conclude(replies);
             }
         }
     }
 
-    /// Runs plain commands of one participant, unless they would have to wait.
+    /// Runs plain commands of one participant, unless they would have to wait. Then they go on in smaller units.
     pub(super) async fn try_once(&self) {
         let Executor { context, proto, .. } = self.executor;
         let commands = Vec::from_iter(self.jobs.iter().flat_map(|job| job.commands()).cloned());
-        self.conclude(context.writing(&mut { self.jobs }, async |_| Box::pin(context.engine.try_batch(&commands, *proto)).await).await);
+        match context.writing(&mut { self.jobs }, async |_| Box::pin(context.engine.try_batch(&commands, *proto)).await).await {
+            Ok(replies) if self.may_hide_refusal(&replies) => set_apart(self.jobs),
+            Ok(replies) => {
+                let mut replies = replies.into_iter();
+                for job in self.jobs {
+                    job.conclude(Ok(replies.by_ref().take(job.commands().count()).collect()), context);
+                }
+            }
+            // All need this shard, so they wait for it together.
+            Err(ExecError::LockWait) if !self.is_well() => {}
+            Err(ExecError::LockWait) => {
+                for job in self.jobs {
+                    job.unit_max.set(Some(self.jobs.len().div_ceil(4)));
+                }
+            }
+            Err(error) => self.fail(self.jobs, &error),
+        }
+    }
+
+    /// Runs reads as one snapshot, unless that would need locks.
+    pub(super) async fn try_snapshot(&self) {
+        let reads = Vec::from_iter(self.jobs.iter().flat_map(|job| job.commands()).cloned());
+        match self.executor.context.engine.snapshots.try_read(reads, self.executor.proto).await.transpose() {
+            Some(Ok(replies)) if self.may_hide_refusal(&replies) => {}
+            Some(replies) => self.conclude(replies),
+            None => {}
+        }
+    }
+
+    /// Reads may run without MULTI. With it, a server might have refused to queue one that has failed, and discarded its transaction.
+    fn may_hide_refusal(&self, replies: &[Bytes]) -> bool {
+        self.share.is_for_reads() && self.jobs.iter().any(|job| job.is_exec) && replies.iter().any(|reply| reply.starts_with(b"-"))
+    }
+
+    /// Whether the shards of its span are healthy.
+    fn is_well(&self) -> bool {
+        self.jobs[0].places().all(|place| self.executor.context.engine.shards.is_well(place.shard))
     }
 
     async fn commands(&self, span: Span) -> Result<Vec<Bytes>, ExecError> {
@@ -100,7 +143,7 @@ impl<'a> Unit<'a> {
 
     async fn compute(&self) {
         let Executor { context, proto, caller, .. } = self.executor;
-        let commands = self.jobs.iter().flat_map(|job| job.spread()).collect();
+        let commands = self.jobs[0].elements.iter().flat_map(|element| element.spread()).collect();
         self.conclude(replies_of(context.compute(commands, &mut None, *proto, caller.clone()).await));
     }
 
@@ -113,14 +156,10 @@ impl<'a> Unit<'a> {
     /// Sends one chain. The jobs that it does not reach wait again.
     async fn chain(&self) {
         let Executor { context, caller, .. } = self.executor;
-        let chained = self.jobs.iter().map(|job| match &job.call {
-            Some(call) => Chained::Script(call),
-            None => Chained::Commands(Link::of_commands(job.commands().cloned().collect())),
-        });
-        let mut chained = Vec::from_iter(chained);
+        let mut chained = Vec::from_iter(self.jobs.iter().map(|job| job.link_of(job.commands().cloned().collect())));
         chained.truncate(chain::reach(chained.iter().map(Chained::link)));
         let mut sent = &self.jobs[..chained.len()];
-        let Ran { replies, messages, strayed } =
+        let Ran { results, messages, strayed } =
             match context.writing(&mut sent, async |_| self.executor.advance(&chained, ChainKind::Pipeline, Form::Digest).await).await {
                 Ok(ran) => ran,
                 // No chain runs on a full server, but the script alone may.
@@ -128,17 +167,16 @@ impl<'a> Unit<'a> {
                 Err(error) => return self.fail(sent, &error),
             };
         context.pass_on(messages.concat(), caller.as_deref()).await;
-        let next = sent.get(replies.len());
-        for (job, replies) in sent.iter().zip(replies) {
-            counter(job).into_iter().for_each(|counter| context.counts.count(counter));
-            job.answer(&mut replies.into_iter());
+        let next = sent.get(results.len());
+        for (job, result) in sent.iter().zip(results) {
+            job.conclude(result.map_err(ExecError::Unmet), context);
         }
         if let Some((job, strayed)) = next.zip(strayed) {
             self.deliver(job, Box::pin(self.executor.run_again(strayed)).await);
         }
     }
 
-    pub(super) fn deliver(&self, job: &Job, result: Result<Bytes, ExecError>) {
+    fn deliver(&self, job: &Job, result: Result<Bytes, ExecError>) {
         match result {
             Ok(reply) => job.answer(&mut [reply].into_iter()),
             Err(error) => job.fail(&error, &self.executor.context.upstreams),
@@ -146,7 +184,7 @@ impl<'a> Unit<'a> {
     }
 
     /// Gives each job its share of the `replies` to all commands.
-    pub(super) fn conclude(&self, replies: Result<Vec<Bytes>, ExecError>) {
+    fn conclude(&self, replies: Result<Vec<Bytes>, ExecError>) {
         match replies {
             Ok(replies) => {
                 let mut replies = replies.into_iter();
@@ -163,8 +201,14 @@ impl<'a> Unit<'a> {
         let is_outage = matches!(error, ExecError::Unreachable) || matches!(error, ExecError::Refused(text) if rescue::is_unsent(text));
         let is_ill = |job: &Job| is_outage && job.places().any(|place| !context.engine.shards.is_well(place.shard));
         let is_final = may_be_applied(error) || jobs.len() == 1 && (!self.share.was_refused() || jobs[0].profile.span == Span::Scattered);
-        for job in jobs {
-            if is_final || is_ill(job) || job.was_killed.get() {
+        let last_write = jobs.iter().rposition(|job| job.profile.writes);
+        for (number, job) in jobs.iter().enumerate() {
+            if may_be_applied(error) && last_write.is_some() && !job.profile.writes {
+                // A read goes again, unless it could then see a later write.
+                if Some(number) < last_write {
+                    job.fail(&ExecError::Unreachable, &context.upstreams);
+                }
+            } else if is_final || is_ill(job) {
                 job.fail(error, &context.upstreams);
             } else {
                 job.stage.set(Stage::Apart);
@@ -188,7 +232,7 @@ pub(super) fn set_apart(jobs: &[Rc<Job>]) {
 }
 
 /// The counter of committed transactions that `job` would raise if it ran alone.
-pub(super) fn counter(job: &Job) -> Option<Counter> {
+fn counter(job: &Job) -> Option<Counter> {
     match job.profile.span {
         Span::Transaction(_) => Some(Counter::TwoPhaseCommitted),
         Span::Chained(_) | Span::Native(_) if job.is_exec => Some(Counter::OnePhaseCommitted),
@@ -196,7 +240,7 @@ pub(super) fn counter(job: &Job) -> Option<Counter> {
     }
 }
 
-pub(super) fn replies_of(executed: Result<Executed, ExecError>) -> Result<Vec<Bytes>, ExecError> {
+fn replies_of(executed: Result<Executed, ExecError>) -> Result<Vec<Bytes>, ExecError> {
     match executed? {
         Executed::Replies(replies) => Ok(replies),
         // Nothing is watched.

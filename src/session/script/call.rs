@@ -41,11 +41,9 @@ pub(in crate::session) struct ScriptCall {
     hidden: usize,
     token: Token,
     pub(in crate::session) link: Link,
-    /// It will keep to its keys and their groups.
+    /// It will keep to its keys and their groups, and leaves its messages to weft.
     pub(in crate::session) is_confined: bool,
     pub(in crate::session) publishes: bool,
-    /// It can share a computation with others, and its keys are not known to be too large for that.
-    pub(in crate::session) may_copy: bool,
 }
 
 /// What the sandbox has to know of a run; see [`Setting`].
@@ -197,10 +195,11 @@ impl ScriptCall {
         if writes && !is_confined && !context.scripts.may_need_sandbox() {
             command.reach = Reach::All;
         }
-        let publishes = notes.is_some() && may_publish(text, &routed.request);
-        let may_copy = chained.is_simple && !publishes && script.sandbox.as_ref().is_none_or(|sandbox| !sandbox.is_costly_on_copies());
+        let publishes = may_publish(text, &routed.request);
+        // Without notes its server publishes at once, which no lock can hide.
+        let is_confined = is_confined && (!publishes || notes.is_some() || context.scripts.may_need_sandbox());
         let link = Link::of_script(Arc::clone(&chained.guarded), command, notes, writes);
-        Ok(Self { script, routed, hidden, token, link, is_confined, publishes, may_copy })
+        Ok(Self { script, routed, hidden, token, link, is_confined, publishes })
     }
 
     /// The commands of its link without the guard, in a form that any proxy can run on any server.

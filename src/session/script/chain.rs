@@ -8,7 +8,7 @@ use super::call::{Outcome, ScriptCall, Strayed, is_by_text, renamed};
 use crate::resp::error_reply;
 use crate::session::executor::Executor;
 use crate::txn::ExecError;
-use crate::txn::chain::{ChainKind, ChainTerms, Form, Link};
+use crate::txn::chain::{ChainKind, ChainTerms, Form, Link, LinkResult};
 
 /// A link of a chain, with what it takes to read its replies.
 pub(in crate::session) enum Chained<'a> {
@@ -20,7 +20,7 @@ pub(in crate::session) enum Chained<'a> {
 #[derive(Default)]
 pub(in crate::session) struct Ran {
     /// The client's replies, for each link.
-    pub(in crate::session) replies: Vec<Vec<Bytes>>,
+    pub(in crate::session) results: Vec<LinkResult>,
     /// What each link has published.
     pub(in crate::session) messages: Vec<Vec<[Bytes; 3]>>,
     /// The script behind them, if it needs other keys.
@@ -44,8 +44,8 @@ impl Chained<'_> {
 }
 
 impl Ran {
-    fn push(&mut self, replies: Vec<Bytes>, messages: Vec<[Bytes; 3]>) {
-        self.replies.push(replies);
+    fn push(&mut self, result: LinkResult, messages: Vec<[Bytes; 3]>) {
+        self.results.push(result);
         self.messages.push(messages);
     }
 }
@@ -57,14 +57,17 @@ impl Executor {
         let all = self.send_chain(chain, kind, form).await?;
         let mut ran = Ran::default();
         if all.is_empty() {
-            ran.push(vec![format!("-{}\r\n", error_reply::NOSCRIPT).into()], Vec::new());
+            ran.push(Ok(vec![format!("-{}\r\n", error_reply::NOSCRIPT).into()]), Vec::new());
         }
-        for (link, replies) in chain.iter().zip(all) {
-            match link.call().map(|call| call.read(self, &replies, begun)) {
-                None => ran.push(replies, Vec::new()),
-                Some(Outcome::Answered(answer)) => ran.push(vec![answer.reply], answer.messages),
+        for (link, result) in chain.iter().zip(all) {
+            let Some((call, replies)) = link.call().zip(result.as_ref().ok()) else {
+                ran.push(result, Vec::new());
+                continue;
+            };
+            match call.read(self, replies, begun) {
+                Outcome::Answered(answer) => ran.push(Ok(vec![answer.reply]), answer.messages),
                 // It has passed no baton, so only reads have run behind it.
-                Some(Outcome::Strayed(strayed)) => return Ok(Ran { strayed: Some(strayed), ..ran }),
+                Outcome::Strayed(strayed) => return Ok(Ran { strayed: Some(strayed), ..ran }),
             }
         }
         Ok(ran)
@@ -72,7 +75,7 @@ impl Executor {
 
     /// Sends `chain` until its first link has run. Returns the shard's replies for each link that has, or none if a client has flushed a
     /// script that is needed for that.
-    pub(super) async fn send_chain(&self, chain: &[Chained<'_>], kind: ChainKind, form: Form) -> Result<Vec<Vec<Bytes>>, ExecError> {
+    pub(super) async fn send_chain(&self, chain: &[Chained<'_>], kind: ChainKind, form: Form) -> Result<Vec<LinkResult>, ExecError> {
         let context = &self.context;
         let running = &context.scripts.running;
         let links = Vec::from_iter(chain.iter().map(Chained::link));

@@ -53,7 +53,7 @@ impl Member {
 
     fn chained(&self) -> Chained<'_> {
         match self {
-            Self::Plain(command) => Chained::Commands(Link::of_commands(vec![command.clone()])),
+            Self::Plain(command) => Chained::Commands(Link::of_commands(vec![command.clone()], Vec::new())),
             Self::Script(call) => Chained::Script(call),
         }
     }
@@ -128,7 +128,7 @@ impl Executor {
             match self.send_chain(&chain, ChainKind::Transaction, Form::Digest).await {
                 Ok(replies) if !replies.is_empty() => {
                     context.counts.count(Counter::OnePhaseCommitted);
-                    return Ok(Executed::Replies(replies.concat()));
+                    return Ok(Executed::Replies(replies.into_iter().flatten().flatten().collect()));
                 }
                 // Nothing has run, and the server decides about the commands as the client has sent them.
                 Ok(_) | Err(ExecError::Refused(_)) => {}

@@ -6,13 +6,14 @@
 -- - `awaited`, `passed`: the baton's value before and after this link.
 -- - `db`: the baton's database, if the script may select another one.
 -- - `is_probe`: the call only shows that the script could run.
+-- - `may_end`: the chain may end behind this link. It does if the link takes over 10 ms, or its reply has over 256 KiB.
 -- MONITOR hides calls that are spelt like these.
 -- luacheck: globals KEYS ARGV
 return (function(script)
   local call, keys, args, baton = redis.pcall, KEYS, ARGV, nil
   -- A call without arguments only brings the text.
   if #args == 0 then return end
-  local token, _, locks, holder, awaited, passed, db, is_probe = cmsgpack.unpack(args[#args])
+  local token, _, locks, holder, awaited, passed, db, is_probe, may_end = cmsgpack.unpack(args[#args])
   args[#args] = nil
   if holder ~= nil then
     baton, keys[#keys] = keys[#keys], nil
@@ -30,6 +31,17 @@ return (function(script)
   end
   if is_probe then return call('sET', baton, passed) end
 
+  local clock, begun
+  if may_end then
+    -- Since Redis 7.2, TIME stands still during a script. Since 7.4 there is `os.clock`.
+    local system = rawget(_G, 'os')
+    clock = system and system.clock or function()
+      local time = call('tIME')
+      return time[1] and time[1] + time[2] / 1e6 or 0
+    end
+    begun = clock()
+  end
+
   local reply = script()
   local failure = type(reply) == 'table' and rawget(reply, 'err')
   if type(failure) == 'string' then
@@ -39,6 +51,19 @@ return (function(script)
       if count > 0 then return { err = marked } end
     end
   elseif passed then
+    if may_end then
+      -- Each element counts, so this also ends in a table that contains itself.
+      local function room_after(value, room)
+        if type(value) == 'string' then return room - #value end
+        if type(value) ~= 'table' then return room end
+        for key, element in next, value do
+          if room < 0 then break end
+          room = room_after(element, room_after(key, room - 32))
+        end
+        return room
+      end
+      if clock() - begun > 0.01 or room_after(reply, 262144) < 0 then return reply end
+    end
     -- The baton is written last: after its first write, a script cannot be killed, and a full server lets it write more.
     if db then call('sELECT', db) end
     call('sET', baton, passed)

@@ -3,10 +3,11 @@
 use bytes::Bytes;
 
 use super::guarded::Stop;
-use super::{Guarded, Link};
+use super::{ChainKind, ChainTerms, Form, Guarded, Link, LinkResult, needs_own_step};
 use crate::affinity::Affinity;
-use crate::resp::Proto;
 use crate::route::Routed;
+use crate::txn::protocol::condition::RevivalLimits;
+use crate::txn::protocol::part::Part;
 use crate::txn::protocol::path::is_redirect;
 use crate::txn::protocol::{Batch, Participant, Refused, denial, guarded, part};
 
@@ -20,27 +21,47 @@ pub(super) struct Step<'a> {
 pub(super) enum Work<'a> {
     /// Plain reads. They run in any case, and a check behind them tells whether they count.
     Reads,
-    /// Plain commands with a write among them, in a script of weft's.
-    Writes(&'a Guarded),
+    /// Plain commands with a write among them. The first ones run `in_lua`, in a `script` of weft's. The rest are reads whose replies
+    /// would not survive that. They run in any case, and count if the script has run.
+    Writes { script: &'a Guarded, in_lua: usize },
     /// A client's script, and perhaps the command that fetches its notes.
     Script(&'a Guarded),
 }
 
 impl<'a> Step<'a> {
     /// Divides `links` into as few steps as possible.
-    pub(super) fn divide(links: &'a [&'a Link], at: &Participant, affinity: &Affinity, proto: Proto) -> Vec<Self> {
-        let can_join = |link: &Link| link.script.is_none() && link.commands.iter().all(|command| part::reply_survives_lua(command, proto));
-        let mut steps = Vec::new();
-        for links in links.chunk_by(|one, next| can_join(one) && can_join(next)) {
-            let batch = part::batch(at.clone(), affinity, links.iter().flat_map(|link| &link.commands), &[], proto);
-            let work = match &links[0].script {
-                Some(script) => Work::Script(script),
-                None if links.iter().any(|link| link.writes) => Work::Writes(Guarded::of_commands(&batch)),
-                None => Work::Reads,
-            };
-            steps.push(Self { links, batch, work });
-        }
-        steps
+    pub(super) fn divide(links: &'a [&'a Link], at: &Participant, affinity: &Affinity, terms: ChainTerms) -> Vec<Self> {
+        let can_join = |link: &Link| {
+            link.script.is_none()
+                && link.commands.iter().all(|command| part::reply_survives_lua(command, terms.proto))
+                && (terms.kind == ChainKind::Transaction || !needs_own_step(link.commands.iter(), &link.conditions))
+        };
+        // A chain waits for the locks of its first step, and no request should wait for those of later ones.
+        let (first, rest) = links.split_at(usize::from(terms.kind == ChainKind::Pipeline));
+        let steps = first.chunks(1).chain(rest.chunk_by(|one, next| can_join(one) && can_join(next)));
+        steps.map(|links| Self::of(links, at.clone(), affinity, terms)).collect()
+    }
+
+    fn of(links: &'a [&'a Link], at: Participant, affinity: &Affinity, terms: ChainTerms) -> Self {
+        let commands = || links.iter().flat_map(|link| &link.commands);
+        let conditions = &links[0].conditions;
+        let batch = if conditions.is_empty() {
+            part::batch(at, affinity, commands(), &[], terms.proto)
+        } else {
+            let part = Part { commands: commands().cloned().enumerate().collect(), watched: Vec::new(), conditions: conditions.clone() };
+            part.batch(at, affinity, terms.proto, RevivalLimits::default)
+        };
+        let work = match &links[0].script {
+            Some(script) => Work::Script(script),
+            None if links.iter().any(|link| link.writes) => {
+                // Without MULTI, only the script can keep the writes from running when the server refuses a read.
+                let is_all_in_lua = terms.form == Form::Bare || !conditions.is_empty();
+                let in_lua = commands().take_while(|command| is_all_in_lua || part::reply_survives_lua(command, terms.proto)).count();
+                Work::Writes { script: Guarded::of_commands(&batch), in_lua }
+            }
+            None => Work::Reads,
+        };
+        Self { links, batch, work }
     }
 
     pub(super) fn commands(&self) -> impl Iterator<Item = &'a Routed> + use<'a> {
@@ -54,7 +75,7 @@ impl<'a> Step<'a> {
     pub(super) fn script(&self) -> Option<&'a Guarded> {
         match self.work {
             Work::Reads => None,
-            Work::Writes(script) | Work::Script(script) => Some(script),
+            Work::Writes { script, .. } | Work::Script(script) => Some(script),
         }
     }
 
@@ -76,13 +97,18 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// The replies to its plain commands, from the `answer` of the script that has run them.
-    pub(super) fn read_writes(&self, answer: Bytes) -> Result<Vec<Bytes>, Stop> {
-        match guarded::answer(&answer, &self.batch.commands) {
-            Ok(guarded::Answer::Done(replies)) => Ok(replies),
+    /// The result of its plain commands, from the `answer` of the script and the replies to the `reads` behind that.
+    pub(super) fn read_writes(&self, answer: Bytes, reads: &[Bytes]) -> Result<LinkResult, Stop> {
+        let in_lua = self.batch.commands.len() - reads.len();
+        match guarded::answer(&answer, &self.batch.commands[..in_lua]) {
+            Ok(guarded::Answer::Done(mut replies)) => {
+                replies.extend_from_slice(reads);
+                Ok(Ok(replies))
+            }
+            Ok(guarded::Answer::Unmet(unmet)) => Ok(Err(unmet)),
             Err(refusal) if refusal.kind != Refused::Malformed => Err(Stop::Refused(answer)),
-            // The script was given neither locks nor conditions.
-            _ => Err(Stop::Unknown),
+            // The script was given no locks.
+            Ok(guarded::Answer::Locked(_)) | Err(_) => Err(Stop::Unknown),
         }
     }
 }

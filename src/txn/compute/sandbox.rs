@@ -173,8 +173,6 @@ pub struct SandboxedScript {
 pub enum Conduct {
     /// It needed only its keys and their groups.
     Kept = 1,
-    /// The same on copies that were too large to make for each call.
-    KeptToLargeKeys,
     /// It needed more.
     Strayed,
     /// It needed more, and has got it on copies.
@@ -185,11 +183,6 @@ impl SandboxedScript {
     /// Whether a transaction may run it where its groups are, although it cannot start again there.
     pub fn is_trusted(&self) -> bool {
         self.conduct.load(Ordering::Relaxed) > 0 && !self.has_strayed()
-    }
-
-    /// Whether it has needed large copies.
-    pub fn is_costly_on_copies(&self) -> bool {
-        self.conduct.load(Ordering::Relaxed) == Conduct::KeptToLargeKeys as u8
     }
 
     /// Notes what a run has shown.
@@ -417,15 +410,12 @@ pub(super) fn in_its_words(error: &Bytes, source: &Source, is_checked: bool) -> 
 /// The error that ends the whole transaction, with nothing of `commands` applied. There is one if a reply is a refusal with `token`, or
 /// says that a user has killed the script. A killed script must not start again, whatever has happened to its keys.
 pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], token: Token) -> Option<ExecError> {
-    commands.iter().zip(replies).filter(|(command, _)| command.is_script()).find_map(|(command, reply)| {
+    commands.iter().zip(replies).filter(|(command, _)| command.is_script()).find_map(|(_, reply)| {
         let text = |error: &[u8]| String::from_utf8_lossy(&error[1..]).trim_end().to_owned();
         match token.refusal(reply) {
             Some(Refusal { error, .. }) => Some(ExecError::Rejected(text(&error))),
             None if reply.first() != Some(&b'-') => None,
-            None => memmem::find(reply, error_reply::SCRIPT_KILLED).map(|_| {
-                command.was_killed.iter().for_each(|was_killed| was_killed.set(true));
-                ExecError::Rejected(text(reply))
-            }),
+            None => memmem::find(reply, error_reply::SCRIPT_KILLED).map(|_| ExecError::Rejected(text(reply))),
         }
     })
 }

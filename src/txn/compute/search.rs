@@ -27,8 +27,6 @@ pub struct Search {
     guessed: Option<Guessed>,
     /// The locks of the last round.
     pub(super) hold: Option<Hold>,
-    /// The commands have their place in an order by these locks, and must not run under later ones.
-    pub(super) is_bound: bool,
     /// The commands run only if these hold.
     pub(super) conditions: Vec<Condition>,
     pub(super) wants: Wants,
@@ -43,8 +41,6 @@ pub struct Search {
     pub(super) by_value: bool,
     /// The declared keys that scripts have used then, or at their first call.
     pub used: HashSet<Bytes>,
-    /// The size of the copies in the last run.
-    pub copied_bytes: usize,
     /// After [`ExecError::Undeclared`]: the index of each script that lacked something, and its notes.
     pub lacking: Vec<(usize, Notes)>,
 }
@@ -65,11 +61,6 @@ impl Search {
         Self { conditions, ..Self::default() }
     }
 
-    /// For commands that run under `hold`, or not at all.
-    pub fn under(hold: Hold) -> Self {
-        Self { hold: Some(hold), is_bound: true, ..Self::default() }
-    }
-
     /// Releases the locks of the last round.
     pub async fn release(&mut self) {
         if let Some(hold) = self.hold.take() {
@@ -79,7 +70,7 @@ impl Search {
 
     /// Whether even commands that only read take locks now. Values that change between snapshots may lead each run to other keys.
     pub(super) fn needs_locks(&self) -> bool {
-        self.runs >= 2 || self.is_bound || self.hold.is_some()
+        self.runs >= 2 || self.hold.is_some()
     }
 
     /// The result of the last run, if it has seen just what `items` hold.
@@ -99,7 +90,6 @@ impl Search {
     /// # Errors
     /// What its scripts lacked, or else the error with which one of them has ended the transaction.
     pub(super) fn judge(&mut self, commands: &[CrossShardCommand], items: &[Item], mut worked: Worked) -> Result<Worked, ExecError> {
-        self.copied_bytes = items.iter().map(Item::bytes).sum();
         let lacking = Vec::from_iter(worked.notes.iter().filter(|(_, notes)| notes.lacks_any()).map(|(at, notes)| (*at, notes.clone())));
         match worked.final_error.take() {
             error if lacking.is_empty() => return error.map_or(Ok(worked), Err),

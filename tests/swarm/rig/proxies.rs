@@ -227,6 +227,7 @@ const RETIRED_WAYS: &[&str] = &[
     "commit_plain",
     "short_life",
     "corking",
+    "computed_pipeline",
 ];
 
 /// `lock_wait_timeout_ms`, `patience_ms` and `reply_timeout_ms` of all wefts in `world`.
@@ -249,8 +250,7 @@ fn forced(world: &World, rng: &mut Rng) -> String {
 }
 
 /// The release does not start with these switches.
-const UNKNOWN_TO_RELEASE: &[&str] =
-    &["chains", "held_pipelines", "computed_pipelines", "repeats_together", "convoys", "turnstiles", "early_release", "proofs"];
+const UNKNOWN_TO_RELEASE: &[&str] = &["chains", "held_pipelines", "repeats_together", "convoys", "turnstiles", "early_release", "proofs"];
 
 const TINY_LIMITS: [(&str, u64); 9] = [
     ("transactions.queue_commands_max", 3),

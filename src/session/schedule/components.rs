@@ -1,0 +1,67 @@
+//! Which requests of a held group are connected by common keys: a union-find (pure).
+//!
+//! One hold must have all keys of a component. So a component with a write across participants commits as a whole.
+
+use foldhash::HashMap;
+
+use super::profile::{Profile, Span};
+
+/// The components of the requests so far, which are numbered in their order.
+#[derive(Default)]
+pub(super) struct Components {
+    nodes: Vec<Node>,
+    /// The first request with each key.
+    users: HashMap<u64, usize>,
+}
+
+struct Node {
+    parent: usize,
+    /// Valid at a root.
+    contents: Contents,
+}
+
+bitflags::bitflags! {
+    /// The kinds of requests in a component.
+    #[derive(Clone, Copy)]
+    pub(super) struct Contents: u8 {
+        /// A write across participants.
+        const TRANSACTION = 1;
+        const SCRIPT = 1 << 1;
+        const READ = 1 << 2;
+    }
+}
+
+impl Components {
+    /// Adds a request, and returns the contents of its component.
+    pub(super) fn add(&mut self, profile: &Profile) -> Contents {
+        let number = self.nodes.len();
+        let mut contents = Contents::empty();
+        contents.set(Contents::TRANSACTION, matches!(profile.span, Span::Transaction(_)));
+        contents.set(Contents::SCRIPT, profile.is_script);
+        contents.set(Contents::READ, !profile.writes);
+        self.nodes.push(Node { parent: number, contents });
+        for key in &profile.keys {
+            let user = *self.users.entry(*key).or_insert(number);
+            self.unite(self.root(user), self.root(number));
+        }
+        self.contents(number)
+    }
+
+    /// The first request of the component of the request `number`.
+    pub(super) fn root(&self, mut number: usize) -> usize {
+        while self.nodes[number].parent != number {
+            number = self.nodes[number].parent;
+        }
+        number
+    }
+
+    pub(super) fn contents(&self, number: usize) -> Contents {
+        self.nodes[self.root(number)].contents
+    }
+
+    fn unite(&mut self, one: usize, other: usize) {
+        let root = one.min(other);
+        self.nodes[root].contents = self.nodes[one].contents | self.nodes[other].contents;
+        self.nodes[one.max(other)].parent = root;
+    }
+}
