@@ -41,7 +41,8 @@ struct Twins<'a> {
 /// Plays and judges a round.
 pub(crate) fn play(stage: &Stage<'_>, rig: &mut Rig<'_>, tally: &mut Tally) -> Result<(), Finding> {
     let mut rng = stage.world.dice("fates", stage.round);
-    let hardship = HARDSHIPS[stage.round % HARDSHIPS.len()];
+    let first = stage.world.dice("first hardship", 0).usize(..2);
+    let hardship = HARDSHIPS[(first + stage.round) % HARDSHIPS.len()];
     // A search for a finding repeats rounds, and each must begin without keys.
     let prefix = format!("fate{}-", fastrand::u32(..));
     let tags_of = |role: &str| Vec::from_iter((0..SHARDS).map(|shard| rig.servers.shards.key_on(shard, &format!("{prefix}{role}"))));
@@ -192,7 +193,7 @@ impl<'a> Twins<'a> {
     }
 }
 
-/// Large replies come first, while weft has learnt nothing about sizes.
+/// A world begins with the first or the second. So large replies meet both a new weft and one that has seen only small ones.
 const HARDSHIPS: [Hardship; ROUNDS] =
     [Hardship::LargeReplies, Hardship::Frozen, Hardship::Full, Hardship::MissingRight, Hardship::WritesPaused];
 
