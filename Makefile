@@ -13,7 +13,7 @@ RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
 SCRIPTS := .ci/run $(wildcard deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/server/tls/*.sh fuzz/*.sh)
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
+.PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-advise bench-forecast bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
 
 help: ## Print this list
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -94,6 +94,18 @@ scale: ## Time and memory of large commands, long pipelines and many waiting cli
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench --bench compare -- scale $(ARGS)
 
+bench-advise: ## Hold the time and memory of `weft advise` for ten million lines against their limits
+	@deploy/need.sh cargo cc python3
+	cargo build --release --bin weft
+	@benches/advise/speed.py --weft $(TARGET_DIR)/release/weft $(ARGS)
+
+bench-forecast: ## Follow `weft advise` for five applications, and hold its forecast against a measurement; ARGS='--only bank' narrows it
+	@deploy/need.sh cargo cc redis-server redis-cli
+	@tests/setup.sh --servers
+	@tests/applications/setup.sh $(TARGET_DIR)/applications
+	cargo build --release --bin weft
+	@benches/advise/forecast.py --weft $(TARGET_DIR)/release/weft --packages $(TARGET_DIR)/applications $(ARGS)
+
 bench-idle: ## Hold what 200 idle wefts cost a shard against its limits; needs 6 GB, and ARGS='--only static-tls' a quarter
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench --bench compare -- idle $(ARGS)
@@ -152,7 +164,7 @@ lint: ## Check formatting, clippy, the documentation's links, the shell and Lua 
 	luacheck --quiet src/txn/protocol/lua src/txn/chain src/session/tracking $(patsubst %,src/txn/compute/sandbox/lua/%.lua,chance cursors globals meter notes options random undo*)
 	@$(MAKE) --silent $(RUFF) $(TARGET_DIR)/mypy/bin/mypy
 	$(RUFF) check
-	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/migrate examples
+	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/advise benches/migrate examples
 	@$(MAKE) --silent lua
 	@# A linked function stands inside its caller, so its lines are longer, and its names may shadow the caller's.
 	luacheck --quiet --no-max-line-length --no-redefined $(TARGET_DIR)/lua
