@@ -1,5 +1,6 @@
 //! The command line.
 
+mod advise;
 mod backup;
 mod check;
 mod help;
@@ -44,6 +45,9 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Tell from a server's traffic what sharding will cost, and how to make it cheaper. Writes nothing
+    #[command(after_help = help::ADVISE)]
+    Advise(advise::AdviseArgs),
     /// Validate a configuration, and print it with all defaults
     #[command(after_help = help::CHECK)]
     Check(check::CheckArgs),
@@ -115,6 +119,7 @@ impl Cli {
     pub fn run(self) -> anyhow::Result<()> {
         let Some(command) = self.command else { return self.serve() };
         match command {
+            Command::Advise(args) => args.run(),
             Command::Check(args) => args.run(),
             Command::Doctor(args) => args.run(),
             Command::Dev(args) => crate::dev::run(&args.into()),

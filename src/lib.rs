@@ -15,6 +15,7 @@
 //! | | [`doctor`] | what is wrong with the shards |
 //! | client side | [`session`] | one task for each client: order of replies, MULTI, commands that weft answers itself |
 //! | all clients | [`clients`] | what the sessions of all workers share: registry, users, memory budget, wait queues, scripts, slow log |
+//! | advice | [`advise`] (pure) | what sharding will cost some traffic, and which groups of keys cure that |
 //! | transactions | [`txn`] | the commit protocol: state machines (pure), scripts, locks, recovery |
 //! | Redis side | [`upstream`] | shared and leased connections of a worker |
 //! | routing | [`route`] (pure) | from keys to participants; merging the replies of several shards |
@@ -131,6 +132,7 @@
 //! | where does TLS begin? | `server/handshake.rs` for clients, [`transport`] for the shards |
 
 pub mod acl;
+pub mod advise;
 pub mod affinity;
 pub mod cli;
 pub mod clients;

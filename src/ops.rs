@@ -1,12 +1,14 @@
-//! The operator's commands that move data. Each is a process of its own, which talks to the shards and not to the proxies.
+//! The operator's commands that move data or watch it. Each is a process of its own, which needs no running proxy.
 
 pub mod backup;
 mod copier;
 mod declare_lost;
 mod fleet;
 mod job;
+mod listen;
 pub mod migrate;
 pub mod reshard;
 
 pub use copier::Reading;
 pub use declare_lost::declare_lost;
+pub use listen::listen;

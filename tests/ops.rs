@@ -1,5 +1,6 @@
 //! The operator's commands.
 
+mod advise;
 mod backup;
 mod copier;
 mod doctor;

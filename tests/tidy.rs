@@ -56,7 +56,9 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "threshold",
         ],
     ),
-    ("clients", &["txn", "upstream", "acl", "command", "route", "topology", "affinity", "resp", "config"]),
+    ("advise", &["command", "route", "topology", "affinity", "slot", "resp"]),
+    ("listen", &["advise", "transport", "node_addr", "resp", "config"]),
+    ("clients", &["advise", "txn", "upstream", "acl", "command", "route", "topology", "affinity", "resp", "config"]),
     (
         "session",
         &[
@@ -131,6 +133,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "cli",
         &[
+            "advise",
+            "listen",
             "backup",
             "declare_lost",
             "affinity",
@@ -163,6 +167,8 @@ const PURE: &[&str] = &[
     "src/resp/",
     "src/command.rs",
     "src/command/",
+    "src/advise.rs",
+    "src/advise/",
     "src/acl.rs",
     "src/acl/",
     "src/topology/slot_map.rs",

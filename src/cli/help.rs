@@ -25,6 +25,10 @@ pub(super) const WEFT: &str = "Examples:
   weft --upstream redis://127.0.0.1:6379 --admin 9380
   weft --config proxy.yaml";
 
+pub(super) const ADVISE: &str = "Examples:
+  weft advise --upstream redis://127.0.0.1:6379
+  weft advise --from monitor.log --shards 6 --cluster";
+
 pub(super) const CHECK: &str = "Examples:
   weft check --config proxy.yaml
   weft check --import nutcracker.yml > proxy.yaml";

@@ -1,12 +1,12 @@
 //! What the calls of each script have cost, for `WEFT SCRIPTS`, `/metrics` and the console, and which of its keys they have used.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::affinity::{Affinity, Rule};
+use crate::advise::ScriptCalls;
 use crate::resp::{ReplyWriter, Request};
 use crate::topology::Mode;
 use crate::txn::compute::{CrossShardCommand, Search};
@@ -26,16 +26,10 @@ pub(crate) struct Usage {
     pub(crate) time: Duration,
     /// See [`CrossShardCommand::used`].
     used: Option<u64>,
-    apart: Option<Apart>,
-}
-
-/// The keys of the last call that spanned participants.
-#[derive(Clone, Debug)]
-struct Apart {
-    /// Two of them that lie apart, cut.
-    keys: [Bytes; 2],
-    /// How many bytes at the beginning all of them share.
-    shared: usize,
+    /// Two keys that lay apart in the last spanning call, cut.
+    apart: Option<[Bytes; 2]>,
+    /// The latest spanning calls. A reader analyses them without the lock.
+    latest: Arc<ScriptCalls>,
 }
 
 impl Usages {
@@ -49,20 +43,18 @@ impl Usages {
         let names = || command.keys.iter().map(|(key, _)| command.request.arg(key.index as usize));
         let used = (0..64).zip(names()).filter(|(_, name)| search.used.contains(*name)).fold(0, |used, (position, _)| used | 1 << position);
         let other = command.keys.iter().position(|(_, place)| *place != command.keys[0].1).and_then(|other| names().nth(other));
-        let apart = names().next().zip(other).map(|(first, other)| {
-            let keys = [first, other].map(|name| Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]));
-            let shared = names().map(|name| name.iter().zip(&keys[0]).take_while(|(one, other)| one == other).count()).min();
-            Apart { shared: shared.unwrap_or(0), keys }
-        });
+        let cut = |name: &[u8]| Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]);
+        let apart = names().next().zip(other).map(|(first, other)| [cut(first), cut(other)]);
         self.update(&command.request, |usage| {
-            *usage = Usage {
-                calls: usage.calls + 1,
-                spanning: usage.spanning + u64::from(apart.is_some()),
-                runs: usage.runs + search.runs,
-                time: usage.time + time,
-                used: Some(usage.used.unwrap_or(0) | used),
-                apart: apart.or(usage.apart.take()),
-            };
+            usage.calls += 1;
+            usage.runs += search.runs;
+            usage.time += time;
+            usage.used = Some(usage.used.unwrap_or(0) | used);
+            if apart.is_some() {
+                usage.spanning += 1;
+                usage.apart = apart;
+                Arc::make_mut(&mut usage.latest).note(names(), command.keys.len().saturating_sub(command.hidden));
+            }
         });
     }
 
@@ -84,7 +76,7 @@ impl Usages {
     pub(crate) fn write(&self, reply: &mut ReplyWriter<'_>, mode: Mode, shows_keys: bool) {
         let scripts = self.costliest();
         reply.array(scripts.len());
-        for (name, Usage { calls, spanning, runs, time, apart, .. }) in scripts {
+        for (name, Usage { calls, spanning, runs, time, apart, latest, .. }) in scripts {
             let apart = apart.as_ref().filter(|_| shows_keys);
             reply.map(8);
             reply.bulk(b"script");
@@ -94,13 +86,17 @@ impl Usages {
                 reply.integer(number as i64);
             }
             reply.bulk(b"keys");
-            reply.array(apart.map_or(0, |apart| apart.keys.len()));
-            apart.iter().flat_map(|apart| &apart.keys).for_each(|key| reply.bulk(key));
-            let rule = apart.filter(|_| mode == Mode::Static).and_then(Apart::rule);
-            for (field, advice) in [("hash-tag", apart.and_then(Apart::tag)), ("affinity", rule)] {
+            reply.array(apart.map_or(0, |keys| keys.len()));
+            for key in apart.into_iter().flatten() {
+                reply.bulk(key);
+            }
+            let advice = apart.and_then(|_| latest.advice());
+            let tag = advice.as_ref().map(|advice| &advice.hash_tag);
+            let rule = advice.as_ref().filter(|_| mode == Mode::Static).and_then(|advice| advice.affinity.as_ref());
+            for (field, text) in [("hash-tag", tag), ("affinity", rule)] {
                 reply.bulk(field.as_bytes());
-                match advice {
-                    Some(advice) => reply.bulk(&advice),
+                match text {
+                    Some(text) => reply.bulk(text.as_bytes()),
                     None => reply.null(),
                 }
             }
@@ -121,30 +117,6 @@ impl Usages {
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Usage>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-impl Apart {
-    /// The shared beginning of the keys, up to its last separator.
-    fn beginning(&self) -> Option<&[u8]> {
-        let end = self.keys[0][..self.shared].iter().rposition(|byte| b":./|_-".contains(byte)).filter(|end| *end > 0)?;
-        Some(&self.keys[0][..=end]).filter(|beginning| !has_brace(beginning))
-    }
-
-    /// A hash tag for all keys: one that they have already, their beginning, or the first key itself, which may then keep its name.
-    fn tag(&self) -> Option<Vec<u8>> {
-        let own = self.keys.iter().find_map(|key| Affinity::default().group(key)).map(<[u8]>::to_vec);
-        let text = self.beginning().map_or(&self.keys[0][..], |beginning| &beginning[..beginning.len() - 1]);
-        own.or_else(|| (!text.is_empty() && !has_brace(text)).then(|| [b"{", text, b"}"].concat()))
-    }
-
-    fn rule(&self) -> Option<Vec<u8>> {
-        let rule = format!("{}*", std::str::from_utf8(self.beginning()?).ok()?);
-        rule.parse::<Rule>().ok().map(|_| rule.into_bytes())
-    }
-}
-
-fn has_brace(text: &[u8]) -> bool {
-    memchr::memchr2(b'{', b'}', text).is_some()
 }
 
 /// The digest of the script that `request` calls, or the name of its function.

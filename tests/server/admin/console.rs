@@ -191,7 +191,7 @@ fn scripts_are_counted_everywhere_and_their_keys_shown_to_who_may_read_all() {
         let shown = administered.overview("")["scripts"][0].clone();
         let expected = serde_json::json!({
             "script": digest, "calls": 2, "spanning-calls": 1, "runs": 2, "time-us": shown["time-us"].as_u64().filter(|time| *time > 0),
-            "keys": [a, b], "hash-tag": "{cart:7}", "affinity": (mode == Mode::Static).then_some("cart:7:*"),
+            "keys": [a, b], "hash-tag": "cart:{id}", "affinity": (mode == Mode::Static).then_some("cart:{id}:*"),
         });
         assert_eq!(shown, expected);
         assert_eq!(administered.metric(&format!("weft_script_spanning_calls_total{{script=\"{digest}\"}}")) as u64, 1);
@@ -200,7 +200,7 @@ fn scripts_are_counted_everywhere_and_their_keys_shown_to_who_may_read_all() {
             let reply = client.call("WEFT SCRIPTS");
             (reply.items().unwrap()[0].items().unwrap()[13].text(), administered.overview("")["scripts"].to_string().contains("cart"))
         };
-        assert_eq!(tag_after("-get"), (Some("{cart:7}".to_owned()), true));
+        assert_eq!(tag_after("-get"), (Some("cart:{id}".to_owned()), true));
         assert_eq!(tag_after("resetkeys ~other:*"), (None, false));
         client.must_ok("ACL SETUSER default -weft|scripts");
         assert_eq!(administered.overview("")["scripts"], Value::Null);

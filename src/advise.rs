@@ -1,0 +1,29 @@
+//! Foretells from the lines of MONITOR what sharding will cost, and finds the groups of keys that cure it.
+//!
+//! 1. [`Log`] cuts the input into lines, and `traffic` joins them to calls. It keeps a random sample, so memory is bounded.
+//! 2. `workload` numbers the keys of the sample, and `pattern` finds their IDs.
+//! 3. `forecast` places the keys by the proxy's own routing, and prices each call by the measurements in `cost`.
+//! 4. `grouping` proposes rules and tags. `cure` keeps those whose forecast is better, and that crowd no shard.
+//! 5. [`Report`] is the result, which `page` prints.
+//!
+//! Only names of commands and keys get past the first step, so no later one can show a value or a password. The same input always gives
+//! the same report.
+
+mod call;
+mod cost;
+mod cure;
+mod differences;
+mod forecast;
+mod grouping;
+mod line;
+mod log;
+mod page;
+mod pattern;
+mod report;
+mod script;
+mod traffic;
+mod workload;
+
+pub use log::{Log, LogError};
+pub use report::{Report, ReportError};
+pub use script::{ScriptAdvice, ScriptCalls};

@@ -1,0 +1,86 @@
+//! The arguments of `weft advise`, and its input.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, Read, Write as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use clap::{Args, value_parser};
+
+use super::{paths, print};
+use crate::advise::{Log, Report};
+use crate::config::{Sidecar, UPSTREAM_VARIABLE};
+use crate::topology::Mode;
+
+#[derive(Debug, Args)]
+pub(super) struct AdviseArgs {
+    /// The Redis or weft to listen to, as redis://host:6379 or rediss://user@host:6379. Its password comes from WEFT_UPSTREAM_PASSWORD
+    /// [env: WEFT_UPSTREAM]
+    #[arg(long, value_name = "URL", required = std::env::var_os(UPSTREAM_VARIABLE).is_none())]
+    upstream: Option<String>,
+    /// How long to listen; Ctrl-C ends it sooner
+    #[arg(long, default_value_t = 30, value_parser = value_parser!(u64).range(1..=86_400))]
+    seconds: u64,
+    /// Instead of listening, read what `redis-cli monitor` has saved. `-` is the standard input
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["upstream", "seconds"], value_parser = paths::local())]
+    from: Option<PathBuf>,
+    /// The number of shards to plan for [default: as the load needs, and at least 3]
+    #[arg(long, value_name = "COUNT", value_parser = value_parser!(u16).range(1..=1024))]
+    shards: Option<u16>,
+    /// Plan for a Redis Cluster instead of static shards
+    #[arg(long)]
+    cluster: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl AdviseArgs {
+    pub(super) fn run(self) -> Result<()> {
+        let report = match &self.from {
+            Some(path) if path.as_os_str() == "-" => self.read(std::io::stdin()).context("the standard input")?,
+            Some(path) => {
+                let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
+                self.read(file).with_context(|| path.display().to_string())?
+            }
+            None => self.listen()?,
+        };
+        print(&if self.json { serde_json::to_string_pretty(&report)? + "\n" } else { report.to_string() })
+    }
+
+    fn read(&self, input: impl Read) -> Result<Report> {
+        let mut input = BufReader::new(input);
+        let mut log = Log::default();
+        while let bytes @ [_, ..] = input.fill_buf()? {
+            let len = bytes.len();
+            log.read(bytes)?;
+            input.consume(len);
+        }
+        self.report(log)
+    }
+
+    fn listen(&self) -> Result<Report> {
+        let sidecar = Sidecar::read(self.upstream.as_slice(), &[], None)?;
+        let [server] = &sidecar.servers[..] else { return Err(sidecar.error("several servers", "name one Redis, or one weft").into()) };
+        let upstream = sidecar.config(false)?.upstream;
+        // A closed output has no reader to warn.
+        let _ = writeln!(
+            std::io::stderr(),
+            "MONITOR costs the server CPU time, and can halve the throughput of a busy one.\n\
+             Listening to {server} for {} s, and writing nothing. Ctrl-C ends it sooner.\n",
+            self.seconds
+        );
+        let mut log = Log::default();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let listening = crate::ops::listen(server, &upstream, Duration::from_secs(self.seconds), &mut log);
+        let early_end = runtime.block_on(listening).with_context(|| format!("cannot listen to {server}"))?;
+        let mut report = self.report(log).with_context(|| server.to_string())?;
+        report.notes.splice(..0, early_end.map(str::to_owned));
+        Ok(report)
+    }
+
+    fn report(&self, log: Log) -> Result<Report> {
+        Ok(log.report(if self.cluster { Mode::Cluster } else { Mode::Static }, self.shards)?)
+    }
+}
