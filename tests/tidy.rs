@@ -220,6 +220,9 @@ const ENGINE: &str = "src/txn/engine.rs";
 const CONNECTS: &[&str] = &["TcpStream::connect", "TcpSocket::", "Client::open"];
 const MAY_CONNECT: &[&str] = &["src/transport.rs", "src/dev/", "tests/", "benches/"];
 
+/// How host names are resolved.
+const LOOKUPS: &[&str] = &["lookup_host", "to_socket_addrs"];
+
 /// What pure files may not use.
 const IMPURE: &[&str] = &["tokio", "Instant", "SystemTime", "TcpStream", "std::fs", "std::thread", "std::env"];
 
@@ -260,6 +263,9 @@ fn check(path: &str, text: &str) -> Vec<String> {
             && CONNECTS.iter().any(|call| line.contains(call))
         {
             flaw(number, "a connection that TLS does not protect", "open it with `transport::dial`");
+        }
+        if path.starts_with("src/") && path != "src/transport/dns.rs" && LOOKUPS.iter().any(|call| line.contains(call)) {
+            flaw(number, "a lookup that depends on the name server", "ask `transport::dns`");
         }
         if let Some(inner) = path.strip_prefix("src/session/") {
             check_session_layers(inner, line, |problem, remedy| flaw(number, problem, remedy));

@@ -1,6 +1,6 @@
 //! Host names. This is the one place that resolves them, and the whole process shares its answers.
 //!
-//! **Guarantee:** once a name has had an answer, a slow or failing name server delays a caller by [`RENEWAL_WAIT`] at most, and fails none.
+//! **Guarantee:** once a name has had an answer, a slow or failing name server delays a caller by `RENEWAL_WAIT` at most, and fails none.
 //!
 //! **Not guaranteed:** that an address is current. The system's resolver tells no TTL, so each caller says how old an answer may be. Callers
 //! also check which server they have met.
