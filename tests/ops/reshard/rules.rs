@@ -222,6 +222,47 @@ fn each_side_of_a_migration_has_its_own_rules() {
 }
 
 #[test]
+fn keys_go_from_twemproxys_placement_to_rules_and_on_to_a_cluster() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let pool = shards.topology().replace("{shards:", "{distribution: ketama, shards:");
+    let weft = Weft::setup(&shards).before(&pool).start();
+    fill(&mut weft.client());
+    must_reshard(&weft, GROUP);
+    must_be_grouped(&shards, &weft);
+
+    let cluster = Shards::cluster(Flavor::Redis, 3);
+    let operator = Operator::of(&shards);
+    operator.must_fail(&format!("{} --affinity bullmq", to(&cluster)), "takes no `affinity` rules");
+    operator.must_run(&format!("{} --accept affinity --switch --hold-ms 5000", to(&cluster)));
+    let of_cluster = Weft::start(&cluster);
+    operator.must_run(BACK);
+    must_be_grouped(&shards, &of_cluster);
+    operator.must_run(SWITCH);
+    operator.must_run("migrate --finish");
+    for weft in [&weft, &of_cluster, &Weft::start(&cluster)] {
+        must_be_filled(&mut weft.client());
+    }
+}
+
+#[test]
+fn a_stalled_weft_never_writes_by_the_old_rules() {
+    let (shards, weft) = scene();
+    let mut stalled = Weft::start(&shards);
+    let mut client = stalled.client();
+    let key = shards.key_on((shards.shard_of("k") + 1) % 3, "k:n");
+    client.must_int(&format!("INCR {key}"), 1);
+    stalled.process().pause();
+    client.send(&format!("INCR {key}"));
+    assert!(must_reshard(&weft, GROUP).contains("does not answer; it is cut off"));
+    stalled.process().resume();
+    let reply = client.receive();
+    assert!(matches!(reply, Reply::Integer(2) | Reply::Error(_)), "{reply:?}");
+    eventually(PATIENCE, "it has the new layout", || stalled.process().log().contains("a new layout"));
+    client.must_bulk(&format!("GETDEL {key}"), if reply == Reply::Integer(2) { "2" } else { "1" });
+    must_be_grouped(&shards, &stalled);
+}
+
+#[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn versions_share_stored_rules_and_later_releases_refuse_changed_ones() {
     let shards = Shards::fixed(Flavor::Redis, 3);
