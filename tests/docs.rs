@@ -79,7 +79,8 @@ fn it_has_every_optimization() {
 fn its_command_lines_are_understood() {
     for (page, block) in blocks("sh") {
         for line in block.lines().filter(|line| line.starts_with("weft ")) {
-            let parsed = Cli::try_parse_from(line.split_whitespace().take_while(|word| !["#", ">", "<", "|", "&"].contains(word)));
+            let words = line.split_whitespace().take_while(|word| !["#", ">", "<", "|", "&"].contains(word));
+            let parsed = Cli::try_parse_from(words.map(|word| word.trim_matches('\'')));
             assert!(parsed.is_ok(), "{page}: {line}: {:?}", parsed.err());
         }
     }

@@ -75,7 +75,10 @@ async fn others(fleet: &Fleet, shard: &str) -> Result<Vec<(String, Connection)>>
         let unfit = |why| Lasting(format!("the weft at {} {why}", connection.address));
         ensure!(process != "weft", unfit("is of a version that knows no layout; upgrade it first"));
         let has_same_file = process.rsplit('-').next() == own.rsplit('-').next();
-        ensure!(has_same_file || fleet.layout().rules_epoch.is_some(), unfit("has other `affinity` rules than this file; use its rules there, and change them with --affinity"));
+        ensure!(
+            has_same_file || fleet.layout().rules_epoch.is_some(),
+            unfit("has other `affinity` rules than this file; use its rules there, and change them with --affinity")
+        );
         others.push((process, connection));
     }
     Ok(others)
