@@ -13,6 +13,7 @@ use crate::command::{self, Handling, KeyError, Sort, SplitKind};
 use crate::config::MultiKey;
 use crate::resp::error_reply;
 use crate::route::{self, Located, Place, Route, RouteError, Routed};
+use crate::txn::compute::Search;
 use crate::txn::watch::Watch;
 use crate::txn::{Condition, ExecError, Executed, internal_keys};
 use crate::upstream::give_way_after;
@@ -107,8 +108,17 @@ impl Executor {
     }
 
     /// Runs the commands of `queue` that need shards.
-    pub(super) async fn exec_queued(&self, queue: &Queue, conditions: Vec<Condition>, watch: Option<Watch>) -> Result<Executed, ExecError> {
+    pub(super) async fn exec_queued(
+        &self,
+        queue: &Queue,
+        conditions: Vec<Condition>,
+        mut watch: Option<Watch>,
+    ) -> Result<Executed, ExecError> {
         let context = &self.context;
+        if queue.is_computed() {
+            let commands = queue.elements.iter().flat_map(Element::spread).collect();
+            return Box::pin(context.compute_from(Search::on(conditions), commands, &mut watch, self.proto, self.caller.clone())).await;
+        }
         let commands: Vec<Routed> = queue.elements.iter().flat_map(Element::commands).cloned().collect();
         // Scripts are rare in transactions: boxed, so that not every EXEC reserves room for what they need.
         if commands.iter().any(Routed::is_script) {

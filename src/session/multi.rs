@@ -27,7 +27,6 @@ use crate::resp::{Request, error_reply};
 use crate::route::{Place, Routed};
 use crate::slot::Slot;
 use crate::topology::ShardId;
-use crate::txn::compute::Search;
 use crate::txn::path::{Batcher, Duty, InFlight, Path};
 use crate::txn::{ExecError, Executed};
 use crate::upstream::{ReplySink, ShardSet, WriteBatcher, overflow};
@@ -321,14 +320,7 @@ impl Session {
             watch.add_wildcard();
         }
         let own_scripts = context.learn_own_scripts(&queue).await;
-        let executed = if let Some(broken) = broken {
-            broken
-        } else if queue.is_computed() {
-            let commands = queue.elements.iter().flat_map(Element::spread).collect();
-            Box::pin(context.compute_from(Search::on(conditions), commands, &mut watch, self.client.proto(), self.caller())).await
-        } else {
-            self.executor().exec_queued(&queue, conditions, watch).await
-        };
+        let executed = if let Some(broken) = broken { broken } else { self.executor().exec_queued(&queue, conditions, watch).await };
         if let Some(mut contention_hint) = contention_hint {
             contention_hint.set_broken(matches!(executed, Ok(Executed::WatchBroken)));
             self.contention_hint = contention_hint;

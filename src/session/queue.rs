@@ -253,6 +253,14 @@ impl Element {
         self.commands().iter().flat_map(|command| command.key_names().map(|name| (&command.place, name))).chain(spread)
     }
 
+    /// Whether it may write keys.
+    pub(super) fn writes(&self) -> bool {
+        match self {
+            Self::CrossShardCommand(spread) => spread.writes(),
+            other => other.commands().iter().any(Routed::writes),
+        }
+    }
+
     /// The keys that it may write.
     pub(super) fn written(&self) -> impl Iterator<Item = (&Place, &[u8])> {
         let spread = if let Self::CrossShardCommand(spread) = self { Some(spread.written()) } else { None };

@@ -96,6 +96,31 @@ fn any_mixture_is_answered_as_by_one_server() {
 }
 
 #[test]
+fn requests_with_steps_of_their_own_keep_the_order_of_their_keys() {
+    let library = format!("#!lua name=lib\nredis.register_function('count', function(KEYS) {COUNT} end)");
+    let turn = [
+        "DEL a b; MSETNX a 1 b 2; MSETNX b 3 c 4; FCALL count 1 a; FCALL absent 1 a".to_owned(),
+        format!("MULTI; EVAL {COUNT} 1 b; SELECT 0; FCALL count 1 a; MGET a b; EXEC"),
+        "MULTI; RENAME a c; PING; MGET a b c; EXEC".to_owned(),
+        "RPUSH {a}l 2 1; LMOVE {a}l {b}l LEFT LEFT; SORT {b}l STORE {c}l; LRANGE {c}l 0 -1".to_owned(),
+    ];
+    let run = |mut client: Client| {
+        client.must_ok("FLUSHALL");
+        client.must_bulk(&["FUNCTION", "LOAD", "REPLACE", &library], "lib");
+        pipeline(&mut client, vec![turn.join("; "); 3])
+    };
+    let plain = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let expected = run(plain.servers()[0].client());
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        for order in ["transactions", "none"] {
+            let weft = setup(&shards, order).start();
+            assert_eq!(run(weft.client()), expected, "{mode:?}, {order}");
+        }
+    }
+}
+
+#[test]
 fn an_undeclared_key_keeps_its_order_at_a_single_server() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
     let weft = setup(&shards, "transactions").start();
@@ -157,6 +182,7 @@ fn a_script_of_one_key_needs_no_watch_and_no_lock() {
 #[test]
 fn each_order_lets_pass_what_it_says() {
     let script = format!("EVAL {COUNT} 1 @");
+    let queued_script = format!("MULTI; {script}; SELECT 0; EXEC");
     // The first request waits at a lock. Whether the second passes it, in each of the orders.
     let pairs = [
         ("SET @ 1", "SET @ 1", [true, false, true]),
@@ -165,6 +191,9 @@ fn each_order_lets_pass_what_it_says() {
         (&script, "SET @ 1", [false, false, true]),
         ("MULTI; INCR @; EXEC", "SET @ 1", [false, false, true]),
         ("MULTI; INCR @; EXEC", &script, [false, false, true]),
+        ("XREAD STREAMS @ a b c 0 0 0 0", "SET @ 1", [false, false, true]),
+        ("MULTI; SUNIONSTORE @ a b c; EXEC", "SET @ 1", [false, false, true]),
+        (&queued_script, &queued_script, [false, false, true]),
     ];
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 3);

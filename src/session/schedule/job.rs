@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use super::pace::Sample;
 use super::profile::{Profile, Span};
 use super::unit::may_be_applied;
-use crate::command::{CommandSpec, Handling, returns_data};
+use crate::command::{Handling, returns_data};
 use crate::config::MultiKey;
 use crate::metrics::Counter;
 use crate::resp::{Proto, ReplyWriter, Request};
@@ -23,6 +23,7 @@ use crate::session::queue::Element;
 use crate::session::rescue;
 use crate::session::script::call::{ScriptCall, may_publish};
 use crate::session::script::chain::Chained;
+use crate::session::script::is_function;
 use crate::session::split;
 use crate::session::wake::{Effect, Writer};
 use crate::session::window::Window;
@@ -85,27 +86,27 @@ impl Job {
         (count <= KEYS_MAX && bytes <= BYTES_MAX).then_some(())?;
         keys.dedup();
         let call = match &elements[..] {
-            [Element::Single(script)] if script.is_script() && !is_exec => Some(ScriptCall::new(executor, script)?),
+            [Element::Single(script)] if script.is_script() && !is_exec => ScriptCall::new(executor, script),
             _ => None,
         };
-        let span = span(executor, &elements, &conditions, is_exec)?;
-        let writes = match (&call, &elements[..]) {
-            (Some(call), _) => call.link.writes(),
-            (None, [Element::CrossShardCommand(command)]) => command.writes(),
-            (None, _) => span == Span::Published || elements.iter().flat_map(Element::commands).any(Routed::writes),
+        let span = if call.is_none() && elements.iter().any(needs_own_steps) {
+            elements.iter().all(|element| names_its_keys(element, is_exec)).then_some(Span::Solo)?
+        } else {
+            span(executor, &elements, &conditions, is_exec)?
+        };
+        let writes = match &call {
+            Some(call) => call.link.writes(),
+            None => span == Span::Published || elements.iter().any(Element::writes),
         };
         let class = match &elements[..] {
             [Element::Local(_)] => Class::MESSAGE,
-            [Element::Single(plain)] if call.is_none() && !is_exec => Class::of(plain.spec, writes),
+            [Element::Single(plain)] if !plain.is_script() && !is_exec => Class::of(plain.spec, writes),
             _ => Class::ATOMIC,
         };
-        let publishes = match (&call, &elements[..]) {
-            (Some(call), _) => call.publishes,
-            (None, [Element::CrossShardCommand(script)]) if script.is_script() => {
-                let (_, text) = context.known_text(script.spec, &script.request)?;
-                may_publish(&text, &script.request)
-            }
-            (None, _) => span == Span::Published,
+        let publishes = match &call {
+            Some(call) => call.publishes,
+            None if span == Span::Solo => scripts_publish(context, &elements)?,
+            None => span == Span::Published,
         };
         let used = match call {
             Some(_) => keys.clone(),
@@ -139,7 +140,7 @@ impl Job {
 
     /// Whether a snapshot can answer it.
     pub(super) fn is_plain_read(&self) -> bool {
-        !self.profile.writes && self.call.is_none() && self.profile.span != Span::Computed && self.conditions.is_empty()
+        !self.profile.writes && self.call.is_none() && self.profile.span != Span::Solo && self.conditions.is_empty()
     }
 
     /// See [`chain::needs_own_step`].
@@ -268,9 +269,6 @@ fn span(executor: &Executor, elements: &[Element], conditions: &[Condition], is_
     match elements {
         _ if is_exec => {}
         [Element::Local(_)] => return Some(Span::Published),
-        [Element::CrossShardCommand(command)] => {
-            return (command.is_script() || !tells_of_server(command.spec)).then_some(Span::Computed);
-        }
         [Element::Single(script)] if script.is_script() => {
             return Some(if context.serves(script) { Span::Serving(script.place) } else { Span::Chained(script.place) });
         }
@@ -285,7 +283,7 @@ fn span(executor: &Executor, elements: &[Element], conditions: &[Condition], is_
         _ => {}
     }
     // As at one server, blocked clients are served before the next command runs.
-    let is_plain = |command: &Routed| !command.is_script() && !command.keys.is_empty() && !context.serves(command);
+    let is_plain = |command: &Routed| !command.keys.is_empty() && !context.serves(command);
     let fits = |element: &Element| matches!(element, Element::Single(_) | Element::Split(_) | Element::Answered(_));
     (elements.iter().all(fits) && commands().all(is_plain)).then_some(())?;
     let (place, writes) = (commands().next()?.place, commands().any(Routed::writes));
@@ -298,12 +296,35 @@ fn span(executor: &Executor, elements: &[Element], conditions: &[Condition], is_
     })
 }
 
-/// Whether a command may tell a copy from the key itself, or has a cheaper way over shards than copies.
-fn tells_of_server(spec: &CommandSpec) -> bool {
-    matches!(spec.handling, Handling::Learnt(_) | Handling::Move)
-        || matches!(spec.name, "dump" | "touch" | "msetnx" | "xread" | "xreadgroup" | "sort" | "sort_ro" | "hkeys" | "hvals")
-        || spec.name.ends_with("scan")
-        || spec.name.contains('|')
+/// Whether `element` is more than plain commands for participants.
+fn needs_own_steps(element: &Element) -> bool {
+    matches!(element, Element::CrossShardCommand(_)) || element.commands().iter().any(Routed::is_script)
+}
+
+/// Whether the plan can tell by the keys of `element` which requests must keep their order with it.
+fn names_its_keys(element: &Element, is_exec: bool) -> bool {
+    match element {
+        Element::Single(command) => !command.keys.is_empty(),
+        // Only a queued SORT can get here with patterns.
+        Element::CrossShardCommand(command) => !(is_exec && matches!(command.spec.name, "sort" | "sort_ro")),
+        Element::Split(_) | Element::Answered(_) => true,
+        Element::Local(_) | Element::Greeting(_) | Element::Wrong(_) => false,
+    }
+}
+
+/// Whether a script among `elements` may publish. `None` if a text is new: later requests may call it by its digest.
+fn scripts_publish(context: &Context, elements: &[Element]) -> Option<bool> {
+    let mut publishes = false;
+    for (spec, request) in elements.iter().flat_map(Element::requests) {
+        if is_function(spec) {
+            // Only its shard knows its present text.
+            publishes = true;
+        } else if spec.handling == Handling::Script {
+            let (_, text) = context.known_text(spec, request)?;
+            publishes |= may_publish(&text, request);
+        }
+    }
+    Some(publishes)
 }
 
 /// A larger request fills its round trips by itself.

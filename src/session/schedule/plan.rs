@@ -169,7 +169,7 @@ impl Planner {
             Span::Native(_) | Span::Snapshot(_) if request.profile.has_conditions() => 1,
             Span::Chained(_) | Span::Serving(_) | Span::Native(_) | Span::Published => usize::MAX,
             Span::Snapshot(_) | Span::Transaction(_) if self.is_strict => self.group_max,
-            Span::Snapshot(_) | Span::Transaction(_) | Span::Computed | Span::Scattered => 1,
+            Span::Snapshot(_) | Span::Transaction(_) | Span::Solo | Span::Scattered => 1,
         };
         by_span.min(request.unit_max.unwrap_or(usize::MAX))
     }
@@ -178,7 +178,7 @@ impl Planner {
 /// Whether a group has a way to run a request in a component with these `contents`: in its transaction, or in chains.
 fn can_run_held(profile: &Profile, contents: Contents) -> bool {
     match profile.span {
-        Span::Serving(_) | Span::Computed | Span::Published => false,
+        Span::Serving(_) | Span::Solo | Span::Published => false,
         // Records would keep the values of a read, which has nothing to recover. A script could hold up the commit.
         _ if contents.contains(Contents::TRANSACTION) => !contents.intersects(Contents::READ | Contents::SCRIPT),
         Span::Chained(_) | Span::Scattered => true,

@@ -36,8 +36,8 @@ pub(super) enum Span {
     Snapshot(u64),
     /// A transaction over them.
     Transaction(u64),
-    /// A computation on copies.
-    Computed,
+    /// In steps that it shares with no other request, such as a computation on copies.
+    Solo,
     /// At several participants, which need not act at one moment.
     Scattered,
     /// A message.
@@ -87,7 +87,7 @@ impl Span {
         match self {
             Self::Chained(_) | Self::Serving(_) | Self::Scattered | Self::Published => 1,
             Self::Native(_) | Self::Snapshot(_) | Self::Transaction(_) => 2,
-            Self::Computed => 5,
+            Self::Solo => 5,
         }
     }
 }

@@ -13,7 +13,9 @@ use crate::clients::budget::Claim;
 use crate::metrics::Counter;
 use crate::resp::error_reply;
 use crate::session::executor::Executor;
+use crate::session::keyed::Reply;
 use crate::session::paused::or_detour;
+use crate::session::queue::Queue;
 use crate::session::rescue;
 use crate::session::script::chain::{Chained, Ran};
 use crate::txn::chain::{self, ChainKind, Form};
@@ -66,7 +68,7 @@ impl<'a> Unit<'a> {
             context.config.transactions.wait.is_required() && self.jobs.iter().any(|job| job.is_exec && job.profile.writes);
         match self.jobs[0].profile.span {
             Span::Published => Box::pin(self.publish()).await,
-            Span::Computed => Box::pin(self.compute()).await,
+            Span::Solo => self.conclude(Box::pin(self.solo()).await),
             _ if self.jobs.iter().any(|job| job.call.is_some()) => Box::pin(self.chain()).await,
             Span::Chained(_) if is_shared && self.jobs.iter().any(|job| job.needs_own_step()) => Box::pin(self.chain()).await,
             // Together, each job would wait for the locks of all.
@@ -141,10 +143,20 @@ impl<'a> Unit<'a> {
         }
     }
 
-    async fn compute(&self) {
-        let Executor { context, proto, caller, .. } = self.executor;
-        let commands = self.jobs[0].elements.iter().flat_map(|element| element.spread()).collect();
-        self.conclude(replies_of(context.compute(commands, &mut None, *proto, caller.clone()).await));
+    /// Runs its only job like a request with nothing else in flight.
+    async fn solo(&self) -> Result<Vec<Bytes>, ExecError> {
+        let executor = self.executor;
+        let job = &self.jobs[0];
+        if job.is_exec {
+            let mut queue = Queue::new(executor.db, executor.proto, job.placement);
+            queue.elements.clone_from(&job.elements);
+            return replies_of(Box::pin(executor.exec_queued(&queue, job.conditions.clone(), None)).await);
+        }
+        let (pending, _) = job.elements[0].unrouted().ok_or(ExecError::Unreachable)?;
+        match Box::pin(executor.command(pending)).await? {
+            Reply::Whole(reply) => Ok(vec![reply]),
+            Reply::Pieces(pieces) => Ok(vec![pieces.concat().into()]),
+        }
     }
 
     async fn publish(&self) {

@@ -162,7 +162,7 @@ impl Run {
 }
 
 impl ScriptCall {
-    /// A call that can run beside other requests. `None` if it has no keys, needs copies, or has a text that this process does not know.
+    /// A call that can share a chain with other requests. `None` if it has no keys, needs copies, or has a text that this process does not know.
     pub(in crate::session) fn new(executor: &Executor, routed: &Routed) -> Option<Self> {
         let script = Script::known(executor, routed)?;
         if routed.keys.is_empty() || script.expects_copies(&executor.context, routed) {
