@@ -1,14 +1,15 @@
 //! Each request has its own fate: one with keys of its own on a healthy shard gets one Redis's reply, whatever is pipelined beside it.
 //!
-//! A lone client sends a random pipeline twice, and a plain server gets the same commands. The first time nothing is wrong, and all replies
-//! must be equal. The second time the pipeline meets a [`Hardship`]. Only requests for the ill shard, and those across shards, may differ then.
+//! Each client has keys of its own. It sends a random pipeline twice, and a plain server gets the same commands. The first time nothing is
+//! wrong, and all replies must be equal. The second time the pipeline meets a [`Hardship`]. Only requests for the ill shard, and those
+//! across shards, may differ then.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 
-use crate::support::{Args as _, Client, Fault, PATIENCE, Reply, Server, Way, eventually};
+use crate::support::{Args as _, Client, PATIENCE, Reply, Server, eventually};
 use crate::swarm::finding::{Finding, Kind, catching};
 use crate::swarm::rig::{Rig, insist};
 use crate::swarm::stage::{Line, RETRY, Stage};
@@ -38,52 +39,77 @@ struct Twins<'a> {
     plain: Client,
 }
 
+/// A client and what it sends.
+struct Pipeline<'a> {
+    client: Twins<'a>,
+    /// Its hash tag at each shard.
+    tags: Vec<String>,
+    requests: Vec<Request>,
+}
+
 /// Plays and judges a round.
 pub(crate) fn play(stage: &Stage<'_>, rig: &mut Rig<'_>, tally: &mut Tally) -> Result<(), Finding> {
     let mut rng = stage.world.dice("fates", stage.round);
     let first = stage.world.dice("first hardship", 0).usize(..2);
     let hardship = HARDSHIPS[(first + stage.round) % HARDSHIPS.len()];
-    // A search for a finding repeats rounds, and each must begin without keys.
-    let prefix = format!("fate{}-", fastrand::u32(..));
-    let tags_of = |role: &str| Vec::from_iter((0..SHARDS).map(|shard| rig.servers.shards.key_on(shard, &format!("{prefix}{role}"))));
-    let own_tags = tags_of("own");
-    let requests = draw_pipeline(hardship, &own_tags, &tags_of("across"), &mut rng);
-    let plain = Server::start(stage.world.newest_flavor(), &[]);
-    let mut twins = Twins::connect(stage, &plain, &tags_of("probe"), &mut rng)?;
-    let mut others = Twins::connect(stage, &plain, &tags_of("probe"), &mut rng)?;
-    twins.send(&requests);
-    tally.count(Count::Operations, twins.compare(&requests, None, "nothing is wrong")?);
-
     let ill = Some(rng.usize(..SHARDS)).filter(|_| hardship != Hardship::LargeReplies);
+    let plain = Server::start(stage.world.newest_flavor(), &[]);
+    let mut observer = Twins::connect(stage, rig, &plain, &mut rng)?;
+    let mut pipelines = Vec::new();
+    for _ in 0..if ill.is_some() { CLIENTS } else { 1 } {
+        let tags = new_keys(rig);
+        let requests = draw_pipeline(hardship, &tags, &new_keys(rig), &mut rng);
+        let mut client = Twins::connect(stage, rig, &plain, &mut rng)?;
+        client.send(&requests);
+        tally.count(Count::Operations, client.compare(&requests, None, "nothing is wrong")?);
+        pipelines.push(Pipeline { client, tags, requests });
+    }
+
     let context = format!("{hardship:?}");
     if let Some(ill) = ill {
-        rig.servers.wires[ill].set_after(rng.usize(..3), Way::Requests, &prefix, Fault::Hold);
-        twins.send(&requests);
-        strike_midway(rig, hardship, ill);
+        rig.servers.wires[ill].slow_down(2 * STAGGER);
     } else {
-        let writes = at_each_shard("SETRANGE {$1}value 3000000 x", &own_tags);
-        others.send(&writes);
-        others.compare(&writes, None, &context)?;
-        twins.send(&requests);
+        let writes = at_each_shard("SETRANGE {$1}value 3000000 x", &pipelines[0].tags);
+        observer.send(&writes);
+        observer.compare(&writes, None, &context)?;
     }
-    let judge = || -> Result<usize, Finding> {
-        let equal = twins.compare(&requests, ill, &context)?;
-        // Another client finds each write applied once, and no lock.
-        let mut reads = at_each_shard("GET {$1}a; GET {$1}b; LLEN {$1}list; DEL {$1}value", &own_tags);
-        reads.retain(|read| read.shard != ill);
-        others.send(&reads);
-        Ok(equal + others.compare(&reads, ill, &context)?)
-    };
+    for pipeline in &mut pipelines {
+        sleep(STAGGER);
+        pipeline.client.send(&pipeline.requests);
+    }
     let verdict = std::thread::scope(|scope| {
-        let judge = scope.spawn(judge);
+        let judge = scope.spawn(|| judge(pipelines, observer, ill, &context));
         if let Some(ill) = ill {
-            wait_at_most(ILLNESS, || judge.is_finished());
+            strike(rig, hardship, ill);
+            let began = Instant::now();
+            while !judge.is_finished() && began.elapsed() < ILLNESS {
+                sleep(RETRY);
+            }
             heal(rig, hardship, ill);
         }
         judge.join().expect("the plain server answers")
     });
     tally.count(Count::OwnFates, verdict?);
     rig.settle()
+}
+
+/// Compares the replies. The `observer` must then find each write applied once, and no lock. Returns how many requests were compared.
+fn judge(pipelines: Vec<Pipeline<'_>>, mut observer: Twins<'_>, ill: Option<usize>, context: &str) -> Result<usize, Finding> {
+    let mut compared = 0;
+    for mut pipeline in pipelines {
+        compared += pipeline.client.compare(&pipeline.requests, ill, context)?;
+        let mut reads = at_each_shard("GET {$1}a; GET {$1}b; LLEN {$1}list; DEL {$1}value", &pipeline.tags);
+        reads.retain(|read| read.shard != ill);
+        observer.send(&reads);
+        compared += observer.compare(&reads, ill, context)?;
+    }
+    Ok(compared)
+}
+
+/// A key at each shard. Their names do not follow from the seed, because the search for a finding repeats rounds on the same servers.
+fn new_keys(rig: &Rig<'_>) -> Vec<String> {
+    let prefix = format!("fate{}-", fastrand::u32(..));
+    (0..SHARDS).map(|shard| rig.servers.shards.key_on(shard, &prefix)).collect()
 }
 
 /// A pipeline has few kinds of requests, since weft runs long rows of like ones together.
@@ -117,9 +143,7 @@ fn at_each_shard(template: &str, tags: &[String]) -> Vec<Request> {
     tags.iter().enumerate().map(|(shard, tag)| Request { commands: template.replace("$1", tag), shard: Some(shard) }).collect()
 }
 
-/// Makes the shard `ill` when its wire holds a request of the pipeline. A pipeline of few round trips may be over before that.
-fn strike_midway(rig: &mut Rig<'_>, hardship: Hardship, ill: usize) {
-    wait_at_most(Duration::from_millis(500), || rig.servers.wires[ill].has_sprung());
+fn strike(rig: &mut Rig<'_>, hardship: Hardship, ill: usize) {
     match hardship {
         Hardship::LargeReplies => {}
         Hardship::Frozen => rig.servers.shards.server(ill).process().pause(),
@@ -127,8 +151,7 @@ fn strike_midway(rig: &mut Rig<'_>, hardship: Hardship, ill: usize) {
         Hardship::MissingRight => insist(rig.servers.primary(ill), "ACL SETUSER default -incr"),
         Hardship::WritesPaused => insist(rig.servers.primary(ill), "CLIENT PAUSE 600000 WRITE"),
     }
-    rig.servers.wires[ill].disarm();
-    rig.servers.wires[ill].release();
+    rig.servers.wires[ill].slow_down(Duration::ZERO);
 }
 
 fn heal(rig: &mut Rig<'_>, hardship: Hardship, ill: usize) {
@@ -142,19 +165,12 @@ fn heal(rig: &mut Rig<'_>, hardship: Hardship, ill: usize) {
     rig.servers.heal();
 }
 
-fn wait_at_most(time: Duration, is_done: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !is_done() && began.elapsed() < time {
-        sleep(Duration::from_millis(2));
-    }
-}
-
 impl<'a> Twins<'a> {
-    /// Returns when the client's worker has noticed the end of the last round's hardship. `probes` has a key of each shard.
-    fn connect(stage: &'a Stage<'_>, plain: &Server, probes: &[String], rng: &mut Rng) -> Result<Self, Finding> {
+    /// Returns when the client's worker has noticed the end of the last round's hardship.
+    fn connect(stage: &'a Stage<'_>, rig: &Rig<'_>, plain: &Server, rng: &mut Rng) -> Result<Self, Finding> {
         let door = rng.usize(..stage.world.wefts());
         let mut weft = stage.connect(door, &["PING"]).ok_or_else(|| Finding::new(Kind::Ended, "it accepts no client", ""))?;
-        let probe = format!("MULTI; INCR {}; EXEC", probes.join("; INCR "));
+        let probe = format!("MULTI; INCR {}; EXEC", new_keys(rig).join("; INCR "));
         let probe = Vec::from_iter(probe.split("; ").map(|command| command.args()));
         let commits = || {
             sleep(RETRY);
@@ -232,6 +248,10 @@ const ACROSS_SHARDS: [&str; 5] = [
 
 const SHARDS: usize = 3;
 const REQUESTS: usize = 64;
+const CLIENTS: usize = 8;
+
+/// The time between two pipelines, half a round trip to the shard that will be ill. So the hardship meets each at another step.
+const STAGGER: Duration = Duration::from_millis(15);
 
 /// Longer than each of weft's time-outs.
 const ILLNESS: Duration = Duration::from_secs(12);

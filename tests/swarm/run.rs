@@ -40,7 +40,7 @@ fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>
     let rounds = if world.has(Feature::Fates) { fates::ROUNDS } else { world.events().len() };
     let began = Instant::now();
     for turn in 0.. {
-        let has_worked = tally.of(Count::Operations) + tally.of(Count::OwnFates) >= OPERATIONS || began.elapsed() > 6 * PLAY;
+        let has_worked = tally.of(Count::Operations) >= OPERATIONS || began.elapsed() > 6 * PLAY;
         let has_played = began.elapsed() > PLAY && turn >= rounds && has_worked;
         let is_rich = tally.has_each_operation() || tally.of(Count::Elections) > 0;
         let number = match length {

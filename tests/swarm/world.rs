@@ -76,7 +76,7 @@ pub(crate) enum Feature {
     Seekers,
     /// The clients write and close without waiting, in place of short programs.
     EarlyClose,
-    /// A lone client sends pipelines while a shard falls ill, in place of short programs and events.
+    /// Clients with keys of their own send pipelines while a shard falls ill, in place of short programs and events.
     Fates,
     /// Up to ten programs run at a time.
     Teams,
