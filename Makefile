@@ -79,8 +79,12 @@ soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is
 	WEFT_MINUTES=$(MINUTES) WEFT_WORLDS=$(WORLDS) WEFT_SEED=$(SEED) WEFT_GO_ON=$(GO_ON) \
 	cargo test $(OPTIMIZED) --test main -- --exact swarm::soak --ignored --nocapture
 
+# tests/setup.sh builds the tests before it installs Node's packages, so it is asked for them only if they are out of date.
+install_bullmq = cmp -s tests/libraries/clients/node/package-lock.json tests/libraries/clients/node/node_modules/made-from || tests/setup.sh bullmq
+
 bench: ## Compare weft with direct Redis, twemproxy and Envoy, then in front of a cluster, as 16 sidecars, and on one connection; ARGS='--only get-p1' or ARGS=sidecars narrows it
-	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv
+	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv node
+	@$(install_bullmq)
 	cargo bench --bench compare -- $(ARGS)
 	$(if $(ARGS),,cargo bench --bench compare -- --cluster)
 	$(if $(ARGS),,cargo bench --bench compare -- sidecars)
@@ -114,11 +118,10 @@ bench-reshard: ## Move ten million keys to a fourth shard at full load; needs 8 
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench --bench compare -- reshard $(ARGS)
 
-# tests/setup.sh builds the tests before it installs Node's packages, so it is asked for them only if they are out of date.
 bench-migrate: ## Take five million keys to a cluster and back under load, with backups and a restore; ARGS='--keys 20000' is a short run
 	@deploy/need.sh cargo cc redis-server redis-cli node time
 	@tests/setup.sh --servers
-	@cmp -s tests/libraries/clients/node/package-lock.json tests/libraries/clients/node/node_modules/made-from || tests/setup.sh bullmq
+	@$(install_bullmq)
 	cargo build --profile best --bin weft
 	@tests/.venv/bin/python benches/migrate/run.py --weft $(TARGET_DIR)/best/weft $(ARGS)
 

@@ -2,19 +2,21 @@
 //!
 //! The client sends 64 requests, waits for all replies, and sends the next. Each proxy stands before three static shards.
 
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde::Serialize;
 
 use super::site::{Kind, Shards};
 use super::work::Work;
 use crate::args::{OneConnectionArgs, Window};
 use crate::client::Client;
+use crate::cpus::Side;
 use crate::load::script::LIMITER;
 use crate::machine::Machine;
 use crate::operation::Step::{EvalSha, Get, MGet};
 use crate::operation::{A, Draw, Operation, Step, TRANSFER};
+use crate::process::Server;
 use crate::results;
 use crate::stats::Spread;
 use crate::target::Target;
@@ -23,26 +25,16 @@ use crate::target::Target;
 pub(crate) fn run(args: &OneConnectionArgs) -> Result<ExitCode> {
     let machine = Machine::look(&COLUMNS.map(|(target, _)| target));
     let (server, shards) = (Shards::start(Kind::Server, true)?, Shards::start(Kind::Static, true)?);
+    let shards_of = |(target, _): Column| if target == Target::Direct { &server } else { &shards };
+    let window = &args.window;
+    let all = Vec::from_iter(COLUMNS.into_iter().filter(|(target, _)| target.serves(false)));
+    let without_peers = Vec::from_iter(all.iter().copied().filter(|(target, _)| ![Target::Twemproxy, Target::Envoy].contains(target)));
     let mut rows = Vec::new();
     for work in works() {
-        let serves = |target: Target| target.serves(false) && (work.suits_peers() || ![Target::Twemproxy, Target::Envoy].contains(&target));
-        let mut cells: Vec<_> =
-            COLUMNS.into_iter().filter(|(target, _)| serves(*target)).map(|column| (column, Vec::new(), None)).collect();
-        for _ in 0..args.window.rounds {
-            for (column, rates, failure) in cells.iter_mut().filter(|(_, _, failure)| failure.is_none()) {
-                match rate(&work, if column.0 == Target::Direct { &server } else { &shards }, *column, &args.window) {
-                    Ok(rate) => rates.push(rate),
-                    Err(error) => *failure = Some(format!("{error:#}")),
-                }
-            }
-        }
-        for ((target, order), rates, failure) in cells {
-            let (column, rate) = (order.unwrap_or(target.name()), Spread::of(rates).map(Spread::rounded));
-            let median = rate.map_or(0.0, |rate| rate.median);
-            println!("{:<10}{column:<14}{median:>8.0} requests in a second  {}", work.name, failure.as_deref().unwrap_or_default());
-            rows.push(Row { title: work.title, column, rate, failure });
-        }
+        let columns = if work.suits_peers() { &all } else { &without_peers };
+        rows.extend(measure(work.title, columns, window, |column| rate(&work, shards_of(column), column, window)));
     }
+    rows.extend(measure("jobs of BullMQ with a hash tag", &without_peers, window, |column| job_rate(shards_of(column), column, window)));
     results::write_rows(&args.out.join("one-connection.json"), &machine, &args.window, &rows)?;
     Ok(if rows.iter().all(|row| row.failure.is_none()) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -59,12 +51,50 @@ struct Row {
 /// A target, and its `pipeline_order` if it has that setting.
 type Column = (Target, Option<&'static str>);
 
-/// The requests in a second of one window.
-fn rate(work: &Work, shards: &Shards, (target, order): Column, window: &Window) -> Result<f64> {
+/// Each round takes the `rate` of all `columns` in turn.
+fn measure(title: &'static str, columns: &[Column], window: &Window, rate: impl Fn(Column) -> Result<f64>) -> Vec<Row> {
+    let mut cells: Vec<_> = columns.iter().map(|column| (*column, Vec::new(), None)).collect();
+    for _ in 0..window.rounds {
+        for (column, rates, failure) in cells.iter_mut().filter(|(_, _, failure)| failure.is_none()) {
+            match rate(*column) {
+                Ok(rate) => rates.push(rate),
+                Err(error) => *failure = Some(format!("{error:#}")),
+            }
+        }
+    }
+    let mut rows = Vec::new();
+    for ((target, order), rates, failure) in cells {
+        let column = order.unwrap_or(target.name());
+        let rate = Spread::of(rates).map(Spread::rounded);
+        let median = rate.map_or(0.0, |rate| rate.median);
+        println!("{title:<32}{column:<14}{median:>8.0} in a second  {}", failure.as_deref().unwrap_or_default());
+        rows.push(Row { title, column, rate, failure });
+    }
+    rows
+}
+
+fn deploy(shards: &Shards, (target, order): Column) -> Result<Vec<Server>> {
     let settings = order.map(|order| format!("pipeline_order: {order}\n")).unwrap_or_default();
-    let proxies = shards.deploy(&settings, target, usize::from(target != Target::Direct))?;
+    shards.deploy(&settings, target, usize::from(target != Target::Direct))
+}
+
+/// The jobs that BullMQ adds and finishes in a second of one window. Its producer and its worker have a connection each.
+fn job_rate(shards: &Shards, column: Column, window: &Window) -> Result<f64> {
+    let proxies = deploy(shards, column)?;
+    let mut node = Command::new("node");
+    node.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/benches/compare/sidecars/bullmq.mjs"));
+    node.arg(shards.doors(&proxies)[0].port().to_string());
+    node.args([IN_FLIGHT.to_string(), window.warmup_seconds.to_string(), window.seconds.to_string()]);
+    let output = Side::Generator.bind(node).output()?;
+    ensure!(output.status.success(), "BullMQ has failed: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?.trim().parse()?)
+}
+
+/// The requests in a second of one window.
+fn rate(work: &Work, shards: &Shards, column: Column, window: &Window) -> Result<f64> {
+    let proxies = deploy(shards, column)?;
     // twemproxy passes no SCRIPT LOAD on, and weft must know the script's text.
-    let is_weft = [Target::Earlier, Target::WeftStrict].contains(&target);
+    let is_weft = [Target::Earlier, Target::WeftStrict].contains(&column.0);
     let loaders = if is_weft { vec![Client::connect(proxies[0].address())?] } else { shards.connect()? };
     loaders.into_iter().try_for_each(|mut client| client.call(&["SCRIPT", "LOAD", LIMITER]).map(drop))?;
     let sample = shards.load(work, &proxies, window)?;

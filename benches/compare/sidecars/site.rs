@@ -95,9 +95,14 @@ impl Shards {
         (0..count).map(start).collect()
     }
 
+    /// Where clients connect.
+    pub(super) fn doors(&self, proxies: &[Server]) -> Vec<SocketAddr> {
+        if proxies.is_empty() { self.announced.clone() } else { proxies.iter().map(Server::address).collect() }
+    }
+
     /// Writes the keys, and runs one window of `work`.
     pub(super) fn load(&self, work: &Work, proxies: &[Server], window: &Window) -> Result<Sample> {
-        let addresses = if proxies.is_empty() { self.announced.clone() } else { proxies.iter().map(Server::address).collect() };
+        let addresses = self.doors(proxies);
         let (clients, keys) = if self.is_distant { (1, KEYS / 10) } else { (CLIENTS, KEYS) };
         keyspace::fill(&mut Client::connect(addresses[0])?, keys, NUMBER_BYTES)?;
         let order = Order {
