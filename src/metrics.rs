@@ -94,6 +94,15 @@ impl Metrics {
         self.sums(|calls| &calls.tried)
     }
 
+    /// How many calls of each command have crossed shards. A reset leaves them.
+    pub fn cross_shard_calls(&self) -> BTreeMap<&'static str, u64> {
+        let mut sums = BTreeMap::new();
+        for worker in lock(&self.workers).iter() {
+            lock(&worker.cross_shard_calls).add_to(&mut sums);
+        }
+        sums
+    }
+
     /// The commands that were sent to shards as MSETs since the last reset.
     pub fn joined(&self) -> Joined {
         lock(&self.workers).iter().map(|worker| lock(&worker.calls).joined).sum()
@@ -111,7 +120,7 @@ impl Metrics {
     fn sums(&self, of: impl Fn(&Calls) -> &Tally) -> BTreeMap<&'static str, u64> {
         let mut sums = BTreeMap::new();
         for worker in lock(&self.workers).iter() {
-            of(&lock(&worker.calls)).0.iter().for_each(|(name, calls)| *sums.entry(*name).or_default() += calls);
+            of(&lock(&worker.calls)).add_to(&mut sums);
         }
         sums
     }
@@ -139,6 +148,7 @@ pub struct WorkerMetrics {
     cells: [AtomicU64; Counter::COUNT],
     /// Calls by the name of the command.
     calls: Mutex<Calls>,
+    cross_shard_calls: Mutex<Tally>,
     /// How long commands took, by their names.
     latencies: [Mutex<Vec<(&'static str, Latency)>>; 3],
     hot_keys: HotKeys,
@@ -168,6 +178,11 @@ impl WorkerMetrics {
     /// Counts a call of the command `name`. Only for the few commands that no shard counts.
     pub fn count_call(&self, name: &'static str) {
         lock(&self.calls).made.add(name);
+    }
+
+    /// Counts a client's call of the command `name` that has keys at several participants. A transaction is one call of `exec`.
+    pub fn count_cross_shard(&self, name: &'static str) {
+        lock(&self.cross_shard_calls).add(name);
     }
 
     /// Counts that weft sent the command `name` to a shard in place of a blocking one. The shard counts that as a call, although no client
@@ -217,6 +232,7 @@ impl Default for WorkerMetrics {
         Self {
             cells: [const { AtomicU64::new(0) }; Counter::COUNT],
             calls: Mutex::default(),
+            cross_shard_calls: Mutex::default(),
             latencies: Default::default(),
             hot_keys: HotKeys::default(),
             shards: Mutex::default(),

@@ -242,6 +242,12 @@ pub fn anywhere(map: &SlotMap, spec: &'static CommandSpec, request: Request) -> 
     Some(Routed::new(spec, request, Place::of(map, 0, b"")?, Keys::new()))
 }
 
+/// Whether `places` are more than one participant. A request with keys at such places *crosses shards*.
+pub fn are_several<'a>(places: impl IntoIterator<Item = &'a Place>) -> bool {
+    let mut places = places.into_iter();
+    places.next().is_some_and(|first| places.any(|other| other != first))
+}
+
 /// Whether `key` is in the part of the keyspace that is reserved for weft.
 #[inline]
 pub fn is_internal(key: &[u8]) -> bool {

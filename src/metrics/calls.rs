@@ -1,5 +1,6 @@
-//! What corrects the shards' own counts of calls, for INFO.
+//! Counts by command, and what corrects the shards' own counts of calls, for INFO.
 
+use std::collections::BTreeMap;
 use std::iter::Sum;
 
 /// Corrections to the shards' own counts, by the names of the commands.
@@ -12,7 +13,7 @@ pub(super) struct Calls {
 
 /// How often each of a few names was counted.
 #[derive(Debug, Default)]
-pub(super) struct Tally(pub(super) Vec<(&'static str, u64)>);
+pub(super) struct Tally(Vec<(&'static str, u64)>);
 
 impl Tally {
     /// Counts `name`. It is compared by address, because it is always the text in the command table.
@@ -20,6 +21,13 @@ impl Tally {
         match self.0.iter_mut().find(|(counted, _)| std::ptr::eq(*counted, name)) {
             Some((_, count)) => *count += 1,
             None => self.0.push((name, 1)),
+        }
+    }
+
+    /// Adds its counts to `sums`.
+    pub(super) fn add_to(&self, sums: &mut BTreeMap<&'static str, u64>) {
+        for (name, count) in &self.0 {
+            *sums.entry(*name).or_default() += count;
         }
     }
 }

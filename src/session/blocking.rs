@@ -213,6 +213,9 @@ impl Executor {
             }
         };
         let db = self.db;
+        if matches!(route::route(&self.context.upstreams.map(), db, spec, &request), Ok(Route::Several(_))) {
+            self.context.counts.count_cross_shard(spec.name);
+        }
         let lines = form.keys.iter().map(|key| Line { db, key: key.clone(), family: form.family, group: form.group.clone() }).collect();
         let place = self.context.waiting.join(client, lines);
         let begun = self.fix_ends(&mut form).await?;

@@ -39,6 +39,9 @@ impl Executor {
             }
             route => (route, spec.handling),
         };
+        if matches!(route.0, Ok(Route::Several(_))) {
+            context.counts.count_cross_shard(spec.name);
+        }
         let reply = match route {
             (Ok(Route::One(routed)), Handling::Script) => Box::pin(self.script(routed)).await,
             (Ok(Route::One(mut routed)), _) if self.noloop_client.is_some() && sets_expiry(spec.name) => {
@@ -59,7 +62,11 @@ impl Executor {
             }
             (Ok(Route::Several(keys)), _) => Box::pin(self.compute(context.spread(spec, &request, db, &keys))).await,
             (Err(RouteError::Keys(KeyError::OtherDatabase)), _) => {
-                Box::pin(self.compute(context.spread_over_databases(spec, &request, db))).await
+                let command = context.spread_over_databases(spec, &request, db);
+                if command.as_ref().is_ok_and(|command| route::are_several(command.places())) {
+                    context.counts.count_cross_shard(spec.name);
+                }
+                Box::pin(self.compute(command)).await
             }
             (Err(RouteError::Keys(KeyError::Pattern | KeyError::Get)), _) => Box::pin(self.sort(spec, &request)).await,
             (Err(error), _) => Err(ExecError::Rejected(rescue::route(&error, spec))),

@@ -302,6 +302,9 @@ impl Session {
                 return false;
             }
         };
+        if queue.crosses_shards(&conditions, watch.as_ref()) {
+            context.counts.count_cross_shard("exec");
+        }
         if queue.keyless().next().is_some()
             && let Err(error) = Box::pin(context.vet(&queue)).await
         {

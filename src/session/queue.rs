@@ -6,13 +6,15 @@ use crate::clients::budget::FREE_BYTES;
 use crate::clients::pause;
 use crate::command::{CommandSpec, Handling};
 use crate::resp::{Proto, Request};
-use crate::route::{Place, Routed};
+use crate::route::{self, Place, Routed};
 use crate::session::Pending;
 use crate::session::split;
 use crate::session::wake::{Effect, Writer};
 use crate::session::weight::Weight;
 use crate::topology::ShardId;
+use crate::txn::Condition;
 use crate::txn::compute::CrossShardCommand;
+use crate::txn::watch::Watch;
 
 /// What was queued since MULTI.
 pub(in crate::session) struct Queue {
@@ -112,6 +114,14 @@ impl Queue {
     /// Whether any of the commands has keys.
     pub(super) fn names_keys(&self) -> bool {
         self.elements.iter().any(|element| matches!(element, Element::Single(_) | Element::Split(_) | Element::CrossShardCommand(_)))
+    }
+
+    /// Whether the keys of the commands, of the `conditions` and of the `watch` are at several participants.
+    pub(super) fn crosses_shards(&self, conditions: &[Condition], watch: Option<&Watch>) -> bool {
+        let used = self.elements.iter().flat_map(Element::keys).map(|(place, _)| place);
+        let checked = conditions.iter().map(|condition| &condition.place);
+        let watched = watch.into_iter().flat_map(Watch::places).map(|(place, _)| place);
+        route::are_several(used.chain(checked).chain(watched))
     }
 
     /// Whether the transaction has to run on copies of its keys in one place, because participants cannot run their parts by themselves.

@@ -213,6 +213,9 @@ impl Session {
             Ok(Route::Several(keys)) => by_place(&request, &keys),
             Err(error) => return self.reply(|reply| reply.error(&rescue::route(&error, spec))),
         };
+        if keys.len() > 1 {
+            context.counts.count_cross_shard(spec.name);
+        }
         let watched = self.watch.as_ref().map_or(0, Watch::len);
         let limit = context.config.transactions.watch_keys_max;
         if watched + request.argc() - 1 > limit {

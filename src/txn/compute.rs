@@ -150,6 +150,16 @@ impl CrossShardCommand {
             || self.used.is_none_or(|used| used >> position & 1 == 1)
     }
 
+    /// The places of its keys.
+    pub fn places(&self) -> impl Iterator<Item = &Place> {
+        self.keys.iter().map(|(_, place)| place)
+    }
+
+    /// The places of the keys that its client has named.
+    pub fn declared_places(&self) -> impl Iterator<Item = &Place> {
+        self.places().take(self.keys.len() - self.hidden)
+    }
+
     /// The keys that it may write, each with its place.
     pub fn written(&self) -> impl Iterator<Item = (&Place, &[u8])> {
         let written = self.keys.iter().filter(|(key, _)| key.access == Access::Write && self.writes());

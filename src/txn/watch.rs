@@ -105,7 +105,7 @@ impl Watch {
     }
 
     /// The participants with their watched keys; a participant may occur several times.
-    pub(super) fn places(&self) -> impl Iterator<Item = (&Place, &[Bytes])> {
+    pub fn places(&self) -> impl Iterator<Item = (&Place, &[Bytes])> {
         self.connections.iter().flat_map(|watching| &watching.keys).map(|(place, names)| (place, &names[..]))
     }
 

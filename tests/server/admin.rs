@@ -10,6 +10,7 @@ use crate::support::{Authority, Flavor, Mode, PATIENCE, Reservation, Setup, Shar
 mod alerts;
 mod browser;
 mod console;
+mod crossing;
 mod probes;
 mod shards;
 

@@ -117,6 +117,7 @@ impl Console {
             "needs_login": may_resolve == Err(OperatorRefusal::NoPasswordSet) && !caller.is_logged_in(),
             "metrics": counters.chain(gauges).collect::<Map<_, _>>(),
             "latencies": latencies.collect::<Map<_, _>>(),
+            "cross_shard_calls": shared.metrics.cross_shard_calls(),
             "shards": shards,
             "migration": migration(shared),
             "transactions": transactions,

@@ -30,6 +30,7 @@ pub(super) fn text(shared: &Shared) -> String {
     }
     head(&mut out, "weft_assertions_failed_total", "counter", "Bugs in weft that have ended a transaction or a connection.");
     sample(&mut out, "weft_assertions_failed_total", "", FAILED_ASSERTIONS.load(Ordering::Relaxed));
+    cross_shard_calls(&mut out, shared);
     [Timed::Command, Timed::Phase, Timed::LockWait].into_iter().for_each(|timed| latencies(&mut out, shared, timed));
     let (map, silent) = (shared.topology.current(), shared.topology.silent());
     head(&mut out, "weft_upstream_up", "gauge", "Whether the shard's primary answered the last health check.");
@@ -84,6 +85,14 @@ pub(super) fn process_gauges(shared: &Shared, snapshot: &Snapshot) -> impl Itera
         ("process_open_fds", "Open file descriptors.", std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count) as f64),
     ];
     gauges.into_iter()
+}
+
+fn cross_shard_calls(out: &mut String, shared: &Shared) {
+    let name = "weft_cross_shard_calls_total";
+    head(out, name, "counter", "Requests with keys in several static shards, slots or databases. A transaction counts once, as exec.");
+    for (command, calls) in shared.metrics.cross_shard_calls() {
+        sample(out, name, &format!("command=\"{}\"", escaped(command)), calls);
+    }
 }
 
 /// The histograms of one family, as far as anything was timed.

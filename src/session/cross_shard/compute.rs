@@ -100,6 +100,7 @@ impl Context {
     ) -> Result<Executed, ExecError> {
         let (begun, patience) = (Instant::now(), self.config.transactions.patience);
         let mut runs = 0;
+        let watched = Vec::from_iter(watch.iter().flat_map(Watch::places).map(|(place, _)| *place));
         let computed = loop {
             // A run with stand-ins cannot count, so every other run has none.
             self.allow_guesses(commands, runs >= PLAIN_RUNS && runs % 2 == 0);
@@ -122,6 +123,10 @@ impl Context {
             }
         };
         search.release().await;
+        // After an error the caller may run the commands again.
+        if computed.is_ok() {
+            self.count_undeclared_crossings(commands, &search, watched);
+        }
         for command in commands.iter().filter(|command| command.source.is_some()) {
             // What fails on copies may work where the keys are, so the next call begins there.
             if let (Err(_), Some(source)) = (&computed, &command.source)
@@ -151,6 +156,25 @@ impl Context {
             }
         }
         executed
+    }
+
+    /// Counts the requests that cross shards only by the undeclared keys of their scripts. Routing has shown the others, which count there.
+    fn count_undeclared_crossings(&self, commands: &[CrossShardCommand], search: &Search, watched: Vec<Place>) {
+        let mut checked = watched;
+        checked.extend(search.conditions.iter().map(|condition| condition.place));
+        let count = |name: &'static str, request: &[CrossShardCommand]| {
+            let declared = request.iter().flat_map(|command| command.declared_places());
+            let all = request.iter().flat_map(|command| command.places());
+            if !route::are_several(declared.chain(&checked)) && route::are_several(all.chain(&checked)) {
+                self.counts.count_cross_shard(name);
+            }
+        };
+        if search.is_exec {
+            return count("exec", commands);
+        }
+        for command in commands {
+            count(command.spec.name, std::slice::from_ref(command));
+        }
     }
 
     /// The text of the script or function that `command` calls.

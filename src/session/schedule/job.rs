@@ -15,7 +15,7 @@ use crate::command::{Handling, returns_data};
 use crate::config::MultiKey;
 use crate::metrics::Counter;
 use crate::resp::{Proto, ReplyWriter, Request};
-use crate::route::{Place, Routed};
+use crate::route::{self, Place, Routed};
 use crate::session::Context;
 use crate::session::executor::Executor;
 use crate::session::order::Class;
@@ -176,6 +176,15 @@ impl Job {
         self.elements.iter().flat_map(Element::keys).map(|(place, _)| place).chain(self.conditions.iter().map(|condition| &condition.place))
     }
 
+    /// The name of its command, if its keys are at several participants.
+    fn cross_shard_name(&self) -> Option<&'static str> {
+        if self.profile.class != Class::ATOMIC || !route::are_several(self.places()) {
+            return None;
+        }
+        let (spec, _) = self.elements.first()?.requests().next()?;
+        Some(if self.is_exec { "exec" } else { spec.name })
+    }
+
     /// The request, if it is a message.
     pub(super) fn message(&self) -> Option<Request> {
         if let [Element::Local(message)] = &self.elements[..] { Some(message.request.clone()) } else { None }
@@ -223,6 +232,9 @@ impl Job {
     fn finish(&self, pieces: &[Bytes]) {
         let answered = Stage::Answered { reply_bytes: pieces.iter().map(Bytes::len).sum() };
         assert_eq!(self.stage.replace(answered), Stage::Running, "a job is answered once, by the round that has it");
+        if let Some(name) = self.cross_shard_name() {
+            self.window.count_cross_shard(name);
+        }
         self.window.answer(self.ticket, pieces);
     }
 

@@ -48,6 +48,11 @@ impl Window {
         }
     }
 
+    /// Counts a job of the command `name` that has crossed shards.
+    pub(in crate::session) fn count_cross_shard(&self, name: &'static str) {
+        self.inner.borrow().counts.count_cross_shard(name);
+    }
+
     /// Lets the session run the job with `ticket` like a request that has to be sent again.
     pub(in crate::session) fn run_again(&self, ticket: u64) {
         let mut inner = self.inner.borrow_mut();

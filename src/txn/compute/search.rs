@@ -28,7 +28,9 @@ pub struct Search {
     /// The locks of the last round.
     pub(super) hold: Option<Hold>,
     /// The commands run only if these hold.
-    pub(super) conditions: Vec<Condition>,
+    pub conditions: Vec<Condition>,
+    /// The commands are those of one EXEC. Otherwise each is a request of its own.
+    pub is_exec: bool,
     pub(super) wants: Wants,
     /// How often the commands have run.
     pub runs: u64,
@@ -56,9 +58,9 @@ struct Guessed {
 type Change = (Option<Image>, Option<i64>, Option<Option<Image>>);
 
 impl Search {
-    /// For commands that run only if `conditions` hold.
+    /// For the commands of an EXEC, which run only if `conditions` hold.
     pub fn on(conditions: Vec<Condition>) -> Self {
-        Self { conditions, ..Self::default() }
+        Self { conditions, is_exec: true, ..Self::default() }
     }
 
     /// Releases the locks of the last round.

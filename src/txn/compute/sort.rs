@@ -48,8 +48,13 @@ impl Computations {
     /// See [`ExecError`].
     pub async fn sort(&self, spec: &'static CommandSpec, request: &Request, db: u32, proto: Proto) -> Result<Bytes, ExecError> {
         let sort = Sort::parse(spec, request).map_err(|text| ExecError::Rejected(text.to_owned()))?;
-        if let Some(reply) = self.sort_at_one(&sort, spec, request, db, proto).await? {
-            return Ok(reply);
+        match self.route_sort(&sort, spec, request, db)? {
+            Some(command) => {
+                if let Some(reply) = self.sort_at_one(&sort, command, proto).await? {
+                    return Ok(reply);
+                }
+            }
+            None => self.shards.counts.count_cross_shard(spec.name),
         }
         let start = Instant::now();
         let mut wanted = BTreeSet::new();
@@ -80,14 +85,23 @@ impl Computations {
     }
 
     /// Lets the one static shard sort that is known to have all keys; `None` if there is no such shard, or its gate is closed.
-    async fn sort_at_one(
-        &self,
-        sort: &Sort,
-        spec: &'static CommandSpec,
-        request: &Request,
-        db: u32,
-        proto: Proto,
-    ) -> Result<Option<Bytes>, ExecError> {
+    async fn sort_at_one(&self, sort: &Sort, command: Routed, proto: Proto) -> Result<Option<Bytes>, ExecError> {
+        let batch = self.shards.batch_of(command.place, std::iter::once(&command), &[], proto)?;
+        self.waits
+            .persist(&batch, async |target| match one_phase::batched(&target, proto, &batch).await {
+                None => Attempt::Done(None),
+                // A read can be repeated.
+                Some(Attempt::Failed(ExecError::OutcomeUnknown)) if sort.destination().is_none() => Attempt::Done(None),
+                Some(attempt) => attempt.map(|mut replies| replies.pop()),
+            })
+            .await
+    }
+
+    /// `request`, which is `sort`, as a command for the static shard that is known to have all of its keys. `None` if there is none.
+    ///
+    /// # Errors
+    /// A key is one of weft's own, or has no shard.
+    pub fn route_sort(&self, sort: &Sort, spec: &'static CommandSpec, request: &Request, db: u32) -> Result<Option<Routed>, ExecError> {
         let map = self.shards.upstreams.map();
         let mut keys = Keys::new();
         // The error says that the patterns add further keys.
@@ -106,16 +120,7 @@ impl Computations {
         if map.mode() == Mode::Cluster || !(map.ids().count() == 1 || together()) {
             return Ok(None);
         }
-        let command = Routed { spec, request: request.clone(), place, keys, reach: Reach::Keys };
-        let batch = self.shards.batch_of(place, std::iter::once(&command), &[], proto)?;
-        self.waits
-            .persist(&batch, async |target| match one_phase::batched(&target, proto, &batch).await {
-                None => Attempt::Done(None),
-                // A read can be repeated.
-                Some(Attempt::Failed(ExecError::OutcomeUnknown)) if sort.destination().is_none() => Attempt::Done(None),
-                Some(attempt) => attempt.map(|mut replies| replies.pop()),
-            })
-            .await
+        Ok(Some(Routed { spec, request: request.clone(), place, keys, reach: Reach::Keys }))
     }
 
     async fn sort_reading(&self, sort: &Sort, mut reads: Reads, wanted: &mut Lookups, proto: Proto) -> Round<Bytes> {

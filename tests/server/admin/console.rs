@@ -23,7 +23,7 @@ impl Administered {
     }
 
     #[track_caller]
-    fn overview(&self, headers: &str) -> Value {
+    pub(super) fn overview(&self, headers: &str) -> Value {
         let (status, data) = self.data("GET /console.json", headers);
         assert_eq!(status, 200, "{data}");
         data
