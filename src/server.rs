@@ -40,7 +40,7 @@ use crate::clients::{Budget, ClientRegistry, Scripts, SlowLog, Users, WaitingRoo
 use crate::config::{Config, ConfigError, Running};
 use crate::metrics::{Metrics, WorkerMetrics};
 use crate::session::{Monitors, Placement, Question, ServerIdentity, SubscriberCounts, TrackingTotals};
-use crate::topology::Topology;
+use crate::topology::{ProxyId, Topology};
 use crate::txn::Latches;
 
 /// State that all workers share.
@@ -198,7 +198,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         budget,
         latches: Arc::default(),
         slow_log: Arc::default(),
-        identity: Arc::new(identity(&running, workers)),
+        identity: Arc::new(identity(&running, &topology, workers)),
         counts: (0..workers).map(|_| metrics.worker()).collect(),
         metrics,
         pulses: (0..workers).map(|_| Pulse::start()).collect(),
@@ -215,7 +215,8 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         threads.push(thread.spawn(move || worker::run(index, sockets, shared, asked)).context("cannot start a worker thread")?);
     }
     admin.enter(Stage::Serving(Arc::new(shared.clone())));
-    tracing::info!(address = %shared.config.listen.names(), workers, "serving");
+    let ServerIdentity { proxy_id, host, .. } = &*shared.identity;
+    tracing::info!(address = %shared.config.listen.names(), workers, %proxy_id, %host, "serving");
     if let Some(predecessor) = predecessor {
         predecessor.replace().await?;
         sockets.own();
@@ -227,7 +228,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         () = crate::doctor::log_findings(config, &shared.topology) => Stop::Gently,
         () = follow_config(&shared) => Stop::Gently,
     };
-    tracing::info!(clients = shared.registry.connected(), "stopping");
+    tracing::info!(clients = shared.registry.connected(), %proxy_id, "stopping");
     // The next weft may listen there at once.
     drop(sockets);
     // The probes are about the new weft now.
@@ -285,11 +286,14 @@ pub fn check(running: &Running) -> Result<Option<String>, ConfigError> {
 }
 
 /// What INFO reports about this process.
-fn identity(running: &Running, workers: usize) -> ServerIdentity {
+fn identity(running: &Running, topology: &Topology, workers: usize) -> ServerIdentity {
     let config = running.current();
     let read = |path| std::fs::read_to_string(path).unwrap_or_default().trim().to_owned();
+    let proxy_id = topology.register().map_or_else(ProxyId::random, |register| register.proxy_id);
     ServerIdentity {
-        run_id: (0..40).map(|_| char::from_digit(fastrand::u32(..16), 16).unwrap_or('0')).collect(),
+        proxy_id,
+        host: read("/proc/sys/kernel/hostname"),
+        run_id: format!("{proxy_id}{:027x}", fastrand::u128(..) >> 20),
         os: format!("Linux {} {}", read("/proc/sys/kernel/osrelease"), std::env::consts::ARCH),
         process_id: std::process::id(),
         tcp_port: Some(config.listen.port(false)).filter(|port| *port != 0).unwrap_or(config.listen.port(true)),

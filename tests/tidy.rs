@@ -202,8 +202,8 @@ const PURE: &[&str] = &[
 const LAYERS: &[(&str, &str)] = &[
     (
         "topology",
-        "rights output_limit standalone::tenure slot_map layout cluster::discovery replication::report facts inquiry replication published \
-         abilities standalone replication::inquest layout::register standalone::primaries cluster layout::follower refresh",
+        "proxy_id rights output_limit standalone::tenure slot_map layout cluster::discovery replication::report facts inquiry replication \
+         published abilities standalone replication::inquest layout::register standalone::primaries cluster layout::follower refresh",
     ),
     ("upstream", "error contain give_way overload reply_room delimiter conn overflow feed pipeline node catalogue set replicas"),
     (

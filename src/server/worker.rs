@@ -104,10 +104,11 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         scripts: Some(Rc::new(ScriptSet::new(&Script::ALL.map(Script::text)))),
         role_check: (shared.config.isolation == Isolation::Strict).then(|| gate::look().clone()),
         register: shared.topology.register().cloned(),
+        name: Some(shared.identity.proxy_id.connection_name().into()),
         ..Handshake::default()
     };
     let upstreams = Upstreams::new(shared.topology.current(), handshake, upstream.clone(), Arc::clone(&shared.counts[index]));
-    let ids = TxnIds::new(shared.identity.proxy_id(), index as u32);
+    let ids = TxnIds::new(shared.identity.proxy_id.0, index as u32);
     let engine = Engine::new(
         Rc::clone(&upstreams),
         shared.topology.clone(),

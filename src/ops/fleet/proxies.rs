@@ -73,7 +73,7 @@ async fn others(fleet: &Fleet, shard: &str) -> Result<Vec<(String, Connection)>>
     for connection in connections(&mut fleet.control(shard).await?).await? {
         let Some(process) = connection.process.clone().filter(|process| process != own) else { continue };
         let unfit = |why| Lasting(format!("the weft at {} {why}", connection.address));
-        ensure!(process != "weft", unfit("is of a version that knows no layout; upgrade it first"));
+        ensure!(process.split('-').count() == 3, unfit("is of a version that knows no layout; upgrade it first"));
         let has_same_file = process.rsplit('-').next() == own.rsplit('-').next();
         ensure!(
             has_same_file || fleet.layout().rules_epoch.is_some(),

@@ -107,7 +107,8 @@ impl Console {
         json!({
             "version": env!("CARGO_PKG_VERSION"),
             "run_id": identity.run_id,
-            "proxy_id": format!("{:x}", identity.proxy_id()),
+            "proxy_id": identity.proxy_id.to_string(),
+            "host": identity.host,
             "address": shared.config.listen.names(),
             "uptime_ms": millis(identity.started.elapsed()),
             "ready": readiness.is_ok(),

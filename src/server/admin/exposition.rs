@@ -60,6 +60,9 @@ pub(super) fn text(shared: &Shared) -> String {
     let usage = ProcessUsage::read();
     head(&mut out, "process_cpu_seconds_total", "counter", "Processor time in user and kernel mode.");
     sample(&mut out, "process_cpu_seconds_total", "", usage.cpu_user + usage.cpu_system);
+    head(&mut out, "weft_proxy_info", "gauge", "The ID of this process, as in WEFT TXN and its connections' names, and its host.");
+    let identity = format!("proxy_id=\"{}\",host=\"{}\"", shared.identity.proxy_id, escaped(&shared.identity.host));
+    sample(&mut out, "weft_proxy_info", &identity, 1);
     head(&mut out, "weft_build_info", "gauge", "The version, as a label.");
     sample(&mut out, "weft_build_info", concat!("version=\"", env!("CARGO_PKG_VERSION"), "\""), 1);
     out

@@ -24,6 +24,7 @@ pub use statistics::Statistics;
 use crate::config::Isolation;
 use crate::metrics::{ProcessUsage, Snapshot};
 use crate::resp::{Proto, ReplyWriter};
+use crate::topology::ProxyId;
 
 /// What INFO reports. The session collects it only when INFO is called.
 #[derive(Clone, Debug)]
@@ -82,6 +83,10 @@ pub struct Totals {
 /// What does not change while the process runs.
 #[derive(Clone, Debug)]
 pub struct ServerIdentity {
+    /// The name of this process, with which the IDs of its transactions begin.
+    pub proxy_id: ProxyId,
+    /// The name of its machine or container.
+    pub host: String,
     /// Forty hexadecimal digits, new with every start.
     pub run_id: String,
     /// Operating system, as in `uname -srm`.
@@ -98,13 +103,6 @@ pub struct ServerIdentity {
     pub workers: usize,
     /// Whether plain commands check the locks of transactions.
     pub isolation: Isolation,
-}
-
-impl ServerIdentity {
-    /// The number with which the ids of this process's transactions begin.
-    pub fn proxy_id(&self) -> u64 {
-        u64::from_str_radix(self.run_id.get(..16).unwrap_or_default(), 16).unwrap_or(0)
-    }
 }
 
 /// What the shards report about themselves.

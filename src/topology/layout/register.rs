@@ -28,6 +28,7 @@ use crate::slot::Slot;
 use crate::topology::facts::{Disagreement, Unfit};
 use crate::topology::inquiry::AskError;
 use crate::topology::layout::{self, CLUSTER, Head, KEY, Layout, Member, SEAL, STORE, STORE_WITH_RULES, Stamp, key_in, ranges_text};
+use crate::topology::proxy_id::ProxyId;
 
 /// The newest layout that this process has seen, and the newest that it obeys.
 #[derive(Debug)]
@@ -54,6 +55,8 @@ pub struct Register {
     /// The digest of the file's affinity rules.
     pub rules: u64,
     name: String,
+    /// The ID in that name.
+    pub proxy_id: ProxyId,
 }
 
 impl Register {
@@ -69,6 +72,7 @@ impl Register {
     pub(in crate::topology) fn new(file: &StaticConfig, upstream: &UpstreamConfig) -> Arc<Self> {
         let rules = layout::rules_digest(&file.affinity);
         let listed = file.shards.iter().map(|shard| shard.name.as_str()).chain(file.shards.is_empty().then_some(CLUSTER));
+        let proxy_id = ProxyId::random();
         Arc::new(Self {
             file: file.clone(),
             upstream: upstream.clone(),
@@ -83,11 +87,12 @@ impl Register {
             looks_asked: watch::Sender::default(),
             looks: watch::Sender::default(),
             rules,
-            name: format!("{}{:013x}-{rules:x}", Self::RULES_PREFIX, getrandom::u64().unwrap_or_else(|_| fastrand::u64(..)) >> 12),
+            name: format!("{}{proxy_id}-{rules:x}", Self::RULES_PREFIX),
+            proxy_id,
         })
     }
 
-    /// The name of this process's connections: `weft-<process>-<digest of the affinity rules>`.
+    /// The name of this process's connections: `weft-v2r<proxy ID>-<digest of the affinity rules>`.
     pub fn name(&self) -> &str {
         &self.name
     }

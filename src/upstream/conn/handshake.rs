@@ -27,7 +27,7 @@ pub struct Handshake {
     pub role_check: Option<Request>,
     /// Where there is a layout: what names the connection, and judges the layout that its server has.
     pub register: Option<Arc<Register>>,
-    /// The name of a connection that is no proxy's.
+    /// The name of the connection where there is no `register`.
     pub name: Option<Rc<str>>,
     /// Whether the server is a cluster's node.
     pub is_clustered: bool,

@@ -245,3 +245,24 @@ fn a_user_sees_the_names_of_the_keys_that_it_may_read() {
 fn words(reply: &Reply) -> String {
     reply.items().map_or_else(|| reply.text().unwrap_or_default(), |items| items.iter().map(words).collect())
 }
+
+#[test]
+fn a_weft_has_one_name_everywhere() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let mut administered = Administered::start(&shards);
+        let overview = administered.overview("");
+        let [id, host] = ["proxy_id", "host"].map(|name| overview[name].as_str().unwrap());
+        assert_eq!(administered.metric(&format!("weft_proxy_info{{proxy_id=\"{id}\",host=\"{host}\"}}")), 1.0);
+        assert!(administered.weft.process().log().contains(&format!("proxy_id={id} host={host}")));
+        assert!(administered.weft.client().call("INFO weft").text().unwrap().contains(&format!("proxy_id:{id}\r")));
+        administered.weft.client().must_nil(&["GET", &shards.key_on(0, "k")]);
+        let list = shards.servers()[0].client().call("CLIENT LIST").text().unwrap();
+        let names = list.split(' ').filter_map(|field| field.strip_prefix("name=")).filter(|name| !name.is_empty());
+        let processes = BTreeSet::from_iter(names.map(|name| name.split('-').nth(1).unwrap_or_default()));
+        // Version 0.3.0 knows a proxy by the length of this word, and one that follows the layout by its beginning.
+        let expected = format!("{}{id}", if mode == Mode::Static { "v2r" } else { "id:" });
+        assert_eq!(Vec::from_iter(processes), [expected.as_str()]);
+        assert_eq!(expected.len(), 16);
+    }
+}

@@ -188,7 +188,7 @@ fn cpu(text: &mut Text, facts: &Facts<'_>) {
 fn weft(text: &mut Text, facts: &Facts<'_>) {
     let metrics = facts.metrics;
     text.field("weft_version", env!("CARGO_PKG_VERSION"));
-    text.field("proxy_id", format_args!("{:x}", facts.server.proxy_id()));
+    text.field("proxy_id", facts.server.proxy_id);
     text.field("isolation", isolation(facts.server.isolation));
     text.field("topology", facts.shards.topology);
     text.field("shards", facts.shards.count);

@@ -13,6 +13,8 @@ fn info(names: &[&str], metrics: &Snapshot) -> String {
 fn replied(proto: Proto, names: &[&str], metrics: &Snapshot) -> String {
     let started = Instant::now();
     let server = ServerIdentity {
+        proxy_id: crate::topology::ProxyId(0xf_0403_f8ea_ea2b),
+        host: "app-1".to_owned(),
         run_id: "f0403f8eaea2b236f3195775672a9192981db917".to_owned(),
         os: "Linux 6.1 x86_64".to_owned(),
         process_id: 42,
