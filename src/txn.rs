@@ -122,7 +122,7 @@ pub use protocol::{
     part, participants_text, path, prepare, reapply, runs, unlock,
 };
 pub use recovery::Recovery;
-pub use recovery::{Decision, Found, Overview, ParticipantView, Resolution, Scope, Stranded, TxnView};
+pub use recovery::{Decision, Found, LockOwner, Overview, ParticipantView, Resolution, Scope, Stranded, TxnView};
 pub use shards::Shards;
 pub use shards::durable::{TRACE, trace};
 pub use shards::ground::sizes;

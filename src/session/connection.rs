@@ -121,7 +121,7 @@ impl Session {
                 false => drop(self.refuse(error_reply::TOO_MUCH_KEPT)),
             },
             LocalOutcome::Monitor => self.monitor().await,
-            LocalOutcome::Inquiry(inquiry) => self.inquire(inquiry).await,
+            LocalOutcome::Inquiry(inquiry) => self.inquire(inquiry, &pending.request).await,
             LocalOutcome::NotLocal => {
                 let engine = Rc::clone(&self.context.engine);
                 let result = engine.shards.any_shard(&pending.request, self.client.proto()).await;

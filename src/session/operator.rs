@@ -9,16 +9,19 @@ mod slow_log;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use self::sight::Sight;
 use super::Session;
 use super::local::weft::Inquiry;
 use crate::config::Reloaded;
-use crate::resp::{ReplyWriter, error_reply};
-use crate::txn::{Decision, Engine, KeyLock, LockMode, Overview, ParticipantView, Resolution, State, TxnView};
+use crate::resp::{ReplyWriter, Request, error_reply};
+use crate::route::{self, Place};
+use crate::txn::{Decision, Engine, ExecError, KeyLock, LockMode, LockOwner, Overview, ParticipantView, Resolution, State, TxnView};
 
 impl Session {
     /// Answers an operator's command.
-    pub(super) async fn inquire(&mut self, inquiry: Inquiry) {
+    pub(super) async fn inquire(&mut self, inquiry: Inquiry, request: &Request) {
         let (engine, sight) = (Rc::clone(&self.context.engine), Sight(self.client.account().cloned()));
         match inquiry {
             Inquiry::Reload => {
@@ -34,6 +37,10 @@ impl Session {
                 let shows_keys = self.client.is_free || sight.has_keys_of_scripts();
                 self.reply(|reply| self.context.scripts.usages.write(reply, self.context.upstreams.map().mode(), shows_keys));
             }
+            Inquiry::Locks => match self.lock_owners(&request.arg_bytes(3), &sight).await {
+                Ok(owners) => self.reply(|reply| locks(reply, &owners)),
+                Err(error) => self.deliver(Err(error)),
+            },
             Inquiry::LoadUsers | Inquiry::SaveUsers => self.file_users(inquiry).await,
             Inquiry::List { .. } | Inquiry::Show(_) | Inquiry::Resolve(_) => {
                 let mut out = Vec::new();
@@ -41,6 +48,19 @@ impl Session {
                 self.window.reply_with([out.into()]);
             }
         }
+    }
+
+    async fn lock_owners(&self, key: &Bytes, sight: &Sight) -> Result<Vec<LockOwner>, ExecError> {
+        let db = self.client.profile.db;
+        let refusal = |text: &str| ExecError::Rejected(text.to_owned());
+        if !sight.has_key(key, Some(db)) {
+            return Err(refusal(error_reply::acl::NOPERM_KEY));
+        }
+        if route::is_internal(key) {
+            return Err(refusal(error_reply::INTERNAL_KEY));
+        }
+        let place = Place::of(&self.context.upstreams.map(), db, key).ok_or_else(|| refusal(error_reply::CLUSTERDOWN_SLOT))?;
+        self.context.engine.recovery.lock_owners(place, key).await
     }
 
     /// Reads the users from their file, or writes them there.
@@ -66,12 +86,15 @@ pub(super) async fn transactions(engine: &Engine, inquiry: Inquiry, sight: &Sigh
     match inquiry {
         Inquiry::List { scope, count, least_age } => list(reply, &engine.recovery.overview(scope, count, least_age).await, sight),
         Inquiry::Show(tid) => match engine.recovery.sighting(tid).await {
-            Some(sighting) => show(reply, &sighting, sight),
+            Some(sighting) => {
+                let host = engine.recovery.coordinator_host(&sighting).await;
+                show(reply, &sighting, host.as_deref(), sight);
+            }
             None => reply.null(),
         },
         Inquiry::Resolve(tid) => reply.simple(outcome(engine.recovery.resolve_on_request(tid).await)),
-        // These are not about transactions.
-        Inquiry::Reload | Inquiry::Scripts | Inquiry::LoadUsers | Inquiry::SaveUsers => reply.null(),
+        // Only a session answers these.
+        Inquiry::Locks | Inquiry::Reload | Inquiry::Scripts | Inquiry::LoadUsers | Inquiry::SaveUsers => reply.null(),
     }
 }
 
@@ -143,12 +166,30 @@ fn hidden_keys(reply: &mut ReplyWriter<'_>, hidden: i64) {
     }
 }
 
-fn show(reply: &mut ReplyWriter<'_>, sighting: &TxnView, sight: &Sight) {
-    reply.map(6);
+fn show(reply: &mut ReplyWriter<'_>, sighting: &TxnView, host: Option<&str>, sight: &Sight) {
+    reply.map(7);
     head(reply, sighting);
     reply.bulk(b"participants");
     reply.array(sighting.standings.len());
     sighting.standings.iter().for_each(|standing| show_standing(reply, standing, sight));
+    field_or_null(reply, "host", host.map(str::as_bytes));
+}
+
+fn locks(reply: &mut ReplyWriter<'_>, owners: &[LockOwner]) {
+    reply.array(owners.len());
+    for owner in owners {
+        reply.map(7);
+        field(reply, "tid", &owner.tid.to_string());
+        field(reply, "proxy", &format!("{:x}", owner.tid.proxy));
+        field_or_null(reply, "host", owner.host.as_deref().map(str::as_bytes));
+        reply.bulk(b"age-ms");
+        reply.integer(owner.age_ms.try_into().unwrap_or(i64::MAX));
+        reply.bulk(b"lease-left-ms");
+        reply.integer(owner.lease_left_ms);
+        field(reply, "mode", if owner.lock.is_exclusive() { "exclusive" } else { "shared" });
+        reply.bulk(b"on");
+        reply.bulk(&owner.lock.key);
+    }
 }
 
 /// The fields that a listed transaction and a shown one have in common.
@@ -228,6 +269,14 @@ fn outcome(resolution: Resolution) -> &'static str {
 fn field(reply: &mut ReplyWriter<'_>, name: &str, value: &str) {
     text(reply, name);
     text(reply, value);
+}
+
+fn field_or_null(reply: &mut ReplyWriter<'_>, name: &str, value: Option<&[u8]>) {
+    text(reply, name);
+    match value {
+        Some(value) => reply.bulk(value),
+        None => reply.null(),
+    }
 }
 
 fn text(reply: &mut ReplyWriter<'_>, text: &str) {

@@ -12,6 +12,7 @@
 //! | [`turn`](mod@turn) | before these two, so that one proxy does them for all |
 //! | [`loss`] | an operator declares a shard lost |
 //! | [`overview`] | an operator asks which transactions are in doubt |
+//! | [`owners`] | an operator asks who locks a key |
 //! | [`scan`] | the sweeper and the overview look through the keys of a shard |
 
 mod doubt;
@@ -20,6 +21,7 @@ mod forget;
 mod journal;
 mod loss;
 mod overview;
+mod owners;
 mod repair;
 mod resolve;
 mod scan;
@@ -37,6 +39,7 @@ use crate::txn::protocol::TxnId;
 use crate::txn::shards::Shards;
 pub use loss::Stranded;
 pub use overview::{Decision, Found, Overview, ParticipantView, Resolution, Scope, TxnView};
+pub use owners::LockOwner;
 
 /// A worker's part in finishing transactions.
 pub struct Recovery {

@@ -32,7 +32,7 @@ pub(crate) fn leave(shards: &Shards, keys: &[String; 2], failpoint: &str) {
 
 /// The value of `name` in a map, which RESP2 flattens.
 #[track_caller]
-fn field(reply: &Reply, name: &str) -> Reply {
+pub(super) fn field(reply: &Reply, name: &str) -> Reply {
     let found = match reply {
         Reply::Map(pairs) => pairs.iter().find(|(key, _)| key.text().as_deref() == Some(name)).map(|(_, value)| value.clone()),
         Reply::Array(flat) => flat.chunks(2).find(|pair| pair[0].text().as_deref() == Some(name)).map(|pair| pair[1].clone()),
@@ -183,6 +183,7 @@ fn help_and_errors_are_in_the_words_of_redis() {
         ("WEFT TXN NONSENSE", "ERR unknown subcommand 'NONSENSE'. Try WEFT TXN HELP."),
         ("WEFT TXN SHOW", "ERR wrong number of arguments for 'weft|txn|show' command"),
         ("WEFT TXN RESOLVE 1-2-3-4 5", "ERR wrong number of arguments for 'weft|txn|resolve' command"),
+        ("WEFT TXN LOCKS", "ERR wrong number of arguments for 'weft|txn|locks' command"),
         ("WEFT TXN SHOW x", "ERR Invalid transaction ID"),
         ("WEFT TXN LIST COUNT", "ERR syntax error"),
         ("WEFT TXN LIST NONSENSE 1", "ERR syntax error"),
@@ -326,4 +327,67 @@ fn a_dead_shard_does_not_delay_the_release_of_locks_where_the_decision_is_known(
     shards.server(2).process().resume();
     eventually(PATIENCE, "the third commits too", || shards.internal_keys().iter().all(|(_, name)| *name != shards.lock_of(&keys[2])));
     client.must_bulk(&format!("GET {}", keys[2]), "txn");
+}
+
+/// The only transaction that locks `key`.
+#[track_caller]
+fn the_owner(client: &mut Client, key: &str) -> Reply {
+    let owners = client.call(&["WEFT", "TXN", "LOCKS", key]);
+    let Some([owner]) = owners.items() else { panic!("{key}: {owners:?}") };
+    owner.clone()
+}
+
+#[test]
+fn a_key_leads_any_weft_to_its_transaction_and_to_the_host_of_that() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let [key, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        let mut coordinator = setup(&shards).start();
+        let weft = setup(&shards).start();
+        let mut client = weft.client();
+        client.must_reply(&["WEFT", "TXN", "LOCKS", &key], Reply::Array(Vec::new()));
+        let mut writer = coordinator.client();
+        let about = writer.call("INFO weft").text().unwrap();
+        shards.servers()[1].client().must_ok("CLIENT PAUSE 60000 WRITE");
+        writer.send(&["MSET", &key, "1", &other, "2"]);
+        eventually(PATIENCE, "the key is locked", || client.call(&["WEFT", "TXN", "LOCKS", &key]) != Reply::Array(Vec::new()));
+        coordinator.process().pause();
+        shards.servers()[1].client().must_ok("CLIENT UNPAUSE");
+
+        let owner = the_owner(&mut client, &key);
+        assert!(about.contains(&format!("proxy_id:{}\r", field(&owner, "proxy").text().unwrap())), "{owner:?}");
+        assert_eq!(["host", "mode", "on"].map(|name| field(&owner, name).text().unwrap()), ["127.0.0.1", "exclusive", key.as_str()]);
+        assert!(matches!(field(&owner, "lease-left-ms"), Reply::Integer(1..=60_000)), "{owner:?}");
+        let shown = client.call(&["WEFT", "TXN", "SHOW", &field(&owner, "tid").text().unwrap()]);
+        assert_eq!(field(&shown, "host"), Reply::from("127.0.0.1"));
+
+        shards.servers()[0].client().must_ok("ACL SETUSER default -client|list");
+        assert_eq!(field(&the_owner(&mut client, &key), "host"), Reply::Nil);
+        coordinator.process().resume();
+        assert_eq!(writer.receive(), Reply::ok());
+        client.must_reply(&["WEFT", "TXN", "LOCKS", &key], Reply::Array(Vec::new()));
+    }
+}
+
+#[test]
+fn the_locks_of_a_dead_weft_show_to_those_who_may_read_the_key() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let group = format!("{{{}}}", shards.key_on(0, "k"));
+        let keys = [format!("{group}:written"), shards.key_on(1, "read")];
+        leave(&shards, &keys, "before-commit");
+        let weft = setup(&shards).start();
+        let mut client = weft.client_resp3();
+        let tid = the_tid(&mut client);
+        let sibling = format!("{group}:other");
+        for (key, lock, on) in [(&keys[0], "exclusive", &keys[0]), (&keys[1], "shared", &keys[1]), (&sibling, "shared", &group)] {
+            let owner = the_owner(&mut client, key);
+            assert_eq!(["tid", "mode", "on"].map(|name| field(&owner, name).text().unwrap()), [tid.as_str(), lock, on.as_str()]);
+            assert_eq!(field(&owner, "host"), Reply::Nil);
+        }
+        client.must_ok("ACL SETUSER reader on nopass %R~read* +weft|txn");
+        client.must_ok("AUTH reader any");
+        assert_eq!(field(&the_owner(&mut client, &keys[1]), "tid"), Reply::from(tid.as_str()));
+        client.must_err(&["WEFT", "TXN", "LOCKS", &keys[0]], "NOPERM");
+    }
 }

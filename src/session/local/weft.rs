@@ -28,6 +28,8 @@ pub enum Inquiry {
         /// How long ago they must have started at least.
         least_age: Duration,
     },
+    /// `WEFT TXN LOCKS key`
+    Locks,
     /// `WEFT TXN SHOW tid`
     Show(TxnId),
     /// `WEFT TXN RESOLVE tid`
@@ -59,6 +61,7 @@ fn inquiry(call: &Call<'_>) -> Result<Option<Inquiry>, String> {
     }
     Ok(match *name {
         "list" => Some(list(call)?),
+        "locks" => Some(Inquiry::Locks),
         "show" => Some(Inquiry::Show(tid(call)?)),
         "resolve" => Some(Inquiry::Resolve(tid(call)?)),
         _ => None,
@@ -94,7 +97,7 @@ fn tid(call: &Call<'_>) -> Result<TxnId, String> {
 }
 
 /// The subcommands of WEFT TXN with their number of arguments. A negative number is a minimum.
-const SUBCOMMANDS: &[(&str, i64)] = &[("help", 3), ("list", -3), ("resolve", 4), ("show", 4)];
+const SUBCOMMANDS: &[(&str, i64)] = &[("help", 3), ("list", -3), ("locks", 4), ("resolve", 4), ("show", 4)];
 
 /// How many transactions are listed unless COUNT says otherwise.
 const LIST_COUNT: usize = 100;
@@ -132,6 +135,9 @@ const TXN_HELP: &[&str] = &[
     "    looked through within 10 seconds. With PREPARED, only those that still hold locks.",
     "    With TORN, only those of which a shard has lost its part, each with its keys.",
     "    `unvouched` then has the spans of time in which more may be torn, if there are any.",
+    "LOCKS <key>",
+    "    Return the transactions of any weft that lock <key> or its group, each with the",
+    "    address of its weft's host.",
     "SHOW <tid>",
     "    Return all that the shards know of a transaction, but for the values. Nil if they",
     "    know nothing.",
