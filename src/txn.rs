@@ -116,6 +116,7 @@ pub use keyspace::Keyspace;
 pub use keyspace::listing::Listing;
 pub use one_phase::{Look, guarded_answer, native_replies, native_transaction};
 pub use outcome::{ExecError, Executed};
+pub use plan::NAMED_MAX;
 pub use protocol::{
     Batch, Command, Condition, KeyLock, Kind, LockMode, Locked, Malformed, Participant, ReRead, Refusal, Refused, Script, State, Terms,
     TxnId, TxnIds, Unmet, abort, commit, condition, fence, fits_script, forget, gate, guarded, internal_keys, lock, parse_participants,

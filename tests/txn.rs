@@ -3,6 +3,7 @@
 mod affinity;
 mod conditions;
 mod contention;
+mod explain;
 mod flush;
 mod full_memory;
 mod lua;

@@ -367,6 +367,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     row("waitaof", 4, BLOCKING, IN_CONNECTION, &[], tips(Req::AllShards, Resp::AggMin, Deterministic)),
     row("watch", -2, ALLOW_BUSY | FAST | LOADING | NOSCRIPT | STALE, IN_TRANSACTION, &[range(1, -1, 1, RO)], NO_TIPS),
     container("weft", -2, NONE, NONE, &[], NO_TIPS, &[
+        row("weft|explain", -3, ADMIN | LOADING | NO_MULTI | NOSCRIPT | STALE, NONE, &[], NO_TIPS),
         row("weft|help", 2, LOADING | STALE, NONE, &[], NO_TIPS),
         row("weft|reload", 2, ADMIN | LOADING | NO_MULTI | NOSCRIPT | STALE, NONE, &[], NO_TIPS),
         row("weft|scripts", 2, ADMIN | LOADING | NO_MULTI | NOSCRIPT | STALE, NONE, &[], NO_TIPS),

@@ -331,6 +331,12 @@ pub fn not_reloaded(reason: &str) -> String {
 
 /// WEFT TXN with a word that is not a transaction ID.
 pub const TXN_ID: &str = "ERR Invalid transaction ID";
+/// WEFT EXPLAIN of MULTI, EXEC and their kin.
+pub const EXPLAIN_TRANSACTION: &str = "ERR WEFT EXPLAIN takes one command; for a transaction, explain a DEL of all its keys";
+/// WEFT EXPLAIN of a large command.
+pub const EXPLAIN_TOO_LARGE: &str = "ERR WEFT EXPLAIN takes at most 10000 arguments and 1 MiB";
+/// COMMAND GETKEYS or WEFT EXPLAIN of a command whose arguments do not tell its keys.
+pub const INVALID_ARGUMENTS: &str = "ERR Invalid arguments specified for command";
 /// WEFT TXN LIST with a COUNT out of range.
 pub const LIST_COUNT: &str = "ERR COUNT must be between 1 and 10000";
 

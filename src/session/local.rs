@@ -199,6 +199,7 @@ pub fn answer(name: &str, call: Call<'_>) -> LocalOutcome {
         "client|unpause" => client::unpause(call),
         "monitor" => LocalOutcome::Monitor,
         "info" => LocalOutcome::Info(Sections::named(call.args_from(1))),
+        "weft|explain" => LocalOutcome::Inquiry(weft::Inquiry::Explain),
         "weft|help" => weft::help(call),
         "weft|reload" => LocalOutcome::Inquiry(weft::Inquiry::Reload),
         "weft|scripts" => LocalOutcome::Inquiry(weft::Inquiry::Scripts),

@@ -1,8 +1,9 @@
-//! The replies to WEFT RELOAD, WEFT SCRIPTS and WEFT TXN, for people and scripts. They are maps like those of CLUSTER SHARDS.
+//! The replies to WEFT EXPLAIN, WEFT RELOAD, WEFT SCRIPTS and WEFT TXN, for people and scripts. They are maps like those of CLUSTER SHARDS.
 //!
 //! They show names of settings and commands, and of the keys in the user's [`sight`], but never values.
 
 pub(super) mod console;
+mod explain;
 pub(super) mod sight;
 mod slow_log;
 
@@ -24,6 +25,7 @@ impl Session {
     pub(super) async fn inquire(&mut self, inquiry: Inquiry, request: &Request) {
         let (engine, sight) = (Rc::clone(&self.context.engine), Sight(self.client.account().cloned()));
         match inquiry {
+            Inquiry::Explain => self.explain(request, &sight).await,
             Inquiry::Reload => {
                 let running = Arc::clone(&self.context.running);
                 let reloaded = tokio::task::spawn_blocking(move || running.reload()).await;
@@ -94,7 +96,7 @@ pub(super) async fn transactions(engine: &Engine, inquiry: Inquiry, sight: &Sigh
         },
         Inquiry::Resolve(tid) => reply.simple(outcome(engine.recovery.resolve_on_request(tid).await)),
         // Only a session answers these.
-        Inquiry::Locks | Inquiry::Reload | Inquiry::Scripts | Inquiry::LoadUsers | Inquiry::SaveUsers => reply.null(),
+        Inquiry::Explain | Inquiry::Locks | Inquiry::Reload | Inquiry::Scripts | Inquiry::LoadUsers | Inquiry::SaveUsers => reply.null(),
     }
 }
 

@@ -41,7 +41,7 @@ impl AfterWatch {
 }
 
 /// Up to this many participants, every record names all. A larger transaction has anchors.
-pub(super) const NAMED_MAX: usize = 64;
+pub const NAMED_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {

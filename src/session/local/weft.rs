@@ -11,6 +11,8 @@ use crate::txn::{Scope, TxnId};
 /// What an operator asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Inquiry {
+    /// `WEFT EXPLAIN command [arg …]`
+    Explain,
     /// `WEFT RELOAD`
     Reload,
     /// `WEFT SCRIPTS`
@@ -114,6 +116,9 @@ fn write_help(call: &mut Call<'_>, lines: &[&str]) -> LocalOutcome {
 
 const HELP: &[&str] = &[
     "WEFT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "EXPLAIN <command> [<arg> ...]",
+    "    Return how <command> would run, without running it: its way, its round trips to the",
+    "    shards, and the group, slot and shard of each key.",
     "RELOAD",
     "    Read the configuration file again. Return the settings that are `changed`, and those",
     "    that are `kept` as they were until weft starts again.",

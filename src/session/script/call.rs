@@ -151,6 +151,14 @@ impl Script {
     }
 }
 
+impl Executor {
+    /// Whether the call `routed` would begin on copies, because earlier calls of its script have needed them.
+    pub(in crate::session) fn begins_on_copies(&self, routed: &Routed) -> bool {
+        let Some((digest, text)) = self.context.known_text(routed.spec, &routed.request) else { return false };
+        Script::of(self, routed, Source::script(text), digest).is_some_and(|script| script.expects_copies(&self.context, routed))
+    }
+}
+
 impl Run {
     pub(super) fn first() -> Self {
         Self { hidden: 0, draws: Bytes::new(), may_start_again: true }
