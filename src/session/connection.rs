@@ -124,7 +124,10 @@ impl Session {
             LocalOutcome::Inquiry(inquiry) => self.inquire(inquiry, &pending.request).await,
             LocalOutcome::NotLocal => {
                 let engine = Rc::clone(&self.context.engine);
-                let result = engine.shards.any_shard(&pending.request, self.client.proto()).await;
+                let mut result = engine.shards.any_shard(&pending.request, self.client.proto()).await;
+                if matches!(pending.spec.name, "command" | "command|info") {
+                    result = result.map(|rows| local::command_info::with_conditions(rows, self.client.proto()));
+                }
                 self.deliver(result);
             }
         }

@@ -11,6 +11,7 @@ mod auth;
 mod client;
 mod client_list;
 pub mod cluster;
+pub(super) mod command_info;
 mod connection;
 pub mod info;
 mod server;
@@ -199,6 +200,7 @@ pub fn answer(name: &str, call: Call<'_>) -> LocalOutcome {
         "client|unpause" => client::unpause(call),
         "monitor" => LocalOutcome::Monitor,
         "info" => LocalOutcome::Info(Sections::named(call.args_from(1))),
+        "command|getkeys" | "command|getkeysandflags" => command_info::keys(call),
         "weft|explain" => LocalOutcome::Inquiry(weft::Inquiry::Explain),
         "weft|help" => weft::help(call),
         "weft|reload" => LocalOutcome::Inquiry(weft::Inquiry::Reload),

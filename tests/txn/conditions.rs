@@ -247,3 +247,21 @@ fn a_check_that_a_shard_forbids_aborts_the_transaction_with_the_reason() {
         client.must_int("DBSIZE", 1);
     }
 }
+
+#[test]
+fn command_tells_the_keys_of_conditions() {
+    on_each(|stage| {
+        for mut client in [stage.client(), stage.client_resp3()] {
+            client.must_reply("COMMAND GETKEYS EXEC NX a IFEQ b NX xx c", Reply::array(["a", "b", "c"]));
+            client.must_err("COMMAND GETKEYS EXEC IFEQ a", "ERR Invalid arguments specified for command");
+            let of_a_read = client.call("COMMAND GETKEYSANDFLAGS GET a");
+            client.must_reply("COMMAND GETKEYSANDFLAGS EXEC XX a", of_a_read);
+            let rows = client.call("COMMAND INFO nonsense EXEC");
+            let Some([Reply::Nil, exec]) = rows.items() else { panic!("{rows:?}") };
+            let fields = exec.items().unwrap();
+            assert_eq!(fields[1], Reply::Integer(-1));
+            assert!(fields[2].items().unwrap().contains(&Reply::Simple("movablekeys".to_owned())));
+            assert!(client.call("COMMAND").items().unwrap().contains(exec));
+        }
+    });
+}
