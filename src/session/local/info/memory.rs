@@ -47,8 +47,17 @@ impl Memory {
 
     /// How much of the machine's memory the shards hold for each byte that they use.
     pub(super) fn fragmentation(&self) -> Option<f64> {
-        let sum = |name| self.sums.get(name).filter(|sum| **sum > 0);
-        Some(*sum("used_memory_rss")? as f64 / *sum("used_memory")? as f64)
+        self.ratio("used_memory_rss", "used_memory")
+    }
+
+    /// Which part of their peaks the shards use now.
+    pub(super) fn share_of_peak(&self) -> Option<f64> {
+        self.ratio("used_memory", "used_memory_peak")
+    }
+
+    fn ratio(&self, dividend: &str, divisor: &str) -> Option<f64> {
+        let sum = |name: &str| self.sums.get(name).copied().filter(|sum| *sum > 0);
+        Some(sum(dividend)? as f64 / sum(divisor)? as f64)
     }
 
     /// The shards' allocator, if they have answered.

@@ -132,6 +132,9 @@ fn memory(text: &mut Text, facts: &Facts<'_>) {
             text.field(&format!("{name}_human"), HumanBytes(figure));
         }
     }
+    if let Some(share) = facts.memory.share_of_peak() {
+        text.field("used_memory_peak_perc", format_args!("{:.2}%", share * 100.0));
+    }
     text.field("number_of_cached_scripts", facts.cached_scripts);
     if let Some(limit) = facts.memory.limit() {
         text.field("maxmemory", limit);

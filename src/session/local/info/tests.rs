@@ -96,6 +96,7 @@ fn fields_that_clients_look_for_are_there() {
         "used_memory:1511552",
         "used_memory_human:1.44M",
         "used_memory_peak_human:2.00G",
+        "used_memory_peak_perc:0.07%",
         "maxmemory_human:0B",
         "maxmemory_policy:noeviction",
         "loading:0",
