@@ -65,12 +65,15 @@ def operate():
     must_show("#shards", "primary")
     must_show("#clients", "<b>name</b>")
     must_show("#keys", "<i>hot</i>")
+    must_show("#commands", "MGET")
+    must_show("#commands", " calls")
     must_show("#transactions", "to be committed")
     for width in (1280, 375):
         for scheme in ("light", "dark"):
             must_fit("page", width, scheme)
     ask(f"{element('#transactions button')}/click")
     must_show("#participants", "<u>locked</u>")
+    must_show("#coordinator", "Begun by weft")
     must_fit("transaction", 375, "dark")
     ask(f"{element('#resolve')}/click")
     must_show("#outcome", "committed")

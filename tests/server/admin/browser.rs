@@ -26,6 +26,7 @@ fn an_operator_logs_in_and_resolves_a_transaction() {
     let mut browser = Process::start("browser.py", command, folder.path().join("log"));
     eventually(9 * PATIENCE, "the browser is done", || {
         client.must_nil("GET <i>hot</i>");
+        client.call("MGET a b");
         browser.exit_status().is_some()
     });
     browser.must_succeed(PATIENCE);

@@ -58,7 +58,7 @@ function fail(error) {
   if (error.status === 401) {
     isPaused = true;
     login = null;
-    status('waiting', 'Log in to see how weft is', []);
+    status('waiting', 'Log in to see the status', []);
     return enter(error.message);
   }
   failedSince ??= new Date();
@@ -201,7 +201,7 @@ function fill(cell, { text = '', small = '', name = false, parts = null, tone = 
 function show(sample) {
   document.body.removeAttribute('data-stale');
   byId('figures').hidden = false;
-  write(byId('instance'), `${sample.address} · version ${sample.version} · up ${duration(sample.uptime_ms)}`);
+  write(byId('instance'), `${plain(sample.host)} · ${sample.address} · ID ${sample.proxy_id} · version ${sample.version} · up ${duration(sample.uptime_ms)}`);
   const transactions = listed(sample);
   judge(sample, transactions);
   showRates(sample);
@@ -237,7 +237,7 @@ function judge(sample, transactions) {
   if (!sample.ready && down.length < sample.shards.length) bad.push(sample.readiness.split('\n')[0]);
   const inDoubt = countInDoubt(sample, transactions);
   if (inDoubt) warn.push(`${count(inDoubt, 'transaction is', 'transactions are')} in doubt, with keys locked`);
-  sample.shards.filter(shard => shard.up && shard.unprotected).forEach(shard => warn.push(`${plain(shard.name)} is unprotected: no replica is in step`));
+  sample.shards.filter(shard => shard.up && shard.unprotected).forEach(shard => warn.push(`${plain(shard.name)} is unprotected: no replica is in sync`));
   sample.shards.filter(shard => shard.up && shard.latency_us === null).forEach(shard => warn.push(`${plain(shard.name)} at ${shard.address} answers late`));
   sample.shards.filter(isFull).forEach(shard => warn.push(`${plain(shard.name)} has used ${Math.round(shard.used_memory / shard.maxmemory * 100)} % of its memory`));
   const { weft_client_connections: clients, weft_client_connections_max: most } = sample.metrics;
@@ -274,7 +274,7 @@ function showRates(sample) {
   tile('Commands', now('weft_commands_total'), '/s', history('weft_commands_total'));
   tile('Errors', now('weft_errors_total'), '/s', history('weft_errors_total'), before && rate('weft_errors_total', before, sample) > 0);
   tile('Transactions', now('weft_txn_total'), '/s', history('weft_txn_total'));
-  tile('99 % of commands', within(.99, durations(recent(), sample)), '', samples.slice(1).map((later, index) => {
+  tile('Latency, p99', within(.99, durations(recent(), sample)), '', samples.slice(1).map((later, index) => {
     const { count, buckets } = durations(samples[index], later);
     return count ? 1 + buckets.findIndex(([, done]) => done >= count * .99) : 0;
   }));
@@ -324,7 +324,7 @@ function showShards(sample) {
   rows(byId('shards'), sample.shards, shard => shard.name, shard => {
     const replicas = shard.replicas.length ? `, replicas ${shard.replicas.join(', ')}` : '';
     const state = !shard.up ? { text: 'down', tone: 'bad' } : shard.latency_us === null ? { text: 'late', tone: 'warn' } : { text: duration(shard.latency_us / 1000) };
-    if (shard.up && shard.unprotected) Object.assign(state, { small: 'unprotected: no replica is in step', tone: 'warn' });
+    if (shard.up && shard.unprotected) Object.assign(state, { small: 'unprotected: no replica is in sync', tone: 'warn' });
     if (ILLNESSES[shard.health]) Object.assign(state, { small: ILLNESSES[shard.health], tone: 'bad' });
     const limit = shard.maxmemory ? `of ${bytes(shard.maxmemory)}` : 'no limit';
     return [
@@ -357,14 +357,14 @@ function showTransactions(sample, transactions) {
   const table = byId('transactions');
   table.hidden = !transactions.length;
   const looked = sample.transactions;
-  const all = looked && !looked.list.complete ? ' Not all shards could be looked through, or there are more.' : '';
+  const all = looked && !looked.list.complete ? ' The list is incomplete: a shard did not answer, or there are more than 100.' : '';
   const figures = `${count(countInDoubt(sample, transactions), 'transaction')} in doubt, ${number(underWay.length)} under way for more than a second.`;
   const oldest = sample.metrics.weft_txn_in_doubt_oldest_seconds;
   const age = oldest ? ` The oldest in doubt began ${duration(oldest * 1000)} ago.` : '';
   const tears = sample.metrics.weft_txn_torn_total;
   const torn = tears ? ` This weft has found ${count(tears, 'torn transaction')}; WEFT TXN LIST TORN has the keys.` : '';
-  const unvouched = sample.metrics.weft_txn_unvouched_spans_total ? ' This weft cannot vouch for the transactions of a span of time; WEFT TXN LIST TORN names it.' : '';
-  write(byId('transactions-note'), looked ? `${figures}${age}${all}${torn}${unvouched}` : 'Looking through the shards …');
+  const unvouched = sample.metrics.weft_txn_unvouched_spans_total ? ' A shard may have lost parts of transactions; WEFT TXN LIST TORN says from when.' : '';
+  write(byId('transactions-note'), looked ? `${figures}${age}${all}${torn}${unvouched}` : 'Asking the shards …');
   rows(table, [...inDoubt, ...underWay], transaction => transaction.tid, transaction => {
     const lease = transaction['lease-left-ms'];
     const state = isInDoubt(transaction) ? 'in doubt' : `under way, lease for ${duration(lease)}`;
@@ -389,6 +389,7 @@ async function open(tid) {
   write(byId('tid'), `Transaction ${tid}`);
   write(byId('by-hand'), `WEFT TXN RESOLVE ${tid}`);
   write(byId('outlook'), 'Asking the shards …');
+  write(byId('coordinator'), '');
   write(byId('outcome'), '');
   byId('participants').replaceChildren();
   byId('resolve').disabled = true;
@@ -403,6 +404,8 @@ async function open(tid) {
 
 function detail(shown) {
   if (!shown) return write(byId('outlook'), 'No shard knows it any more: it is finished.');
+  const where = shown.host ? ` at ${plain(shown.host)}` : ', which its shards do not list as connected';
+  write(byId('coordinator'), `Begun by weft ${shown.proxy}${where}.`);
   const { may_resolve: may, needs_login: logIn } = samples.at(-1);
   const way = { committed: 'Resolving commits it: all its shards are prepared, or one has committed.', aborted: 'Resolving aborts it.' };
   const refusal = logIn ? ' To resolve it here, log in as a user with a password.' : ' You may not resolve it here.';
@@ -446,13 +449,20 @@ async function resolve() {
 function showCommands(sample) {
   const from = recent();
   const seconds = (sample.uptime_ms - (from === sample ? 0 : from.uptime_ms)) / 1000;
-  const commands = Object.keys(sample.latencies).map(name => ({ name, ...durations(from, sample, name) }));
-  const used = commands.filter(command => command.count > 0).sort((one, other) => other.count - one.count).slice(0, 10);
-  write(byId('commands-note'), used.length ? `In the last ${duration(Math.round(seconds) * 1000)}, from one call in 32.` : 'None in the last half minute.');
+  const crossings = name => (sample.cross_shard_calls[name] ?? 0) - (from === sample ? 0 : from.cross_shard_calls[name] ?? 0);
+  const commands = Object.keys({ ...sample.latencies, ...sample.cross_shard_calls }).map(name => {
+    const timed = durations(from, sample, name);
+    // Only the crossings are counted exactly.
+    return { name, ...timed, crossings: crossings(name), calls: Math.max(timed.count, crossings(name)) };
+  });
+  commands.sort((one, other) => other.calls - one.calls);
+  const used = commands.filter((command, rank) => command.crossings > 0 || command.calls > 0 && rank < 10);
+  write(byId('commands-note'), used.length ? `In the last ${duration(Math.round(seconds) * 1000)}. Rate and latency are sampled from one call in 32.` : 'None in the last half minute.');
   byId('commands').hidden = !used.length;
   rows(byId('commands'), used, command => command.name, command => [
     { text: command.name.toUpperCase().replace('|', ' '), name: true },
-    `${perSecond(command.count / seconds)} /s`,
+    `${perSecond(command.calls / seconds)} /s`,
+    command.crossings ? { text: `${perSecond(command.crossings / seconds)} /s`, small: count(command.crossings, 'call') } : '–',
     within(.5, command),
     within(.99, command),
   ]);
