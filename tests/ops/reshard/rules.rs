@@ -1,6 +1,6 @@
 //! The shards store the affinity rules, and a reshard or a migration changes them while clients work.
 
-use super::layout::must_refuse;
+use super::layout::{listing, must_refuse};
 use super::*;
 use crate::ops::migrate::{BACK, FOLLOWS, SWITCH, to};
 use crate::support::{Fault, FaultProxy, Way, earlier};
@@ -224,7 +224,7 @@ fn each_side_of_a_migration_has_its_own_rules() {
 #[test]
 fn keys_go_from_twemproxys_placement_to_rules_and_on_to_a_cluster() {
     let shards = Shards::fixed(Flavor::Redis, 2);
-    let pool = shards.topology().replace("{shards:", "{distribution: ketama, shards:");
+    let pool = listing(&[("s0", &shards.servers()[0]), ("s1", &shards.servers()[1])]) + "\n    distribution: ketama";
     let weft = Weft::setup(&shards).before(&pool).start();
     fill(&mut weft.client());
     must_reshard(&weft, GROUP);
