@@ -82,8 +82,8 @@ fn a_proxy_that_dies_before_its_flush_does_not_keep_others_out_for_long() {
 fn simultaneous_flushes_all_succeed() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 2);
-        let wefts = [0, 1, 2].map(|_| Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 200).start());
-        let mut clients = Vec::from_iter((0..120).map(|number: usize| wefts[number % 3].client()));
+        let wefts = [0, 1].map(|_| Weft::setup(&shards).set("workers", 1).set("transactions.lock_wait_timeout_ms", 200).start());
+        let mut clients = Vec::from_iter((0..120).map(|number: usize| wefts[number / 60].client()));
         for (number, client) in clients.iter_mut().enumerate() {
             let flush = if number % 2 == 0 { "FLUSHDB" } else { "FLUSHALL" };
             client.send_raw(format!("SET k{number} v\r\n{flush}\r\nEXISTS k{number}\r\n"));

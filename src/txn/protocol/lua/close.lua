@@ -6,13 +6,23 @@ local clock, participants, steps = require('clock'), require('participants'), re
 
 local now, found, tid, is_refused = clock.now(), {}, ARGV[3], false
 local owner = tid .. ' ' .. string.format('%d', now + ARGV[4])
+local function is_anothers(door)
+  local value = redis.pcall('GET', door)
+  local other, deadline = string.match(type(value) == 'string' and value or '', '^(%S+) (%d+)$')
+  return other ~= nil and other ~= tid and now < tonumber(deadline)
+end
+-- Flushes that wait for their turn ask again and again. The first door mostly tells, so that they do not slow the one whose turn it is.
+participants.each(function(prefix)
+  is_refused = is_anothers(prefix .. 'x:' .. prefix)
+  return true
+end, true)
+if is_refused then return false end
 -- Look before the doors exist: they would be some thousand keys more to look through.
 participants.each(function(prefix, db) participants.look(found, prefix, db, ARGV[5] == '1') end)
 participants.each(function(prefix)
   local door = prefix .. 'x:' .. prefix
   if redis.pcall('SET', door, owner, 'NX') == false then
-    local other, deadline = string.match(redis.call('GET', door), '^(%S+) (%d+)$')
-    is_refused = other ~= nil and other ~= tid and now < tonumber(deadline)
+    is_refused = is_anothers(door)
     if not is_refused then redis.call('SET', door, owner) end
   end
   return is_refused
