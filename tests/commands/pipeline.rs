@@ -280,3 +280,23 @@ fn sets_that_leave_together_keep_their_place_and_share_an_error() {
         client.must_reply("MGET a b c", Reply::Array(vec![is("7"), is("6"), Reply::Nil]));
     }
 }
+
+#[test]
+fn a_shards_refusal_of_one_write_fails_no_other_of_its_batch() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 1);
+        let weft = Weft::start(&shards);
+        let mut direct = shards.servers()[0].client();
+        let mut client = weft.client();
+        for (cause, code) in [("CONFIG SET maxmemory 1", "OOM"), ("ACL SETUSER default -incr", "NOPERM")] {
+            client.must_int("RPUSH {t}jobs a b", 2);
+            direct.must_ok(cause);
+            client.send_raw("LPOP {t}jobs\r\nINCR {t}n\r\nLLEN {t}jobs\r\nDEL {t}jobs\r\n");
+            assert_eq!(client.receive(), Reply::from("a"));
+            let refusal = client.receive();
+            assert!(matches!(&refusal, Reply::Error(text) if text.starts_with(code)), "{refusal:?}");
+            client.must_receive(":1\r\n:1\r\n");
+            direct.must_ok("CONFIG SET maxmemory 0");
+        }
+    }
+}
