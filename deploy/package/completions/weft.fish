@@ -26,13 +26,14 @@ end
 
 complete -c weft -n "__fish_weft_needs_command" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
 complete -c weft -n "__fish_weft_needs_command" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
-complete -c weft -n "__fish_weft_needs_command" -l listen -d 'Address for clients, if there is no --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
-complete -c weft -n "__fish_weft_needs_command" -l admin -d 'Address or port of the console, metrics and probes, if there is no --config [env: WEFT_ADMIN]' -r
+complete -c weft -n "__fish_weft_needs_command" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_needs_command" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_needs_command" -l take-over -d 'Take over the listening sockets of the running weft, which drains and exits. Needs `hand_over` in the configuration'
 complete -c weft -n "__fish_weft_needs_command" -l accept-strays -d 'Start on static shards even if many existing keys are on the wrong shard, where clients will not find them'
 complete -c weft -n "__fish_weft_needs_command" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_needs_command" -s V -l version -d 'Print version'
-complete -c weft -n "__fish_weft_needs_command" -f -a "check" -d 'Validate a configuration file, and print it with all defaults'
+complete -c weft -n "__fish_weft_needs_command" -f -a "advise" -d 'Tell from a server\'s traffic what sharding will cost, and how to make it cheaper. Writes nothing'
+complete -c weft -n "__fish_weft_needs_command" -f -a "check" -d 'Validate a configuration, and print it with all defaults'
 complete -c weft -n "__fish_weft_needs_command" -f -a "doctor" -d 'Check the shards for problems, and suggest fixes. Writes no key'
 complete -c weft -n "__fish_weft_needs_command" -f -a "dev" -d 'Start temporary shards with weft in front of them, for development'
 complete -c weft -n "__fish_weft_needs_command" -f -a "reshard" -d 'Add, remove or rebalance static shards, online'
@@ -41,40 +42,63 @@ complete -c weft -n "__fish_weft_needs_command" -f -a "backup" -d 'Take a consis
 complete -c weft -n "__fish_weft_needs_command" -f -a "restore" -d 'Restore a backup or RDB files into any topology, or get some keys back'
 complete -c weft -n "__fish_weft_needs_command" -f -a "declare-lost" -d 'List the transactions of a permanently lost shard, and release their locks on the other shards'
 complete -c weft -n "__fish_weft_needs_command" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c weft -n "__fish_weft_using_subcommand check" -l config -d 'The file to check' -r -F
+complete -c weft -n "__fish_weft_using_subcommand advise" -l upstream -d 'The Redis or weft to listen to, as redis://host:6379 or rediss://user@host:6379. Its password comes from WEFT_UPSTREAM_PASSWORD [env: WEFT_UPSTREAM]' -r
+complete -c weft -n "__fish_weft_using_subcommand advise" -l seconds -d 'How long to listen; Ctrl-C ends it sooner' -r
+complete -c weft -n "__fish_weft_using_subcommand advise" -l from -d 'Instead of listening, read what `redis-cli monitor` has saved. `-` is the standard input' -r -F
+complete -c weft -n "__fish_weft_using_subcommand advise" -l shards -d 'The number of shards to plan for [default: as the load needs, and at least 3]' -r
+complete -c weft -n "__fish_weft_using_subcommand advise" -l cluster -d 'Plan for a Redis Cluster instead of static shards'
+complete -c weft -n "__fish_weft_using_subcommand advise" -l json -d 'Print JSON'
+complete -c weft -n "__fish_weft_using_subcommand advise" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand check" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
+complete -c weft -n "__fish_weft_using_subcommand check" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
+complete -c weft -n "__fish_weft_using_subcommand check" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_using_subcommand check" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand check" -l import -d 'Convert this twemproxy configuration, and print the result' -r -F
 complete -c weft -n "__fish_weft_using_subcommand check" -l pool -d 'The pool to import, if the file has several' -r
-complete -c weft -n "__fish_weft_using_subcommand check" -l shards -d 'Compare the file with the layout and keys of the static shards, and print the layout. For a cluster, run `doctor`'
+complete -c weft -n "__fish_weft_using_subcommand check" -l shards -d 'Compare the configuration with the layout and keys of the static shards, and print the layout. For a cluster, run `doctor`'
 complete -c weft -n "__fish_weft_using_subcommand check" -l accept-strays -d 'Only warn if many keys are on the wrong shard'
 complete -c weft -n "__fish_weft_using_subcommand check" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand doctor" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
 complete -c weft -n "__fish_weft_using_subcommand doctor" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
+complete -c weft -n "__fish_weft_using_subcommand doctor" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_using_subcommand doctor" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand doctor" -l json -d 'Print JSON'
 complete -c weft -n "__fish_weft_using_subcommand doctor" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand dev" -l shards -d 'Number of shards' -r
 complete -c weft -n "__fish_weft_using_subcommand dev" -l mode -d 'Independent servers, or a Redis Cluster' -r -f -a "static\t''
 cluster\t''"
-complete -c weft -n "__fish_weft_using_subcommand dev" -l listen -d 'Where to listen, on loopback' -r
+complete -c weft -n "__fish_weft_using_subcommand dev" -l listen -d 'Address or port for clients, on loopback' -r
+complete -c weft -n "__fish_weft_using_subcommand dev" -l admin -d 'Address or port of the console, metrics and probes, on loopback' -r
 complete -c weft -n "__fish_weft_using_subcommand dev" -l workers -d 'Number of worker threads; a single one handles all clients\' commands in arrival order [default: one per core]' -r
 complete -c weft -n "__fish_weft_using_subcommand dev" -l server -d 'The server to run [default: redis-server or valkey-server from PATH]' -r -F
 complete -c weft -n "__fish_weft_using_subcommand dev" -l demo -d 'Run some transfers across shards, then keep serving'
 complete -c weft -n "__fish_weft_using_subcommand dev" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l config -d 'The configuration file of the running wefts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l add -d 'Add an empty server as a shard; with Sentinel, NAME=MASTER@SENTINEL,SENTINEL' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l remove -d 'Remove a shard, and move its keys to the others' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l weights -d 'Distribute the slots by these weights; shards that are not listed have weight 1' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l affinity -d 'Add an affinity rule or a preset, and move the keys that it groups' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l remove-affinity -d 'Remove an affinity rule or a preset, and spread its keys again' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l rate -d 'Maximum keys to copy or delete per second [default: 0, no limit]' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l hold-ms -d 'Abort and retry a switch that pauses clients for longer than this [default: 1000]' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l to-slots -d 'Convert twemproxy\'s key distribution to slots; any other change does that too'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l status -d 'Print the layout and the progress'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l pause -d 'Pause the running reshard, from any machine'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l resume -d 'Continue a paused or interrupted reshard'
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l cancel -d 'Stop resharding, and leave the slots where they are now'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l cancel -d 'Stop resharding, and leave the slots and the rules as they are now'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l forget -d 'Delete the stored layout, so that the next weft uses that of its file. Moves no key'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l delete-strays -d 'Also delete existing keys of the moving slots that are on the wrong shard'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l config -d 'The configuration file of the running wefts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l to -d 'Start copying, and replicate changes until --finish. Give one node of an empty cluster as redis://host:6379, or repeat for each empty server: URL, NAME=URL, or with Sentinel NAME=MASTER@SENTINEL,SENTINEL' -r
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l affinity -d 'Give the target this affinity rule or preset, after those of the source' -r
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l remove-affinity -d 'Leave out this affinity rule or preset of the source at the target' -r
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l rate -d 'Maximum keys to copy or compare per second, not counting those that clients change [default: 0, no limit]' -r
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l hold-ms -d 'Abort and retry a switch that pauses clients for longer than this' -r
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l accept -d 'Continue even if these checks fail' -r -f -a "affinity\t''
@@ -95,7 +119,10 @@ complete -c weft -n "__fish_weft_using_subcommand migrate" -l finish -d 'End the
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l cancel -d 'End the migration only if the source serves clients'
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l status -d 'Print the state of the migration'
 complete -c weft -n "__fish_weft_using_subcommand migrate" -s h -l help -d 'Print help (see more with \'--help\')'
-complete -c weft -n "__fish_weft_using_subcommand backup" -l config -d 'The configuration file of the running wefts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand backup" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
+complete -c weft -n "__fish_weft_using_subcommand backup" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
+complete -c weft -n "__fish_weft_using_subcommand backup" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_using_subcommand backup" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand backup" -l to -d 'The folder for the backup; it is created if missing. `-` is the standard output' -r -F
 complete -c weft -n "__fish_weft_using_subcommand backup" -l verify -d 'Check the backup in this folder or file instead, without a server. `-` is the standard input' -r -F
 complete -c weft -n "__fish_weft_using_subcommand backup" -l rate -d 'Maximum keys to read per second, not counting those that clients change [default: 0, no limit]' -r
@@ -105,22 +132,30 @@ stream\t'The replication stream of the primaries'
 replicas\t'The replication stream of replicas where there are any, so that the primaries do not fork'
 scan\t'SCAN and DUMP; a key that changes is read again whole'"
 complete -c weft -n "__fish_weft_using_subcommand backup" -s h -l help -d 'Print help (see more with \'--help\')'
-complete -c weft -n "__fish_weft_using_subcommand restore" -l config -d 'The configuration file that names the target: static shards, a cluster, or one server' -r -F
+complete -c weft -n "__fish_weft_using_subcommand restore" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
+complete -c weft -n "__fish_weft_using_subcommand restore" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
+complete -c weft -n "__fish_weft_using_subcommand restore" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_using_subcommand restore" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand restore" -l from -d 'The folder or file of a backup, or one or more RDB files. `-` is the standard input' -r -F
 complete -c weft -n "__fish_weft_using_subcommand restore" -l match -d 'Restore only the keys that match this pattern, as in SCAN; can be repeated' -r
 complete -c weft -n "__fish_weft_using_subcommand restore" -l db -d 'Restore only the keys of these databases' -r
 complete -c weft -n "__fish_weft_using_subcommand restore" -l rate -d 'Maximum keys to write per second [default: 0, no limit]' -r
 complete -c weft -n "__fish_weft_using_subcommand restore" -l live -d 'Restore into shards that serve clients, and replace keys of the same names. Without it the shards must be empty'
+complete -c weft -n "__fish_weft_using_subcommand restore" -l dry-run -d 'Check the target, and list each key that would be replaced or created; write nothing'
 complete -c weft -n "__fish_weft_using_subcommand restore" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l config -d 'The configuration file of the running wefts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
+complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
+complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l apply -d 'Finish the transactions; without this, nothing is changed'
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "check" -d 'Validate a configuration file, and print it with all defaults'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "doctor" -d 'Check the shards for problems, and suggest fixes. Writes no key'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "dev" -d 'Start temporary shards with weft in front of them, for development'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "reshard" -d 'Add, remove or rebalance static shards, online'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "migrate" -d 'Move all keys from static shards to a cluster or to other servers, online and reversibly'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "backup" -d 'Take a consistent backup of all shards, online'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "restore" -d 'Restore a backup or RDB files into any topology, or get some keys back'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "declare-lost" -d 'List the transactions of a permanently lost shard, and release their locks on the other shards'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from check doctor dev reshard migrate backup restore declare-lost help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "advise" -d 'Tell from a server\'s traffic what sharding will cost, and how to make it cheaper. Writes nothing'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "check" -d 'Validate a configuration, and print it with all defaults'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "doctor" -d 'Check the shards for problems, and suggest fixes. Writes no key'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "dev" -d 'Start temporary shards with weft in front of them, for development'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "reshard" -d 'Add, remove or rebalance static shards, online'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "migrate" -d 'Move all keys from static shards to a cluster or to other servers, online and reversibly'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "backup" -d 'Take a consistent backup of all shards, online'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "restore" -d 'Restore a backup or RDB files into any topology, or get some keys back'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "declare-lost" -d 'List the transactions of a permanently lost shard, and release their locks on the other shards'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
