@@ -49,6 +49,8 @@ pub(super) struct Key {
     pub(super) name: Box<[u8]>,
     pub(super) db: u32,
     pub(super) is_declared: bool,
+    /// A script may declare a key and leave it alone.
+    pub(super) is_used: bool,
     pub(super) is_written: bool,
 }
 
@@ -65,7 +67,7 @@ impl Call {
         };
         for key in keys {
             let key = Key::of(request, key, db);
-            self.add_key(Key { is_written: key.is_written && !is_script, ..key });
+            self.add_key(if is_script { Key { is_used: false, is_written: false, ..key } } else { key });
         }
     }
 
@@ -81,6 +83,7 @@ impl Call {
         if self.keys.len() == KEYS_MAX {
             self.key_count += 1;
         } else if let Some(known) = self.keys.iter_mut().find(|known| known.name == key.name && known.db == key.db) {
+            known.is_used |= key.is_used;
             known.is_written |= key.is_written;
         } else {
             self.key_count += 1;
@@ -129,7 +132,7 @@ impl Key {
     /// A declared key that is only read. A long name ends in a digest instead, so that it still differs from others.
     pub(super) fn new(name: &[u8], db: u32) -> Self {
         let name = if name.len() > KEY_BYTES_MAX { [&name[..KEY_BYTES_MAX], digest(name).as_bytes()].concat().into() } else { name.into() };
-        Self { name, db, is_declared: true, is_written: false }
+        Self { name, db, is_declared: true, is_used: true, is_written: false }
     }
 
     pub(super) fn of(request: &Request, key: KeyRef, db: u32) -> Self {

@@ -45,6 +45,8 @@ pub(super) struct Costs {
     local_watch_share: f64,
     /// What a script at one participant takes beyond a SET, for its start and its guard.
     script_guard: f64,
+    /// For each command that a script calls.
+    script_command: f64,
     /// To lock one more key, and to store its command.
     staged_key: f64,
 }
@@ -102,9 +104,9 @@ impl Costs {
         };
         let mut work = self.further_work(call) + self.script_guard * call.scripts as f64;
         if call.has_undeclared_keys() && span.all_shards > 1.0 {
-            // The sandbox checks each key and each command, and reads a key twice before it is written.
+            // The sandbox checks each command, and reads a key twice before it is written.
             let written = call.keys.iter().filter(|key| key.is_written).count();
-            work += self.script_command() * (call.key_count + call.script_commands + 2 * written) as f64;
+            work += self.script_command * (call.script_commands + 2 * written) as f64;
         }
         first + Cpu::both(work)
     }
@@ -113,9 +115,11 @@ impl Costs {
         let keys = call.key_count as f64;
         let plain = self.plain(call);
         if call.kind == Kind::Computed {
-            // Participants and copied keys are taken to share the measured cost equally. A second run copies the keys again.
-            let runs = if span.leaves_groups { 2.0 } else { 1.0 };
-            return self.script.sharded * f64::midpoint(span.participants / PAIR, runs * keys / PAIR) + Cpu::both(self.further_work(call));
+            // Participants and copied keys are taken to share a tier's cost equally. A key that is not used is only locked.
+            let unused = call.keys.iter().filter(|key| !key.is_used).count() as f64;
+            let Cpu { sidecars, tier } = self.script.sharded;
+            let work = tier * f64::midpoint(span.participants, keys - unused) / PAIR + self.staged_key * unused + self.further_work(call);
+            return Cpu { sidecars: work + (sidecars - tier).max(0.0) * span.participants / PAIR, tier: work };
         }
         let staged = Cpu::both(self.staged_key * (keys.max(call.commands as f64) - span.participants).max(0.0));
         if call.is_watched {
@@ -141,11 +145,7 @@ impl Costs {
         let key = (plain.many.direct - plain.one.direct).max(0.0) / (MANY_KEYS - 1.0);
         plain.pipelined.direct * call.commands.saturating_sub(1) as f64
             + key * call.key_count.saturating_sub(call.commands) as f64
-            + self.script_command() * call.script_commands as f64
-    }
-
-    fn script_command(&self) -> f64 {
-        ((self.script.direct - self.write.one.direct) / SCRIPT_COMMANDS).max(self.write.pipelined.direct)
+            + self.script_command * call.script_commands as f64
     }
 
     fn plain(&self, call: &Call) -> &Plain {
@@ -183,18 +183,18 @@ impl Costs {
             counts["shards"].as_array()?.iter().find(|row| row["name"] == format!("{work}, {shards}"))?["instructions"].as_f64()
         };
 
-        let script = measured("script")?;
-        let instruction = script.sharded.tier / instructions("script", shards)?;
+        let instruction = time("script", "static", WEFT, false)? / instructions("script", "static")?;
         Some(Self {
             mode,
             read: plain("get")?,
             write: plain("set")?,
             transfer: measured("transfer")?,
-            script,
+            script: measured("script")?,
             // The measured loop also watches and reads at both shards.
             watched_exec: measured("watch")?.sharded + measured("get")?.sharded * (-2.0 * PAIR),
             local_watch_share: instructions("WATCH loop on one server", "static")? / instructions("WATCH loop", "static")?,
             script_guard: (instructions("limit", shards)? - instructions("SET", shards)?).max(0.0) * instruction,
+            script_command: (instructions("job", "static")? - instructions("limit", "static")?) / JOB_COMMANDS * instruction,
             staged_key: time("mset", "static", WEFT, false)? / MANY_KEYS,
         })
     }
@@ -236,5 +236,5 @@ pub(super) const MEASURED_SHARDS: u16 = 3;
 const PAIR: f64 = 2.0;
 /// The keys of the measured MGET and MSET.
 const MANY_KEYS: f64 = 10.0;
-/// What the measured script calls.
-const SCRIPT_COMMANDS: f64 = 3.0;
+/// How many more commands the script `job` calls than `limit`, on average.
+const JOB_COMMANDS: f64 = 4.5;

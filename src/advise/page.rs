@@ -30,7 +30,7 @@ impl Report {
         };
         writeln!(f, "\nVERDICT: {headline}")?;
         wrapped(f, "  ", verdict.reason)?;
-        writeln!(f, "\n                  requests    shards' CPU, if one server's is 1x")?;
+        writeln!(f, "\n                  requests    shards' CPU, if one busy server's is 1x")?;
         writeln!(f, "                  that cross  through sidecars              through a tier")?;
         write_outlook(f, "as it is", &verdict.uncured)?;
         if !self.cures.is_empty() {

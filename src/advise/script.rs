@@ -1,6 +1,7 @@
 //! The advice of a running weft for one script, from the keys of its latest calls across shards.
 
 use std::collections::VecDeque;
+use std::sync::LazyLock;
 
 use super::call::{Call, Key, Kind};
 use super::cost::MEASURED_SHARDS;
@@ -37,9 +38,10 @@ impl ScriptCalls {
 
     /// `None` if no grouping cures most of the calls without crowding a shard.
     pub fn advice(&self) -> Option<ScriptAdvice> {
-        let workload = Workload::new(self.0.iter().map(|call| (call, 1.0)));
         // In a cluster no keys meet by luck, so the advice holds for any number of shards.
-        let cure = Cure::find(&workload, &Target::new(Mode::Cluster, MEASURED_SHARDS)?);
+        static TARGET: LazyLock<Option<Target>> = LazyLock::new(|| Target::new(Mode::Cluster, MEASURED_SHARDS));
+        let workload = Workload::new(self.0.iter().map(|call| (call, 1.0)));
+        let cure = Cure::find(&workload, TARGET.as_ref()?);
         let trial = cure.taken.first().filter(|trial| trial.after.crossing < trial.before.crossing / 2.0)?;
         let Remedy::Tags(grouping) = &trial.remedy else { return None };
         // A rule that begins with its ID would also catch the keys of other requests, which are not known here.
