@@ -24,6 +24,14 @@ fn its_table_of_commands_is_the_command_table() {
     must_show("commands", &commands());
 }
 
+#[test]
+fn its_advice_is_what_weft_prints() {
+    let shop = std::process::Command::new(path("benches/advise/speed.py")).args(["--lines", "20000"]).output().unwrap();
+    let mut log = weft::advise::Log::default();
+    log.read(&shop.stdout).unwrap();
+    must_show("lines of advice", &format!("```text\n{}```\n", log.report(weft::topology::Mode::Static, None).unwrap()));
+}
+
 /// Checks that one page shows `table` between the marks named `place`. With `WEFT_WRITE_README`, writes it there.
 #[track_caller]
 fn must_show(place: &str, table: &str) {
