@@ -95,6 +95,8 @@ struct World {
     requests: [Request; 3],
     parts: [Part; 3],
     silent_shard: Option<usize>,
+    /// The chains no longer wait for the transaction.
+    is_impatient: bool,
     is_dead: bool,
 }
 
@@ -151,7 +153,7 @@ impl World {
     fn new(kinds: [Kind; 3]) -> Self {
         let request =
             |kind| Request { kind, part: None, writes_applied: 0, is_overtaken: false, ran_overtaken: false, result: None, reply: None };
-        Self { requests: kinds.map(request), parts: Default::default(), silent_shard: None, is_dead: false }
+        Self { requests: kinds.map(request), parts: Default::default(), silent_shard: None, is_impatient: false, is_dead: false }
     }
 
     fn has_group(&self) -> bool {
@@ -167,7 +169,7 @@ impl World {
     fn refuse(&mut self) {
         self.end_part(COMMIT);
         for chain in 0..COMMIT {
-            if self.parts[chain].phase == Phase::Held {
+            if self.parts[chain].phase == Phase::Held && !self.is_impatient {
                 self.end_part(chain);
             }
         }
@@ -215,7 +217,7 @@ impl Rules {
 
     fn awaits_commit(&self, world: &World, part: usize) -> bool {
         let commit = world.parts[COMMIT];
-        part != COMMIT && commit.phase != Phase::Over && !commit.has_lapsed && !self.has(Mutant::ChainsBeforeCommit)
+        part != COMMIT && commit.phase != Phase::Over && !world.is_impatient && !self.has(Mutant::ChainsBeforeCommit)
     }
 
     fn run_part(&self, world: &mut World, part: usize, result: Option<Reply>) {
@@ -350,7 +352,10 @@ impl Model for Rules {
                 self.run_part(&mut next, part, (!self.has(Mutant::RepeatsUnknown)).then_some(Reply::Unknown));
             }
             Act::Refuse => next.refuse(),
-            Act::LosePatience => next.parts[COMMIT].has_lapsed = true,
+            Act::LosePatience => {
+ next.is_impatient = true;
+ next.parts[COMMIT].has_lapsed = true;
+}
             Act::Settle => self.settle(&mut next),
             Act::Chain { blocked } => self.run_chain(&mut next, blocked)?,
             Act::Die => next.is_dead = true,

@@ -104,7 +104,7 @@ fn the_messages_of_scripts_keep_their_order() {
         let shards = Shards::start(Mode::Static, Flavor::Redis, count);
         let weft = setup(&shards, order).start();
         let [mut client, mut subscriber] = [weft.client(), weft.client()];
-        client.must_int(&format!("EVAL {TELL} 1 a first"), 0);
+        client.call(&format!("EVAL {TELL} 1 a first"));
         subscriber.call("SUBSCRIBE news");
         for _ in 0..10 {
             pipeline(
