@@ -144,6 +144,7 @@ fn requests_of_each_kind_share_their_round_trips() {
         "SELECT 0; MULTI; INCR @; SELECT 0; PING; EXEC".to_owned(),
         "SELECT 0; INCR same".to_owned(),
         "MGET @a @b @c".to_owned(),
+        "SET @ 1; GET @".to_owned(),
         "SET @ 1; PUBLISH news @".to_owned(),
         "SET @ 1; LPUSH queue @".to_owned(),
     ];

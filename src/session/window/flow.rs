@@ -43,6 +43,8 @@ pub(super) struct Flow {
     /// How many more requests may leave whose replies can be large and have to be kept, and how many after they are answered.
     credit: u32,
     next_credit: u32,
+    /// The ticket behind the last request that has taken credit.
+    credit_end: u64,
     /// How often the client has read something, and the same number at the last check.
     taken: u32,
     taken_seen: u32,
@@ -59,6 +61,7 @@ impl Default for Flow {
             expected: 0,
             credit: CREDIT_FIRST,
             next_credit: CREDIT_FIRST * CREDIT_GROWTH,
+            credit_end: 0,
             taken: 0,
             taken_seen: 0,
             idle_looks: 0,
@@ -176,17 +179,19 @@ impl Flow {
 }
 
 impl Window {
-    /// Takes the credit for one request. False if the requests in flight have to be answered first.
+    /// Takes the credit for one request. False if those that have taken it have to be answered first.
     pub(in crate::session) fn take_credit(&self) -> bool {
-        let Inner { flow, open, .. } = &mut *self.inner.borrow_mut();
+        let ticket = self.next();
+        let Inner { flow, base, .. } = &mut *self.inner.borrow_mut();
         if flow.credit == 0 {
-            if *open > 0 {
+            if *base < flow.credit_end {
                 return false;
             }
             flow.credit = flow.next_credit;
             flow.next_credit = flow.next_credit.saturating_mul(CREDIT_GROWTH);
         }
         flow.credit -= 1;
+        flow.credit_end = ticket + 1;
         true
     }
 
