@@ -353,9 +353,9 @@ impl Model for Rules {
             }
             Act::Refuse => next.refuse(),
             Act::LosePatience => {
- next.is_impatient = true;
- next.parts[COMMIT].has_lapsed = true;
-}
+                next.is_impatient = true;
+                next.parts[COMMIT].has_lapsed = true;
+            }
             Act::Settle => self.settle(&mut next),
             Act::Chain { blocked } => self.run_chain(&mut next, blocked)?,
             Act::Die => next.is_dead = true,

@@ -79,7 +79,7 @@ async fn attempt(unit: &Unit<'_>, conditions: Conditions) {
         group.results.close();
     };
     let answered = async {
-        join(work, group.results.answer_in_order(executor)).await;
+        join(work, group.results.answer_in_order(executor, &unit.share)).await;
     };
     unit.supervise(Box::pin(answered)).await;
 }
@@ -218,7 +218,7 @@ impl Group<'_> {
 
     async fn run_shards(&self, holds: Vec<Hold>, patience: Duration) {
         let shards = self.layout.shards.values().zip(holds).map(|(chains, hold)| async move {
-            join_all(chains.iter().map(|chain| self.run_chain(chain, hold.tid()))).await;
+            join_all(chains.in_order().into_iter().map(|chain| self.run_chain(chain, hold.tid()))).await;
             release(hold, patience).await;
         });
         join_all(shards).await;

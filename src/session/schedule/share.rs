@@ -1,7 +1,8 @@
 //! The part of its client's memory that a unit or a group has for large replies.
 //!
 //! Jobs of one client run side by side, and the replies of the later ones wait for the first. If jobs waited for room, they could wait for
-//! each other. So a share is granted at once or refused, and a job that can be repeated then runs exclusively.
+//! each other. So a share is granted at once or refused, and a job that can be repeated then runs exclusively. Only the reply to a
+//! write waits, for a bounded time, while the client reads earlier ones.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -10,6 +11,7 @@ use std::task::{Context, Poll};
 use tokio::sync::Notify;
 
 use crate::clients::budget::Claim;
+use crate::upstream::LARGE_FRAME_BYTES;
 use crate::upstream::reply_room::ReplyRoom;
 
 pub(super) struct Share {
@@ -29,6 +31,15 @@ impl Share {
 
     pub(super) fn was_refused(&self) -> bool {
         self.was_refused.get()
+    }
+
+    /// Leaves the `bytes` of a reply to the session, which counts them until the client has read them.
+    pub(super) fn hand_over(&self, bytes: usize) {
+        if bytes >= LARGE_FRAME_BYTES {
+            let bytes = bytes.min(self.taken.get());
+            self.taken.update(|taken| taken - bytes);
+            self.claim.has_arrived(bytes);
+        }
     }
 
     fn note(&self, is_granted: bool, bytes: usize) -> bool {

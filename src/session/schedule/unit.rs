@@ -26,7 +26,7 @@ use crate::upstream::reply_room::{self, ReplyRoom as _};
 pub(super) struct Unit<'a> {
     pub(super) executor: &'a Executor,
     pub(super) jobs: &'a [Rc<Job>],
-    share: Rc<Share>,
+    pub(super) share: Rc<Share>,
     /// The conditions of some job were unmet, so no job has run.
     pub(super) has_unmet: Cell<bool>,
 }

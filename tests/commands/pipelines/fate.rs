@@ -67,6 +67,23 @@ fn no_large_job_is_lost_with_the_replies_of_others() {
 }
 
 #[test]
+fn large_jobs_of_many_shards_wait_until_the_client_has_read_earlier_ones() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let weft = setup(&shards, "transactions").within(256 << 20).start();
+    let mut client = weft.client();
+    let keys = keys(&shards, "job", 64);
+    let takes = Vec::from_iter(keys.iter().map(|key| format!("EVAL return(redis.call('GETDEL',KEYS[1])) 1 {key}")));
+    pipeline(&mut client, takes.clone());
+    for key in &keys {
+        client.must_int(&format!("SETRANGE {key} 2999999 x"), 3_000_000);
+    }
+    for _ in 0..send(&mut client, takes) {
+        assert_eq!(first_error(&[client.receive()]), None);
+    }
+    client.must_int("DBSIZE", 0);
+}
+
+#[test]
 fn no_record_keeps_what_another_request_has_read() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
     let weft = setup(&shards, "transactions").start();

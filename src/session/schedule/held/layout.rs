@@ -64,13 +64,16 @@ impl<'a> Layout<'a> {
 }
 
 impl<'a> ShardChains<'a> {
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Chain<'a>> {
-        self.0.values()
+    /// By their first jobs, so that few replies have to wait in memory for earlier ones.
+    pub(super) fn in_order(&self) -> Vec<&Chain<'a>> {
+        let mut chains = Vec::from_iter(self.0.values());
+        chains.sort_unstable_by_key(|chain| chain.portions[0].job);
+        chains
     }
 
     /// All that their hold must cover.
     pub(super) fn parts(&self) -> Parts {
-        let links = || self.iter().flat_map(|chain| &chain.links).map(Chained::link);
+        let links = || self.0.values().flat_map(|chain| &chain.links).map(Chained::link);
         part::divide_if(links().flat_map(Link::commands).cloned().collect(), links().flat_map(Link::conditions).cloned())
     }
 }

@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 
 use crate::session::executor::Executor;
 use crate::session::schedule::job::Job;
+use crate::session::schedule::share::Share;
 use crate::session::schedule::unit::may_be_applied;
 use crate::txn::ExecError;
 
@@ -87,7 +88,7 @@ impl<'a> Results<'a> {
     }
 
     /// Publishes the messages of each job and answers it, as soon as all before it are answered. Ends after [`close`](Self::close).
-    pub(super) async fn answer_in_order(&self, executor: &Executor) {
+    pub(super) async fn answer_in_order(&self, executor: &Executor, share: &Share) {
         let mut next = 0;
         let mut is_last_turn = false;
         while !is_last_turn {
@@ -97,6 +98,7 @@ impl<'a> Results<'a> {
             let messages = complete.iter_mut().flat_map(|gathered| take(&mut gathered.messages)).collect();
             executor.context.pass_on(messages, executor.caller.as_deref()).await;
             for gathered in complete {
+                share.hand_over(gathered.replies.iter().map(Bytes::len).sum());
                 let result = gathered.error.map_or(Ok(gathered.replies), Err);
                 self.jobs[next].conclude(result, &executor.context);
                 next += 1;
