@@ -60,6 +60,7 @@ struct State {
     holding: bool,
     /// The pause in the middle of each large piece.
     pause: Option<Duration>,
+    latency: Duration,
     ended: bool,
     /// Both streams of each connection by the connection's number, so that they can be closed.
     streams: HashMap<u64, [TcpStream; 2]>,
@@ -137,6 +138,11 @@ impl FaultProxy {
     /// From now on, each large piece passes in two halves with a `pause` between them, as on a slow network.
     pub(crate) fn slow_down(&self, pause: Duration) {
         self.shared.lock().pause = Some(pause);
+    }
+
+    /// From now on, each piece takes `latency` to pass, in both directions.
+    pub(crate) fn set_latency(&self, latency: Duration) {
+        self.shared.lock().latency = latency;
     }
 
     /// Ends [`Self::mangle`].
@@ -238,6 +244,8 @@ impl Shared {
                 Some(mangle) if way == Way::Replies => mangle(&bytes).into(),
                 _ => bytes,
             };
+            let latency = self.lock().latency;
+            thread::sleep(latency);
             let pause = self.lock().pause.filter(|_| bytes.len() >= LARGE_PIECE_BYTES);
             let (first, rest) = bytes.split_at(if pause.is_some() { bytes.len() / 2 } else { bytes.len() });
             let sent = to.write_all(first).map(|()| pause.map(thread::sleep)).and_then(|_| to.write_all(rest));

@@ -67,7 +67,7 @@ pub(crate) fn play(stage: &Stage<'_>, rig: &mut Rig<'_>, tally: &mut Tally) -> R
 
     let context = format!("{hardship:?}");
     if let Some(ill) = ill {
-        rig.servers.wires[ill].slow_down(2 * STAGGER);
+        rig.servers.wires[ill].set_latency(STAGGER);
     } else {
         let writes = at_each_shard("SETRANGE {$1}value 3000000 x", &pipelines[0].tags);
         observer.send(&writes);
@@ -114,7 +114,7 @@ fn new_keys(rig: &Rig<'_>) -> Vec<String> {
 
 /// A pipeline has few kinds of requests, since weft runs long rows of like ones together.
 fn draw_pipeline(hardship: Hardship, own_tags: &[String], across_tags: &[String], rng: &mut Rng) -> Vec<Request> {
-    let count = rng.usize(1..=3);
+    let count = rng.usize(1..=4);
     let mut templates = match hardship {
         Hardship::LargeReplies => rng.choose_multiple(WITH_LARGE_REPLY, 1),
         _ => rng.choose_multiple(AT_ONE_SHARD, count),
@@ -151,7 +151,7 @@ fn strike(rig: &mut Rig<'_>, hardship: Hardship, ill: usize) {
         Hardship::MissingRight => insist(rig.servers.primary(ill), "ACL SETUSER default -incr"),
         Hardship::WritesPaused => insist(rig.servers.primary(ill), "CLIENT PAUSE 600000 WRITE"),
     }
-    rig.servers.wires[ill].slow_down(Duration::ZERO);
+    rig.servers.wires[ill].set_latency(Duration::ZERO);
 }
 
 fn heal(rig: &mut Rig<'_>, hardship: Hardship, ill: usize) {
@@ -251,7 +251,7 @@ const REQUESTS: usize = 64;
 const CLIENTS: usize = 8;
 
 /// The time between two pipelines, half a round trip to the shard that will be ill. So the hardship meets each at another step.
-const STAGGER: Duration = Duration::from_millis(15);
+const STAGGER: Duration = Duration::from_millis(25);
 
 /// Longer than each of weft's time-outs.
 const ILLNESS: Duration = Duration::from_secs(12);
