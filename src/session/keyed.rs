@@ -11,6 +11,7 @@ use super::wake::PlacedRequest;
 use super::{Context, Pending, rescue, split};
 use crate::command::{self, Handling, KeyError, Sort, SplitKind};
 use crate::config::MultiKey;
+use crate::metrics::WorkerMetrics;
 use crate::resp::error_reply;
 use crate::route::{self, Located, Place, Route, RouteError, Routed};
 use crate::txn::compute::Search;
@@ -27,7 +28,9 @@ pub(super) enum Reply {
 
 impl Executor {
     /// Runs a command with keys. What only some commands need is boxed, so that the others do not reserve room for it.
-    pub(super) async fn command(&self, Pending { spec, request }: Pending) -> Result<Reply, ExecError> {
+    ///
+    /// If its keys are at several participants, it is noted in `counts`. A job has none: it may run twice, so it counts when it is answered.
+    pub(super) async fn command(&self, Pending { spec, request }: Pending, counts: Option<&WorkerMetrics>) -> Result<Reply, ExecError> {
         let (context, db, proto) = (&self.context, self.db, self.proto);
         if spec.handling == Handling::Script && context.lacks_text(spec, &request) && Box::pin(context.cannot_find(request.arg(1))).await {
             return Err(ExecError::Rejected(error_reply::NOSCRIPT.to_owned()));
@@ -39,8 +42,10 @@ impl Executor {
             }
             route => (route, spec.handling),
         };
-        if matches!(route.0, Ok(Route::Several(_))) {
-            context.counts.count_cross_shard(spec.name);
+        if let Some(counts) = counts
+            && matches!(route.0, Ok(Route::Several(_)))
+        {
+            counts.count_cross_shard(spec.name);
         }
         let reply = match route {
             (Ok(Route::One(routed)), Handling::Script) => Box::pin(self.script(routed)).await,
@@ -63,8 +68,10 @@ impl Executor {
             (Ok(Route::Several(keys)), _) => Box::pin(self.compute(context.spread(spec, &request, db, &keys))).await,
             (Err(RouteError::Keys(KeyError::OtherDatabase)), _) => {
                 let command = context.spread_over_databases(spec, &request, db);
-                if command.as_ref().is_ok_and(|command| route::are_several(command.places())) {
-                    context.counts.count_cross_shard(spec.name);
+                if let Some(counts) = counts
+                    && command.as_ref().is_ok_and(|command| route::are_several(command.places()))
+                {
+                    counts.count_cross_shard(spec.name);
                 }
                 Box::pin(self.compute(command)).await
             }

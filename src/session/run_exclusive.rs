@@ -152,7 +152,7 @@ impl Session {
 
     /// Runs a command with keys.
     pub(super) async fn keyed_alone(&mut self, pending: Pending) {
-        match self.executor().command(pending).await {
+        match self.executor().command(pending, Some(&*self.context.counts)).await {
             Ok(Reply::Whole(reply)) => self.deliver(Ok(reply)),
             Ok(Reply::Pieces(pieces)) => self.window.reply_in_pieces(pieces),
             Err(error) => self.deliver(Err(error)),

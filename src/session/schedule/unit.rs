@@ -153,7 +153,7 @@ impl<'a> Unit<'a> {
             return replies_of(Box::pin(executor.exec_queued(&queue, job.conditions.clone(), None)).await);
         }
         let (pending, _) = job.elements[0].unrouted().ok_or(ExecError::Unreachable)?;
-        match Box::pin(executor.command(pending)).await? {
+        match Box::pin(executor.command(pending, None)).await? {
             Reply::Whole(reply) => Ok(vec![reply]),
             Reply::Pieces(pieces) => Ok(vec![pieces.concat().into()]),
         }
