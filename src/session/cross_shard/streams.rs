@@ -139,7 +139,7 @@ fn is_id(id: &[u8]) -> bool {
 
 /// One command for each participant, or several for an XREAD of more streams than one connection of a snapshot watches. `None`
 /// if there are not as many ids as keys.
-fn divide(spec: &'static CommandSpec, request: &Request, keys: &[(KeyRef, Place)]) -> Option<Vec<Routed>> {
+pub(in crate::session) fn divide(spec: &'static CommandSpec, request: &Request, keys: &[(KeyRef, Place)]) -> Option<Vec<Routed>> {
     let first = keys.first()?.0.index as usize;
     let count = keys.len();
     if request.argc() != first + 2 * count {

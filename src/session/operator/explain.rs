@@ -11,14 +11,15 @@ use crate::command::{self, CommandSpec, Handling, KeyError, KeyRef, Scope, Sort,
 use crate::config::MultiKey;
 use crate::resp::{ReplyWriter, Request, error_reply};
 use crate::route::{self, Located, Place, RouteError, Routed};
+use crate::session::cross_shard::streams;
 use crate::session::executor::Executor;
 use crate::session::queue::Element;
 use crate::session::script::is_function;
 use crate::session::{Pending, Session, local, rescue};
 use crate::topology::SlotMap;
-use crate::txn::NAMED_MAX;
 use crate::txn::compute::CrossShardCommand;
 use crate::txn::path::{Batcher, Duty, InFlight, Path};
+use crate::txn::{NAMED_MAX, part};
 
 /// How a command would run.
 struct Explanation {
@@ -105,8 +106,12 @@ fn with_keys(executor: &Executor, spec: &'static CommandSpec, request: &Request)
     } else {
         match context.routed_element(Pending { spec, request: request.clone() }, executor.db)? {
             Element::Single(routed) => at_one(executor, &routed),
-            Element::Split(_) => in_parts(context.multi_key(spec), spec, participants)?,
-            Element::CrossShardCommand(command) => as_whole(context.multi_key(spec), &command, participants),
+            Element::Split(plan) => in_parts(executor, spec, &plan.commands, participants)?,
+            Element::CrossShardCommand(_) if matches!(spec.name, "xread" | "xreadgroup") && command::reads_each_stream_alone(request) => {
+                let parts = streams::divide(spec, request, &keys).ok_or(error_reply::SYNTAX)?;
+                in_parts(executor, spec, &parts, participants)?
+            }
+            Element::CrossShardCommand(command) => as_whole(executor, &command, participants),
             Element::Wrong(text) => return Err(text),
             _ => Way::Proxy.varying(),
         }
@@ -122,37 +127,36 @@ fn at_one(executor: &Executor, routed: &Routed) -> Explanation {
         return if executor.begins_on_copies(routed) { Way::Copies.varying() } else { Way::OneShard.taking(1 + i64::from(fetches_text)) };
     }
     let duty = if context.is_strict() { Duty::Strict } else { Duty::Relaxed };
-    let path = Path::choose(std::iter::once(routed), duty, executor.proto, InFlight::default(), &mut Batcher(|| true));
-    // That path first watches the locks.
-    Way::OneShard.taking(if path == Some(Path::Native) { 2 } else { 1 })
+    Way::OneShard.taking(one_phase(executor, routed, duty))
 }
 
-/// A command like MGET or MSET, of which each participant runs a part.
-fn in_parts(setting: MultiKey, spec: &CommandSpec, participants: usize) -> Result<Explanation, String> {
-    match setting {
-        MultiKey::Reject => Err(error_reply::CROSSSLOT.to_owned()),
-        MultiKey::Split => Ok(Way::Split.taking(1)),
-        MultiKey::Atomic if spec.is_write() => Ok(Way::TwoPhase.taking(commit(participants))),
-        MultiKey::Atomic => Ok(Way::Snapshot.taking(SNAPSHOT)),
-    }
+/// A command like MGET or MSET, of which each participant runs some `parts`.
+fn in_parts(executor: &Executor, spec: &CommandSpec, parts: &[Routed], participants: usize) -> Result<Explanation, String> {
+    let explanation = match executor.context.multi_key(spec) {
+        MultiKey::Reject => return Err(error_reply::CROSSSLOT.to_owned()),
+        MultiKey::Split => Way::Split.taking(parts.iter().map(|one| one_phase(executor, one, Duty::Strict)).max().unwrap_or(1)),
+        MultiKey::Atomic if !spec.is_write() => Way::Snapshot.taking(SNAPSHOT),
+        MultiKey::Atomic => {
+            // A native commit first watches the record.
+            let is_native = !parts.iter().all(|one| part::reply_survives_lua(one, executor.proto));
+            let write = commit(participants) + i64::from(is_native);
+            if spec.name == "xreadgroup" { Way::LockFirst.taking(LOCKED_READ + write) } else { Way::TwoPhase.taking(write) }
+        }
+    };
+    Ok(explanation)
 }
 
 /// Any other command over several participants.
-fn as_whole(setting: MultiKey, command: &CrossShardCommand, participants: usize) -> Explanation {
+fn as_whole(executor: &Executor, command: &CrossShardCommand, participants: usize) -> Explanation {
     let spec = command.spec;
     if spec.split() == Some(SplitKind::PairsIfAbsent) {
         return Way::TwoPhase.taking(commit(participants));
     }
     if spec.handling == Handling::Move {
-        // It locks only when it has seen an element.
-        return Way::LockFirst.taking(1 + LOCKED_READ + commit(participants));
-    }
-    if matches!(spec.name, "xread" | "xreadgroup") && command::reads_each_stream_alone(&command.request) {
-        return match setting {
-            MultiKey::Split => Way::Split.taking(1),
-            _ if spec.is_write() => Way::LockFirst.taking(LOCKED_READ + commit(participants)),
-            _ => Way::Snapshot.taking(SNAPSHOT),
-        };
+        // It locks only when it has seen an element. That look checks the source's lock, then that of its group, and then reads.
+        let has_group = executor.context.upstreams.map().affinity().group(command.request.arg(1)).is_some();
+        let look = 2 + i64::from(has_group);
+        return Way::LockFirst.taking(look + LOCKED_READ + commit(participants));
     }
     // The text of a function comes from a shard.
     let run = 1 + i64::from(is_function(spec));
@@ -175,6 +179,12 @@ fn sort_with_patterns(executor: &Executor, spec: &'static CommandSpec, request: 
 
 fn participants(keys: &[(KeyRef, Place)]) -> usize {
     BTreeSet::from_iter(keys.iter().map(|(_, place)| *place)).len()
+}
+
+/// The round trips of a plain command at one participant. The native path first watches the locks.
+fn one_phase(executor: &Executor, routed: &Routed, duty: Duty) -> i64 {
+    let path = Path::choose(std::iter::once(routed), duty, executor.proto, InFlight::default(), &mut Batcher(|| true));
+    1 + i64::from(path == Some(Path::Native))
 }
 
 /// The round trips of prepare and commit. The anchors of a large transaction prepare between the two.
