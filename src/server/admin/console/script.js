@@ -404,7 +404,7 @@ async function open(tid) {
 
 function detail(shown) {
   if (!shown) return write(byId('outlook'), 'No shard knows it any more: it is finished.');
-  const where = shown.host ? ` at ${plain(shown.host)}` : ', which its shards do not list as connected';
+  const where = shown.host ? ` at ${plain(shown.host)}` : '. Its host is unknown: it may have stopped';
   write(byId('coordinator'), `Begun by weft ${shown.proxy}${where}.`);
   const { may_resolve: may, needs_login: logIn } = samples.at(-1);
   const way = { committed: 'Resolving commits it: all its shards are prepared, or one has committed.', aborted: 'Resolving aborts it.' };
