@@ -104,7 +104,9 @@ def measured(options: argparse.Namespace, application: Application, config: list
         admin = next(other for other in iter(free_port, None) if other != port)
         topology = {"static": {"shards": [{"name": f"shard-{shard}", "address": f"127.0.0.1:{shard}"} for shard in shards]}}
         file = folder / "proxy.yaml"
-        file.write_text("\n".join([f"listen: 127.0.0.1:{port}", f"admin: {admin}", "workers: 1", f"topology: {json.dumps(topology)}", *config]))
+        file.write_text(
+            "\n".join([f"listen: 127.0.0.1:{port}", f"admin: {admin}", "workers: 1", f"topology: {json.dumps(topology)}", *config])
+        )
         running.enter_context(serving([options.weft, "--config", file], port, folder / "weft.log"))
         sharded = cpu_of_run(options, application, port, shards)
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://127.0.0.1:{admin}/metrics") as page:

@@ -65,7 +65,9 @@ def main() -> None:
         seconds = time.monotonic() - began
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     mib = used.ru_maxrss / 1024
-    print(f"{options.lines:,} lines, {report['requests']:,} requests: {seconds:.1f} s, {used.ru_utime + used.ru_stime:.1f} s of CPU, {mib:.0f} MiB")
+    print(
+        f"{options.lines:,} lines, {report['requests']:,} requests: {seconds:.1f} s, {used.ru_utime + used.ru_stime:.1f} s of CPU, {mib:.0f} MiB"
+    )
     if report["config"] != ['affinity: ["rate:{id}:*", "cart:{id}:*"]', "transactions: {multi_key: split}"]:
         sys.exit(f"FAILED: the advice is {report['config']}")
     if seconds > SECONDS_MAX * max(1, options.lines / LINES) or mib > MIB_MAX:

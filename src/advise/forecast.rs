@@ -6,7 +6,7 @@ use super::call::Kind;
 use super::cost::{Costs, Cpu, Span};
 use super::workload::{Sampled, Workload};
 use crate::affinity::{Affinity, Rule};
-use crate::route::Place;
+use crate::route::{Place, are_several};
 use crate::slot::hash_tag;
 use crate::topology::{Mode, NodeAddr, Shard, SlotMap, share};
 
@@ -130,10 +130,9 @@ impl<'a> Forecast<'a> {
             leaves_groups: !target.map.is_one_server() && keys().any(|(key, number)| !key.is_declared && !is_covered(*number)),
             is_split: plan.splits && call.is_splittable(),
         };
-        let crosses = places.iter().any(|place| *place != places[0]);
         let total = Total {
             requests: weight,
-            crossing: if crosses { weight } else { 0.0 },
+            crossing: if are_several(&places) { weight } else { 0.0 },
             direct: target.costs.direct(call) * weight,
             sharded: target.costs.sharded(call, &span) * weight,
         };

@@ -43,6 +43,12 @@ struct Cursor<'a> {
     at: usize,
 }
 
+impl<'a> Cursor<'a> {
+    fn word(&self) -> &'a [u8] {
+        first_word(&self.name[self.at..])
+    }
+}
+
 /// The pattern of each of `names`.
 pub(super) fn learn(names: &[&[u8]]) -> Vec<Pattern> {
     let mut patterns = vec![Pattern::default(); names.len()];
@@ -59,17 +65,23 @@ pub(super) fn learn(names: &[&[u8]]) -> Vec<Pattern> {
 /// Reads a word and a separator of names that have one pattern so far. Returns the branches that go on.
 fn read_word<'a>(branch: &[Cursor<'a>], patterns: &mut [Pattern]) -> Vec<Vec<Cursor<'a>>> {
     let varying = varying_words(branch);
+    let tails = counted(branch.iter().map(|cursor| &cursor.name[cursor.at + cursor.word().len()..]));
+    // One digit that never varies is a version, as in Django's `:1:name`.
+    let is_version =
+        branch.len() >= VERSION_NAMES && branch[0].word().len() == 1 && branch.iter().all(|cursor| cursor.word() == branch[0].word());
     let mut branches: HashMap<String, Vec<Cursor<'a>>> = HashMap::default();
     for cursor in branch {
         let Cursor { index, name, at } = *cursor;
         let pattern = &mut patterns[index];
         let known_len = pattern.text.len();
-        let word = first_word(&name[at..]);
-        let id_offset = if has_form_of_id(word) || is_captured_by_preset(cursor) { Some(0) } else { varying.get(word).copied() };
+        let word = cursor.word();
+        let begins_with_dash = !varying.is_empty() && matches!(name[at..], [b'-' | b'_', ..]);
+        let is_id = has_form_of_id(word) && !is_version || begins_with_dash || is_captured_by_preset(cursor);
+        let id_offset = if is_id { Some(0) } else { varying.get(word).copied() };
         let mut end = at + word.len();
         pattern.push_text(&word[..id_offset.unwrap_or(word.len())]);
         if let Some(offset) = id_offset {
-            end = end_of_field(cursor).unwrap_or(end);
+            end = end_of_id(cursor, &tails);
             pattern.text.push_str(ID);
             pattern.ids.push(Id { range: at + offset..end, stem_len: pattern.text.len() });
         }
@@ -93,7 +105,7 @@ struct Uses<'a> {
 fn varying_words<'a>(branch: &[Cursor<'a>]) -> HashMap<&'a [u8], usize> {
     let mut words: HashMap<&[u8], Uses<'_>> = HashMap::default();
     for cursor in branch {
-        let word = first_word(&cursor.name[cursor.at..]);
+        let word = cursor.word();
         if word.is_empty() || has_form_of_id(word) {
             continue;
         }
@@ -145,6 +157,24 @@ pub(super) fn first_word(text: &[u8]) -> &[u8] {
     uuid.or_else(|| text.split(|byte| ends_field(*byte) || matches!(byte, b'.' | b'-' | b'_' | b'@' | b'=' | b',')).next()).unwrap_or(text)
 }
 
+/// Where the ID at `cursor` ends. Addresses, tokens and binary IDs contain separators. `tails` counts what follows the words of its branch.
+fn end_of_id(cursor: &Cursor<'_>, tails: &HashMap<&[u8], usize>) -> usize {
+    let Cursor { name, at, .. } = *cursor;
+    let word = cursor.word();
+    if is_binary(word) {
+        let last_odd = name.iter().rposition(|byte| !byte.is_ascii() || byte.is_ascii_control()).unwrap_or(at);
+        return last_odd + first_word(&name[last_odd..]).len();
+    }
+    if let Some(end) = end_of_field(cursor) {
+        return end;
+    }
+    let tail = &name[at + word.len()..];
+    let is_last_field = name[..at].last().is_some_and(|byte| ends_field(*byte));
+    let is_number = has_form_of_id(word) && word.iter().all(|byte| byte.is_ascii_hexdigit() || *byte == b'-');
+    let is_suffix = tail.len() > 1 && !tail.contains(&b'@') && (is_number && tail.len() < TOKEN_BYTES || tails[tail] >= FEW);
+    if is_last_field && !is_suffix { name.len() } else { at + word.len() }
+}
+
 /// The end of the field that begins at `cursor`, if a separator closes it. An ID fills such a field: `rate:10.0.0.1:count`.
 fn end_of_field(cursor: &Cursor<'_>) -> Option<usize> {
     let (before, rest) = cursor.name.split_at(cursor.at);
@@ -159,8 +189,12 @@ pub(super) fn ends_field(byte: u8) -> bool {
 fn has_form_of_id(word: &[u8]) -> bool {
     let digits = word.iter().filter(|byte| byte.is_ascii_digit()).count();
     let is_hex = word.len() >= 6 && word.iter().all(u8::is_ascii_hexdigit);
-    let is_token = word.len() >= 16 && digits > 1 && before_number(word).is_none();
-    digits > 0 && (digits == word.len() || is_hex || is_token)
+    let is_token = word.len() >= TOKEN_BYTES && digits > 1 && before_number(word).is_none();
+    digits > 0 && (digits == word.len() || is_hex || is_token) || is_binary(word)
+}
+
+fn is_binary(word: &[u8]) -> bool {
+    word.iter().any(u8::is_ascii_control) || std::str::from_utf8(word).is_err()
 }
 
 /// The letters of a word that consists of letters and then digits.
@@ -178,7 +212,13 @@ fn is_captured_by_preset(cursor: &Cursor<'_>) -> bool {
 
 pub(super) const ID: &str = "{id}";
 
+/// An ID of this length may be a session's token, which no report shows.
+pub(super) const TOKEN_BYTES: usize = 16;
+
 const WORDS_MAX: usize = 16;
+
+/// Fewer names may all be of one user.
+const VERSION_NAMES: usize = 200;
 
 /// So many words with two successors in common are IDs.
 const FEW: usize = 3;

@@ -12,6 +12,7 @@ use super::forecast::{Forecast, Target, Total, distinct};
 use super::grouping::Bond;
 use super::log::LogError;
 use super::page::percent;
+use super::pattern::TOKEN_BYTES;
 use super::traffic::Traffic;
 use super::workload::Workload;
 use crate::topology::Mode;
@@ -320,9 +321,6 @@ const NO_RELIEF: f64 = 0.8;
 
 const RATE_SECONDS_MIN: f64 = 0.1;
 const REQUESTS_MIN: f64 = 1_000.0;
-
-/// An ID of this length may be a session's token, and is not shown.
-const TOKEN_BYTES: usize = 16;
 
 const SHAPES_MAX: usize = 10;
 const TELLING_PATTERNS_MAX: usize = 4;

@@ -63,15 +63,24 @@ fn a_rule_cures_ids_of_every_form() {
             assert_eq!(report["verdict"]["cured"]["crossing"], 0.0);
         }
     }
-    for (id, rule) in [("10.0.$.1", "cart:{id}:*"), ("user$", "cart:user{id}:*"), ("v2:$", "cart:v2:{id}:*")] {
+    for (id, rule) in [("10.0.$.1", "cart:{id}:*"), ("user$", "cart:user{id}:*"), ("1:$", "cart:1:{id}:*"), ("v2:$", "cart:v2:{id}:*")] {
         assert_eq!(advice(&for_users(&CART.replace('$', id)))["cures"][0]["affinity"], json!([rule]));
     }
 }
 
 #[test]
+fn an_id_may_contain_separators() {
+    let report = advice(&for_users("MULTI; INCR user:a$a.b%b@mail.org; INCR user:a$a.b%b@mail.org:cart; EXEC"));
+    assert_eq!(report["cures"][0]["affinity"], json!(["user:{id}:*"]));
+    let report = advice(&for_users(r"GET session:x$x-y%y_z; GET session:-x$x; GET session:\xff:$\x00"));
+    assert_eq!(report["shapes"][0]["keys"], json!(["session:{id}"]));
+    assert_eq!(report["shapes"][0]["request_share"], 1.0);
+}
+
+#[test]
 fn no_rule_crowds_a_shard() {
     let among_others = format!("{BANK}; {}", "GET page:$;".repeat(10));
-    let one_tenant = BANK.replace("account", "tenant:1:account");
+    let one_tenant = BANK.replace("account", "tenant:12:account");
     for commands in [BANK, &among_others, &one_tenant, "MULTI; SET user:$ a; INCR user:count; EXEC"] {
         let report = advice(&for_users(commands));
         assert_eq!(report["cures"], json!([]), "{commands}");
