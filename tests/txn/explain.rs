@@ -9,7 +9,7 @@ const ATOMIC: &[(&str, &str)] = &[
     ("one-shard", "FCALL writes 2 k@0 k@0"),
     ("two-phase", "MSET k@0 1 k@1 2; DEL d@0 d@1; MSETNX new@0 1 new@1 1; DEL MANY"),
     ("snapshot", "MGET k@0 k@1; EXISTS MANY; XREAD STREAMS x@0 x@1 0 0"),
-    ("lock-first", "LMOVE l@0 l@1 LEFT LEFT; RPOPLPUSH {tag} l@0; XREADGROUP GROUP g c STREAMS x@0 x@1 > >"),
+    ("lock-first", "LMOVE l@0 l@1 LEFT LEFT; RPOPLPUSH {tag} l@0; RPOPLPUSH {tag}l l@0; XREADGROUP GROUP g c STREAMS x@0 x@1 > >"),
     ("copies", "SUNION s@0 s@1; SUNIONSTORE s@1 s@0; RENAME k@0 k@1; EVAL WRITES 2 k@0 k@1; EVAL_RO READS 2 k@0 k@1"),
     ("copies", "FCALL writes 2 k@0 k@1"),
     ("split", "WATCH k@0 k@1"),
@@ -21,7 +21,7 @@ const SPLIT: &[(&str, &str)] = &[
 
 /// Gives each command something to do.
 const BEFORE_EACH: &str =
-    "UNWATCH; SET k@0 1; DEL new@0; DEL new@1; RPUSH l@0 a; RPUSH {tag} a; SADD s@0 a; XADD x@0 * f v; XADD x@1 * f v";
+    "UNWATCH; SET k@0 1; DEL new@0; DEL new@1; RPUSH l@0 a; RPUSH {tag} a; RPUSH {tag}l a; SADD s@0 a; XADD x@0 * f v; XADD x@1 * f v";
 
 const WRITES: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
 

@@ -154,7 +154,8 @@ fn as_whole(executor: &Executor, command: &CrossShardCommand, participants: usiz
     }
     if spec.handling == Handling::Move {
         // It locks only when it has seen an element. That look checks the source's lock, then that of its group, and then reads.
-        let has_group = executor.context.upstreams.map().affinity().group(command.request.arg(1)).is_some();
+        let source = command.request.arg(1);
+        let has_group = executor.context.upstreams.map().affinity().group(source).is_some_and(|group| group != source);
         let look = 2 + i64::from(has_group);
         return Way::LockFirst.taking(look + LOCKED_READ + commit(participants));
     }
