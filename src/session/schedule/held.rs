@@ -265,4 +265,5 @@ async fn release(hold: Hold, patience: Duration) {
 const RELEASE_PATIENCE: Threshold = Threshold::from_millis(50);
 
 /// A snapshot that takes longer probably waits for a shard or a key that only some of its reads need.
-const SNAPSHOT_PATIENCE: Threshold = Threshold::from_millis(500);
+/// By then a silent shard counts as unhealthy, so the next group leaves it out.
+const SNAPSHOT_PATIENCE: Threshold = Threshold::from_millis(1500);
