@@ -71,7 +71,7 @@ fn large_jobs_of_many_shards_wait_until_the_client_has_read_earlier_ones() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
     let weft = setup(&shards, "transactions").within(256 << 20).start();
     let mut client = weft.client();
-    let keys = keys(&shards, "job", 64);
+    let keys = keys(&shards, "job", 128);
     let takes = Vec::from_iter(keys.iter().map(|key| format!("EVAL return(redis.call('GETDEL',KEYS[1])) 1 {key}")));
     pipeline(&mut client, takes.clone());
     for key in &keys {
