@@ -205,7 +205,7 @@ const LAYERS: &[(&str, &str)] = &[
         "proxy_id rights output_limit standalone::tenure slot_map layout cluster::discovery replication::report facts inquiry replication \
          published abilities standalone replication::inquest layout::register standalone::primaries cluster layout::follower refresh",
     ),
-    ("upstream", "error contain give_way overload reply_room delimiter conn overflow feed pipeline node catalogue set replicas"),
+    ("upstream", "error contain give_way overload reply_room delimiter conn overflow feed pipeline node catalogue rerouted set replicas"),
     (
         "txn",
         "protocol state policy plan outcome failpoint shards one_phase watching step recovery wait single chain coordinator group watch \

@@ -2,7 +2,7 @@
 
 use super::{increments, integers, keys, must_have_no_locks, send_transaction, static_shards};
 use crate::server::admin::Administered;
-use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Weft, eventually};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, eventually};
 
 const BOTH: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
 
@@ -57,11 +57,16 @@ fn what_waits_for_a_silent_shard_holds_nothing_and_succeeds_when_that_is_back() 
 #[test]
 fn a_producer_does_not_wait_for_a_consumer_that_needs_a_silent_shard() {
     let mut shards = static_shards(2);
-    let (admin, [lists, streams]) = (Administered::with(patient(&shards)), ["l", "s"].map(|name| keys(&shards, 2, name)));
+    let proxy = FaultProxy::start(shards.servers()[0].address());
+    let admin = Administered::with(patient(&shards).through(&proxy, &shards.servers()[0]));
+    let [lists, streams] = ["l", "s"].map(|name| keys(&shards, 2, name));
     let [mut producer, mut popper, mut consumer] = [(); 3].map(|()| admin.weft.client());
     streams.iter().for_each(|stream| producer.must_ok(&format!("XGROUP CREATE {stream} g $ MKSTREAM")));
-    silence(&mut shards, 0, &admin);
+    // The pop is under way when the shard falls silent, so it cannot be given up.
+    proxy.set(Way::Requests, "\r\nLPOP\r\n", Fault::Hold);
     popper.send(&format!("BLPOP {} 0", lists.join(" ")));
+    proxy.must_spring();
+    silence(&mut shards, 0, &admin);
     consumer.send(&format!("XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS {} > >", streams.join(" ")));
     // A write would wait for a second, so these outlast the patience.
     let mut ids = 1..=30;
@@ -71,9 +76,11 @@ fn a_producer_does_not_wait_for_a_consumer_that_needs_a_silent_shard() {
         producer.must_bulk(&format!("XADD {} {id} f v", streams[1]), &format!("{id}-0"));
         false
     });
-    shards.server(0).process().resume();
-    assert_eq!(popper.receive(), Reply::array([lists[1].as_str(), "1"]));
     assert_eq!(consumer.receive().items().unwrap()[0].items().unwrap()[0], streams[1].as_str().into());
+    shards.server(0).process().resume();
+    proxy.disarm();
+    proxy.release();
+    assert_eq!(popper.receive(), Reply::array([lists[1].as_str(), "1"]));
 }
 
 #[test]
