@@ -121,6 +121,11 @@ impl Rule {
         rules.iter().map(|rule| rule.parse().ok()).collect()
     }
 
+    /// Whether it gives `key` a group.
+    pub fn fits(&self, key: &[u8]) -> bool {
+        self.group(key).is_some()
+    }
+
     fn group<'a>(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         let rest = key.strip_prefix(self.before.as_bytes())?;
         let (end, rest) = match self.behind.as_deref().map(str::as_bytes) {

@@ -46,6 +46,11 @@ impl Edit {
         self.add.iter().all(|rule| rules.contains(rule)) && self.remove.iter().all(is_removed)
     }
 
+    /// A rule that it would add in vain, because `rules` have it.
+    pub fn repeated(&self, rules: &[Rule]) -> Option<&Rule> {
+        self.add.iter().find(|rule| rules.contains(rule) && !self.remove.contains(rule))
+    }
+
     /// What it makes of `rules`.
     ///
     /// # Errors

@@ -126,6 +126,7 @@ async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result
     ensure!(!layout.is_shared(), "several pools share these servers, and a reshard cannot tell their keys apart");
     ensure!(layout.reshard.is_none(), "another reshard is under way; see --status, then use --resume or --cancel");
     layout.ensure_static().map_err(|why| Lasting(why.into()))?;
+    fleet.register.ensure_moves_keys(&change.affinity).map_err(Lasting)?;
     let planned = layout.or_rules(&fleet.register.file.affinity).planned(change).map_err(Lasting)?;
     proxies::all(fleet).await?;
     fleet.register.ensure_originals().await?;

@@ -153,6 +153,7 @@ async fn find(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<(Side, To
     }
     if nodes == 0 {
         ensure!(shards.len() <= 1000, "there would be more than 1000 shards");
+        fleet.register.ensure_moves_keys(&terms.affinity).map_err(Lasting)?;
         let affinity = terms.affinity.apply(&fleet.register.affinity()).map_err(Lasting)?;
         let file = StaticConfig { shards, affinity, pool: None, ..file.clone() };
         return Ok((Layout::of(&file).or_rules(&file.affinity).serving(), TopologyConfig::Static(file)));

@@ -64,6 +64,56 @@ fn a_weft_with_another_rule_that_starts_before_its_shards_never_uses_them() {
     assert!(matches!(reply, Reply::Error(_)), "{reply:?}");
 }
 
+/// Shards as version 0.3.0 leaves them, where `rules` have placed the [`RARE`] keys among many others. The weft has stopped.
+fn without_stored_rules(rules: &'static str) -> (Shards, Weft) {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let mut weft = Weft::setup(&shards).set("affinity", rules).start();
+    fill(&mut weft.client());
+    for key in RARE.split(' ') {
+        weft.client().must_ok(&format!("SET {key} v"));
+    }
+    weft.process().kill();
+    let strip = r#"local text, count = redis.call('GET', KEYS[1]):gsub('"rules1":%d+,', ''):gsub(',"affinity":%b[]', '')
+        redis.call('SET', KEYS[1], text) return count"#;
+    for server in shards.servers() {
+        server.client().must_int(&["EVAL", strip, "1", "__weft:m"], 1);
+    }
+    (shards, weft)
+}
+
+const RARE: &str = "g:1 g:2 g:3 g:4 g:5 g:6";
+
+#[test]
+fn an_upgrade_with_a_new_rule_for_few_keys_is_refused() {
+    let (shards, unchanged) = without_stored_rules("[]");
+    must_not_start(Weft::setup(&shards).set("affinity", "['g:*']").begin(), "written without an `affinity` rule");
+    must_reshard(&unchanged, "--affinity g:*");
+    Weft::start(&shards).client().must_int(&format!("EXISTS {RARE}"), 6);
+}
+
+#[test]
+fn an_upgrade_that_lacks_a_rule_does_not_lock_out_the_right_file() {
+    let (shards, _stopped) = without_stored_rules("['g:*']");
+    let mut wrong = Weft::start(&shards);
+    eventually(PATIENCE, "weft warns", || wrong.process().log().contains("where weft does not look for them"));
+    Weft::setup(&shards).set("affinity", "['g:*']").start().client().must_int(&format!("EXISTS {RARE}"), 6);
+}
+
+#[test]
+fn an_upgrade_needs_the_rules_of_the_running_wefts() {
+    let (shards, _stopped) = without_stored_rules("['c:{i}:*']");
+    let mut release = shards.servers()[1].client();
+    release.must_ok("CLIENT SETNAME weft-v2244261115d6a37-ff6b2cbff254");
+    must_not_start(Weft::setup(&shards).begin(), "uses it with other `affinity` rules");
+    must_be_filled(&mut Weft::setup(&shards).set("affinity", "['c:{i}:*']").start().client());
+}
+
+#[test]
+fn a_reshard_does_not_take_its_new_rule_for_one_that_has_placed_the_keys() {
+    let (_shards, edited) = without_stored_rules("['unsampled:*']");
+    must_refuse(&edited, "--affinity unsampled:*", "take `unsampled:*` out");
+}
+
 #[test]
 fn rules_come_and_go_and_no_client_notices() {
     let (shards, weft) = scene();
@@ -270,7 +320,8 @@ fn versions_share_stored_rules_and_later_releases_refuse_changed_ones() {
     let theirs = ours.clone().of(earlier());
     let mut release = theirs.clone().start();
     fill(&mut release.client());
-    must_not_start(Weft::setup(&shards).set("affinity", "[bullmq, 'k:*']").begin(), "written without an `affinity` rule");
+    must_not_start(Weft::setup(&shards).set("affinity", "[bullmq, 'k:*']").begin(), "`affinity` rule");
+    must_not_start(Weft::setup(&shards).begin(), "uses it with other `affinity` rules");
     let weft = ours.start();
     must_not_start(Weft::setup(&shards).begin(), "placed by `affinity: [\"bullmq\"]`");
     must_be_filled(&mut theirs.clone().start().client());
