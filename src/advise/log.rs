@@ -77,6 +77,7 @@ impl Log {
         }
         let text = self.text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.text).trim_ascii();
         let text = text.strip_prefix(b"+").unwrap_or(text);
+        let text = text.strip_suffix(b"^C").unwrap_or(text);
         if text.is_empty() || text == b"OK" || REMARKS.iter().any(|remark| text.starts_with(remark)) {
             return Ok(());
         }

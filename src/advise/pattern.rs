@@ -190,7 +190,13 @@ fn has_form_of_id(word: &[u8]) -> bool {
     let digits = word.iter().filter(|byte| byte.is_ascii_digit()).count();
     let is_hex = word.len() >= 6 && word.iter().all(u8::is_ascii_hexdigit);
     let is_token = word.len() >= TOKEN_BYTES && digits > 1 && before_number(word).is_none();
-    digits > 0 && (digits == word.len() || is_hex || is_token) || is_binary(word)
+    digits > 0 && (digits == word.len() || is_hex || is_token) || is_binary(word) || has_random_case(word)
+}
+
+/// A token may have no digit. It has more capitals than a name in camel case.
+fn has_random_case(word: &[u8]) -> bool {
+    let capitals = word.iter().filter(|byte| byte.is_ascii_uppercase()).count();
+    word.len() >= TOKEN_BYTES && capitals * 3 >= word.len() && word.iter().any(u8::is_ascii_lowercase)
 }
 
 fn is_binary(word: &[u8]) -> bool {

@@ -138,11 +138,19 @@ fn it_names_refusals_but_no_value() {
 }
 
 #[test]
+fn a_token_without_digits_is_not_shown() {
+    let report = advice("GET userProfileSettings:qXbTzKwmRfYcHdLs");
+    assert_eq!(report["shapes"][0]["keys"][0], "userProfileSettings:{id}");
+    assert!(!report.to_string().contains("qXbT"), "{report}");
+}
+
+#[test]
 fn a_log_may_be_as_people_save_it() {
     let text = log(r#"GET a; MULTI; SET b \x00\"\\; SET c 1; EXEC; GET d"#);
     for saved in [format!("OK\n{text}\n^C\n"), format!("\u{feff}OK\r\n{}", text.replace('\n', "\r\n")), text.trim_end().to_owned()] {
         assert_eq!(of_text(&saved), of_text(&text));
     }
+    assert_eq!(of_text(&format!("{}^C\n", text.trim_end())), of_text(&text));
     for cut in text.find('\n').unwrap()..text.trim_end().rfind('\n').unwrap() {
         assert_eq!(of_text(&text[..cut])["requests"], 1, "{}", &text[..cut]);
         assert!(of_text(&text[cut..])["shapes"].to_string().contains(r#"["d"]"#), "{}", &text[cut..]);
