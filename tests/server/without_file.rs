@@ -155,6 +155,28 @@ fn a_later_file_is_told_the_name_of_the_sidecars_shard() {
 }
 
 #[test]
+fn sidecars_follow_a_change_whose_file_has_another_name_for_their_server() {
+    for commands in [&["reshard --hold-ms 5000 --add b=NEW"][..], &["migrate --switch --hold-ms 5000 --to b=NEW", "migrate --finish"]] {
+        let shards = Shards::fixed(Flavor::Redis, 2);
+        let [old, new] = [0, 1].map(|shard| shards.servers()[shard].address().to_string());
+        let connect = |weft: &Started| eventually_some(PATIENCE, "weft listens", || Client::try_connect(weft.address).ok());
+        let running = Started::with(&["--upstream", &old], &[]);
+        let mut client = connect(&running);
+        client.must_ok("MSET a 1 b 1");
+        let operator = Operator::with(&file_of(&format!("{{name: a, address: '{old}'}}")));
+        for command in commands {
+            operator.must_run(&command.replace("NEW", &new));
+        }
+        client.must_int("EXISTS a b", 2);
+        client.must_ok("MSET a 2 b 2");
+        let later = Started::with(&["--upstream", &old], &[]);
+        connect(&later).must_int("INCR a", 3);
+        connect(&later).must_int("INCR b", 3);
+        shards.servers()[1].client().must_bulk("GET a", "3");
+    }
+}
+
+#[test]
 fn dev_serves_the_admin_port() {
     let ports = [reserved_port(), reserved_port()];
     let operator = Operator::with("");

@@ -2,6 +2,7 @@
 //!
 //! A file agrees with a layout that was never resharded if it gives each server the same keys. After a reshard the file only says where the
 //! servers are. So a proxy that restarts with the file of before serves. It must not list a shard that the layout has never had.
+//! The exception is a single server, which `--upstream` cannot name: a proxy takes over the name that the first change has stored for it.
 
 mod copies;
 mod inquest;
@@ -206,6 +207,7 @@ impl Register {
         if let Some(due) = due
             && self.spreads.load(Ordering::Relaxed)
             && self.is_confirmed()
+            && !self.is_renamed(shard, &known)
         {
             match self.store(shard, known.epoch - u64::from(is_behind), &due, server).await {
                 Err(AskError::Redis(_)) => {}
@@ -261,7 +263,7 @@ impl Register {
         // Another pool may have stored it.
         let theirs = if known.is_shared() { Layout { pool: known.pool.clone(), ..theirs } } else { theirs };
         let is_news = theirs.epoch > known.epoch && (theirs.origin == known.origin || !self.is_confirmed());
-        let is_new = |listed: &&StaticShard| theirs.keeper(&listed.name).is_none() && !theirs.removed.contains(&listed.name);
+        let is_new = |listed: &&StaticShard| !has_had(&theirs, &listed.name);
         // A server of the layout under another name cannot be added. The one that answers is known by its ID, whatever its address.
         let stored_name = |listed: &StaticShard| {
             let is_same = |member: &&Member| member.address == listed.address || (listed.name == shard && member.id == head.member);
@@ -269,6 +271,7 @@ impl Register {
         };
         if let Some(new) = self.file.shards.iter().filter(is_new).min_by_key(|listed| stored_name(listed).is_none())
             && (is_news || (theirs.members.len() < known.members.len() && theirs.origin != known.origin))
+            && !self.takes_stored_name(shard, head, &theirs)
         {
             let remedy = match stored_name(new) {
                 Some(name) => format!("call it `{name}`"),
@@ -294,6 +297,24 @@ impl Register {
             self.known.send_replace(Arc::new(theirs));
         }
         Ok(())
+    }
+
+    /// Whether this process follows `layout`, which the server of `shard` has with `head`, although it lacks the name that the file has.
+    fn takes_stored_name(&self, shard: &str, head: Head, layout: &Layout) -> bool {
+        let [only] = &self.file.shards[..] else { return false };
+        if only.name != shard {
+            // Only a process that follows already asks by another name.
+            return true;
+        }
+        // The ID of a single server is its first slot.
+        let was_single = layout.origin == self.layout().origin && [0, Head::REMOVED].contains(&head.member);
+        // Version 0.3 stores no rules, and a file that differs in the name may differ in these too.
+        was_single && (layout.affinity.is_some() || !layout.needs_rules())
+    }
+
+    /// Whether only the file calls a server `shard`. Storing `layout` by that name would mark the server as removed.
+    fn is_renamed(&self, shard: &str, layout: &Layout) -> bool {
+        self.file.shards.iter().any(|listed| listed.name == shard) && !has_had(layout, shard)
     }
 
     /// Notes that the server of `shard` has the layout.
@@ -331,6 +352,11 @@ async fn query<T: FromRedisValue>(shard: &str, command: &Cmd, server: &mut Multi
 /// Whether a server with `head` may be `shard` of `layout`.
 fn fits(layout: &Layout, shard: &str, head: Head) -> bool {
     head.origin == layout.origin && layout.keeper(shard).is_none_or(|member| member.id == head.member)
+}
+
+/// Whether `name` is that of a present or former shard of `layout`.
+fn has_had(layout: &Layout, name: &str) -> bool {
+    layout.keeper(name).is_some() || layout.removed.iter().any(|removed| removed == name)
 }
 
 fn summary(layout: &Layout) -> String {
