@@ -208,8 +208,11 @@ fn readiness(shared: &Shared) -> Result<String, String> {
     if let Some(bar) = map.moves().bar() {
         return Err(bar.to_owned());
     }
+    let facts = shared.topology.facts();
+    let is_loading = |shard: &Shard| !silent.contains(&shard.address) && facts.get(&shard.address).is_some_and(|facts| facts.is_loading);
     let lines = |shard: &Shard| {
         let state = match shared.metrics.health(&shard.name) {
+            _ if is_loading(shard) => Some("is loading its data"),
             Health::Healthy => None,
             Health::Unable => Some("is unable to commit"),
             Health::Refused => Some("has refused a connection"),
@@ -223,10 +226,13 @@ fn readiness(shared: &Shared) -> Result<String, String> {
     if map.shards().iter().all(|shard| silent.contains(&shard.address)) {
         return Err(format!("no shard answers{lines}"));
     }
+    if map.shards().iter().all(|shard| silent.contains(&shard.address) || is_loading(shard)) {
+        return Err(format!("no shard serves keys{lines}"));
+    }
     if map.mode() == Mode::Cluster && map.covered() == 0 {
         return Err(format!("no node of the cluster has slots{lines}"));
     }
-    if map.mode() == Mode::Cluster && is_cluster_down(&shared.topology.facts(), &silent) {
+    if map.mode() == Mode::Cluster && is_cluster_down(&facts, &silent) {
         return Err(format!("the cluster is down{lines}"));
     }
     Ok(format!("ready{lines}"))

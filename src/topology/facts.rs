@@ -27,6 +27,8 @@ pub struct ServerFacts {
     pub primary: bool,
     /// What it lets weft do, if it is a primary.
     pub probed: Probed,
+    /// Whether the probe has found it loading its data.
+    pub is_loading: bool,
     /// What its first slot says, if it is a cluster's primary.
     pub(super) mark: Mark,
     /// Whether it is a cluster's primary that has a slot, and does not answer CLUSTERDOWN for it.
@@ -70,6 +72,7 @@ impl ServerFacts {
             cluster_enabled: cluster_enabled == "1",
             primary: role != "slave",
             probed: Probed::default(),
+            is_loading: false,
             mark: Mark::None,
             serves_slots: false,
             replication: None,

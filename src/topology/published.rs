@@ -17,9 +17,9 @@ use crate::transport::dns;
 /// The primaries' reports about themselves. A server that never answered is missing. One that stopped answering keeps its last report.
 pub type Facts = BTreeMap<NodeAddr, ServerFacts>;
 
-/// Whether each primary of a cluster is `silent`, has no slot, or answers CLUSTERDOWN.
+/// Whether each primary of a cluster is `silent`, has no slot, or answers CLUSTERDOWN or LOADING.
 pub fn is_cluster_down(facts: &Facts, silent: &HashSet<NodeAddr>) -> bool {
-    facts.iter().all(|(node, facts)| !facts.serves_slots || silent.contains(node))
+    facts.iter().all(|(node, facts)| !facts.serves_slots || facts.is_loading || silent.contains(node))
 }
 
 /// The sending side of everything that a [`Topology`](super::Topology) receives.

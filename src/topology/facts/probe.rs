@@ -92,6 +92,8 @@ pub(in crate::topology) struct Probe {
     /// The run of the server that was found fit, and until when that counts.
     proven: Option<(String, Instant)>,
     found: Probed,
+    /// Whether the last try has failed because the server was loading its data.
+    is_loading: bool,
 }
 
 impl Probe {
@@ -105,15 +107,17 @@ impl Probe {
         if let Some(found) = ask(connection, facts.cluster_enabled, proof.map(|_| &self.found)).await {
             // Random, so that proxies which have started together do not stay in step.
             let end = Instant::now() + PROOF_AGE_MAX.mul_f64(1.0 - fastrand::f64() / 10.0);
-            *self = Self { proven: (!found.is_unfit()).then(|| (facts.run_id.clone(), end)), found };
+            *self = Self { proven: (!found.is_unfit()).then(|| (facts.run_id.clone(), end)), found, is_loading: false };
             // A connection without a name whose last command is a script looks like a client that writes past weft.
             let _ = redis::cmd("TIME").exec_async(&mut connection.clone()).await;
+        } else if let Ok(info) = redis::cmd("INFO").arg("persistence").query_async::<String>(&mut connection.clone()).await {
+            self.is_loading = info.lines().any(|line| line == "loading:1");
         }
     }
 
     /// `facts` with the result.
     pub(in crate::topology) fn complete(&self, facts: ServerFacts) -> ServerFacts {
-        ServerFacts { probed: self.found.clone(), ..facts }
+        ServerFacts { probed: self.found.clone(), is_loading: self.is_loading, ..facts }
     }
 }
 

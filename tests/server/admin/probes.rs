@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use super::{Administered, answer_at};
-use crate::support::{FaultProxy, Flavor, PATIENCE, Process, Reservation, Shards, Weft, binary, eventually, reserved_port};
+use crate::support::{FaultProxy, Flavor, Mode, PATIENCE, Process, Reservation, Shards, Weft, binary, eventually, reserved_port};
 use crate::topology::primaries::sentinel::start_sentinel;
 
 /// An address at which nothing listens yet.
@@ -73,6 +73,24 @@ fn a_cluster_that_serves_no_key_keeps_weft_unready() {
     node.client().must_ok("CLUSTER ADDSLOTSRANGE 100 16383");
     must_become(administered.address, 200, "ready");
     administered.weft.client().must_ok("SET key 1");
+}
+
+#[test]
+fn weft_is_unready_while_its_only_server_loads() {
+    for mode in [Mode::Static, Mode::Cluster] {
+        let mut shards = Shards::start(mode, Flavor::Valkey, 1);
+        let administered = Administered::with(Weft::setup(&shards));
+        let filler = "for i = 1, 5000 do redis.call('SET', '{k}' .. i, string.rep('x', 1024)) end return 1";
+        shards.servers()[0].client().must_int(&["EVAL", filler, "1", "k"], 1);
+        // A loading server answers once for each 1024 bytes of its file.
+        shards.servers()[0].client().must_ok("CONFIG SET rdbcompression no");
+        shards.server(0).save();
+        shards.server(0).restart_loading(&["--key-load-delay", "20000", "--loading-process-events-interval-bytes", "1024"]);
+        must_become(administered.address, 503, "no shard serves keys");
+        shards.servers()[0].client().must_ok("CONFIG SET key-load-delay 0");
+        must_become(administered.address, 200, "ready");
+        administered.weft.client().must_int("STRLEN {k}7", 1024);
+    }
 }
 
 #[test]
