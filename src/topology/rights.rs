@@ -1,4 +1,7 @@
 //! The commands that weft needs at a server. The probe asks for them in a script, so none runs, and ACL LOG stays empty.
+//!
+//! Some only save work. Without OBJECT, an EXEC after WATCH must assume hash fields that expire. Without those that touch a part of a
+//! value, such as SETRANGE or XPENDING, weft copies or saves it whole. ECHO is needed where a server that cannot save refuses PING.
 
 /// The rights of `docs/reference/access.md`. One subcommand stands for its container.
 pub const RIGHTS: &str = "asking bgsave client|setname cluster|slots command|info config|get dbsize del discard dump echo eval evalsha \
