@@ -169,30 +169,6 @@ fn costs() -> String {
     table
 }
 
-#[test]
-fn its_proof_is_the_last_long_run() {
-    must_show("soak", &proof());
-}
-
-/// The last results of `make soak`, in Markdown.
-fn proof() -> String {
-    let results: Value = serde_json::from_str(&read("benches/results/soak.json")).unwrap();
-    let (tally, minutes) = (&results["tally"], results["seconds"].as_u64().unwrap() / 60);
-    let [worlds, abandoned, operations, unknown, programs, given_up] =
-        ["Worlds", "Abandoned", "Operations", "Unknown", "Programs", "GivenUp"].map(|name| tally["counts"][name].as_u64().unwrap_or(0));
-    let (date, cores, seed) = (results["date"].as_str().unwrap(), &results["cores"], &results["first_seed"]);
-    let mut text = format!("Taken {date} on {cores} cores by `make soak MINUTES={minutes} SEED={seed}`, without a finding.\n\n");
-    text += &format!("- It ran {worlds} worlds, and abandoned {abandoned} of them because their servers failed.\n");
-    text += &format!("- Clients sent {operations} commands and transactions, {unknown} of them with an unknown outcome.\n");
-    text += &format!("- The search was given up for {given_up} of {programs} programs.\n\n");
-    text += "| event | times | longest request in its rounds |\n|---|---|---|\n";
-    for event in tally["events"].as_array().unwrap() {
-        let seconds = event["longest_ms"].as_f64().unwrap() / 1000.0;
-        text += &format!("| {} | {} | {seconds:.1} s |\n", event["name"].as_str().unwrap(), event["times"]);
-    }
-    text
-}
-
 /// The kind of shards, and the number of wefts before them.
 type Place = (&'static str, u64);
 

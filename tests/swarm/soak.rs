@@ -1,13 +1,9 @@
 //! The long run: the worlds of one seed after the other.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-
-use serde_json::json;
 
 use crate::swarm::finding::{Finding, Kind};
 use crate::swarm::run::{Length, run};
@@ -56,11 +52,10 @@ pub(crate) fn soak(first: u64, wanted: &[Feature], time: Duration, at_once: usiz
     assert!(found.is_empty(), "\n{}", grouped(&found));
     assert!(tally.of(Count::Worlds) > 0, "no world has run");
     tally.must_have_judged();
-    // Another program may have no counters, and its figures are not this one's. A choice of worlds does not take all ways.
+    // Another program may have no counters. A choice of worlds does not take all ways.
     if std::env::var_os("WEFT_PROGRAM").is_none() && wanted.is_empty() {
         let untaken: Vec<_> = tally.ways.iter().filter(|(_, count)| **count == 0).map(|(way, _)| way).collect();
         assert!(!tally.ways.is_empty() && untaken.is_empty(), "these ways were never taken: {untaken:?}");
-        record(&tally, first, began.elapsed());
     }
 }
 
@@ -69,14 +64,4 @@ fn grouped(found: &[(World, Finding)]) -> String {
     let mut seeds: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     found.iter().for_each(|(world, finding)| seeds.entry(finding.title()).or_default().push(world.seed));
     seeds.iter().map(|(title, seeds)| format!("{title}, seeds {seeds:?}\n")).collect()
-}
-
-/// Writes `benches/results/soak.json`.
-fn record(tally: &Tally, first: u64, time: Duration) {
-    let date = Command::new("date").args(["-u", "+%Y-%m-%d"]).output().unwrap().stdout;
-    let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    let date = String::from_utf8_lossy(&date);
-    let results = json!({"date": date.trim(), "cores": cores, "first_seed": first, "seconds": time.as_secs(), "tally": tally.to_json()});
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("benches/results/soak.json");
-    std::fs::write(path, serde_json::to_string_pretty(&results).unwrap() + "\n").unwrap();
 }

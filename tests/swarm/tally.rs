@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde_json::{Value, json};
-
 use crate::swarm::histories::workload::{Kind, OFTEN};
 use crate::swarm::world::Event;
 
@@ -86,13 +84,6 @@ impl Tally {
     /// Whether the histories have enough in them to mean something.
     pub(crate) fn has_each_operation(&self) -> bool {
         self.of(Count::AcrossShards) >= 30 && OFTEN.iter().all(|(kind, _)| self.operations.get(kind) > Some(&0))
-    }
-
-    pub(crate) fn to_json(&self) -> Value {
-        let counts: BTreeMap<_, _> = self.counts.iter().map(|(what, count)| (format!("{what:?}"), count)).collect();
-        let event =
-            |(event, (times, longest)): (&Event, &(u64, u64))| json!({"name": format!("{event:?}"), "times": times, "longest_ms": longest});
-        json!({"counts": counts, "events": self.events.iter().map(event).collect::<Vec<_>>(), "ways": self.ways})
     }
 }
 
