@@ -1,8 +1,36 @@
-//! The file of a backup. Format 2 is written, and format 1 is read too. `docs/reference/backup.md` describes its bytes.
+//! The file of a backup. Format 2 is written, and format 1 is read too.
 //!
 //! Records lie in compressed blocks of a bounded size. No byte of a block is used before its checksum is right, and each checksum covers
 //! the one before. The file gets its name only when it is whole and on the disk. A pipe cannot take a failed attempt back, so a mark
 //! there tells the reader to begin again.
+//!
+//! Format 2 begins with the line `weft backup 2`. Blocks follow. Binary numbers are little-endian.
+//!
+//! | Part of a block | Bytes |
+//! |---|---|
+//! | the length of its content, from 1 to 524,288 | 4 |
+//! | CRC-64/XZ of the previous block's checksum (at first 0) and of its content | 8 |
+//! | its content: a zstd frame of at most 262,144 uncompressed bytes | |
+//!
+//! In a pipe, the line `begin again` can stand between two blocks. All blocks before it are void, and the checksums start over.
+//!
+//! The contents together are records. A record is a letter, the number of its words in 4 bytes, and the words. Each word has its length
+//! before it, in 4 bytes. Numbers in words are decimal, and times are milliseconds since 1970.
+//!
+//! | Letter | Words | Meaning |
+//! |---|---|---|
+//! | `V` | database, key, expiry or 0, DUMP without its last 8 bytes | the key's new state; an empty DUMP says that it does not exist |
+//! | `W` | database, a command's words | a write from the replication stream |
+//! | `O` | number | the shard of the following `V` and `W` records, at first 0. A flush deletes only that shard's keys. |
+//! | `F` | name, text | a library of functions |
+//! | `S`, `R` | digest, text | a script of SCRIPT LOAD; one of EVAL |
+//! | `L` | database, key | a key of a pending transaction |
+//! | `C` | database, a command's words | a command of a pending transaction |
+//! | `I` | | only in `incomplete-TIME.weft` |
+//! | `E` | time | the cut; the file ends here |
+//!
+//! Version 0.2.0 writes and reads only format 1, which still restores. It begins with `weft backup 1`, and its blocks have up to 65,536
+//! bytes without compression. It has no `W` or `O`, and instead of `V` it has `K` with the whole DUMP.
 
 use std::cell::Cell;
 use std::fmt::{self, Display, Formatter};
