@@ -317,6 +317,24 @@ fn waiting_asks_only_the_shards_that_were_written() {
 }
 
 #[test]
+fn waiting_counts_no_more_replicas_than_an_earlier_write_has() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let _replicas = [0, 0, 1].map(|shard| shards.follower_of(shard));
+    let weft = Weft::start(&shards);
+    let [with_two, with_one] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let mut client = weft.client();
+    client.must_ok(&format!("SET {with_two} 1"));
+    client.must_int("WAIT 2 4000", 2);
+    client.must_ok(&format!("SET {with_one} 1"));
+    client.must_int("WAIT 1 4000", 1);
+    // A server counts more replicas than were wanted only if they answer at the same moment.
+    for _ in 0..50 {
+        client.must_ok(&format!("SET {with_two} 1"));
+        client.must_int("WAIT 1 4000", 1);
+    }
+}
+
+#[test]
 fn waiting_for_the_disk_asks_only_the_shards_that_were_written() {
     let mut shards = Shards::fixed_with(Flavor::Valkey, 2, &["--appendonly", "yes", "--appendfsync", "always"]);
     let weft = Weft::start(&shards);

@@ -10,6 +10,8 @@
 //! | has written otherwise | those of all its writes |
 //! | has never written | all |
 //!
+//! A written shard that is not asked enters the minimum with the counts that it has confirmed.
+//!
 //! After a failover, the new primary may lack what the client wrote before. A client of Redis learns about that from its broken connection.
 //! A client of weft keeps its connection, so such a shard counts no replicas until the client writes again.
 //!
@@ -87,12 +89,15 @@ impl Session {
             let ask = async |(shard, trace)| {
                 let reply = this.acknowledged_by(shard, trace, &request).await?;
                 let kept = this.writes.may_be_had_by(this.context.upstreams.primary_since(shard));
-                Ok(if kept || reply.starts_with(b"-") { reply } else { nobody(&reply) })
+                Ok(if kept || reply.starts_with(b"-") { reply } else { Counts::default().reply_to(&request) })
             };
             join_all(traces.into_iter().map(ask)).await
         };
         self.writes.is_writing = false;
-        let replies = replies.into_iter().collect::<Result<Vec<Bytes>, ExecError>>()?;
+        let mut replies = replies.into_iter().collect::<Result<Vec<Bytes>, ExecError>>()?;
+        if map.ids().any(|shard| self.writes.earlier.contains(shard) && !asked.contains(shard)) {
+            replies.push(self.writes.confirmed.reply_to(&request));
+        }
         if replies.iter().all(|reply| Counts::of_reply(reply).is_some_and(|counts| counts.cover(wanted))) {
             self.writes.confirm(wanted);
         }
@@ -198,7 +203,7 @@ impl Counts {
 
     /// The shards refuse a `request` whose arguments are no numbers.
     fn wanted_by(request: &Request) -> Self {
-        let number = |index: usize| String::from_utf8_lossy(request.arg(index)).parse::<i64>().unwrap_or(0);
+        let number = |index: usize| String::from_utf8_lossy(request.arg(index)).parse::<i64>().unwrap_or(0).max(0);
         Self::of(&Vec::from_iter((1..request.argc() - 1).map(number))).unwrap_or_default()
     }
 
@@ -206,6 +211,15 @@ impl Counts {
         let reply = Value::parse(reply).ok()?;
         let items = reply.items().unwrap_or(std::slice::from_ref(&reply));
         Self::of(&Vec::from_iter(items.iter().filter_map(Value::integer)))
+    }
+
+    /// What a shard with these counts answers.
+    fn reply_to(self, request: &Request) -> Bytes {
+        if request.arg(0).eq_ignore_ascii_case(b"waitaof") {
+            Bytes::from(format!("*2\r\n:{}\r\n:{}\r\n", self.synced_primaries, self.synced_replicas))
+        } else {
+            Bytes::from(format!(":{}\r\n", self.replicas))
+        }
     }
 
     fn cover(self, wanted: Self) -> bool {
@@ -232,11 +246,6 @@ fn written_by(element: &Element) -> ShardSet {
         }
     }
     shards
-}
-
-/// `reply` with every count in it set to zero.
-fn nobody(reply: &Bytes) -> Bytes {
-    Bytes::from_static(if reply.starts_with(b"*") { b"*2\r\n:0\r\n:0\r\n" } else { b":0\r\n" })
 }
 
 /// A write to `shard` that changes no data. In a cluster it goes to any of the shard's slots.
