@@ -219,7 +219,7 @@ fn step(request: &Request) -> String {
         Some(Script::Keyspace) => "*2\r\n$32\r\ndb0:keys=1,expires=0,avg_ttl=0\r\n\r\n*0\r\n",
         Some(Script::Forget | Script::Forgets | Script::Resolving | Script::Tear | Script::Closed) => ":1\r\n",
         Some(Script::Own) => "*1\r\n:0\r\n",
-        Some(Script::Enlist) => ":0\r\n",
+        Some(Script::Enlist | Script::Leased) => ":0\r\n",
         Some(Script::Vet | Script::Protect) => "$-1\r\n",
         Some(Script::Expiring) => "*1\r\n$-1\r\n",
         Some(Script::Fetch) => "*5\r\n:0\r\n:0\r\n*1\r\n$1\r\nv\r\n*0\r\n*0\r\n",

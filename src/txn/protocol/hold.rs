@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::answer::{self, Said};
 use super::script::{Locks, Names};
-use super::{Batch, KeyLock, LockMode, Locked, Refusal, Script, State, Terms, TxnId, gate, internal_keys};
+use super::{Batch, KeyLock, LockMode, Locked, Participant, Refusal, Script, State, Terms, TxnId, gate, internal_keys};
 use crate::resp::{Pieces, Request, Value};
 
 /// A participant's answer to hold.
@@ -18,6 +18,11 @@ pub enum Answer {
     ClockApart,
     /// Another proxy resolved the transaction as dead, or prepare has come before.
     Found(State),
+}
+
+/// Asks whether `tid` has a hold at `participant` whose lease is not over. The answer is 1 or 0.
+pub fn lease_check(tid: TxnId, participant: &Participant) -> Request {
+    Script::Leased.call(&[internal_keys::holds(participant)], &[tid.name().as_bytes()])
 }
 
 /// The next step towards holding all keys. The engine and the isolation model drive this machine. It numbers the participants in the global

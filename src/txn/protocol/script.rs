@@ -120,6 +120,8 @@ scripts! {
     Protect = "protect", "allow-oom";
     /// Names the locked keys that a listing cannot see.
     Absent = "absent", "no-writes,allow-cross-slot-keys";
+    /// Asks whether a hold's lease still runs.
+    Leased = "leased", "no-writes";
 }
 
 impl Script {

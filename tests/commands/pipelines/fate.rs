@@ -213,3 +213,31 @@ fn a_lost_hold_fails_only_requests_that_a_write_has_overtaken() {
         is_held
     });
 }
+
+#[test]
+fn the_sweeper_leaves_a_slow_pipeline_its_locks() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let server = &shards.servers()[2];
+    let proxy = FaultProxy::start(server.address());
+    let patient = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).set("transactions.lease_ms", 20_000);
+    let weft = patient.through(&proxy, server).start();
+    let _sweeper = setup(&shards, "transactions").set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
+    let mut client = weft.client();
+    let keys = keys(&shards, "k", 6);
+    let mut count = 1;
+    pipeline(&mut client, counts(&keys));
+    // A pipeline that does not get its locks quickly goes without any, and cannot show the case.
+    eventually(PATIENCE, "a pipeline holds its keys", || {
+        proxy.set(Way::Requests, ":__weft:client", Fault::Hold);
+        send(&mut client, counts(&keys));
+        proxy.must_spring();
+        let is_locked = || server.client().call(&["EXISTS", &shards.lock_of(&keys[2])]) == Reply::Integer(1);
+        let was_held = is_locked();
+        let visits = server.calls("hkeys");
+        eventually(PATIENCE, "the sweeper visits the hold", || !is_locked() || server.calls("hkeys") > visits + 8);
+        proxy.release();
+        count += 1;
+        assert_eq!(receive(&mut client, 6), vec![Reply::Integer(count); 6]);
+        was_held
+    });
+}
