@@ -154,7 +154,9 @@ impl Recovery {
         let reply = Value::parse(&reply).ok()?;
         for holder in reply.items().unwrap_or(std::slice::from_ref(&reply)).iter().filter_map(Value::text) {
             let tid: Option<TxnId> = std::str::from_utf8(holder).ok()?.split(' ').next()?.parse().ok();
-            if let Some(tid) = tid.filter(|tid| self.is_older(*tid, config.prepared_age)) && !self.has_lease(tid, at).await? {
+            if let Some(tid) = tid.filter(|tid| self.is_older(*tid, config.prepared_age))
+                && !self.has_lease(tid, at).await?
+            {
                 self.resolve(tid, at, vec![lock.clone()]).await;
             }
         }
