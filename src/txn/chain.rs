@@ -21,7 +21,6 @@ use tokio::time::Instant;
 use self::flight::Flight;
 pub use self::guarded::Guarded;
 use self::guarded::Stop;
-use crate::command::returns_data;
 use crate::metrics::Counter;
 use crate::resp::{EXEC, MULTI, Proto};
 use crate::route::{Place, Routed};
@@ -129,12 +128,6 @@ pub fn can_carry<'a>(commands: impl Iterator<Item = &'a Routed> + Clone, conditi
         let is_restorable = part::reply_survives_lua(command, proto) || part::is_reply_restorable(command);
         is_restorable && (!command.writes() || !conditions.is_empty())
     })
-}
-
-/// Whether plain `commands` must not run in one atomic step with those of other requests. Their `conditions` would stop the others. What
-/// they take out of a key would be lost with a common reply that is too large.
-pub fn needs_own_step<'a>(mut commands: impl Iterator<Item = &'a Routed>, conditions: &[Condition]) -> bool {
-    !conditions.is_empty() || commands.any(|command| command.writes() && returns_data(command.spec, &command.request))
 }
 
 /// How many of `links` fit in one chain. A script that only reads cannot pass the baton, so no write may follow it.

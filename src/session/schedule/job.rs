@@ -143,11 +143,6 @@ impl Job {
         !self.profile.writes && self.call.is_none() && self.profile.span != Span::Solo && self.conditions.is_empty()
     }
 
-    /// See [`chain::needs_own_step`].
-    pub(super) fn needs_own_step(&self) -> bool {
-        chain::needs_own_step(self.commands(), &self.conditions)
-    }
-
     /// The link for its `commands` at one participant.
     pub(super) fn link_of(&self, commands: Vec<Routed>) -> Chained<'_> {
         match &self.call {

@@ -10,6 +10,7 @@ use super::job::{Job, Stage};
 use super::profile::Span;
 use super::share::Share;
 use crate::clients::budget::Claim;
+use crate::command::returns_data;
 use crate::metrics::Counter;
 use crate::resp::error_reply;
 use crate::session::executor::Executor;
@@ -70,7 +71,7 @@ impl<'a> Unit<'a> {
             Span::Published => Box::pin(self.publish()).await,
             Span::Solo => self.conclude(Box::pin(self.solo()).await),
             _ if self.jobs.iter().any(|job| job.call.is_some()) => Box::pin(self.chain()).await,
-            Span::Chained(_) if is_shared && self.jobs.iter().any(|job| job.needs_own_step()) => Box::pin(self.chain()).await,
+            Span::Chained(_) if is_shared && self.needs_chain() => Box::pin(self.chain()).await,
             // Together, each job would wait for the locks of all.
             Span::Chained(_) | Span::Native(_) if is_shared && !needs_replicas && self.is_well() => self.try_once().await,
             span => {
@@ -78,6 +79,15 @@ impl<'a> Unit<'a> {
                 self.conclude(replies);
             }
         }
+    }
+
+    /// Whether its plain commands must not be one atomic step. One job's conditions would stop the others, and a common reply that is too
+    /// large would lose the replies of writes.
+    fn needs_chain(&self) -> bool {
+        let has_conditions = self.jobs.iter().any(|job| !job.conditions.is_empty());
+        let writes = self.jobs.iter().any(|job| job.profile.writes);
+        let mut commands = self.jobs.iter().flat_map(|job| job.commands());
+        has_conditions || writes && commands.any(|command| returns_data(command.spec, &command.request))
     }
 
     /// Runs plain commands of one participant, unless they would have to wait. Then they go on in smaller units.

@@ -3,7 +3,7 @@
 //! ```text
 //! a pipeline                                     a transaction
 //! script A   checks its locks, passes baton 1    probe of A   checks all locks, passes baton 1
-//! GET k                                          probe of B   awaits 1, passes 2
+//! PTTL k                                         probe of B   awaits 1, passes 2
 //! EXISTS     the lock of k                       script A     awaits 2
 //! script B   awaits 1, checks its locks and k's  script B     awaits 2
 //! DEL baton                                      DEL baton
@@ -88,6 +88,9 @@ impl<'a> Flight<'a> {
                 Err(_) => break,
             };
             for link in step.links {
+                if replies.len() < link.commands.len() {
+                    return Ok(ran);
+                }
                 ran.push(Ok(replies.by_ref().take(link.commands.len()).collect()));
             }
         }
@@ -98,10 +101,10 @@ impl<'a> Flight<'a> {
         let last = replies.len() - 1;
         match step.work {
             Work::Reads => step.read_reads(&replies[..last], &replies[last], self.terms.kind.holder().is_some()).map(Ok),
-            Work::Writes { script, in_lua } => {
+            Work::Commands { script, in_lua } => {
                 let answer = script.read(&replies[0], &self.requests.token)?;
                 let reads = step.batch.commands.len() - in_lua;
-                step.read_writes(answer, &replies[replies.len() - reads..])
+                step.read_commands(answer, &replies[replies.len() - reads..])
             }
             Work::Script(script) => {
                 let reply = script.read(&replies[0], &self.requests.token)?;
@@ -114,16 +117,16 @@ impl<'a> Flight<'a> {
     /// Each step runs only if all steps before it have.
     fn push_pipeline(&mut self, steps: Vec<Step<'a>>) {
         let last_script = steps.iter().rposition(|step| step.script().is_some());
-        // Reads pass no baton, so the next write checks their locks too.
+        // If reads pass no baton, the next step that does checks their locks too.
         let mut locks_of_reads = Vec::new();
         for (index, step) in steps.into_iter().enumerate() {
             let mut locks = self.locks(&step);
-            if step.writes() {
+            if step.passes_baton() {
                 locks.append(&mut locks_of_reads);
             } else {
                 locks_of_reads.extend_from_slice(&locks);
             }
-            let action = if step.writes() && Some(index) < last_script { Action::RunAndPass } else { Action::Run };
+            let action = if step.passes_baton() && Some(index) < last_script { Action::RunAndPass } else { Action::Run };
             self.push_step(step, &locks, action);
         }
     }
@@ -149,7 +152,7 @@ impl<'a> Flight<'a> {
             }
         }
         let mut words = Vec::new();
-        for command in steps.iter().filter(|step| matches!(step.work, Work::Writes { .. })).flat_map(Step::commands) {
+        for command in steps.iter().filter(|step| matches!(step.work, Work::Commands { .. })).flat_map(Step::commands) {
             words.push(Bytes::from(command.request.argc().to_string()));
             words.extend((0..command.request.argc()).map(|index| command.request.arg_bytes(index)));
         }
@@ -182,10 +185,8 @@ impl<'a> Flight<'a> {
                 };
                 self.requests.push(check);
             }
-            Work::Writes { script, in_lua } => {
-                let mut without_locks = Batch::new(self.requests.participant.clone(), Vec::new(), step.batch.commands[..in_lua].to_vec());
-                without_locks.conditions.clone_from(&step.batch.conditions);
-                let request = guarded::request(&without_locks, self.terms.proto);
+            Work::Commands { script, in_lua } => {
+                let request = step.request(in_lua, self.terms.proto);
                 let keys = step.batch.keys.iter().map(|lock| &lock.key[..]).collect();
                 self.requests.push_call(Call::own(script, keys, request.args_from(ARGUMENTS).collect()), locks, action);
                 self.requests.push_behind_script(step.commands().skip(in_lua).map(|read| read.request.clone()));

@@ -52,6 +52,8 @@ return (function(script)
     end
   elseif passed then
     if may_end then
+      -- A step of plain commands has left out some of its links.
+      if type(reply) == 'table' and rawget(reply, 'is_cut') then return reply end
       -- Each element counts, so this also ends in a table that contains itself.
       local function room_after(value, room)
         if type(value) == 'string' then return room - #value end

@@ -1,10 +1,11 @@
-//! Links of a chain that run together or not at all: a client's script, or adjacent plain commands (pure).
+//! Links of a chain that share a check of their locks: a client's script, or adjacent plain commands (pure).
 
 use bytes::Bytes;
 
 use super::guarded::Stop;
-use super::{ChainKind, ChainTerms, Form, Guarded, Link, LinkResult, needs_own_step};
+use super::{ChainKind, ChainTerms, Form, Guarded, Link, LinkResult};
 use crate::affinity::Affinity;
+use crate::resp::{Proto, Request, elements};
 use crate::route::Routed;
 use crate::txn::protocol::condition::RevivalLimits;
 use crate::txn::protocol::part::Part;
@@ -15,15 +16,17 @@ pub(super) struct Step<'a> {
     pub(super) links: &'a [&'a Link],
     pub(super) batch: Batch,
     pub(super) work: Work<'a>,
+    /// Its script may run only the first links, because their replies are large.
+    may_be_cut: bool,
 }
 
 #[derive(Clone, Copy)]
 pub(super) enum Work<'a> {
     /// Plain reads. They run in any case, and a check behind them tells whether they count.
     Reads,
-    /// Plain commands with a write among them. The first ones run `in_lua`, in a `script` of weft's. The rest are reads whose replies
+    /// Plain commands that await the baton. The first ones run `in_lua`, in a `script` of weft's. The rest are reads whose replies
     /// would not survive that. They run in any case, and count if the script has run.
-    Writes { script: &'a Guarded, in_lua: usize },
+    Commands { script: &'a Guarded, in_lua: usize },
     /// A client's script, and perhaps the command that fetches its notes.
     Script(&'a Guarded),
 }
@@ -34,15 +37,17 @@ impl<'a> Step<'a> {
         let can_join = |link: &Link| {
             link.script.is_none()
                 && link.commands.iter().all(|command| part::reply_survives_lua(command, terms.proto))
-                && (terms.kind == ChainKind::Transaction || !needs_own_step(link.commands.iter(), &link.conditions))
+                && (terms.kind == ChainKind::Transaction || link.conditions.is_empty())
         };
         // A chain waits for the locks of its first step, and no request should wait for those of later ones.
         let (first, rest) = links.split_at(usize::from(terms.kind == ChainKind::Pipeline));
         let steps = first.chunks(1).chain(rest.chunk_by(|one, next| can_join(one) && can_join(next)));
-        steps.map(|links| Self::of(links, at.clone(), affinity, terms)).collect()
+        // Reads outside Lua cannot be stopped. If their replies were too large together, those of the writes would be lost with them.
+        let stops_reads = terms.kind != ChainKind::Transaction && links.iter().any(|link| link.writes);
+        steps.map(|links| Self::of(links, at.clone(), affinity, terms, stops_reads && can_join(links[0]))).collect()
     }
 
-    fn of(links: &'a [&'a Link], at: Participant, affinity: &Affinity, terms: ChainTerms) -> Self {
+    fn of(links: &'a [&'a Link], at: Participant, affinity: &Affinity, terms: ChainTerms, reads_in_lua: bool) -> Self {
         let commands = || links.iter().flat_map(|link| &link.commands);
         let conditions = &links[0].conditions;
         let batch = if conditions.is_empty() {
@@ -53,15 +58,15 @@ impl<'a> Step<'a> {
         };
         let work = match &links[0].script {
             Some(script) => Work::Script(script),
-            None if links.iter().any(|link| link.writes) => {
+            None if reads_in_lua || links.iter().any(|link| link.writes) => {
                 // Without MULTI, only the script can keep the writes from running when the server refuses a read.
                 let is_all_in_lua = terms.form == Form::Bare || !conditions.is_empty();
                 let in_lua = commands().take_while(|command| is_all_in_lua || part::reply_survives_lua(command, terms.proto)).count();
-                Work::Writes { script: Guarded::of_commands(&batch), in_lua }
+                Work::Commands { script: Guarded::of_commands(&batch), in_lua }
             }
             None => Work::Reads,
         };
-        Self { links, batch, work }
+        Self { links, batch, work, may_be_cut: links.len() > 1 && terms.kind != ChainKind::Transaction }
     }
 
     pub(super) fn commands(&self) -> impl Iterator<Item = &'a Routed> + use<'a> {
@@ -72,10 +77,26 @@ impl<'a> Step<'a> {
         self.links.iter().any(|link| link.writes)
     }
 
+    /// Whether it can write the baton.
+    pub(super) fn passes_baton(&self) -> bool {
+        self.writes() || matches!(self.work, Work::Commands { .. })
+    }
+
+    /// The call, without keys, that runs its first commands `in_lua`.
+    pub(super) fn request(&self, in_lua: usize, proto: Proto) -> Request {
+        if self.may_be_cut {
+            let lengths = Vec::from_iter(self.links.iter().map(|link| link.commands.len()));
+            return guarded::request_of_links(&self.batch.commands, &lengths, proto);
+        }
+        let mut without_locks = Batch::new(self.batch.participant.clone(), Vec::new(), self.batch.commands[..in_lua].to_vec());
+        without_locks.conditions.clone_from(&self.batch.conditions);
+        guarded::request(&without_locks, proto)
+    }
+
     pub(super) fn script(&self) -> Option<&'a Guarded> {
         match self.work {
             Work::Reads => None,
-            Work::Writes { script, .. } | Work::Script(script) => Some(script),
+            Work::Commands { script, .. } | Work::Script(script) => Some(script),
         }
     }
 
@@ -97,9 +118,14 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// The result of its plain commands, from the `answer` of the script and the replies to the `reads` behind that.
-    pub(super) fn read_writes(&self, answer: Bytes, reads: &[Bytes]) -> Result<LinkResult, Stop> {
-        let in_lua = self.batch.commands.len() - reads.len();
+    /// The result of the plain commands that have run, from the `answer` of the script and the replies to the `reads` behind that.
+    pub(super) fn read_commands(&self, answer: Bytes, reads: &[Bytes]) -> Result<LinkResult, Stop> {
+        let mut in_lua = self.batch.commands.len() - reads.len();
+        if self.may_be_cut
+            && let Ok(Some(replies)) = elements(&answer)
+        {
+            in_lua = replies.len().clamp(self.links[0].commands.len(), in_lua);
+        }
         match guarded::answer(&answer, &self.batch.commands[..in_lua]) {
             Ok(guarded::Answer::Done(mut replies)) => {
                 replies.extend_from_slice(reads);

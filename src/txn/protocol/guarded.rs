@@ -43,6 +43,21 @@ pub(in crate::txn) fn request_by(script: Script, locks: Vec<Bytes>, batch: &Batc
     script.call(&declared, &args)
 }
 
+/// The call, without keys, for `commands` that form links of a chain with these `lengths`. It may run only the first links.
+pub(in crate::txn) fn request_of_links(commands: &[Command], lengths: &[usize], proto: Proto) -> Request {
+    let mut head = Fields::default();
+    head.number(0).list(lengths.len());
+    for length in lengths {
+        head.number(*length as u64);
+    }
+    head.text(batch::proto(proto));
+    let counts = argcs(commands);
+    let mut args: Vec<&[u8]> = vec![head.bytes()];
+    push_commands(&mut args, commands, &counts);
+    let keys: [Bytes; 0] = [];
+    Script::Guarded.call(&keys, &args)
+}
+
 /// The script, and its call, that runs the one command of `batch` over `keys`, if its slot is in the move that `mark` names; see
 /// `txn/one_phase/migrating.rs`.
 pub(in crate::txn) fn migrating(batch: &Batch, keys: &[&[u8]], mark: &[u8], proto: Proto) -> (Script, Request) {

@@ -67,6 +67,28 @@ fn no_large_job_is_lost_with_the_replies_of_others() {
 }
 
 #[test]
+fn no_write_loses_its_reply_to_reads_that_have_grown() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let weft = setup(&shards, "all").within(256 << 20).start();
+    let script = format!("EVAL {COUNT} 1 count");
+    for write in ["INCR count", &script] {
+        let mut client = weft.client();
+        client.must_ok("MSET count 0 value small");
+        // The script in front sends all requests through the scheduler.
+        let mut requests = vec![format!("GET value; {write}"); 64];
+        requests.insert(0, script.clone());
+        pipeline(&mut client, requests.clone());
+        client.must_int("SETRANGE value 4999999 x", 5_000_000);
+        send(&mut client, requests);
+        assert_eq!(client.receive(), Reply::Integer(66));
+        for count in 67..131 {
+            assert!(matches!(client.receive(), Reply::Bulk(value) if value.len() == 5_000_000), "{write}");
+            assert_eq!(client.receive(), Reply::Integer(count));
+        }
+    }
+}
+
+#[test]
 fn large_jobs_of_many_shards_wait_until_the_client_has_read_earlier_ones() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
     let weft = setup(&shards, "transactions").within(256 << 20).start();

@@ -1,6 +1,7 @@
 -- Runs commands in one step, unless a transaction's lock blocks them, a condition is unmet, or the server would refuse one.
 -- KEYS: the locks that must be free, then the keys of the commands.
 -- ARGV: the packed fields below; then for each command the number of its words, its kind, and its words.
+-- `command_count` may be a list, with a number for each link of a chain. Then it may run only the first links.
 local commands, conditions, locks = require('commands'), require('conditions'), require('locks')
 local lock_count, command_count, proto, receipt, checks = cmsgpack.unpack(ARGV[1])
 
@@ -12,7 +13,12 @@ if checks then
   if unmet then return unmet end
 end
 if proto == '3' then redis.setresp(3) end
-local _, denial = commands.run_all(ARGV, 2, command_count, proto, replies)
+local _, denial
+if type(command_count) == 'table' then
+  denial = commands.run_links(ARGV, 2, command_count, proto, replies)
+else
+  _, denial = commands.run_all(ARGV, 2, command_count, proto, replies)
+end
 -- Only in RESP2 does false become a null for a client of either version.
 if proto == '3' then redis.setresp(2) end
 -- Under a watch, `protect.lua` follows and deletes this key.

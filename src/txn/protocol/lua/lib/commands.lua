@@ -35,6 +35,26 @@ function commands.run_all(args, at, count, proto, replies)
   return at
 end
 
+-- Runs links of so many commands as `lengths` says, each by run_all. It stops at a link that the server would refuse, and when the replies
+-- have 256 KiB. Then it sets `replies.is_cut`, by which the guard ends the chain. Returns the error if the first link is refused.
+function commands.run_links(args, at, lengths, proto, replies)
+  local bytes = 0
+  for _, length in ipairs(lengths) do
+    local before, refusal = #replies, nil
+    if bytes < 262144 then
+      at, refusal = commands.run_all(args, at, length, proto, replies)
+    end
+    if #replies == before then
+      replies.is_cut = true
+      return before == 0 and refusal
+    end
+    for i = before + 1, #replies do
+      local reply = replies[i]
+      bytes = bytes + #(type(reply) == 'string' and reply or cmsgpack.pack(reply))
+    end
+  end
+end
+
 -- Commands that should run natively ('n') run here only when a full memory or a condition allows no other way in one step.
 function commands.run_native(args, first, last, proto)
   -- In RESP3 Lua would lose the nulls, the order or some digits of these commands' replies. native_reply.rs restores their types.
