@@ -135,11 +135,11 @@ fn a_clients_own_wait_counts_no_replica_of_a_primary_that_may_have_missed_its_wr
     let (weft, mut shards) = (setup(&shards).start(), shards);
     let (mut client, mut other) = (weft.client(), weft.client());
     let key = shards.key_on(1, "k");
-    // One shard has two replicas. Each other shard gets one too, since WAIT returns the smallest count of all shards.
+    // One shard has two replicas. Each other shard gets one too, since WAIT without a write counts at all shards.
     let others = [0, 2].map(|index| shards.replica_of(index, Flavor::Redis));
     eventually(PATIENCE, "every shard has a replica", || client.call("WAIT 1 500") == Reply::Integer(1));
     client.must_ok(&format!("SET {key} v"));
-    client.must_int("WAIT 1 4000", 1);
+    client.must_int("WAIT 2 4000", 2);
     client.must_ok(&format!("SET {key} w"));
     shards.server(1).process().kill();
     replicas[0].client().must_ok("CLUSTER FAILOVER TAKEOVER");
