@@ -91,9 +91,13 @@ pub(super) fn process_gauges(shared: &Shared, snapshot: &Snapshot) -> impl Itera
 }
 
 fn cross_shard_calls(out: &mut String, shared: &Shared) {
+    let counted = shared.metrics.cross_shard_calls();
+    if counted.is_empty() {
+        return;
+    }
     let name = "weft_cross_shard_calls_total";
     head(out, name, "counter", "Requests with keys in several static shards, slots or databases. A transaction counts once, as exec.");
-    for (command, calls) in shared.metrics.cross_shard_calls() {
+    for (command, calls) in counted {
         sample(out, name, &format!("command=\"{}\"", escaped(command)), calls);
     }
 }
