@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::join_all;
+use redis::aio::MultiplexedConnection;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -41,6 +42,8 @@ pub(in crate::topology) struct Follower {
     running: HashMap<String, AbortHandle>,
     /// During a migration, the tasks that read the layout where no such search does.
     scouts: HashMap<String, AbortHandle>,
+    /// The connection of [`Self::stay_listed`], by the name of its shard.
+    presence: HashMap<String, MultiplexedConnection>,
     /// The control plane of the cluster, while that has the keys, and what wakes it.
     cluster: Option<AbortHandle>,
     wake: Arc<Notify>,
@@ -50,7 +53,7 @@ pub(in crate::topology) struct Follower {
 impl Follower {
     pub(in crate::topology) fn new(register: Arc<Register>, published: Arc<Published>, wake: Arc<Notify>) -> Self {
         let (new, running, scouts, tasks) = Default::default();
-        Self { register, published, new, running, scouts, cluster: None, wake, tasks }
+        Self { register, published, new, running, scouts, presence: HashMap::new(), cluster: None, wake, tasks }
     }
 
     /// Asks every shard, also those that only the others know of. Returns the failures that waiting would not change.
@@ -164,9 +167,19 @@ impl Follower {
                 self.drain().await;
             }
         } else if layout.members.iter().all(|member| !self.running.contains_key(&member.name)) {
+            let _ = timeout(limit, self.stay_listed(layout)).await;
             self.apply(layout, Some(Hold::All));
             let _ = timeout(limit, join_all(self.new.values_mut().map(|primary| primary.look(true)))).await;
         }
+    }
+
+    /// Keeps a named connection to the deciding shard while that serves. A mover waits only for the proxies that CLIENT LIST shows, and
+    /// idle workers do not connect to a new or renamed shard.
+    async fn stay_listed(&mut self, layout: &Layout) -> Result<(), AskError> {
+        let mut server = self.register.connect(layout.decider()).await?;
+        set_name(&mut server, self.register.name()).await?;
+        self.presence.insert(layout.decider().to_owned(), server);
+        Ok(())
     }
 
     /// Hands the map over to the control plane of `cluster`. The workers must have drained, and stay held.
@@ -215,6 +228,7 @@ impl Follower {
     fn apply(&mut self, layout: &Layout, hold: Option<Hold>) {
         let before = Arc::clone(&self.published.map.borrow());
         self.new.retain(|name, _| layout.member(name).is_some());
+        self.presence.retain(|name, _| layout.member(name).is_some());
         self.running.extract_if(|name, _| layout.member(name).is_none()).for_each(|(_, task)| task.abort());
         if layout.cluster.is_none() {
             self.cluster.take().inspect(|task| task.abort());
