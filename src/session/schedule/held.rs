@@ -231,7 +231,8 @@ impl Group<'_> {
         while next < chain.links.len() {
             let rest = &chain.links[next..];
             let count = if form == Form::Bare { 1 } else { chain::reach(rest.iter().map(Chained::link)) };
-            match self.executor.advance(&rest[..count], ChainKind::Held(holder), form).await {
+            let flight = self.executor.advance(&rest[..count], ChainKind::Held(holder), form);
+            match self.results.in_turn(chain.portions[next].job, Box::pin(flight)).await {
                 Ok(ran) => {
                     for (result, messages) in ran.results.into_iter().zip(ran.messages) {
                         self.results.note_messages(&chain.portions[next], messages);

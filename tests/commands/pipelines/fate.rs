@@ -106,6 +106,26 @@ fn large_jobs_of_many_shards_wait_until_the_client_has_read_earlier_ones() {
 }
 
 #[test]
+fn large_replies_of_quick_shards_leave_room_for_those_of_a_distant_one() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let proxy = FaultProxy::start(shards.servers()[0].address());
+    let weft = setup(&shards, "transactions").through(&proxy, &shards.servers()[0]).within(256 << 20).start();
+    let mut client = weft.client();
+    let keys = keys(&shards, "job", 96);
+    let takes = Vec::from_iter(keys.iter().map(|key| format!("EVAL return(redis.call('GETDEL',KEYS[1])) 1 {key}")));
+    pipeline(&mut client, takes.clone());
+    for key in &keys {
+        let size = if shards.shard_of(key) == 0 { 300_000 } else { 5_000_000 };
+        client.must_int(&format!("SETRANGE {key} {} x", size - 1), size);
+    }
+    proxy.set_latency(std::time::Duration::from_millis(40));
+    for _ in 0..send(&mut client, takes) {
+        assert_eq!(first_error(&[client.receive()]), None);
+    }
+    client.must_int("DBSIZE", 0);
+}
+
+#[test]
 fn no_record_keeps_what_another_request_has_read() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
     let weft = setup(&shards, "transactions").start();

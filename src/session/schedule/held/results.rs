@@ -8,10 +8,11 @@ use std::mem::take;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::session::executor::Executor;
 use crate::session::schedule::job::Job;
+use crate::session::schedule::pace::REPLY_BYTES_MAX;
 use crate::session::schedule::share::Share;
 use crate::session::schedule::unit::may_be_applied;
 use crate::txn::ExecError;
@@ -20,6 +21,10 @@ use crate::txn::ExecError;
 pub(super) struct Results<'a> {
     jobs: &'a [Rc<Job>],
     gathered: RefCell<Vec<Gathered>>,
+    /// The size of the replies that wait for earlier jobs.
+    early_bytes: Cell<usize>,
+    /// The next job of each chain that has not ended.
+    fronts: watch::Sender<Vec<usize>>,
     is_closed: Cell<bool>,
     changed: Notify,
 }
@@ -48,7 +53,31 @@ impl<'a> Results<'a> {
             let missing = job.commands().count();
             gathered.push(Gathered { replies: vec![Bytes::new(); missing], missing, ..Gathered::default() });
         }
-        Self { jobs, gathered: RefCell::new(gathered), is_closed: Cell::new(false), changed: Notify::new() }
+        Self {
+            jobs,
+            gathered: RefCell::new(gathered),
+            early_bytes: Cell::new(0),
+            fronts: watch::Sender::default(),
+            is_closed: Cell::new(false),
+            changed: Notify::new(),
+        }
+    }
+
+    /// Runs the `flight` of a chain whose next job is `front`. While many bytes wait, only the chain with the earliest job goes on.
+    /// Otherwise quick shards could take all memory, and leave none for the reply that the client needs first.
+    pub(super) async fn in_turn<F: Future>(&self, front: usize, flight: F) -> F::Output {
+        self.fronts.send_modify(|fronts| fronts.push(front));
+        let has_turn = |fronts: &Vec<usize>| self.early_bytes.get() <= REPLY_BYTES_MAX || fronts.iter().all(|other| front <= *other);
+        if !has_turn(&self.fronts.borrow()) {
+            drop(self.fronts.subscribe().wait_for(has_turn).await);
+        }
+        let output = flight.await;
+        self.fronts.send_modify(|fronts| {
+            if let Some(index) = fronts.iter().position(|other| *other == front) {
+                fronts.swap_remove(index);
+            }
+        });
+        output
     }
 
     pub(super) fn note(&self, portion: &Portion, result: Result<Vec<Bytes>, ExecError>) {
@@ -59,6 +88,7 @@ impl<'a> Results<'a> {
         match result {
             Ok(replies) => {
                 for (position, reply) in portion.positions.iter().zip(replies) {
+                    self.early_bytes.update(|bytes| bytes + reply.len());
                     gathered.replies[*position] = reply;
                 }
             }
@@ -98,7 +128,9 @@ impl<'a> Results<'a> {
             let messages = complete.iter_mut().flat_map(|gathered| take(&mut gathered.messages)).collect();
             executor.context.pass_on(messages, executor.caller.as_deref()).await;
             for gathered in complete {
-                share.hand_over(gathered.replies.iter().map(Bytes::len).sum());
+                let bytes: usize = gathered.replies.iter().map(Bytes::len).sum();
+                self.early_bytes.update(|early| early - bytes);
+                share.hand_over(bytes);
                 let result = gathered.error.map_or(Ok(gathered.replies), Err);
                 self.jobs[next].conclude(result, &executor.context);
                 next += 1;
