@@ -5,25 +5,17 @@ use serde_json::Value;
 use super::{must_show, read};
 
 #[test]
-fn its_headline_has_one_connection_and_sidecars_beside_a_peer() {
-    let (one, many) = (Record::read("one-connection"), Record::read("sidecars"));
-    let of_one = ["scripts of one key", "MGETs of three keys", "transfers in MULTI"].map(|title| {
-        line(&format!("One connection: {title}"), ["direct", "twemproxy", "transactions"].map(|column| one.thousands(title, column)))
-    });
-    let of_many = [("get", "GETs"), ("mget", "MGETs of ten keys"), ("transfer", "transfers in MULTI")].map(|(work, title)| {
-        let rows = || many.rows().filter(|row| row["work"] == work && row["is_distant"] == false);
-        let row = |target: &str| rows().find(|row| row["target"] == target && row["shards"] != "cluster" && row["proxies"] != 1);
-        line(&format!("16 sidecars: {title}"), ["direct", "twemproxy", "weft-strict"].map(|target| thousands(row(target))))
-    });
-    let mut builds = vec![one.build(), many.build()];
-    builds.dedup();
+fn its_headline_is_of_one_run() {
+    let record = Record::read("one-connection");
+    let seconds = record.0["settings"]["seconds"].as_f64().unwrap();
+    assert!(seconds >= 2.0, "rounds of {seconds} s are too short for the headline");
+    let titles = ["scripts of one key", "jobs of BullMQ with a hash tag", "MGETs of three keys", "transfers in MULTI"];
+    let rows = titles.map(|title| line(title, ["direct", "twemproxy", "transactions"].map(|column| record.thousands(title, column))));
     let intro = format!(
-        "Thousands of operations per second on three shards. The one connection has 64 requests in flight, and the servers are 1 ms \
-         away.\nThe sidecars serve 48 clients. Measured by `make bench` with {}; all processes share {} cores.",
-        builds.join(" and "),
-        one.0["machine"]["cores"]
+        "One client with 64 requests in flight, three shards 1 ms away, and rounds of {seconds} s.\n{}, by `make bench`.",
+        record.measured()
     );
-    must_show("headline", &table(&intro, &line("", ["One Redis, no proxy", "twemproxy", "weft"]), of_one.into_iter().chain(of_many)));
+    must_show("headline", &table(&intro, &line("Thousands per second", ["One Redis, no proxy", "twemproxy", "weft"]), rows));
 }
 
 #[test]
