@@ -34,13 +34,13 @@ def transfer(client: redis.Redis, transfer_id: str, source: str, target: str, am
             return True
 
 
-def balance(value: bytes | None) -> int:
-    if value is not None and not re.fullmatch(rb"-?\d+", value):
+def balance(value: bytes | str | None) -> int:
+    if value is not None and not (isinstance(value, bytes) and re.fullmatch(rb"-?\d+", value)):
         raise ValueError("a balance is not an integer")
     return int(value or 0)
 
 
-def unchanged(key: str, value: bytes | None) -> tuple:
+def unchanged(key: str, value: bytes | str | None) -> tuple[bytes | str, ...]:
     return ("NX", key) if value is None else ("IFEQ", key, value)
 
 
