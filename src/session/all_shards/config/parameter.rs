@@ -274,7 +274,11 @@ mod tests {
             (Kind::Integer(1, 9), "-1", Err("argument must be between 1 and 9 inclusive")),
             (Kind::Word(LEVELS), "Notice", Ok("notice")),
             (Kind::Word(LEVELS), "info", Ok("info")),
-            (Kind::Word(LEVELS), "loud", Err("argument(s) must be one of the following: debug, verbose, notice, warning, nothing")),
+            (
+                Kind::Word(LEVELS),
+                "loud",
+                Err("argument(s) must be one of the following: debug, verbose, notice, warning, nothing, trace, info, warn, error"),
+            ),
             (Kind::YesOrNo, "YES", Ok("yes")),
             (Kind::YesOrNo, "maybe", Err("argument must be 'yes' or 'no'")),
         ] {
