@@ -448,6 +448,20 @@ fn an_intersection_with_a_small_set_runs_once() {
     assert_eq!([stats.matches("sintercard:").count(), stats.matches("sintercard:calls=1,").count()], [1, 1], "{stats}");
 }
 
+/// MEMORY USAGE of a hash table that is growing takes time in proportion to its length.
+#[test]
+fn a_long_hash_or_set_is_neither_measured_nor_copied() {
+    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    for (kind, read) in [(TYPES[0], "HEXISTS"), (TYPES[1], "SISMEMBER")] {
+        bench.fill(kind, 10_000);
+        let script = format!("return redis.call('{read}', KEYS[1], 'e7') + redis.call('{read}', KEYS[2], 'e9')");
+        bench.weft.client().must_int(&["EVAL_RO", &script, "2", &bench.keys[0], &bench.keys[1]], 2);
+    }
+    for server in bench.shards.servers() {
+        assert_eq!([server.calls("memory|usage"), server.calls("dump")], [0, 0]);
+    }
+}
+
 /// Without those members, no count would be above 0. With them, each is 0 less than once in a billion runs.
 #[test]
 fn a_pick_may_be_a_member_that_the_call_has_added_or_picked() {
