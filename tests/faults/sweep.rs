@@ -1,5 +1,9 @@
 //! The sweeper: after a while, no shard holds internal keys of weft.
 
+use weft::resp::{Frame as _, Proto};
+use weft::txn::protocol::hold;
+use weft::txn::{Batch, KeyLock, LockMode, Script, Terms, TxnIds};
+
 use super::*;
 use crate::server::admin::Administered;
 use crate::support::{Fault, FaultProxy, PATIENCE, Server, Way, eventually};
@@ -63,6 +67,35 @@ fn what_is_young_is_left_alone() {
     let _sweeper = sweeping(&shards, 60_000).start();
     eventually(PATIENCE, "three rounds have passed", || shards.servers()[0].calls("scan") >= 3);
     assert_eq!(shards.internal_keys(), before);
+}
+
+#[test]
+fn an_old_hold_ages_from_the_end_of_its_lease() {
+    let shards = static_shards(2);
+    let server = &shards.servers()[0];
+    let key = shards.key_on(0, "k");
+    let began = std::time::UNIX_EPOCH.elapsed().unwrap() - Duration::from_secs(120);
+    let terms = Terms {
+        tid: TxnIds::new(1, 1).next(began.as_millis() as u64),
+        participants: Default::default(),
+        lease_ms: 1,
+        proto: Proto::Resp2,
+        kept_reply_bytes_max: 0,
+        is_frequent: false,
+        deadline: None,
+    };
+    let batch = Batch::new(shards.participant(&key), vec![KeyLock { key: key.clone().into(), mode: LockMode::Exclusive }], Vec::new());
+    let mut direct = server.client();
+    direct.send_raw(Script::Hold.load().bytes());
+    direct.receive();
+    direct.send_raw(hold::request(&terms, &batch, false).pieces().concat());
+    assert_eq!(hold::answer(&direct.receive_frame().into()).unwrap(), hold::Answer::Held);
+
+    let _patient = sweeping(&shards, 60_000).start();
+    eventually(PATIENCE, "several rounds have passed", || server.calls("scan") >= 6);
+    direct.must_int(&["EXISTS", &shards.lock_of(&key)], 1);
+    let _eager = sweeping(&shards, 100).start();
+    eventually(PATIENCE, "the shards are clean", || shards.internal_keys().is_empty());
 }
 
 #[test]

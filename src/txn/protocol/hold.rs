@@ -1,5 +1,7 @@
 //! hold (protocol §5): prepare's locks without a record, the order of the attempts to take them, and the check that they are still there.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::answer::{self, Said};
@@ -20,9 +22,9 @@ pub enum Answer {
     Found(State),
 }
 
-/// Asks whether `tid` has a hold at `participant` whose lease is not over. The answer is 1 or 0.
-pub fn lease_check(tid: TxnId, participant: &Participant) -> Request {
-    Script::Leased.call(&[internal_keys::holds(participant)], &[tid.name().as_bytes()])
+/// Asks whether `tid` has a hold at `participant` whose lease has not been over for `grace`. The answer is 1 or 0.
+pub fn lease_check(tid: TxnId, participant: &Participant, grace: Duration) -> Request {
+    Script::Leased.call(&[internal_keys::holds(participant)], &[tid.name().as_bytes(), grace.as_millis().to_string().as_bytes()])
 }
 
 /// The next step towards holding all keys. The engine and the isolation model drive this machine. It numbers the participants in the global

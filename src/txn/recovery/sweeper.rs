@@ -10,7 +10,7 @@
 //! | a committed one | `committed_age` | deleted, unless a participant is still prepared: then that one is resolved first |
 //! | one whose part a shard has lost with its history | at once | noted as [torn](super::torn) |
 //! | an aborted one, a tombstone | `aborted_age` | deleted |
-//! | a lock without a record | `prepared_age` | deleted ([`unlock`]), unless it is of a hold whose lease still runs |
+//! | a lock without a record | `prepared_age` | deleted ([`unlock`]); the age of a hold counts from the end of its lease |
 //! | a flush lock | its lease | deleted |
 //! | a transaction without a record in the gate, the list of holds or the ledger | `prepared_age` | removed |
 //! | a closed record that is not in the ledger | `prepared_age` | entered |
@@ -155,7 +155,7 @@ impl Recovery {
         for holder in reply.items().unwrap_or(std::slice::from_ref(&reply)).iter().filter_map(Value::text) {
             let tid: Option<TxnId> = std::str::from_utf8(holder).ok()?.split(' ').next()?.parse().ok();
             if let Some(tid) = tid.filter(|tid| self.is_older(*tid, config.prepared_age))
-                && !self.has_lease(tid, at).await?
+                && !self.is_recent_hold(config, tid, at).await?
             {
                 self.resolve(tid, at, vec![lock.clone()]).await;
             }
@@ -192,7 +192,7 @@ impl Recovery {
     /// Resolves or unlocks the old transactions that the command `list` names. A proxy may have died after a refused prepare, or in a hold.
     async fn tend_holders(&self, config: &SweepConfig, list: [&[u8]; 2], at: &Participant) -> Option<()> {
         for tid in tids(&self.ask(at, &list).await?).filter(|tid| self.is_older(*tid, config.prepared_age)) {
-            if self.has_lease(tid, at).await? {
+            if self.is_recent_hold(config, tid, at).await? {
                 continue;
             }
             self.tend(config, tid, at).await;
@@ -201,9 +201,11 @@ impl Recovery {
         Some(())
     }
 
-    /// Whether `tid` holds keys at `at` under a running lease. A pipeline of slow requests renews it for as long as they take.
-    async fn has_lease(&self, tid: TxnId, at: &Participant) -> Option<bool> {
-        let reply = self.shards.target(at, None)?.eval(Proto::Resp2, Script::Leased, &hold::lease_check(tid, at)).await;
+    /// Whether `tid` holds keys at `at`, and has had a lease within `prepared_age`. A pipeline of slow requests renews it for as long as
+    /// they take. A renewal may be late behind their replies, which must not cost the pipeline keys that no client asks for.
+    async fn is_recent_hold(&self, config: &SweepConfig, tid: TxnId, at: &Participant) -> Option<bool> {
+        let check = hold::lease_check(tid, at, config.prepared_age);
+        let reply = self.shards.target(at, None)?.eval(Proto::Resp2, Script::Leased, &check).await;
         Some(reply.is_ok_and(|reply| reply.as_ref() == b":1\r\n"))
     }
 
