@@ -176,3 +176,21 @@ fn a_setting_that_one_shard_has_lost_is_reported_as_lost() {
     shards.servers()[2].client().must_ok("CONFIG SET notify-keyspace-events KExl");
     assert_eq!(told(&mut client, events).as_deref(), Some("xE"));
 }
+
+#[test]
+fn a_setting_that_half_or_most_of_the_shards_have_lost_is_reported_as_lost() {
+    for count in [2, 3] {
+        let mut shards = Shards::fixed(Flavor::Redis, count);
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        client.must_ok("CONFIG SET maxmemory-samples 7");
+        for shard in 1..count {
+            shards.server(shard).process().kill();
+            shards.server(shard).restart();
+        }
+        eventually(PATIENCE, "all shards serve", || client.call("DBSIZE") == Reply::Integer(0));
+        eventually(PATIENCE, "the default is reported", || told(&mut client, "maxmemory-samples").as_deref() == Some("5"));
+        client.must_ok("CONFIG SET maxmemory-samples 7");
+        assert_eq!(told(&mut client, "maxmemory-samples").as_deref(), Some("7"));
+    }
+}

@@ -27,7 +27,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 
+use self::merge::Answer;
 use self::parameter::{Change, IMMUTABLE, Own, Setter, is_of_shards};
 use super::error;
 use crate::glob;
@@ -42,9 +44,9 @@ impl Session {
     pub(crate) async fn config_get(&mut self, request: &Request) {
         let context = Rc::clone(&self.context);
         let (own, changes) = (Own::all(&context, self.client.cluster.is_some()), context.slow_log.changes());
-        let replies = context.engine.shards.answering_shards(request, Proto::Resp2).await.unwrap_or_default();
-        let of_each: Vec<Parameters> = replies.iter().filter_map(parameters).collect();
-        if let Some(first) = of_each.first() {
+        let answers = join_all(context.upstreams.map().ids().map(|shard| context.parameters_at(shard, request))).await;
+        let of_each: Vec<Answer> = answers.into_iter().flatten().collect();
+        if let Some(Answer { parameters: first, .. }) = of_each.first() {
             context.slow_log.follow(changes, first.iter().map(|(name, value)| (&name[..], &value[..])));
         }
         let told = merge::merged(&of_each);
@@ -185,6 +187,14 @@ impl Context {
             }
             tokio::time::sleep(FOLLOW_PAUSE).await;
         }
+    }
+
+    /// What `shard` answers to `request`, a CONFIG GET. `None` if it is silent, or refuses.
+    async fn parameters_at(&self, shard: ShardId, request: &Request) -> Option<Answer> {
+        let shards = &self.engine.shards;
+        let reply = shards.unless_silent(shard, shards.one_shard(shard, request, 0, Proto::Resp2)).await.ok()?;
+        let since = self.topology.replication().with(&self.upstreams.map().shard(shard)?.address, |server| server.since);
+        Some(Answer { parameters: parameters(&reply)?, since })
     }
 
     /// Restores the old values on shards. Returns whether each of them has its values again.

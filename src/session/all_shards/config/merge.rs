@@ -1,26 +1,36 @@
 //! The one value that CONFIG GET shows for a parameter in which the shards differ.
 //!
 //! A server that restarts or is promoted lacks what CONFIG SET has set. Applications set a parameter again if CONFIG GET shows that it is
-//! lost, so the other shards must not hide that.
+//! lost, so the other shards must not hide that. CONFIG SET reaches all primaries: if any has come since then, the newest one has.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::time::Instant;
 
 use bytes::Bytes;
 
 use super::Parameters;
 
-/// The parameters of the first of `shards`, each with the value that stands for all shards.
-pub(super) fn merged(shards: &[Parameters]) -> Parameters {
-    let mut values: HashMap<Bytes, Vec<Bytes>> = HashMap::new();
-    for (name, value) in shards.iter().flatten() {
-        values.entry(name.clone()).or_default().push(value.clone());
-    }
-    let mut shown = shards.first().cloned().unwrap_or_default();
-    for (name, value) in &mut shown {
-        let all = values.remove(&name[..]).unwrap_or_default();
-        if all.iter().any(|other| *other != *value) {
-            *value = if name[..] == b"notify-keyspace-events"[..] { common_events(&all) } else { rarest(&all) };
+/// A primary's reply to CONFIG GET.
+pub(super) struct Answer {
+    pub(super) parameters: Parameters,
+    /// When weft has first met this run of the primary. That is one moment for all which it found at its start.
+    pub(super) since: Option<Instant>,
+}
+
+/// The parameters of the first of `answers`, each with the value that stands for all shards.
+pub(super) fn merged(answers: &[Answer]) -> Parameters {
+    let mut values: HashMap<&Bytes, Vec<_>> = HashMap::new();
+    for answer in answers {
+        for (name, value) in &answer.parameters {
+            values.entry(name).or_default().push((value.clone(), answer.since));
         }
+    }
+    let mut shown = Parameters::new();
+    for (name, _) in answers.iter().take(1).flat_map(|first| &first.parameters) {
+        let (all, since): (Vec<_>, Vec<_>) = values.get(name).into_iter().flatten().cloned().unzip();
+        let value = if name == "notify-keyspace-events" { common_events(&all) } else { newest(&all, &since) };
+        shown.push((name.clone(), value));
     }
     shown
 }
@@ -37,9 +47,14 @@ fn common_events(values: &[Bytes]) -> Bytes {
     common.into()
 }
 
-/// The first of the `values` that the fewest shards have.
-fn rarest(values: &[Bytes]) -> Bytes {
-    values.iter().min_by_key(|value| values.iter().filter(|other| other == value).count()).cloned().unwrap_or_default()
+/// The one of `values` whose primary is the newest by `since`. Among equals, the one that the fewest shards have.
+fn newest(values: &[Bytes], since: &[Option<Instant>]) -> Bytes {
+    let mut counts: HashMap<&Bytes, usize> = HashMap::new();
+    for value in values {
+        *counts.entry(value).or_default() += 1;
+    }
+    let chosen = values.iter().zip(since).min_by_key(|(value, since)| (Reverse(**since), counts.get(value)));
+    chosen.map(|(value, _)| value.clone()).unwrap_or_default()
 }
 
 /// The classes of events for which the flag `A` stands at every server.
