@@ -112,12 +112,15 @@ impl Control {
             sleep(pause).await;
             // Random, so that proxies do not ask in step.
             let interval = self.config.refresh_interval.mul_f64(1.0 - fastrand::f64() / 10.0);
+            // Only a new primary itself tells which history it continues, and another failover may replace it soon.
+            let has_unasked_primary = self.has_unasked_primary();
             let is_needless = async {
                 sleep(if self.lost.is_some() || self.is_down() { interval.min(SEARCH_INTERVAL) } else { interval }).await;
                 !turn.is_multiple_of(IDLE_TURNS) && self.is_idle() && self.is_confirmed(turn - turn / IDLE_TURNS).await
             };
             tokio::select! {
                 () = wake.notified() => {}
+                () = std::future::ready(()), if has_unasked_primary => {}
                 is_needless = is_needless => if is_needless { continue },
             }
             self.round().await;
@@ -149,6 +152,13 @@ impl Control {
         silent.iter().any(|node| map.is_serving(node))
     }
 
+    /// Whether the map has a primary that is known only from the views of other nodes.
+    fn has_unasked_primary(&self) -> bool {
+        let map = Arc::clone(&self.published.map.borrow());
+        let is_asked = |node| self.published.facts.borrow().contains_key(node) || self.published.silent.borrow().contains(node);
+        map.shards().iter().any(|shard| !is_asked(&shard.address))
+    }
+
     /// Asks the nodes and publishes what has changed. Returns how many were asked, and the failures.
     pub(super) async fn round(&mut self) -> (usize, Failures) {
         self.round = self.round.wrapping_add(1);
@@ -158,8 +168,7 @@ impl Control {
         let (mut round, mut failed) =
             (Round { asked: questions.iter().map(|(node, _)| node.clone()).collect(), answers: [].into() }, Vec::new());
         // The first answer of a primary includes its probe, which takes several round trips.
-        let is_new = |node| !self.published.facts.borrow().contains_key(node) && !self.published.silent.borrow().contains(node);
-        let is_slow = is_search || map.shards().iter().any(|shard| is_new(&shard.address));
+        let is_slow = is_search || self.has_unasked_primary();
         for (node, answer) in self.inquiry.ask(&map, questions, if is_slow { self.patience } else { GRACE }).await {
             match answer {
                 Ok(answer) => drop(round.answers.insert(node, answer)),

@@ -4,6 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use super::semi_sync::{counted, torn_keys};
 use super::*;
+use crate::server::admin::Administered;
 use crate::support::{FaultProxy, Lagging, PATIENCE, Server, earlier, eventually, eventually_some};
 
 const FOR_EVER: Duration = Duration::from_secs(600);
@@ -164,6 +165,55 @@ fn a_restart_and_a_failover_that_lose_nothing_leave_no_span() {
         reported.iter().any(|line| line.contains("s1"))
     });
     assert_eq!(reported.len(), 1, "{reported:?}");
+}
+
+fn replication(server: &Server, field: &str) -> String {
+    let info = server.client().call("INFO replication").text().unwrap();
+    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap_or_default().to_owned()
+}
+
+/// Makes the node `new` the primary in place of `old`, without a loss.
+fn hand_over(old: &Server, new: &Server) {
+    eventually(PATIENCE, "the replica follows", || replication(new, "master_link_status") == "up");
+    new.client().must_ok("CLUSTER FAILOVER");
+    eventually(PATIENCE, "the former primary follows", || replication(old, "master_link_status") == "up");
+}
+
+#[test]
+fn a_promoted_node_is_asked_for_its_history_at_once() {
+    let shards = Shards::cluster(Flavor::Redis, 3);
+    let replica = shards.replica_of(1, Flavor::Redis);
+    let admin = Administered::with(setup(&shards).believing_its_map());
+    hand_over(&shards.servers()[1], &replica);
+    let promoted = format!(":{}@", replica.address().port());
+    let is_promoted = |line: &str| line.contains(&promoted) && line.contains("master");
+    let knows = |node: &Server| node.client().call("CLUSTER NODES").text().unwrap().lines().any(is_promoted);
+    eventually(PATIENCE, "all nodes know the new primary", || shards.servers().iter().all(knows));
+    // This makes weft ask for the map once, as its interval does. A redirected command would ask several times.
+    admin.weft.client().must_ok("CONFIG SET maxmemory-samples 5");
+    let replid = replication(&replica, "master_replid");
+    eventually(PATIENCE, "weft knows the new history", || admin.answer("GET /metrics").1.contains(&replid));
+}
+
+#[test]
+fn a_weft_that_has_missed_a_primary_does_not_vouch_for_its_successor() {
+    let shards = Shards::cluster(Flavor::Redis, 3);
+    let (first, second) = (&shards.servers()[1], shards.replica_of(1, Flavor::Redis));
+    let mut weft = setup(&shards).start();
+    let keys = keys(&shards, 2, "k");
+    pay(&weft, &keys);
+    for shard in 0..2 {
+        await_forgetting(&shards, shard);
+    }
+    weft.process().pause();
+    hand_over(first, &second);
+    second.client().must_int("WAIT 1 20000", 1);
+    first.client().must_ok("CLUSTER FAILOVER TAKEOVER");
+    eventually(PATIENCE, "the second primary follows", || replication(&second, "master_link_status") == "up");
+    weft.process().resume();
+    eventually(PATIENCE, "the span is listed", || spans(&weft).is_some());
+    assert_eq!(counted(&weft, "txn_torn"), 0);
+    weft.client().must_bulk(&["HGET", &keys[1], "paid"], "1");
 }
 
 /// Of two shards that restart, one has no file. Returns them when the note of its span is there.

@@ -66,7 +66,9 @@ impl<'a, 'w> Conductor<'a, 'w> {
             self.linger();
         }
         self.hold = None;
-        result.map(|()| self.rig.servers.heal())
+        result?;
+        self.rig.servers.heal();
+        if self.stage.world.has(Feature::With(Failover)) { self.await_histories() } else { Ok(()) }
     }
 
     fn happen(&mut self, event: Event) -> Result<(), Finding> {

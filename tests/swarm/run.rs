@@ -56,8 +56,10 @@ fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>
             return Ok(findings);
         }
     }
+    // The sweep replaces the wefts.
+    let logs = rig.proxies.logs();
     rig.sweep().map_err(|mut finding| {
-        finding.evidence += &format!("\nthe logs:\n{}", rig.proxies.logs());
+        finding.evidence += &format!("\nthe logs:\n{logs}the sweeper's:\n{}", rig.proxies.logs());
         finding
     })?;
     rig.proxies.check()?;

@@ -178,6 +178,8 @@ impl Recovery {
                 shard = trail.shard,
                 from_ms,
                 until_ms,
+                former_replid = trail.history,
+                continues = ?origin.ancestry,
                 "cannot vouch for the transactions of this span of time: the shard may have lost its parts, and their records are deleted"
             );
             self.shards.counts.count(Counter::Unvouched);

@@ -107,6 +107,16 @@ impl Conductor<'_, '_> {
         Ok(())
     }
 
+    /// Returns when each weft has heard from each primary. A server names only the history before its own, so a weft that misses one
+    /// rightly reports an unvouched period: `faults::torn` has that case.
+    pub(super) fn await_histories(&mut self) -> Result<(), Finding> {
+        for shard in 0..self.stage.world.shards() {
+            let replid = info(self.rig.servers.primary(shard).address(), "replication", "master_replid");
+            catching(Kind::Late, || eventually(PATIENCE, "each weft hears from the primary", || self.rig.proxies.know_history(&replid)))?;
+        }
+        Ok(())
+    }
+
     /// The two servers change their roles in agreement.
     fn hand_over(&mut self, shard: usize) {
         let (world, servers) = (self.stage.world, &self.rig.servers);

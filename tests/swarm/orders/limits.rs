@@ -28,7 +28,7 @@ pub(super) struct Circumstances<'a> {
 }
 
 impl Circumstances<'_> {
-    /// "Errors", and "Commands that a shard refuses". [`Outcome::Ok`] means that a plain server must give the same reply.
+    /// "Errors", and "Commands that a shard rejects". [`Outcome::Ok`] means that a plain server must give the same reply.
     pub(super) fn outcome(&self, request: &Request) -> Outcome {
         let text = match &request.reply {
             None => return Outcome::Unknown,
@@ -161,7 +161,7 @@ impl Circumstances<'_> {
         self.world.has(Eviction) && self.world.has(With(FullMemory))
     }
 
-    /// "Order and clocks", and section 7 of `docs/protocol.md`: a pipeline keeps its order among keys with the same number here.
+    /// "Pipelines", and section 7 of `docs/protocol.md`: a pipeline keeps its order among keys with the same number here.
     pub(super) fn participant_of(&self, key: &[u8]) -> usize {
         if self.world.has(Cluster) { Slot::of(key).index() } else { self.shard_of(key) }
     }

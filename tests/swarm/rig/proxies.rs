@@ -97,6 +97,11 @@ impl<'a> Proxies<'a> {
         self.running.iter_mut().all(|proxy| proxy.metrics().lines().filter(is_protected).count() == self.world.shards())
     }
 
+    /// Whether each weft has heard of the replication ID `replid`. One of an earlier release does not tell.
+    pub(crate) fn know_history(&mut self, replid: &str) -> bool {
+        self.running.iter_mut().map(Proxy::metrics).all(|text| text.contains(replid) || !text.contains("weft_shard_replication_info"))
+    }
+
     /// The end of each weft's log.
     pub(crate) fn logs(&mut self) -> String {
         let end = |(door, proxy): (usize, &mut Proxy)| {
