@@ -8,7 +8,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer, so its other alerts cannot fire"
+          summary: "{{ $labels.instance }} is down or still waits for its shards, so its other alerts cannot fire"
       - alert: WeftAbsent
         # A deleted pod is no target any more, and so has no `up`.
         expr: absent(weft_build_info)

@@ -30,6 +30,7 @@ spec:
               volumeMounts:
                 - {name: redis, mountPath: /secrets/redis, readOnly: true}
                 - {name: backups, mountPath: /backups}
+                - {name: tmp, mountPath: /tmp}
               resources:
                 requests: {cpu: 500m, memory: 256Mi}
               securityContext:
@@ -43,6 +44,9 @@ spec:
               secret: {secretName: redis, optional: true}
             - name: backups
               persistentVolumeClaim: {claimName: weft-backups}
+            # weft buffers the replication streams here, so the node needs room for an RDB of all shards.
+            - name: tmp
+              emptyDir: {}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim

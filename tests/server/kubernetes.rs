@@ -34,6 +34,7 @@ fn each_container_does_its_job() {
 
     let mut job = Pod::start(&manifests, &manifests.find("CronJob", "weft-backup")["spec"]["jobTemplate"]["spec"]["template"], &shards);
     job.process.must_succeed(5 * PATIENCE);
+    assert!(job.process.log().contains("reading the replication stream"), "{}", job.process.log());
     let verified = Operator::with("").must_run(&format!("backup --verify {}/backups/{POD_NAME}", job.root.path().display()));
     assert!(verified.contains("Records of keys: 2;"), "{verified}");
 }
@@ -122,7 +123,7 @@ impl Pod {
             let volume = named(&template["spec"]["volumes"], &mount["name"]);
             if let Some(secret) = volume["secret"]["secretName"].as_str() {
                 fs::write(format!("{folder}/password"), format!("secret-of-{secret}")).unwrap();
-            } else {
+            } else if volume["emptyDir"].is_null() {
                 manifests.find("PersistentVolumeClaim", text(&volume["persistentVolumeClaim"]["claimName"]));
             }
         }
@@ -142,8 +143,8 @@ impl Pod {
             }
             command.env(name, value);
         }
-        // The root file system is read-only, so there is no place for temporary files.
-        command.args(args).current_dir(root.path()).env("TMPDIR", root.path().join("missing"));
+        // The root file system is read-only, so only a volume has room for temporary files.
+        command.args(args).current_dir(root.path()).env("TMPDIR", root.path().join("tmp"));
         let process = Process::start("weft", command, root.path().join("log"));
         Self { process, container: container.clone(), listen, admin, root, _ports: ports }
     }
