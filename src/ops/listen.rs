@@ -13,10 +13,11 @@ use crate::advise::Log;
 use crate::config::UpstreamConfig;
 use crate::node_addr::NodeAddr;
 use crate::resp::Request;
-use crate::transport::{ShardStream, dial};
+use crate::transport::{ShardStream, dial, dns};
 
 /// Reads into `log` for `duration`, or until Ctrl-C. Returns why it has left earlier, if it has.
 pub async fn listen(server: &NodeAddr, upstream: &UpstreamConfig, duration: Duration, log: &mut Log) -> Result<Option<&'static str>> {
+    dns::prefetch(std::slice::from_ref(server)).await;
     let mut interrupts = signal(SignalKind::interrupt())?;
     let patience = upstream.connect_timeout + upstream.reply_timeout;
     let mut stream = timeout(patience, monitor(server, upstream)).await.ok().context("it does not answer")??;

@@ -2,12 +2,13 @@
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::LazyLock;
 
 use socket2::SockRef;
 use tempfile::TempDir;
 
-use crate::support::{FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Weft, eventually, library};
+use crate::support::{FaultProxy, Flavor, Mode, PATIENCE, Process, Reply, Setup, Shards, Weft, binary, eventually, library};
 
 /// What `tests/support/names.c` answers for every name.
 struct NameServer(TempDir);
@@ -56,6 +57,19 @@ fn a_lookup_may_take_longer_than_a_connection() {
         let weft = names.weft(&shards).start();
         weft.client().must_ok("SET key 1");
     }
+}
+
+#[test]
+fn advise_waits_for_a_slow_lookup_too() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let server = &shards.servers()[0];
+    let names = NameServer::start(1500, "127.0.0.1");
+    let mut command = Command::new(binary());
+    command.args(["advise", "--upstream", &format!("redis://shard.test:{}", server.address().port())]);
+    command.env("LD_PRELOAD", &*LIBRARY).env("NAMES_ANSWER", names.0.path().join("answer"));
+    let mut advise = Process::start("weft advise", command, names.0.path().join("log"));
+    eventually(PATIENCE, "it listens or ends", || server.calls("monitor") > 0 || advise.exit_status().is_some());
+    assert_eq!(server.calls("monitor"), 1, "{}", advise.log());
 }
 
 #[test]
