@@ -154,6 +154,10 @@ impl Restore<'_> {
         self.learn_commands(&mut servers).await?;
         self.plan.select(&self.order.selection)?;
         if is_live { self.plan.replay.ensure_declared() } else { ensure_empty(&mut servers, &sealed).await }?;
+        // These restores need a proxy, perhaps only after most keys are written.
+        if !self.order.is_dry_run && (is_live || self.plan.replay.keys().next().is_some()) {
+            proxy::Socket::reserve()?;
+        }
 
         let needs = Needs::read(&self.input, &self.plan, &self.order.selection, &servers).await?;
         if let Some(db) = needs.trial.databases.last().filter(|db| **db >= config.topology.databases().into()) {

@@ -57,3 +57,16 @@ fn a_dry_run_names_the_keys_and_changes_none() {
         assert!(target.internal_keys().is_empty() && target.client_keys().len() == 1);
     }
 }
+
+#[test]
+fn a_missing_temporary_folder_is_found_before_anything_is_restored() {
+    let backup = backup_of(Flavor::Redis, |client| client.must_ok("SET key 1"));
+    let target = Shards::fixed(Flavor::Redis, 1);
+    let operator = Operator::of(&target);
+    let mut command = std::process::Command::new(crate::support::binary());
+    command.args(["restore", "--live", "--match", "*", "--config", &operator.path("proxy.yaml"), "--from", &backup.path("b")]);
+    let output = command.env("TMPDIR", operator.path("missing")).output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && printed.contains("nothing is restored") && printed.contains("set TMPDIR"), "{printed}");
+    target.servers()[0].client().must_int("EXISTS key", 0);
+}

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use redis::aio::MultiplexedConnection;
+use tempfile::TempDir;
 use tokio::sync::Notify;
 
 use crate::config::{Config, Endpoint, UpstreamConfig};
@@ -18,11 +19,27 @@ use crate::ops::job::PATIENCE;
 use crate::topology::introduce;
 use crate::topology::layout::key_text;
 
+/// Where the proxy listens.
+pub(super) struct Socket {
+    path: String,
+    address: NodeAddr,
+    _folder: TempDir,
+}
+
+impl Socket {
+    /// Makes a private folder for it, which goes when this is dropped.
+    pub(super) fn reserve() -> Result<Self> {
+        let folder = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir();
+        let folder = folder.context("cannot make a temporary folder; set TMPDIR")?;
+        let path = std::path::absolute(folder.path().join("weft"))?.display().to_string();
+        let address = NodeAddr::socket(&path).context("the path of the temporary folder is too long for a socket; set TMPDIR")?;
+        Ok(Self { path, address, _folder: folder })
+    }
+}
+
 /// Does `work` through a proxy before the shards of `config`. Returns when that has finished its transactions.
 pub(super) async fn through<T>(config: &Config, work: impl AsyncFnOnce(&mut MultiplexedConnection) -> Result<T>) -> Result<T> {
-    let folder = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir().context("cannot make a temporary folder")?;
-    let path = std::path::absolute(folder.path().join("weft"))?.display().to_string();
-    let address = NodeAddr::socket(&path).context("the path of the temporary folder is too long for a socket; set TMPDIR")?;
+    let Socket { path, address, _folder } = Socket::reserve()?;
     let mut own = Config { upstream: config.upstream.clone(), ..Config::with_topology(config.topology.clone()) };
     (own.listen.endpoints, own.listen.workers) = (vec![Endpoint::Unix(path)], Some(NonZeroUsize::MIN));
     own.transactions.wait = config.transactions.wait;
