@@ -35,7 +35,8 @@ def transfer(client: redis.Redis, transfer_id: str, source: str, target: str, am
 
 
 def balance(value: bytes | str | None) -> int:
-    if value is not None and not (isinstance(value, bytes) and re.fullmatch(rb"-?\d+", value)):
+    text = value.decode("latin-1") if isinstance(value, bytes) else value
+    if text is not None and not re.fullmatch(r"-?[0-9]+", text):
         raise ValueError("a balance is not an integer")
     return int(value or 0)
 
