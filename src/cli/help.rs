@@ -1,11 +1,11 @@
-//! The examples of `--help`, and the tip for a value that lacks its option.
+//! The examples of `--help`, and the tips for a word in the wrong place.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-/// Adds the option to an `error` about a stray word that looks like its value.
+/// Adds the option to an `error` about a stray word that looks like its value, or the right order to one about a late command.
 pub fn suggest_option(error: &mut clap::Error) {
     let stray = match error.kind() {
-        ErrorKind::InvalidSubcommand => error.get(ContextKind::InvalidSubcommand),
+        ErrorKind::InvalidSubcommand | ErrorKind::ArgumentConflict => error.get(ContextKind::InvalidSubcommand),
         ErrorKind::UnknownArgument => error.get(ContextKind::InvalidArg),
         _ => None,
     };
@@ -14,6 +14,8 @@ pub fn suggest_option(error: &mut clap::Error) {
         format!("to name a configuration file, use '--config {word}'")
     } else if word.contains(':') {
         format!("to name a server, use '--upstream {word}'")
+    } else if error.kind() == ErrorKind::ArgumentConflict {
+        "a command comes before its options, as in 'weft check --config proxy.yaml'".to_owned()
     } else {
         return;
     };

@@ -441,6 +441,9 @@ fn plain(expected: &str) -> &str {
 
 /// The known word that `word` is a misspelling of.
 fn closest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
+    if let Some(with_unit) = known.iter().find(|candidate| candidate.strip_suffix("_ms") == Some(word)) {
+        return Some(with_unit);
+    }
     let distance = |candidate: &str| strsim::damerau_levenshtein(word, candidate);
     let (distance, candidate) = known.iter().map(|candidate| (distance(candidate), *candidate)).min()?;
     (distance <= 2.min(candidate.len() / 2)).then_some(candidate)

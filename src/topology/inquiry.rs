@@ -64,7 +64,7 @@ pub enum AskError {
     #[error("no sentinel names the primary of `{0}`: {1}")]
     Sentinels(String, Box<AskError>),
     /// The sentinels answer, and do not know the name.
-    #[error("`{0}` has no address")]
+    #[error("`{0}` is not monitored; check `sentinel.master`")]
     NoMaster(String),
     /// The shard is between two primaries.
     #[error("it has no primary at the moment")]

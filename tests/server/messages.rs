@@ -74,6 +74,7 @@ fn a_wrong_acl_rule_is_named_unless_it_may_be_a_password() {
 fn a_value_without_its_option_gets_a_tip() {
     let operator = Operator::with("");
     must_refuse(&operator, "proxy.yaml", "use '--config proxy.yaml'");
+    must_refuse(&operator, "--config proxy.yaml doctor", "a command comes before its options");
     must_refuse(&operator, "check proxy.yaml", "use '--config proxy.yaml'");
     must_refuse(&operator, "redis://:sesame@host", "use '--upstream redis://***@host'");
 }
