@@ -40,7 +40,12 @@ fn printed(command: &mut Command) -> String {
 
 #[test]
 fn redis_py_moves_money_once() {
-    must_move_once(|arguments| printed(venv("python").arg(in_tests("../examples/transfer.py")).args(arguments)));
+    for query in ["", "?decode_responses=True"] {
+        must_move_once(|arguments| {
+            let url = format!("{}{query}", arguments[0]);
+            printed(venv("python").arg(in_tests("../examples/transfer.py")).arg(url).args(&arguments[1..]))
+        });
+    }
 }
 
 #[test]
