@@ -448,7 +448,7 @@ fn an_intersection_with_a_small_set_runs_once() {
     assert_eq!([stats.matches("sintercard:").count(), stats.matches("sintercard:calls=1,").count()], [1, 1], "{stats}");
 }
 
-/// MEMORY USAGE of a hash table that is growing takes time in proportion to its length.
+/// In Redis 7.0, MEMORY USAGE of a hash table that is growing takes time in proportion to its length.
 #[test]
 fn a_long_hash_or_set_is_neither_measured_nor_copied() {
     let bench = Bench::start(Mode::Static, Flavor::Redis, "");

@@ -63,26 +63,27 @@ local function fetch(key, size, wanted)
   return { redis.pcall('DUMP', key), scans }
 end
 
--- The size of a value in the server's memory; false if it is absent, and an error without the right to ask.
--- While a hash table grows, MEMORY USAGE of Redis 7.0 walks over all buckets that have moved. So a long one is judged by a sample.
-local function size_of(key)
-  local LONG, SAMPLES, ENTRY_BYTES = 4096, 5, 48
+-- The size of a long hash or set, by a sample; nil for any other value, or without the rights.
+local function estimate(key)
+  local LONG, SAMPLES, ENTRY_BYTES = 4096, 3, 48
   local kind = redis.pcall('TYPE', key).ok
-  if kind == 'none' then return false end
   local counter = kind == 'hash' and 'HLEN' or kind == 'set' and 'SCARD'
   local length = counter and tonumber(redis.pcall(counter, key))
-  if length and length > LONG then
-    local sample = kind == 'hash' and redis.pcall('HRANDFIELD', key, SAMPLES, 'WITHVALUES') or redis.pcall('SRANDMEMBER', key, SAMPLES)
-    if not sample.err then return length * (ENTRY_BYTES + math.ceil(#table.concat(sample) / SAMPLES)) end
-  end
-  return redis.pcall('MEMORY', 'USAGE', key)
+  if not length or length <= LONG then return nil end
+  local sample = kind == 'hash' and redis.pcall('HRANDFIELD', key, SAMPLES, 'WITHVALUES') or redis.pcall('SRANDMEMBER', key, SAMPLES)
+  if sample.err then return nil end
+  local bytes = 0
+  for _, text in ipairs(sample) do bytes = bytes + #text end
+  return length * (ENTRY_BYTES + math.ceil(bytes / SAMPLES))
 end
 
+-- While a hash table grows, MEMORY USAGE of Redis 7.0 walks over all buckets that have moved.
+local measures_slowly = (redis.REDIS_VERSION_NUM or 0) < 0x070200
 local answers = { redis.REDIS_VERSION_NUM or 0, redis.VALKEY_VERSION_NUM or 0, false }
 for index = 1, #KEYS do
   at = at + 1
   local key, wanted = KEYS[index], ARGV[at]
-  local size = size_of(key)
+  local size = measures_slowly and estimate(key) or redis.pcall('MEMORY', 'USAGE', key)
   local is_plain = wanted == '' and (not size or type(size) == 'number' and size <= small)
   answers[2 + index] = is_plain and { size and redis.pcall('DUMP', key) } or fetch(key, size, wanted)
 end
