@@ -81,6 +81,9 @@ impl Published {
             change(&mut facts);
             for (address, facts) in &mut facts {
                 facts.replication.take().inspect(|report| self.replication.observe(address, report));
+                if current.get(address).is_some_and(|before| before.run_id != facts.run_id) {
+                    self.replication.with(address, |server| server.met = Instant::now());
+                }
             }
             let is_modified = **current != facts;
             if is_modified {

@@ -60,6 +60,8 @@ pub struct Server {
     offset: u64,
     /// Since when it is known as a primary with that history. It may lack what was written to its shard before.
     pub since: Instant,
+    /// Since when its process is known as the primary. Its first replica changes its history, but not this.
+    pub met: Instant,
     /// When its last report was asked for.
     pub heard: Option<Instant>,
     /// When a worker has last asked for one.
@@ -213,6 +215,7 @@ impl Replication {
                 history: None,
                 offset: 0,
                 since: now,
+                met: now,
                 heard: None,
                 asked: None,
                 replicas: Replicas::default(),

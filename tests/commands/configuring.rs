@@ -1,6 +1,7 @@
 //! CONFIG GET and SET. weft sets the shards' parameters on all shards or on none, and some of its own for itself alone.
 
-use crate::support::{Client, Flavor, PATIENCE, Reply, Shards, Weft, eventually};
+use crate::server::admin::Administered;
+use crate::support::{Client, Flavor, PATIENCE, Reply, Server, Shards, Weft, eventually};
 
 fn failed(parameter: &str, reason: &str) -> String {
     format!("ERR CONFIG SET failed (possibly related to argument '{parameter}') - {reason}")
@@ -181,8 +182,8 @@ fn a_setting_that_one_shard_has_lost_is_reported_as_lost() {
 fn a_setting_that_half_or_most_of_the_shards_have_lost_is_reported_as_lost() {
     for count in [2, 3] {
         let mut shards = Shards::fixed(Flavor::Redis, count);
-        let weft = Weft::start(&shards);
-        let mut client = weft.client();
+        let admin = Administered::with(Weft::setup(&shards));
+        let mut client = admin.weft.client();
         client.must_ok("CONFIG SET maxmemory-samples 7");
         for shard in 1..count {
             shards.server(shard).process().kill();
@@ -190,6 +191,15 @@ fn a_setting_that_half_or_most_of_the_shards_have_lost_is_reported_as_lost() {
         }
         eventually(PATIENCE, "all shards serve", || client.call("DBSIZE") == Reply::Integer(0));
         eventually(PATIENCE, "the default is reported", || told(&mut client, "maxmemory-samples").as_deref() == Some("5"));
+
+        // A server with a new replication ID, as for its first replica, has lost nothing.
+        let kept = &shards.servers()[0];
+        let _replica = Server::start(Flavor::Redis, &["--replicaof", "127.0.0.1", &kept.address().port().to_string()]);
+        let info = || kept.client().call("INFO replication").text().unwrap();
+        eventually(PATIENCE, "the replica has connected", || info().contains("connected_slaves:1"));
+        let replid = info().lines().find_map(|line| line.strip_prefix("master_replid:")).unwrap().to_owned();
+        eventually(PATIENCE, "weft knows the new ID", || admin.answer("GET /metrics").1.contains(&replid));
+        assert_eq!(told(&mut client, "maxmemory-samples").as_deref(), Some("5"));
         client.must_ok("CONFIG SET maxmemory-samples 7");
         assert_eq!(told(&mut client, "maxmemory-samples").as_deref(), Some("7"));
     }

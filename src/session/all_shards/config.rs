@@ -193,7 +193,7 @@ impl Context {
     async fn parameters_at(&self, shard: ShardId, request: &Request) -> Option<Answer> {
         let shards = &self.engine.shards;
         let reply = shards.unless_silent(shard, shards.one_shard(shard, request, 0, Proto::Resp2)).await.ok()?;
-        let since = self.topology.replication().with(&self.upstreams.map().shard(shard)?.address, |server| server.since);
+        let since = self.topology.replication().with(&self.upstreams.map().shard(shard)?.address, |server| server.met);
         Some(Answer { parameters: parameters(&reply)?, since })
     }
 
