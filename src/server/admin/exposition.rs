@@ -46,8 +46,9 @@ pub(super) fn text(shared: &Shared) -> String {
     head(&mut out, "weft_shard_replication_info", "gauge", "1, with the replication ID that the shard's primary has last told this weft.");
     for shard in map.shards() {
         let history = shared.topology.replication().with(&shard.address, |server| server.history().map(escaped));
-        let labels = format!("{},replid=\"{}\"", label(shard), history.flatten().unwrap_or_default());
-        sample(&mut out, "weft_shard_replication_info", &labels, 1);
+        if let Some(replid) = history.flatten() {
+            sample(&mut out, "weft_shard_replication_info", &format!("{},replid=\"{replid}\"", label(shard)), 1);
+        }
     }
     head(&mut out, "weft_shard_health", "gauge", "1 for the shard's current state: healthy, unable to commit, refused or silent.");
     for shard in map.shards() {
