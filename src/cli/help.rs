@@ -1,5 +1,6 @@
 //! The examples of `--help`, and the tips for a word in the wrong place.
 
+use clap::CommandFactory as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Adds the option to an `error` about a stray word that looks like its value, or the right order to one about a late command.
@@ -14,7 +15,7 @@ pub fn suggest_option(error: &mut clap::Error) {
         format!("to name a configuration file, use '--config {word}'")
     } else if word.contains(':') {
         format!("to name a server, use '--upstream {word}'")
-    } else if error.kind() == ErrorKind::ArgumentConflict {
+    } else if error.kind() == ErrorKind::ArgumentConflict && super::Cli::command().find_subcommand(word).is_some() {
         "a command comes before its options, as in 'weft check --config proxy.yaml'".to_owned()
     } else {
         return;
