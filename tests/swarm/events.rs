@@ -68,7 +68,8 @@ impl<'a, 'w> Conductor<'a, 'w> {
         self.hold = None;
         result?;
         self.rig.servers.heal();
-        if self.stage.world.has(Feature::With(Failover)) { self.await_histories() } else { Ok(()) }
+        // During a migration, the wefts may work at the other side.
+        if self.stage.world.has(Feature::With(Failover)) && !self.open.contains(&Migration) { self.await_histories() } else { Ok(()) }
     }
 
     fn happen(&mut self, event: Event) -> Result<(), Finding> {
