@@ -45,6 +45,7 @@ Section: database
 Priority: optional
 Installed-Size: $(du -sk "$root" | cut -f 1)
 Depends: libc6 (>= $libc), libgcc-s1
+Recommends: procps
 Suggests: redis-server, redis-tools
 Description: Redis proxy with atomic transactions across shards
  Clients see one Redis. Behind weft are ordinary Redis or Valkey servers, a

@@ -53,6 +53,8 @@ fn the_manual_and_the_completions_are_those_of_the_command_line() {
         let is_page = name.ends_with(".1");
         let more = if name == "weft.1" { MANUAL } else { "" };
         let text = std::fs::read_to_string(made.path().join(&name)).unwrap() + more;
+        // troff cannot justify a line that a group of options fills without a space.
+        let text = text.replace(".SH SYNOPSIS\n", ".SH SYNOPSIS\n.ad l\n");
         let path = file(&format!("deploy/package/{}/{name}", if is_page { "man" } else { "completions" }));
         if std::env::var_os("WEFT_WRITE_README").is_some() {
             std::fs::write(path, text).unwrap();
