@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::{env, fs};
 
 use anyhow::Context;
-use weft::txn::Script;
+use weft_txn::Script;
 
 fn main() -> anyhow::Result<()> {
     let directory = PathBuf::from(env::args_os().nth(1).context("usage: lua DIRECTORY")?);

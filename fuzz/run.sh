@@ -13,7 +13,7 @@ ln -sf package.toml fuzz/Cargo.toml
 if [ $# = 0 ]; then set -- requests replies answers config clients shards snapshots scripts; fi
 mkdir -p fuzz/corpus/config fuzz/corpus/scripts
 cp proxy.yaml fuzz/corpus/config/
-cp src/txn/protocol/lua/*.lua fuzz/corpus/scripts/
+cp crates/txn/src/protocol/lua/*.lua fuzz/corpus/scripts/
 for target in "$@"; do
     # Without address sanitizer: weft has no unsafe code for it to find anything in.
     cargo +nightly fuzz run --sanitizer none "$target" -- -dict=fuzz/resp.dict -max_total_time="$seconds" -timeout=20 -rss_limit_mb=2048 -print_final_stats=1

@@ -16,13 +16,13 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use weft_shards::config::{Config, ConfigError, LogConfig, LogFormat, LogLevel, Running, TopologyConfig, UPSTREAM_VARIABLE};
+use weft_shards::topology::Mode;
 
 pub use self::help::suggest_option;
 pub use self::passwords::{hide_passwords, without_passwords};
 use self::source::{Origin, Source, discover};
-use crate::config::{Config, ConfigError, LogConfig, LogFormat, LogLevel, Running, TopologyConfig, UPSTREAM_VARIABLE};
 use crate::dev::DevOptions;
-use crate::topology::Mode;
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("WEFT_BUILT_FROM"), ")");
 
@@ -127,7 +127,7 @@ impl Cli {
             Command::Migrate(args) => args.source.clone().run(|config| args.run(config)),
             Command::Backup(args) => args.run(),
             Command::Restore(args) => args.run(),
-            Command::DeclareLost { source, shards, apply } => source.run(|config| crate::ops::declare_lost(config, &shards, apply)),
+            Command::DeclareLost { source, shards, apply } => source.run(|config| weft_ops::declare_lost(config, &shards, apply)),
         }
     }
 
@@ -142,7 +142,7 @@ impl Cli {
                 let set_log_level = begin(&config, &path.display().to_string(), self.take_over)?;
                 let running = Running::new(config, origin.file(), set_log_level);
                 let config = running.current();
-                crate::server::run(running, self.take_over).map_err(|error| origin.locate(config, error))
+                weft_proxy::server::run(running, self.take_over).map_err(|error| origin.locate(config, error))
             }
             Origin::Variables(sidecar) => {
                 let assumed = sidecar.config(true).inspect_err(|_| begin_last_log(None))?;
@@ -153,7 +153,7 @@ impl Cli {
                     is_discovered = true;
                     anyhow::Ok(Running::new(config, None, set_log_level))
                 };
-                let served = crate::server::run_after(discovery, &assumed, self.take_over);
+                let served = weft_proxy::server::run_after(discovery, &assumed, self.take_over);
                 // The errors of the discovery name their variables already.
                 served.map_err(|error| if is_discovered { origin.locate(&assumed, error) } else { error })
             }
@@ -169,7 +169,7 @@ fn begin(config: &Config, origin: &str, takes_over: bool) -> anyhow::Result<impl
         return Err(ConfigError::new(origin, None, "hand_over", "--take-over needs it".to_owned(), remedy).into());
     }
     let forced = std::env::var("WEFT_WAYS").unwrap_or_default();
-    crate::ways::force(&forced).map_err(|entry| anyhow::anyhow!("WEFT_WAYS: `{entry}` does not switch an optimization on or off"))?;
+    weft_shards::ways::force(&forced).map_err(|entry| anyhow::anyhow!("WEFT_WAYS: `{entry}` does not switch an optimization on or off"))?;
     Ok(set_log_level)
 }
 
@@ -187,7 +187,7 @@ fn accept_strays(config: &mut Config) {
 }
 
 fn address(text: &str) -> Result<SocketAddr, &'static str> {
-    crate::config::socket_address(text).ok_or("write a port, or an address such as 127.0.0.1:6380")
+    weft_shards::config::socket_address(text).ok_or("write a port, or an address such as 127.0.0.1:6380")
 }
 
 fn warn(warning: &str) {

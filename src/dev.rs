@@ -13,9 +13,8 @@ use std::path::PathBuf;
 use std::thread;
 
 use anyhow::Context as _;
-
-use crate::config::{Config, Endpoint, ListenConfig, Running};
-use crate::topology::Mode;
+use weft_shards::config::{Config, Endpoint, ListenConfig, Running};
+use weft_shards::topology::Mode;
 
 pub use shards::{ShardOptions, Shards};
 
@@ -58,7 +57,7 @@ pub fn run(options: &DevOptions) -> anyhow::Result<()> {
         let accounts = options.demo.then(|| demo::accounts(&shards));
         thread::spawn(move || runtime.block_on(demo::accompany(listen, accounts)))
     };
-    crate::server::run(Running::new(config, None, set_log_level), false)?;
+    weft_proxy::server::run(Running::new(config, None, set_log_level), false)?;
     match companion.join() {
         Ok(outcome) => outcome,
         Err(_) => anyhow::bail!("the demonstration stopped half way"),

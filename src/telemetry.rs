@@ -13,10 +13,10 @@ use tracing::level_filters::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{fmt, registry, reload};
+use weft_shards::config::{LogConfig, LogFormat, LogLevel};
+use weft_shards::metrics::FAILED_ASSERTIONS;
 
 use self::lines::Lines;
-use crate::config::{LogConfig, LogFormat, LogLevel};
-use crate::metrics::FAILED_ASSERTIONS;
 
 /// Starts logging, and returns how to change the level. Only the first call in a process has an effect.
 pub fn init(config: &LogConfig) -> impl Fn(LogLevel) + Send + Sync + use<> {

@@ -6,7 +6,7 @@
 mod faults;
 mod guarantees;
 
-use weft::slot::{SLOT_COUNT, Slot};
+use weft_redis::slot::{SLOT_COUNT, Slot};
 
 use crate::support::{Client, Reply, compose};
 

@@ -16,8 +16,8 @@ use std::sync::{Mutex, PoisonError};
 
 use clap::Parser as _;
 use weft::cli::Cli;
-use weft::command::{self, CommandSpec, Handling, SplitKind, Survey};
-use weft::config::Config;
+use weft_redis::command::{self, CommandSpec, Handling, SplitKind, Survey};
+use weft_shards::config::Config;
 
 #[test]
 fn its_table_of_commands_is_the_command_table() {
@@ -27,9 +27,9 @@ fn its_table_of_commands_is_the_command_table() {
 #[test]
 fn its_advice_is_what_weft_prints() {
     let shop = std::process::Command::new(path("benches/advise/speed.py")).args(["--lines", "20000"]).output().unwrap();
-    let mut log = weft::advise::Log::default();
+    let mut log = weft_advise::Log::default();
     log.read(&shop.stdout).unwrap();
-    must_show("lines of advice", &format!("```text\n{}```\n", log.report(weft::topology::Mode::Static, None).unwrap()));
+    must_show("lines of advice", &format!("```text\n{}```\n", log.report(weft_shards::topology::Mode::Static, None).unwrap()));
 }
 
 /// Checks that one page shows `table` between the marks named `place`. With `WEFT_WRITE_README`, writes it there.
@@ -78,7 +78,7 @@ fn its_contents_list_every_page() {
 #[test]
 fn it_has_every_optimization() {
     let page = read("docs/internals/optimizations.md");
-    for name in weft::ways::Optimization::ALL.iter().map(|optimization| optimization.name()) {
+    for name in weft_shards::ways::Optimization::ALL.iter().map(|optimization| optimization.name()) {
         assert!(page.contains(&format!("| `{name}` |")), "docs/internals/optimizations.md needs a row for {name}");
     }
 }
@@ -246,7 +246,7 @@ fn sample_keys() -> BTreeSet<String> {
 
 /// Whether `name` is a key, and not a word with a colon in a comment.
 fn known(name: &str) -> bool {
-    read("src/config/raw.rs").contains(&format!(" {name}:")) || ["static"].contains(&name)
+    read("crates/shards/src/config/raw.rs").contains(&format!(" {name}:")) || ["static"].contains(&name)
 }
 
 /// The table of commands, in Markdown.

@@ -54,7 +54,7 @@ run_all() {
 }
 
 is_optimized_build_fresh() {
-    [ -e "$stamp" ] && [ -z "$(find src/* Cargo.toml Cargo.lock -path src/models -prune -o -newer "$stamp" -print)" ]
+    [ -e "$stamp" ] && [ -z "$(find src/* Cargo.toml Cargo.lock -path crates/models -prune -o -newer "$stamp" -print)" ]
 }
 
 # Whether the arguments are one name, and perhaps options for the test program.
@@ -80,7 +80,7 @@ run_named() {
     # Optimising the library takes minutes, which a few tests do not repay. So they use that build only while it is up to date.
     if is_optimized_build_fresh; then flags=("${optimized[@]}"); fi
     if may_have "$1" --exclude-dir=models src; then has_unit_tests=yes; fi
-    if may_have "$1" src/models; then targets+=(--test models); fi
+    if may_have "$1" crates/models; then targets+=(--test models); fi
     if may_have "$1" --exclude-dir=.venv --exclude-dir=node_modules tests; then targets+=(--test main); fi
     if may_have "$1" benches; then targets+=(--test bench_code); fi
     if [ -z "$has_unit_tests${targets[*]}" ]; then

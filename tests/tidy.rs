@@ -154,48 +154,48 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 
 /// Files, and folders of files, that contain only plain functions over values.
 const PURE: &[&str] = &[
-    "src/slot.rs",
-    "src/affinity.rs",
-    "src/affinity/edit.rs",
-    "src/node_addr.rs",
-    "src/glob.rs",
-    "src/ring.rs",
-    "src/ring/",
-    "src/dump.rs",
-    "src/dump/",
-    "src/resp.rs",
-    "src/resp/",
-    "src/command.rs",
-    "src/command/",
-    "src/advise.rs",
-    "src/advise/",
-    "src/acl.rs",
-    "src/acl/",
-    "src/topology/slot_map.rs",
-    "src/topology/layout/placement.rs",
-    "src/topology/layout.rs",
-    "src/topology/layout/location.rs",
-    "src/topology/layout/migration.rs",
-    "src/topology/layout/plan.rs",
-    "src/topology/layout/sample.rs",
-    "src/topology/layout/stored.rs",
-    "src/topology/cluster/discovery.rs",
-    "src/route.rs",
-    "src/route/",
-    "src/upstream/pipeline/free_slots.rs",
-    "src/txn/plan.rs",
-    "src/txn/policy.rs",
-    "src/txn/state.rs",
-    "src/txn/state/",
-    "src/txn/wait/waiter.rs",
+    "crates/redis/src/slot.rs",
+    "crates/shards/src/affinity.rs",
+    "crates/shards/src/affinity/edit.rs",
+    "crates/shards/src/node_addr.rs",
+    "crates/redis/src/glob.rs",
+    "crates/shards/src/ring.rs",
+    "crates/shards/src/ring/",
+    "crates/redis/src/dump.rs",
+    "crates/redis/src/dump/",
+    "crates/redis/src/resp.rs",
+    "crates/redis/src/resp/",
+    "crates/redis/src/command.rs",
+    "crates/redis/src/command/",
+    "crates/advise/src/lib.rs",
+    "crates/advise/src/",
+    "crates/redis/src/acl.rs",
+    "crates/redis/src/acl/",
+    "crates/shards/src/topology/slot_map.rs",
+    "crates/shards/src/topology/layout/placement.rs",
+    "crates/shards/src/topology/layout.rs",
+    "crates/shards/src/topology/layout/location.rs",
+    "crates/shards/src/topology/layout/migration.rs",
+    "crates/shards/src/topology/layout/plan.rs",
+    "crates/shards/src/topology/layout/sample.rs",
+    "crates/shards/src/topology/layout/stored.rs",
+    "crates/shards/src/topology/cluster/discovery.rs",
+    "crates/shards/src/route.rs",
+    "crates/shards/src/route/",
+    "crates/shards/src/upstream/pipeline/free_slots.rs",
+    "crates/txn/src/plan.rs",
+    "crates/txn/src/policy.rs",
+    "crates/txn/src/state.rs",
+    "crates/txn/src/state/",
+    "crates/txn/src/wait/waiter.rs",
     "tests/swarm/histories/checker.rs",
     "tests/swarm/histories/checker/",
     "tests/swarm/histories/flushes.rs",
     "tests/swarm/histories/nils.rs",
     "tests/swarm/histories/queues.rs",
     "tests/swarm/histories/expiry.rs",
-    "src/txn/protocol.rs",
-    "src/txn/protocol/",
+    "crates/txn/src/protocol.rs",
+    "crates/txn/src/protocol/",
 ];
 
 /// The layers inside a module, lowest first. Each may import only those before it. A file belongs to the longest path that leads to it.
@@ -214,11 +214,11 @@ const LAYERS: &[(&str, &str)] = &[
 ];
 
 /// The only file with methods of the engine. Otherwise modules could call each other through it, in a circle.
-const ENGINE: &str = "src/txn/engine.rs";
+const ENGINE: &str = "crates/txn/src/engine.rs";
 
 /// How connections are opened, and where: to shards only by `transport`, in tests, and to the servers that `weft dev` has started itself.
 const CONNECTS: &[&str] = &["TcpStream::connect", "TcpSocket::", "Client::open"];
-const MAY_CONNECT: &[&str] = &["src/transport.rs", "src/dev/", "tests/", "benches/"];
+const MAY_CONNECT: &[&str] = &["crates/shards/src/transport.rs", "src/dev/", "tests/", "benches/"];
 
 /// How host names are resolved.
 const LOOKUPS: &[&str] = &["lookup_host", "to_socket_addrs"];
@@ -227,7 +227,7 @@ const LOOKUPS: &[&str] = &["lookup_host", "to_socket_addrs"];
 const IMPURE: &[&str] = &["tokio", "Instant", "SystemTime", "TcpStream", "std::fs", "std::thread", "std::env"];
 
 /// Tables may be as long as their content needs.
-const MAY_BE_LONG: &[&str] = &["src/command/table.rs"];
+const MAY_BE_LONG: &[&str] = &["crates/redis/src/command/table.rs"];
 const LINES_MAX: usize = 800;
 
 /// Vague names, which would attract unrelated code.
@@ -264,10 +264,10 @@ fn check(path: &str, text: &str) -> Vec<String> {
         {
             flaw(number, "a connection that TLS does not protect", "open it with `transport::dial`");
         }
-        if path.starts_with("src/") && path != "src/transport/dns.rs" && LOOKUPS.iter().any(|call| line.contains(call)) {
+        if path.starts_with("src/") && path != "crates/shards/src/transport/dns.rs" && LOOKUPS.iter().any(|call| line.contains(call)) {
             flaw(number, "a lookup that depends on the name server", "ask `transport::dns`");
         }
-        if let Some(inner) = path.strip_prefix("src/session/") {
+        if let Some(inner) = path.strip_prefix("crates/proxy/src/session/") {
             check_session_layers(inner, line, |problem, remedy| flaw(number, problem, remedy));
         }
         if stem != "tests" && !line.ends_with("super::*;") {
@@ -340,7 +340,7 @@ fn paths(text: &str) -> Vec<String> {
 const SESSION_LAYERS: &str = "order rescue local weight split wake queue window hub barrier paused executor publish script cross_shard keyed \
     subscriptions tracking blocking schedule";
 
-/// Reports a line of `src/session/<inner>` that uses a higher layer of `session`.
+/// Reports a line of `crates/proxy/src/session/<inner>` that uses a higher layer of `session`.
 fn check_session_layers(inner: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {
     let layer = |name: &str| SESSION_LAYERS.split(' ').position(|layer| layer == name);
     let Some(own) = layer(identifier(inner)) else { return };
@@ -359,7 +359,7 @@ fn check_session_layers(inner: &str, line: &str, mut flaw: impl FnMut(&str, &str
 
 /// The module of the library that a file belongs to. The crate's roots, models, tests and benches are outside the layers.
 fn module_of(path: &str) -> Option<&str> {
-    let name = identifier(path.strip_prefix("src/ops/").or(path.strip_prefix("src/"))?);
+    let name = identifier(path.strip_prefix("crates/ops/src/").or(path.strip_prefix("src/"))?);
     (!["lib", "main", "models"].contains(&name)).then_some(name)
 }
 
@@ -417,27 +417,27 @@ fn every_file_that_is_named_is_there() {
 fn every_rule_can_be_broken() {
     let long = format!("//! Long.\n{}", "\n".repeat(LINES_MAX));
     let broken = [
-        ("src/slot.rs", "use std::fmt;\n", "no `//!` header"),
+        ("crates/redis/src/slot.rs", "use std::fmt;\n", "no `//!` header"),
         ("src/route/utils.rs", "//! Things.\n", "the name says nothing"),
         ("tests/long.rs", &long, "more than 800 lines"),
         ("src/route/plan.rs", "//! Plans.\nuse std::time::Instant;\n", "`Instant` in a pure file"),
         ("src/route/plan.rs", "//! Plans.\nuse crate::upstream::Pool;\n", "`route` may not import `upstream`"),
         ("src/extra.rs", "//! New.\nuse crate::resp::Request;\n", "`extra` is not in the import table"),
-        ("src/txn/state.rs", "//! States.\nuse crate::{resp, slot};\n", "a grouped import"),
-        ("src/txn/hold/bundles.rs", "//! Locks.\nuse super::super::session;\n", "a path that climbs"),
-        ("src/topology/inquiry.rs", "//! Asks.\nlet stream = TcpStream::connect(address);\n", "a connection that TLS does not protect"),
-        ("src/txn/protocol/lock.rs", "//! Locks.\nuse crate::txn::engine::Engine;\n", "`protocol` may not use `txn::engine::Engine`"),
-        ("src/txn/wait.rs", "//! Waits.\nuse crate::txn::{step, group};\n", "`wait` may not use `txn::group`"),
-        ("src/txn/wait.rs", "//! Waits.\nuse super::group;\n", "`wait` may not use `txn::group`"),
-        ("src/upstream/conn/link.rs", "//! Links.\nuse crate::upstream::Node;\n", "`conn` may not use `upstream::Node`"),
-        ("src/upstream/conn.rs", "//! Links.\n#[cfg(test)]\nmod tests;\nuse super::node;\n", "`conn` may not use `upstream::node`"),
+        ("crates/txn/src/state.rs", "//! States.\nuse crate::{resp, slot};\n", "a grouped import"),
+        ("crates/txn/src/hold/bundles.rs", "//! Locks.\nuse super::super::session;\n", "a path that climbs"),
+        ("crates/shards/src/topology/inquiry.rs", "//! Asks.\nlet stream = TcpStream::connect(address);\n", "a connection that TLS does not protect"),
+        ("crates/txn/src/protocol/lock.rs", "//! Locks.\nuse crate::txn::engine::Engine;\n", "`protocol` may not use `txn::engine::Engine`"),
+        ("crates/txn/src/wait.rs", "//! Waits.\nuse crate::txn::{step, group};\n", "`wait` may not use `txn::group`"),
+        ("crates/txn/src/wait.rs", "//! Waits.\nuse super::group;\n", "`wait` may not use `txn::group`"),
+        ("crates/shards/src/upstream/conn/link.rs", "//! Links.\nuse crate::upstream::Node;\n", "`conn` may not use `upstream::Node`"),
+        ("crates/shards/src/upstream/conn.rs", "//! Links.\n#[cfg(test)]\nmod tests;\nuse super::node;\n", "`conn` may not use `upstream::node`"),
         (
-            "src/topology/layout/plan.rs",
+            "crates/shards/src/topology/layout/plan.rs",
             "//! Plans.\nuse super::{Layout, register};\n",
             "`layout` may not use `topology::layout::register`",
         ),
         ("src/txn/turbo.rs", "//! New.\nmod boost;\n", "in no layer"),
-        ("src/txn/hold.rs", "//! Locks.\nimpl Engine {\n", "methods of `Engine`"),
+        ("crates/txn/src/hold.rs", "//! Locks.\nimpl Engine {\n", "methods of `Engine`"),
     ];
     for (path, text, problem) in broken {
         let flaws = check(path, text);

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use weft::slot::SLOT_COUNT;
+use weft_redis::slot::SLOT_COUNT;
 
 use crate::client::Client;
 use crate::process::free_address;

@@ -28,7 +28,7 @@ use std::thread;
 
 use anyhow::Context;
 use tempfile::TempDir;
-use weft::topology::Mode;
+use weft_shards::topology::Mode;
 
 use crate::args::{CostArgs, results_directory};
 use crate::cost::callgrind::Callgrind;

@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use serde::{Deserialize, Serialize};
-use weft::slot::Slot;
+use weft_redis::slot::Slot;
 
 use crate::client::Client;
 use crate::load::random::Random;

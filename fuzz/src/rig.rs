@@ -10,9 +10,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use weft::config::{Config, Running};
-use weft::resp::{Limits, ReplyScanner, Request, RequestDecoder};
-use weft::txn::Script;
+use weft_shards::config::{Config, Running};
+use weft_redis::resp::{Limits, ReplyScanner, Request, RequestDecoder};
+use weft_txn::Script;
 
 /// The running weft.
 pub struct Rig {
@@ -38,7 +38,7 @@ impl Rig {
             shards.join(", ")
         );
         let config = Config::parse(&yaml, "rig").expect("a valid configuration");
-        thread::spawn(|| weft::server::run(Running::new(config, None, |_| ()), false).expect("weft serves"));
+        thread::spawn(|| weft_proxy::server::run(Running::new(config, None, |_| ()), false).expect("weft serves"));
         let rig = Self { address, nonsense };
         rig.must_recover();
         rig

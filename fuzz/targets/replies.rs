@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use weft::resp::{ReplyError, ReplyScanner, Value, elements};
+use weft_redis::resp::{ReplyError, ReplyScanner, Value, elements};
 
 fuzz_target!(|input: (u8, &[u8])| {
     let (piece, bytes) = input;

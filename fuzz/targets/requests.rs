@@ -5,8 +5,8 @@
 
 use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
-use weft::command::{Keys, keys, lookup};
-use weft::resp::{Limits, Request, RequestDecoder};
+use weft_redis::command::{Keys, keys, lookup};
+use weft_redis::resp::{Limits, Request, RequestDecoder};
 
 fuzz_target!(|input: (u8, &[u8])| {
     let (piece, bytes) = input;

@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use weft::command::script::{Analysis, Mentions, tokens};
+use weft_redis::command::script::{Analysis, Mentions, tokens};
 
 fuzz_target!(|text: &[u8]| {
     assert!(tokens(text).flat_map(|token| token.text).eq(text));

@@ -4,7 +4,7 @@
 
 use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
-use weft::dump::{self, Content, Item, Snapshot};
+use weft_redis::dump::{self, Content, Item, Snapshot};
 
 fuzz_target!(|input: (u8, u8, &[u8])| {
     let (header, piece, body) = input;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use clap::{Args, value_parser};
+use weft_advise::{Log, Report};
+use weft_shards::config::{Sidecar, UPSTREAM_VARIABLE};
+use weft_shards::topology::Mode;
 
 use super::{paths, print};
-use crate::advise::{Log, Report};
-use crate::config::{Sidecar, UPSTREAM_VARIABLE};
-use crate::topology::Mode;
 
 #[derive(Debug, Args)]
 pub(super) struct AdviseArgs {
@@ -73,7 +73,7 @@ impl AdviseArgs {
         );
         let mut log = Log::default();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let listening = crate::ops::listen(server, &upstream, Duration::from_secs(self.seconds), &mut log);
+        let listening = weft_ops::listen(server, &upstream, Duration::from_secs(self.seconds), &mut log);
         let early_end = runtime.block_on(listening).with_context(|| format!("cannot listen to {server}"))?;
         let mut report = self.report(log).with_context(|| server.to_string())?;
         report.notes.splice(..0, early_end.map(str::to_owned));

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, value_parser};
+use weft_ops::Reading;
+use weft_ops::backup::{Order, Selection};
 
 use super::paths;
 use super::source::Source;
-use crate::ops::Reading;
-use crate::ops::backup::{Order, Selection};
 
 #[derive(Debug, Args)]
 pub(super) struct BackupArgs {
@@ -37,9 +37,9 @@ impl BackupArgs {
     pub(super) fn run(self) -> Result<()> {
         match &self.to {
             Some(to) => {
-                self.source.run(|config| crate::ops::backup::backup(config, to, self.rate, Duration::from_millis(self.hold_ms), self.read))
+                self.source.run(|config| weft_ops::backup::backup(config, to, self.rate, Duration::from_millis(self.hold_ms), self.read))
             }
-            None => crate::ops::backup::verify(&self.verify.unwrap_or_default(), self.rate),
+            None => weft_ops::backup::verify(&self.verify.unwrap_or_default(), self.rate),
         }
     }
 }
@@ -72,6 +72,6 @@ impl RestoreArgs {
     pub(super) fn run(self) -> Result<()> {
         let selection = Selection { patterns: self.patterns.into_iter().map(OsString::into_encoded_bytes).collect(), databases: self.db };
         let order = Order { from: self.from, selection, is_live: self.live, is_dry_run: self.dry_run, rate: self.rate };
-        self.source.run(|config| crate::ops::backup::restore(config, &order))
+        self.source.run(|config| weft_ops::backup::restore(config, &order))
     }
 }

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use clap::Args;
+use weft_shards::config::{ConfigError, Running, Sidecar, TopologyConfig};
+use weft_shards::doctor::{self, Report};
+use weft_ops::reshard::{Order, Pace};
 
 use super::source::{Origin, Source};
 use super::{accept_strays, paths, print, warn};
-use crate::config::{ConfigError, Running, Sidecar, TopologyConfig};
-use crate::doctor::{self, Report};
-use crate::ops::reshard::{Order, Pace};
 
 #[derive(Debug, Args)]
 pub(super) struct CheckArgs {
@@ -32,7 +32,7 @@ pub(super) struct CheckArgs {
 impl CheckArgs {
     pub(super) fn run(&self) -> Result<()> {
         if let Some(file) = &self.import {
-            return print(&crate::config::import(file, self.pool.as_deref())?);
+            return print(&weft_shards::config::import(file, self.pool.as_deref())?);
         }
         let origin = self.source.origin()?;
         let mut config = match (origin.load(), &origin) {
@@ -55,7 +55,7 @@ impl CheckArgs {
         let file = origin.file().unwrap_or(Path::new(""));
         config.check_addresses(file)?;
         config.check_overlaps(file)?;
-        if let Some(warning) = crate::server::check(running)? {
+        if let Some(warning) = weft_proxy::server::check(running)? {
             warn(&warning);
         }
         config.check_certificates(file)?;
@@ -64,7 +64,7 @@ impl CheckArgs {
         }
         match &config.topology {
             TopologyConfig::Cluster(_) => show(&doctor::examine(config)?, origin, false),
-            TopologyConfig::Static(_) => crate::ops::reshard::run(config, Order::Check, Pace::default()),
+            TopologyConfig::Static(_) => weft_ops::reshard::run(config, Order::Check, Pace::default()),
         }
     }
 }

@@ -1,14 +1,14 @@
 //! The arguments of `weft migrate`.
 
 use clap::{ArgGroup, Args, value_parser};
+use weft_shards::affinity::{Edit, Entry};
+use weft_shards::config::{Config, StaticShard};
+use weft_shards::node_addr::NodeAddr;
+use weft_ops::Reading;
+use weft_ops::migrate::{ACCEPTABLE, Order, Target, Terms};
 
 use super::reshard::shard;
 use super::source::Source;
-use crate::affinity::{Edit, Entry};
-use crate::config::{Config, StaticShard};
-use crate::node_addr::NodeAddr;
-use crate::ops::Reading;
-use crate::ops::migrate::{ACCEPTABLE, Order, Target, Terms};
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("order").required(true).multiple(true)), group(ArgGroup::new("step")))]
@@ -67,7 +67,7 @@ impl MigrateArgs {
         let orders = Vec::from_iter(flags.into_iter().zip(all).filter_map(|(is_given, order)| is_given.then_some(order)));
         let affinity = Edit::new(self.affinity, self.remove_affinity);
         let terms = Terms { to: self.to, affinity, rate: self.rate, hold_ms: self.hold_ms, accepted: self.accept, reading: self.read };
-        crate::ops::migrate::run(config, if orders.is_empty() { &[Order::Follow] } else { &orders }, &terms)
+        weft_ops::migrate::run(config, if orders.is_empty() { &[Order::Follow] } else { &orders }, &terms)
     }
 }
 

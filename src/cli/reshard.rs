@@ -1,13 +1,13 @@
 //! The arguments of `weft reshard`.
 
 use clap::{ArgGroup, Args, value_parser};
+use weft_shards::affinity::{Edit, Entry};
+use weft_shards::config::{Config, SentinelConfig, StaticShard, TopologyConfig};
+use weft_shards::node_addr::NodeAddr;
+use weft_ops::reshard::{Order, Pace};
+use weft_shards::topology::layout::Change;
 
 use super::source::Source;
-use crate::affinity::{Edit, Entry};
-use crate::config::{Config, SentinelConfig, StaticShard, TopologyConfig};
-use crate::node_addr::NodeAddr;
-use crate::ops::reshard::{Order, Pace};
-use crate::topology::layout::Change;
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("change").multiple(true)), group(ArgGroup::new("control").conflicts_with("change")))]
@@ -78,7 +78,7 @@ impl ReshardArgs {
                 affinity: Edit::new(self.affinity, self.remove_affinity),
             }),
         };
-        crate::ops::reshard::run(config, order, Pace { rate: self.rate, hold_ms: self.hold_ms, deletes_strays: self.delete_strays })
+        weft_ops::reshard::run(config, order, Pace { rate: self.rate, hold_ms: self.hold_ms, deletes_strays: self.delete_strays })
     }
 }
 

@@ -7,11 +7,11 @@ use anyhow::{Result, bail};
 use clap::Args;
 use futures::future::select_ok;
 use tokio::runtime::Builder;
+use weft_shards::config::{Config, ConfigError, Running, Sidecar, UPSTREAM_VARIABLE, UpstreamConfig};
+use weft_shards::node_addr::NodeAddr;
+use weft_shards::topology::{Disagreement, UnfitShards, introduce};
 
 use super::{paths, warn};
-use crate::config::{Config, ConfigError, Running, Sidecar, UPSTREAM_VARIABLE, UpstreamConfig};
-use crate::node_addr::NodeAddr;
-use crate::topology::{Disagreement, UnfitShards, introduce};
 
 // Every command that uses shards takes all of these, so that a job can have the arguments of the weft that serves.
 #[derive(Clone, Debug, Args)]

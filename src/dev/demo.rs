@@ -7,11 +7,11 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use redis::aio::MultiplexedConnection;
 use tokio::time::{Instant, sleep};
+use weft_shards::node_addr::NodeAddr;
+use weft_redis::slot::Slot;
+use weft_shards::topology::share;
 
 use super::shards::Shards;
-use crate::node_addr::NodeAddr;
-use crate::slot::Slot;
-use crate::topology::share;
 
 /// An account and the shard that its key belongs to.
 #[derive(Clone, Debug)]
@@ -140,9 +140,10 @@ const POLL: Duration = Duration::from_millis(50);
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
+    use weft_shards::topology::Mode;
+
     use super::*;
     use crate::dev::ShardOptions;
-    use crate::topology::Mode;
 
     #[tokio::test]
     async fn each_shard_has_an_account_of_its_own() {

@@ -10,9 +10,8 @@ use std::time::Instant;
 
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
-
-use crate::config::LogFormat;
-use crate::metrics::Seldom;
+use weft_shards::config::LogFormat;
+use weft_shards::metrics::Seldom;
 
 /// Where log lines go.
 pub(super) struct Lines {

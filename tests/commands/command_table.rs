@@ -1,7 +1,7 @@
 //! The command table compared with real servers. It contains every command, and finds the same keys as the servers.
 
-use weft::command::{Access, CommandSpec, Flags, KeyError, Keys, all, keys, lookup};
-use weft::resp::Request;
+use weft_redis::command::{Access, CommandSpec, Flags, KeyError, Keys, all, keys, lookup};
+use weft_redis::resp::Request;
 
 use crate::support::{Client, Flavor, Reply, Server};
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use weft::txn::TxnId;
+use weft_txn::TxnId;
 
 use crate::support::{Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Stage, Way, Weft, encode, eventually, on_each};
 

@@ -1,8 +1,8 @@
 //! Checks that replies which the command table calls exact survive Lua. Each command of a corpus runs natively and from a script, in every
 //! state of the keyspace below, over RESP2 and RESP3. The test compares the replies.
 
-use weft::command::{ScriptReply, lookup};
-use weft::resp::{Proto, Request};
+use weft_redis::command::{ScriptReply, lookup};
+use weft_redis::resp::{Proto, Request};
 
 use crate::support::{Client, Flavor, Reply, Server, encode};
 

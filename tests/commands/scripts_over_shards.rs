@@ -1,8 +1,8 @@
 //! Clients' scripts whose keys are on several shards. They give the same replies as on a single server, leave the same data, and write
 //! nothing else.
 
-use weft::command;
-use weft::resp::Request;
+use weft_redis::command;
+use weft_redis::resp::Request;
 
 use super::compute::all_or_nothing_of;
 use crate::support::{Flavor, Mode, PATIENCE, Reply, Shards, Stage, Weft, on_each};

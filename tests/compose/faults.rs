@@ -1,6 +1,6 @@
 //! Containers are killed, restarted and added. Transactions over three shards stay whole, and each is applied once.
 
-use weft::slot::Slot;
+use weft_redis::slot::Slot;
 
 use super::{Node, clients, keys, must_count, says, send_increments};
 use crate::support::{Client, PATIENCE, Reply, compose, eventually};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::{CommandFactory as _, Parser as _};
 use clap_complete::Shell;
 use weft::cli::Cli;
-use weft::config::Config;
+use weft_shards::config::Config;
 
 #[test]
 fn the_configuration_beside_the_compose_file_is_valid() {

@@ -40,7 +40,7 @@ fn flag(flag: &Arg) -> String {
 #[test]
 fn it_has_every_metric() {
     let rows = String::from_iter(BTreeSet::from_iter(all_metrics().split("# HELP ").skip(1).map(metric)));
-    for name in read("src/server/admin/exposition.rs").split('"').filter(|literal| literal.starts_with("weft_")) {
+    for name in read("crates/proxy/src/server/admin/exposition.rs").split('"').filter(|literal| literal.starts_with("weft_")) {
         assert!(rows.contains(&format!("| `{name}` |")), "all_metrics() must do what makes {name} appear");
     }
     must_show("metrics", &format!("| Metric | Type | Labels | Meaning |\n|---|---|---|---|\n{rows}"));

@@ -1,7 +1,7 @@
 //! A transaction whose keys are all on one participant, and that no other transaction conflicts with, is sent as one write. On a static
 //! shard it goes in a batch with other writes, its SETs as one MSET. In a cluster it is one script.
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::wire::{Wire, call_of};
 use super::*;

@@ -1,6 +1,6 @@
 //! Servers with an `allkeys-*` policy, which may evict weft's records and locks.
 
-use weft::txn::protocol::Script;
+use weft_txn::protocol::Script;
 
 use super::{increments, keys, kind, must_have_no_locks, send_transaction, setup};
 use crate::support::{Fault, FaultProxy, Flavor, Mode, Reply, Shards, Way, Weft};

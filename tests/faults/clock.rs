@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Instant;
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::crash::must_be_all_or_nothing;
 use super::wire::{Wire, call_of};

@@ -1,6 +1,6 @@
 //! A cluster of Valkey 9 with several databases: a slot is a participant in each of them.
 
-use weft::slot::Slot;
+use weft_redis::slot::Slot;
 
 use super::*;
 use crate::support::{PATIENCE, Server, earlier, eventually};

@@ -1,6 +1,6 @@
 //! Transactions that are decided, and applied at only some of their shards. Every later request sees them whole, and none can undo them.
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::wire::{Wire, call_of};
 use super::*;

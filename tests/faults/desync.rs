@@ -4,8 +4,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use weft::txn::Script;
-use weft::txn::protocol::Step;
+use weft_txn::Script;
+use weft_txn::protocol::Step;
 
 use super::wire::Wire;
 use super::*;
@@ -215,7 +215,7 @@ fn no_server_repeats_a_line_break_in_a_command_that_has_no_delimiter() {
     for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
         let server = Server::start(flavor, &[]);
         let mut client = server.client();
-        for spec in weft::command::all() {
+        for spec in weft_redis::command::all() {
             let (container, subcommand) = spec.name.split_once('|').map_or((spec.name, None), |(one, other)| (one, Some(other)));
             for form in &forms {
                 let args = Vec::from_iter(subcommand.into_iter().chain(form.iter().copied()));

@@ -1,7 +1,7 @@
 //! A replica that replaces its primary while a transaction is prepared. Records and locks are replicated like data, so the transaction is
 //! completed there.
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::*;
 use crate::support::{Fault, FaultProxy, PATIENCE, Server, Way, eventually};

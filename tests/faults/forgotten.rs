@@ -1,7 +1,7 @@
 //! A shard that loses its scripts right before a step of the protocol, as after `SCRIPT FLUSH` or a restart. weft loads them again, and the
 //! step runs once.
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::wire::{Wire, call_of};
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::moves::Move;
 use super::semi_sync::{counted, torn_keys};

@@ -1,7 +1,7 @@
 //! Plain commands that meet a lock. They wait for a live owner, and finish the transaction of a dead one. In both cases they keep their
 //! order.
 
-use weft::txn::{Script, TxnId};
+use weft_txn::{Script, TxnId};
 
 use super::*;
 use crate::support::{Fault, FaultProxy, PATIENCE, Server, Way, eventually};

@@ -1,7 +1,7 @@
 //! Records that vanish between prepare and commit. A decided transaction is applied again, once. If no shard has applied it, the client is
 //! told that it is lost.
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::wire::{Wire, call_of};
 use super::*;

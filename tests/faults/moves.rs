@@ -1,7 +1,7 @@
 //! Slots that move while weft still uses an old slot map. weft follows redirects, breaks watches, and does nothing twice.
 
-use weft::slot::Slot;
-use weft::txn::{Script, internal_keys};
+use weft_redis::slot::Slot;
+use weft_txn::{Script, internal_keys};
 
 use super::wire::Wire;
 use super::*;

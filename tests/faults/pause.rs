@@ -1,7 +1,7 @@
 //! A weft that is stopped for longer than its lease. When it continues, other proxies have finished its transaction.
 
 use rustix::process::Signal;
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::*;
 use crate::support::{Fault, FaultProxy, PATIENCE, Way, eventually};

@@ -1,6 +1,6 @@
 //! Shards that refuse a step. weft repeats a decided transaction until it is applied, and gives up an undecided one with nothing applied.
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::wire::Wire;
 use super::*;

@@ -1,6 +1,6 @@
 //! Several resolvers of the same transaction. Some are late, and some must leave it alone. In any order, it ends once.
 
-use weft::txn::{Script, TxnId, internal_keys};
+use weft_txn::{Script, TxnId, internal_keys};
 
 use super::wire::{Wire, call_of};
 use super::*;

@@ -1,7 +1,7 @@
 //! Transactions over hundreds of slots of a cluster, whose coordinator dies. The total size of their records grows in proportion to the
 //! transaction. A client that meets one record finishes all.
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::moves::Move;
 use super::*;

@@ -1,8 +1,8 @@
 //! The sweeper: after a while, no shard holds internal keys of weft.
 
-use weft::resp::{Frame as _, Proto};
-use weft::txn::protocol::hold;
-use weft::txn::{Batch, KeyLock, LockMode, Script, Terms, TxnIds};
+use weft_redis::resp::{Frame as _, Proto};
+use weft_txn::protocol::hold;
+use weft_txn::{Batch, KeyLock, LockMode, Script, Terms, TxnIds};
 
 use super::*;
 use crate::server::admin::Administered;

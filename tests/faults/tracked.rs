@@ -71,7 +71,7 @@ fn a_read_meets_a_lock_that_its_slot_has_brought_back_from_another_node() {
     for (flavor, in_one_piece) in [(Flavor::Redis, false), (Flavor::Redis8, false), (Flavor::Valkey, false), (Flavor::Valkey, true)] {
         let shards = Shards::cluster(flavor, 2);
         let (_weft, mut client, key) = start(&shards);
-        let (slot, node) = (weft::slot::Slot::of(key.as_bytes()), |index: usize| shards.servers()[index].client());
+        let (slot, node) = (weft_redis::slot::Slot::of(key.as_bytes()), |index: usize| shards.servers()[index].client());
         let move_slot = |source, target| {
             if in_one_piece {
                 let id = node(target).call("CLUSTER MYID").text().unwrap();
@@ -86,7 +86,7 @@ fn a_read_meets_a_lock_that_its_slot_has_brought_back_from_another_node() {
         };
         must_become_unchecked(&shards, &mut client, &key);
         move_slot(0, 1);
-        node(1).must_int(&[&b"SADD"[..], &weft::txn::gate::of_slot(slot), OWNER.as_bytes()], 1);
+        node(1).must_int(&[&b"SADD"[..], &weft_txn::gate::of_slot(slot), OWNER.as_bytes()], 1);
         node(1).must_ok(&["SET", &shards.lock_of(&key), &format!("{OWNER} {FOR_EVER}")]);
         move_slot(1, 0);
         client.must_err(&["GET", &key], "LOCKWAIT");

@@ -1,7 +1,7 @@
 //! Requests and replies that are lost between weft and a shard, and shards that die meanwhile. The client's reply always matches what
 //! happened.
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::*;
 use crate::support::{Fault, FaultProxy, PATIENCE, Server, Way, eventually};

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use weft::advise::{Log, Report, ScriptCalls};
-use weft::topology::Mode;
+use weft_advise::{Log, Report, ScriptCalls};
+use weft_shards::topology::Mode;
 
 use crate::support::{Flavor, Operator, PATIENCE, Server, Shards, Weft, binary, eventually};
 
@@ -168,7 +168,7 @@ fn any_command_with_any_arguments_is_counted() {
     let words =
         ["", "0", "1", "2", "-1", "99", "STREAMS", "STORE", "NX", "{", "a:1:{", "a:1:*", "a:1", ":", r"\xff:1:b", "bull::", "{id}:1"];
     let mut commands = String::new();
-    for spec in weft::command::all() {
+    for spec in weft_redis::command::all() {
         for count in 0..7 {
             let arguments = String::from_iter((0..count).map(|_| format!(" {}", random.choice(words).unwrap())));
             commands += &format!("@{} {}{arguments};", random.choice(["a", "b", "lua"]).unwrap(), spec.name.replace('|', " "));

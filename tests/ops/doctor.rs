@@ -219,7 +219,7 @@ fn it_asks_for_the_rights_of_the_manual() {
     let documented = line.split(' ').filter_map(|word| word.strip_prefix('+')?.split('|').next());
     assert_eq!(
         Vec::from_iter(documented),
-        Vec::from_iter(weft::topology::rights::RIGHTS.split(' ').filter_map(|name| name.split('|').next()))
+        Vec::from_iter(weft_shards::topology::rights::RIGHTS.split(' ').filter_map(|name| name.split('|').next()))
     );
 }
 

@@ -1,7 +1,7 @@
-//! `weft::dump` against real servers: a value that commands build from a DUMP equals the original, also by the servers' own replies.
+//! `weft_redis::dump` against real servers: a value that commands build from a DUMP equals the original, also by the servers' own replies.
 
 use bytes::Bytes;
-use weft::dump::{self, Content};
+use weft_redis::dump::{self, Content};
 
 use crate::support::{Client, Flavor, Reply, Server};
 

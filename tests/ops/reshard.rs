@@ -11,8 +11,8 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use weft::slot::Slot;
-use weft::topology::layout::Layout;
+use weft_redis::slot::Slot;
+use weft_shards::topology::layout::Layout;
 
 use crate::support::{Client, Flavor, Operator, PATIENCE, Process, Reply, Server, Shards, Weft, binary, eventually};
 

@@ -37,7 +37,7 @@ fn the_manual_grants_each_command_that_the_sandbox_of_scripts_names() {
     let (server, user) = (Server::start(Flavor::Redis, &[]), described_user());
     let granted = Vec::from_iter(user.split(" +").filter_map(|right| right.split('|').next()));
     let mut client = server.client();
-    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/txn/compute/sandbox/lua")).unwrap() {
+    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/crates/scripts/src/sandbox/lua")).unwrap() {
         let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
         let is_name = |word: &&str| word.len() > 2 && word.bytes().skip(1).all(|letter| letter.is_ascii_uppercase());
         for name in text.split('\'').filter(is_name).map(str::to_lowercase) {

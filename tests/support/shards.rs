@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use weft::slot::{SLOT_COUNT, Slot};
-use weft::txn::{Participant, internal_keys};
+use weft_redis::slot::{SLOT_COUNT, Slot};
+use weft_txn::{Participant, internal_keys};
 
 use super::spares::Spares;
 use super::{Authority, Clock, FaultProxy, Flavor, PATIENCE, Reply, Server, eventually, free_port};

@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
-use weft::slot::Slot;
+use weft_redis::slot::Slot;
 
 use crate::support::Reply;
 use crate::swarm::finding::{Finding, Kind};

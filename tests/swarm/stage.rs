@@ -9,7 +9,7 @@ use std::sync::{Condvar, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use weft::slot::Slot;
+use weft_redis::slot::Slot;
 
 use crate::support::{Args, Client, Reply, encode};
 use crate::swarm::finding::{Finding, Kind, catching};

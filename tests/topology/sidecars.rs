@@ -2,7 +2,7 @@
 
 mod reads;
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use crate::server::admin::Administered;
 use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Server, Shards, Way, Weft, eventually};

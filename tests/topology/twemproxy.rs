@@ -131,7 +131,7 @@ fn a_reshard_leads_to_slots() {
     run.must_succeed(PATIENCE);
     let map = crate::ops::reshard::layout_at(&shards.servers()[0]).unwrap().map(&[]);
     let mut servers: Vec<Client> = shards.servers().iter().map(|server| server.client()).collect();
-    keys().iter().for_each(|key| servers[map.owner(weft::slot::Slot::of(key)).unwrap().index()].must_bulk(&[b"GET", &key[..]], "v"));
+    keys().iter().for_each(|key| servers[map.owner(weft_redis::slot::Slot::of(key)).unwrap().index()].must_bulk(&[b"GET", &key[..]], "v"));
     client.must_reply("DBSIZE", size);
 }
 

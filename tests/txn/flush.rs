@@ -196,7 +196,7 @@ fn a_coordinator_whose_commit_comes_after_a_flush_repairs_nothing() {
         let mut client = stalled.client();
         client.must_ok("MULTI");
         (0..2).for_each(|shard| client.must_queue(&format!("INCR {}", shards.key_on(shard, "k"))));
-        wires[1].set(Way::Requests, weft::txn::Script::Commit.sha1(), Fault::Hold);
+        wires[1].set(Way::Requests, weft_txn::Script::Commit.sha1(), Fault::Hold);
         client.send("EXEC");
         wires[1].must_spring();
         shards.servers()[1].client().must_ok(&format!("CONFIG SET maxmemory {maxmemory}"));
@@ -223,17 +223,17 @@ fn a_script_that_outlasts_the_patience_of_a_flush_stays_whole() {
     let mut writer = slow.client();
     let mut flusher = impatient.client();
 
-    wire_here.set(Way::Requests, weft::txn::Script::Prepare.sha1(), Fault::Hold);
-    wire_there.set(Way::Requests, weft::txn::Script::Prepare.sha1(), Fault::Hold);
+    wire_here.set(Way::Requests, weft_txn::Script::Prepare.sha1(), Fault::Hold);
+    wire_there.set(Way::Requests, weft_txn::Script::Prepare.sha1(), Fault::Hold);
     writer.send(&["EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", "2", &here, &there]);
     wire_here.must_spring();
     wire_there.must_spring();
-    flush_wire.set(Way::Requests, weft::txn::Script::Closed.sha1(), Fault::Hold);
+    flush_wire.set(Way::Requests, weft_txn::Script::Closed.sha1(), Fault::Hold);
     flusher.send("FLUSHDB");
     flush_wire.must_spring();
 
     // The prepares arrive after the flush's last look, and one commit after the flush.
-    wire_there.set(Way::Requests, weft::txn::Script::Commit.sha1(), Fault::Hold);
+    wire_there.set(Way::Requests, weft_txn::Script::Commit.sha1(), Fault::Hold);
     wire_here.release();
     wire_there.release();
     eventually(PATIENCE, "the first key is free", || servers[0].client().call(&format!("EXISTS __weft:x:{here}")) == 0.into());
@@ -254,7 +254,7 @@ fn a_flush_that_is_late_by_several_leases_keeps_transactions_out() {
     let other = setup.set("transactions.lock_wait_timeout_ms", 500).start();
     let (mut flushing, mut client) = (late.client(), other.client());
     client.must_ok(&["MSET", &here, "1", &there, "1"]);
-    wire.set(Way::Requests, weft::txn::Script::Flush.sha1(), Fault::Hold);
+    wire.set(Way::Requests, weft_txn::Script::Flush.sha1(), Fault::Hold);
     flushing.send("FLUSHDB");
     wire.must_spring();
     let reply = client.call(&["DEL", &here, &there]);
@@ -271,7 +271,7 @@ fn no_shard_flushes_while_another_has_lost_its_door() {
     let weft = Weft::setup(&shards).through(&wire, &shards.servers()[1]).start();
     let mut client = weft.client();
     client.must_ok(&["MSET", &shards.key_on(0, "k"), "1", &shards.key_on(1, "k"), "1"]);
-    wire.set(Way::Requests, weft::txn::Script::Close.sha1(), Fault::Hold);
+    wire.set(Way::Requests, weft_txn::Script::Close.sha1(), Fault::Hold);
     client.send("FLUSHDB");
     wire.must_spring();
     // As after a restart without a file.
@@ -305,7 +305,7 @@ fn a_flush_outlasts_a_shard_that_stalls_for_longer_than_a_door_and_the_wait_for_
     let weft = setup.through(&wire, &shards.servers()[1]).start();
     let (mut client, mut first) = (weft.client(), shards.servers()[0].client());
     client.must_ok(&["MSET", &shards.key_on(0, "k"), "1", &shards.key_on(1, "k"), "1"]);
-    wire.set(Way::Requests, weft::txn::Script::Close.sha1(), Fault::Hold);
+    wire.set(Way::Requests, weft_txn::Script::Close.sha1(), Fault::Hold);
     client.send("FLUSHDB");
     wire.must_spring();
     let door = first.call("GET __weft:x:__weft:").text().unwrap();

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use participant::{Shard, assert_lock_of, assert_refused, batch, command, lock};
-use weft::resp::Request;
-use weft::slot::Slot;
-use weft::txn::{Batch, KeyLock, Participant, Refused, Script, State, commit, forget, guarded, internal_keys, prepare, reapply};
+use weft_redis::resp::Request;
+use weft_redis::slot::Slot;
+use weft_txn::{Batch, KeyLock, Participant, Refused, Script, State, commit, forget, guarded, internal_keys, prepare, reapply};
 
 use crate::support::{Flavor, Reply, Server};
 
@@ -130,7 +130,7 @@ fn prepare_refuses_what_exists_where_it_must_not() {
     on_each(|mut shard| {
         shard.run("SET b 1");
         let (tid, both) = (shard.begin(0), batch("n:a n:b", &["MSETNX a 1 b 2"]));
-        assert_eq!(shard.prepare(tid, &both), Ok(prepare::Answer::Unmet(weft::txn::Unmet::default())));
+        assert_eq!(shard.prepare(tid, &both), Ok(prepare::Answer::Unmet(weft_txn::Unmet::default())));
         shard.must_have_keys(&["b"]);
         shard.run("DEL b");
         shard.must_prepare(tid, &both);
@@ -440,8 +440,8 @@ fn the_longest_command_that_fits_a_script_runs_in_one() {
     on_each(|mut shard| {
         let words: Vec<String> = ["RPUSH".into(), "l".into()].into_iter().chain((2..7_900).map(|n| n.to_string())).collect();
         let long = Request::new(&words);
-        assert!(weft::txn::fits_script(&long));
-        assert!(!weft::txn::fits_script(&Request::new(&vec!["x"; 7_901])));
+        assert!(weft_txn::fits_script(&long));
+        assert!(!weft_txn::fits_script(&Request::new(&vec!["x"; 7_901])));
         let batch = Batch::new(shard.at.clone(), vec![lock("x", b"l")], vec![command(&words)]);
         shard.must_guard(&batch, &[":7898\r\n"]);
         let tid = shard.begin(0);

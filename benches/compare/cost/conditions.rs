@@ -5,8 +5,8 @@ use std::collections::hash_map::Entry;
 
 use anyhow::ensure;
 use redis::Value;
-use weft::slot::{SLOT_COUNT, Slot};
-use weft::topology::Mode;
+use weft_redis::slot::{SLOT_COUNT, Slot};
+use weft_shards::topology::Mode;
 
 use crate::cost::callgrind::Callgrind;
 use crate::cost::served::Stage;

@@ -16,7 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use weft::topology::Mode;
+use weft_shards::topology::Mode;
 
 use crate::client::Client;
 use crate::cluster;

@@ -13,7 +13,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
-use weft::topology::Mode;
+use weft_shards::topology::Mode;
 
 use crate::client::Client;
 use crate::cost::callgrind::{Callgrind, total};

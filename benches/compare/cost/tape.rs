@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use bytes::BytesMut;
-use weft::resp::{Limits, Request, RequestDecoder};
-use weft::txn::Script;
+use weft_redis::resp::{Limits, Request, RequestDecoder};
+use weft_txn::Script;
 
 use crate::client::Client;
 use crate::keyspace;

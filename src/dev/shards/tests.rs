@@ -2,9 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
+use weft_shards::config::UpstreamConfig;
+use weft_shards::topology::{ShardId, Topology, UnfitShards};
+
 use super::*;
-use crate::config::UpstreamConfig;
-use crate::topology::{ShardId, Topology, UnfitShards};
 
 async fn must_start(count: u16, mode: Mode) -> Shards {
     Shards::start(&ShardOptions::new(count, mode)).await.unwrap()
@@ -90,7 +91,7 @@ async fn a_cluster_forms_and_its_moved_slots_are_learnt() {
     }
     topology.request_refresh();
     let moved = tokio::time::timeout(Duration::from_secs(5), topology.changed_since(map.epoch())).await.unwrap();
-    assert_eq!(moved.owner(crate::slot::Slot::new(0).unwrap()), moved.shard_named(&heir));
+    assert_eq!(moved.owner(weft_redis::slot::Slot::new(0).unwrap()), moved.shard_named(&heir));
     assert!(moved.epoch() > map.epoch());
 }
 

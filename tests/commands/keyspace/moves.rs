@@ -1,7 +1,7 @@
 //! Each key counts once while its slot moves atomically.
 
-use weft::slot::Slot;
-use weft::txn::Script;
+use weft_redis::slot::Slot;
+use weft_txn::Script;
 
 use super::*;
 use crate::support::{Fault, FaultProxy, Way};
@@ -46,7 +46,7 @@ fn must_see(client: &mut Client, keys: &BTreeSet<String>) {
 
 /// How many keys `node` stores, with those of slots that it does not own.
 fn stored(node: &mut Client) -> i64 {
-    weft::txn::sizes(&node.call("INFO keyspace").text().unwrap()).map(|(_, count)| count).sum()
+    weft_txn::sizes(&node.call("INFO keyspace").text().unwrap()).map(|(_, count)| count).sum()
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! A request fails, waits for a shard, or is applied only for its own reasons, or to keep its order.
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::{COUNT, OWNER, counts, keys, pipeline, send, setup};
 use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, eventually};

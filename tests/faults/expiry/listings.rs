@@ -1,6 +1,6 @@
 //! A listing reaches a shard while a key has expired there that a transaction brings back. For clients, that key has never been gone.
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::*;
 

@@ -54,7 +54,7 @@ fn the_limit_may_be_hidden_or_for_all_clients() {
 
 #[test]
 fn each_kind_of_limit_is_read() {
-    use weft::topology::OutputLimit::{self, None, Possible, Tight};
+    use weft_shards::topology::OutputLimit::{self, None, Possible, Tight};
     for (normal, of_all, expected) in [
         ("0 0 0", "0", None),
         ("0 1000 9", "0", Tight),

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use bytes::BytesMut;
-use weft::dump::{Item, Snapshot};
+use weft_redis::dump::{Item, Snapshot};
 
 use super::refusals::backup_of;
 use super::*;

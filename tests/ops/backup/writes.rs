@@ -30,7 +30,7 @@ fn with_writes(target: &Shards, writes: &str) -> Operator {
 #[test]
 fn the_last_state_of_a_key_in_format_1_is_restored_and_counted_once() {
     let target = Shards::fixed(Flavor::Redis, 2);
-    let key = |head, text: &str| [words(head), vec![weft::dump::of_string(text.as_bytes()).to_vec()]].concat();
+    let key = |head, text: &str| [words(head), vec![weft_redis::dump::of_string(text.as_bytes()).to_vec()]].concat();
     let records =
         [key("K 0 a 9", "1"), key("K 0 b 0", "1"), key("K 0 c 0", "1"), key("K 0 a 0", "2"), words("K 0 b 0 "), key("K 0 c 9", "2")];
     assert!(with_file(&target, 1, &records).must_run("restore --from b").contains("1 keys restored, 1 expired, 0 left out"));

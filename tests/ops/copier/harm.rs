@@ -92,7 +92,7 @@ fn a_backup_waits_for_a_move_that_its_pause_would_cancel() {
     let shards = Shards::cluster_with(Flavor::Redis8, 2, &["--rdb-key-save-delay", "3000"]);
     let key = shards.key_on(0, "k");
     repeat(&shards.servers()[0], 600, &format!("'SET', '{{{key}}}' .. i, i"));
-    let (slot, mut importer) = (weft::slot::Slot::of(key.as_bytes()).index(), shards.servers()[1].client());
+    let (slot, mut importer) = (weft_redis::slot::Slot::of(key.as_bytes()).index(), shards.servers()[1].client());
     run(&mut importer, &format!("CLUSTER MIGRATION IMPORT {slot} {slot}"));
     Operator::of(&shards).must_run(&format!("{BACKUP} b"));
     importer.must_bulk(&format!("GET {{{key}}}7"), "7");

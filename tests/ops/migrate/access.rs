@@ -26,14 +26,14 @@ fn a_weft_gets_the_targets_login_by_a_reload_and_no_server_stores_it() {
 
     weft.rewrite(Weft::setup(&source).set("upstream.overrides", login("s3cret")));
     assert_eq!(weft.client().call("WEFT RELOAD").items().unwrap()[1], Reply::array(["upstream.overrides"]));
-    let is_ready = || !source.servers()[0].client().call("CLIENT LIST").text().unwrap().contains(weft::topology::Register::UNREADY);
+    let is_ready = || !source.servers()[0].client().call("CLIENT LIST").text().unwrap().contains(weft_shards::topology::Register::UNREADY);
     eventually(PATIENCE, "it reaches the target", is_ready);
     for (order, count) in [(SWITCH, 2), (BACK, 3), (SWITCH, 4)] {
         operator.must_run(order);
         weft.client().must_int("INCR k", count);
     }
     admin.must_bulk("GET k", "4");
-    let layout = admin.call(&["GET", weft::topology::layout::KEY]).text().unwrap();
+    let layout = admin.call(&["GET", weft_shards::topology::layout::KEY]).text().unwrap();
     assert!([layout, mover.log(), operator.must_run("check --config proxy.yaml")].iter().all(|text| !text.contains("s3cret")));
 
     operator.must_run("migrate --finish");

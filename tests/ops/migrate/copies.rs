@@ -129,7 +129,7 @@ fn a_running_weft_does_not_follow_a_snapshot_that_its_server_loads() {
 #[test]
 fn a_copy_of_a_cluster_that_takes_part_in_a_migration_is_refused() {
     let (scene, copy) = (Scene::start(Mode::Cluster), Shards::cluster(Flavor::Redis, 1));
-    let key = weft::topology::layout::key_in(weft::slot::Slot::FIRST);
+    let key = weft_shards::topology::layout::key_in(weft_redis::slot::Slot::FIRST);
     let layout = directly(&scene.target, &format!("GET {key}")).text().unwrap();
     copy.servers()[0].client().must_ok(&["SET", &key, &layout]);
     must_refuse(&Operator::of(&copy), "migrate --cancel", &format!("`DEL {key}`"));

@@ -84,7 +84,7 @@ fn it_goes_on_when_servers_restart_and_the_slot_of_the_layout_moves() {
     scene.target.server(1).restart();
     scene.operator.must_run(SWITCH);
     scene.source.server(0).process().kill();
-    Move::begin(&scene.target, weft::slot::Slot::FIRST.tag(), 0, 2).complete();
+    Move::begin(&scene.target, weft_redis::slot::Slot::FIRST.tag(), 0, 2).complete();
     // Its connections are new, and need no source.
     let late = Weft::start(&scene.target);
     ["a", "b", "c"].into_iter().for_each(|key| late.client().must_int(&["INCR", key], 2));

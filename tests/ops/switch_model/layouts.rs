@@ -5,10 +5,10 @@ use std::ops::Deref;
 use std::sync::{Mutex, OnceLock};
 use std::{fmt, ptr};
 
-use weft::config::{StaticConfig, StaticShard};
-use weft::node_addr::NodeAddr;
-use weft::slot::SLOT_COUNT;
-use weft::topology::layout::{CLUSTER, Change, Cluster, Layout, Phase, Side};
+use weft_shards::config::{StaticConfig, StaticShard};
+use weft_shards::node_addr::NodeAddr;
+use weft_redis::slot::SLOT_COUNT;
+use weft_shards::topology::layout::{CLUSTER, Change, Cluster, Layout, Phase, Side};
 
 /// How the key moves. All but the first are migrations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //! It may fence before any proxy has reported, because the real one waits only for the proxies that it has found attentive. Its own
 //! reports change nothing that a switch depends on, so they make no epochs here.
 
-use weft::topology::layout::Phase;
+use weft_shards::topology::layout::Phase;
 
 use super::layouts::{Move, Turn, Version};
 use super::world::World;

@@ -5,7 +5,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use weft::slot::Slot;
+use weft_redis::slot::Slot;
 
 use super::Conductor;
 use crate::support::{Fault, FaultProxy, Way};

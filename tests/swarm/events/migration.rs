@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use weft::topology::layout::{Migration, Phase};
+use weft_shards::topology::layout::{Migration, Phase};
 
 use super::backup::FLAVORS;
 use super::command::{await_or_end, succeed};

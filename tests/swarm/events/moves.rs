@@ -4,7 +4,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use weft::slot::Slot;
+use weft_redis::slot::Slot;
 
 use super::Conductor;
 use crate::support::{Flavor, PATIENCE, Process, Reply, Server, binary, eventually};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft::slot::Slot;
+use weft_redis::slot::Slot;
 
 use super::client::{GROUP, Notes, QUEUES, consumer, create_group, pair_name, queue_name, streams};
 use super::keys::{Keys, answered, entries, number, read};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
-use weft::slot::Slot;
+use weft_redis::slot::Slot;
 
 use super::commands::{Command, Word, each};
 use super::plain::Plain;

@@ -84,7 +84,7 @@ impl Command {
             _ if !self.inner.is_empty() => return self.inner.iter().fold(0, |keys, command| keys | command.writes()),
             // PFCOUNT stores its result in the value.
             "EVAL" | "XGROUP" | "PFCOUNT" => true,
-            name => weft::command::named(name.as_bytes()).is_some_and(|spec| spec.is_write()),
+            name => weft_redis::command::named(name.as_bytes()).is_some_and(|spec| spec.is_write()),
         };
         if is_write { self.named_keys() } else { 0 }
     }

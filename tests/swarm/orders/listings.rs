@@ -1,6 +1,6 @@
 //! The checks of SCAN, KEYS and DBSIZE that concern the whole round. The search checks what they say about a program's own keys.
 
-use weft::slot::Slot;
+use weft_redis::slot::Slot;
 
 use super::Record;
 use super::limits::Circumstances;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use fastrand::Rng;
-use weft::slot::{SLOT_COUNT, Slot};
+use weft_redis::slot::{SLOT_COUNT, Slot};
 
 use super::commands::{Command, Filler, Keys, Menu, each};
 use super::templates::{COPIES, GROWTH, KEYLESS, KEYS, PLAIN_WRITES, QUEUES, SCRIPTS, SKETCHES, TYPES};

@@ -171,6 +171,6 @@ fn each_command_with_keys_has_a_template() {
             || ELSEWHERE.iter().any(|(names, _)| names.split(' ').any(|other| other == name))
     };
     let missing: Vec<_> =
-        weft::command::all().filter(|spec| !spec.keys.is_empty() && !is_covered(spec.name)).map(|spec| spec.name).collect();
+        weft_redis::command::all().filter(|spec| !spec.keys.is_empty() && !is_covered(spec.name)).map(|spec| spec.name).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }

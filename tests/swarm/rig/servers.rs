@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use weft::slot::Slot;
-use weft::topology::layout::Layout;
+use weft_redis::slot::Slot;
+use weft_shards::topology::layout::Layout;
 
 use super::parties::{Parties, is_primary};
 use crate::support::{Args, Client, FaultProxy, Flavor, Lag, Mode, PATIENCE, Process, Reply, Server, Setup, Shards, Weft};

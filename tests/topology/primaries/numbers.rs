@@ -44,7 +44,7 @@ impl Scan {
 
 /// Writes the keys that scans look for. They are in no slot that moves.
 fn fill(weft: &Weft) {
-    let keys = (0..).map(|number| format!("item{number}")).filter(|key| weft::slot::Slot::of(key.as_bytes()).index() > 1);
+    let keys = (0..).map(|number| format!("item{number}")).filter(|key| weft_redis::slot::Slot::of(key.as_bytes()).index() > 1);
     let mut client = weft.client();
     keys.take(KEYS).for_each(|key| client.must_ok(&["SET", &key, "x"]));
 }
@@ -55,7 +55,7 @@ fn id(node: &Server) -> String {
 
 /// A key of `slot`.
 fn key_in(slot: u16) -> String {
-    format!("{{{}}}", weft::slot::Slot::new(slot).unwrap().tag())
+    format!("{{{}}}", weft_redis::slot::Slot::new(slot).unwrap().tag())
 }
 
 /// Gives the empty `slot` to the first of `nodes`, and lets `wefts` learn it from a redirect.

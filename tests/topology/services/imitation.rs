@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use weft::resp::Request;
-use weft::slot::Slot;
+use weft_redis::resp::Request;
+use weft_redis::slot::Slot;
 
 use crate::support::{Client, Flavor, Reply, Setup, Shards, Weft, decode, encode};
 
@@ -205,8 +205,8 @@ impl Session {
 
 /// The slots of the keys that a request declares.
 fn slots(words: &Words) -> Vec<Slot> {
-    let (request, mut keys) = (Request::new(words), weft::command::Keys::new());
-    let _ = weft::command::lookup(&request).map(|spec| weft::command::keys(spec, &request, &mut keys));
+    let (request, mut keys) = (Request::new(words), weft_redis::command::Keys::new());
+    let _ = weft_redis::command::lookup(&request).map(|spec| weft_redis::command::keys(spec, &request, &mut keys));
     keys.iter().map(|key| Slot::of(&words[key.index as usize])).collect()
 }
 

@@ -4,7 +4,7 @@ use super::*;
 
 /// Two keys in one slot without a common hash tag.
 fn neighbours() -> [String; 2] {
-    let slot = |key: &str| weft::slot::Slot::of(key.as_bytes());
+    let slot = |key: &str| weft_redis::slot::Slot::of(key.as_bytes());
     let one = "neighbour".to_owned();
     let other = (0..).map(|number| format!("n{number}")).find(|key| slot(key) == slot(&one)).expect("some key is there");
     [one, other]

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::*;
 use crate::support::{Fault, FaultProxy, PATIENCE, Setup, Way, eventually};

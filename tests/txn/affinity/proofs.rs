@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use fastrand::Rng;
-use weft::affinity::Affinity;
-use weft::command::script::Analysis;
-use weft::resp::Request;
-use weft::route::Reach;
-use weft::topology;
-use weft::txn::Participant;
-use weft::txn::compute::sandbox::source::Source;
-use weft::txn::compute::sandbox::{Sandbox, Setting, Token, proven_reach};
+use weft_shards::affinity::Affinity;
+use weft_redis::command::script::Analysis;
+use weft_redis::resp::Request;
+use weft_shards::route::Reach;
+use weft_shards::topology;
+use weft_txn::Participant;
+use weft_scripts::sandbox::source::Source;
+use weft_scripts::sandbox::{Sandbox, Setting, Token, proven_reach};
 
 use super::{RULES, eval};
 use crate::support::{Flavor, Reply, Server, Shards, Weft};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use weft::txn::Script;
+use weft_txn::Script;
 
 use super::{Held, PATIENT, counted, exec, is_record, must_have_no_locks, send_exec};
 use crate::support::{Client, Fault, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};

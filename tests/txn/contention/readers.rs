@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use weft::resp::{Frame, Proto};
-use weft::txn::protocol::{hold, unlock};
-use weft::txn::{Batch, KeyLock, LockMode, Script, Terms, TxnId, TxnIds};
+use weft_redis::resp::{Frame, Proto};
+use weft_txn::protocol::{hold, unlock};
+use weft_txn::{Batch, KeyLock, LockMode, Script, Terms, TxnId, TxnIds};
 
 use super::{counted, must_have_no_locks, number, waits};
 use crate::server::admin::Administered;
@@ -267,7 +267,7 @@ fn a_reader_opens_the_turnstile_of_a_dead_writer() {
         let weft = Weft::setup(&shards).set("sweep.interval_ms", 600_000).start();
         let [key, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
         let mut writer = Readers::of(&shards, &key, 1);
-        let name = weft::txn::internal_keys::shared_lock(&writer.batch.participant, key.as_bytes());
+        let name = weft_txn::internal_keys::shared_lock(&writer.batch.participant, key.as_bytes());
         writer.batch = Batch::new(shards.participant(&key), vec![KeyLock { key: name, mode: LockMode::Exclusive }], Vec::new());
         writer.enter(200).unwrap();
         weft.client().must_int(&["DBSIZE"], 0);

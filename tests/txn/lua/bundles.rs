@@ -1,10 +1,10 @@
 //! The scripts for bundles do at each slot what those for one participant do.
 
 use bytes::Bytes;
-use weft::resp::{Pieces, Request, Value};
-use weft::txn::protocol::bundle::{self, Requires};
-use weft::txn::protocol::{hold, unlock};
-use weft::txn::{Batch, Script, Terms, abort, commit, prepare};
+use weft_redis::resp::{Pieces, Request, Value};
+use weft_txn::protocol::bundle::{self, Requires};
+use weft_txn::protocol::{hold, unlock};
+use weft_txn::{Batch, Script, Terms, abort, commit, prepare};
 
 use super::on_each;
 use super::participant::{Shard, batch};
@@ -131,7 +131,7 @@ fn a_bundle_forgets_only_committed_records() {
             shard.call(&forget(is_vouched));
             assert_eq!(contents(&mut shard), "*0\r\n");
         }
-        shard.call(&weft::txn::protocol::fence::request(tid, &batch.participant));
+        shard.call(&weft_txn::protocol::fence::request(tid, &batch.participant));
         must_stay(&mut shard, false);
     });
 }

@@ -1,8 +1,8 @@
 //! Locks without a record, and the state of a watching client when a lock blocks it.
 
-use weft::txn::protocol::hold;
-use weft::txn::protocol::protect::{self, After};
-use weft::txn::{State, guarded, prepare};
+use weft_txn::protocol::hold;
+use weft_txn::protocol::protect::{self, After};
+use weft_txn::{State, guarded, prepare};
 
 use super::on_each;
 use super::participant::{assert_lock_of, batch};

@@ -4,12 +4,9 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use bytes::Bytes;
-use weft::resp::{Frame, Proto, ReplyScanner, Request};
-use weft::txn::protocol::hold;
-use weft::txn::{
-    Batch, Command, KeyLock, Kind, LockMode, Locked, Participant, ReRead, Refusal, Refused, Script, State, Terms, TxnId, TxnIds, abort,
-    commit, fence, forget, guarded, prepare, reapply,
-};
+use weft_redis::resp::{Frame, Proto, ReplyScanner, Request};
+use weft_txn::protocol::hold;
+use weft_txn::{Batch, Command, KeyLock, Kind, LockMode, Locked, Participant, ReRead, Refusal, Refused, Script, State, Terms, TxnId, TxnIds, abort, commit, fence, forget, guarded, prepare, reapply};
 
 use crate::support::{Flavor, PATIENCE, Server, read_some};
 
@@ -213,7 +210,7 @@ impl Shard {
     /// Checks that the shard has only these keys and the ledger, and that none has a TTL.
     #[track_caller]
     pub(crate) fn must_have_keys(&mut self, keys: &[&str]) {
-        let frame = weft::resp::Value::parse(&self.run("KEYS *")).unwrap();
+        let frame = weft_redis::resp::Value::parse(&self.run("KEYS *")).unwrap();
         let mut found: Vec<Bytes> = frame.items().unwrap().iter().filter_map(|key| key.text().cloned()).collect();
         found.retain(|key| key != "__weft:r");
         found.sort();
@@ -248,10 +245,10 @@ pub(crate) fn assert_refused<T: std::fmt::Debug>(answer: Result<T, Refusal>, kin
 pub(crate) fn batch(keys: &str, commands: &[&str]) -> Batch {
     let commands: Vec<Vec<&str>> = commands.iter().map(|line| line.split(' ').collect()).collect();
     let keys: Vec<KeyLock> = keys.split_whitespace().map(|key| lock(&key[..1], &key.as_bytes()[2..])).collect();
-    let place = weft::route::Place { slot: None, shard: weft::topology::ShardId::new(0), db: 0 };
+    let place = weft_shards::route::Place { slot: None, shard: weft_shards::topology::ShardId::new(0), db: 0 };
     let absent = keys.iter().filter(|lock| lock.mode == LockMode::ExclusiveAbsent);
     Batch {
-        conditions: absent.map(|lock| weft::txn::Condition::absent(place, lock.key.clone())).collect(),
+        conditions: absent.map(|lock| weft_txn::Condition::absent(place, lock.key.clone())).collect(),
         participant: Participant::Shard { name: "a".into(), db: 0 },
         keys,
         commands: commands.iter().map(|words| command(words)).collect(),

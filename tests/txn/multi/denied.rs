@@ -115,7 +115,7 @@ fn a_right_counts_from_the_moment_at_which_it_changes() {
     }
 }
 
-/// `src/txn/protocol/lua/lib/rights.lua` knows these two, because only Redis 8 checks the number of arguments for a script.
+/// `crates/txn/src/protocol/lua/lib/rights.lua` knows these two, because only Redis 8 checks the number of arguments for a script.
 #[test]
 fn the_servers_differ_in_the_number_of_arguments_of_two_commands_with_keys() {
     let arities = |flavor| {

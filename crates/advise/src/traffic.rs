@@ -1,0 +1,246 @@
+//! Joins lines to calls: the commands of a transaction by their client, and those of a script by their place in the log.
+//!
+//! Redis shows a script's commands right after its call. weft hears them from its shards, and shows them later, among other lines. Once a
+//! log has shown that, a command belongs to the recent script whose keys are most like its own.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use foldhash::HashMap;
+use weft_redis::command::{self, CommandSpec, Handling, LookupError};
+
+use crate::call::{Call, Key, Kind, keys_of, printable};
+use crate::differences::Differences;
+use crate::line::Line;
+
+/// All lines so far, in bounded memory.
+#[derive(Default)]
+pub(super) struct Traffic {
+    pub(super) differences: Differences,
+    /// Of the latest line of a client.
+    pub(super) time: Option<Duration>,
+    pub(super) duration: Duration,
+    pub(super) has_late_script_lines: bool,
+    /// Clients of a unix socket all have one address, so their transactions may mix.
+    pub(super) has_socket_transactions: bool,
+    last: LastLine,
+    open: OpenTransactions,
+    /// The latest calls with scripts, whose commands may still follow.
+    scripts: VecDeque<Call>,
+    /// Calls of several keys decide the cost, also if they are rare. So they have a sample of their own.
+    multi_key: Sample,
+    single_key: Sample,
+}
+
+/// The latest line of a client.
+#[derive(Default)]
+struct LastLine {
+    client: Vec<u8>,
+    is_script: bool,
+    pipeline_position: u16,
+}
+
+/// What clients have sent since WATCH or MULTI.
+#[derive(Default)]
+struct OpenTransactions {
+    by_client: HashMap<Vec<u8>, Call>,
+    bytes: usize,
+}
+
+/// A uniform sample. When it is full, it drops half of its calls, and takes new ones half as often.
+struct Sample {
+    calls: Vec<Call>,
+    bytes: usize,
+    seen: u64,
+    chance: f64,
+    random: fastrand::Rng,
+}
+
+impl Traffic {
+    pub(super) fn add(&mut self, line: &Line<'_>) {
+        let spec = match command::lookup(&line.request) {
+            Ok(spec) => Some(spec),
+            Err(LookupError::Unknown | LookupError::UnknownSubcommand(_)) => None,
+            // No server shows such a command, so the line was cut between two arguments.
+            Err(LookupError::WrongArity(_)) => return,
+        };
+        self.differences.note(spec, line);
+        if line.client == b"lua" {
+            self.add_of_script(spec, line);
+        } else {
+            self.add_of_client(spec, line);
+        }
+    }
+
+    /// The sampled calls, each with the number of calls that it stands for. Transactions without an EXEC are left out.
+    pub(super) fn take_sample(&mut self) -> Vec<(Call, f64)> {
+        while let Some(call) = self.scripts.pop_front() {
+            self.sample(call);
+        }
+        let mut weighted = Vec::new();
+        for sample in [&mut self.multi_key, &mut self.single_key] {
+            let weight = sample.seen as f64 / sample.calls.len() as f64;
+            weighted.extend(sample.calls.drain(..).map(|call| (call, weight)));
+        }
+        weighted
+    }
+
+    fn add_of_client(&mut self, spec: Option<&'static CommandSpec>, line: &Line<'_>) {
+        let mut open = self.open.take(line.client);
+        let gap = line.time.saturating_sub(self.time.replace(line.time).unwrap_or(line.time));
+        self.duration += gap.min(SILENCE_MAX);
+        if self.last.client != line.client || gap > PIPELINE_GAP {
+            self.last.pipeline_position = 0;
+            line.client.clone_into(&mut self.last.client);
+        } else if !open.is_transaction {
+            self.last.pipeline_position = self.last.pipeline_position.saturating_add(1);
+        }
+        self.last.is_script = spec.is_some_and(|spec| spec.handling == Handling::Script);
+
+        let add_to = |call: &mut Call| match spec {
+            Some(spec) => call.add(spec, &line.request, line.db),
+            None => call.add_command(Kind::Write, printable(line.request.arg(0)).into()),
+        };
+        match spec.map_or("", |spec| spec.name) {
+            "multi" => {
+                open.is_transaction = true;
+                open.pipeline_position = self.last.pipeline_position;
+                self.has_socket_transactions |= line.client.starts_with(b"unix:");
+            }
+            "exec" if open.is_transaction => {
+                for condition in spec.iter().flat_map(|spec| keys_of(spec, &line.request)) {
+                    open.add_key(Key::of(&line.request, condition, line.db));
+                }
+                return self.end(open);
+            }
+            "exec" | "discard" | "reset" => return,
+            _ if open.is_transaction => add_to(&mut open),
+            name => {
+                let mut call = Call { pipeline_position: self.last.pipeline_position, ..Call::default() };
+                add_to(&mut call);
+                if name == "watch" {
+                    open.is_watched = true;
+                    for key in &call.keys {
+                        open.add_key(key.clone());
+                    }
+                } else if name == "unwatch" {
+                    open = Call::default();
+                }
+                self.end(call);
+            }
+        }
+        self.open.put(line.client, open);
+    }
+
+    fn add_of_script(&mut self, spec: Option<&'static CommandSpec>, line: &Line<'_>) {
+        let found = spec.map(|spec| keys_of(spec, &line.request)).unwrap_or_default();
+        let mut keys = Vec::from_iter(found.into_iter().map(|key| Key { is_declared: false, ..Key::of(&line.request, key, line.db) }));
+        let first = keys.first().map_or(&[][..], |key| &key.name);
+        let mut open = self.open.take(&self.last.client);
+        self.has_late_script_lines |= self.time.is_some() && !self.last.is_script || open.scripts == 0 && self.is_of_earlier_script(first);
+        let caller = if open.scripts > 0 {
+            Some(&mut open)
+        } else if self.has_late_script_lines {
+            let declaring = self.scripts.iter().rposition(|call| call.declared().any(|name| name == first));
+            let likeness = |call: &Call| call.declared().map(|name| name.iter().zip(first).take_while(|(a, b)| a == b).count()).max();
+            match declaring {
+                Some(index) => self.scripts.get_mut(index),
+                None => self.scripts.iter_mut().max_by_key(|call| likeness(call)),
+            }
+        } else {
+            self.scripts.back_mut()
+        };
+        if let Some(caller) = caller {
+            if self.has_late_script_lines {
+                // Such a key is more likely a declared one of a call that is not among the recent ones.
+                keys.retain(|key| !caller.declared().any(|name| differs_only_in_digits(name, &key.name)));
+            }
+            caller.script_commands += 1;
+            for key in keys {
+                caller.add_key(key);
+            }
+        }
+        self.open.put(&self.last.client, open);
+    }
+
+    /// Whether `key` is not of the latest script, but of one right before it that has not called anything yet.
+    fn is_of_earlier_script(&self, key: &[u8]) -> bool {
+        let mut silent = self.scripts.iter().rev().take_while(|call| call.script_commands == 0);
+        silent.position(|call| call.declared().any(|name| name == key)).is_some_and(|age| age > 0)
+    }
+
+    fn end(&mut self, call: Call) {
+        if call.scripts == 0 {
+            return self.sample(call);
+        }
+        self.scripts.push_back(call);
+        if self.scripts.len() > RECENT_SCRIPTS
+            && let Some(oldest) = self.scripts.pop_front()
+        {
+            self.sample(oldest);
+        }
+    }
+
+    fn sample(&mut self, call: Call) {
+        let sample = if call.keys.len() > 1 { &mut self.multi_key } else { &mut self.single_key };
+        sample.offer(call);
+    }
+}
+
+impl OpenTransactions {
+    fn take(&mut self, client: &[u8]) -> Call {
+        let Some(call) = self.by_client.remove(client) else { return Call::default() };
+        self.bytes -= client.len() + call.bytes();
+        call
+    }
+
+    fn put(&mut self, client: &[u8], call: Call) {
+        if !call.is_transaction && !call.is_watched {
+            return;
+        }
+        // MONITOR does not show that a client has left. So many are nearly all of such clients.
+        if self.bytes > KEPT_BYTES_MAX {
+            *self = Self::default();
+        }
+        self.bytes += client.len() + call.bytes();
+        self.by_client.insert(client.to_vec(), call);
+    }
+}
+
+impl Default for Sample {
+    fn default() -> Self {
+        Self { calls: Vec::new(), bytes: 0, seen: 0, chance: 1.0, random: fastrand::Rng::with_seed(1) }
+    }
+}
+
+impl Sample {
+    fn offer(&mut self, call: Call) {
+        self.seen += 1;
+        if self.random.f64() >= self.chance {
+            return;
+        }
+        self.bytes += call.bytes();
+        self.calls.push(call);
+        if self.bytes > KEPT_BYTES_MAX {
+            self.chance /= 2.0;
+            self.calls.retain(|_| self.random.bool());
+            self.bytes = self.calls.iter().map(Call::bytes).sum();
+        }
+    }
+}
+
+fn differs_only_in_digits(one: &[u8], other: &[u8]) -> bool {
+    let is_no_digit = |byte: &&u8| !byte.is_ascii_digit();
+    one != other && one.iter().filter(is_no_digit).eq(other.iter().filter(is_no_digit))
+}
+
+/// Over ten thousand usual calls even after a halving, so that a share is right within a point.
+const KEPT_BYTES_MAX: usize = 6 << 20;
+
+const RECENT_SCRIPTS: usize = 64;
+
+/// No client gets a reply and sends its next request as quickly.
+const PIPELINE_GAP: Duration = Duration::from_micros(15);
+
+/// A longer gap is taken for the seam between two logs.
+const SILENCE_MAX: Duration = Duration::from_secs(60);

@@ -1,0 +1,112 @@
+//! The transactions that are committed at a cut, but not applied at all participants.
+//!
+//! The rule is the resolver's: committed if any participant has committed, or all are prepared. The pause does what fences would do.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
+use weft_redis::command::{self, Handling};
+use weft_redis::resp::{Request, Value};
+use weft_shards::route::is_internal;
+use weft_shards::topology::Mode;
+use weft_scripts::sandbox::Sandbox;
+use weft_txn::protocol::record::Prepared;
+use weft_txn::{Participant, TxnId, internal_keys};
+
+use super::cut::Dropped;
+use super::file::Record;
+use crate::copier::{Code, Servers};
+
+/// The keys and the commands that are left of such transactions at the paused `source`. `gated` has the slots of a cluster with locks.
+pub(super) async fn read(source: &mut Servers, gated: &BTreeSet<Participant>, code: &Code, now_ms: u64) -> Result<Vec<Record>> {
+    let first = Vec::from_iter(source.databases.iter().flat_map(|db| source.participants(*db)).map(|(_, at)| at));
+    let doors = ask(source, first.iter().map(|at| (at, Request::new(&[&b"GET"[..], &internal_keys::door(at)])))).await?;
+    let lease_end = |door: &Value| str::from_utf8(door.text()?).ok()?.rsplit(' ').next()?.parse::<u64>().ok();
+    ensure!(doors.iter().filter_map(lease_end).all(|end| end < now_ms), Dropped("a flush is under way"));
+
+    let prepared = prepared(source, if source.map.mode() == Mode::Static { first } else { gated.iter().cloned().collect() }).await?;
+    let mut others = Vec::new();
+    for (tid, parts) in &prepared {
+        let named = BTreeSet::from_iter(parts.values().flat_map(|part| &part.participants));
+        others.extend(named.into_iter().filter(|at| !parts.contains_key(at)).map(|at| (*tid, at)));
+    }
+    let state = |tid, at| Request::new(&[&b"GETRANGE"[..], &internal_keys::record(at, tid), b"0", b"1"]);
+    let mut has_committed: HashMap<TxnId, bool> = HashMap::new();
+    for ((tid, _), state) in others.iter().zip(ask(source, others.iter().map(|(tid, at)| (*at, state(*tid, at)))).await?) {
+        *has_committed.entry(*tid).or_default() |= state.text().is_some_and(|state| state == "2c");
+    }
+
+    let mut records = Vec::new();
+    for (at, part) in prepared.into_iter().filter(|(tid, _)| has_committed.get(tid) != Some(&false)).flat_map(|(_, parts)| parts) {
+        records.extend(part.keys.into_iter().map(|key| Record::Locked(database(&at), key)));
+        for words in part.commands {
+            records.extend(portable(words, source, code)?.map(|words| Record::Command(database(&at), words)));
+        }
+    }
+    Ok(records)
+}
+
+/// The prepared records at `participants`.
+async fn prepared(source: &mut Servers, participants: Vec<Participant>) -> Result<HashMap<TxnId, BTreeMap<Participant, Prepared>>> {
+    let gates = ask(source, participants.iter().map(|at| (at, Request::new(&[&b"SMEMBERS"[..], &internal_keys::gate(at)])))).await?;
+    let mut holders: Vec<(TxnId, &Participant)> = Vec::new();
+    for (at, gate) in participants.iter().zip(&gates) {
+        holders
+            .extend(gate.items().unwrap_or_default().iter().filter_map(|tid| Some((str::from_utf8(tid.text()?).ok()?.parse().ok()?, at))));
+    }
+    let texts = ask(source, holders.iter().map(|(tid, at)| (*at, Request::new(&[&b"GET"[..], &internal_keys::record(at, *tid)])))).await?;
+    let mut prepared: HashMap<TxnId, BTreeMap<Participant, Prepared>> = HashMap::new();
+    for ((tid, at), text) in holders.into_iter().zip(&texts) {
+        if let Some(text) = text.text().filter(|text| !text.starts_with(b"2c") && !text.starts_with(b"2a")) {
+            let part = Prepared::read(text).context(Dropped("a transaction has a record of another version"))?;
+            prepared.entry(tid).or_default().insert(at.clone(), part);
+        }
+    }
+    Ok(prepared)
+}
+
+/// The staged command `words` as a client of any shards can send it. `None` if it writes no client's key.
+fn portable(words: Vec<Bytes>, source: &Servers, code: &Code) -> Result<Option<Vec<Bytes>>> {
+    let request = Request::new(&words);
+    // The command of a module.
+    let Ok(spec) = command::lookup(&request) else { return Ok(Some(words)) };
+    match spec.name {
+        // It reads the notes of a script.
+        "lpop" if is_internal(&words[1]) => Ok(None),
+        _ if spec.handling != Handling::Script => Ok(spec.is_write().then_some(words)),
+        "fcall" => Ok(Some(words)),
+        // weft 0.2 reads the notes by a script of its own.
+        "eval" | "evalsha" if words.len() > 2 && words.get(3).is_none_or(|key| !is_internal(key)) => {
+            let sandbox =
+                if source.map.is_one_server() { Sandbox::alone() } else { Sandbox::new(source.map.affinity(), source.map.mode()) };
+            let call = sandbox.release(&request, code.loaded.values().chain(code.run.values()).chain(&code.functions));
+            let call = call.context(Dropped("a transaction has staged a script that only its shard can run"))?;
+            Ok(Some((0..call.argc()).map(|index| call.arg_bytes(index)).collect()))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// The reply to each of `questions` at its participant.
+async fn ask<'a>(source: &mut Servers, questions: impl Iterator<Item = (&'a Participant, Request)>) -> Result<Vec<Value>> {
+    let (mut answers, mut databases) = (Vec::new(), BTreeMap::<u32, (Vec<usize>, Vec<_>)>::new());
+    for (at, request) in questions {
+        let server = match at {
+            Participant::Slot(..) => source.owner(request.arg(1))?,
+            Participant::Shard { name, .. } => {
+                source.position(source.map.shard_named(name)).ok().context(Dropped("a transaction names a shard that this file lacks"))?
+            }
+        };
+        databases.entry(database(at)).or_default().extend([(answers.len(), (server, vec![request]))]);
+        answers.push(Value::Null);
+    }
+    for (db, (positions, errands)) in databases {
+        positions.into_iter().zip(source.ask(db, errands).await?.into_iter().flatten()).for_each(|(at, reply)| answers[at] = reply);
+    }
+    Ok(answers)
+}
+
+fn database((Participant::Slot(_, db) | Participant::Shard { db, .. }): &Participant) -> u32 {
+    *db
+}

@@ -1,0 +1,165 @@
+//! The proxies before the shards, as CLIENT LIST shows them: waiting until they obey an epoch, and cutting off those that do not.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use redis::aio::MultiplexedConnection;
+use tokio::time::{Instant, sleep};
+use weft_shards::topology::Register;
+use weft_shards::topology::layout::Layout;
+
+use super::Fleet;
+use crate::copier::Servers;
+use crate::job::{Lasting, say};
+
+/// Proxies, by the names of their connections.
+pub(crate) type Proxies = HashSet<String>;
+
+/// A line of CLIENT LIST.
+pub(crate) struct Connection {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) address: String,
+    /// The proxy that has it: see [`Register::name`].
+    pub(crate) process: Option<String>,
+    /// The epoch that it reports, unless it has not reached the standby of a migration.
+    obeyed: u64,
+    pub(crate) db: u32,
+}
+
+impl Connection {
+    /// Fails if it is of a proxy that cannot follow a migration.
+    pub(crate) fn ensure_recent(&self) -> Result<()> {
+        let refusal = || Lasting(format!("the weft at {} is of a version that cannot follow a migration; upgrade it first", self.address));
+        ensure!(self.process.as_ref().is_none_or(|process| process.starts_with(Register::NAME_PREFIX)), refusal());
+        Ok(())
+    }
+}
+
+pub(crate) async fn connections(server: &mut MultiplexedConnection) -> Result<Vec<Connection>> {
+    let list: Vec<u8> = redis::cmd("CLIENT").arg("LIST").query_async(server).await?;
+    Ok(parse(&String::from_utf8_lossy(&list)))
+}
+
+/// The connections to each of `servers`.
+pub(crate) async fn at(servers: &mut Servers) -> Result<Vec<Vec<Connection>>> {
+    servers.each(async |_, server| Ok(parse(&server.text(&["CLIENT", "LIST"]).await?))).await
+}
+
+fn parse(list: &str) -> Vec<Connection> {
+    let connection = |line: &str| {
+        let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name)).unwrap_or_default();
+        let words: Vec<&str> = field("name=").split('-').collect();
+        let is_proxy = words[0] == "weft" && words.get(1).is_none_or(|process| process.len() == 16);
+        Connection {
+            id: field("id=").to_owned(),
+            address: field("addr=").to_owned(),
+            process: is_proxy.then(|| words[..words.len().min(3)].join("-")),
+            name: field("name=").to_owned(),
+            db: field("db=").parse().unwrap_or(0),
+            obeyed: words.get(3).filter(|_| words.len() == 4).and_then(|epoch| epoch.parse().ok()).unwrap_or(0),
+        }
+    };
+    list.lines().map(connection).collect()
+}
+
+/// The connections of other proxies to `shard`.
+///
+/// # Errors
+/// If one of these would look for keys in the wrong place afterwards.
+async fn others(fleet: &Fleet, shard: &str) -> Result<Vec<(String, Connection)>> {
+    let (own, mut others) = (fleet.register.name(), Vec::new());
+    for connection in connections(&mut fleet.control(shard).await?).await? {
+        let Some(process) = connection.process.clone().filter(|process| process != own) else { continue };
+        let unfit = |why| Lasting(format!("the weft at {} {why}", connection.address));
+        ensure!(process.split('-').count() == 3, unfit("is of a version that knows no layout; upgrade it first"));
+        let has_same_file = process.rsplit('-').next() == own.rsplit('-').next();
+        ensure!(
+            has_same_file || fleet.layout().rules_epoch.is_some(),
+            unfit("has other `affinity` rules than this file; use its rules there, and change them with --affinity")
+        );
+        others.push((process, connection));
+    }
+    Ok(others)
+}
+
+/// The proxies that have a connection to any shard.
+pub(crate) async fn all(fleet: &Fleet) -> Result<Proxies> {
+    let mut all = Proxies::new();
+    for shard in fleet.shards() {
+        all.extend(others(fleet, &shard).await?.into_iter().map(|(process, _)| process));
+    }
+    Ok(all)
+}
+
+/// Fails if a proxy is of a version that cannot follow a migration.
+pub(crate) async fn ensure_recent(fleet: &Fleet) -> Result<()> {
+    for shard in fleet.shards() {
+        others(fleet, &shard).await?.iter().try_for_each(|(_, connection)| connection.ensure_recent())?;
+    }
+    Ok(())
+}
+
+/// Fails if `next` brings the first change of the affinity rules, and a proxy is of a version that would stop serving then.
+pub(crate) async fn ensure_follow_rules(fleet: &Fleet, next: &Layout) -> Result<()> {
+    if next.rules_epoch != Some(next.epoch) {
+        return Ok(());
+    }
+    for shard in fleet.shards() {
+        for (process, Connection { address, .. }) in others(fleet, &shard).await? {
+            let refusal = format!("the weft at {address} is of a version that cannot follow a change of `affinity`; upgrade it first");
+            ensure!(process.starts_with(Register::RULES_PREFIX), Lasting(refusal));
+        }
+    }
+    Ok(())
+}
+
+/// The proxies that follow `layout` in time. Clients do not wait for the others.
+pub(crate) async fn attentive(fleet: &Fleet, layout: &Layout) -> Result<Proxies> {
+    let attentive = obeying(fleet, layout, &all(fleet).await?, ATTENTION).await?;
+    for (_, Connection { name, address, .. }) in others(fleet, layout.decider()).await? {
+        ensure!(
+            !name.ends_with(Register::UNREADY),
+            Lasting(format!("the weft at {address} does not reach the servers that are to take over"))
+        );
+    }
+    Ok(attentive)
+}
+
+/// Waits until `expected` obey `layout`, for `patience` at most. Returns all proxies that do.
+pub(super) async fn obeying(fleet: &Fleet, layout: &Layout, expected: &Proxies, patience: Duration) -> Result<Proxies> {
+    let (start, mut obeying) = (Instant::now(), Proxies::new());
+    loop {
+        let reports = others(fleet, layout.decider()).await?.into_iter();
+        obeying.extend(reports.filter(|(_, connection)| connection.obeyed == layout.epoch).map(|(process, _)| process));
+        if expected.is_subset(&obeying) || start.elapsed() >= patience {
+            return Ok(obeying);
+        }
+        sleep(start.elapsed() / 10).await;
+    }
+}
+
+/// Ends the connections to `shard` of all proxies but the `drained` ones. The shard's layout must be fenced already.
+pub(super) async fn cut_off(fleet: &Fleet, shard: &str, drained: &Proxies) -> Result<()> {
+    let (mut server, mut hosts) = (fleet.control(shard).await?, HashSet::new());
+    let host = |connection: &Connection| connection.address.rsplit_once(':').unwrap_or_default().0.to_owned();
+    let mut kills = redis::pipe();
+    for (_, connection) in others(fleet, shard).await?.into_iter().filter(|(process, _)| !drained.contains(process)) {
+        kills.cmd("CLIENT").arg(&["KILL", "ID", &connection.id]);
+        if hosts.insert(host(&connection)) {
+            say(&format!("the weft at {} does not answer; it is cut off from `{shard}` until it has the new layout", connection.address));
+        }
+    }
+    if hosts.is_empty() {
+        return Ok(());
+    }
+    // A server that runs a long script refuses to name a connection.
+    for unnamed in connections(&mut server).await?.iter().filter(|one| one.name.is_empty() && hosts.contains(&host(one))) {
+        kills.cmd("CLIENT").arg(&["KILL", "ID", &unnamed.id, "TYPE", "normal"]);
+    }
+    Ok(kills.exec_async(&mut server).await?)
+}
+
+/// Within this time each running proxy has read the layout. It does so every second, and every five while no client uses it.
+pub(crate) const ATTENTION: Duration = Duration::from_secs(6);

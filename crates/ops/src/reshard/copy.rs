@@ -1,0 +1,254 @@
+//! The copies of a step at its targets. Each write checks that the layout still names the attempt, and keeps the [inventory] right.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use bytes::Bytes;
+use futures::future::try_join_all;
+use weft_redis::resp::Value;
+use weft_shards::route::is_internal;
+use weft_shards::topology::layout::{Layout, Step, key_text};
+use weft_shards::topology::{ShardId, SlotMap};
+
+use super::inventory;
+use crate::copier::{BATCH, Code, Copier, Entry, Method, Reading, Scan, Server, Servers, Sink, Wanted, is_refusal_of_dump};
+use crate::fleet::Fleet;
+use crate::fleet::switch::Copies;
+use crate::job::{Lasting, Progress, say};
+
+/// One attempt at the keys of a step.
+pub(super) struct StepCopy {
+    /// All servers of the step, with the map from before the switch.
+    servers: Servers,
+    step: Step,
+    /// Where keys are after the switch.
+    after: SlotMap,
+    switches: u64,
+    mover: Bytes,
+    rate: Option<u64>,
+}
+
+/// The same while it hears of changes at the sources.
+pub(super) struct Following<'a> {
+    copier: Copier,
+    copy: &'a mut StepCopy,
+    /// How many keys the first pass has copied.
+    copied: u64,
+}
+
+impl StepCopy {
+    pub(super) async fn new(fleet: &Fleet, layout: &Layout, step: &Step) -> Result<Self> {
+        let [before, after] = [layout, &layout.switched(0)].map(|layout| layout.map(&fleet.register.file.affinity));
+        let involved = layout.members.iter().filter(|member| step.involves(&member.name));
+        let all = try_join_all(involved.map(|member| fleet.lease(&member.name))).await?;
+        Ok(Self {
+            servers: Servers::new(before, all, Box::new(|_, _, _| false)),
+            step: step.clone(),
+            after,
+            switches: layout.switches,
+            mover: layout.mover().to_string().into(),
+            rate: layout.reshard.as_ref().and_then(|reshard| reshard.rate),
+        })
+    }
+
+    /// Of each key that was copied, deletes the one that `layout` does not use: the copy before the switch, and the original after it.
+    pub(super) async fn purge(&mut self, layout: &Layout) -> Result<()> {
+        let map = self.map_of(layout);
+        for target in self.targets() {
+            let delete = async |this: &mut Self, db, entries: &[Bytes]| {
+                let mut unused: BTreeMap<(ShardId, &str), Vec<Bytes>> = BTreeMap::new();
+                for (name, key) in entries.iter().filter_map(|entry| inventory::parse(entry)) {
+                    let source =
+                        map.shard_named(name).filter(|source| *source != target && this.step.sources.iter().any(|other| other == name));
+                    let Some((source, owner)) = source.zip(owner(&this.step, &map, key)) else { continue };
+                    unused.entry((if owner == target { source } else { target }, name)).or_default().push(Bytes::copy_from_slice(key));
+                }
+                for ((shard, source), keys) in unused {
+                    this.change(DELETE, shard, db, source, keys).await?;
+                }
+                Ok(())
+            };
+            self.scan(target, &["SSCAN", inventory::KEY], |_, _| true, delete).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes all keys of the step at `shards` that belong elsewhere in `layout`, whoever has put them there.
+    pub(super) async fn sweep(&mut self, layout: &Layout, shards: &[String]) -> Result<()> {
+        let map = self.map_of(layout);
+        for shard in shards.iter().filter_map(|name| map.shard_named(name)).collect::<BTreeSet<_>>() {
+            let is_astray = |this: &Self, key: &[u8]| owner(&this.step, &map, key).is_some_and(|owner| owner != shard);
+            let delete = async |this: &mut Self, db, keys: &[Bytes]| this.change(DELETE, shard, db, "", keys.to_vec()).await.map(drop);
+            self.scan(shard, &["SCAN"], is_astray, delete).await?;
+        }
+        Ok(())
+    }
+
+    /// Prints how many strays the switch brings to light. The targets must have no copies.
+    pub(super) async fn report_strays(&mut self) -> Result<()> {
+        for target in self.targets() {
+            let appears = |this: &Self, key: &[u8]| {
+                !is_internal(key)
+                    && owner(&this.step, &this.after, key) == Some(target)
+                    && owner(&this.step, &this.servers.map, key) != Some(target)
+            };
+            let count = self.scan(target, &["SCAN"], appears, async |_: &mut Self, _, _: &[Bytes]| Ok(())).await?;
+            if count > 0 {
+                let name = &self.server(target)?.name;
+                say(&format!("warning: `{name}` has {count} stray keys of these slots; they stay, and clients find them after the switch"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies every key once.
+    pub(super) async fn copy_all(&mut self, fleet: &Fleet) -> Result<Following<'_>> {
+        let (step, after) = (self.step.clone(), self.after.clone());
+        let moves: Wanted =
+            Box::new(move |before, shard, key| owner(&step, before, key) == Some(shard) && owner(&step, &after, key) != Some(shard));
+        let sources = try_join_all(self.step.sources.iter().map(|name| fleet.lease(name))).await?;
+        let mut copier =
+            Copier::new(Servers::new(self.servers.map.clone(), sources, moves), &Method::new(&fleet.config.upstream, Reading::Scan))
+                .await?;
+        let progress = Progress::new("keys copied or passed over", copier.source.sum(Server::size), self.rate);
+        let copied = copier.copy_all(self, &progress).await?;
+        for target in self.targets() {
+            copier.save(self.server(target)?).await?;
+        }
+        Ok(Following { copier, copy: self, copied })
+    }
+
+    /// See [`Servers::replicate`].
+    pub(super) async fn replicate(&mut self) -> Result<()> {
+        self.servers.replicate().await
+    }
+
+    /// Gives `treat` all names that `command` lists in the databases of `shard` and that are `wanted`, at the allowed rate.
+    /// Returns their number.
+    async fn scan(
+        &mut self,
+        shard: ShardId,
+        command: &[&str],
+        wanted: impl Fn(&Self, &[u8]) -> bool,
+        treat: impl AsyncFn(&mut Self, u32, &[Bytes]) -> Result<()>,
+    ) -> Result<usize> {
+        let (rate, server) = (self.rate, self.server(shard)?);
+        let (mut scan, mut count) = (Scan::new(command, &[], server).await?, 0);
+        let progress = Progress::new(&format!("keys of `{}` tidied", server.name), server.size(), rate);
+        while let Some((db, listed)) = scan.next(self.server(shard)?, &progress).await? {
+            let keys: Vec<Bytes> = listed.iter().filter(|key| wanted(self, key)).cloned().collect();
+            for keys in keys.chunks(BATCH) {
+                treat(self, db, keys).await?;
+            }
+            count += keys.len();
+            progress.advance(listed.len(), keys.len()).await;
+        }
+        Ok(count)
+    }
+
+    /// Runs `script` at `shard`, for keys of database `db` that come from `source`.
+    async fn change(&mut self, script: &'static str, shard: ShardId, db: u32, source: &str, words: Vec<Bytes>) -> Result<Value> {
+        let head = vec!["EVAL".into(), script.into(), "0".into(), self.mover.clone(), db.to_string().into(), source.to_owned().into()];
+        self.server(shard)?.select(0).await?;
+        self.server(shard)?.call(&[head, words].concat()).await
+    }
+
+    /// Writes the copies in `words` at `target`, unless it has a stray of such a name.
+    async fn write(&mut self, target: ShardId, db: u32, from: &str, words: Vec<Bytes>) -> Result<()> {
+        if let Some(stray) = self.change(WRITE, target, db, from, words).await?.text() {
+            let (key, to) = (key_text(db, stray), &self.server(target)?.name);
+            bail!(Lasting(format!(
+                "clients use {key} at `{from}`, and `{to}` has a stray key of that name; rename or delete it there, \
+                 or pass --delete-strays to delete all strays of the moving slots"
+            )));
+        }
+        Ok(())
+    }
+
+    fn targets(&self) -> Vec<ShardId> {
+        self.step.targets.iter().filter_map(|name| self.servers.map.shard_named(name)).collect()
+    }
+
+    /// Where `layout` has the keys. It is the layout with which this attempt began, or a later one of the step.
+    fn map_of(&self, layout: &Layout) -> SlotMap {
+        if layout.switches == self.switches { self.servers.map.clone() } else { self.after.clone() }
+    }
+
+    fn server(&mut self, shard: ShardId) -> Result<&mut Server> {
+        self.servers.all.iter_mut().find(|server| server.shard == shard).context("a shard is not part of the step")
+    }
+}
+
+impl Sink for StepCopy {
+    async fn put(&mut self, db: u32, entries: Vec<Entry>) -> Result<()> {
+        let mut ways: BTreeMap<(ShardId, ShardId), Vec<Entry>> = BTreeMap::new();
+        for entry in entries {
+            let [source, target] = [&self.servers.map, &self.after].map(|map| owner(&self.step, map, &entry.key));
+            ways.entry(source.zip(target).context("a key has no target")?).or_default().push(entry);
+        }
+        for ((source, target), mut entries) in ways {
+            let (from, bytes_max) = (self.server(source)?.name.clone(), self.server(target)?.dump_bytes_max());
+            for large in entries.extract_if(.., |entry| entry.dump.len() > bytes_max) {
+                for command in large.commands(true) {
+                    let head = vec![large.key.clone(), "1".into(), command.len().to_string().into()];
+                    self.write(target, db, &from, [head, command].concat()).await?;
+                }
+            }
+            match self.write(target, db, &from, words(&entries, false)).await {
+                Err(error) if is_refusal_of_dump(error.to_string().as_bytes()) => {
+                    self.write(target, db, &from, words(&entries, true)).await?
+                }
+                written => written?,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Copies for Following<'_> {
+    fn copier(&self) -> &Copier {
+        &self.copier
+    }
+
+    async fn catch_up(&mut self, hold: Duration) -> Result<Option<Lasting>> {
+        self.copy.replicate().await?;
+        self.copier.catch_up(self.copy, hold).await
+    }
+
+    async fn finish(&mut self, _: &Layout) -> Result<Option<u64>> {
+        let (is_exact, mut code) = (self.copier.finish(self.copy).await?, Code::default());
+        // A new shard gets the libraries of functions. From then on proxies load them there too.
+        match code.read_functions(self.copier.source.all.first_mut().context("a step has no source")?).await {
+            Err(error) if error.is::<Lasting>() => say(&format!("warning: {error:#}")),
+            read => read?,
+        }
+        let Servers { all, map, .. } = &mut self.copy.servers;
+        for server in all.iter_mut().filter(|server| map.first_slot(server.shard).is_none()) {
+            code.load(&Code::default(), server).await?;
+        }
+        self.copy.replicate().await?;
+        self.copy.servers.look().await?;
+        Ok(is_exact.then_some(self.copied))
+    }
+}
+
+/// The shard of `key` in `map`, if it is a key of `step`. The texts of clients' scripts are where the empty key is.
+fn owner(step: &Step, map: &SlotMap, key: &[u8]) -> Option<ShardId> {
+    let key = if key.starts_with(b"__weft:l:") { b"" } else { key };
+    map.locate(key).filter(|(slot, _)| !is_internal(key) && step.has(*slot)).map(|(_, owner)| owner)
+}
+
+/// `entries` as `write.lua` takes them.
+fn words(entries: &[Entry], has_refused: bool) -> Vec<Bytes> {
+    let mut words = Vec::new();
+    for entry in entries {
+        let commands = if entry.dump.is_empty() { Vec::new() } else { entry.commands(has_refused) };
+        words.extend([entry.key.clone(), commands.len().to_string().into()]);
+        words.extend(commands.into_iter().flat_map(|command| [command.len().to_string().into()].into_iter().chain(command)));
+    }
+    words
+}
+
+const WRITE: &str = concat!(include_str!("attempt.lua"), include_str!("write.lua"));
+const DELETE: &str = concat!(include_str!("attempt.lua"), include_str!("delete.lua"));

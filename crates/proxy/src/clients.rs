@@ -1,0 +1,36 @@
+//! What concerns all clients of the process, on all workers. A [session](crate::session) has only what belongs to one connection.
+//!
+//! Nothing here uses a client's socket or asks a shard.
+//!
+//! | module | what it knows |
+//! |---|---|
+//! | `state`, `tracking_options` | what a client keeps between commands, and the part of it that others may see |
+//! | `registry`, `silence` | which clients are connected, and how long they may be silent |
+//! | `users` | who they may authenticate as |
+//! | `budget` | how much memory they may hold together |
+//! | `pause`, `precedence` | whose commands wait: during CLIENT PAUSE, and behind SUBSCRIBEs |
+//! | `lines` | which blocked client waits for which key |
+//! | `invalidation_queue` | the invalidations for clients of other workers |
+//! | `scripts` | the scripts that they have used, and those that run now |
+//! | `slow_log` | their commands that took long |
+
+pub(crate) mod budget;
+pub(crate) mod filter;
+pub(crate) mod invalidation_queue;
+pub(crate) mod pause;
+pub(crate) mod precedence;
+pub(crate) mod registry;
+pub(crate) mod silence;
+pub(crate) mod slow_log;
+pub(crate) mod state;
+pub(crate) mod tracking_options;
+pub(crate) mod users;
+
+pub use budget::{Budget, CommonRoom};
+pub use invalidation_queue::InvalidationQueue;
+pub use crate::blocking::waiters::{Release, WaitingRoom};
+pub use registry::{ClientRegistry, Registration};
+pub use crate::scripts::Scripts;
+pub use slow_log::SlowLog;
+pub use state::{ClientState, Peer, PeerAddr};
+pub use users::Users;

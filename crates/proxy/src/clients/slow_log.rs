@@ -1,0 +1,266 @@
+//! SLOWLOG: the commands that took long, as the clients sent them and as the clients waited for them.
+//!
+//! A command's time runs from its dispatch until the client's socket has taken the reply. A last argument of weft's own says what took most of
+//! it: `... (11200 us for a lock)`. Redis's clients read it as it is, because Redis adds such an argument where it cuts a long command.
+//!
+//! | command | how its time is known |
+//! |---|---|
+//! | one that runs exclusively: EXEC over shards, scripts, commands over several participants | the clock is read before and after it |
+//! | another one that Redis does not call fast, except SET without options | the same |
+//! | GET, SET and other fast ones | the clock is read for one in 32; a few others are noticed when a shard is silent for a tenth of a second |
+//!
+//! So a fast command pays one branch for the log. If `slowlog-log-slower-than` is below its default, the clock is read for all.
+//! Commands that wait on purpose, such as BLPOP and WAIT, are not logged.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use weft_redis::command::{Flags, is_plain_set};
+use weft_redis::resp::{ReplyWriter, Request};
+use weft_shards::route::Routed;
+
+use crate::clients::state::ClientShared;
+
+/// The slow log of the process.
+#[derive(Debug)]
+pub struct SlowLog {
+    /// In microseconds. Negative if nothing is logged.
+    slower_than: AtomicI64,
+    /// The flags of commands that are too fast to be timed each.
+    quick: AtomicU32,
+    changes: AtomicU32,
+    log: Mutex<Log>,
+}
+
+#[derive(Debug, Default)]
+struct Log {
+    /// The newest first.
+    entries: VecDeque<Entry>,
+    max: usize,
+    next_id: i64,
+}
+
+#[derive(Debug)]
+struct Entry {
+    id: i64,
+    /// Since 1970.
+    time: Duration,
+    took: Duration,
+    args: Vec<Bytes>,
+    address: String,
+    name: Bytes,
+}
+
+impl Default for SlowLog {
+    /// With Redis's defaults.
+    fn default() -> Self {
+        Self {
+            slower_than: AtomicI64::new(SLOWER_THAN),
+            quick: AtomicU32::new(Flags::FAST.bits()),
+            changes: AtomicU32::new(0),
+            log: Mutex::new(Log { max: 128, ..Log::default() }),
+        }
+    }
+}
+
+impl SlowLog {
+    /// How often the parameters were set.
+    pub(crate) fn changes(&self) -> u32 {
+        self.changes.load(Ordering::Acquire)
+    }
+
+    /// Takes over what a shard has answered, unless a client has set the parameters since there were `changes`.
+    pub(crate) fn follow<'a>(&self, changes: u32, parameters: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
+        if self.changes() == changes {
+            self.configure(parameters);
+        }
+    }
+
+    /// Takes over what a client has set.
+    pub(crate) fn set<'a>(&self, parameters: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
+        self.changes.fetch_add(1, Ordering::AcqRel);
+        self.configure(parameters);
+    }
+
+    /// Takes over `slowlog-log-slower-than` and `slowlog-max-len`, if they are among `parameters`.
+    fn configure<'a>(&self, parameters: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
+        for (name, value) in parameters {
+            let Some(value) = std::str::from_utf8(value).ok().and_then(|value| value.parse::<i64>().ok()) else { continue };
+            if name.eq_ignore_ascii_case(b"slowlog-log-slower-than") {
+                let quick = if (0..SLOWER_THAN).contains(&value) { Flags::empty() } else { Flags::FAST };
+                self.slower_than.store(value, Ordering::Relaxed);
+                self.quick.store(quick.bits(), Ordering::Relaxed);
+            } else if name.eq_ignore_ascii_case(b"slowlog-max-len") {
+                let mut log = self.lock();
+                log.max = usize::try_from(value).unwrap_or(0).min(ENTRIES_MAX);
+                let max = log.max;
+                log.entries.truncate(max);
+            }
+        }
+    }
+
+    /// Whether `commands` are so fast by themselves that a sample of their times must do.
+    #[inline]
+    pub(crate) fn is_quick<'a>(&self, commands: impl IntoIterator<Item = &'a Routed>) -> bool {
+        let quick = Flags::from_bits_retain(self.quick.load(Ordering::Relaxed));
+        let is_quick =
+            |command: &Routed| command.spec.flags.intersects(quick) || !quick.is_empty() && is_plain_set(command.spec, &command.request);
+        commands.into_iter().all(is_quick)
+    }
+
+    /// How many entries there are.
+    pub(crate) fn len(&self) -> usize {
+        self.lock().entries.len()
+    }
+
+    /// Removes all entries. Their numbers are not used again.
+    pub(crate) fn reset(&self) {
+        self.lock().entries.clear();
+    }
+
+    /// Writes the reply to SLOWLOG GET with the `count` newest entries.
+    pub(crate) fn write(&self, reply: &mut ReplyWriter<'_>, count: usize) {
+        let log = self.lock();
+        reply.array(count.min(log.entries.len()));
+        for entry in log.entries.iter().take(count) {
+            reply.array(6);
+            reply.integer(entry.id);
+            reply.integer(i64::try_from(entry.time.as_secs()).unwrap_or(i64::MAX));
+            reply.integer(micros(entry.took));
+            reply.array(entry.args.len());
+            entry.args.iter().for_each(|arg| reply.bulk(arg));
+            reply.bulk(entry.address.as_bytes());
+            reply.bulk(&entry.name);
+        }
+    }
+
+    /// Whether a command that took so long is logged.
+    pub(crate) fn is_slow(&self, took: Duration) -> bool {
+        let slower_than = self.slower_than.load(Ordering::Relaxed);
+        slower_than >= 0 && micros(took) >= slower_than
+    }
+
+    fn add(&self, took: Duration, args: Vec<Bytes>, client: &ClientShared) {
+        let (address, name) = (client.peer().addr.to_string(), client.name());
+        let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let mut log = self.lock();
+        let id = log.next_id;
+        log.next_id += 1;
+        log.entries.push_front(Entry { id, time, took, args, address, name });
+        let max = log.max;
+        log.entries.truncate(max);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Log> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What a client has sent, kept until its time is known.
+#[derive(Clone, Debug)]
+pub(crate) enum Words {
+    Command(Request),
+    /// MULTI, the queued commands and EXEC, already cut.
+    Transaction(Vec<Bytes>),
+}
+
+/// A command that was answered. It is logged, if it was slow, when this is dropped: as soon as the client has taken the reply.
+#[derive(Debug)]
+pub(crate) struct Answered {
+    log: Arc<SlowLog>,
+    client: Arc<ClientShared>,
+    words: Words,
+    begun: Instant,
+    answered: Instant,
+    for_locks: Duration,
+}
+
+impl Answered {
+    /// A command of `client` that began at `begun` and is answered now. It has waited `for_locks`.
+    pub(crate) fn new(log: &Arc<SlowLog>, client: &Arc<ClientShared>, words: Words, begun: Instant, for_locks: Duration) -> Self {
+        Self { log: Arc::clone(log), client: Arc::clone(client), words, begun, answered: Instant::now(), for_locks }
+    }
+}
+
+impl Drop for Answered {
+    fn drop(&mut self) {
+        let took = self.begun.elapsed();
+        if !self.log.is_slow(took) {
+            return;
+        }
+        let until_answer = self.answered.saturating_duration_since(self.begun);
+        // Several waits may have been at the same time.
+        let for_locks = self.for_locks.min(until_answer);
+        let waits = [(for_locks, "a lock"), (until_answer - for_locks, "a shard"), (took.saturating_sub(until_answer), "the client")];
+        let longest = waits.into_iter().rev().max_by_key(|(time, _)| *time);
+        let mut args = match &self.words {
+            Words::Command(request) => cut(std::iter::once(request)),
+            Words::Transaction(args) => args.clone(),
+        };
+        args.extend(longest.map(|(time, what)| Bytes::from(format!("... ({} us for {what})", micros(time)))));
+        self.log.add(took, args, &self.client);
+    }
+}
+
+/// The arguments of `requests` one after the other, as Redis cuts them for its log.
+pub(crate) fn cut<'a>(requests: impl Iterator<Item = &'a Request> + Clone) -> Vec<Bytes> {
+    let count: usize = requests.clone().map(Request::argc).sum();
+    let shown = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
+    let args = requests.flat_map(|request| (0..request.argc()).map(move |index| (request, index))).take(shown);
+    let mut cut: Vec<Bytes> = args
+        .map(|(request, index)| match request.arg(index) {
+            _ if is_secret(request, index) => Bytes::from_static(b"(redacted)"),
+            // Copied, so that the log does not keep the client's whole request.
+            arg if arg.len() <= ARG_BYTES_MAX => Bytes::copy_from_slice(arg),
+            arg => [&arg[..ARG_BYTES_MAX], format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX).as_bytes()].concat().into(),
+        })
+        .collect();
+    if count > shown {
+        cut.push(format!("... ({} more arguments)", count - shown).into());
+    }
+    cut
+}
+
+/// Whether the argument at `index` is a name or a password of AUTH, or of HELLO's option of that name.
+pub(crate) fn is_secret(request: &Request, index: usize) -> bool {
+    let is = |index: usize, word: &[u8]| request.arg(index).eq_ignore_ascii_case(word);
+    let behind = |distance: usize| index.checked_sub(distance).is_some_and(|at| at >= 2 && is(at, b"auth"));
+    index > 0 && (is(0, b"auth") || (is(0, b"hello") && (behind(1) || behind(2))))
+}
+
+fn micros(time: Duration) -> i64 {
+    i64::try_from(time.as_micros()).unwrap_or(i64::MAX)
+}
+
+/// Redis's default of `slowlog-log-slower-than`, in microseconds.
+const SLOWER_THAN: i64 = 10_000;
+
+/// An entry has about 4 KiB at most. A shard may be configured to keep more than this process has memory for.
+const ENTRIES_MAX: usize = 16 * 1024;
+
+/// Redis's SLOWLOG_ENTRY_MAX_ARGC.
+const ARGS_MAX: usize = 32;
+
+/// Redis's SLOWLOG_ENTRY_MAX_STRING.
+const ARG_BYTES_MAX: usize = 128;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_are_cut_as_redis_cuts_them() {
+        let words = |count: usize| Request::new(&(0..count).map(|number| number.to_string()).collect::<Vec<_>>());
+        let all = cut([&words(32)].into_iter());
+        assert_eq!((all.len(), &all[31][..]), (32, &b"31"[..]));
+        let many = cut([&words(33)].into_iter());
+        assert_eq!((many.len(), &many[30][..], &many[31][..]), (32, &b"30"[..], &b"... (2 more arguments)"[..]));
+        let long = cut([&Request::new(&["x".repeat(128), "y".repeat(130)])].into_iter());
+        assert_eq!((long[0].len(), &long[1][128..]), (128, &b"... (2 more bytes)"[..]));
+        let both = cut([&words(2), &Request::new(&["AUTH", "secret"])].into_iter());
+        assert_eq!(both, ["0", "1", "AUTH", "(redacted)"]);
+    }
+}

@@ -1,0 +1,274 @@
+//! The users that clients authenticate as, for all workers: their rules, the user of each client, and what was denied.
+//!
+//! A client holds its [`Account`]. When users change, every session is told to look at its own again before it takes another request. So the
+//! change counts from the reply to ACL SETUSER on, and a client without rules pays nothing for it.
+//!
+//! The password in `proxy.yaml`, or else that of CONFIG SET requirepass, is the default user's if there is one. Then rules cannot change it,
+//! so that there is one place for it.
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Instant;
+use std::{fs, io};
+
+use bytes::Bytes;
+use weft_redis::acl::{self, DEFAULT, Log, User};
+use weft_shards::config::{Config, Credentials};
+use weft_redis::resp::error_reply::acl as texts;
+
+use crate::clients::filter::Criterion;
+use crate::clients::registry::ClientRegistry;
+
+/// The users of the process.
+#[derive(Debug)]
+pub struct Users {
+    accounts: RwLock<BTreeMap<Bytes, Arc<Account>>>,
+    /// The default user's password, if `proxy.yaml` sets it.
+    password: Credentials,
+    /// Other machines reach weft, so the default user always needs a password.
+    is_exposed: bool,
+    file: Option<PathBuf>,
+    log: Mutex<Log>,
+    registry: Arc<ClientRegistry>,
+}
+
+/// A user, and what follows from its rules.
+#[derive(Debug)]
+pub(crate) struct Account {
+    user: User,
+    may_do_all: bool,
+    for_scripts: OnceLock<Bytes>,
+}
+
+impl Account {
+    fn new(user: User) -> Arc<Self> {
+        Arc::new(Self { may_do_all: user.may_do_all(), user, for_scripts: OnceLock::new() })
+    }
+
+    /// Whether no request has to be checked.
+    pub(crate) fn may_do_all(&self) -> bool {
+        self.may_do_all
+    }
+
+    /// The rights in the form in which a script checks them.
+    pub(crate) fn for_scripts(&self) -> &Bytes {
+        self.for_scripts.get_or_init(|| self.user.for_scripts().into())
+    }
+}
+
+impl Deref for Account {
+    type Target = User;
+
+    fn deref(&self) -> &User {
+        &self.user
+    }
+}
+
+impl Users {
+    /// The default user. [`load`](Self::load) brings those of the file that `config` names. `registry` has the clients to tell of changes.
+    pub fn new(config: &Config, registry: Arc<ClientRegistry>) -> Self {
+        let users = Self {
+            accounts: RwLock::default(),
+            password: config.listen.credentials.clone(),
+            is_exposed: !config.listen.is_local(),
+            file: config.listen.acl_file.clone(),
+            log: Mutex::new(Log::new(config.limits.acl_log_entries_max)),
+            registry,
+        };
+        users.replace(BTreeMap::new());
+        users
+    }
+
+    /// Whether new clients are the default user without authentication.
+    pub fn admits_anyone(&self) -> bool {
+        let user = self.default_user();
+        user.is_on() && self.password.is_none() && user.is_open() && !self.is_exposed
+    }
+
+    /// The password that `proxy.yaml` or CONFIG SET has given to the default user. Empty if there is none.
+    pub(crate) fn password(&self) -> String {
+        self.password.login().map(|login| login.password.expose().to_string()).unwrap_or_default()
+    }
+
+    /// Makes `password` the only one of the default user, or lets clients be that user without one if it is empty. Those that are connected
+    /// stay.
+    pub(crate) fn require_password(&self, password: &str) {
+        let credentials = if password.is_empty() { Credentials::default() } else { Credentials::password(password) };
+        self.password.replace(&credentials);
+        let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
+        let mut user = accounts.get(DEFAULT).map_or_else(User::default_user, |account| account.user.clone());
+        // This rule also removes the passwords that the user has by ACL SETUSER. It cannot fail.
+        let _ = user.apply(b"nopass");
+        accounts.insert(user.name().clone(), Account::new(user));
+        drop(accounts);
+        self.registry.note_user_change();
+    }
+
+    /// Whether AUTH with only a password makes no sense.
+    pub(crate) fn needs_no_password(&self) -> bool {
+        self.password.is_none() && self.default_user().is_open()
+    }
+
+    /// Whether ACL LIST shows the passwords of `user`. It does not show the one in `proxy.yaml`.
+    pub(crate) fn shows_passwords(&self, user: &User) -> bool {
+        user.name() != DEFAULT || self.password.is_none()
+    }
+
+    /// The user `name`.
+    pub(crate) fn find(&self, name: &[u8]) -> Option<Arc<Account>> {
+        self.read().get(name).cloned()
+    }
+
+    /// The default user, which always exists.
+    pub(crate) fn default_user(&self) -> Arc<Account> {
+        self.find(DEFAULT).unwrap_or_else(|| Account::new(User::default_user()))
+    }
+
+    /// All users, in the order of their names.
+    pub(crate) fn all(&self) -> Vec<Arc<Account>> {
+        self.read().values().cloned().collect()
+    }
+
+    /// The user `name`, if it may log in with `password`.
+    pub(crate) fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {
+        let account = self.find(name).filter(|account| account.is_on())?;
+        let is_right = match self.password.login().filter(|_| name == DEFAULT) {
+            Some(login) => login.password.matches(password),
+            // A reload changes the users and `password` one after the other.
+            None if self.exposes(&account) => false,
+            None => account.is_open() || account.has_password(password),
+        };
+        is_right.then_some(account)
+    }
+
+    /// Whether other machines could be the default user, by the rules of `user`, if there were no `password`.
+    fn exposes(&self, user: &User) -> bool {
+        self.is_exposed && user.name() == DEFAULT && user.is_on() && user.is_open()
+    }
+
+    /// Whether the user `account` has a password.
+    pub(crate) fn has_password(&self, account: &Account) -> bool {
+        !account.is_open() || account.name() == DEFAULT && !self.password.is_none()
+    }
+
+    /// Changes the user `name` by `rules`, or creates it. If a rule is wrong, nothing changes.
+    ///
+    /// # Errors
+    /// The error to answer with.
+    pub(crate) fn set(&self, name: &[u8], rules: &[&[u8]]) -> Result<(), String> {
+        if acl::has_spaces(name) {
+            return Err(texts::USER_NAME.to_owned());
+        }
+        if name == DEFAULT && !self.password.is_none() && User::concerns_passwords(rules.iter().copied()) {
+            return Err(texts::PASSWORD_IN_FILE.to_owned());
+        }
+        let rules = acl::merged(rules.iter().copied()).map_err(texts::unmatched)?;
+        let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
+        let mut user = match accounts.get(name) {
+            Some(account) => account.user.clone(),
+            None if accounts.len() >= acl::USERS_MAX => return Err(texts::USERS_MAX.to_owned()),
+            None => User::new(Bytes::copy_from_slice(name)),
+        };
+        for rule in &rules {
+            user.apply(rule).map_err(|problem| texts::rule(rule, problem))?;
+        }
+        if self.password.is_none() && self.exposes(&user) {
+            return Err(texts::EXPOSED.to_owned());
+        }
+        let others = accounts.values().filter(|account| account.name() != name).map(|account| account.size());
+        if others.sum::<usize>() + user.size() > ALL_BYTES_MAX {
+            return Err(texts::USERS_MAX.to_owned());
+        }
+        accounts.insert(user.name().clone(), Account::new(user));
+        drop(accounts);
+        self.registry.note_user_change();
+        Ok(())
+    }
+
+    /// Deletes the user `name`, and disconnects its clients except `own`. Returns whether there was one, and whether `own` is its client.
+    pub(crate) fn delete(&self, name: &[u8], own: u64) -> (bool, bool) {
+        let before = self.accounts.write().unwrap_or_else(PoisonError::into_inner).remove(name);
+        let Some(account) = before else { return (false, false) };
+        let is_own = self.registry.kill(&[Criterion::User(account.name().clone())], own, Instant::now()).1;
+        // A client may have authenticated meanwhile.
+        self.registry.note_user_change();
+        (true, is_own)
+    }
+
+    /// Whether there is a file of users.
+    pub(crate) fn has_file(&self) -> bool {
+        self.file.is_some()
+    }
+
+    /// Reads the file again, if there is one, and returns whether a user has changed. `has_password` says whether `proxy.yaml` has a
+    /// password. Blocks while it reads.
+    ///
+    /// # Errors
+    /// All that is wrong with the file. Then nothing has changed.
+    pub fn load(&self, has_password: bool) -> Result<bool, String> {
+        let Some(file) = &self.file else { return Ok(false) };
+        let name = file.display().to_string();
+        let text = fs::read(file).map_err(|error| format!("Error loading ACLs, opening file '{name}': {error}"))?;
+        let users = acl::parse(&text, &name)?;
+        if has_password && users.get(DEFAULT).is_some_and(|user| user.is_open() || user.hashes().next().is_some()) {
+            return Err(format!("{name}: the default user has a password or nopass here, and `password` in weft's configuration file."));
+        }
+        if !has_password && self.exposes(users.get(DEFAULT).unwrap_or(&User::default_user())) {
+            return Err(format!("{name}: weft is open to other machines, so the default user must be off or have a password."));
+        }
+        Ok(self.replace(users))
+    }
+
+    /// Writes all users to the file. Whatever happens, the file is as before or complete. Blocks while it writes.
+    ///
+    /// # Errors
+    /// The file is as before.
+    pub(crate) fn save(&self) -> io::Result<()> {
+        let Some(file) = &self.file else { return Ok(()) };
+        let text = acl::write(self.all().iter().map(|account| account.line(self.shows_passwords(account))));
+        // The new file is only for weft's own eyes, unless the old one was for others too.
+        let mut new =
+            tempfile::NamedTempFile::new_in(file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(".".as_ref()))?;
+        io::Write::write_all(&mut new, &text)?;
+        if let Ok(old) = fs::metadata(file) {
+            new.as_file().set_permissions(old.permissions())?;
+        }
+        new.as_file().sync_all()?;
+        new.persist(file)?;
+        Ok(())
+    }
+
+    /// Changes how many denials the log keeps.
+    pub fn set_log_max(&self, entries: usize) {
+        self.log().set_max(entries);
+    }
+
+    /// The log of denials.
+    pub(crate) fn log(&self) -> MutexGuard<'_, Log> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Has `users` from now on, and the default user. Returns whether that changes anything. The sessions of users that are gone end.
+    fn replace(&self, users: BTreeMap<Bytes, User>) -> bool {
+        let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
+        let default = (Bytes::from_static(DEFAULT), User::default_user());
+        let users: BTreeMap<Bytes, User> = std::iter::once(default).chain(users).collect();
+        if accounts.values().map(|account| &account.user).eq(users.values()) {
+            return false;
+        }
+        *accounts = users.into_iter().map(|(name, user)| (name, Account::new(user))).collect();
+        drop(accounts);
+        self.registry.note_user_change();
+        true
+    }
+
+    /// The accounts, for a short look.
+    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Bytes, Arc<Account>>> {
+        self.accounts.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// How many bytes the rules of all users may take.
+const ALL_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -1,0 +1,141 @@
+//! Commands for all shards at once: scripts and functions, FLUSHALL, SAVE, CONFIG, and everything about the whole keyspace.
+//!
+//! **Guarantee:** each shard runs the command, or the reply is an error. The response policy in the command table says how the replies
+//! become one ([`route::merge`]), or [`persistence`] does. Commands about keys never show one of weft's own keys: see [`keyspace`].
+//!
+//! A command about keys sees every transaction that any weft acknowledged before ([`Keyspace::settle`](weft_txn::Keyspace::settle)). FLUSHALL
+//! and FLUSHDB run between transactions ([`Keyspace::flush`](weft_txn::Keyspace::flush)).
+//!
+//! **No guarantee:** the shards do not act at the same instant, and the command takes no locks. A client that meanwhile reads from two
+//! shards may see FLUSHALL done on one and not yet on the other. KEYS and DBSIZE may count one shard's part of a transaction that commits
+//! meanwhile, without the other's. Making these commands atomic would stop every client of every shard for as long as the slowest shard
+//! takes.
+//!
+//! | what goes wrong | what the client is told |
+//! |---|---|
+//! | a shard answers an error | that error; others may have run the command |
+//! | a shard cannot be reached | `UNAVAILABLE … other shards may have carried the command out`; SCRIPT LOAD and EXISTS leave it out |
+//! | an earlier transaction does not finish | `LOCKWAIT` |
+//!
+//! All of these commands can be repeated. Between MULTI and EXEC, those that change data or wait are refused. The others are answered when
+//! the queued commands have run.
+
+mod acknowledge;
+mod config;
+mod cursor;
+mod keyspace;
+mod persistence;
+mod texts;
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use weft_redis::command::{Flags, Handling, Survey};
+use weft_redis::resp::{Proto, ReplyWriter, Request, elements, error_reply};
+use weft_shards::route;
+use weft_txn::ExecError;
+use weft_scripts::room;
+use weft_shards::upstream::needs_own_conn;
+
+pub(crate) use acknowledge::Writes;
+
+use crate::session::{Databases, Session};
+use crate::queue::Pending;
+use super::local;
+
+impl Session {
+    /// Runs a command for all shards.
+    pub(crate) async fn everywhere(&mut self, Pending { spec, request }: Pending) {
+        if let Handling::Keyspace(survey) = spec.handling {
+            // KEYS and the first page of SCAN need a map with all nodes of a cluster. Counts see to that themselves.
+            let lists = survey == Survey::Names || survey == Survey::Scan && request.arg(1) == b"0";
+            let ask = || self.survey(survey, &request);
+            let reply = if lists { self.context.engine.keyspace.between_handovers(ask).await } else { ask().await };
+            return match reply {
+                Ok(reply) => self.window.reply_with([reply]),
+                Err(error) => self.deliver(Err(error)),
+            };
+        }
+        let context = Rc::clone(&self.context);
+        // The shared connection to each shard copies the request.
+        if !needs_own_conn([&request])
+            && let Err(error) = room::afford(request.bytes().len() * context.upstreams.map().shards().len()).await
+        {
+            return self.deliver(Err(error));
+        }
+        let proto = self.client.proto();
+        if matches!(spec.name, "flushall" | "flushdb" | "swapdb") {
+            context.let_all_look().await;
+        }
+        // These commands empty the databases, where weft stores the texts of scripts. Scripts must survive, so weft stores them again
+        // below.
+        let loaded = if matches!(spec.name, "flushall" | "flushdb") { context.loaded_scripts().await } else { Default::default() };
+        let replies = match spec.name {
+            _ if spec.flags.contains(Flags::BLOCKING) => self.acknowledged(&request).await,
+            "save" => self.saved().await,
+            "swapdb" => return self.deliver(self.swapped(&request).await),
+            "function|stats" => context.function_stats(&request, proto).await,
+            "flushdb" => context.engine.keyspace.flush(&request, Some(self.client.profile.db)).await,
+            "flushall" => context.engine.keyspace.flush(&request, context.settings.databases.get().all()).await,
+            "script|flush" => {
+                let flushed = context.engine.shards.every_shard(&request, 0, proto).await;
+                context.engine.shards.load_scripts().await;
+                context.forget_scripts().await;
+                flushed
+            }
+            "script|load" | "script|exists" => context.engine.shards.answering_shards(&request, proto).await,
+            "script|kill" | "function|kill" => context.kill(spec, proto).await,
+            _ => context.engine.shards.every_shard(&request, self.client.profile.db, proto).await,
+        };
+        context.keep_loaded(loaded).await;
+        match replies {
+            // A shard that lacks a script gets it when a client calls it. Where weft itself needs the text, it does not matter what the
+            // shards have.
+            Ok(replies) if spec.name == "script|exists" && !replies.iter().any(|reply| route::is_error(reply)) => {
+                let lists: Vec<Vec<Bytes>> = replies.iter().filter_map(|reply| elements(reply).ok().flatten()).collect();
+                let on_all = |index: usize| lists.iter().all(|list| list.get(index).is_some_and(|found| found.as_ref() == b":1\r\n"));
+                let mut known = Vec::with_capacity(request.argc());
+                for (index, digest) in request.args_from(2).enumerate() {
+                    known.push(match context.scripts.may_need_sandbox() {
+                        true => context.knows_script(digest).await,
+                        false => on_all(index) || context.scripts.body(digest).is_some(),
+                    });
+                }
+                self.reply(|reply| {
+                    reply.array(known.len());
+                    known.iter().for_each(|known| reply.integer(i64::from(*known)));
+                });
+            }
+            Ok(replies) => {
+                if replies.iter().all(|reply| crate::execute::script::is_loaded_by(reply)) {
+                    context.note_script(spec.name, &request).await;
+                }
+                if spec.name == "config|resetstat" {
+                    context.metrics.reset();
+                }
+                self.window.reply(|out| route::merge(persistence::response_policy(spec), &replies, out, proto));
+            }
+            Err(error @ (ExecError::Refused(_) | ExecError::Rejected(_) | ExecError::LockWait)) => self.deliver(Err(error)),
+            Err(_) => self.reply(|reply| reply.error(&crate::errors::naming(error_reply::NOT_EVERYWHERE, &context.upstreams.failing()))),
+        }
+    }
+}
+
+impl Session {
+    /// The reply to SWAPDB. If an argument is not a number, the server says so itself.
+    async fn swapped(&self, request: &Request) -> Result<Bytes, ExecError> {
+        let databases = self.context.settings.databases.get();
+        let count = if let Databases::Count(count) = databases { count } else { 1 };
+        if count > 1 && request.args_from(1).any(|index| local::database(index, databases) == Err(error_reply::DB_INDEX)) {
+            return error(error_reply::DB_INDEX);
+        }
+        self.context.engine.keyspace.swap_databases(request, count, self.client.proto()).await
+    }
+}
+
+/// A reply that consists of one error of weft's own.
+fn error(text: &str) -> Result<Bytes, ExecError> {
+    let mut out = Vec::new();
+    ReplyWriter::new(&mut out, Proto::Resp2).error(text);
+    Ok(out.into())
+}

@@ -1,0 +1,131 @@
+//! INFO: Redis's sections and field names, with values that hold for weft and its shards together.
+//!
+//! Monitoring tools and clients read INFO by field name, so the fields that they need are there (`redis_version`, `role:master`,
+//! `used_memory`). A field that would need a made-up value is left out. Parsers cope with a missing field, but a false value misleads
+//! people. weft's own fields have a section of their own.
+
+mod keyspace;
+mod memory;
+mod persistence;
+mod sections;
+mod statistics;
+
+#[cfg(test)]
+mod tests;
+
+use std::time::{Duration, Instant};
+
+use weft_shards::config::Isolation;
+use weft_shards::metrics::{ProcessUsage, Snapshot};
+use weft_redis::resp::{Proto, ReplyWriter};
+use weft_shards::topology::ProxyId;
+
+pub use keyspace::aggregate as aggregate_keyspace;
+pub use memory::Memory;
+pub use persistence::Persistence;
+pub use sections::Sections;
+pub use statistics::Statistics;
+
+/// What INFO reports. The session collects it only when INFO is called.
+#[derive(Clone, Debug)]
+pub struct Facts<'a> {
+    /// What does not change while the process runs.
+    pub server: &'a ServerIdentity,
+    /// What the shards report about themselves.
+    pub shards: &'a ShardsFacts,
+    /// Whether weft is a cluster for the client that asks.
+    pub is_cluster: bool,
+    /// Clients connected to all workers.
+    pub connected_clients: usize,
+    /// How many clients may connect.
+    pub clients_max: usize,
+    /// Clients that wait in a blocking command.
+    pub blocked_clients: usize,
+    /// The keys that they wait for: all, and those that must exist.
+    pub blocking_keys: (usize, usize),
+    /// Figures about CLIENT TRACKING.
+    pub tracking: Totals,
+    /// Users' scripts that weft remembers.
+    pub cached_scripts: usize,
+    /// The counters.
+    pub metrics: &'a Snapshot,
+    /// Memory and processor time of the process.
+    pub usage: ProcessUsage,
+    /// What the shards use. Needed only for [`Sections::MEMORY`].
+    pub memory: &'a Memory,
+    /// What the shards have on disk. Needed only for [`Sections::PERSISTENCE`].
+    pub persistence: &'a Persistence,
+    /// The databases of all shards, from [`aggregate_keyspace`]. Needed only for [`Sections::KEYSPACE`].
+    pub keyspace: &'a str,
+    /// From [`common_modules`]. Needed only for [`Sections::MODULES`].
+    pub modules: &'a str,
+    /// Calls and errors. Needed only for [`Sections::ASKED_FOR_STATISTICS`].
+    pub statistics: &'a Statistics,
+    /// The time for ages.
+    pub now: Instant,
+    /// The time of day, since 1970.
+    pub unix_time: Duration,
+}
+
+/// The size of one worker's tables of CLIENT TRACKING, or of all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// Clients that use CLIENT TRACKING.
+    pub clients: usize,
+    /// Keys that a client has read and whose changes it will be told.
+    pub keys: usize,
+    /// Pairs of such a key and a client.
+    pub items: usize,
+    /// Prefixes of CLIENT TRACKING BCAST.
+    pub prefixes: usize,
+}
+
+/// What does not change while the process runs.
+#[derive(Clone, Debug)]
+pub struct ServerIdentity {
+    /// The name of this process, with which the IDs of its transactions begin.
+    pub proxy_id: ProxyId,
+    /// The name of its machine or container.
+    pub host: String,
+    /// Forty hexadecimal digits, new with every start.
+    pub run_id: String,
+    /// Operating system, as in `uname -srm`.
+    pub os: String,
+    /// The process id.
+    pub process_id: u32,
+    /// The port that clients connect to.
+    pub tcp_port: u16,
+    /// The path of the configuration file. Empty if there is none.
+    pub config_file: String,
+    /// When the process started.
+    pub started: Instant,
+    /// How many worker threads there are.
+    pub workers: usize,
+    /// Whether plain commands check the locks of transactions.
+    pub isolation: Isolation,
+}
+
+/// What the shards report about themselves.
+#[derive(Clone, Debug)]
+pub struct ShardsFacts {
+    /// The oldest Redis version among them.
+    pub redis_version: String,
+    /// Their eviction policy. If they differ, one that evicts keys.
+    pub maxmemory_policy: String,
+    /// How many shards there are.
+    pub count: usize,
+    /// `cluster` or `static`.
+    pub topology: &'static str,
+}
+
+/// The first shard's lines about the modules that all shards have, from the `INFO modules` of each. Any key may need them.
+pub fn common_modules(infos: &[String]) -> String {
+    let has = |info: &String, line: &str| info.lines().any(|other| other.split(',').next() == line.split(',').next());
+    let lines = infos.iter().take(1).flat_map(|info| info.split_inclusive('\n'));
+    lines.filter(|line| line.starts_with("module:") && infos.iter().all(|info| has(info, line))).collect()
+}
+
+/// Writes the reply to an INFO that asked for `sections`.
+pub fn reply(out: &mut Vec<u8>, proto: Proto, sections: Sections, facts: &Facts<'_>) {
+    ReplyWriter::new(out, proto).verbatim("txt", sections::text(sections, facts).as_bytes());
+}

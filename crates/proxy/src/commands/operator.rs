@@ -1,0 +1,293 @@
+//! The replies to WEFT EXPLAIN, WEFT RELOAD, WEFT SCRIPTS and WEFT TXN, for people and scripts. They are maps like those of CLUSTER SHARDS.
+//!
+//! They show names of settings and commands, and of the keys in the user's [`sight`], but never values.
+
+pub(crate) mod console;
+mod explain;
+pub(crate) mod sight;
+mod slow_log;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use weft_shards::config::Reloaded;
+use weft_redis::resp::{ReplyWriter, Request, error_reply};
+use weft_shards::route::{self, Place};
+use weft_txn::{Decision, Engine, ExecError, KeyLock, LockMode, LockOwner, Overview, ParticipantView, Resolution, State, TxnView};
+
+use self::sight::Sight;
+use crate::session::Session;
+use super::local::weft::Inquiry;
+
+impl Session {
+    /// Answers an operator's command.
+    pub(crate) async fn inquire(&mut self, inquiry: Inquiry, request: &Request) {
+        let (engine, sight) = (Rc::clone(&self.context.engine), Sight(self.client.account().cloned()));
+        match inquiry {
+            Inquiry::Explain => self.explain(request, &sight).await,
+            Inquiry::Reload => {
+                let running = Arc::clone(&self.context.running);
+                let reloaded = tokio::task::spawn_blocking(move || running.reload()).await;
+                self.reply(|reply| match &reloaded {
+                    Ok(Ok(reloaded)) => settings(reply, reloaded),
+                    Ok(Err(error)) => reply.error(&error_reply::not_reloaded(&error.to_string())),
+                    Err(_) => reply.error(&error_reply::not_reloaded("it ended early")),
+                });
+            }
+            Inquiry::Scripts => {
+                let shows_keys = self.client.is_free || sight.has_keys_of_scripts();
+                self.reply(|reply| self.context.scripts.usages.write(reply, self.context.upstreams.map().mode(), shows_keys));
+            }
+            Inquiry::Locks => match self.lock_owners(&request.arg_bytes(3), &sight).await {
+                Ok(owners) => self.reply(|reply| locks(reply, &owners)),
+                Err(error) => self.deliver(Err(error)),
+            },
+            Inquiry::LoadUsers | Inquiry::SaveUsers => self.file_users(inquiry).await,
+            Inquiry::List { .. } | Inquiry::Show(_) | Inquiry::Resolve(_) => {
+                let mut out = Vec::new();
+                transactions(&engine, inquiry, &sight, &mut ReplyWriter::new(&mut out, self.client.proto())).await;
+                self.window.reply_with([out.into()]);
+            }
+        }
+    }
+
+    async fn lock_owners(&self, key: &Bytes, sight: &Sight) -> Result<Vec<LockOwner>, ExecError> {
+        let db = self.client.profile.db;
+        let refusal = |text: &str| ExecError::Rejected(text.to_owned());
+        if !sight.has_key(key, Some(db)) {
+            return Err(refusal(error_reply::acl::NOPERM_KEY));
+        }
+        if route::is_internal(key) {
+            return Err(refusal(error_reply::INTERNAL_KEY));
+        }
+        let place = Place::of(&self.context.upstreams.map(), db, key).ok_or_else(|| refusal(error_reply::CLUSTERDOWN_SLOT))?;
+        self.context.engine.recovery.lock_owners(place, key).await
+    }
+
+    /// Reads the users from their file, or writes them there.
+    async fn file_users(&mut self, inquiry: Inquiry) {
+        let (users, has_password) = (Arc::clone(&self.context.users), !self.context.config.listen.credentials.is_none());
+        let filed = tokio::task::spawn_blocking(move || match inquiry {
+            Inquiry::LoadUsers => users.load(has_password).map(drop).map_err(|problems| error_reply::acl::not_loaded(&problems)),
+            _ => users.save().map_err(|error| {
+                tracing::warn!(%error, "the users were not saved");
+                error_reply::acl::NOT_SAVED.to_owned()
+            }),
+        });
+        let filed = filed.await.unwrap_or_else(|_| Err(error_reply::acl::NOT_SAVED.to_owned()));
+        self.reply(|reply| match &filed {
+            Ok(()) => reply.simple("OK"),
+            Err(text) => reply.error(text),
+        });
+    }
+}
+
+/// Writes the reply to a WEFT TXN.
+pub(crate) async fn transactions(engine: &Engine, inquiry: Inquiry, sight: &Sight, reply: &mut ReplyWriter<'_>) {
+    match inquiry {
+        Inquiry::List { scope, count, least_age } => list(reply, &engine.recovery.overview(scope, count, least_age).await, sight),
+        Inquiry::Show(tid) => match engine.recovery.sighting(tid).await {
+            Some(sighting) => {
+                let host = engine.recovery.coordinator_host(&sighting).await;
+                show(reply, &sighting, host.as_deref(), sight);
+            }
+            None => reply.null(),
+        },
+        Inquiry::Resolve(tid) => reply.simple(outcome(engine.recovery.resolve_on_request(tid).await)),
+        // Only a session answers these.
+        Inquiry::Explain | Inquiry::Locks | Inquiry::Reload | Inquiry::Scripts | Inquiry::LoadUsers | Inquiry::SaveUsers => reply.null(),
+    }
+}
+
+fn settings(reply: &mut ReplyWriter<'_>, reloaded: &Reloaded) {
+    reply.map(2);
+    for (title, names) in [("changed", &reloaded.changed), ("kept", &reloaded.kept)] {
+        text(reply, title);
+        reply.array(names.len());
+        names.iter().for_each(|name| text(reply, name));
+    }
+}
+
+fn list(reply: &mut ReplyWriter<'_>, overview: &Overview, sight: &Sight) {
+    reply.map(2 + usize::from(!overview.unvouched.is_empty()));
+    reply.bulk(b"complete");
+    reply.integer(i64::from(overview.complete));
+    reply.bulk(b"transactions");
+    reply.array(overview.transactions.len());
+    for sighting in &overview.transactions {
+        let is_torn = sighting.decision() == Decision::Torn;
+        let (keys, hidden) = visible(sighting.standings.iter().filter(|_| is_torn), KeyLock::is_exclusive, sight);
+        reply.map(6 + usize::from(is_torn) + usize::from(hidden > 0));
+        head(reply, sighting);
+        reply.bulk(b"participants");
+        reply.map(sighting.standings.len());
+        for standing in &sighting.standings {
+            text(reply, &standing.participant.to_string());
+            reply.bulk(state(standing));
+        }
+        if is_torn {
+            reply.bulk(b"keys");
+            reply.array(keys.len());
+            keys.iter().for_each(|lock| reply.bulk(&lock.key));
+        }
+        hidden_keys(reply, hidden);
+    }
+    if !overview.unvouched.is_empty() {
+        reply.bulk(b"unvouched");
+        reply.array(overview.unvouched.len());
+    }
+    for (shard, span) in &overview.unvouched {
+        reply.map(3);
+        field(reply, "shard", shard);
+        for (name, unix_ms) in [("from-ms", span.from_ms), ("until-ms", span.until_ms)] {
+            text(reply, name);
+            reply.integer(unix_ms.try_into().unwrap_or(i64::MAX));
+        }
+    }
+}
+
+/// The `wanted` keys of `standings` that are in `sight`, and how many are not.
+fn visible<'a>(
+    standings: impl IntoIterator<Item = &'a ParticipantView>,
+    wanted: fn(&KeyLock) -> bool,
+    sight: &Sight,
+) -> (Vec<&'a KeyLock>, i64) {
+    let (mut keys, mut hidden) = (Vec::new(), 0);
+    for (lock, db) in standings.into_iter().flat_map(ParticipantView::keys).filter(|(lock, _)| wanted(lock)) {
+        if sight.has_key(&lock.key, Some(db)) { keys.push(lock) } else { hidden += 1 }
+    }
+    (keys, hidden)
+}
+
+/// The field that keeps an operator from taking some keys for all. It is there only if keys are `hidden`.
+fn hidden_keys(reply: &mut ReplyWriter<'_>, hidden: i64) {
+    if hidden > 0 {
+        reply.bulk(b"hidden-keys");
+        reply.integer(hidden);
+    }
+}
+
+fn show(reply: &mut ReplyWriter<'_>, sighting: &TxnView, host: Option<&str>, sight: &Sight) {
+    reply.map(7);
+    head(reply, sighting);
+    reply.bulk(b"participants");
+    reply.array(sighting.standings.len());
+    sighting.standings.iter().for_each(|standing| show_standing(reply, standing, sight));
+    field_or_null(reply, "host", host.map(str::as_bytes));
+}
+
+fn locks(reply: &mut ReplyWriter<'_>, owners: &[LockOwner]) {
+    reply.array(owners.len());
+    for owner in owners {
+        reply.map(7);
+        field(reply, "tid", &owner.tid.to_string());
+        field(reply, "proxy", &format!("{:x}", owner.tid.proxy));
+        field_or_null(reply, "host", owner.host.as_deref().map(str::as_bytes));
+        reply.bulk(b"age-ms");
+        reply.integer(owner.age_ms.try_into().unwrap_or(i64::MAX));
+        reply.bulk(b"lease-left-ms");
+        reply.integer(owner.lease_left_ms);
+        field(reply, "mode", if owner.lock.is_exclusive() { "exclusive" } else { "shared" });
+        reply.bulk(b"on");
+        reply.bulk(&owner.lock.key);
+    }
+}
+
+/// The fields that a listed transaction and a shown one have in common.
+fn head(reply: &mut ReplyWriter<'_>, sighting: &TxnView) {
+    field(reply, "tid", &sighting.tid.to_string());
+    field(reply, "proxy", &format!("{:x}", sighting.tid.proxy));
+    reply.bulk(b"age-ms");
+    reply.integer(sighting.age_ms.try_into().unwrap_or(i64::MAX));
+    reply.bulk(b"lease-left-ms");
+    integer_or_null(reply, sighting.lease_left_ms());
+    field(
+        reply,
+        "decision",
+        match sighting.decision() {
+            Decision::Committed => "committed",
+            Decision::Aborted => "aborted",
+            Decision::Torn => "torn",
+            Decision::Open => "open",
+        },
+    );
+}
+
+fn show_standing(reply: &mut ReplyWriter<'_>, standing: &ParticipantView, sight: &Sight) {
+    let found = standing.found.as_ref();
+    let record = found.map(|found| &found.record);
+    let staged = record.and_then(|record| record.staged.as_ref());
+    let (keys, hidden) = visible([standing], |_| true, sight);
+    reply.map(8 + usize::from(hidden > 0));
+    field(reply, "participant", &standing.participant.to_string());
+    field(reply, "address", &standing.address);
+    reply.bulk(b"state");
+    reply.bulk(state(standing));
+    reply.bulk(b"age-ms");
+    integer_or_null(reply, record.filter(|record| record.state != State::Gone).map(|record| record.age_ms));
+    reply.bulk(b"lease-ms");
+    integer_or_null(reply, staged.and_then(|staged| staged.lease_ms.try_into().ok()));
+    field(reply, "run-id", staged.map_or("", |staged| &staged.run_id));
+    reply.bulk(b"keys");
+    reply.array(keys.len());
+    for lock in keys {
+        reply.array(2);
+        reply.bulk(&lock.key);
+        reply.bulk(match lock.mode {
+            LockMode::Shared => b"shared",
+            LockMode::Exclusive => b"exclusive",
+            LockMode::ExclusiveAbsent => b"exclusive-absent",
+        });
+    }
+    let commands = found.map_or(&[][..], |found| &found.commands);
+    reply.bulk(b"commands");
+    reply.array(commands.len());
+    commands.iter().for_each(|name| reply.bulk(name));
+    hidden_keys(reply, hidden);
+}
+
+/// A participant's state in one word.
+fn state(standing: &ParticipantView) -> &'static [u8] {
+    match standing.found.as_ref().map(|found| &found.record.state) {
+        Some(State::Prepared) => b"prepared",
+        Some(State::Committed(_)) => b"committed",
+        Some(State::Aborted) if standing.found.as_ref().is_some_and(|found| found.record.is_torn()) => b"lost",
+        Some(State::Aborted) => b"aborted",
+        Some(State::Gone) => b"gone",
+        None => b"unreachable",
+    }
+}
+
+fn outcome(resolution: Resolution) -> &'static str {
+    match resolution {
+        Resolution::Committed => "committed",
+        Resolution::Aborted => "aborted",
+        Resolution::Unknown => "unknown",
+        Resolution::Unresolved => "unresolved",
+    }
+}
+
+fn field(reply: &mut ReplyWriter<'_>, name: &str, value: &str) {
+    text(reply, name);
+    text(reply, value);
+}
+
+fn field_or_null(reply: &mut ReplyWriter<'_>, name: &str, value: Option<&[u8]>) {
+    text(reply, name);
+    match value {
+        Some(value) => reply.bulk(value),
+        None => reply.null(),
+    }
+}
+
+fn text(reply: &mut ReplyWriter<'_>, text: &str) {
+    reply.bulk(text.as_bytes());
+}
+
+fn integer_or_null(reply: &mut ReplyWriter<'_>, value: Option<i64>) {
+    match value {
+        Some(value) => reply.integer(value),
+        None => reply.null(),
+    }
+}

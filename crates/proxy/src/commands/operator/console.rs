@@ -1,0 +1,177 @@
+//! What the console at the admin port asks about clients and transactions, and which users may ask.
+//!
+//! The admin port has no connections to the shards. So a worker answers the questions that need one, with the replies that clients get.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use futures::{StreamExt as _, stream};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+use weft_redis::acl::{self, Entry, Reason};
+use weft_redis::command;
+use weft_redis::resp::{Proto, ReplyWriter, Request, Value};
+use weft_shards::topology::{Report, ShardId};
+
+use super::sight::Sight;
+use crate::clients::registry::ClientRegistry;
+use crate::clients::users::Users;
+use crate::commands::local::weft::Inquiry;
+use crate::session::Context;
+use crate::commands::operator;
+
+/// A question to a worker, and where the answer goes.
+#[derive(Debug)]
+pub enum Question {
+    /// What the shards say about themselves, in their order. `None` for one that does not answer soon.
+    Shards(oneshot::Sender<Vec<Option<ShardReport>>>),
+    /// The reply to a WEFT TXN, in RESP3.
+    Transactions(Inquiry, Sight, oneshot::Sender<Bytes>),
+}
+
+/// What a shard says about itself.
+#[derive(Clone, Debug)]
+pub struct ShardReport {
+    /// How long a PING took, from this worker and back.
+    pub latency: Duration,
+    /// Fields of the shard's INFO, by their names.
+    pub info: BTreeMap<String, String>,
+    /// The addresses of its connected replicas, as it knows them.
+    pub replicas: Vec<String>,
+}
+
+/// Answers questions as long as the process runs.
+pub async fn answer_questions(context: &Rc<Context>, questions: Option<mpsc::Receiver<Question>>) {
+    if let Some(mut questions) = questions {
+        let questions = stream::poll_fn(|cx| questions.poll_recv(cx));
+        questions.for_each_concurrent(QUESTIONS_AT_ONCE, |question| context.answer_question(question)).await;
+    }
+    std::future::pending().await
+}
+
+impl Context {
+    async fn answer_question(&self, question: Question) {
+        // If the receiver is gone, nothing is left to do.
+        match question {
+            Question::Shards(answer) => {
+                let reports = self.upstreams.map().ids().map(|shard| timeout(REPORT_TIME_MAX, self.report(shard)));
+                let reports = join_all(reports).await.into_iter().map(|report| report.ok().flatten());
+                let _ = answer.send(reports.collect());
+            }
+            Question::Transactions(inquiry, sight, answer) => {
+                let mut out = Vec::new();
+                operator::transactions(&self.engine, inquiry, &sight, &mut ReplyWriter::new(&mut out, Proto::Resp3)).await;
+                let _ = answer.send(out.into());
+            }
+        }
+    }
+
+    async fn report(&self, shard: ShardId) -> Option<ShardReport> {
+        let ask = async |words: &[&str]| self.engine.shards.one_shard(shard, &Request::new(words), 0, Proto::Resp2).await.ok();
+        let asked = Instant::now();
+        ask(&["PING"]).await?;
+        let latency = asked.elapsed();
+        let info = Value::parse(&ask(&["INFO", "memory", "stats", "replication"]).await?).ok()?;
+        let info = String::from_utf8_lossy(info.text()?).into_owned();
+        let fields = info.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| REPORTED.contains(name));
+        let addresses = Report::read(&info, asked).map(|report| report.addresses()).unwrap_or_default();
+        let mut replicas = Vec::from_iter(addresses.iter().map(ToString::to_string));
+        replicas.sort();
+        Some(ShardReport { latency, info: fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(), replicas })
+    }
+}
+
+/// Why the admin port refuses something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OperatorRefusal {
+    /// A password is needed.
+    NoLogin,
+    /// The user or the password is wrong.
+    WrongLogin,
+    /// weft has no password, and what is asked for needs one.
+    NoPasswordSet,
+    /// The user lacks the right to this command.
+    Denied(&'static str),
+}
+
+/// The user that sends a request to the admin port.
+#[derive(Clone, Copy, Debug)]
+pub struct Operator<'a> {
+    /// The user's name and password, if the request has them.
+    pub login: Option<(&'a [u8], &'a [u8])>,
+    /// Whether the request comes from this machine.
+    pub is_local: bool,
+    /// The address that the request comes from.
+    pub address: &'a str,
+}
+
+impl Users {
+    /// Whether `operator` may see or do at the admin port what `commands` tell or do.
+    ///
+    /// The rules are those for clients, with one more: what `changes` something needs a password, even where clients need none.
+    ///
+    /// # Errors
+    /// Why not.
+    pub fn check_operator(&self, operator: Operator<'_>, commands: &[&[&str]], changes: bool) -> Result<Sight, OperatorRefusal> {
+        let account = match operator.login {
+            Some((name, password)) => self.authenticate(name, password).ok_or_else(|| {
+                self.log_wrong_login(name, operator.address);
+                OperatorRefusal::WrongLogin
+            })?,
+            None if self.admits_anyone() => self.default_user(),
+            None => return Err(OperatorRefusal::NoLogin),
+        };
+        // Any password is right for a user without one, so that proves nothing.
+        let is_proven = operator.login.is_some() && self.has_password(&account);
+        if !is_proven && (changes || !operator.is_local) {
+            return Err(OperatorRefusal::NoPasswordSet);
+        }
+        for words in commands {
+            let request = Request::new(words);
+            let Ok(spec) = command::lookup(&request) else { continue };
+            account.check(spec, &request, 0).map_err(|_| OperatorRefusal::Denied(spec.name))?;
+        }
+        Ok(Sight(Some(account)))
+    }
+
+    fn log_wrong_login(&self, name: &[u8], address: &str) {
+        self.log().add(Entry {
+            count: 1,
+            reason: Reason::Auth,
+            context: acl::Context::Toplevel,
+            object: Bytes::from_static(b"AUTH"),
+            user: Bytes::copy_from_slice(name),
+            time: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
+            client: format!("addr={address} name=console").into(),
+        });
+    }
+}
+
+/// The fields of CLIENT LIST for `max` clients: first those that hold much memory, then those that were active last.
+pub fn clients(registry: &ClientRegistry, max: usize) -> Vec<Vec<(String, String)>> {
+    let lines = registry.list(&[], Instant::now());
+    let number = |line: &str, name: &str| -> u64 {
+        let value = line.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('='));
+        value.and_then(|value| value.parse().ok()).unwrap_or(0)
+    };
+    let lines = String::from_utf8_lossy(&lines);
+    let mut lines: Vec<&str> = lines.lines().collect();
+    lines.sort_by_cached_key(|line| (std::cmp::Reverse(number(line, "tot-mem") / MUCH_MEMORY), number(line, "idle")));
+    let fields =
+        |line: &str| line.split(' ').filter_map(|field| field.split_once('=')).map(|(name, value)| (name.into(), value.into())).collect();
+    lines.into_iter().take(max).map(fields).collect()
+}
+
+/// What the console shows of a shard's INFO.
+const REPORTED: [&str; 3] = ["used_memory", "maxmemory", "instantaneous_ops_per_sec"];
+
+/// A shard that takes longer has no time for its clients either.
+const REPORT_TIME_MAX: Duration = Duration::from_secs(1);
+
+const QUESTIONS_AT_ONCE: usize = 16;
+
+/// Clients are sorted by multiples of this, so that the order does not change with each request.
+const MUCH_MEMORY: u64 = 64 * 1024;

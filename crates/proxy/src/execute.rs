@@ -1,0 +1,23 @@
+//! What a request needs of its client while it runs. It borrows nothing from the session, so many can run at once.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use weft_redis::resp::Proto;
+use weft_scripts::sandbox::Caller;
+
+use crate::session::Context;
+
+/// Runs commands with keys for one client, and returns their replies.
+pub(crate) struct Executor {
+    pub(crate) context: Rc<Context>,
+    pub(crate) db: u32,
+    pub(crate) proto: Proto,
+    /// The rights to which scripts are held. `None` if the client may do everything.
+    pub(crate) caller: Option<Arc<Caller>>,
+    /// The client's id, if it uses CLIENT TRACKING with NOLOOP.
+    pub(crate) noloop_client: Option<u64>,
+    /// When its requests began to run.
+    pub(crate) begun: Instant,
+}

@@ -1,0 +1,11 @@
+//! Single commands whose keys are on several participants, and which cannot be [split](crate::split).
+//!
+//! | module | commands |
+//! |---|---|
+//! | `transfer` | LMOVE |
+//! | `streams` | XREAD, XREADGROUP |
+//! | `compute` | all others, which run on copies |
+
+pub(crate) mod compute;
+pub(crate) mod streams;
+pub(crate) mod transfer;

@@ -1,0 +1,215 @@
+//! Lets reads through while CLIENT PAUSE WRITE is in force, at weft or at a shard.
+//!
+//! At weft, a script passes if its flags say `no-writes`. Finding its text may need a shard, so the session asks while it waits.
+//!
+//! A paused shard holds back a write and everything behind it on that connection. Reads share connections with writes, and at a static
+//! shard they follow a [check](weft_txn::gate::look) that counts as a write. The shard announces no pause. So a read that is late makes
+//! a *detour*: it is sent once more, on a leased connection without any write. The first reply counts.
+//!
+//! A detour is a [snapshot](weft_txn::protocol::snapshot), so it respects locks. INFO goes before each round trip in place of the
+//! check, and tells that the server is a primary. A detour begins only if a shard answers INFO and has blocked clients. So a shard that is
+//! merely slow does no read twice. One that is slow to accept connections is not even asked: a pause delays no handshake.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use memchr::memmem;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use weft_redis::command::{self, CommandSpec, Flags, Handling};
+use weft_redis::resp::{Proto, Request};
+use weft_shards::route::{Place, Routed, Site};
+use weft_shards::threshold::Threshold;
+use weft_txn::path::is_redirect;
+use weft_txn::protocol::snapshot::{Found, Snapshot};
+use weft_txn::{ExecError, Executed, part};
+use weft_shards::upstream::Leased;
+
+use crate::session::{Context, Mode};
+use crate::queue::Pending;
+use crate::clients::pause;
+
+/// Limits the detours of a worker, and so their connections. Paused writes may have used up all other leases.
+pub struct Detours(Semaphore);
+
+impl Default for Detours {
+    fn default() -> Self {
+        Self(Semaphore::new(DETOURS_MAX))
+    }
+}
+
+impl Context {
+    /// Whether all that may write in `pending` are scripts with the flag `no-writes`. For EXEC, the queued commands decide.
+    pub(crate) fn only_reads(self: &std::rc::Rc<Self>, mode: &Mode, pending: &Pending) -> impl Future<Output = bool> + use<> {
+        let suspect = |(spec, request): (_, &Request)| pause::may_replicate(spec).then(|| (spec, request.clone()));
+        let suspects: Vec<(&'static CommandSpec, Request)> = match mode {
+            Mode::Multi(queue) if pending.spec.name == "exec" => queue.commands().filter_map(suspect).collect(),
+            _ => Vec::from_iter(suspect((pending.spec, &pending.request))),
+        };
+        let context = std::rc::Rc::clone(self);
+        async move {
+            for (spec, request) in &suspects {
+                if !context.is_read_only_script(spec, request).await {
+                    return false;
+                }
+            }
+            true
+        }
+    }
+
+    /// Whether `request` calls a script or function that a server would not let write.
+    pub(crate) async fn is_read_only_script(&self, spec: &CommandSpec, request: &Request) -> bool {
+        let text = match spec.name {
+            "eval" => Some(request.arg_bytes(1)),
+            "evalsha" => self.script_text(request.arg(1)).await.ok().flatten(),
+            "fcall" => {
+                let Some(&shard) = self.engine.shards.by_health().first() else { return false };
+                self.function(shard, request.arg(1)).await.ok().flatten().map(|source| source.text().clone())
+            }
+            _ => return spec.handling == Handling::Script && spec.flags.contains(Flags::READONLY),
+        };
+        text.is_some_and(|text| pause::says_no_writes(&text))
+    }
+
+    /// Carries out one command, by a detour if it only reads and its shard is paused.
+    pub(crate) async fn single_command(&self, command: &Routed, proto: Proto, strict: bool) -> Result<Bytes, ExecError> {
+        let usual = pin!(self.engine.single(command.clone(), proto, strict));
+        or_detour(usual, async || self.detour(std::slice::from_ref(command), proto).await?.pop().map(Ok)).await
+    }
+
+    /// The same for a transaction that neither writes nor watches.
+    pub(crate) async fn exec_reads(&self, reads: Vec<Routed>, proto: Proto) -> Result<Executed, ExecError> {
+        if reads.len() > KEYS_MAX {
+            return self.engine.exec(reads, proto).await;
+        }
+        // A server might have given another error in place of QUEUED, and discarded the transaction.
+        let has_run = |reply: &Bytes| !reply.starts_with(b"-") || reply.starts_with(b"-WRONGTYPE ");
+        let detour = async || self.detour(&reads, proto).await.filter(|all| all.iter().all(has_run)).map(Executed::Replies).map(Ok);
+        or_detour(pin!(self.engine.exec(reads.clone(), proto)), detour).await
+    }
+
+    /// [Notes](Self::note_script) that `script` has run. Storing its text is a write, for which a read-only script does not wait in a pause.
+    pub(crate) async fn note_script_unless_paused(&self, script: &Routed) {
+        let is_paused = async || {
+            self.is_read_only_script(script.spec, &script.request).await.then_some(())?;
+            self.is_paused(Place::of(&self.upstreams.map(), 0, b"")?, Proto::Resp2).await.then_some(())
+        };
+        or_detour(pin!(self.note_script(script.spec.name, &script.request)), is_paused).await;
+    }
+
+    /// The replies to `reads`, of one moment. `None` if no shard of theirs is paused, if one of them may write, or if anything is in the way.
+    pub(crate) async fn detour(&self, reads: &[Routed], proto: Proto) -> Option<Vec<Bytes>> {
+        let keys: usize = reads.iter().map(|read| read.keys.len()).sum();
+        // A watch does not notice what consumers do to a stream.
+        let is_blind = |read: &Routed| matches!(read.spec.name, "xpending" | "dump") || read.spec.name.starts_with("xinfo|");
+        if keys > KEYS_MAX || reads.iter().any(|read| read.writes() || pause::may_replicate(read.spec) || is_blind(read)) {
+            return None;
+        }
+        let mut sites: BTreeMap<Site, Vec<usize>> = BTreeMap::new();
+        reads.iter().enumerate().for_each(|(position, read)| sites.entry(read.place.site()).or_default().push(position));
+        let _turn = self.detours.0.acquire().await.ok()?;
+        let mut conns = self.lease_if_paused(sites.values().map(|positions| reads[positions[0]].place), proto).await?;
+        if let ([only], 0) = (reads, keys) {
+            let (_, replies) = ask_primary(conns.first_mut()?, [only.request.bytes()]).await?;
+            return Some(replies).filter(|replies| !replies.iter().any(|reply| is_redirect(reply)));
+        }
+        let (map, mut replies, mut snapshots) = (self.upstreams.map(), vec![Bytes::new(); reads.len()], Vec::new());
+        for (conn, positions) in conns.iter_mut().zip(sites.values()) {
+            let (mut snapshot, mut requests) = (Snapshot::default(), Vec::new());
+            for read in positions.iter().map(|position| &reads[*position]) {
+                let batch = part::batch(part::participant(&map, read.place)?, map.affinity(), [read].into_iter(), &[], proto);
+                snapshot.add(&batch, &mut requests);
+            }
+            conn.set_watching(true);
+            let values = snapshot.values(ask_primary(conn, &requests).await?.1).ok()?;
+            positions.iter().zip(values).for_each(|(position, value)| replies[*position] = value);
+            snapshots.push(snapshot);
+        }
+        for (conn, snapshot) in conns.iter_mut().zip(snapshots) {
+            (Found::of(&ask_primary(conn, snapshot.last_look()).await?.1) == Found::Unchanged).then_some(())?;
+            conn.set_watching(false);
+        }
+        Some(replies)
+    }
+
+    /// Whether the server of `place` holds clients back.
+    pub(crate) async fn is_paused(&self, place: Place, proto: Proto) -> bool {
+        self.is_any_paused([place].into_iter(), proto).await
+    }
+
+    /// Whether the server of one of `places` does.
+    pub(crate) async fn is_any_paused(&self, places: impl Iterator<Item = Place>, proto: Proto) -> bool {
+        let _turn = self.detours.0.acquire().await;
+        self.lease_if_paused(BTreeMap::from_iter(places.map(|place| (place.shard, place))).into_values(), proto).await.is_some()
+    }
+
+    /// A connection to each of `places`, if one of their servers holds clients back.
+    async fn lease_if_paused(&self, places: impl Iterator<Item = Place>, proto: Proto) -> Option<Vec<Leased>> {
+        let lease = async |place: Place| {
+            let node = self.upstreams.primary(place.shard).filter(|node| !node.is_hard_to_reach())?;
+            let mut conn = node.lease_to_watch(place.db, proto, LATE.duration()).await.ok()?;
+            let (info, _) = ask_primary(&mut conn, []).await?;
+            Some((conn, memmem::find(&info, b"\nblocked_clients:0\r").is_none()))
+        };
+        let (conns, paused): (_, Vec<bool>) = join_all(places.map(lease)).await.into_iter().collect::<Option<_>>()?;
+        paused.contains(&true).then_some(conns)
+    }
+}
+
+/// The result of `usual`. While that is late, `detour` is tried again and again, and its first result counts instead.
+pub(crate) async fn or_detour<T>(mut usual: impl Future<Output = T> + Unpin, detour: impl AsyncFn() -> Option<T>) -> T {
+    if let Ok(result) = timeout(LATE.duration(), &mut usual).await {
+        return result;
+    }
+    // Rare: boxed, so that not every request reserves room for it.
+    let tries = Box::pin(async {
+        let mut rest = LATE.duration();
+        loop {
+            if let Some(result) = detour().await {
+                return result;
+            }
+            rest = REST_MAX.min(2 * rest);
+            sleep(rest).await;
+        }
+    });
+    tokio::select! {
+        biased;
+        result = usual => result,
+        result = tries => result,
+    }
+}
+
+/// `command`, called with EVAL_RO or the like if it is a script. A paused server holds EVALSHA back if it lacks the script.
+pub(crate) fn as_read_only(command: &Routed) -> Option<Routed> {
+    if !command.is_script() || !command.writes() {
+        return Some(command.clone());
+    }
+    let verb = [command.request.arg(0), b"_RO"].concat();
+    let request = Request::new(&Vec::from_iter([&verb[..]].into_iter().chain(command.request.args_from(1))));
+    let keys = command.keys.iter().map(|key| command::KeyRef { access: command::Access::Read, ..*key }).collect();
+    Some(Routed { spec: command::lookup(&request).ok()?, request, keys, ..command.clone() })
+}
+
+/// The server's INFO and its replies to `requests`. `None` unless it is a primary.
+async fn ask_primary<'a>(conn: &mut Leased, requests: impl IntoIterator<Item = &'a Bytes>) -> Option<(Bytes, Vec<Bytes>)> {
+    let info = Request::new(&["INFO", "clients", "replication"]).into_bytes();
+    // Unlike `call`, this sends no check of the role.
+    let mut replies = conn.write(&Vec::from_iter([info].into_iter().chain(requests.into_iter().cloned()))).await.ok()?;
+    let info = replies.remove(0);
+    memmem::find(&info, b"\nrole:master\r").is_some().then_some((info, replies))
+}
+
+/// Hardly any read takes so long at a shard that works.
+const LATE: Threshold = Threshold::from_millis(100);
+
+/// The longest time between two tries. A read may also be late because it waits for a lock.
+const REST_MAX: Duration = Duration::from_secs(1);
+
+/// Each takes three or four round trips, so a few serve thousands of reads in a second.
+const DETOURS_MAX: usize = 4;
+
+/// The time that a server takes for WATCH grows with the square of the keys.
+pub(crate) const KEYS_MAX: usize = 1024;

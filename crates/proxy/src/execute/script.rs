@@ -1,0 +1,263 @@
+//! Clients' scripts and functions whose keys are at one participant.
+//!
+//! Each call is a link of a [chain](weft_txn::chain): it goes by its digest, inside a guard that checks its locks. A script that may make
+//! up key names also gets a [`sandbox`]. A cluster needs that too: the node with the script's slot has thousands of other slots, and would
+//! let it use keys there without a check of their locks. All this needs the text, which proxies [store](crate::commands::all_shards) for each other.
+//! A function becomes a script ([`source`]), and weft asks the shard for its text with each call.
+//!
+//! | what happens | what follows |
+//! |---|---|
+//! | the shard lacks the script | the call brings the text, unless a client has flushed the script |
+//! | the shard refuses the MULTI, as when its memory is full | the same call without MULTI |
+//! | the sandbox refuses a key of a group, and undoes the run | the script runs again with that key, where the group is |
+//! | it refuses anything else | the script runs on copies, where it finds out about all further keys at once |
+//!
+//! A single server knows scripts and functions by the clients' own names. So what weft has no text for goes there like any other command.
+
+pub(crate) mod call;
+pub(crate) mod chain;
+mod transaction;
+pub(crate) mod views;
+
+use std::pin::pin;
+use std::time::Instant;
+
+use bytes::Bytes;
+use weft_redis::command::{self, CommandSpec};
+use weft_redis::resp::{Proto, Request, Value, error_reply};
+use weft_shards::route::{self, Place, Reach, Route, Routed};
+use weft_shards::topology::ShardId;
+use weft_txn::ExecError;
+use weft_txn::chain::{ChainKind, Form};
+use weft_scripts::sandbox::source::{self, Source};
+use weft_scripts::sandbox::{self, Remedy};
+
+use self::call::{Outcome, Run, Script, ScriptCall, Strayed};
+use self::chain::Chained;
+use super::Executor;
+use super::paused::{as_read_only, or_detour};
+use crate::session::Context;
+use crate::errors;
+
+impl Executor {
+    /// Runs a script or function whose keys are at one participant.
+    pub(crate) async fn script(&self, mut routed: Routed) -> Result<Bytes, ExecError> {
+        if routed.keys.is_empty() {
+            routed.place = Box::pin(self.context.engine.shards.place_without_keys(routed.place)).await;
+        }
+        let script = match Script::known(self, &routed) {
+            Some(script) => Some(script),
+            None => Box::pin(Script::find(self, &routed)).await?,
+        };
+        match script {
+            Some(script) if script.expects_copies(&self.context, &routed) => Box::pin(self.compute(Ok(routed.into()))).await,
+            Some(script) => self.call(script, routed).await,
+            None => Box::pin(self.call_without_text(routed)).await,
+        }
+    }
+
+    async fn call(&self, script: Script, routed: Routed) -> Result<Bytes, ExecError> {
+        match self.run(&ScriptCall::of(self, script, routed, Run::first())?).await? {
+            Outcome::Answered(answer) => Ok(answer.deliver(self).await),
+            Outcome::Strayed(strayed) => Box::pin(self.run_again(strayed)).await,
+        }
+    }
+
+    /// Runs a script that has `strayed` again, with what it turns out to need.
+    pub(crate) async fn run_again(&self, mut strayed: Box<Strayed>) -> Result<Bytes, ExecError> {
+        let context = &self.context;
+        let limit = context.undeclared_keys_max();
+        loop {
+            let more = match &strayed.remedy {
+                Remedy::Key(key) if strayed.run.hidden < limit && !route::is_internal(key) => vec![key.clone()],
+                Remedy::Copies if limit > 0 => Vec::new(),
+                _ => return Ok(strayed.give_up(context).deliver(self).await),
+            };
+            let Strayed { script, routed, mut run, .. } = *strayed;
+            run.hidden += more.len();
+            context.tracker.remember_given(&more);
+            let request = sandbox::with_hidden(&routed.request, routed.keys.len(), &more);
+            let map = context.upstreams.map();
+            let keys = match route::route(&map, self.db, routed.spec, &request) {
+                // Its further keys will be of the same group.
+                Ok(Route::One(next)) if more.iter().any(|key| map.affinity().group(key).is_some()) => {
+                    match self.run(&ScriptCall::of(self, script, next, run)?).await? {
+                        Outcome::Answered(answer) => return Ok(answer.deliver(self).await),
+                        Outcome::Strayed(again) => strayed = again,
+                    }
+                    continue;
+                }
+                Ok(Route::One(next)) => next.keys.iter().map(|key| (*key, next.place)).collect(),
+                Ok(Route::Several(keys)) => keys,
+                Err(error) => return Err(ExecError::Rejected(errors::route(&error, routed.spec))),
+            };
+            let spread = context.spread(routed.spec, &request, self.db, &keys);
+            return self.compute(spread.map(|spread| spread.hiding(run.hidden).repeating(&run.draws))).await;
+        }
+    }
+
+    /// One run of `call`. If it only reads, a paused shard does not hold it back.
+    async fn run(&self, call: &ScriptCall) -> Result<Outcome, ExecError> {
+        let context = &self.context;
+        let begun = Instant::now();
+        let detour = async || {
+            if call.link.writes() {
+                return None;
+            }
+            let reads = call.by_text().iter().map(as_read_only).collect::<Option<Vec<_>>>()?;
+            context.detour(&reads, self.proto).await.map(Ok)
+        };
+        let replies = context.writing(&mut call.routed.clone(), async |_| or_detour(pin!(self.send(call)), detour).await).await?;
+        if call.script.is_new && is_loaded_by(&replies[0]) {
+            Box::pin(context.note_script_unless_paused(&call.routed)).await;
+        }
+        Ok(call.read(self, &replies, begun))
+    }
+
+    /// The replies to the commands of the link of `call`.
+    async fn send(&self, call: &ScriptCall) -> Result<Vec<Bytes>, ExecError> {
+        if let Some(echo) = self.echo(call.link.commands()).filter(|_| call.link.writes()) {
+            let _running = call.begin_running(&self.context.scripts.running);
+            if let Some(replies) = Box::pin(self.without_echo(echo, &call.by_text(), false)).await? {
+                return Ok(replies);
+            }
+        }
+        if call.script.is_new
+            && let Some(replies) = Box::pin(self.introduce(call)).await?
+        {
+            return Ok(replies);
+        }
+        let chain = [Chained::Script(call)];
+        let form = if call.routed.keys.is_empty() && self.context.engine.shards.abilities().keep_to_one_slot() {
+            // A service's endpoint finds the server of a MULTI by its keys.
+            Form::Bare
+        } else if call.script.is_new {
+            Form::Text
+        } else {
+            Form::Digest
+        };
+        let mut replies = match self.send_chain(&chain, ChainKind::Pipeline, form).await {
+            Err(ExecError::Refused(_)) => Box::pin(self.send_chain(&chain, ChainKind::Pipeline, Form::Bare)).await?,
+            replies => replies?,
+        };
+        replies.pop().ok_or_else(|| ExecError::Rejected(error_reply::NOSCRIPT.to_owned()))?.map_err(ExecError::Unmet)
+    }
+
+    /// Lets the server compile a new text by itself, before that goes into a guard. Returns the replies to `call` if this has ended it.
+    ///
+    /// SCRIPT LOAD would keep each generated text in the server's memory for ever.
+    async fn introduce(&self, call: &ScriptCall) -> Result<Option<Vec<Bytes>>, ExecError> {
+        let engine = &self.context.engine;
+        // Other proxies rely on a single server to have the client's own text, and EVAL leaves it there.
+        if !self.context.scripts.may_need_sandbox() && call.script.sandbox.is_none() {
+            match self.pass_through(&call.link.commands()[0]).await {
+                Err(ExecError::Refused(_)) => {}
+                reply => return Ok(Some(vec![reply?])),
+            }
+        }
+        let text = call.script.source.text();
+        let (flags, code) = command::script::split(text);
+        let mut words = engine.shards.eval_at(call.routed.place.shard, "");
+        // A server may refuse a script for its flags, and still cache it. So the trial has only a first line that the server has to judge.
+        let is_lua = flags.starts_with(b"#!lua") && flags.ends_with(b"\n");
+        let first_line = if is_lua { &b"\n"[..] } else { flags };
+        words[1] = [first_line, &b"do return end; "[..], code].concat().into();
+        let trial = rerouted(call.routed.place, Request::new(&words)).ok_or(ExecError::Unreachable)?;
+        let reply = engine.single(trial, self.proto, true).await?;
+        if reply.starts_with(b"-") { Err(ExecError::Refused(reply)) } else { Ok(None) }
+    }
+
+    /// Leaves `routed` to the server, which answers that it knows no such script unless it is the only one.
+    async fn call_without_text(&self, routed: Routed) -> Result<Bytes, ExecError> {
+        let context = &self.context;
+        let begun = Instant::now();
+        let mut command = self.without_text(&routed);
+        let mut result = context.writing(&mut command, async |command| self.pass_through(command).await).await;
+        // Outside MULTI a full server decides script by script, but only a guard can check locks there.
+        if matches!(&result, Err(ExecError::Refused(error)) if error.starts_with(b"-OOM ")) {
+            if !routed.keys.is_empty() {
+                if let Some(script) = Script::function(self, &routed).await? {
+                    return self.call(script, routed).await;
+                }
+                command = as_unknown(command);
+            }
+            result = self.pass_through(&Routed { keys: command::Keys::new(), reach: Reach::Keys, ..command }).await;
+        }
+        if result.as_ref().is_ok_and(|reply| is_found(reply)) {
+            context.scripts.usages.note(&routed.request, 1, 1, begun.elapsed());
+        }
+        result
+    }
+
+    /// What a server gets for `routed`, a call for which weft has no text.
+    fn without_text(&self, routed: &Routed) -> Routed {
+        if self.context.scripts.holds(&routed.request, self.caller.is_some()) {
+            as_unknown(routed.clone())
+        } else if routed.writes() && !self.context.scripts.may_need_sandbox() {
+            Routed { reach: Reach::All, ..routed.clone() }
+        } else {
+            routed.clone()
+        }
+    }
+
+    /// Sends the `call` of a script like any other command.
+    async fn pass_through(&self, call: &Routed) -> Result<Bytes, ExecError> {
+        let context = &self.context;
+        let _running = context.scripts.running.begin(call.place.shard, !call.keys.is_empty(), None);
+        let detour = async || {
+            context.is_read_only_script(call.spec, &call.request).await.then_some(())?;
+            context.detour(&[as_read_only(call)?], self.proto).await?.pop().map(Ok)
+        };
+        or_detour(pin!(self.single_without_echo(call)), detour).await
+    }
+}
+
+impl Context {
+    /// The present text of the function `name` on `shard`. Another weft may have reloaded its library.
+    pub(crate) async fn function(&self, shard: ShardId, name: &[u8]) -> Result<Option<Source>, ExecError> {
+        let library = self.scripts.library_of(name);
+        let of_all = Request::new(&["FUNCTION", "LIST", "WITHCODE"]);
+        let of_one = library.map(|library| Request::new(&[&b"FUNCTION"[..], b"LIST", b"LIBRARYNAME", &library, b"WITHCODE"]));
+        for request in of_one.into_iter().chain([of_all]) {
+            let detour =
+                async || self.detour(&[rerouted(Place { shard, slot: None, db: 0 }, request.clone())?], Proto::Resp2).await?.pop().map(Ok);
+            let reply = or_detour(pin!(self.engine.shards.one_shard(shard, &request, 0, Proto::Resp2)), detour).await?;
+            let list = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
+            if list.error().is_some() {
+                return Err(ExecError::Refused(reply));
+            }
+            if let Some((library, source)) = source::function(&list, name) {
+                self.scripts.note_library(name, library);
+                return Ok(Some(source));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Whether `spec` calls functions.
+pub(crate) fn is_function(spec: &CommandSpec) -> bool {
+    matches!(spec.name, "fcall" | "fcall_ro")
+}
+
+/// Whether a server knows the script or function of a call that it has answered with `reply`.
+fn is_found(reply: &[u8]) -> bool {
+    !reply.starts_with(b"-NOSCRIPT") && !reply.starts_with(b"-ERR Function not found")
+}
+
+/// Whether a server caches the script of an EVAL that it has answered with `reply`. It does unless the script did not compile.
+pub(crate) fn is_loaded_by(reply: &[u8]) -> bool {
+    !reply.starts_with(b"-ERR Error compiling script")
+}
+
+/// `routed`, a call of a script whose text weft lacks, as the call of a script that no server has.
+fn as_unknown(routed: Routed) -> Routed {
+    let words: Vec<&[u8]> = [routed.request.arg(0), sandbox::NOBODY.as_bytes()].into_iter().chain(routed.request.args_from(2)).collect();
+    Routed { request: Request::new(&words), ..routed }
+}
+
+/// `request`, which names no keys, sent to `place`.
+fn rerouted(place: Place, request: Request) -> Option<Routed> {
+    let spec = command::lookup(&request).ok()?;
+    Some(Routed { spec, request, place, keys: command::Keys::new(), reach: spec.into() })
+}

@@ -1,0 +1,302 @@
+//! The call of a client's script as its shard gets it, and what the replies mean.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use weft_redis::command::{self, CommandSpec};
+use weft_shards::metrics::Counter;
+use weft_redis::resp::Request;
+use weft_shards::route::{Reach, Routed};
+use weft_txn::chain::Link;
+use weft_scripts::sandbox::notes::Notes;
+use weft_scripts::sandbox::source::Source;
+use weft_scripts::sandbox::{Conduct, Remedy, SandboxedScript, Setting, Token, keys_of, proven_reach};
+use weft_txn::{ExecError, part};
+
+use super::{is_function, rerouted};
+use crate::clients::pause;
+use crate::scripts::Called;
+use crate::scripts::running::{Guard, Running};
+use crate::session::Context;
+use crate::execute::Executor;
+
+/// The script or function that a request calls.
+#[derive(Clone)]
+pub(super) struct Script {
+    pub(super) source: Source,
+    /// The digest of that text.
+    pub(super) digest: Bytes,
+    pub(super) sandbox: Option<Arc<SandboxedScript>>,
+    reach: Reach,
+    /// No server has compiled the text for this process yet.
+    pub(super) is_new: bool,
+}
+
+/// One run of a script whose keys are at one participant.
+pub(crate) struct ScriptCall {
+    pub(super) script: Script,
+    /// As the client has sent it, with the hidden keys.
+    pub(super) routed: Routed,
+    hidden: usize,
+    token: Token,
+    pub(crate) link: Link,
+    /// It will keep to its keys and their groups, and leaves its messages to weft.
+    pub(crate) is_confined: bool,
+    pub(crate) publishes: bool,
+}
+
+/// What the sandbox has to know of a run; see [`Setting`].
+pub(super) struct Run {
+    pub(super) hidden: usize,
+    pub(super) draws: Bytes,
+    may_start_again: bool,
+}
+
+/// How a run has ended.
+pub(crate) enum Outcome {
+    Answered(Answer),
+    Strayed(Box<Strayed>),
+}
+
+/// The client's reply, and what the script has published.
+pub(crate) struct Answer {
+    pub(crate) reply: Bytes,
+    pub(crate) messages: Vec<[Bytes; 3]>,
+}
+
+/// A run that the sandbox has stopped and undone, because the script needs more than its keys and their groups.
+pub(crate) struct Strayed {
+    pub(super) script: Script,
+    pub(super) routed: Routed,
+    pub(super) run: Run,
+    pub(super) remedy: Remedy,
+    refusal: Answer,
+}
+
+impl Script {
+    /// The script of `routed`, if this process has run or loaded it before.
+    pub(super) fn known(executor: &Executor, routed: &Routed) -> Option<Self> {
+        let (digest, text) = executor.context.known_text(routed.spec, &routed.request)?;
+        if is_by_text(routed.spec) {
+            executor.context.scripts.resent.note(digest.clone());
+        }
+        Self::of(executor, routed, Source::script(text), digest)
+    }
+
+    /// The script of `routed`, for which weft may have to ask a shard. `None` if it has no text, or needs none.
+    pub(super) async fn find(executor: &Executor, routed: &Routed) -> Result<Option<Self>, ExecError> {
+        let context = &executor.context;
+        if is_function(routed.spec) {
+            let needs_text = context.scripts.holds(&routed.request, executor.caller.is_some());
+            return if needs_text { Self::function(executor, routed).await } else { Ok(None) };
+        }
+        if !is_by_text(routed.spec) {
+            context.script_text(routed.request.arg(1)).await?;
+            return Ok(Self::known(executor, routed));
+        }
+        let text = routed.request.arg_bytes(1);
+        if context.scripts.may_need_sandbox() {
+            context.learn_all(context.scripts.analysis(&text).questions()).await;
+        }
+        let digest = digest_of(&text);
+        let is_new = context.scripts.body(&digest).is_none();
+        Ok(Self::of(executor, routed, Source::script(text), digest).map(|script| Self { is_new, ..script }))
+    }
+
+    /// The function that `routed` calls, as its shard has it now.
+    pub(super) async fn function(executor: &Executor, routed: &Routed) -> Result<Option<Self>, ExecError> {
+        if !is_function(routed.spec) {
+            return Ok(None);
+        }
+        let Some(source) = executor.context.function(routed.place.shard, routed.request.arg(1)).await? else { return Ok(None) };
+        let digest = digest_of(source.text());
+        Ok(Self::of(executor, routed, source, digest))
+    }
+
+    fn of(executor: &Executor, routed: &Routed, source: Source, digest: Bytes) -> Option<Self> {
+        // A server refuses a request whose keys are declared wrongly.
+        keys_of(&routed.request).filter(|count| *count == routed.keys.len())?;
+        let scripts = &executor.context.scripts;
+        let is_checked = executor.caller.is_some();
+        let called = match source.is_function() {
+            true => scripts.called_as(&source, is_checked),
+            false => scripts.called(routed.spec.name, &routed.request, is_checked),
+        };
+        let mut script = Self { source, digest, sandbox: None, reach: Reach::Groups, is_new: false };
+        match called {
+            Called::Unknown => return None,
+            Called::AsItIs => {}
+            Called::Literally => script.reach = Reach::Keys,
+            Called::SandboxedScript(sandbox) => script.sandbox = Some(sandbox),
+        }
+        Some(script)
+    }
+
+    /// The text that a server runs, without the guard.
+    pub(super) fn shard_text(&self) -> &Bytes {
+        self.sandbox.as_ref().map_or(self.source.text(), |sandbox| sandbox.text())
+    }
+
+    /// The digest of that text.
+    pub(super) fn shard_digest(&self) -> &[u8] {
+        self.sandbox.as_ref().map_or(&self.digest[..], |sandbox| sandbox.digest().as_bytes())
+    }
+
+    /// Whether the call `routed` should begin on copies. Keys with a group may give it all that it needs, whatever other calls did.
+    pub(super) fn expects_copies(&self, context: &Context, routed: &Routed) -> bool {
+        let has_no_group = |key| context.upstreams.map().affinity().group(key).is_none();
+        let has_just_roamed = self.sandbox.as_ref().is_some_and(|sandbox| sandbox.has_just_roamed());
+        has_just_roamed && !routed.keys.is_empty() && routed.key_names().all(has_no_group)
+    }
+}
+
+impl Executor {
+    /// Whether the call `routed` would begin on copies, because earlier calls of its script have needed them.
+    pub(crate) fn begins_on_copies(&self, routed: &Routed) -> bool {
+        let Some((digest, text)) = self.context.known_text(routed.spec, &routed.request) else { return false };
+        Script::of(self, routed, Source::script(text), digest).is_some_and(|script| script.expects_copies(&self.context, routed))
+    }
+}
+
+impl Run {
+    pub(super) fn first() -> Self {
+        Self { hidden: 0, draws: Bytes::new(), may_start_again: true }
+    }
+
+    pub(super) fn in_transaction() -> Self {
+        Self { may_start_again: false, ..Self::first() }
+    }
+}
+
+impl ScriptCall {
+    /// A call that can share a chain with other requests. `None` if it has no keys, needs copies, or has a text that this process does not know.
+    pub(crate) fn new(executor: &Executor, routed: &Routed) -> Option<Self> {
+        let script = Script::known(executor, routed)?;
+        if routed.keys.is_empty() || script.expects_copies(&executor.context, routed) {
+            return None;
+        }
+        Self::of(executor, script, routed.clone(), Run::first()).ok()
+    }
+
+    pub(super) fn of(executor: &Executor, script: Script, routed: Routed, run: Run) -> Result<Self, ExecError> {
+        let context = &executor.context;
+        let Run { hidden, draws, may_start_again } = run;
+        let token = Token::random();
+        let mut command = Routed { reach: script.reach, ..routed.clone() };
+        let mut notes = None;
+        if let Some(sandbox) = &script.sandbox {
+            let participant = part::participant(&context.upstreams.map(), routed.place).ok_or(ExecError::Unreachable)?;
+            let setting = Setting::new(token, hidden, routed.place.db, &participant).of(executor.caller.clone());
+            let setting = Setting { may_start_again, draws, ..setting };
+            command.request = sandbox.request(&routed.request, routed.keys.len(), false, &setting);
+            if sandbox.notes_denials() || sandbox.leaves_notes(&routed.request) && !routed.keys.is_empty() {
+                notes = rerouted(routed.place, Notes::request(&setting));
+            }
+        }
+        let text = script.source.text();
+        let chained = context.scripts.chained(script.shard_digest(), script.shard_text(), text);
+        let is_confined = hidden == 0 && proven_reach(&chained.analysis, &routed.request, context.upstreams.map().affinity()).is_some();
+        context.counts.add(Counter::WayProvenCall, u64::from(is_confined && !chained.analysis.uses_only_keys()));
+        let writes = routed.writes() && !pause::says_no_writes(text);
+        // In front of a single server, no sandbox keeps a script from other keys.
+        if writes && !is_confined && !context.scripts.may_need_sandbox() {
+            command.reach = Reach::All;
+        }
+        let publishes = may_publish(text, &routed.request);
+        // Without notes its server publishes at once, which no lock can hide.
+        let is_confined = is_confined && (!publishes || notes.is_some() || context.scripts.may_need_sandbox());
+        let link = Link::of_script(Arc::clone(&chained.guarded), command, notes, writes);
+        Ok(Self { script, routed, hidden, token, link, is_confined, publishes })
+    }
+
+    /// The commands of its link without the guard, in a form that any proxy can run on any server.
+    pub(crate) fn by_text(&self) -> Vec<Routed> {
+        let mut commands = self.link.commands().to_vec();
+        commands[0] = renamed(&commands[0], "EVAL", self.script.shard_text());
+        commands
+    }
+
+    /// The same for a server that has just got the text.
+    pub(super) fn by_digest(&self) -> Vec<Routed> {
+        let mut commands = self.link.commands().to_vec();
+        commands[0] = renamed(&commands[0], "EVALSHA", self.script.shard_digest());
+        commands
+    }
+
+    /// Counts it among the `running` scripts until the result is dropped.
+    pub(super) fn begin_running<'a>(&self, running: &'a Running) -> Guard<'a> {
+        let function = self.script.source.is_function().then_some(&self.routed.request);
+        running.begin(self.routed.place.shard, !self.routed.keys.is_empty(), function)
+    }
+
+    /// Reads the `replies` to the commands of its link, and counts the run.
+    pub(crate) fn read(&self, executor: &Executor, replies: &[Bytes], begun: Instant) -> Outcome {
+        let (reply, remedy) = match &self.script.sandbox {
+            Some(sandbox) => sandbox.read(&replies[0], self.token),
+            None => (self.script.source.as_called(&replies[0]), None),
+        };
+        if let Some(sandbox) = &self.script.sandbox {
+            sandbox.note(if remedy.is_some() { Conduct::Strayed } else { Conduct::Kept });
+        }
+        executor.context.scripts.usages.note(&self.routed.request, u64::from(remedy.is_none()), 1, begun.elapsed());
+        let notes = replies.get(1).and_then(|notes| Notes::read(notes).ok());
+        let answer = Answer { reply, messages: notes.map(|notes| notes.messages).unwrap_or_default() };
+        let Some(remedy) = remedy else { return Outcome::Answered(answer) };
+        let run = Run { hidden: self.hidden, draws: self.token.draws(&replies[0]), ..Run::first() };
+        let script = Script { is_new: false, ..self.script.clone() };
+        Outcome::Strayed(Box::new(Strayed { script, routed: self.routed.clone(), run, remedy, refusal: answer }))
+    }
+}
+
+impl Answer {
+    /// Publishes the messages, and returns the reply.
+    pub(super) async fn deliver(self, executor: &Executor) -> Bytes {
+        executor.context.pass_on(self.messages, executor.caller.as_deref()).await;
+        self.reply
+    }
+}
+
+impl Strayed {
+    /// Ends the call with the sandbox's refusal.
+    pub(super) fn give_up(self, context: &Context) -> Answer {
+        context.scripts.usages.note(&self.routed.request, 1, 0, Duration::ZERO);
+        self.refusal
+    }
+}
+
+impl Context {
+    /// The digest and the text of the script that `request` calls, if a server has compiled it for this process before.
+    pub(crate) fn known_text(&self, spec: &CommandSpec, request: &Request) -> Option<(Bytes, Bytes)> {
+        let digest: Bytes = match spec.name {
+            "eval" | "eval_ro" => digest_of(request.arg(1)),
+            "evalsha" | "evalsha_ro" => request.arg(1).to_ascii_lowercase().into(),
+            _ => return None,
+        };
+        self.scripts.body(&digest).map(|text| (digest, text))
+    }
+}
+
+/// Whether the `call` of the script `text` names a command that publishes.
+pub(crate) fn may_publish(text: &[u8], call: &Request) -> bool {
+    let names = |text: &[u8]| {
+        memchr::memchr2_iter(b'b', b'B', text).any(|at| text.get(at..at + 5).is_some_and(|end| end.eq_ignore_ascii_case(b"blish")))
+    };
+    names(text) || call.args_from(3).any(|word| word.len() <= "spublish".len() && names(word))
+}
+
+/// Whether requests of `spec` bring the text of their script.
+pub(super) fn is_by_text(spec: &CommandSpec) -> bool {
+    matches!(spec.name, "eval" | "eval_ro")
+}
+
+pub(super) fn digest_of(text: &[u8]) -> Bytes {
+    sha1_smol::Sha1::from(text).digest().to_string().into()
+}
+
+/// `call` with another `verb` and another `name` of its script. It stays read-only if it is.
+pub(super) fn renamed(call: &Routed, verb: &str, name: &[u8]) -> Routed {
+    let verb = if call.writes() { verb.to_owned() } else { format!("{verb}_RO") };
+    let request = Request::new(&Vec::from_iter([verb.as_bytes(), name].into_iter().chain(call.request.args_from(2))));
+    Routed { spec: command::lookup(&request).unwrap_or(call.spec), request, ..call.clone() }
+}

@@ -1,0 +1,132 @@
+//! Sends scripts, and the commands between them, as a [chain](weft_txn::chain). Brings a script to a shard that lacks it.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use weft_redis::resp::error_reply;
+use weft_txn::ExecError;
+use weft_txn::chain::{ChainKind, ChainTerms, Form, Link, LinkResult};
+
+use super::call::{Outcome, ScriptCall, Strayed, is_by_text, renamed};
+use crate::execute::Executor;
+
+/// A link of a chain, with what it takes to read its replies.
+pub(crate) enum Chained<'a> {
+    Commands(Link),
+    Script(&'a ScriptCall),
+}
+
+/// The links of a chain that have run.
+#[derive(Default)]
+pub(crate) struct Ran {
+    /// The client's replies, for each link.
+    pub(crate) results: Vec<LinkResult>,
+    /// What each link has published.
+    pub(crate) messages: Vec<Vec<[Bytes; 3]>>,
+    /// The script behind them, if it needs other keys.
+    pub(crate) strayed: Option<Box<Strayed>>,
+}
+
+impl Chained<'_> {
+    pub(crate) fn link(&self) -> &Link {
+        match self {
+            Self::Commands(link) => link,
+            Self::Script(call) => &call.link,
+        }
+    }
+
+    fn call(&self) -> Option<&ScriptCall> {
+        match self {
+            Self::Commands(_) => None,
+            Self::Script(call) => Some(call),
+        }
+    }
+}
+
+impl Ran {
+    fn push(&mut self, result: LinkResult, messages: Vec<[Bytes; 3]>) {
+        self.results.push(result);
+        self.messages.push(messages);
+    }
+}
+
+impl Executor {
+    /// Sends the requests of a pipeline until the first has its reply, or has strayed.
+    pub(crate) async fn advance(&self, chain: &[Chained<'_>], kind: ChainKind, form: Form) -> Result<Ran, ExecError> {
+        let begun = Instant::now();
+        let all = self.send_chain(chain, kind, form).await?;
+        let mut ran = Ran::default();
+        if all.is_empty() {
+            ran.push(Ok(vec![format!("-{}\r\n", error_reply::NOSCRIPT).into()]), Vec::new());
+        }
+        for (link, result) in chain.iter().zip(all) {
+            let Some((call, replies)) = link.call().zip(result.as_ref().ok()) else {
+                ran.push(result, Vec::new());
+                continue;
+            };
+            match call.read(self, replies, begun) {
+                Outcome::Answered(answer) => ran.push(Ok(vec![answer.reply]), answer.messages),
+                // It has passed no baton, so only reads have run behind it.
+                Outcome::Strayed(strayed) => return Ok(Ran { strayed: Some(strayed), ..ran }),
+            }
+        }
+        Ok(ran)
+    }
+
+    /// Sends `chain` until its first link has run. Returns the shard's replies for each link that has, or none if a client has flushed a
+    /// script that is needed for that.
+    pub(super) async fn send_chain(&self, chain: &[Chained<'_>], kind: ChainKind, form: Form) -> Result<Vec<LinkResult>, ExecError> {
+        let context = &self.context;
+        let running = &context.scripts.running;
+        let links = Vec::from_iter(chain.iter().map(Chained::link));
+        let first = &links[0].commands()[0];
+        let shard = first.place.shard;
+        // Scripts without keys are often those of an operator, which run for long.
+        let needs_own_conn = first.keys.is_empty() || running.is_long_at(shard, self.begun);
+        let terms = ChainTerms { kind, proto: self.proto, form, needs_own_conn };
+        let _running = chain.iter().find_map(Chained::call).map(|call| call.begin_running(running));
+        let sent = Instant::now();
+        let mut all = context.engine.advance(&links, terms).await?;
+        if all.is_empty() {
+            let needed = if kind == ChainKind::Transaction { chain } else { &chain[..1] };
+            let mut recalled = Vec::new();
+            for call in needed.iter().filter_map(Chained::call) {
+                if !recalled.contains(&&call.script.digest) && !Box::pin(self.recall(call)).await {
+                    return Ok(Vec::new());
+                }
+                recalled.push(&call.script.digest);
+            }
+            all = Box::pin(context.engine.advance(&links, ChainTerms { form: Form::Reload, ..terms })).await?;
+        }
+        if all.is_empty() {
+            return Err(ExecError::OutcomeUnknown);
+        }
+        running.note_progress(shard);
+        for call in chain[..all.len()].iter().filter_map(Chained::call) {
+            if form == Form::Digest && is_by_text(call.routed.spec) {
+                context.scripts.resent.confirm(&call.script.digest, sent);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Whether `call` may bring its script to a shard that lacks it. A client may have sent SCRIPT FLUSH through another proxy.
+    pub(super) async fn recall(&self, call: &ScriptCall) -> bool {
+        let context = &self.context;
+        let script = &call.script;
+        if script.source.is_function() {
+            return true;
+        }
+        if context.scripts.resent.take(&script.digest) || is_by_text(call.routed.spec) {
+            // A flush has emptied the store too, so the text counts as new.
+            context.scripts.forget(&script.digest);
+            context.note_script_unless_paused(&renamed(&call.routed, "EVAL", script.source.text())).await;
+            return true;
+        }
+        let is_known = context.knows_script(&script.digest).await;
+        if !is_known {
+            context.scripts.forget(&script.digest);
+        }
+        is_known
+    }
+}

@@ -1,0 +1,281 @@
+//! An EXEC with scripts or functions among its commands.
+//!
+//! Inside MULTI, NOSCRIPT is one reply among others that have run, and a shard may lose its scripts at any moment. So only a
+//! [chain](ChainKind::Transaction) calls by digest, which finds out in the same step that the shard has all scripts. Any other transaction
+//! brings the texts, also into its records, from which a proxy of any version can finish it.
+//!
+//! A script cannot start again either: the other commands have run, and the sandbox's refusal is its reply. So the whole transaction runs
+//! on copies, if that is possible. The exception is a script that has always found everything in the groups of its keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use weft_redis::command::Handling;
+use weft_shards::metrics::Counter;
+use weft_redis::resp::{Proto, Request, error_reply};
+use weft_shards::route::{Reach, Routed};
+use weft_txn::chain::{ChainKind, Form, Link};
+use weft_scripts::Search;
+use weft_txn::watch::Watch;
+use weft_txn::{Condition, ExecError, Executed, part};
+
+use super::call::{Outcome, Run, Script, ScriptCall, digest_of, is_by_text};
+use super::chain::Chained;
+use super::{as_unknown, is_found, is_loaded_by};
+use crate::clients::pause;
+use crate::session::Context;
+use crate::execute::Executor;
+use crate::queue::{Element, Queue};
+
+/// A command of the transaction.
+enum Member {
+    /// A plain command, or a call for which weft has no text.
+    Plain(Routed),
+    Script(Box<ScriptCall>),
+}
+
+impl Member {
+    fn call(&self) -> Option<&ScriptCall> {
+        match self {
+            Self::Plain(_) => None,
+            Self::Script(call) => Some(call),
+        }
+    }
+
+    fn routed(&self) -> &Routed {
+        match self {
+            Self::Plain(command) => command,
+            Self::Script(call) => &call.routed,
+        }
+    }
+
+    fn chained(&self) -> Chained<'_> {
+        match self {
+            Self::Plain(command) => Chained::Commands(Link::of_commands(vec![command.clone()], Vec::new())),
+            Self::Script(call) => Chained::Script(call),
+        }
+    }
+}
+
+impl Executor {
+    /// Runs the commands of `queue` that need shards.
+    pub(crate) async fn exec_with_scripts(
+        &self,
+        queue: &Queue,
+        conditions: Vec<Condition>,
+        mut watch: Option<Watch>,
+    ) -> Result<Executed, ExecError> {
+        let context = &self.context;
+        let mut members = Vec::new();
+        for command in queue.elements.iter().flat_map(Element::commands) {
+            members.push(self.member(command).await?);
+        }
+        if members.iter().filter_map(Member::call).any(|call| self.may_stray(call)) {
+            let commands = queue.elements.iter().flat_map(Element::spread).collect();
+            let is_watching = watch.is_some();
+            let search = Search::on(conditions.clone());
+            match Box::pin(context.compute_from(search, commands, &mut watch, self.proto, self.caller.clone())).await {
+                // Nothing was applied: the values are too large, or the shards refuse locks. Running the commands where the keys are may
+                // work, unless the computation has used the watch up, or has committed.
+                Err(ExecError::Rejected(text)) if watch.is_some() == is_watching && text != error_reply::COMPUTED_NOT_TAKEN => {}
+                executed => return executed,
+            }
+        }
+        let begun = Instant::now();
+        match context.writing(&mut &*queue, async |_| self.exec_members(&mut members, conditions, watch).await).await? {
+            Executed::Replies(replies) => Ok(Executed::Replies(self.read_members(&members, &replies, begun).await?)),
+            Executed::WatchBroken => Ok(Executed::WatchBroken),
+        }
+    }
+
+    async fn member(&self, command: &Routed) -> Result<Member, ExecError> {
+        if !command.is_script() {
+            return Ok(Member::Plain(command.clone()));
+        }
+        let script = match Script::known(self, command) {
+            Some(script) => Some(script),
+            None => Script::find(self, command).await?,
+        };
+        Ok(match script {
+            Some(script) => Member::Script(Box::new(ScriptCall::of(self, script, command.clone(), Run::in_transaction())?)),
+            None => Member::Plain(self.without_text(command)),
+        })
+    }
+
+    /// Whether `call` may need keys of other places.
+    fn may_stray(&self, call: &ScriptCall) -> bool {
+        let map = self.context.upstreams.map();
+        let is_grouped = !call.routed.keys.is_empty() && call.routed.key_names().all(|key| map.affinity().group(key).is_some());
+        !map.is_one_server() && call.script.sandbox.as_ref().is_some_and(|sandbox| !(sandbox.is_trusted() && is_grouped))
+    }
+
+    /// Runs `members` where their keys are. The replies are those of the shards.
+    async fn exec_members(&self, members: &mut [Member], conditions: Vec<Condition>, watch: Option<Watch>) -> Result<Executed, ExecError> {
+        let context = &self.context;
+        let is_unconditional = watch.is_none() && conditions.is_empty();
+        if is_unconditional && self.noloop_client.is_some() {
+            let commands = with_texts(members);
+            if let Some(echo) = self.echo(&commands)
+                && let Some(replies) = Box::pin(self.without_echo(echo, &commands, true)).await?
+            {
+                return Ok(Executed::Replies(replies));
+            }
+        }
+        if is_unconditional && self.suits_chain(members) {
+            let chain = Vec::from_iter(members.iter().map(Member::chained));
+            match self.send_chain(&chain, ChainKind::Transaction, Form::Digest).await {
+                Ok(replies) if !replies.is_empty() => {
+                    context.counts.count(Counter::OnePhaseCommitted);
+                    return Ok(Executed::Replies(replies.into_iter().flatten().flatten().collect()));
+                }
+                // Nothing has run, and the server decides about the commands as the client has sent them.
+                Ok(_) | Err(ExecError::Refused(_)) => {}
+                Err(error) => {
+                    let is_unknown = error == ExecError::OutcomeUnknown;
+                    context.counts.count(if is_unknown { Counter::OnePhaseUnknown } else { Counter::OnePhaseRefused });
+                    return Err(error);
+                }
+            }
+        }
+        self.drop_flushed(members).await;
+        let commands = with_texts(members);
+        match watch {
+            Some(watch) => Box::pin(context.engine.exec_watching(commands, conditions, watch, self.proto)).await,
+            None => Box::pin(context.engine.exec_if(commands, conditions, self.proto)).await,
+        }
+    }
+
+    /// Whether `members` can be one chain, and cost their shard less that way.
+    fn suits_chain(&self, members: &[Member]) -> bool {
+        let calls = || members.iter().filter_map(Member::call);
+        let writes = |member: &Member| member.call().map_or_else(|| member.routed().writes(), |call| call.link.writes());
+        let needs_probes = members.len() > 1 && members.iter().any(writes);
+        // A script that may write any key may also flush the database, and the baton with it.
+        let keeps_baton =
+            |call: &ScriptCall| !pause::says_no_writes(call.script.source.text()) && call.link.commands()[0].reach != Reach::All;
+        let can_link = |member: &Member| match member {
+            Member::Plain(command) => !command.is_script() && (!command.writes() || part::reply_survives_lua(command, self.proto)),
+            Member::Script(call) => !call.script.is_new && (!needs_probes || keeps_baton(call)),
+        };
+        let place = members[0].routed().place;
+        let is_there = |command: &Routed| command.place == place && !command.keys.is_empty();
+        members.iter().all(|member| is_there(member.routed()) && can_link(member))
+            && !self.context.config.transactions.wait.is_required()
+            && (!needs_probes || calls().any(|call| call.script.shard_text().len() > SHORT_TEXT_BYTES))
+    }
+
+    /// Lets each EVALSHA answer NOSCRIPT whose script a client has flushed through another proxy.
+    async fn drop_flushed(&self, members: &mut [Member]) {
+        let is_by_digest = |call: &&ScriptCall| call.routed.spec.name.starts_with("evalsha");
+        let calls = members.iter().filter_map(Member::call).filter(is_by_digest);
+        let distinct = BTreeMap::from_iter(calls.map(|call| (&call.script.digest, call)));
+        let asked = distinct.into_values().map(async |call| {
+            let exists = Request::new(&[&b"SCRIPT"[..], b"EXISTS", call.script.shard_digest()]);
+            let found = self.context.engine.shards.one_shard(call.routed.place.shard, &exists, 0, Proto::Resp2).await;
+            let is_flushed = found.is_ok_and(|found| found == "*1\r\n:0\r\n") && !self.recall(call).await;
+            is_flushed.then(|| call.script.digest.clone())
+        });
+        let flushed = BTreeSet::from_iter(join_all(asked).await.into_iter().flatten());
+        for member in members {
+            if member.call().filter(is_by_digest).is_some_and(|call| flushed.contains(&call.script.digest)) {
+                *member = Member::Plain(as_unknown(member.routed().clone()));
+            }
+        }
+    }
+
+    /// The client's replies, from the `replies` of the shards. Publishes the scripts' messages.
+    async fn read_members(&self, members: &[Member], mut replies: &[Bytes], begun: Instant) -> Result<Vec<Bytes>, ExecError> {
+        let context = &self.context;
+        let mut read = Vec::with_capacity(members.len());
+        let mut messages = Vec::new();
+        for member in members {
+            let count = member.call().map_or(1, |call| call.link.commands().len());
+            let own = replies.split_off(..count).ok_or(ExecError::OutcomeUnknown)?;
+            let Routed { spec, request, .. } = member.routed();
+            let Some(call) = member.call() else {
+                if spec.handling == Handling::Script && is_found(&own[0]) {
+                    context.scripts.usages.note(request, 1, 1, begun.elapsed());
+                }
+                read.push(own[0].clone());
+                continue;
+            };
+            let answer = match call.read(self, own, begun) {
+                Outcome::Answered(answer) => answer,
+                Outcome::Strayed(strayed) => strayed.give_up(context),
+            };
+            if call.script.is_new && is_loaded_by(&answer.reply) {
+                context.note_script(spec.name, request).await;
+            }
+            read.push(answer.reply);
+            messages.extend(answer.messages);
+        }
+        context.pass_on(messages, self.caller.as_deref()).await;
+        Ok(read)
+    }
+}
+
+/// The commands for the shards. A participant runs its commands in one MULTI, so it needs a text only once.
+fn with_texts(members: &[Member]) -> Vec<Routed> {
+    let mut commands = Vec::new();
+    let mut sent = BTreeSet::new();
+    for member in members {
+        match member {
+            Member::Plain(command) => commands.push(command.clone()),
+            Member::Script(call) => {
+                let is_first = sent.insert((call.routed.place, call.script.shard_digest()));
+                let needs_text = is_first || is_by_text(call.routed.spec) || sent.len() > CACHED_TEXTS_MAX;
+                commands.extend(if needs_text { call.by_text() } else { call.by_digest() });
+            }
+        }
+    }
+    commands
+}
+
+impl Context {
+    /// Learns the scripts that the transaction `queue` brings by EVAL or SCRIPT LOAD before it calls them by digest. Returns the digests of
+    /// those that weft did not know.
+    ///
+    /// A server caches such a script while it runs the transaction. Here other shards may have to run it, so all of them get it before.
+    pub(crate) async fn learn_own_scripts(&self, queue: &Queue) -> Vec<Bytes> {
+        if !queue.commands().any(|(spec, _)| spec.handling == Handling::Script) {
+            return Vec::new();
+        }
+        let commands: Vec<_> = queue.commands().collect();
+        let (mut called, mut learnt, mut loads) = (Vec::new(), Vec::new(), Vec::new());
+        // From the end: a call before the script's text answers NOSCRIPT.
+        for (spec, request) in commands.into_iter().rev() {
+            let text = match spec.name {
+                "evalsha" | "evalsha_ro" => {
+                    called.push(request.arg(1).to_ascii_lowercase());
+                    continue;
+                }
+                "eval" | "eval_ro" if !called.is_empty() => request.arg(1),
+                "script|load" if !called.is_empty() => request.arg(2),
+                _ => continue,
+            };
+            let digest = digest_of(text);
+            if called.iter().any(|called| *called == digest[..])
+                && let Some(digest) = self.scripts.note(spec.name, request)
+            {
+                learnt.push(digest);
+                loads.push(Request::new(&[&b"SCRIPT"[..], b"LOAD", text]));
+            }
+        }
+        // A shard that is left out gets a script with its call.
+        let loaded = join_all(loads.iter().map(|load| self.engine.shards.answering_shards(load, Proto::Resp2))).await;
+        for (digest, replies) in learnt.iter().zip(loaded) {
+            if !replies.iter().flatten().all(|reply| is_loaded_by(reply)) {
+                self.scripts.forget(digest);
+            }
+        }
+        learnt
+    }
+}
+
+/// A shorter text costs a shard less than the probes of a chain.
+const SHORT_TEXT_BYTES: usize = 1024;
+
+/// A server keeps the last 500 texts that came by EVAL.
+const CACHED_TEXTS_MAX: usize = 400;

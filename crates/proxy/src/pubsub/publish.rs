@@ -1,0 +1,179 @@
+//! Publishes messages, and counts their receivers at all proxies.
+//!
+//! A shard counts a worker once, however many of its clients subscribe. Its [markers](Topic::marker_stem) tell the rest, but asking for
+//! them costs the shard more than the message. So a worker that shares a subscription [announces](Topic::announcements) that at the shard.
+//! A publisher that finds no announcement of another process relies on that for [`SHARING_LEASE`], and the sharing worker confirms no
+//! SUBSCRIBE until so much time has passed.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use weft_redis::command::{self, Keys};
+use weft_redis::resp::{Proto, Request, Value};
+use weft_shards::route::{Place, Routed};
+use weft_shards::topology::{Mode, ShardId};
+use weft_txn::ExecError;
+use weft_scripts::sandbox::Caller;
+use weft_scripts::sandbox::notes::{CALL, DENIED};
+use weft_txn::path::is_redirect;
+use weft_shards::upstream::{SHARING_LEASE, Topic, TopicKind, UpstreamError, call_node};
+
+use crate::session::Context;
+use crate::pubsub::hub::subscriber_counts::Excess;
+use crate::pubsub::hub::{echoes, home_slot};
+use crate::window::add_receivers;
+
+/// Until when no other process shares a subscription at each shard.
+#[derive(Default)]
+pub struct Unshared(RefCell<BTreeMap<ShardId, Instant>>);
+
+impl Unshared {
+    pub(crate) fn holds_at(&self, shard: ShardId) -> bool {
+        self.0.borrow().get(&shard).is_some_and(|until| Instant::now() < *until)
+    }
+}
+
+impl Context {
+    /// Where messages on `topic` are published.
+    pub(crate) fn place_of(&self, topic: &Topic) -> Option<Place> {
+        let (map, slot) = (self.upstreams.map(), home_slot(topic));
+        Some(Place { slot: (map.mode() == Mode::Cluster).then_some(slot), shard: map.owner(slot)?, db: 0 })
+    }
+
+    /// Whether a message on `topic` needs a [notice](echoes::notice) before it.
+    pub(crate) fn has_echoes(&self, topic: &Topic) -> bool {
+        echoes::has_echoes(self.upstreams.map().mode(), topic)
+    }
+
+    /// The replies to `messages`, each a PUBLISH or SPUBLISH. Those for one shard go together, in their order.
+    pub(crate) async fn publish(&self, messages: &[Request], proto: Proto) -> Vec<Result<Bytes, ExecError>> {
+        let (mut results, mut shards) = (vec![Err(ExecError::Unreachable); messages.len()], BTreeMap::<ShardId, Vec<usize>>::new());
+        for (number, topic) in messages.iter().map(topic_of).enumerate() {
+            // If a shard does not confirm, its subscriber gets an error, and no message.
+            let _ = tokio::time::timeout(self.config.upstream.reply_timeout, self.hub.census().all_hear(&topic)).await;
+            self.place_of(&topic).into_iter().for_each(|place| shards.entry(place.shard).or_default().push(number));
+        }
+        let published =
+            shards.iter().map(|(shard, numbers)| self.publish_at(*shard, numbers.iter().map(|at| messages[*at].clone()).collect(), proto));
+        shards
+            .values()
+            .flatten()
+            .zip(join_all(published).await.into_iter().flatten())
+            .for_each(|(number, result)| results[*number] = result);
+        results
+    }
+
+    async fn publish_at(&self, shard: ShardId, messages: Vec<Request>, proto: Proto) -> Vec<Result<Bytes, ExecError>> {
+        let (begun, census) = (Instant::now(), self.hub.census());
+        let own = Vec::from_iter(messages.iter().map(|message| census.excess(&topic_of(message))));
+        let topics = if self.unshared.holds_at(shard) { BTreeSet::new() } else { messages.iter().map(topic_of).collect() };
+        let own_markers = Vec::from_iter(topics.iter().map(|topic| census.excess_subscribers(topic)));
+        let announced = (!topics.is_empty()).then(|| question(TopicKind::Channel, Topic::announcements().map(|topic| topic.name)));
+        let mut requests = Vec::from_iter(announced.into_iter().chain(topics.iter().map(markers)));
+        let questions = requests.len();
+        let mut positions = Vec::with_capacity(messages.len());
+        for message in &messages {
+            if self.has_echoes(&topic_of(message)) {
+                requests.push(echoes::notice(message));
+            }
+            positions.push(requests.len());
+            requests.push(message.clone());
+        }
+        let sent = match self.upstreams.primary(shard) {
+            Some(node) => call_node(&node, 0, proto, &requests, &mut None).await.map_err(|error| (error, node.is_closed())),
+            None => Err((UpstreamError::NotSent, false)),
+        };
+        let mut answers = match sent {
+            Ok(answers) => answers,
+            // The shard has another server.
+            Err((UpstreamError::NotSent, true)) => vec![Bytes::new(); requests.len()],
+            Err((UpstreamError::NotSent, false)) => return vec![Err(ExecError::Unreachable); messages.len()],
+            Err((UpstreamError::MaybeApplied, _)) => return vec![Err(ExecError::OutcomeUnknown); messages.len()],
+        };
+        let replies: Vec<Bytes> = positions.iter().map(|at| std::mem::take(&mut answers[*at])).collect();
+        answers.truncate(questions);
+        let mut others = BTreeMap::new();
+        match answers.first().map(counts).as_deref() {
+            Some([all, own]) if all > own => {
+                for ((topic, answer), own) in topics.iter().zip(&answers[1..]).zip(own_markers) {
+                    others.insert(topic, (self.markers(topic, &counts(answer)).await - own).max(0));
+                }
+            }
+            Some(_) => drop(self.unshared.0.borrow_mut().insert(shard, begun + SHARING_LEASE)),
+            None => {}
+        }
+        let mut results = Vec::with_capacity(messages.len());
+        for ((message, reply), own) in messages.iter().zip(replies).zip(own) {
+            let reply =
+                if reply.is_empty() || is_redirect(&reply) { Box::pin(self.publish_again(message, proto)).await } else { Ok(reply) };
+            let own = own.as_ref().map_or(0, Excess::receivers);
+            results.push(reply.map(|reply| add_receivers(&reply, own + others.get(&topic_of(message)).unwrap_or(&0))));
+        }
+        results
+    }
+
+    /// How many subscribers all markers of `topic` have, from the `counts` of the channel and of its first markers.
+    async fn markers(&self, topic: &Topic, counts: &[i64]) -> i64 {
+        let [workers, first @ ..] = counts else { return 0 };
+        let all = if first.last() > Some(&0) { Box::pin(self.subscribers_of(topic)).await } else { 0 };
+        first.iter().sum::<i64>().max(all - workers)
+    }
+
+    async fn publish_again(&self, message: &Request, proto: Proto) -> Result<Bytes, ExecError> {
+        let (spec, place) = command::lookup(message).ok().zip(self.place_of(&topic_of(message))).ok_or(ExecError::Unreachable)?;
+        let send = |request| self.engine.single(Routed::new(spec, request, place, Keys::new()), proto, false);
+        if self.has_echoes(&topic_of(message)) {
+            // A notice that may have been published tells nothing about the message.
+            send(echoes::notice(message)).await.map_err(|_| ExecError::Unreachable)?;
+        }
+        send(message.clone()).await
+    }
+
+    /// Passes on what scripts that have taken effect have published, or called on copies. A message can get lost, as for any subscriber.
+    /// What they were denied goes to the log, for `caller`.
+    pub(crate) async fn pass_on(&self, notes: Vec<[Bytes; 3]>, caller: Option<&Caller>) {
+        let mut messages = Vec::new();
+        for note in notes {
+            match &note[0][..] {
+                DENIED => caller.iter().for_each(|caller| self.log_script_denial(caller, &note[1], &note[2])),
+                CALL => self.monitors.show_call(&note[1], &note[2]),
+                _ => messages.push(Request::new(&note)),
+            }
+        }
+        for some in messages.chunks(MESSAGES_AT_ONCE) {
+            if let Some(error) = Box::pin(self.publish(some, Proto::Resp2)).await.into_iter().find_map(Result::err) {
+                tracing::warn!(%error, "a message that a script has published is lost");
+            }
+        }
+    }
+}
+
+/// The channel of `message`.
+pub(crate) fn topic_of(message: &Request) -> Topic {
+    let kind = if message.arg(0).eq_ignore_ascii_case(b"spublish") { TopicKind::Shard } else { TopicKind::Channel };
+    Topic { kind, name: message.arg_bytes(1) }
+}
+
+/// Asks for the subscribers of `topic`, and of its first markers.
+fn markers(topic: &Topic) -> Request {
+    let stem = topic.marker_stem();
+    question(topic.kind, [topic.name.clone()].into_iter().chain((2..=MARKERS_ASKED).map(|number| format!("{stem}{number}").into())))
+}
+
+fn question(kind: TopicKind, channels: impl IntoIterator<Item = Bytes>) -> Request {
+    let head = ["PUBSUB", if kind == TopicKind::Shard { "SHARDNUMSUB" } else { "NUMSUB" }];
+    Request::new(&Vec::from_iter(head.map(Bytes::from).into_iter().chain(channels)))
+}
+
+/// The numbers in the `answer` to a [`question`]. None if the shard forbids that.
+fn counts(answer: &Bytes) -> Vec<i64> {
+    Value::parse(answer).iter().filter_map(Value::items).flatten().filter_map(Value::integer).collect()
+}
+
+/// So many subscribers of one worker are counted beside the message. More take a script, right after it.
+const MARKERS_ASKED: usize = 16;
+
+const MESSAGES_AT_ONCE: usize = 256;

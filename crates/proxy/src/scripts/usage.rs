@@ -1,0 +1,152 @@
+//! What the calls of each script have cost, for `WEFT SCRIPTS`, `/metrics` and the console, and which of its keys they have used.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use weft_advise::ScriptCalls;
+use weft_redis::resp::{ReplyWriter, Request};
+use weft_shards::topology::Mode;
+use weft_scripts::{CrossShardCommand, Search};
+
+/// The usage of scripts by their digest, and of functions by their name.
+#[derive(Debug, Default)]
+pub(crate) struct Usages(Mutex<HashMap<String, Usage>>);
+
+/// The calls of one script through this process.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Usage {
+    pub(crate) calls: u64,
+    /// The calls that had keys at several participants.
+    pub(crate) spanning: u64,
+    /// How often a shard has run it.
+    pub(crate) runs: u64,
+    pub(crate) time: Duration,
+    /// See [`CrossShardCommand::used`].
+    used: Option<u64>,
+    /// Two keys that lay apart in the last spanning call, cut.
+    apart: Option<[Bytes; 2]>,
+    /// The latest spanning calls. A reader analyses them without the lock.
+    latest: Arc<ScriptCalls>,
+}
+
+impl Usages {
+    /// Notes so many `calls` and `runs` of the script of `request` where its keys are. A call that goes on elsewhere counts there.
+    pub(crate) fn note(&self, request: &Request, calls: u64, runs: u64, time: Duration) {
+        self.update(request, |usage| (usage.calls, usage.runs, usage.time) = (usage.calls + calls, usage.runs + runs, usage.time + time));
+    }
+
+    /// Notes a call that `search` has computed on copies.
+    pub(crate) fn note_computed(&self, command: &CrossShardCommand, search: &Search, time: Duration) {
+        let names = || command.keys.iter().map(|(key, _)| command.request.arg(key.index as usize));
+        let used = (0..64).zip(names()).filter(|(_, name)| search.used.contains(*name)).fold(0, |used, (position, _)| used | 1 << position);
+        let other = command.keys.iter().position(|(_, place)| *place != command.keys[0].1).and_then(|other| names().nth(other));
+        let cut = |name: &[u8]| Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]);
+        let apart = names().next().zip(other).map(|(first, other)| [cut(first), cut(other)]);
+        self.update(&command.request, |usage| {
+            usage.calls += 1;
+            usage.runs += search.runs;
+            usage.time += time;
+            usage.used = Some(usage.used.unwrap_or(0) | used);
+            if apart.is_some() {
+                usage.spanning += 1;
+                usage.apart = apart;
+                Arc::make_mut(&mut usage.latest).note(names(), command.keys.len().saturating_sub(command.hidden));
+            }
+        });
+    }
+
+    /// See [`CrossShardCommand::used`].
+    pub(crate) fn used(&self, request: &Request) -> Option<u64> {
+        let name = name(request);
+        self.lock().get(&name)?.used
+    }
+
+    /// The scripts that have taken most time, in that order.
+    pub(crate) fn costliest(&self) -> Vec<(String, Usage)> {
+        let mut all = Vec::from_iter(self.lock().clone());
+        all.sort_unstable_by_key(|(_, usage)| std::cmp::Reverse(usage.time));
+        all.truncate(SHOWN_MAX);
+        all
+    }
+
+    /// Writes the reply to WEFT SCRIPTS. Unless it `shows_keys`, nothing in it comes from the name of a key.
+    pub(crate) fn write(&self, reply: &mut ReplyWriter<'_>, mode: Mode, shows_keys: bool) {
+        let scripts = self.costliest();
+        reply.array(scripts.len());
+        for (name, Usage { calls, spanning, runs, time, apart, latest, .. }) in scripts {
+            let apart = apart.as_ref().filter(|_| shows_keys);
+            reply.map(8);
+            reply.bulk(b"script");
+            reply.bulk(name.as_bytes());
+            for (field, number) in [("calls", calls), ("spanning-calls", spanning), ("runs", runs), ("time-us", time.as_micros() as u64)] {
+                reply.bulk(field.as_bytes());
+                reply.integer(number as i64);
+            }
+            reply.bulk(b"keys");
+            reply.array(apart.map_or(0, |keys| keys.len()));
+            for key in apart.into_iter().flatten() {
+                reply.bulk(key);
+            }
+            let advice = apart.and_then(|_| latest.advice());
+            let tag = advice.as_ref().map(|advice| &advice.hash_tag);
+            let rule = advice.as_ref().filter(|_| mode == Mode::Static).and_then(|advice| advice.affinity.as_ref());
+            for (field, text) in [("hash-tag", tag), ("affinity", rule)] {
+                reply.bulk(field.as_bytes());
+                match text {
+                    Some(text) => reply.bulk(text.as_bytes()),
+                    None => reply.null(),
+                }
+            }
+        }
+    }
+
+    fn update(&self, request: &Request, change: impl FnOnce(&mut Usage)) {
+        let (name, mut all) = (name(request), self.lock());
+        if all.len() >= KEPT_MAX && !all.contains_key(&name) {
+            // A client that makes a script for each call must not push out those that cost most.
+            let mut times = Vec::from_iter(all.values().map(|usage| usage.time));
+            let median = *times.select_nth_unstable(KEPT_MAX / 2).1;
+            all.retain(|_, usage| usage.time > median);
+        }
+        change(all.entry(name).or_default());
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, Usage>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The digest of the script that `request` calls, or the name of its function.
+fn name(request: &Request) -> String {
+    let (verb, script) = (request.arg(0), request.arg(1));
+    match verb.eq_ignore_ascii_case(b"eval") || verb.eq_ignore_ascii_case(b"eval_ro") {
+        true => sha1_smol::Sha1::from(script).digest().to_string(),
+        false => script[..script.len().min(NAME_BYTES_MAX)].to_ascii_lowercase().escape_ascii().to_string(),
+    }
+}
+
+const KEPT_MAX: usize = 1_000;
+
+/// Each has four series in `/metrics`.
+const SHOWN_MAX: usize = 100;
+
+const NAME_BYTES_MAX: usize = 128;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scripts_that_run_once_leave_room_for_the_costly_ones() {
+        let usages = Usages::default();
+        usages.note(&Request::new(&["FCALL", "Costly", "0"]), 1, 2, Duration::from_secs(1));
+        for number in 0..3 * KEPT_MAX {
+            usages.note(&Request::new(&["EVAL", &format!("return {number}"), "0"]), 1, 1, Duration::from_micros(50));
+        }
+        let (name, usage) = &usages.costliest()[0];
+        assert_eq!((&name[..], usage.runs), ("costly", 2));
+        assert!(usages.lock().len() <= KEPT_MAX);
+    }
+}

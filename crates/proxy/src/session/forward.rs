@@ -1,0 +1,334 @@
+//! Hot path: puts plain commands on the connection that their [`Path`] needs.
+//!
+//! A request of more than a megabyte runs exclusively, on a connection of its own.
+//!
+//! Writes that the client pipelines to one participant go as one run. All or nothing of a run takes effect. So the order
+//! of these writes needs no waiting between them.
+
+mod apart;
+mod overtake;
+pub(super) mod replica_reads;
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Instant;
+
+use smallvec::SmallVec;
+use weft_redis::command::{self, KeyError};
+use weft_shards::route::{self, Located, Place, RouteError, Routed};
+use weft_shards::topology::{OutputLimit, SlotMap};
+use weft_txn::path::{Connections, Duty, InFlight, Path};
+use weft_txn::policy::Policy;
+use weft_txn::{gate, runs};
+use weft_shards::upstream::{ConnIndex, ReplySink, ShardSet, SharedConn, UpstreamError, WriteBatcher, needs_own_conn, overflow};
+use weft_shards::ways::Optimization;
+
+use super::dispatch::Step;
+use crate::order::Class;
+use crate::window::{RequestClass, Shape, Window};
+use crate::queue::Pending;
+use super::Session;
+use crate::errors;
+
+/// Writes that were dispatched since the session's task woke up. They are sent before it pauses, as one run for each participant.
+#[derive(Default)]
+pub(super) struct WriteRuns(Vec<WriteRun>);
+
+struct WriteRun {
+    place: Place,
+    members: SmallVec<[u64; 4]>,
+    commands: SmallVec<[Routed; 1]>,
+}
+
+thread_local! {
+    /// An empty list for the next session that collects runs. A list that each session kept would cost memory for idle clients.
+    static SPARE_RUNS: Cell<Vec<WriteRun>> = const { Cell::new(Vec::new()) };
+}
+
+/// A longer list is freed.
+const SPARE_RUNS_MAX: usize = 1024;
+
+/// A script must not keep the shard from other clients for long.
+const RUN_COMMANDS_MAX: usize = 256;
+
+impl Session {
+    /// Sends a command to the participant that has all its keys.
+    pub(super) fn forward(&mut self, pending: Pending) -> Step {
+        let Pending { spec, mut request } = pending;
+        if command::may_wait(spec, &request) {
+            return Step::Alone(Pending { spec, request });
+        }
+        let map = self.context.upstreams.map();
+        let (place, keys) = match route::locate(&map, self.client.profile.db, spec, &request) {
+            Ok(Located::One(place, keys)) => (place, keys),
+            Ok(Located::Several(_)) => return self.submit(Pending { spec, request }),
+            Err(RouteError::Keys(error)) if errors::is_the_shards_to_tell(error) => match route::anywhere(&map, spec, request) {
+                Some(routed) => {
+                    request = routed.request;
+                    (routed.place, routed.keys)
+                }
+                None => return self.refuse(weft_redis::resp::error_reply::CLUSTERDOWN_SLOT),
+            },
+            Err(RouteError::Keys(KeyError::OtherDatabase | KeyError::Pattern | KeyError::Get)) => {
+                return Step::Alone(Pending { spec, request });
+            }
+            Err(error) => return self.refuse(&errors::route(&error, spec)),
+        };
+        self.send(Routed::new(spec, request, place, keys), &map)
+    }
+
+    #[inline(always)]
+    fn send(&mut self, routed: Routed, map: &SlotMap) -> Step {
+        let (place, write) = (routed.place, routed.writes());
+        if write {
+            self.writes.note(ShardSet::of(place.shard), &self.context.upstreams);
+        }
+        let class = Class::of(routed.spec, write);
+        if !self.may_pass(class) {
+            return self.submit_barred(routed.into(), class);
+        }
+        if write && !self.context.lets_pass(&routed) || needs_own_conn([&routed.request]) {
+            return Step::Alone(routed.into());
+        }
+        if self.replica_reads.is_some()
+            && let Some(step) = self.send_to_replica(&routed, map)
+        {
+            return step;
+        }
+        if (self.output_limit != OutputLimit::None || overflow::limit() != OutputLimit::None)
+            && let Some(step) = self.keep_apart(&routed)
+        {
+            return step(routed.into());
+        }
+        let (duty, proto, in_flight) = (self.duty(), self.client.proto(), self.window.in_flight(place));
+        let mut to = Towards { session: self, place, batcher: None, shared: None };
+        let path = Path::choose(std::iter::once(&routed), duty, proto, in_flight, &mut to).or_else(|| to.choose_exactly(&routed));
+        match (path, to.batcher, to.shared) {
+            (None, ..) => Step::Stalled(routed.into()),
+            (Some(path), ..) if self.is_followed && needs_credit(&routed, write, path, in_flight) && !self.window.take_credit() => {
+                Step::Stalled(routed.into())
+            }
+            (Some(Path::Batched), Some(batcher), _) => {
+                self.send_batched(&batcher, routed, if write { RequestClass::Batched } else { RequestClass::BatchedRead })
+            }
+            (Some(Path::Scripted), ..) => self.join_run(routed, write, in_flight.writes),
+            (Some(Path::Native | Path::Batched), ..) => self.submit(routed.into()),
+            (Some(path), _, conn) => {
+                let read = if path.is_tracked() { RequestClass::TrackedRead } else { RequestClass::Read };
+                // In a cluster, choosing has looked up only the connection for tracked reads.
+                match conn.filter(|_| place.slot.is_none() || path.is_tracked()).or_else(|| self.shared(place, write)) {
+                    Some(conn) => self.transmit(&conn, path, routed, if write { RequestClass::Write } else { read }, map),
+                    None => self.reply(|reply| errors::upstream(reply, UpstreamError::NotSent, false, None)),
+                }
+                Step::Sent
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn duty(&self) -> Duty {
+        if self.context.is_strict() { Duty::Strict } else { Duty::Relaxed }
+    }
+
+    /// The shared connection to `place`, for a `write` or a read.
+    #[inline(always)]
+    fn shared(&self, place: Place, write: bool) -> Option<Rc<SharedConn>> {
+        if self.output_limit != OutputLimit::None && !write && self.reads_apart(place) {
+            return self.context.upstreams.with_primary(place.shard, |node| node.reads(place.db, self.client.proto()));
+        }
+        self.context.upstreams.with_primary(place.shard, |node| node.shared(place.db, self.client.proto()))
+    }
+
+    /// Puts `routed` on `conn`, and adds it to the window.
+    #[inline(always)]
+    pub(super) fn transmit(&mut self, conn: &Rc<SharedConn>, path: Path, routed: Routed, class: RequestClass, map: &SlotMap) {
+        let (ticket, is_quick) = (self.window.next(), self.context.slow_log.is_quick([&routed]));
+        let is_open = path.send(conn, Rc::<Window>::clone(&self.window), ticket, map.affinity(), &routed, self.client.proto());
+        // The window keeps the request itself, which costs less than a copy. No frame can come before that.
+        self.window.push(Shape::Command(path), routed.place, class, routed.request);
+        if !is_quick {
+            self.window.time(ticket, Instant::now());
+        }
+        if is_open {
+            self.note_sent(conn);
+        } else {
+            self.window.gated(ticket);
+        }
+    }
+
+    /// The write batcher for a write to `place`, if it is ready.
+    #[inline(always)]
+    pub(super) fn write_batcher(&mut self, place: Place) -> Option<Rc<WriteBatcher>> {
+        let batcher = self.context.upstreams.with_primary(place.shard, |node| {
+            let batcher = |index| node.write_batcher(place.db, self.client.proto(), index, gate::watch_and_look());
+            if self.window.has_writes() {
+                return batcher(self.conn_index);
+            }
+            // With no write in flight, the session may change the connection: the new write cannot overtake an earlier one.
+            let picked;
+            (self.conn_index, picked) = pick_batcher(batcher);
+            picked
+        });
+        let batcher = batcher?;
+        batcher.is_ready().then_some(batcher)
+    }
+
+    /// Gives a write, or a read after writes, to `batcher`, which is the write batcher of its participant.
+    fn send_batched(&mut self, batcher: &WriteBatcher, routed: Routed, class: RequestClass) -> Step {
+        let (ticket, sink): (_, Rc<dyn ReplySink>) = (self.window.next(), Rc::<Window>::clone(&self.window));
+        let is_quick = self.context.slow_log.is_quick([&routed]);
+        batcher.send_one(sink, ticket, routed.spec, &routed.request);
+        self.window.push(Shape::Command(Path::Batched), routed.place, class, routed.request);
+        if !is_quick {
+            self.window.time(ticket, Instant::now());
+        }
+        self.note_sent(batcher.conn());
+        Step::Sent
+    }
+
+    /// Adds a command to the run for its participant. There can only be one already if the command `follows_writes`.
+    #[inline(always)]
+    fn join_run(&mut self, routed: Routed, writes: bool, follows_writes: bool) -> Step {
+        let place = routed.place;
+        let open = if follows_writes { self.runs.0.iter().rposition(|run| run.place == place) } else { None };
+        let class = if writes { RequestClass::Write } else { RequestClass::RunRead };
+        let ticket = self.window.push(Shape::Command(Path::Scripted), place, class, routed.request.clone());
+        if !self.context.slow_log.is_quick([&routed]) {
+            self.window.time(ticket, Instant::now());
+        }
+        match open {
+            Some(run) => {
+                let run = &mut self.runs.0[run];
+                run.members.push(ticket);
+                run.commands.push(routed);
+            }
+            None => {
+                if self.runs.0.is_empty() {
+                    self.runs.0 = SPARE_RUNS.take();
+                }
+                self.runs.0.push(WriteRun { place, members: SmallVec::from_slice(&[ticket]), commands: SmallVec::from_buf([routed]) });
+            }
+        }
+        Step::Sent
+    }
+
+    /// Sends the runs that were collected.
+    #[inline(always)]
+    pub(super) fn flush_runs(&mut self) {
+        if !self.runs.0.is_empty() {
+            self.send_runs();
+        }
+    }
+
+    fn send_runs(&mut self) {
+        let mut runs = std::mem::take(&mut self.runs.0);
+        for WriteRun { place, members, commands } in &runs {
+            self.send_run(*place, members, commands);
+        }
+        runs.clear();
+        if runs.capacity() <= SPARE_RUNS_MAX {
+            SPARE_RUNS.set(runs);
+        }
+    }
+
+    /// Sends `commands` to `place` as one run. `members` of the window get the replies: one each, or one all of them.
+    pub(super) fn send_run(&mut self, place: Place, members: &[u64], commands: &[Routed]) {
+        let (map, proto) = (self.context.upstreams.map(), self.client.proto());
+        let Some(conn) = self.context.upstreams.with_primary(place.shard, |node| node.shared(place.db, proto)) else {
+            return members.iter().for_each(|member| self.window.failed(*member, UpstreamError::NotSent));
+        };
+        if !self.context.engine.shards.abilities().allow_undeclared_slots() {
+            // Each goes again alone, in a script that declares its keys.
+            return members.iter().for_each(|member| self.window.gated(*member));
+        }
+        assert!(members.len() == 1 || members.len() == commands.len(), "a run has one member, or one for each command");
+        let sink: Rc<dyn ReplySink> = Rc::<Window>::clone(&self.window);
+        let tickets = members.iter().cycle().zip(commands).map(|(ticket, command)| (*ticket, runs::coding(command, proto)));
+        conn.send_run(runs::script(proto), &sink, tickets, |out| runs::write(out, map.affinity(), commands, proto));
+        self.note_sent(&conn);
+    }
+}
+
+/// A session's connections to one participant. It keeps those that choosing a path has looked up.
+struct Towards<'a> {
+    session: &'a mut Session,
+    place: Place,
+    batcher: Option<Rc<WriteBatcher>>,
+    shared: Option<Rc<SharedConn>>,
+}
+
+impl Towards<'_> {
+    fn open_run(&self) -> Option<&WriteRun> {
+        let last = self.session.runs.0.iter().rfind(|run| run.place == self.place);
+        last.filter(|run| run.commands.len() < RUN_COMMANDS_MAX && Optimization::Runs.is_allowed())
+    }
+
+    /// Chooses again by what is in flight to exactly this slot. Many slots share a counter, so most pipelines would wait for nothing.
+    #[inline(never)]
+    fn choose_exactly(&mut self, routed: &Routed) -> Option<Path> {
+        let in_flight = self.session.window.in_flight_exactly(self.place)?;
+        Path::choose(std::iter::once(routed), self.session.duty(), self.session.client.proto(), in_flight, self)
+    }
+}
+
+impl Connections for Towards<'_> {
+    #[inline(always)]
+    fn is_batcher_ready(&mut self) -> bool {
+        self.batcher = self.session.write_batcher(self.place);
+        self.batcher.is_some()
+    }
+
+    #[inline(always)]
+    fn trusts_gate(&mut self) -> bool {
+        self.shared = self.session.shared(self.place, false);
+        self.shared.as_ref().is_some_and(|conn| conn.trusts_gate())
+    }
+
+    #[inline(always)]
+    fn is_slot_free(&mut self) -> Option<bool> {
+        // The connection for tracked reads has database 0.
+        let Place { shard, slot: Some(slot), db: 0 } = self.place else { return None };
+        let context = &self.session.context;
+        let pays = |in_flight| {
+            Policy::tracks_locks(in_flight, context.config.upstream.track_locks_from) && context.engine.shards.abilities().allow_tracking()
+        };
+        let (conn, is_free) = context.upstreams.with_primary(shard, |node| node.tracked(slot, gate::of_slot, pays))??;
+        self.shared = Some(conn);
+        Some(is_free)
+    }
+
+    #[inline(always)]
+    fn has_open_run(&mut self) -> bool {
+        self.open_run().is_some()
+    }
+
+    /// In a run, each write takes only one read along.
+    fn takes_read(&mut self, path: Path) -> bool {
+        let follows_write = || self.open_run().and_then(|run| run.commands.last()).is_some_and(Routed::writes);
+        self.session.window.expected() == 0 && (path == Path::Batched || follows_write())
+    }
+}
+
+/// Whether the reply to `routed` may be large, and could not be asked for again.
+#[inline(always)]
+fn needs_credit(routed: &Routed, write: bool, path: Path, in_flight: InFlight) -> bool {
+    if write {
+        !command::is_plain_set(routed.spec, &routed.request) && path != Path::Native && command::returns_data(routed.spec, &routed.request)
+    } else {
+        matches!(path, Path::Batched | Path::Scripted) || path == Path::Plain && in_flight.writes
+    }
+}
+
+/// The write batcher that sends a write soonest, with its index.
+fn pick_batcher(batcher: impl Fn(ConnIndex) -> Rc<WriteBatcher>) -> (ConnIndex, Rc<WriteBatcher>) {
+    let first = batcher(ConnIndex::default());
+    let at = |index| if index == ConnIndex::default() { Rc::clone(&first) } else { batcher(index) };
+    let other = Policy::other_batcher(|index| at(index).waiting(), |index| at(index).flying());
+    other.map(|index| (index, at(index))).filter(|(_, other)| other.is_ready()).unwrap_or((ConnIndex::default(), first))
+}
+
+impl From<Routed> for Pending {
+    fn from(routed: Routed) -> Self {
+        Self { spec: routed.spec, request: routed.request }
+    }
+}

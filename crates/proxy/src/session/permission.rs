@@ -1,0 +1,163 @@
+//! Holds each request to the rights of the client's user.
+//!
+//! A client whose user may do everything never gets here. For the others, every way to a key is checked:
+//!
+//! | when | what |
+//! |---|---|
+//! | a request is admitted, also to be queued | its command, its databases, its keys and its channels |
+//! | EXEC | the same for each queued command, because the rights may have changed |
+//! | a blocked client tries again | the same, if the shards are of 7.2 or later, which do that too |
+//! | SORT BY or GET | whether the user may read all keys, since patterns can name any |
+//! | a script calls a command | the same as for a request, in the sandbox of the script: `crates/scripts/src/sandbox/lua/rights.lua` |
+//! | a user's rules change | whether its subscribers may still hear their channels |
+
+use std::sync::Arc;
+use std::task::Context as TaskContext;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use weft_redis::acl::{self, Denial, Entry, Reason};
+use weft_redis::command::{CommandSpec, sort_patterns};
+use weft_redis::resp::Request;
+use weft_redis::resp::error_reply::{self, acl as texts};
+use weft_scripts::sandbox::Caller;
+
+use super::{Mode, Session};
+use crate::commands::local;
+use crate::clients::users::Account;
+
+impl Session {
+    /// Whether the session is to end now, after it has looked at what others want of it.
+    pub(super) fn attend(&mut self, cx: &TaskContext<'_>) -> bool {
+        // A wake-up has consumed the waker. This comes first, so that the next change either is seen here or wakes the task.
+        self.client.is_served_by(cx);
+        if self.client.takes_user_change() {
+            self.look_at_user();
+        }
+        self.client.is_killed()
+    }
+
+    /// Takes over the present rules of the client's user.
+    fn look_at_user(&mut self) {
+        let users = Arc::clone(&self.context.users);
+        if !self.client.authenticated && users.admits_anyone() {
+            self.client.authenticated = true;
+        }
+        let found = match self.client.account() {
+            Some(account) => users.find(account.name()),
+            None => Some(users.default_user()),
+        };
+        match found {
+            Some(account) => {
+                self.client.set_account(&account);
+                let may_hear = |(name, is_pattern): (&[u8], bool)| account.may_hear(name, is_pattern);
+                if !account.may_do_all() && !self.subscriptions.names().all(may_hear) {
+                    self.client.shared().kill();
+                }
+            }
+            // The user is gone. A client that waits for a key gets no reply; any other one gets those that it has earned.
+            None if self.client.profile.blocked => self.client.shared().kill(),
+            None => self.closing = true,
+        }
+    }
+
+    /// Whether the client may not send `request`. Then it has got the error.
+    #[cold]
+    pub(super) fn is_refused(&mut self, spec: &'static CommandSpec, request: &Request) -> bool {
+        if local::needs_auth(&self.client, spec) {
+            self.refuse_in_transaction(spec, error_reply::NOAUTH);
+            return true;
+        }
+        let db = self.next_db();
+        if let Some(text) = self.denied(spec, request, db) {
+            self.refuse_in_transaction(spec, &text);
+            return true;
+        }
+        if matches!(self.mode, Mode::Plain)
+            && let Some(text) = self.denied_patterns(spec, request, db)
+        {
+            self.refuse_outright(|reply| reply.error(text));
+            return true;
+        }
+        false
+    }
+
+    /// The error for a command that the client may not run, which also goes to ACL LOG.
+    pub(super) fn denied(&mut self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
+        let account = self.client.account().cloned()?;
+        let denial = account.check(spec, request, db).err()?;
+        // The entry shows the client's last command.
+        self.client.profile.command = Some(spec.name);
+        self.log_denial(&account, denial, spec, request);
+        Some(match denial {
+            Denial::Command => texts::noperm(spec.name),
+            Denial::Database => texts::NOPERM_DATABASE.to_owned(),
+            Denial::Key(_) => texts::NOPERM_KEY.to_owned(),
+            Denial::Channel(_) => texts::NOPERM_CHANNEL.to_owned(),
+        })
+    }
+
+    /// The database of the client's next command, after the SELECTs that it has queued.
+    pub(super) fn next_db(&self) -> u32 {
+        if let Mode::Multi(queue) = &self.mode { queue.db } else { self.client.profile.db }
+    }
+
+    /// The error for a SORT with patterns that the client may not use.
+    pub(super) fn denied_patterns(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<&'static str> {
+        let account = self.client.account().filter(|_| !self.client.is_free)?;
+        let gets = sort_patterns(spec, request)?;
+        let may = account.may_read_all_keys_by(spec, request, db);
+        (!may).then_some(if gets { texts::SORT_GET } else { texts::SORT_BY })
+    }
+
+    /// The error for a queued command that the client may no longer run.
+    pub(super) fn denied_since(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
+        let account = self.client.account()?;
+        let denial = account.check(spec, request, db).err()?;
+        self.log_denial(account, denial, spec, request);
+        Some(texts::changed_since(match denial {
+            Denial::Command => "no permission to execute the command or subcommand",
+            Denial::Database => "no permission to access the database",
+            Denial::Key(_) => "no permission to touch the specified keys",
+            Denial::Channel(_) => "no permission to access one of the channels used as arguments",
+        }))
+    }
+
+    /// The rights to which the client's scripts are held. `None` if it may do everything.
+    pub(super) fn caller(&self) -> Option<Arc<Caller>> {
+        let account = self.client.account().filter(|_| !self.client.is_free)?;
+        let client = self.client.line(self.context.engine.now()).trim_ascii_end().to_vec().into();
+        Some(Arc::new(Caller { rights: account.for_scripts().clone(), user: account.name().clone(), client }))
+    }
+
+    fn log_denial(&self, account: &Account, denial: Denial, spec: &CommandSpec, request: &Request) {
+        let (reason, object) = match denial {
+            Denial::Command => (Reason::Command, Bytes::from_static(spec.name.as_bytes())),
+            Denial::Database => (Reason::Database, Bytes::from_static(spec.name.as_bytes())),
+            Denial::Key(index) => (Reason::Key, request.arg_bytes(index)),
+            Denial::Channel(index) => (Reason::Channel, request.arg_bytes(index)),
+        };
+        let context = if matches!(self.mode, Mode::Multi(_)) { acl::Context::Multi } else { acl::Context::Toplevel };
+        let client = self.client.line(self.context.engine.now()).trim_ascii_end().to_vec().into();
+        self.context.log_denial(reason, context, object, account.name().clone(), client);
+    }
+}
+
+impl super::Context {
+    /// Adds an entry to ACL LOG.
+    pub(super) fn log_denial(&self, reason: Reason, context: acl::Context, object: Bytes, user: Bytes, client: Bytes) {
+        let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.users.log().add(Entry { count: 1, reason, context, object, user, time, client });
+    }
+
+    /// Notes what a script of `caller` was denied: the reason and the name, as the sandbox notes them.
+    pub(super) fn log_script_denial(&self, caller: &Caller, reason: &[u8], object: &Bytes) {
+        let reason = match reason {
+            b"database" => Reason::Database,
+            b"key" => Reason::Key,
+            b"channel" => Reason::Channel,
+            _ => Reason::Command,
+        };
+        self.log_denial(reason, acl::Context::Lua, object.clone(), caller.user.clone(), caller.client.clone());
+    }
+}

@@ -1,0 +1,249 @@
+//! Runs requests with nothing else of the session in flight. Such a request changes the connection's state, is large, has to be sent again,
+//! or is simply the only one.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use weft_redis::command::{self, Handling, KeyRef, Scope};
+use weft_shards::metrics::{ONE_IN, Timed};
+use weft_redis::resp::{Request, error_reply};
+use weft_shards::route::{self, Place, Route};
+use weft_txn::watch::Watch;
+use weft_txn::{ExecError, lock_time};
+
+use crate::blocking::Blocked;
+use crate::execute::keyed::Reply;
+use crate::commands::local::cluster;
+use crate::tracking::TrackedCall;
+use crate::window::Sent;
+use super::{Mode, Session};
+use crate::queue::Pending;
+use crate::{pubsub, queue, errors};
+use crate::clients::slow_log::Words;
+use crate::weight;
+
+impl Session {
+    /// Runs `pending` and appends its reply.
+    ///
+    /// If the client has to wait in a blocking command, this returns [`Blocked`], which the session's task then handles. It is boxed,
+    /// because each poll of this future moves its result several times.
+    pub(super) async fn alone(&mut self, mut pending: Pending) -> Option<Box<Blocked>> {
+        if self.replica_reads.is_some() {
+            pending = Box::pin(self.choose_replica(pending)).await?;
+        }
+        if pending.spec.name.is_empty() {
+            pending = Box::pin(self.learn(pending.request)).await?;
+        }
+        self.note_write(&pending);
+        let before = self.window.out_len();
+        let is_transaction = pending.spec.name == "exec" && matches!(self.mode, Mode::Multi(_));
+        let (mut turn, spec) = (self.tracking().begin_turn(&pending), pending.spec);
+        let (begun, sent) = (Instant::now(), pending.request.clone());
+        let mut blocked = self.carry_out(pending).await;
+        if fastrand::u64(..ONE_IN) == 0 {
+            self.context.counts.time(Timed::Command, spec.name, begun.elapsed());
+        }
+        self.note_lock_time(spec.name);
+        // EXEC notes itself, with what was queued. Others may wait on purpose.
+        if blocked.is_none() && !is_transaction && !command::waits_for_servers(spec) {
+            self.note_time(begun, || Words::Command(sent));
+        }
+        if blocked.is_none() {
+            self.advance_reply_mode();
+        }
+        if let Some(blocked) = &mut blocked {
+            blocked.touched = turn.as_mut().map(TrackedCall::put_off).unwrap_or_default();
+        }
+        match turn {
+            Some(turn) => self.tracking().end_turn(Some(turn), before),
+            // The transaction may have turned CLIENT TRACKING on. What the client has read in it was not recorded.
+            None if spec.name == "exec" => self.tracking().invalidate_all(),
+            None => {}
+        }
+        self.tracking().forget_caching(spec);
+        blocked
+    }
+
+    async fn carry_out(&mut self, pending: Pending) -> Option<Box<Blocked>> {
+        if matches!(self.mode, Mode::Multi(_)) && !queue::acts_at_once(pending.spec.name) {
+            match Box::pin(self.context.busy_with(self.client.profile.db, &pending)).await {
+                Some(busy) => {
+                    self.flag_aborted();
+                    self.deliver(Ok(busy));
+                }
+                None => drop(self.enqueue(pending)),
+            }
+            return None;
+        }
+        self.carry_out_now(pending).await
+    }
+
+    /// Everything except transactions is boxed. Otherwise each future would be as large as the largest of them.
+    pub(super) async fn carry_out_now(&mut self, pending: Pending) -> Option<Box<Blocked>> {
+        match pending.spec.handling {
+            Handling::Blocking => return Box::pin(self.block(pending)).await.map(Box::new),
+            Handling::Keyed if command::may_wait(pending.spec, &pending.request) => {
+                return Box::pin(self.block(pending)).await.map(Box::new);
+            }
+            Handling::Transaction if pending.spec.name == "exec" => self.exec(&pending.request).await,
+            Handling::Transaction => self.watch(pending).await,
+            Handling::PubSub if pubsub::is_confirmed(pending.spec) => {
+                // As in Redis, a client that has turned replies off still gets the confirmations of its subscriptions.
+                let was_muted = self.window.set_muted(false);
+                Box::pin(self.alone_local(pending)).await;
+                self.window.set_muted(was_muted);
+            }
+            Handling::Local | Handling::PubSub | Handling::AnyShard => Box::pin(self.alone_local(pending)).await,
+            Handling::Everywhere | Handling::Keyspace(_) => Box::pin(self.everywhere(pending)).await,
+            Handling::Learnt(Scope::Index | Scope::Shard) => Box::pin(self.learnt_alone(pending)).await,
+            Handling::Disabled(_) if cluster::answers(&self.client, pending.spec.name) => Box::pin(self.alone_local(pending)).await,
+            Handling::Disabled(text) => self.reply(|reply| reply.error(text)),
+            Handling::Refused(reason) => self.reply(|reply| reply.error(&error_reply::refused(pending.spec.name, reason))),
+            Handling::Script if self.client.profile.subscriptions.any() => {
+                // As in Redis since 7.2, what a script publishes to its own client follows its reply.
+                let _messages = self.window.withhold();
+                Box::pin(self.keyed_alone(pending)).await;
+            }
+            _ => Box::pin(self.keyed_alone(pending)).await,
+        }
+        None
+    }
+
+    /// Runs a request from the window again.
+    pub(super) async fn again(&mut self, sent: Sent) {
+        self.leave_replicas();
+        self.tracked.hold();
+        match sent {
+            Sent::Command(request) => {
+                let begun = Instant::now();
+                self.command_again(request.clone()).await;
+                self.note_time(begun, || Words::Command(request));
+            }
+            Sent::Transaction(queue) => {
+                self.carry_out_queue(*queue).await;
+                self.note_lock_time("exec");
+            }
+        }
+        self.window.carried_out();
+        self.tracked.release();
+        self.follow_reply_mode();
+    }
+
+    async fn command_again(&mut self, request: Request) {
+        let pending = match command::lookup(&request) {
+            Ok(spec) => Pending { spec, request },
+            Err(error) => return self.reply(|reply| errors::lookup(reply, &error, &request)),
+        };
+        let name = pending.spec.name;
+        match pending.spec.handling {
+            Handling::PubSub => self.pubsub_alone(pending).await,
+            _ => self.keyed_alone(pending).await,
+        }
+        self.note_lock_time(name);
+    }
+
+    /// Counts how long the command `name`, which ends now, has waited for locks.
+    fn note_lock_time(&self, name: &'static str) {
+        let waited = lock_time();
+        if !waited.is_zero() {
+            self.context.counts.time(Timed::LockWait, name, waited);
+        }
+    }
+
+    /// Runs a command with keys.
+    pub(super) async fn keyed_alone(&mut self, pending: Pending) {
+        match self.executor().command(pending, Some(&*self.context.counts)).await {
+            Ok(Reply::Whole(reply)) => self.deliver(Ok(reply)),
+            Ok(Reply::Pieces(pieces)) => self.window.reply_in_pieces(pieces),
+            Err(error) => self.deliver(Err(error)),
+        }
+    }
+
+    pub(super) fn deliver(&self, result: Result<Bytes, ExecError>) {
+        match result {
+            Ok(reply) => self.window.reply_with([reply]),
+            Err(ExecError::Refused(reply)) if !errors::is_unsent(&reply) => self.window.reply_with([reply]),
+            Err(error) => self.reply(|reply| errors::exec(reply, &error, &self.context.upstreams)),
+        }
+    }
+
+    /// Runs a blocking command as far as possible without waiting. `None` if it was answered; otherwise the client waits.
+    async fn block(&mut self, pending: Pending) -> Option<Blocked> {
+        let mut blocked = self.executor().line_up(self.client.id(), pending).await.map_err(|error| self.deliver(Err(error))).ok()?;
+        if self.attempt(&mut blocked).await {
+            return None;
+        }
+        if !blocked.begin() {
+            self.refuse(error_reply::TOO_MUCH_KEPT);
+            return None;
+        }
+        Some(blocked)
+    }
+
+    /// Tries once more for a client that waits. Returns true when the waiting is over, because the client was answered.
+    pub(super) async fn attempt_again(&mut self, blocked: &mut Blocked) -> bool {
+        let (mut turn, before) = (self.tracking().resume_turn(std::mem::take(&mut blocked.touched)), self.window.out_len());
+        let answered = self.attempt(blocked).await;
+        if !answered && let Some(turn) = &mut turn {
+            blocked.touched = turn.put_off();
+        }
+        self.tracking().end_turn(turn, before);
+        if answered {
+            self.advance_reply_mode();
+        }
+        answered
+    }
+
+    async fn attempt(&mut self, blocked: &mut Blocked) -> bool {
+        // Since 7.2, a server checks the client's rights at each try.
+        let checks = !self.client.is_free && self.context.is_since_7_2();
+        let denied = checks.then(|| self.denied(blocked.sent.spec, &blocked.sent.request, self.client.profile.db)).flatten();
+        let Some(result) = self.executor().attempt(blocked, denied).await else { return false };
+        self.deliver(result);
+        true
+    }
+
+    /// WATCH. The session sends nothing else until every participant has answered. If the client disconnects while it waits in the keys'
+    /// queue, that is noticed at its turn.
+    async fn watch(&mut self, Pending { spec, mut request }: Pending) {
+        let context = Rc::clone(&self.context);
+        request.detach();
+        let keys = match route::route(&context.upstreams.map(), self.client.profile.db, spec, &request) {
+            Ok(Route::One(routed)) => vec![(routed.place, routed.keys.iter().map(|key| request.arg_bytes(key.index as usize)).collect())],
+            Ok(Route::Several(keys)) => by_place(&request, &keys),
+            Err(error) => return self.reply(|reply| reply.error(&errors::route(&error, spec))),
+        };
+        if keys.len() > 1 {
+            context.counts.count_cross_shard(spec.name);
+        }
+        let watched = self.watch.as_ref().map_or(0, Watch::len);
+        let limit = context.config.transactions.watch_keys_max;
+        if watched + request.argc() - 1 > limit {
+            return self.reply(|reply| reply.error(&error_reply::watch_limit("watch_keys_max", limit)));
+        }
+        let kept = self.watch_kept.bytes();
+        if !self.watch_kept.try_set(kept + weight::of_watch(&request, keys.len())) {
+            return self.reply(|reply| reply.error(error_reply::TOO_MUCH_KEPT));
+        }
+        match context.engine.watches.watch(&mut self.watch, keys, &self.contention_hint, self.client.proto()).await {
+            Ok(()) => self.reply(|reply| reply.simple("OK")),
+            Err(error) => self.deliver(Err(error)),
+        }
+        let now_watched = self.watch.as_ref().map_or(0, Watch::len);
+        if now_watched == watched {
+            self.watch_kept.set(kept);
+        }
+        self.client.profile.watched_keys = now_watched as u32;
+    }
+}
+
+/// The keys of a request, grouped by place.
+fn by_place(request: &Request, keys: &[(KeyRef, Place)]) -> Vec<(Place, Vec<Bytes>)> {
+    let mut places: BTreeMap<Place, Vec<Bytes>> = BTreeMap::new();
+    for (key, place) in keys {
+        places.entry(*place).or_default().push(request.arg_bytes(key.index as usize));
+    }
+    places.into_iter().collect()
+}

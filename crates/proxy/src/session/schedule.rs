@@ -1,0 +1,249 @@
+//! The scheduler of one connection: it runs many scripts, transactions and commands over shards at once, in the order that the client is owed.
+//!
+//! A request that the fast path cannot send becomes a [`Job`], and so does every request behind it. Each has its entry in the window at
+//! once, so the order of replies is not this module's concern. Jobs begin when the fast path has nothing in flight.
+//!
+//! **Guarantee:** a request fails, waits for a shard, or is applied only for its own reasons, or to keep its order. Only writes across
+//! participants share a commit, and with it their fate.
+//!
+//! | module | job |
+//! |---|---|
+//! | `pace` | how many jobs may be in flight |
+//! | `plan`, `profile`, `components` | choose the next round by the [rule](crate::order) |
+//! | `unit`, `held` | run a round: without locks, or under them |
+//! | `again` | runs requests of the fast path that have met a lock |
+//! | `contention` | which keys are better left unlocked |
+//! | `share` | the memory of jobs that run |
+//!
+//! A job that meets anything unusual has changed nothing, and goes on in a smaller unit, or back to the session to run exclusively.
+
+pub(super) mod again;
+mod components;
+mod contention;
+mod held;
+mod job;
+mod pace;
+mod plan;
+mod profile;
+mod share;
+mod unit;
+
+use std::rc::Rc;
+use std::task::{Context as TaskContext, Poll};
+use std::time::Instant;
+
+use futures::StreamExt as _;
+use futures::future::LocalBoxFuture;
+use futures::stream::FuturesUnordered;
+use weft_txn::with_lock_time;
+use weft_shards::upstream::overload::on_behalf_of;
+use weft_shards::ways::Optimization;
+
+pub use self::contention::Contention;
+pub(super) use self::job::Job;
+use self::job::Stage;
+pub(super) use self::pace::Pace;
+use self::plan::{Planner, Round, Waiting};
+use self::profile::Span;
+use self::unit::Unit;
+use crate::clients::budget::Claim;
+use crate::session::Context;
+use crate::barrier::Running;
+use crate::execute::Executor;
+use crate::order::Class;
+use crate::window::Window;
+
+/// The unfinished jobs of a connection.
+pub(super) struct Schedule {
+    window: Rc<Window>,
+    claim: Rc<Claim>,
+    pace: Rc<Pace>,
+    /// In their order.
+    jobs: Vec<Entry>,
+    /// The units of each round. Each ends by itself, with its number.
+    rounds: Vec<FuturesUnordered<LocalBoxFuture<'static, u64>>>,
+    units_begun: u64,
+    weight: usize,
+    /// A job has come or a unit has ended since the last plan.
+    has_changed: bool,
+}
+
+struct Entry {
+    job: Rc<Job>,
+    /// The number of the unit or group that has it. The job stays until that has released its locks.
+    unit: Option<u64>,
+}
+
+impl Schedule {
+    pub(super) fn new(window: Rc<Window>, claim: Rc<Claim>, pace: Rc<Pace>) -> Self {
+        Self { window, claim, pace, jobs: Vec::new(), rounds: Vec::new(), units_begun: 0, weight: 0, has_changed: false }
+    }
+
+    pub(super) fn push(&mut self, job: Job) {
+        self.weight += job.weight;
+        self.has_changed = true;
+        self.jobs.push(Entry { job: Rc::new(job), unit: None });
+    }
+
+    /// How many jobs are unfinished.
+    pub(super) fn len(&self) -> usize {
+        self.jobs.len()
+    }
+
+    /// The memory that they need.
+    pub(super) fn weight(&self) -> usize {
+        self.weight
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        !self.rounds.is_empty()
+    }
+
+    /// Whether all jobs are of these `classes`.
+    pub(super) fn has_only(&self, classes: Class) -> bool {
+        self.jobs.iter().rev().all(|entry| classes.contains(entry.job.profile.class))
+    }
+
+    /// Lets the rounds go on. Returns whether a new one might begin.
+    pub(super) fn poll_rounds(&mut self, cx: &mut TaskContext<'_>) -> bool {
+        let mut ended = Vec::new();
+        for round in &mut self.rounds {
+            while let Poll::Ready(Some(unit)) = round.poll_next_unpin(cx) {
+                ended.push(unit);
+            }
+        }
+        if !ended.is_empty() {
+            self.end_units(&ended);
+        }
+        self.has_changed && !self.jobs.is_empty() && self.rounds.len() < ROUNDS_MAX
+    }
+
+    fn end_units(&mut self, ended: &[u64]) {
+        for Entry { job, unit } in &mut self.jobs {
+            if unit.take_if(|unit| ended.contains(unit)).is_some() && job.stage.get() == Stage::Running {
+                job.stage.set(Stage::Waiting);
+            }
+        }
+        for entry in self.jobs.extract_if(.., |entry| entry.unit.is_none() && entry.job.is_answered()) {
+            self.weight -= entry.job.weight;
+        }
+        self.rounds.retain(|round| !round.is_empty());
+        self.has_changed = true;
+    }
+
+    /// Begins the next round, if there is one, or hands the first job to the window to run exclusively.
+    pub(super) fn begin_round(&mut self, executor: Executor, running: Running) {
+        let context = &executor.context;
+        if self.rounds.is_empty() && self.jobs.first().is_some_and(|entry| is_apart(context, &entry.job)) {
+            let job = self.jobs.remove(0).job;
+            self.weight -= job.weight;
+            return self.window.run_again(job.ticket);
+        }
+        let now = Instant::now();
+        let planner =
+            Planner { order: context.config.pipeline_order, is_strict: context.is_strict(), group_max: context.contention.group_max(now) };
+        let round = planner.next(&self.candidates(context), |number| may_lock(context, &self.jobs[number].job, now));
+        let is_held = matches!(round, Round::Held(_));
+        let units = match round {
+            Round::Free(units) => units,
+            Round::Held(group) => vec![group],
+        };
+        if units.is_empty() {
+            self.has_changed = false;
+            return;
+        }
+        let runner = Rc::new(Runner { executor, claim: Rc::clone(&self.claim), pace: Rc::clone(&self.pace), is_held, _running: running });
+        let round = units.iter().map(|numbers| self.begin_unit(numbers, Rc::clone(&runner))).collect();
+        self.rounds.push(round);
+    }
+
+    /// The first jobs, as many as may be in flight together.
+    fn candidates(&self, context: &Context) -> Vec<Waiting<'_>> {
+        // Replies pile up behind a first job that waits.
+        let count_max = if self.window.buffered() > pace::REPLY_BYTES_MAX { 1 } else { JOBS_MAX };
+        let mut candidates = Vec::new();
+        let mut keys = 0;
+        let mut load = 0;
+        let mut only_reads = true;
+        for (number, Entry { job, unit }) in self.jobs.iter().take(count_max).enumerate() {
+            keys += job.profile.keys.len();
+            // Reads that travel without a write can be dropped and repeated.
+            only_reads &= job.is_plain_read();
+            if !only_reads && let Some(kind) = job.kind {
+                load += self.pace.load(kind);
+            }
+            if keys > KEYS_MAX || load > pace::CAPACITY || is_apart(context, job) {
+                break;
+            }
+            candidates.push(Waiting { number, profile: &job.profile, is_running: unit.is_some(), unit_max: job.unit_max.get() });
+        }
+        candidates
+    }
+
+    fn begin_unit(&mut self, numbers: &[usize], runner: Rc<Runner>) -> LocalBoxFuture<'static, u64> {
+        self.units_begun += 1;
+        let unit = self.units_begun;
+        let mut jobs = Vec::with_capacity(numbers.len());
+        for number in numbers {
+            let entry = &mut self.jobs[*number];
+            entry.unit = Some(unit);
+            entry.job.stage.set(Stage::Running);
+            jobs.push(Rc::clone(&entry.job));
+        }
+        let work = async move {
+            runner.run(&jobs).await;
+            unit
+        };
+        Box::pin(on_behalf_of(Rc::<Window>::clone(&self.window), with_lock_time(work)))
+    }
+}
+
+/// What the units of a round have in common.
+struct Runner {
+    executor: Executor,
+    claim: Rc<Claim>,
+    pace: Rc<Pace>,
+    is_held: bool,
+    _running: Running,
+}
+
+impl Runner {
+    async fn run(&self, jobs: &[Rc<Job>]) {
+        let begun = Instant::now();
+        if self.is_held {
+            Box::pin(held::run(&self.executor, jobs, &self.claim)).await;
+        } else {
+            let unit = Unit::new(&self.executor, jobs, &self.claim);
+            unit.supervise(unit.run()).await;
+            if unit.has_unmet.get() {
+                Box::pin(held::sort_out(&unit)).await;
+            }
+        }
+        let samples = jobs.iter().filter_map(|job| job.sample()).collect();
+        self.pace.note(samples, begun.elapsed(), self.executor.context.config.upstream.reply_timeout);
+    }
+}
+
+/// Whether `job` has to run exclusively.
+fn is_apart(context: &Context, job: &Job) -> bool {
+    job.stage.get() == Stage::Apart || job.placement != context.barrier.placement()
+}
+
+/// Whether `job` may join a group: no other job should wait for its shards, or other clients for its keys.
+fn may_lock(context: &Context, job: &Job, now: Instant) -> bool {
+    if !Optimization::HeldPipelines.is_allowed() {
+        return false;
+    }
+    let shards = &context.engine.shards;
+    let locks_anyway = matches!(job.profile.span, Span::Transaction(_));
+    job.places().all(|place| shards.is_well(place.shard))
+        && (!shards.abilities().evicts || job.is_plain_read() || shards.may_lock(job.places()))
+        && (locks_anyway || !job.profile.keys.iter().any(|key| context.contention.is_popular(*key, now)))
+}
+
+/// How far a plan looks. That also limits the locks of a connection, and the time for which it keeps the worker and the shards.
+const JOBS_MAX: usize = 192;
+const KEYS_MAX: usize = 1024;
+
+/// With more rounds, jobs that come one by one wait for each other, and share their costs.
+const ROUNDS_MAX: usize = 8;

@@ -1,0 +1,59 @@
+//! Sends plain commands again together, after one before them has met a lock or a redirect.
+//!
+//! They get one try, which waits for nothing: their keys may never be free at the same moment. If it fails, the first one runs alone.
+
+use std::rc::Rc;
+
+use weft_redis::command;
+use weft_shards::metrics::Counter;
+use weft_shards::ways::Optimization;
+
+use super::job::{Job, Stage};
+use super::profile::Span;
+use super::unit::Unit;
+use crate::clients::budget::Claim;
+use crate::queue::Pending;
+use crate::execute::Executor;
+use crate::window::Window;
+
+/// What became of the first request that is to be sent again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Together {
+    /// It is answered, and so are some after it.
+    Answered,
+    /// No other request can go with it.
+    Alone,
+    /// Something stood in the way. Nothing was applied.
+    Failed,
+}
+
+/// Tries the first request of `window`, and at most `count` in all of its participant.
+pub(crate) async fn together(executor: &Executor, window: &Rc<Window>, claim: &Rc<Claim>, count: usize) -> Together {
+    if !Optimization::RepeatsTogether.is_allowed() {
+        return Together::Alone;
+    }
+    let job = |(ticket, request)| {
+        let pending = Pending { spec: command::lookup(&request).ok()?, request };
+        let element = executor.context.routed_element(pending, executor.db).ok()?;
+        let mut job = Job::new(executor, window, vec![element], Vec::new(), false)?;
+        job.ticket = ticket;
+        job.stage.set(Stage::Running);
+        (matches!(job.profile.span, Span::Chained(_)) && job.call.is_none()).then(|| Rc::new(job))
+    };
+    let mut jobs = Vec::from_iter(window.repeats(count).into_iter().map_while(job));
+    // Keys may have moved since they were sent.
+    jobs.truncate(jobs.iter().take_while(|job| job.profile.span == jobs[0].profile.span).count());
+    if jobs.len() < 2 {
+        return Together::Alone;
+    }
+    let unit = Unit::new(executor, &jobs, claim);
+    unit.supervise(unit.try_once()).await;
+    if unit.has_lacked_room() {
+        window.expect_large();
+    }
+    if !jobs[0].is_answered() {
+        return Together::Failed;
+    }
+    executor.context.counts.count(Counter::WayRepeatedTogether);
+    Together::Answered
+}

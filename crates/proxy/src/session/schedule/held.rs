@@ -1,0 +1,270 @@
+//! Runs a group of jobs in their order, over several participants, by two-phase locking (protocol §7).
+//!
+//! 1. The group holds all of its keys. No other client can then see in which order its jobs run, so only those with a common key need one.
+//! 2. Its writes across participants commit as one transaction, with the writes that share their keys. That goes first, because a refusal
+//!    releases its locks. Nothing of the group has run then, and the jobs go on separately.
+//! 3. Each shard runs the other jobs as chains, and releases their keys by itself. They write no record, and need no other shard.
+//!
+//! `layout` divides the jobs, and `results` answers them. `crates/models/pipeline.rs` checks the rules.
+
+mod layout;
+mod results;
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use futures::future::{join, join_all};
+use tokio::task::{spawn_local, yield_now};
+use tokio::time::timeout;
+use weft_shards::metrics::Counter;
+use weft_shards::route::Routed;
+use weft_shards::threshold::Threshold;
+use weft_txn::chain::{self, ChainKind, Form};
+use weft_txn::hold::Hold;
+use weft_txn::part::Parts;
+use weft_txn::{ExecError, Executed, TxnId, condition, lock_time, part};
+
+use self::layout::{Chain, Layout, ShardChains};
+use self::results::{Portion, Results};
+use super::job::{Job, Stage, key_id};
+use super::profile::Span;
+use super::unit::{Unit, may_be_applied, set_apart};
+use crate::clients::budget::Claim;
+use crate::execute::Executor;
+use crate::execute::script::chain::Chained;
+
+/// Runs the jobs of a group. Those that it leaves unanswered have changed nothing.
+pub(super) async fn run(executor: &Executor, jobs: &[Rc<Job>], claim: &Rc<Claim>) {
+    let begun = Instant::now();
+    let mut is_late = false;
+    // Reads of one moment are in any order, and mostly need no locks.
+    if jobs.iter().all(|job| job.is_plain_read()) {
+        let unit = Unit::new(executor, jobs, claim);
+        is_late = timeout(SNAPSHOT_PATIENCE.duration(), unit.supervise(Box::pin(unit.try_snapshot()))).await.is_err();
+    }
+    if jobs[0].stage.get() == Stage::Running && !is_late {
+        let unit = Unit::new(executor, jobs, claim);
+        attempt(&unit, Conditions::Assumed).await;
+        if unit.has_unmet.get() {
+            Box::pin(sort_out(&unit)).await;
+        }
+    }
+    if jobs[0].stage.get() == Stage::Running {
+        // The obstacle may be another job's.
+        jobs[0].unit_max.set(Some(1));
+        executor.context.contention.note_failure(jobs.len(), begun.elapsed(), Instant::now());
+    }
+}
+
+/// Runs the jobs whose conditions hold, after a transaction of `unit` has found that some do not.
+pub(super) async fn sort_out(unit: &Unit<'_>) {
+    attempt(unit, Conditions::ReadFirst).await;
+    set_apart(unit.jobs);
+}
+
+async fn attempt(unit: &Unit<'_>, conditions: Conditions) {
+    let Unit { executor, jobs, .. } = *unit;
+    let context = &executor.context;
+    if !context.engine.shards.may_lock(jobs.iter().flat_map(|job| job.places())) {
+        return;
+    }
+    let group = Group { executor, jobs, layout: Layout::of(jobs, &context.upstreams.map()), results: Results::new(jobs), conditions };
+    let work = async {
+        // Blocked clients are served only after the release, because they need the same keys.
+        match context.writing(&mut { jobs }, async |_| group.run().await).await {
+            Ok(()) | Err(ExecError::LockWait) => {}
+            Err(ExecError::Unmet(_) | ExecError::Late) => unit.has_unmet.set(true),
+            Err(_) => set_apart(jobs),
+        }
+        group.results.close();
+    };
+    let answered = async {
+        join(work, group.results.answer_in_order(executor, &unit.share)).await;
+    };
+    unit.supervise(Box::pin(answered)).await;
+}
+
+/// One attempt of a group.
+struct Group<'a> {
+    executor: &'a Executor,
+    jobs: &'a [Rc<Job>],
+    layout: Layout<'a>,
+    results: Results<'a>,
+    conditions: Conditions,
+}
+
+/// How the transaction treats the conditions of its jobs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Conditions {
+    /// They mostly hold, so only prepare checks them.
+    Assumed,
+    /// It leaves out the jobs whose conditions are unmet.
+    ReadFirst,
+}
+
+impl Group<'_> {
+    /// After an error, no job has run.
+    async fn run(&self) -> Result<(), ExecError> {
+        let begun = Instant::now();
+        let mut holds = self.hold().await.ok_or(ExecError::LockWait)?;
+        let patience = 4 * begun.elapsed() + RELEASE_PATIENCE.duration();
+        let Some(transaction) = holds.split_off(self.layout.shards.len()).pop() else {
+            self.run_shards(holds, patience).await;
+            return Ok(());
+        };
+        let mut commit = Box::pin(self.commit(transaction));
+        match timeout(self.executor.context.config.transactions.lease, &mut commit).await {
+            Ok(Ok(())) => self.run_shards(holds, patience).await,
+            Ok(Err(refusal)) => {
+                join_all(holds.into_iter().map(|hold| release(hold, patience))).await;
+                return Err(refusal);
+            }
+            // The chains must not keep their keys for a shard that has failed under the transaction. If that is refused after all, its
+            // jobs are like those of a lost hold.
+            Err(_) => drop(join(commit, self.run_shards(holds, patience)).await),
+        }
+        Ok(())
+    }
+
+    /// Takes a hold for each shard with chains, and a last one for the transaction.
+    async fn hold(&self) -> Option<Vec<Hold>> {
+        let context = &self.executor.context;
+        let mut sets = Vec::from_iter(self.layout.shards.values().map(ShardChains::parts));
+        if !self.layout.staged.is_empty() {
+            sets.push(self.parts(&Vec::from_iter(&self.layout.staged)));
+        }
+        self.find_popular_keys();
+        let Some(holds) = context.engine.hold_each(&sets).await else {
+            // The locks that it has got are released first, or the next round would meet them.
+            yield_now().await;
+            return None;
+        };
+        if !lock_time().is_zero() {
+            context.contention.note_wait(Instant::now());
+        }
+        context.counts.count(Counter::WayHeldPipeline);
+        Some(holds)
+    }
+
+    /// Notes which keys others have locked. The questions travel ahead of the group's own locks.
+    fn find_popular_keys(&self) {
+        let context = Rc::clone(&self.executor.context);
+        if !context.contention.is_recent(Instant::now()) {
+            return;
+        }
+        let map = context.upstreams.map();
+        let ask =
+            |command: &Routed| (Vec::from_iter(command.key_names().map(|name| key_id(&map, name))), context.engine.is_locked(command));
+        let asked = Vec::from_iter(self.jobs.iter().flat_map(|job| job.commands()).map(ask));
+        // The group must not keep its locks for the answer of a silent shard.
+        spawn_local(async move {
+            for (keys, is_locked) in asked {
+                if is_locked.await {
+                    context.contention.note_locked(&keys, Instant::now());
+                }
+            }
+        });
+    }
+
+    /// The transaction of the `staged` jobs.
+    fn parts(&self, staged: &[&Portion]) -> Parts {
+        let jobs = || staged.iter().map(|portion| &*self.jobs[portion.job]);
+        part::divide_if(jobs().flat_map(|job| job.commands()).cloned().collect(), jobs().flat_map(|job| &job.conditions).cloned())
+    }
+
+    /// Runs the transaction. After an error, nothing of it is applied, and its jobs have no result.
+    async fn commit(&self, mut hold: Hold) -> Result<(), ExecError> {
+        let staged = &self.layout.staged;
+        if self.conditions == Conditions::Assumed {
+            return self.commit_jobs(hold, &Vec::from_iter(staged)).await;
+        }
+        let conditions = Vec::from_iter(staged.iter().flat_map(|portion| &self.jobs[portion.job].conditions).cloned());
+        let mut probes = hold.probe(&conditions).await?.ok_or(ExecError::LockWait)?.into_iter();
+        let mut met = Vec::new();
+        let mut left_out = Vec::new();
+        for portion in staged {
+            match condition::first_unmet(&self.jobs[portion.job].conditions, &mut probes).map_err(ExecError::Refused)? {
+                Some(unmet) => left_out.push((portion, unmet)),
+                None => met.push(portion),
+            }
+        }
+        self.commit_jobs(hold, &met).await?;
+        for (portion, unmet) in left_out {
+            self.results.note(portion, Err(ExecError::Unmet(unmet)));
+        }
+        Ok(())
+    }
+
+    async fn commit_jobs(&self, hold: Hold, staged: &[&Portion]) -> Result<(), ExecError> {
+        let mut replies = match hold.exec_parts(&self.parts(staged), None, self.executor.proto).await {
+            Ok(Some(Executed::Replies(replies))) => replies.into_iter(),
+            Ok(Some(Executed::WatchBroken) | None) => return Err(ExecError::LockWait),
+            Err(refusal) if !may_be_applied(&refusal) => return Err(refusal),
+            Err(error) => {
+                for portion in staged {
+                    self.results.note(portion, Err(error.clone()));
+                }
+                return Ok(());
+            }
+        };
+        for portion in staged {
+            self.results.note(portion, Ok(replies.by_ref().take(portion.positions.len()).collect()));
+        }
+        // The coordinator has counted one of them.
+        let transactions = staged.iter().filter(|portion| matches!(self.jobs[portion.job].profile.span, Span::Transaction(_)));
+        self.executor.context.counts.add(Counter::TwoPhaseCommitted, transactions.skip(1).count() as u64);
+        Ok(())
+    }
+
+    async fn run_shards(&self, holds: Vec<Hold>, patience: Duration) {
+        let shards = self.layout.shards.values().zip(holds).map(|(chains, hold)| async move {
+            join_all(chains.in_order().into_iter().map(|chain| self.run_chain(chain, hold.tid()))).await;
+            release(hold, patience).await;
+        });
+        join_all(shards).await;
+    }
+
+    /// Sends `chain` until all links have a result, or one cannot run under the locks of `holder`.
+    async fn run_chain(&self, chain: &Chain<'_>, holder: TxnId) {
+        let mut next = 0;
+        let mut form = Form::Digest;
+        while next < chain.links.len() {
+            let rest = &chain.links[next..];
+            let count = if form == Form::Bare { 1 } else { chain::reach(rest.iter().map(Chained::link)) };
+            let flight = self.executor.advance(&rest[..count], ChainKind::Held(holder), form);
+            match self.results.in_turn(chain.portions[next].job, Box::pin(flight)).await {
+                Ok(ran) => {
+                    for (result, messages) in ran.results.into_iter().zip(ran.messages) {
+                        self.results.note_messages(&chain.portions[next], messages);
+                        self.results.note(&chain.portions[next], result.map_err(ExecError::Unmet));
+                        next += 1;
+                    }
+                    // The script used a key that the analysis had not predicted.
+                    if ran.strayed.is_some() {
+                        return;
+                    }
+                }
+                Err(ExecError::LockWait) => return,
+                // The server may refuse one link only, or only the MULTI around them.
+                Err(ExecError::Refused(_)) if form != Form::Bare => form = Form::Bare,
+                Err(error) => {
+                    for portion in &chain.portions[next..next + count] {
+                        self.results.note(portion, Err(error.clone()));
+                    }
+                    next += count;
+                }
+            }
+        }
+    }
+}
+
+/// The next round waits for a release, but not for a shard that has failed since its last reply.
+async fn release(hold: Hold, patience: Duration) {
+    drop(timeout(patience, spawn_local(hold.release())).await);
+}
+
+const RELEASE_PATIENCE: Threshold = Threshold::from_millis(50);
+
+/// A snapshot that takes longer probably waits for a shard or a key that only some of its reads need.
+/// By then a silent shard counts as unhealthy, so the next group leaves it out.
+const SNAPSHOT_PATIENCE: Threshold = Threshold::from_millis(1500);

@@ -1,0 +1,144 @@
+//! Gathers what the participants answer to the jobs of a held group, and answers the jobs in their order.
+//!
+//! A job may not run, as when its hold is lost. If no later job has written, it waits again, and so do all behind it: their reads have not
+//! been answered. Otherwise other clients may have seen that write, and the job can only keep its order by failing.
+
+use std::cell::{Cell, RefCell};
+use std::mem::take;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use tokio::sync::{Notify, watch};
+use weft_txn::ExecError;
+
+use crate::execute::Executor;
+use crate::session::schedule::job::Job;
+use crate::session::schedule::pace::REPLY_BYTES_MAX;
+use crate::session::schedule::share::Share;
+use crate::session::schedule::unit::may_be_applied;
+
+/// The results of `jobs` so far, by their numbers in the group.
+pub(super) struct Results<'a> {
+    jobs: &'a [Rc<Job>],
+    gathered: RefCell<Vec<Gathered>>,
+    /// The size of the replies that wait for earlier jobs.
+    early_bytes: Cell<usize>,
+    /// The next job of each chain that has not ended.
+    fronts: watch::Sender<Vec<usize>>,
+    is_closed: Cell<bool>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct Gathered {
+    replies: Vec<Bytes>,
+    /// How many commands have neither a reply nor an error.
+    missing: usize,
+    error: Option<ExecError>,
+    messages: Vec<[Bytes; 3]>,
+    may_have_written: bool,
+}
+
+/// The commands of a job that get their result together.
+pub(super) struct Portion {
+    pub(super) job: usize,
+    /// Their positions among the job's commands.
+    pub(super) positions: Vec<usize>,
+}
+
+impl<'a> Results<'a> {
+    pub(super) fn new(jobs: &'a [Rc<Job>]) -> Self {
+        let mut gathered = Vec::with_capacity(jobs.len());
+        for job in jobs {
+            let missing = job.commands().count();
+            gathered.push(Gathered { replies: vec![Bytes::new(); missing], missing, ..Gathered::default() });
+        }
+        Self {
+            jobs,
+            gathered: RefCell::new(gathered),
+            early_bytes: Cell::new(0),
+            fronts: watch::Sender::default(),
+            is_closed: Cell::new(false),
+            changed: Notify::new(),
+        }
+    }
+
+    /// Runs the `flight` of a chain whose next job is `front`. While many bytes wait, only the chain with the earliest job goes on.
+    /// Otherwise quick shards could take all memory, and leave none for the reply that the client needs first.
+    pub(super) async fn in_turn<F: Future>(&self, front: usize, flight: F) -> F::Output {
+        self.fronts.send_modify(|fronts| fronts.push(front));
+        let has_turn = |fronts: &Vec<usize>| self.early_bytes.get() <= REPLY_BYTES_MAX || fronts.iter().all(|other| front <= *other);
+        if !has_turn(&self.fronts.borrow()) {
+            drop(self.fronts.subscribe().wait_for(has_turn).await);
+        }
+        let output = flight.await;
+        self.fronts.send_modify(|fronts| {
+            if let Some(index) = fronts.iter().position(|other| *other == front) {
+                fronts.swap_remove(index);
+            }
+        });
+        output
+    }
+
+    pub(super) fn note(&self, portion: &Portion, result: Result<Vec<Bytes>, ExecError>) {
+        let writes = self.jobs[portion.job].profile.writes;
+        let gathered = &mut self.gathered.borrow_mut()[portion.job];
+        gathered.missing -= portion.positions.len();
+        gathered.may_have_written |= writes && result.as_ref().err().is_none_or(may_be_applied);
+        match result {
+            Ok(replies) => {
+                for (position, reply) in portion.positions.iter().zip(replies) {
+                    self.early_bytes.update(|bytes| bytes + reply.len());
+                    gathered.replies[*position] = reply;
+                }
+            }
+            Err(ExecError::OutcomeUnknown) if !writes => gathered.error = Some(ExecError::Unreachable),
+            Err(error) => gathered.error = Some(error),
+        }
+        self.changed.notify_one();
+    }
+
+    /// Notes what a script has published.
+    pub(super) fn note_messages(&self, portion: &Portion, messages: Vec<[Bytes; 3]>) {
+        self.gathered.borrow_mut()[portion.job].messages.extend(messages);
+    }
+
+    /// Notes that nothing more will run.
+    pub(super) fn close(&self) {
+        let mut is_overtaken = false;
+        for gathered in self.gathered.borrow_mut().iter_mut().rev() {
+            if gathered.missing > 0 && (is_overtaken || gathered.may_have_written) {
+                gathered.missing = 0;
+                gathered.error = Some(if gathered.may_have_written { ExecError::OutcomeUnknown } else { ExecError::LockWait });
+            }
+            is_overtaken |= gathered.may_have_written;
+        }
+        self.is_closed.set(true);
+        self.changed.notify_one();
+    }
+
+    /// Publishes the messages of each job and answers it, as soon as all before it are answered. Ends after [`close`](Self::close).
+    pub(super) async fn answer_in_order(&self, executor: &Executor, share: &Share) {
+        let mut next = 0;
+        let mut is_last_turn = false;
+        while !is_last_turn {
+            self.changed.notified().await;
+            is_last_turn = self.is_closed.get();
+            let mut complete = self.take_complete(next);
+            let messages = complete.iter_mut().flat_map(|gathered| take(&mut gathered.messages)).collect();
+            executor.context.pass_on(messages, executor.caller.as_deref()).await;
+            for gathered in complete {
+                let bytes: usize = gathered.replies.iter().map(Bytes::len).sum();
+                self.early_bytes.update(|early| early - bytes);
+                share.hand_over(bytes);
+                let result = gathered.error.map_or(Ok(gathered.replies), Err);
+                self.jobs[next].conclude(result, &executor.context);
+                next += 1;
+            }
+        }
+    }
+
+    fn take_complete(&self, first: usize) -> Vec<Gathered> {
+        self.gathered.borrow_mut()[first..].iter_mut().take_while(|gathered| gathered.missing == 0).map(take).collect()
+    }
+}

@@ -1,0 +1,278 @@
+//! Chooses which of a connection's waiting requests run next, and how they keep their order (pure).
+//!
+//! Order is free where requests wait for each other, or travel together. Locks are taken only where that would cost more round trips.
+//!
+//! Running together must only save time. So no request joins a first one of a lower [demand](Profile::demand), which would then wait for
+//! what it does not need. The requests behind the first have to wait for that one anyway.
+
+use weft_shards::config::PipelineOrder;
+
+use super::components::{Components, Contents};
+use super::profile::{Profile, Span};
+
+/// An unfinished request.
+#[derive(Clone, Copy)]
+pub(super) struct Waiting<'a> {
+    /// The number by which a [`Round`] names it.
+    pub(super) number: usize,
+    pub(super) profile: &'a Profile,
+    pub(super) is_running: bool,
+    /// Set if it has met an obstacle together with others: how large a unit with it may be now. It joins no group.
+    pub(super) unit_max: Option<usize>,
+}
+
+/// Requests that begin together.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Round {
+    /// *Units* that may pass each other. The requests of one unit have one span, and keep their order by travelling together.
+    Free(Vec<Vec<usize>>),
+    /// A group that holds all of its keys before any request runs.
+    Held(Vec<usize>),
+}
+
+/// The settings that a plan follows.
+#[derive(Clone, Copy)]
+pub(super) struct Planner {
+    pub(super) order: PipelineOrder,
+    /// Plain commands respect locks, so locks can keep an order.
+    pub(super) is_strict: bool,
+    /// How many requests may share locks.
+    pub(super) group_max: usize,
+}
+
+/// Where the requests are that one request must follow.
+enum Predecessors {
+    None,
+    /// All are in the unit with this index.
+    InUnit(usize),
+    Elsewhere,
+}
+
+impl Planner {
+    /// The next round of `requests`. `may_lock` says by its number whether a request's keys may be locked for order's sake.
+    pub(super) fn next(self, requests: &[Waiting<'_>], may_lock: impl Fn(usize) -> bool) -> Round {
+        let mut units = self.units(requests);
+        let locks_keep_order = self.is_strict && self.order != PipelineOrder::None;
+        let all_can_begin = units.iter().map(Vec::len).sum::<usize>() == requests.len();
+        let is_any_running = requests.iter().any(|request| request.is_running && !request.profile.is_message());
+        if !locks_keep_order || all_can_begin || is_any_running {
+            return Round::Free(units);
+        }
+        // Leading messages get a round of their own, so that a group can begin beside them.
+        if requests[0].profile.is_message() && !requests[0].is_running {
+            units.truncate(1);
+            return Round::Free(units);
+        }
+        let group = self.group(requests, may_lock);
+        if self.saves_round_trips(&group) { Round::Held(numbers(&group)) } else { Round::Free(units) }
+    }
+
+    /// As many of the first `requests` as can be a held group. The messages among them are left to follow it.
+    fn group<'a>(self, requests: &[Waiting<'a>], may_lock: impl Fn(usize) -> bool) -> Vec<Waiting<'a>> {
+        let mut group: Vec<Waiting<'a>> = Vec::new();
+        let mut components = Components::default();
+        let mut has_left_message = false;
+        for request in requests {
+            let profile = request.profile;
+            if profile.is_message() {
+                has_left_message = true;
+                continue;
+            }
+            if group.len() == self.group_max || request.unit_max.is_some() || !profile.is_confined || !may_lock(request.number) {
+                break;
+            }
+            let passes_message = has_left_message && profile.publishes;
+            let delays_first = group.first().is_some_and(|first| profile.demand() > first.profile.demand());
+            if passes_message || delays_first || depends_on_any(profile, &group) || !can_run_held(profile, components.add(profile)) {
+                break;
+            }
+            group.push(*request);
+        }
+        group
+    }
+
+    /// Whether the requests of `group` would take longer as units.
+    fn saves_round_trips(self, group: &[Waiting<'_>]) -> bool {
+        let mut rest = group.to_vec();
+        let mut round_trips = 0;
+        while !rest.is_empty() && round_trips <= HELD_ROUND_TRIPS {
+            let round = self.units(&rest).concat();
+            let begun = rest.extract_if(.., |request| round.contains(&request.number));
+            round_trips += begun.map(|request| request.profile.span.round_trips()).fold(1, usize::max);
+        }
+        round_trips > HELD_ROUND_TRIPS
+    }
+
+    /// The units that can begin now. A request can if all that it must follow is in its own unit.
+    fn units(self, requests: &[Waiting<'_>]) -> Vec<Vec<usize>> {
+        let mut units: Vec<Vec<Waiting<'_>>> = Vec::new();
+        let mut unit_of = Vec::with_capacity(requests.len());
+        for request in requests {
+            let new = units.len();
+            let chosen = match self.predecessors(request.profile, requests, &unit_of) {
+                _ if request.is_running => None,
+                // At one participant, units share a connection anyway.
+                Predecessors::None if request.profile.span.place().is_some() => Some(new),
+                // One request over shards costs about as much as many.
+                Predecessors::None => Some(units.iter().rposition(|unit| self.may_join(request, unit)).unwrap_or(new)),
+                Predecessors::InUnit(index) if self.may_join(request, &units[index]) => Some(index),
+                Predecessors::InUnit(_) | Predecessors::Elsewhere => None,
+            };
+            match chosen {
+                Some(index) if index == new => units.push(vec![*request]),
+                Some(index) => units[index].push(*request),
+                None if request.profile.class.followers(self.order).is_all() => break,
+                None => {}
+            }
+            unit_of.push(chosen);
+        }
+        units.iter().map(|unit| numbers(unit)).collect()
+    }
+
+    /// `unit_of` has an entry for each of the `requests` before `later`.
+    fn predecessors(self, later: &Profile, requests: &[Waiting<'_>], unit_of: &[Option<usize>]) -> Predecessors {
+        let mut common = None;
+        for (earlier, unit) in requests.iter().zip(unit_of).rev() {
+            if !self.follows(earlier.profile, later) {
+                continue;
+            }
+            if unit.is_none() || common.is_some() && common != *unit {
+                return Predecessors::Elsewhere;
+            }
+            common = *unit;
+        }
+        common.map_or(Predecessors::None, Predecessors::InUnit)
+    }
+
+    /// Whether `later` must take effect after `earlier`.
+    fn follows(self, earlier: &Profile, later: &Profile) -> bool {
+        let is_ordered = self.order != PipelineOrder::None;
+        earlier.class.followers(self.order).contains(later.class)
+            || earlier.publishes && later.publishes
+            || is_ordered && earlier.span.place().is_some() && earlier.span.place() == later.span.place()
+            || earlier.keys.iter().any(|key| later.keys.contains(key))
+    }
+
+    fn may_join(self, request: &Waiting<'_>, unit: &[Waiting<'_>]) -> bool {
+        let first = &unit[0];
+        let profile = request.profile;
+        // A chain judges each condition in its turn.
+        let is_chain = matches!(profile.span, Span::Chained(_));
+        profile.span == first.profile.span
+            && profile.demand() <= first.profile.demand()
+            && unit.len() < self.unit_max(first).min(self.unit_max(request))
+            && (is_chain || !depends_on_any(profile, unit))
+    }
+
+    /// How many requests a unit with `request` may have.
+    fn unit_max(self, request: &Waiting<'_>) -> usize {
+        let by_span = match request.profile.span {
+            Span::Native(_) | Span::Snapshot(_) if request.profile.has_conditions() => 1,
+            Span::Chained(_) | Span::Serving(_) | Span::Native(_) | Span::Published => usize::MAX,
+            Span::Snapshot(_) | Span::Transaction(_) if self.is_strict => self.group_max,
+            Span::Snapshot(_) | Span::Transaction(_) | Span::Solo | Span::Scattered => 1,
+        };
+        by_span.min(request.unit_max.unwrap_or(usize::MAX))
+    }
+}
+
+/// Whether a group has a way to run a request in a component with these `contents`: in its transaction, or in chains.
+fn can_run_held(profile: &Profile, contents: Contents) -> bool {
+    match profile.span {
+        Span::Serving(_) | Span::Solo | Span::Published => false,
+        // Records would keep the values of a read, which has nothing to recover. A script could hold up the commit.
+        _ if contents.contains(Contents::TRANSACTION) => !contents.intersects(Contents::READ | Contents::SCRIPT),
+        Span::Chained(_) | Span::Scattered => true,
+        Span::Snapshot(_) => !profile.has_conditions(),
+        Span::Native(_) | Span::Transaction(_) => false,
+    }
+}
+
+fn depends_on_any(profile: &Profile, earlier: &[Waiting<'_>]) -> bool {
+    profile.has_conditions() && earlier.iter().any(|request| profile.depends_on(request.profile))
+}
+
+fn numbers(requests: &[Waiting<'_>]) -> Vec<usize> {
+    requests.iter().map(|request| request.number).collect()
+}
+
+/// A held group takes its locks, runs, and releases them.
+const HELD_ROUND_TRIPS: usize = 3;
+
+#[cfg(test)]
+mod tests {
+    use weft_shards::route::Place;
+    use weft_shards::topology::ShardId;
+
+    use super::*;
+    use crate::order::Class;
+
+    /// Each word is a request: a letter for its kind, a digit for its shard, and a letter for its key.
+    fn plan(order: PipelineOrder, words: &str, may_lock: impl Fn(usize) -> bool) -> Round {
+        let profile = |word: &str| {
+            let [kind, shard, key] = [0, 1, 2].map(|at| word.as_bytes()[at]);
+            let chained = Span::Chained(Place { slot: None, shard: ShardId::new(shard.into()), db: 0 });
+            let (class, span) = match kind {
+                b'R' => (Class::READ, chained),
+                b'W' => (Class::WRITE, chained),
+                b'P' => (Class::PUSH, chained),
+                b'S' => (Class::ATOMIC, chained),
+                b'T' => (Class::ATOMIC, Span::Transaction(shard.into())),
+                _ => (Class::MESSAGE, Span::Published),
+            };
+            Profile {
+                class,
+                span,
+                keys: (kind != b'M').then_some(u64::from(key)).into_iter().collect(),
+                used: smallvec::SmallVec::new(),
+                checked: Vec::new(),
+                writes: kind != b'R',
+                is_script: kind == b'S',
+                publishes: kind == b'M',
+                is_confined: true,
+            }
+        };
+        let profiles = Vec::from_iter(words.split(' ').map(profile));
+        let requests = profiles.iter().enumerate().map(|(number, profile)| Waiting { number, profile, is_running: false, unit_max: None });
+        Planner { order, is_strict: true, group_max: 64 }.next(&Vec::from_iter(requests), may_lock)
+    }
+
+    fn free(units: &[&[usize]]) -> Round {
+        Round::Free(units.iter().map(|unit| unit.to_vec()).collect())
+    }
+
+    #[test]
+    fn locks_are_taken_only_where_waiting_would_cost_more() {
+        for (order, words, expected) in [
+            (PipelineOrder::Transactions, "S0a S0b R0c S0a W0d", free(&[&[0, 1, 2, 3, 4]])),
+            (PipelineOrder::Transactions, "S0a R1b W2c R1d", free(&[&[0]])),
+            (PipelineOrder::Transactions, "W1a P0q W2b P0q W1c M0- P0q", free(&[&[0, 4], &[2]])),
+            (PipelineOrder::Transactions, "S0a S1b M0- S2c S0d", Round::Held(vec![0, 1, 3, 4])),
+            (PipelineOrder::Transactions, "M0- S0a S1b S2c S0d", free(&[&[0]])),
+            (PipelineOrder::Transactions, "T0a S1b T1c", Round::Held(vec![0, 1, 2])),
+            (PipelineOrder::All, "W0a R1b W2c R0d", Round::Held(vec![0, 1, 2, 3])),
+            (PipelineOrder::None, "T0a T1b T0c", free(&[&[0, 2], &[1]])),
+            (PipelineOrder::None, "S0a S1b S0c R0a M0- T0b", free(&[&[0, 3], &[1], &[2], &[4]])),
+        ] {
+            assert_eq!(plan(order, words, |_| true), expected, "{words}");
+        }
+    }
+
+    #[test]
+    fn no_request_is_tied_to_what_it_does_not_need() {
+        for (words, expected) in [
+            ("R0a R0b S0c", free(&[&[0, 1]])),
+            ("S0a T0b T1c", free(&[&[0]])),
+            ("T0a T1b W0a R0c R0a", Round::Held(vec![0, 1, 2, 3])),
+            ("T0a T1b S0c T0c", Round::Held(vec![0, 1, 2])),
+        ] {
+            assert_eq!(plan(PipelineOrder::Transactions, words, |_| true), expected, "{words}");
+        }
+    }
+
+    #[test]
+    fn a_group_ends_before_a_request_that_may_not_be_locked() {
+        let before = |end| plan(PipelineOrder::Transactions, "S0a S1b S2c S0d S1e S2f", |number| number != end);
+        assert_eq!([before(4), before(2)], [Round::Held(vec![0, 1, 2, 3]), free(&[&[0]])]);
+    }
+}

@@ -1,0 +1,134 @@
+//! What a request weighs: the memory that weft needs for its keys and arguments, beside the request's own bytes.
+//!
+//! A key of ten bytes takes hundreds while it is routed, locked and answered. So a request with many arguments claims its weight before it
+//! is dispatched, and a queued command claims what EXEC will need for it. The request waits while other clients have the room. If it can
+//! never fit, it is refused before anything of it is sent.
+//!
+//! The weights are estimates: the growth of a release build's peak memory for each key, at 8,000 to 200,000 keys, rounded up.
+
+use weft_redis::command::{self, Handling, Keys};
+use weft_redis::resp::Request;
+use weft_shards::route::Place;
+use weft_redis::slot::SLOT_COUNT;
+use weft_shards::topology;
+
+use crate::session::Context;
+use crate::queue::Pending;
+
+/// The weight of one request, or of all commands in a queue.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Weight {
+    bytes: usize,
+    /// How many participants of a cluster there may be. Many keys share the slots, so this part of the weight has a limit.
+    slots: usize,
+}
+
+impl Weight {
+    /// All of it, in bytes.
+    #[inline]
+    pub(crate) fn total(self) -> usize {
+        self.bytes + self.slots * SLOT_BYTES
+    }
+
+    /// The weight of both together.
+    pub(crate) fn and(self, other: Self) -> Self {
+        Self { bytes: self.bytes + other.bytes, slots: (self.slots + other.slots).min(SLOT_COUNT.into()) }
+    }
+}
+
+impl Context {
+    /// What `pending` weighs, whether it runs now or `is_queued`.
+    #[cold]
+    pub(crate) fn weigh(&self, Pending { spec, request }: &Pending, is_queued: bool) -> Weight {
+        let arguments = match spec.name {
+            "subscribe" | "psubscribe" | "ssubscribe" => request.argc() * (LISTENER_BYTES + TOPIC_BYTES) + 2 * request.bytes().len(),
+            "pubsub|numsub" | "pubsub|shardnumsub" => request.argc() * LOOK_BYTES,
+            _ if matches!(spec.handling, Handling::Script | Handling::PubSub | Handling::Local) => request.argc() * COPIED_ARGUMENT_BYTES,
+            _ => request.argc() * ARGUMENT_BYTES,
+        };
+        let plain = Weight { bytes: arguments + if is_queued { QUEUED_BYTES } else { 0 }, slots: 0 };
+        let mut keys = Keys::new();
+        if spec.name.is_empty() || command::keys(spec, request, &mut keys).is_err() {
+            return plain;
+        }
+        let names = || keys.iter().map(|key| request.arg(key.index as usize));
+        let may_block = !is_queued && (spec.handling == Handling::Blocking || command::may_wait(spec, request));
+        let is_watch = spec.handling == Handling::Transaction;
+        // In a queue, other commands may have other participants.
+        let is_together = !is_queued && !may_block && !is_watch && self.are_together(names());
+        let (each, copy) = match spec.handling {
+            _ if may_block => return Weight { bytes: plain.bytes + of_blocked(keys.len(), request), slots: self.slots(keys.len()) },
+            Handling::Script if is_together => (KEY_BYTES, 0),
+            _ if is_together => (if spec.is_write() { KEY_BYTES } else { ARGUMENT_BYTES }, 0),
+            Handling::Split(_) => (KEY_BYTES, request.bytes().len()),
+            _ if is_watch || keys.len() == 1 => (KEY_BYTES, 0),
+            _ => (COMPUTED_KEY_BYTES, 0),
+        };
+        // Locks and records name each key again.
+        let named = if each > ARGUMENT_BYTES { NAME_COPIES * names().map(<[u8]>::len).sum::<usize>() } else { 0 };
+        Weight { bytes: plain.bytes + keys.len() * each + copy + named, slots: if is_together { 0 } else { self.slots(keys.len()) } }
+    }
+
+    /// Whether one participant has all keys of these `names`.
+    fn are_together<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> bool {
+        let map = self.upstreams.map();
+        let mut places = names.map(|name| Place::of(&map, 0, name));
+        places.next().is_none_or(|first| places.all(|place| place == first))
+    }
+
+    /// How many slots of a cluster so many `keys` may be in.
+    fn slots(&self, keys: usize) -> usize {
+        if self.upstreams.map().mode() == topology::Mode::Cluster { keys.min(SLOT_COUNT.into()) } else { 0 }
+    }
+}
+
+/// What a client keeps while `request` waits for so many `keys`, including the looks at them.
+pub(crate) fn of_blocked(keys: usize, request: &Request) -> usize {
+    keys * BLOCKED_KEY_BYTES + keys.min(LOOKS_AT_ONCE) * LOOK_BYTES + NAME_COPIES * request.bytes().len()
+}
+
+/// What a client keeps of a WATCH `request` whose keys are at so many `places`.
+pub(crate) fn of_watch(request: &Request, places: usize) -> usize {
+    (request.argc() - 1) * KEY_BYTES + places * SLOT_BYTES + NAME_COPIES * request.bytes().len()
+}
+
+/// What a client keeps for a prefix of CLIENT TRACKING.
+pub(crate) fn of_prefix(prefix: &[u8]) -> usize {
+    KEY_BYTES + prefix.len()
+}
+
+/// So many keys of a client are looked at together. A look in flight takes kilobytes.
+pub(crate) const LOOKS_AT_ONCE: usize = 512;
+
+/// An argument's position, in a request and in its clones.
+const ARGUMENT_BYTES: usize = 32;
+
+/// An argument that weft also puts into other requests or replies.
+const COPIED_ARGUMENT_BYTES: usize = 128;
+
+/// A key that is routed, and locked or watched.
+const KEY_BYTES: usize = 384;
+
+/// A key whose value is copied to another participant.
+const COMPUTED_KEY_BYTES: usize = 1280;
+
+/// A key that a client waits for.
+const BLOCKED_KEY_BYTES: usize = 896;
+
+/// A request of weft's own about one key or channel, while it is in flight.
+const LOOK_BYTES: usize = 2816;
+
+/// A participant of a command or transaction.
+const SLOT_BYTES: usize = 896;
+
+/// A command in a queue, without its keys.
+const QUEUED_BYTES: usize = 384;
+
+/// How often weft copies the name of a key.
+const NAME_COPIES: usize = 2;
+
+/// A client's subscription, without its name.
+pub(crate) const LISTENER_BYTES: usize = 160;
+
+/// A worker's subscription at the shards, which all its clients share.
+pub(crate) const TOPIC_BYTES: usize = 640;

@@ -1,0 +1,323 @@
+//! Hot path: handles the frames that shards send for the entries of a window.
+
+use std::rc::Rc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use weft_shards::metrics::Counter;
+use weft_redis::resp::{Proto, ReplyWriter, Value, error_reply};
+use weft_txn::path::{Pipelined, Reader, Verdict, is_redirect};
+use weft_shards::upstream::reply_room::ReplyRoom;
+use weft_shards::upstream::{ReplySink, UpstreamError};
+
+use super::early::EarlyReply;
+use super::output::Output;
+use super::{Entry, Inner, RequestClass, Sent, State, Window};
+use crate::errors;
+
+/// The number of receivers in `reply`, plus `excess`. If the shard has none, no worker listens there, whatever its clients want.
+pub(crate) fn add_receivers(reply: &[u8], excess: i64) -> Bytes {
+    let reply = Bytes::copy_from_slice(reply);
+    match Value::parse(&reply) {
+        Ok(Value::Integer(count @ 1..)) if excess != 0 => format!(":{}\r\n", count.saturating_add(excess).max(0)).into(),
+        _ => reply,
+    }
+}
+
+impl Entry {
+    fn pipelined(&self) -> Pipelined {
+        Pipelined {
+            place: self.place,
+            writes: self.class.changes() || self.class == RequestClass::Message,
+            is_repeated: matches!(self.state, State::Again),
+        }
+    }
+}
+
+impl Inner {
+    pub(super) fn index(&self, ticket: u64) -> Option<usize> {
+        let index = usize::try_from(ticket.checked_sub(self.base)?).ok()?;
+        (index < self.entries.len()).then_some(index)
+    }
+
+    /// Handles a frame for the entry at `index`.
+    #[inline(always)]
+    fn frame(&mut self, index: usize, frame: &[u8]) {
+        match &mut self.entries[index].state {
+            State::Sent(reader) => match reader.read(frame) {
+                None => {}
+                Some(Verdict::Done(start)) => self.complete(index, &frame[start..]),
+                Some(Verdict::Failed(error)) => self.done(index, &error),
+                Some(Verdict::Locked | Verdict::Redirected) => self.send_again(index),
+            },
+            State::Published { .. } if is_redirect(frame) => self.send_again(index),
+            State::Published { excess } => {
+                let reply = add_receivers(frame, *excess);
+                self.done(index, &reply);
+            }
+            State::Exec { .. } => self.element(index, frame, |out| out.end().extend_from_slice(frame)),
+            // Not possible, because the connection counts the frames.
+            State::Done(_) | State::Again | State::Scheduled => {}
+        }
+    }
+
+    /// Handles a large frame for the entry at `index`.
+    fn large_frame(&mut self, index: usize, frame: Bytes) {
+        match &self.entries[index].state {
+            State::Sent(reader) if let Some(Verdict::Done(start)) = reader.clone().read(&frame) => {
+                self.done_large(index, frame.slice(start..))
+            }
+            State::Exec { .. } => self.element(index, &frame.clone(), |out| out.append(frame)),
+            _ => self.frame(index, &frame),
+        }
+    }
+
+    /// Passes the reply of a transaction's next command to the client. `append` appends it.
+    fn element(&mut self, index: usize, frame: &[u8], append: impl FnOnce(&mut Output)) {
+        assert_eq!(index, 0, "EXEC stays at the head of the window");
+        let Inner { entries, out, counts, .. } = self;
+        let State::Exec { commands, seen } = &mut entries[index].state else { return };
+        if *seen == 0 {
+            ReplyWriter::new(out.end(), Proto::Resp2).array(*commands as usize);
+        }
+        errors::count(counts, frame);
+        append(out);
+        *seen += 1;
+        if seen == commands {
+            counts.count(Counter::OnePhaseCommitted);
+            self.close(index);
+            self.ends(self.base, 0);
+            self.entries.pop_front();
+            self.base += 1;
+            self.advance();
+        }
+    }
+
+    /// [`complete`](Self::complete) for the rare callers, which need no copy of its code.
+    #[inline(never)]
+    pub(super) fn done(&mut self, index: usize, reply: &[u8]) {
+        self.complete(index, reply);
+    }
+
+    /// Gives the entry at `index` its `reply`.
+    #[inline(always)]
+    fn complete(&mut self, index: usize, reply: &[u8]) {
+        if !self.counts_for(index, reply) {
+            return;
+        }
+        self.flow.note_small();
+        if index == 0 {
+            if !self.entries[0].is_muted {
+                self.out.end().extend_from_slice(reply);
+            }
+            self.entries.pop_front();
+            self.base += 1;
+            self.advance();
+        } else {
+            let reply = self.early.keep(reply);
+            self.keep(index, reply);
+        }
+    }
+
+    fn done_large(&mut self, index: usize, reply: Bytes) {
+        if self.is_too_much(index, reply.len()) {
+            return self.send_again(index);
+        }
+        if self.counts_for(index, &reply) {
+            self.keep(index, reply.into());
+            self.advance();
+            self.leaves();
+        }
+    }
+
+    /// Whether the next frame for the entry may be dropped, because the request can be repeated.
+    fn may_do_without(&self, index: usize) -> bool {
+        matches!(&self.entries[index].state, State::Sent(reader) if reader.awaits_reply()) && self.may_read_again(index)
+    }
+
+    /// Whether the client gets `reply`, which is the last frame for the entry.
+    #[inline(always)]
+    fn counts_for(&mut self, index: usize, reply: &[u8]) -> bool {
+        self.close(index);
+        if self.again && self.came_too_early(index) {
+            self.entries[index].state = State::Again;
+            return false;
+        }
+        errors::count(&self.counts, reply);
+        self.ends(self.base + index as u64, reply.len());
+        true
+    }
+
+    #[inline(always)]
+    fn keep(&mut self, index: usize, reply: EarlyReply) {
+        self.buffered += reply.len();
+        self.entries[index].state = State::Done(reply);
+    }
+
+    fn came_too_early(&self, index: usize) -> bool {
+        self.entries[index].pipelined().came_too_early(self.entries.range(..index).map(Entry::pipelined))
+    }
+
+    fn send_again(&mut self, index: usize) {
+        self.close(index);
+        self.again = true;
+        self.entries[index].state = State::Again;
+        let repeated = self.entries[index].pipelined();
+        for entry in self.entries.range_mut(index + 1..) {
+            if let State::Done(reply) = &entry.state
+                && entry.pipelined().came_too_early(std::iter::once(repeated))
+            {
+                self.buffered = self.buffered.saturating_sub(reply.len());
+                self.early.discard(reply);
+                entry.state = State::Again;
+            }
+        }
+    }
+
+    /// Notes that no more frames come for the entry.
+    #[inline(always)]
+    fn close(&mut self, index: usize) {
+        assert!(!matches!(self.entries[index].state, State::Done(_) | State::Again), "an entry ends only once");
+        self.open -= 1;
+        let Entry { place, class, ref sent, .. } = self.entries[index];
+        self.sent -= sent.as_ref().map_or(0, Sent::size);
+        self.writes -= usize::from(class.is_write());
+        if let Some(place) = place {
+            self.traffic.count(place, class).remove();
+        }
+    }
+
+    /// Moves complete replies at the head to the output.
+    #[inline(always)]
+    pub(super) fn advance(&mut self) {
+        if let Some(Entry { state: State::Done(_), .. }) = self.entries.front() {
+            self.move_complete();
+        }
+    }
+
+    fn move_complete(&mut self) {
+        while let Some(Entry { state: State::Done(reply), is_muted, .. }) = self.entries.front_mut() {
+            self.buffered = self.buffered.saturating_sub(reply.len());
+            if *is_muted {
+                self.early.discard(reply);
+            } else {
+                self.early.pass_on(reply, &mut self.out);
+            }
+            self.entries.pop_front();
+            self.base += 1;
+        }
+    }
+}
+
+impl ReplySink for Window {
+    fn frame(&self, ticket: u64, frame: &[u8]) {
+        let mut inner = self.inner.borrow_mut();
+        if let Some(index) = inner.index(ticket) {
+            inner.frame(index, frame);
+        }
+    }
+
+    fn large_frame(&self, ticket: u64, frame: Bytes) {
+        let mut inner = self.inner.borrow_mut();
+        // The session's task has to count what the client holds, also if the frame was overtaken and is not kept.
+        inner.resting = false;
+        if let Some(index) = inner.index(ticket) {
+            // Nothing counts the memory of a client that has gone.
+            let frame = if inner.client.is_some() { frame } else { Bytes::from_static(b"_\r\n") };
+            inner.large_frame(index, frame);
+        }
+    }
+
+    fn room(&self) -> Option<Rc<dyn ReplyRoom>> {
+        self.inner.borrow().flow.reply_room()
+    }
+
+    fn gives_up(&self, ticket: u64) -> bool {
+        let mut inner = self.inner.borrow_mut();
+        if inner.client.is_none() {
+            return true;
+        }
+        let gives_up = inner.index(ticket).is_none_or(|index| inner.may_do_without(index));
+        // Until the reply has passed, the session must not send a write that the repeated read would see.
+        inner.again |= gives_up;
+        gives_up
+    }
+
+    fn is_early(&self, ticket: u64) -> bool {
+        self.inner.borrow().base < ticket
+    }
+
+    fn dropped(&self, ticket: u64, len: usize) {
+        let mut inner = self.inner.borrow_mut();
+        match inner.index(ticket) {
+            Some(index) if inner.may_do_without(index) && inner.flow.may_ever_take(len) => {
+                inner.flow.expect(len);
+                inner.send_again(index);
+            }
+            Some(index) => {
+                let mut reply = Vec::new();
+                let changes = inner.entries[index].class.changes();
+                let text = if changes { error_reply::REPLY_DROPPED } else { error_reply::REPLY_TOO_LARGE };
+                ReplyWriter::new(&mut reply, Proto::Resp2).error(text);
+                inner.done(index, &reply);
+            }
+            None => {}
+        }
+        inner.wake();
+    }
+
+    fn settled(&self) {
+        self.inner.borrow_mut().deliver();
+    }
+
+    fn is_late(&self, ticket: u64, since: Instant) {
+        let is_waiting = self.inner.borrow().index(ticket).is_some();
+        if is_waiting {
+            self.time(ticket, since);
+        }
+    }
+
+    fn is_delayed(&self, ticket: u64, largest: usize) {
+        let mut inner = self.inner.borrow_mut();
+        if inner.index(ticket).is_some() {
+            (inner.delayed, inner.resting) = (true, false);
+            inner.delayed_by = largest;
+            inner.wake();
+        }
+    }
+
+    fn is_stuck(&self, ticket: u64) {
+        // Large replies are reported only once, so that report must not be overwritten.
+        if !self.inner.borrow().delayed {
+            self.is_delayed(ticket, 0);
+        }
+    }
+
+    fn gated(&self, ticket: u64) {
+        let mut inner = self.inner.borrow_mut();
+        if let Some(index) = inner.index(ticket) {
+            inner.send_again(index);
+        }
+        inner.wake();
+    }
+
+    fn failed(&self, ticket: u64, error: UpstreamError) {
+        let mut inner = self.inner.borrow_mut();
+        let Some(index) = inner.index(ticket) else { return };
+        let write = inner.entries[index].class.changes() || matches!(inner.entries[index].state, State::Published { .. });
+        if matches!(inner.entries[index].sent, Some(Sent::Transaction(_))) {
+            inner.counts.count(if error == UpstreamError::MaybeApplied { Counter::OnePhaseUnknown } else { Counter::OnePhaseRefused });
+        }
+        let is_replicas = matches!(inner.entries[index].state, State::Sent(Reader::Replica));
+        if is_replicas || error == UpstreamError::MaybeApplied && !write && inner.may_read_again(index) {
+            inner.send_again(index);
+        } else {
+            let mut reply = Vec::new();
+            let shard =
+                inner.entries[index].place.and_then(|place| Some(inner.upstreams.upgrade()?.map().shard(place.shard)?.name.clone()));
+            errors::upstream(&mut ReplyWriter::new(&mut reply, Proto::Resp2), error, write, shard);
+            inner.done(index, &reply);
+        }
+        inner.wake();
+    }
+}

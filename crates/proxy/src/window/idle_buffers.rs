@@ -1,0 +1,107 @@
+//! Frees the buffers of idle clients.
+//!
+//! Buffers are kept from one burst to the next, because growing them again costs time. So a client would keep for ever what its largest
+//! burst has needed, and ten thousand clients would keep a gigabyte. When a session pauses and its window holds memory, the window joins
+//! its worker's list. A periodic check frees the buffers of windows that have done nothing since the last one. The same check finds clients
+//! that do not read what they are sent; see `flow`.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::{Rc, Weak};
+
+use super::{Inner, Window};
+
+/// The windows of a worker that hold memory which they may no longer need.
+#[derive(Default)]
+pub struct IdleBuffers(RefCell<Vec<Weak<Window>>>);
+
+impl IdleBuffers {
+    /// Frees the buffers of windows that have done nothing since the last call. Call it periodically.
+    pub fn look(&self) {
+        self.0.borrow_mut().retain(|window| window.upgrade().is_some_and(|window| window.stays_listed()));
+    }
+}
+
+impl Window {
+    /// Notes that the session has nothing to do until the client sends something. If `free`, that holds even when replies come.
+    pub(crate) fn rest(self: &Rc<Self>, resting: &IdleBuffers, free: bool) {
+        let mut inner = self.inner.borrow_mut();
+        inner.resting = free;
+        inner.turns = inner.turns.wrapping_add(1);
+        if !inner.listed && inner.has_buffers() {
+            inner.listed = true;
+            resting.0.borrow_mut().push(Rc::downgrade(self));
+        }
+    }
+
+    /// Notes that the session waits for its client to read. The periodic check then finds out whether the client does.
+    pub(crate) fn list(self: &Rc<Self>, resting: &IdleBuffers) {
+        let mut inner = self.inner.borrow_mut();
+        inner.turns = inner.turns.wrapping_add(1);
+        if !std::mem::replace(&mut inner.listed, true) {
+            resting.0.borrow_mut().push(Rc::downgrade(self));
+        }
+    }
+
+    /// Whether to keep the window in the list, because it was used since the last check. Otherwise its buffers are freed.
+    fn stays_listed(&self) -> bool {
+        let mut inner = self.inner.borrow_mut();
+        let buffered = inner.out.len() + inner.buffered;
+        if !inner.out.is_empty() && inner.flow.look(buffered) {
+            inner.wake();
+        }
+        if inner.turns != inner.turns_seen || !inner.is_idle() {
+            inner.turns_seen = inner.turns;
+            return true;
+        }
+        (inner.entries, inner.behind) = (VecDeque::new(), VecDeque::new());
+        inner.out.rest();
+        inner.listed = false;
+        false
+    }
+}
+
+impl Inner {
+    fn has_buffers(&self) -> bool {
+        self.entries.capacity() > 0 || self.behind.capacity() > 0 || self.out.has_buffers()
+    }
+
+    fn is_idle(&self) -> bool {
+        self.entries.is_empty() && self.behind.is_empty() && self.out.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_shards::metrics::Metrics;
+
+    use super::*;
+
+    #[test]
+    fn buffers_are_given_back_after_a_look_without_work() {
+        let (window, resting) = (Window::new(Metrics::default().worker(), Default::default()), IdleBuffers::default());
+        window.reply(|out| out.extend_from_slice(b"+OK\r\n"));
+        window.rest(&resting, true);
+        resting.look();
+        resting.look();
+        assert_eq!(window.out_len(), 5, "what is not written yet stays");
+        window.with_out(|out| out.advance(5));
+        window.rest(&resting, true);
+        resting.look();
+        assert!(window.inner.borrow().has_buffers(), "it has only just become idle");
+        resting.look();
+        assert!(!window.inner.borrow().has_buffers());
+        assert!(resting.0.borrow().is_empty());
+    }
+
+    #[test]
+    fn who_is_gone_is_forgotten() {
+        let resting = IdleBuffers::default();
+        let window = Window::new(Metrics::default().worker(), Default::default());
+        window.reply(|out| out.extend_from_slice(b"+OK\r\n"));
+        window.rest(&resting, true);
+        drop(window);
+        resting.look();
+        assert!(resting.0.borrow().is_empty());
+    }
+}

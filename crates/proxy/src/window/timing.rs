@@ -1,0 +1,121 @@
+//! Times some of the requests in flight, from the moment when they are sent until the client gets the reply.
+//!
+//! One request in [`ONE_IN`](weft_shards::metrics::ONE_IN) is timed for the histograms and the slow log, and others for the slow log alone.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use smallvec::SmallVec;
+use weft_redis::command::{self, CommandSpec, Keys};
+use weft_shards::metrics::{Timed, WorkerMetrics, is_sampled};
+use weft_redis::resp::Request;
+
+use super::output::PIECE_BYTES_MIN;
+use super::{Inner, Sent, Window};
+use crate::clients::slow_log::{Answered, SlowLog, Words};
+use crate::clients::state::ClientShared;
+
+/// The requests that are timed.
+#[derive(Default)]
+pub(super) struct Timing {
+    /// For the histograms: the numbers of their entries, the commands' names, and when they began.
+    sampled: SmallVec<[(u64, &'static str, Instant); 1]>,
+    /// For the slow log alone: the numbers, which ascend, and when the requests began.
+    watched: VecDeque<(u64, Instant)>,
+    /// A request whose large reply is about to go to the output.
+    answered: Option<Answered>,
+    /// Where slow requests are noted, and whose they are.
+    log: Option<(Arc<SlowLog>, Arc<ClientShared>)>,
+}
+
+impl Timing {
+    /// The request `sent` begins, at the entry `number`.
+    #[cold]
+    pub(super) fn begin(&mut self, number: u64, sent: &Sent, counts: &WorkerMetrics) {
+        let name = match sent {
+            Sent::Command(request) => command::lookup(request).map_or("", |spec| {
+                if counts.notes_keys() {
+                    note_keys(spec, request, counts);
+                }
+                spec.name
+            }),
+            Sent::Transaction(_) => "exec",
+        };
+        self.sampled.push((number, name, Instant::now()));
+    }
+
+    /// When the request at the entry `number` began, if it is timed. It no longer is.
+    fn end(&mut self, number: u64, counts: &WorkerMetrics) -> Option<Instant> {
+        if let Some(index) = self.sampled.iter().position(|(other, ..)| *other == number) {
+            let (_, name, begun) = self.sampled.swap_remove(index);
+            counts.time(Timed::Command, name, begun.elapsed());
+            return Some(begun);
+        }
+        let index = self.watched.binary_search_by_key(&number, |(other, _)| *other).ok()?;
+        self.watched.remove(index).map(|(_, begun)| begun)
+    }
+}
+
+/// Notes the keys of a request for the console.
+fn note_keys(spec: &'static CommandSpec, request: &Request, counts: &WorkerMetrics) {
+    let mut keys = Keys::new();
+    // Where the keys cannot be told, those that were found count.
+    let _ = command::keys(spec, request, &mut keys);
+    keys.iter().take(KEYS_MAX).for_each(|key| counts.note_key(request.arg(key.index as usize)));
+}
+
+/// How many keys of one request are noted.
+const KEYS_MAX: usize = 16;
+
+impl Window {
+    /// Notes slow requests in `log` as those of `client`.
+    pub(crate) fn log_slow_requests(&self, log: &Arc<SlowLog>, client: &Arc<ClientShared>) {
+        self.inner.borrow_mut().timing.log = Some((Arc::clone(log), Arc::clone(client)));
+    }
+
+    /// Times the request at the entry `number` for the slow log. It began at `begun`.
+    #[cold]
+    pub(crate) fn time(&self, number: u64, begun: Instant) {
+        let timing = &mut self.inner.borrow_mut().timing;
+        if !is_sampled(number)
+            && let Err(index) = timing.watched.binary_search_by_key(&number, |(other, _)| *other)
+        {
+            timing.watched.insert(index, (number, begun));
+        }
+    }
+}
+
+impl Inner {
+    /// The client gets the reply of the entry `number`, which has `len` bytes.
+    pub(super) fn ends(&mut self, number: u64, len: usize) {
+        if is_sampled(number) | !self.timing.watched.is_empty() {
+            self.note_time(number, len);
+        }
+    }
+
+    #[cold]
+    fn note_time(&mut self, number: u64, len: usize) {
+        let Some(begun) = self.timing.end(number, &self.counts) else { return };
+        let Some((log, client)) = &self.timing.log else { return };
+        let is_large = len >= PIECE_BYTES_MIN;
+        if !is_large && !log.is_slow(begun.elapsed()) {
+            return;
+        }
+        let words = match self.index(number).and_then(|index| self.entries[index].sent.as_ref()) {
+            Some(Sent::Command(request)) => Words::Command(request.clone()),
+            Some(Sent::Transaction(queue)) => queue.words(),
+            // It ran again, and the session has timed that.
+            None => return,
+        };
+        let answered = Answered::new(log, client, words, begun, Duration::ZERO);
+        self.timing.answered = Some(answered).filter(|_| is_large);
+    }
+
+    /// The last reply has gone to the output. If it is large, the client's time for reading it counts too.
+    pub(super) fn leaves(&mut self) {
+        if let Some(answered) = self.timing.answered.take() {
+            self.out.note_written(answered);
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! The calls of a run that write or use an excerpt, from its scripts or as commands of their own, and what their words mean.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use weft_redis::command::{self, Flags, Keys, Part, Touch, Writes};
+use weft_redis::resp::{Proto, Request, Value, elements};
+use weft_txn::outcome::ExecError;
+use weft_shards::upstream::give_way;
+
+use crate::copy::image::{Name, Words, texts};
+use crate::excerpt::Run;
+
+/// The index of a command, and for a call of its script the name that `excerpts.lua` gives it.
+pub(super) type CallId = (usize, Bytes);
+
+/// A command that has run, or will.
+pub(super) struct Call {
+    pub(super) id: CallId,
+    /// As in the command table. Empty if weft cannot tell its keys, or if its note has cut words.
+    pub(super) name: &'static str,
+    pub(super) touch: Touch,
+    pub(super) request: Request,
+    pub(super) db: u32,
+    pub(super) proto: Proto,
+    /// The positions of its keys.
+    pub(super) keys: Vec<usize>,
+    /// The keys with excerpts that it has used, and the keys that it may have written.
+    pub(super) touched: BTreeSet<Name>,
+    pub(super) written: BTreeSet<Name>,
+    /// The reply to a write, also as a frame. Null before the first run.
+    pub(super) reply: Value,
+    pub(super) frame: Bytes,
+    /// The reply to the look of its hint, or null.
+    pub(super) look: Value,
+    /// It only reads its one key, so that key's shard can answer it.
+    pub(super) may_ask: bool,
+    /// For an intersection or a difference, the look at the source that has every member of the result.
+    pub(super) driver: Option<(Bytes, Words)>,
+}
+
+/// The calls of `run` in their order, as far as they write, or use a key for which `is_excerpt` holds.
+pub(super) async fn all(run: Run<'_>, is_excerpt: impl Fn(&Name) -> bool) -> Result<Vec<Call>, ExecError> {
+    let (mut calls, mut proto) = (Vec::new(), run.proto);
+    for (index, command) in run.commands.iter().enumerate() {
+        give_way().await;
+        let request = &command.request;
+        if command.is_script() {
+            for [id, note] in run.worked.and_then(|worked| worked.notes.get(&index)).into_iter().flat_map(|notes| &notes.calls) {
+                give_way().await;
+                calls.push(Call::noted((index, id.clone()), command.db, note).ok_or(ExecError::Unreachable)?);
+            }
+            continue;
+        }
+        if command.spec.name == "hello" {
+            proto = if request.arg(1) == b"3" { Proto::Resp3 } else { Proto::Resp2 };
+        }
+        let names = command.keys.iter().map(|(key, place)| (place.db, request.arg_bytes(key.index as usize)));
+        let touched = BTreeSet::from_iter(names.filter(&is_excerpt));
+        if !touched.is_empty() || command.writes() {
+            let written = command.written().map(|(place, key)| (place.db, request.bytes().slice_ref(key))).collect();
+            let reply = run.worked.filter(|_| command.writes()).and_then(|worked| worked.replies.get(index));
+            let replies = [reply, run.looks.get(&index)];
+            calls.push(Call::new((index, Bytes::new()), request.clone(), command.db, proto, [touched, written], replies));
+        }
+    }
+    Ok(calls)
+}
+
+impl Call {
+    fn new(
+        id: CallId,
+        request: Request,
+        db: u32,
+        proto: Proto,
+        [touched, written]: [BTreeSet<Name>; 2],
+        replies: [Option<&Bytes>; 2],
+    ) -> Self {
+        let mut keys = Keys::new();
+        let spec = command::lookup(&request).ok().filter(|spec| id.1 != CUT && command::keys(spec, &request, &mut keys).is_ok());
+        // PFCOUNT stores its result in the value. The home must be able to restore what DUMP answers.
+        let only_reads = spec.is_some_and(|spec| {
+            spec.flags.contains(Flags::READONLY) && !command::may_wait(spec, &request) && !matches!(spec.name, "dump" | "pfcount")
+        });
+        let (name, may_ask) = (spec.map_or("", |spec| spec.name), only_reads && keys.len() == 1);
+        let [reply, look] = replies.map(|frame| frame.and_then(|frame| Value::parse(frame).ok()).unwrap_or(Value::Null));
+        let (keys, frame) = (keys.iter().map(|key| key.index as usize).collect(), replies[0].cloned().unwrap_or_default());
+        let touch = Touch::of(name.as_bytes());
+        Self { id, name, touch, request, db, proto, keys, touched, written, reply, frame, look, may_ask, driver: None }
+    }
+
+    /// Reads a `note` of `copies.lua`.
+    fn noted(id: CallId, db: u32, note: &Bytes) -> Option<Self> {
+        let [words, touched, written, reply, look, proto] = &elements(note).ok()??[..] else { return None };
+        let list = |array| texts(&Value::parse(array).ok()?);
+        let keys = [list(touched)?, list(written)?].map(|keys| keys.into_iter().map(|key| (db, key)).collect());
+        let proto = if proto == ":3\r\n" { Proto::Resp3 } else { Proto::Resp2 };
+        Some(Self::new(id, Request::new(&list(words)?), db, proto, keys, [Some(reply), Some(look)]))
+    }
+
+    pub(super) fn is_among(&self, names: &str) -> bool {
+        names.split(' ').any(|name| name == self.name)
+    }
+
+    pub(super) fn argc(&self) -> usize {
+        self.request.argc()
+    }
+
+    /// The word at position `at`; empty if there is none.
+    pub(super) fn arg(&self, at: usize) -> &[u8] {
+        if at < self.argc() { self.request.arg(at) } else { b"" }
+    }
+
+    /// The words from position `at` on.
+    pub(super) fn args(&self, at: usize) -> impl Iterator<Item = &[u8]> {
+        (at..self.argc()).map(|at| self.request.arg(at))
+    }
+
+    /// Whether the word at position `at` is one of `options`.
+    pub(super) fn is(&self, at: usize, options: &str) -> bool {
+        options.split(' ').any(|option| self.arg(at).eq_ignore_ascii_case(option.as_bytes()))
+    }
+
+    /// The position of the first word from `at` on that is none of `options`.
+    pub(super) fn behind(&self, at: usize, options: &str) -> usize {
+        (at..self.argc()).find(|at| !self.is(*at, options)).unwrap_or(self.argc())
+    }
+
+    /// The integer at position `at`, if a server reads it as one. It is cut to a size that no value reaches, so sums cannot overflow.
+    pub(super) fn integer(&self, at: usize) -> Option<i64> {
+        let text = std::str::from_utf8(self.arg(at)).ok()?;
+        text.parse::<i64>().ok().filter(|number| number.to_string() == text).map(|number| number.clamp(-HUGE, HUGE))
+    }
+
+    /// The count at position `at`, which is the last word or missing.
+    pub(super) fn count(&self, at: usize) -> Option<i64> {
+        if self.argc() <= at { Some(1) } else { self.integer(at).filter(|count| *count >= 0 && self.argc() == at + 1) }
+    }
+
+    /// The number in its reply, or 0.
+    pub(super) fn counted(&self) -> i64 {
+        self.reply.integer().unwrap_or(0).clamp(0, HUGE)
+    }
+
+    /// Whether it has run, with a reply that is neither an error nor null.
+    pub(super) fn has_result(&self) -> bool {
+        !matches!(self.reply, Value::Null | Value::Error(_))
+    }
+
+    /// The elements that its words name. `None` if it has an unknown option, here and below.
+    pub(super) fn elements(&self) -> Option<impl Iterator<Item = &[u8]>> {
+        let (first, step, count) = match self.touch.part {
+            Part::Named(first, step) => (first, step, HUGE),
+            Part::Move | Part::Ack => (3, 1, HUGE),
+            Part::Scored(width) => {
+                let first = self.behind(2, "nx xx gt lt ch incr");
+                score(self.arg(first)).map(|_| (first + width - 1, width, HUGE))?
+            }
+            Part::Fields(step) => {
+                let at = (2..self.argc()).find(|at| self.is(*at, "fields"))?;
+                (at + 2, step, self.integer(at + 1)?)
+            }
+            _ => return None,
+        };
+        Some(self.args(first).step_by(step).take(count.try_into().ok()?))
+    }
+
+    /// For a pop: whether it takes the last elements, and at most how many of `key`.
+    pub(super) fn pop(&self, key: &[u8]) -> Option<(bool, i64)> {
+        let (options, is_last) = (self.keys.last()? + 1, self.name.ends_with("rpop") || self.name.ends_with("max"));
+        let (is_last, count) = match self.name {
+            name if name.ends_with("mpop") => (self.is(options, "right max"), self.count(options + 2)?),
+            name if name.starts_with('b') => (is_last, 1),
+            _ => (is_last, self.count(options)?),
+        };
+        let is_named = self.reply.items().and_then(|reply| reply.first()?.text()).is_some_and(|name| name == key);
+        Some((is_last, if is_named || self.touch.writes != Writes::SomeIfAny { count } else { 0 }))
+    }
+
+    /// For a move between lists: whether it takes the last element, and whether that becomes the last.
+    pub(super) fn sides(&self) -> [bool; 2] {
+        if self.name.ends_with("lmove") { [3, 4].map(|at| self.is(at, "right")) } else { [true, false] }
+    }
+
+    /// For XADD and XTRIM: the positions of the trim's first word, of its threshold, and behind it. There XADD has its ID.
+    pub(super) fn trim(&self) -> Option<[usize; 3]> {
+        let first = if self.name == "xadd" { self.behind(2, "nomkstream") } else { 2 };
+        let threshold = first + 1 + usize::from(self.is(first + 1, "~ ="));
+        let has_limit = self.is(first + 1, "~") && self.is(threshold + 1, "limit");
+        let end = if self.is(first, "maxlen minid") { threshold + 1 + 2 * usize::from(has_limit) } else { first };
+        let is_known = if self.name == "xadd" { matches!(self.arg(end), b"*" | [b'0'..=b'9', ..]) } else { end == self.argc() };
+        is_known.then_some([first, threshold, end])
+    }
+
+    /// For XREAD and XREADGROUP: its count, and the words that read just `key` without waiting.
+    pub(super) fn read(&self, key: &[u8]) -> Option<(i64, Vec<&[u8]>)> {
+        let (mut at, mut count) = (if self.name == "xread" { 1 } else { self.is(1, "group").then_some(4)? }, HUGE);
+        let mut words = Vec::from_iter(self.args(0).take(at));
+        while !self.is(at, "streams") {
+            let width = if self.is(at, "noack") { 1 } else { self.is(at, "block count").then_some(2)? };
+            if self.is(at, "count") {
+                count = Some(self.integer(at + 1)?).filter(|count| *count > 0).unwrap_or(HUGE);
+            }
+            words.extend(self.args(at).take(width).filter(|_| !self.is(at, "block")));
+            at += width;
+        }
+        let [own] = Vec::from_iter(self.keys.iter().filter(|at| self.arg(**at) == key))[..] else { return None };
+        words.extend([at, *own, own + self.keys.len()].map(|at| self.arg(at)));
+        Some((count, words))
+    }
+
+    /// For a claim: the position of the options that XCLAIM takes.
+    pub(super) fn claim(&self) -> Option<usize> {
+        let options = if self.name == "xclaim" { "force idle justid retrycount time" } else { "justid" };
+        let end = (6..self.argc()).find(|at| self.is(*at, options)).unwrap_or(self.argc());
+        (end..self.argc()).all(|at| self.is(at, options) || self.integer(at).is_some()).then_some(end)
+    }
+}
+
+pub(super) fn score(text: &[u8]) -> Option<f64> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+/// The name of a note with cut words. It also stands for later calls that are alike.
+pub(super) const CUT: &str = "-";
+
+/// Above any length, and any time in milliseconds of this century.
+pub(super) const HUGE: i64 = 1 << 42;

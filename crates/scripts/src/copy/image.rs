@@ -1,0 +1,214 @@
+//! The keys of a computation, and their values on the way between servers.
+
+use bytes::Bytes;
+use weft_redis::dump;
+use weft_redis::resp::{Request, Value};
+use weft_shards::route::Place;
+use weft_txn::outcome::ExecError;
+
+use crate::excerpt::Excerpt;
+use crate::integer;
+
+/// A key, and its value.
+#[derive(Clone, Debug)]
+pub(crate) struct Item {
+    pub place: Place,
+    pub key: Bytes,
+    /// The commands may write it.
+    pub write: bool,
+    /// The client watches it, or has a condition on it.
+    pub is_watched: bool,
+    /// `None`: the key does not exist.
+    pub copy: Option<Image>,
+    /// What the copy lacks, if it is not the whole value.
+    pub excerpt: Option<Box<Excerpt>>,
+    /// What its shard has answered to the [scans](crate::excerpt::Wanted::scans) of a whole value.
+    pub pages: Words,
+    /// The [revision](crate::excerpt::Wanted::revision) for which it was fetched.
+    pub revision: Option<i64>,
+    /// The version of its server.
+    pub version: Version,
+}
+
+/// What a server tells scripts as its version of Redis, and of Valkey.
+pub(crate) type Version = [i64; 2];
+
+/// A database, and a key's name in it.
+pub(crate) type Name = (u32, Bytes);
+
+/// The words of a command without its key.
+pub(crate) type Words = Vec<Bytes>;
+
+impl Item {
+    /// A key that was not fetched yet.
+    pub(crate) fn new(place: Place, key: Bytes, write: bool, is_watched: bool) -> Self {
+        Self { place, key, write, is_watched, copy: None, excerpt: None, pages: Vec::new(), revision: None, version: Version::default() }
+    }
+
+    pub(crate) fn name(&self) -> Name {
+        (self.place.db, self.key.clone())
+    }
+
+    /// When it expires, if it does.
+    pub(crate) fn expires_ms(&self) -> Option<i64> {
+        self.copy.as_ref().map(|copy| copy.expires_ms).filter(|expires_ms| *expires_ms > 0)
+    }
+
+    /// How much longer the value is than its copy, if that is an excerpt.
+    pub(crate) fn omitted(&self) -> Option<i64> {
+        self.excerpt.as_ref().map(|excerpt| excerpt.omitted)
+    }
+
+    /// The bytes that were fetched of it.
+    pub(crate) fn bytes(&self) -> usize {
+        let answers = self.excerpt.iter().flat_map(|excerpt| excerpt.answers.values());
+        self.copy.as_ref().map_or(0, Image::bytes) + answers.chain(&self.pages).map(Bytes::len).sum::<usize>()
+    }
+
+    /// Whether its copy is a DUMP whose format passes `test`, or has a `command` of this name.
+    pub(crate) fn is(&self, test: fn(dump::Format) -> bool, command: &str) -> bool {
+        self.copy
+            .iter()
+            .any(|copy| copy.dump().and_then(|dump| dump::format(dump)).is_some_and(test) || copy.arguments(command).next().is_some())
+    }
+
+    /// The memory that its value takes at its shard.
+    pub(crate) fn memory(&self) -> usize {
+        self.excerpt.as_ref().map_or_else(|| self.copy.as_ref().map_or(0, Image::memory), |excerpt| excerpt.bytes as usize)
+    }
+}
+
+/// A value, and when it expires.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Image {
+    pub content: Content,
+    /// Milliseconds since 1970; 0 is never.
+    pub expires_ms: i64,
+}
+
+/// How a value travels.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Content {
+    /// As DUMP returns it. Older servers refuse that.
+    Dump(Bytes),
+    /// As commands that build it (`values.lua`).
+    Commands(Vec<Words>),
+}
+
+impl Content {
+    /// The commands that build the value of `payload`, if there are any.
+    pub(crate) fn spelt(payload: &Bytes) -> Option<Self> {
+        let mut commands = dump::Content::read(payload).ok()?.commands(&Bytes::new()).ok()?;
+        commands.iter_mut().for_each(|words| drop(words.remove(key_position(&words[0]))));
+        Some(Self::Commands(commands))
+    }
+
+    /// Reads the reply to DUMP, or what `values.lua` returns.
+    pub(crate) fn of(value: &Value) -> Option<Self> {
+        match value.items() {
+            Some(commands) => {
+                let command = |command| texts(command).filter(|words: &Words| words.len() > 1);
+                commands.iter().map(command).collect::<Option<_>>().map(Self::Commands)
+            }
+            None => value.text().cloned().map(Self::Dump),
+        }
+    }
+}
+
+impl Image {
+    /// `None` for a hash without fields, which no server restores. Valkey's COPY makes one of a hash whose fields have all expired.
+    pub(crate) fn new(content: Content, expires_ms: i64) -> Option<Self> {
+        let is_empty = match &content {
+            Content::Dump(payload) => dump::is_empty_hash(payload),
+            Content::Commands(commands) => commands.is_empty(),
+        };
+        (!is_empty).then_some(Self { content, expires_ms })
+    }
+
+    /// Reads a `value` as [`Content::of`] does, and the reply to a PEXPIRETIME after it.
+    pub(crate) fn of(value: &Value, expires: &Bytes) -> Result<Option<Self>, ExecError> {
+        let content = match value {
+            Value::Error(text) => return Err(ExecError::Refused([b"-", &text[..], b"\r\n"].concat().into())),
+            _ if expires.starts_with(b"-") => return Err(ExecError::Refused(expires.clone())),
+            Value::Null => return Ok(None),
+            _ => Content::of(value).ok_or(ExecError::Unreachable)?,
+        };
+        match integer(expires).ok_or(ExecError::Unreachable)? {
+            // The key expired between the two commands.
+            -2 => Ok(None),
+            expires_ms => Ok(Self::new(content, expires_ms.max(0))),
+        }
+    }
+
+    pub(crate) fn dump(&self) -> Option<&Bytes> {
+        if let Content::Dump(payload) = &self.content { Some(payload) } else { None }
+    }
+
+    /// The arguments of its commands that are called `name`.
+    pub(crate) fn arguments<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a [Bytes]> {
+        let commands = if let Content::Commands(commands) = &self.content { &commands[..] } else { &[] };
+        commands.iter().filter(move |words| words[0] == name).map(|words| &words[1..])
+    }
+
+    /// Its size in a server's memory. A DUMP is compressed, so that may be ninety times its [`bytes`](Self::bytes).
+    pub(crate) fn memory(&self) -> usize {
+        self.dump().map_or_else(|| self.bytes(), dump::memory)
+    }
+
+    /// Its size in weft's memory.
+    pub(crate) fn bytes(&self) -> usize {
+        match &self.content {
+            Content::Dump(payload) => payload.len(),
+            Content::Commands(commands) => commands.iter().flatten().map(|word| size_of::<Bytes>() + word.len()).sum(),
+        }
+    }
+
+    /// An XGROUP HELP for each XSETID and XGROUP CREATE among its commands. A backup or a migration knows of these only by a server's
+    /// counts, and subtracts weft's own (`crates/ops/src/copier/streams.rs`).
+    pub(crate) fn tally(&self) -> impl Iterator<Item = Request> {
+        let shaping = self.arguments("XSETID").chain(self.arguments("XGROUP").filter(|words| words[0] == "CREATE"));
+        shaping.map(|_| Request::new(&["XGROUP", "HELP"]))
+    }
+
+    /// The requests that give it to `key`, whatever that has held.
+    pub(crate) fn requests(&self, key: &[u8]) -> Vec<Request> {
+        let expires = self.expires_ms.to_string();
+        match &self.content {
+            Content::Dump(payload) => vec![Request::new(&[b"RESTORE", key, expires.as_bytes(), payload, b"REPLACE", b"ABSTTL"])],
+            Content::Commands(commands) => {
+                let expiry = (self.expires_ms > 0).then(|| Request::new(&[b"PEXPIREAT", key, expires.as_bytes()]));
+                let building = commands.iter().map(|words| with_key(words, key));
+                [Request::new(&[b"UNLINK", key])].into_iter().chain(building).chain(expiry).collect()
+            }
+        }
+    }
+}
+
+/// The request of `words` for `key`.
+pub(crate) fn with_key(words: &[impl AsRef<[u8]>], key: &[u8]) -> Request {
+    let mut words = Vec::from_iter(words.iter().map(AsRef::as_ref));
+    words.insert(key_position(words[0]), key);
+    Request::new(&words)
+}
+
+fn key_position(command: &[u8]) -> usize {
+    if command == b"XGROUP" { 2 } else { 1 }
+}
+
+/// From this size in a server's memory on, weft takes care that no server holds a value twice, or without room for it.
+pub(crate) const HEAVY_BYTES: usize = 4 << 20;
+
+/// The elements of `array`, if all are strings.
+pub(crate) fn texts(array: &Value) -> Option<Words> {
+    array.items()?.iter().map(|word| word.text().cloned()).collect()
+}
+
+/// Whether two images certainly hold the same value.
+pub(crate) fn is_same(one: Option<&Image>, other: Option<&Image>) -> bool {
+    match (one, other) {
+        (Some(one), Some(other)) if let Some((own, others)) = one.dump().zip(other.dump()) => {
+            one.expires_ms == other.expires_ms && dump::is_same(own, others)
+        }
+        _ => one == other,
+    }
+}

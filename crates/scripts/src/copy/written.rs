@@ -1,0 +1,142 @@
+//! What commits: the [`Effects`] of the calls on each key that they have written, whether its value has changed or not.
+//!
+//! A comparison of all DUMPs would not do. The same value may have other bytes after a RESTORE, and a DUMP may leave out a part of the key.
+//! So the commands and their replies decide ([`command::effect`]). weft compares values only where a reply leaves it open.
+
+use weft_redis::command::{self, CommandSpec, Effect, Flags};
+use weft_redis::dump::Format;
+use weft_redis::resp::Request;
+use weft_shards::route::Routed;
+use weft_txn::outcome::ExecError;
+use weft_shards::upstream::give_way;
+
+use super::home::Worked;
+use super::image::{self, HEAVY_BYTES, Image, Item, with_key};
+use crate::effects::Effects;
+use crate::excerpt::Review;
+use crate::{CrossShardCommand, on_key};
+
+/// A key that was written.
+pub(crate) struct Change<'a> {
+    pub item: &'a Item,
+    /// Its copy afterwards. `None`: the key is gone.
+    pub after: Option<Image>,
+    /// What goes back in place of that copy.
+    pub effects: Option<Effects>,
+}
+
+impl Change<'_> {
+    /// How much more memory its shard needs, if the copy tells.
+    pub(crate) fn growth(&self) -> Option<isize> {
+        let is_whole = self.effects.is_none() || self.item.excerpt.is_none();
+        is_whole.then(|| self.after.as_ref().map_or(0, Image::memory) as isize - self.item.memory() as isize)
+    }
+}
+
+/// The commands for commit.
+#[derive(Default)]
+pub(crate) struct Staged {
+    pub commands: Vec<Routed>,
+    /// For each, whether it is an effect on a key that may have expired by then. Its error is then no fault.
+    pub may_fail: Vec<bool>,
+}
+
+/// The keys among `items` that the run `worked` has written. If `by_value`, each whole copy goes back as it is.
+pub(crate) async fn changes<'a>(items: &'a [Item], worked: &Worked, mut review: Review, by_value: bool) -> Vec<Change<'a>> {
+    let mut changes = Vec::new();
+    for (item, after) in items.iter().zip(&worked.after) {
+        give_way().await;
+        let (Some(after), Some(mut effects)) = (after, review.effects.remove(&item.name())) else { continue };
+        effects.has_expiring_fields |= !effects.fields.is_empty() && item.is(Format::has_expiring_fields, "HPEXPIREAT");
+        let is_written = if item.excerpt.is_some() {
+            assert!(effects.needs_value || after.is_some() || effects.commands.is_empty(), "an excerpt outlives its calls");
+            effects.needs_value || effects.sets_expiry || !effects.commands.is_empty()
+        } else {
+            // Commands need the value that they have run on, and another version may lack an option or compute other digits.
+            let may_vanish = item.expires_ms().is_some() || effects.has_expiring_fields || effects.sets_expiry && after.is_none();
+            effects.needs_value |= by_value || may_vanish || worked.version != Some(item.version);
+            effects.reach = effects.reach.and_then(|_| after.as_ref().map(Image::memory));
+            let before = worked.before.get(&item.name()).unwrap_or(&item.copy);
+            effects.written == Effect::Written || effects.written == Effect::Perhaps && !image::is_same(after.as_ref(), before.as_ref())
+        };
+        changes.extend(is_written.then(|| Change { item, after: after.clone(), effects: Some(effects).filter(|own| !own.needs_value) }));
+    }
+    changes
+}
+
+/// The commands that make `changes`, the result of `commands`.
+pub(crate) async fn stage(commands: &[CrossShardCommand], changes: Vec<Change<'_>>) -> Result<Staged, ExecError> {
+    // The home's server has judged the commands by its own memory. A script may need memory at another server.
+    let is_deniable = |spec: &CommandSpec| spec.flags.contains(Flags::DENYOOM);
+    let needs_memory = commands.iter().any(|command| command.is_script() || is_deniable(command.spec));
+    // Only errors matter among the replies, so each command counts as a RESTORE, whose reply survives Lua.
+    let specs = [&command::RESTORE_THOUGH_FULL, command::named(b"restore").ok_or(ExecError::Unreachable)?];
+    let mut staged = Staged::default();
+    // RESTORE loads a value before it drops the old one, and a value may move between two keys of one shard. So heavy ones go first.
+    if changes.iter().flat_map(|change| &change.after).any(|after| after.memory() >= HEAVY_BYTES) {
+        for Change { item, .. } in changes.iter().filter(|change| change.effects.is_none() && change.item.memory() >= HEAVY_BYTES) {
+            staged.commands.push(on_key(item, with_key(&["UNLINK"], &item.key))?);
+            staged.may_fail.push(false);
+        }
+    }
+    for Change { item, after, effects } in changes {
+        let (key, may_fail) = (&item.key[..], effects.is_some() && item.expires_ms().is_some());
+        let grows = match &effects {
+            // A full server judges a script by its first write.
+            Some(effects) if item.excerpt.is_some() => effects.commands.iter().take(1).flat_map(command::lookup).any(is_deniable),
+            _ => item.copy.as_ref().map(Image::memory) < after.as_ref().map(Image::memory),
+        };
+        let requests = match (after, effects) {
+            (Some(after), Some(effects)) => replay(item, &after, effects),
+            (None, Some(effects)) if item.copy.is_some() => effects.commands,
+            // RESTORE with an expiry that has passed by then would not touch an absent key, and so would break none of its watches.
+            (Some(after), None) if item.copy.is_none() && after.expires_ms > 0 => {
+                let expiry = with_key(&["PEXPIREAT", &after.expires_ms.to_string()], key);
+                Image { expires_ms: 0, ..after }.requests(key).into_iter().chain([expiry]).collect()
+            }
+            (Some(after), None) => after.requests(key),
+            // The key existed only in between. Its watches break all the same.
+            (None, _) if item.copy.is_none() => vec![with_key(&["SET", ""], key), with_key(&["UNLINK"], key)],
+            (None, _) => vec![with_key(&["UNLINK"], key)],
+        };
+        for request in requests {
+            give_way().await;
+            let command = on_key(item, request)?;
+            staged.commands.push(Routed { spec: specs[usize::from(needs_memory && grows && is_deniable(command.spec))], ..command });
+            staged.may_fail.push(may_fail);
+        }
+    }
+    Ok(staged)
+}
+
+/// The commands that give `item` the `effects` that have left its copy as `after`.
+fn replay(item: &Item, after: &Image, effects: Effects) -> Vec<Request> {
+    let Effects { mut commands, sets_expiry, mut fields, has_expiring_fields, .. } = effects;
+    let key = &item.key[..];
+    if item.copy.is_none() && item.version[1] > 0 {
+        // A key also counts as absent while Valkey keeps a hash whose fields have all expired.
+        commands.insert(0, with_key(&["UNLINK"], key));
+    }
+    if has_expiring_fields {
+        let expiries = after.arguments("HPEXPIREAT").flat_map(|words| words.iter().skip(3).map(move |field| (&words[0], field)));
+        let expiries = Vec::from_iter(expiries.filter(|(_, field)| fields.contains(*field)));
+        let values = after.arguments("HSET").flat_map(|words| words.chunks_exact(2)).filter(|pair| fields.remove(&pair[0]));
+        commands = values.map(|pair| Request::new(&[b"HSET", key, &pair[0], &pair[1]])).collect();
+        commands.extend(expiries.into_iter().map(|(time, field)| Request::new(&[b"HPEXPIREAT", key, time, b"FIELDS", b"1", field])));
+        // A field that existed only in between breaks the key's watches all the same.
+        commands.extend(fields.iter().flat_map(|field| [Request::new(&[b"HSET", key, field, b""]), Request::new(&[b"HDEL", key, field])]));
+    }
+    let expires = after.expires_ms.to_string();
+    match (sets_expiry, after.expires_ms) {
+        (false, 0) => {}
+        // If the key has expired before commit, this deletes what the commands have made of it. Otherwise it does nothing.
+        (false, _) => commands.push(with_key(&["PEXPIREAT", &expires, "NX"], key)),
+        // PERSIST alone would break no watch of a key that had a time to live only in between.
+        (true, 0) => commands.extend([with_key(&["PEXPIREAT", FAR_MS], key), with_key(&["PERSIST"], key)]),
+        (true, _) => commands.push(with_key(&["PEXPIREAT", &expires], key)),
+    }
+    commands
+}
+
+/// A time in the year 5138.
+const FAR_MS: &str = "99999999999999";

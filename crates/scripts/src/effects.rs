@@ -1,0 +1,118 @@
+//! What the calls of a run do to one key, as commands that do the same at commit: SREM for SPOP, XADD with its ID.
+//!
+//! That is the same for a whole copy and for an [excerpt](crate::excerpt). If a call overwrites the key, or has no such command, the key
+//! gets the value of its copy instead.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use weft_redis::command::{self, Effect, Part, ValueType, Writes};
+use weft_redis::resp::{Request, Value};
+
+use crate::call::{CUT, Call};
+use crate::copy::image::{Words, with_key};
+use crate::excerpt::digits;
+
+#[derive(Default)]
+pub(crate) struct Effects {
+    /// The greatest effect of a call.
+    pub written: Effect,
+    pub commands: Vec<Request>,
+    /// The commands do not give the key its value.
+    pub needs_value: bool,
+    /// A call has set or removed its time to live.
+    pub sets_expiry: bool,
+    /// If the commands write a string, how long they make it at most.
+    pub reach: Option<usize>,
+    /// The fields of a hash that the commands write.
+    pub fields: BTreeSet<Bytes>,
+    /// Some of them may expire before commit. So they get their last state, in place of the commands.
+    pub has_expiring_fields: bool,
+    /// The length that the present call's trim leaves, if that is known.
+    pub trims_to: Option<i64>,
+}
+
+impl Effects {
+    /// Adds `call`, which has run on the whole value of `key`.
+    pub(super) fn add_on_whole(&mut self, call: &Call, key: &[u8]) {
+        let (count, is_replayed) = (self.commands.len(), self.add(call, key).is_some());
+        // The copy may have expired before this call. XCLAIM does not tell which deliveries of deleted entries it has ended, and among
+        // different scores a range of names depends on the encoding.
+        let is_unsure = self.sets_expiry || call.name == "xclaim" && call.integer(4) != Some(0) || call.name == "zremrangebylex";
+        self.needs_value |= !is_replayed || is_unsure && self.commands.len() > count;
+    }
+
+    /// Adds what `call` has done to `key`. `None` if no command does the same.
+    pub(super) fn add(&mut self, call: &Call, key: &[u8]) -> Option<()> {
+        // A cut note stands for calls that may have answered other arrays.
+        let least = if call.id.1 == CUT && call.frame.starts_with(b"*") { Effect::Perhaps } else { Effect::Nothing };
+        let (effect, trims_to) = (command::effect(&call.request, &call.frame, key).max(least), self.trims_to.take());
+        self.written = self.written.max(effect);
+        let mut record = |words: &[&[u8]]| self.commands.push(with_key(words, key));
+        match (call.touch.kind, call.touch.part) {
+            _ if effect == Effect::Nothing => {}
+            (_, Part::Expiry) => self.sets_expiry |= call.counted() > 0,
+            (ValueType::Hash, part) => {
+                let fields = Vec::from_iter(call.elements()?);
+                match call.name {
+                    "hgetex" if call.argc() == 4 + fields.len() => return Some(()),
+                    "hgetdel" => record(&[&[&b"HDEL"[..]], &fields[..]].concat()),
+                    _ => self.commands.push(call.request.clone()),
+                }
+                self.has_expiring_fields |= matches!(part, Part::Fields(_)) && call.name != "hgetdel";
+                self.fields.extend(fields.into_iter().map(Bytes::copy_from_slice));
+            }
+            (ValueType::String, part) if matches!((part, call.touch.writes), (Part::Push | Part::Bytes, _) | (_, Writes::Total(_))) => {
+                self.reach.get_or_insert(0);
+                self.commands.push(call.request.clone());
+            }
+            (_, Part::Named(..) | Part::Scored(_) | Part::Push | Part::Index | Part::Range | Part::Insert | Part::Equal)
+            | (_, Part::Ack | Part::ConsumerGroup) => self.commands.push(call.request.clone()),
+            (kind, Part::Pop) => {
+                let names = if kind == ValueType::List { ["LPOP", "RPOP"] } else { ["ZPOPMIN", "ZPOPMAX"] };
+                if let (is_last, count @ 1..) = call.pop(key)? {
+                    record(&[names[usize::from(is_last)].as_bytes(), &digits(count)]);
+                }
+            }
+            (_, Part::Draw) => names(&call.reply).chunks(1000).for_each(|some| record(&[&[&b"SREM"[..]], some].concat())),
+            (ValueType::Set, Part::Move) => record(&[if call.arg(1) == key { b"SREM" } else { b"SADD" }, call.arg(3)]),
+            (_, Part::Move) => {
+                // The push comes first, so that a list of one element can rotate and keep its time to live.
+                let ([from_last, to_last], element) = (call.sides(), call.reply.text());
+                element.iter().filter(|_| call.arg(2) == key).for_each(|one| record(&[if to_last { b"RPUSH" } else { b"LPUSH" }, one]));
+                element.iter().filter(|_| call.arg(1) == key).for_each(|_| record(&[if from_last { b"RPOP" } else { b"LPOP" }]));
+            }
+            (_, Part::Trim) => {
+                let [first, _, end] = call.trim()?;
+                // With `~` a server trims by its own nodes.
+                let trim: Words = match call.is(first + 1, "~") && end > first {
+                    true => vec!["MAXLEN".into(), digits(trims_to?)],
+                    false => (first..end).map(|at| call.request.arg_bytes(at)).collect(),
+                };
+                let head = [call.arg(0)].into_iter().chain(trim.iter().chain(call.reply.text()).map(Bytes::as_ref));
+                record(&Vec::from_iter(head.chain(call.args(end + 1))));
+            }
+            // Under the key's lock, it delivers the same entries at commit.
+            (_, Part::Read) => self.commands.push(Request::new(&call.read(key)?.1)),
+            // What a claim takes depends on the time. So it commits as an XCLAIM of those entries, however long they were idle.
+            (_, Part::Claim) => {
+                let taken = match call.name {
+                    "xclaim" if call.integer(4)? > 0 => names(&call.reply),
+                    "xclaim" => call.args(5).take(call.claim()? - 5).collect(),
+                    _ => call.reply.items().unwrap_or_default().iter().skip(1).flat_map(names).collect(),
+                };
+                // No entry has the ID 0-0. Later servers make the consumer even if it takes nothing.
+                let head = [b"XCLAIM", call.arg(2), call.arg(3), b"0", b"0-0"];
+                record(&Vec::from_iter(head.into_iter().chain(taken).chain(call.args(call.claim()?))));
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+}
+
+/// The members in `reply`, or the IDs of its entries.
+fn names(reply: &Value) -> Vec<&[u8]> {
+    let entries = reply.items().unwrap_or(std::slice::from_ref(reply)).iter();
+    entries.filter_map(|entry| Some(&entry.items().and_then(<[Value]>::first).unwrap_or(entry).text()?[..])).collect()
+}

@@ -1,0 +1,193 @@
+//! Excerpts: copies of large values that have only the elements that the commands touch.
+//!
+//! The home runs each command on the excerpt, so replies and errors are a server's own. Nothing writes the key itself before commit. After a
+//! run, [`review`] follows its calls in order, and finds three things for each:
+//!
+//! | | | example |
+//! |---|---|---|
+//! | what is [`Wanted`] | the elements without which the call may act otherwise than on the whole value | the field of an HGET |
+//! | a [`Hint`] | what makes up for the elements that are omitted | an index moves by their number |
+//! | its [`Effects`] | commands on this one key that do the same at any later time | SREM for SPOP, XADD with its ID |
+//!
+//! **A run counts only if it had all that its calls want, and just these hints.** Then its first call has acted as on the whole value. So
+//! its second call is the right one, and so on. Otherwise weft fetches the rest. If that changes no copy and no hint, the run counts after
+//! all: so it is with a new field. If not, the commands run again.
+//!
+//! A read of a key that no earlier call has written needs no rule: it becomes a [`Question`] to the key's shard. Any other call without a
+//! rule wants the whole value. So a missing rule costs time, and never gives a wrong result.
+
+mod hint;
+mod key;
+mod list;
+mod set;
+mod sorted_set;
+mod stream;
+mod string;
+mod trace;
+mod wanted;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use weft_redis::command::ValueType;
+use weft_redis::dump::Format;
+use weft_redis::resp::Proto;
+use weft_txn::outcome::ExecError;
+use weft_shards::upstream::give_way;
+
+pub(super) use self::hint::{Hint, Hints};
+use self::trace::{NAME_BYTES_MAX, Trace};
+pub(super) use self::wanted::{END_MIN, Question, Wanted, Wants};
+use crate::CrossShardCommand;
+use crate::call::{self, Call, HUGE};
+use crate::copy::fetch::SMALL_BYTES_DEFAULT;
+use crate::copy::home::Worked;
+use crate::copy::image::{Item, Name, Words};
+use crate::effects::Effects;
+
+/// What is known of a value beside its excerpt.
+#[derive(Clone, Debug)]
+pub(crate) struct Excerpt {
+    pub(super) kind: ValueType,
+    /// The value's elements, or the bytes of a string.
+    pub(super) length: i64,
+    /// How much shorter the excerpt is. No call changes that, since it touches only what the excerpt has.
+    pub(super) omitted: i64,
+    /// The value's size in its server's memory.
+    pub(super) bytes: i64,
+    /// In how many nodes its server keeps a stream.
+    pub(super) nodes: i64,
+    pub(super) answers: BTreeMap<Question, Bytes>,
+}
+
+/// What the calls of a run need and do.
+#[derive(Default)]
+pub(crate) struct Review {
+    pub(super) hints: Hints,
+    /// What each key gets at commit.
+    pub(super) effects: BTreeMap<Name, Effects>,
+    /// Some key has kept its excerpt to the end.
+    pub(super) has_excerpts: bool,
+}
+
+/// The run to review.
+#[derive(Clone, Copy)]
+pub(super) struct Run<'a> {
+    pub(super) commands: &'a [CrossShardCommand],
+    pub(super) proto: Proto,
+    /// `None` before the first one. Then only the commands outside scripts are known.
+    pub(super) worked: Option<&'a Worked>,
+    /// The replies to the looks of commands outside scripts. Before the first run they are guesses.
+    pub(super) looks: &'a BTreeMap<usize, Bytes>,
+    /// The copies are still those that it had.
+    pub(super) is_current: bool,
+    /// How many runs of this call have not counted for the sake of an excerpt.
+    pub(super) misses: i64,
+    /// Within so many milliseconds, a key may expire before commit.
+    pub(super) soon_ms: i64,
+}
+
+/// Follows the calls of `run`, and adds what the excerpts among `items` lack to `wants`.
+pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> Result<Review, ExecError> {
+    let traces = items.iter().enumerate().filter_map(|(index, item)| Some((item.name(), Trace::new(index, item, wants)?)));
+    let (mut traces, mut review): (BTreeMap<Name, Trace<'_>>, _) = (traces.collect(), Review::default());
+    if traces.is_empty() && run.worked.is_none() {
+        return Ok(review);
+    }
+    let named = BTreeMap::from_iter(items.iter().filter(|_| !traces.is_empty()).map(|item| (item.name(), item)));
+    let (mut is_sound, mut foreseen) = (run.is_current, BTreeSet::new());
+    for mut call in call::all(run, |name| traces.contains_key(name)).await? {
+        give_way().await;
+        for name in call.written.iter().filter(|name| !traces.contains_key(name)) {
+            give_way().await;
+            review.effects.entry(name.clone()).or_default().add_on_whole(&call, &name.1);
+        }
+        if call.touched.is_empty() {
+            continue;
+        }
+        call.may_ask &= *wants.proto.get_or_insert(call.proto) == call.proto;
+        call.driver = driver(&call, &traces, &named).and_then(|key| listing(run, &call, key, &named));
+        // After a wrong reply a script may make calls that it otherwise would not. Those must not cost a whole value.
+        let (mut hint, is_real) = (Hint::default(), is_sound || !run.commands[call.id.0].is_script());
+        for name in &call.touched {
+            let Some(trace) = traces.get_mut(name) else { continue };
+            let own = trace.follow(&call).filter(|_| !is_cheaper_whole(trace, run.misses));
+            // Most scripts name all of their elements in their first run.
+            if let Some(missed) = trace.missed.take().filter(|missed| run.misses > 0 && missed.len() <= NAME_BYTES_MAX)
+                && trace.excerpt.kind != ValueType::Stream
+                && run.commands[call.id.0].is_script()
+                && foreseen.insert((call.id.0, trace.index))
+            {
+                trace.want_alike(&missed, &run.commands[call.id.0].request);
+            }
+            if own.is_none() && is_real {
+                trace.wanted.whole();
+            }
+            is_sound &= own.is_some() && trace.is_fetched();
+            hint = own.filter(|own| *own != Hint::default()).unwrap_or(hint);
+        }
+        if call.touch.writes_bytes() {
+            hint.more.get_or_insert(0);
+        }
+        let hint = Some(hint).filter(|hint| *hint != Hint::default());
+        is_sound &= hint.as_ref() == run.worked.and_then(|worked| worked.hints.get(&call.id));
+        review.hints.extend(hint.map(|hint| (call.id, hint)));
+    }
+    for mut trace in traces.into_values() {
+        if is_cheaper_whole(&trace, run.misses) || run.worked.is_some_and(|worked| is_sound && trace.is_short_lived(worked, run.soon_ms)) {
+            trace.wanted.whole();
+        }
+        review.has_excerpts |= !trace.is_replaced;
+        review.effects.insert(trace.item.name(), Effects { needs_value: trace.is_replaced, ..trace.effects });
+        *wants.of_mut(trace.item) = trace.wanted;
+    }
+    Ok(review)
+}
+
+/// For an intersection or a difference, the source that has every member of the result: the smallest, or the first.
+fn driver(call: &Call, traces: &BTreeMap<Name, Trace<'_>>, items: &BTreeMap<Name, &Item>) -> Option<Bytes> {
+    let mut sources = call.keys.iter().filter(|at| Some(**at) != call.touch.destination()).map(|at| (call.db, call.request.arg_bytes(*at)));
+    let size = |name: &Name| {
+        (traces.get(name).filter(|trace| !trace.is_replaced).map(|trace| trace.excerpt.length), items.get(name).map(|item| item.bytes()))
+    };
+    match call.name {
+        "sdiff" | "sdiffstore" | "zdiff" | "zdiffstore" => sources.next(),
+        "sinter" | "sintercard" | "sinterstore" | "zinter" | "zintercard" | "zinterstore" => sources.min_by_key(size),
+        _ => None,
+    }
+    .map(|(_, key)| key)
+}
+
+/// The look that lists the members of `key` before `call`. SORT_RO would serve both types, but it expands a compact sorted set.
+fn listing(run: Run<'_>, call: &Call, key: Bytes, items: &BTreeMap<Name, &Item>) -> Option<(Bytes, Words)> {
+    let mut looks = [vec!["ZRANGE".into(), digits(0), digits(-1)], vec!["SMEMBERS".into()]].map(|words| (key.clone(), words));
+    if call.name.starts_with('s') || items.get(&(call.db, key)).is_some_and(|item| item.is(Format::is_set, "SADD")) {
+        looks.reverse();
+    }
+    // An earlier call may have given the key the other type.
+    let [likely, other] = looks;
+    match (run.worked.and_then(|worked| worked.hints.get(&call.id)?.look.as_ref()) == Some(&other), call.look.error().is_some()) {
+        (false, false) => Some(likely),
+        (true, true) => None,
+        _ => Some(other),
+    }
+}
+
+/// Whether the runs or the calls so far have cost more than the whole value would. So a script that follows a chain of elements ends.
+fn is_cheaper_whole(trace: &Trace<'_>, misses: i64) -> bool {
+    let bytes = trace.excerpt.bytes.max(SMALL_BYTES_DEFAULT);
+    trace.calls > 0 && misses > MISSES_FREE && misses * misses * SMALL_BYTES_DEFAULT > bytes || trace.calls * CALL_BYTES > bytes
+}
+
+/// `number` as an argument.
+pub(super) fn digits(number: impl ToString) -> Bytes {
+    number.to_string().into()
+}
+
+/// A field or member that `values.lua` adds to the excerpt of a hash or set. It keeps the excerpt from becoming empty, like those omitted.
+const SPARE: &[u8] = b"__weft:";
+
+const MISSES_FREE: i64 = 6;
+
+/// Noting and following a call costs at least as much as copying so many bytes.
+const CALL_BYTES: i64 = 128;

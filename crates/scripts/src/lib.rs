@@ -1,0 +1,385 @@
+//! Commands that compute over keys of several participants: RENAME, SINTERSTORE, ZUNION, BITOP, the users' scripts … They come alone, or in
+//! a transaction that has one of them among its commands (protocol §8).
+//!
+//! No server has all the keys, so one of them gets copies of the others. Existing mechanisms make that atomic and isolated:
+//!
+//! - **A read-only computation** takes its copies as one snapshot ([`Snapshots::try_read`]) and computes on them.
+//! - **A computation that writes** first [holds](weft_txn::hold) all its keys. Then it fetches the copies and computes. It applies the result
+//!   as a transaction under these locks. So the copies are the keys' values at the transaction's place in the order. A WATCH of the keys
+//!   would not do: XREADGROUP, XACK, XCLAIM, XAUTOCLAIM, XGROUP and XSETID change a stream, and no watch notices it.
+//!
+//! A small value is copied whole, and the copy of a large one is an `excerpt`. `runs` repeats the computation until the excerpts suffice.
+//! What goes back to either kind of key is the `effects` of the calls, as commands.
+//!
+//! The computation itself is one MULTI at one participant, the *home*. It RESTOREs each copy under an internal name and runs the commands
+//! on these names. Then it DUMPs the copies that the commands may have written, and UNLINKs all copies. Inside one MULTI no client ever
+//! sees a copy, and no copy survives. Since the server itself computes, replies, errors and encodings are its own. Internal names in a
+//! reply are replaced by the client's names.
+//!
+//! `written` tells which keys go back, by what the commands have done. `trial` has their servers try these values before the decision.
+//!
+//! `home` builds that MULTI and reads its result. It also handles a server with full memory, which accepts the commands but no MULTI.
+//! [`sandbox`] shows a script the clients' names of the keys, and confines the script to them. [`Search`] tells whether a run
+//! that has guessed at undeclared keys may count.
+//!
+//! `sort` works differently: SORT with patterns has keys that the request does not name, and no server of a cluster computes it. Inside a
+//! transaction, `steps` turns it into commands that a server can carry out.
+//!
+//! # What it costs
+//!
+//! Each copy travels to the proxy and to the home, and a written one travels back; `compute_bytes_max` bounds that. A computation that
+//! writes takes five round trips, a read-only one three. An excerpt that lacks something adds a fetch, and perhaps a run.
+
+mod call;
+mod copy;
+mod effects;
+mod excerpt;
+pub mod room;
+mod runs;
+pub mod sandbox;
+mod search;
+mod sort;
+mod steps;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::replace;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
+use weft_shards::metrics::Counter;
+use weft_redis::resp::{Proto, Request, Value, error_reply};
+use weft_shards::route::{Place, Reach, Routed};
+use weft_txn::hold::Hold;
+use weft_txn::outcome::{ExecError, Executed};
+use weft_txn::protocol::denial::is_denial;
+use weft_txn::shards::Shards;
+use weft_txn::snapshot::Snapshots;
+use weft_txn::wait::Waits;
+use weft_txn::watch::Watch;
+use weft_txn::watch::exec_start::ExecStart;
+use weft_shards::upstream::{give_way_after, reply_room};
+
+use self::copy::image::{Image, Item};
+use self::copy::written::{self, Staged};
+use self::runs::Job;
+use self::sandbox::Caller;
+use self::sandbox::sent::SentScripts;
+use self::sandbox::source::Source;
+pub use self::search::Search;
+use self::steps::Steps;
+
+/// A command whose keys may be on several participants.
+#[derive(Clone, Debug)]
+pub struct CrossShardCommand {
+    /// Its row in the command table.
+    pub spec: &'static CommandSpec,
+    /// The request, as the client sent it.
+    pub request: Request,
+    /// The database that it was sent to.
+    pub db: u32,
+    /// Its keys, each with its place. MOVE names one argument twice, in two databases.
+    pub keys: Vec<(KeyRef, Place)>,
+    /// The text of the script that it calls. `None` if it calls none, or one that no server knows.
+    pub source: Option<Source>,
+    /// How many of its keys, the last ones, the script has not declared.
+    pub hidden: usize,
+    /// Which of its first 64 keys earlier calls of the script have used, as bits. The others are only locked. `None` at its first call.
+    pub used: Option<u64>,
+    /// How many more undeclared keys the script may find in one run.
+    pub guesses_max: usize,
+    /// How many of these may get the value of a key that was found before, instead of counting as absent.
+    pub stand_ins: usize,
+    /// What its runs have drawn by chance and from the clock, for the next one to repeat. Its clones share that.
+    draws: Rc<RefCell<Vec<u8>>>,
+    /// Whether a client monitors what the script calls.
+    pub is_monitored: bool,
+    /// The script's questions about all keys, as the shim names them, and the answers.
+    pub views: Vec<(Bytes, Rc<[Bytes]>)>,
+    /// The caller of the script, if that client may not do everything.
+    pub caller: Option<Arc<Caller>>,
+}
+
+impl CrossShardCommand {
+    /// `request` in database `db`, before anything is known of a script that it calls.
+    pub fn new(spec: &'static CommandSpec, request: Request, db: u32, keys: Vec<(KeyRef, Place)>) -> Self {
+        Self {
+            spec,
+            request,
+            db,
+            keys,
+            source: None,
+            hidden: 0,
+            used: None,
+            guesses_max: 0,
+            stand_ins: 0,
+            draws: Rc::default(),
+            is_monitored: false,
+            views: Vec::new(),
+            caller: None,
+        }
+    }
+
+    /// Whether it may change data. PFCOUNT writes its cached count to a single key only; of several keys it makes a temporary union.
+    pub fn writes(&self) -> bool {
+        self.spec.is_write() || (self.is_script() && !self.spec.flags.contains(Flags::READONLY))
+    }
+
+    /// The same script, with the last `hidden` keys undeclared.
+    pub fn hiding(self, hidden: usize) -> Self {
+        Self { hidden, ..self }
+    }
+
+    /// The same script, after a refused run that has made these [`draws`](sandbox::Token::draws).
+    pub fn repeating(self, draws: &[u8]) -> Self {
+        Self { draws: Rc::new(draws.to_vec().into()), ..self }
+    }
+
+    /// Whether it is a user's script.
+    pub fn is_script(&self) -> bool {
+        self.spec.handling == Handling::Script
+    }
+
+    /// Whether it is likely to use its key number `position`. A script that lists keys sees all of them.
+    fn may_use(&self, position: usize) -> bool {
+        position >= (self.keys.len() - self.hidden).min(64)
+            || !self.views.is_empty()
+            || self.used.is_none_or(|used| used >> position & 1 == 1)
+    }
+
+    /// The places of its keys.
+    pub fn places(&self) -> impl Iterator<Item = &Place> {
+        self.keys.iter().map(|(_, place)| place)
+    }
+
+    /// The places of the keys that its client has named.
+    pub fn declared_places(&self) -> impl Iterator<Item = &Place> {
+        self.places().take(self.keys.len() - self.hidden)
+    }
+
+    /// The keys that it may write, each with its place.
+    pub fn written(&self) -> impl Iterator<Item = (&Place, &[u8])> {
+        let written = self.keys.iter().filter(|(key, _)| key.access == Access::Write && self.writes());
+        written.map(|(key, place)| (place, self.request.arg(key.index as usize)))
+    }
+
+    /// A change of the protocol version, for the replies to the commands after it.
+    pub fn hello(request: &Request, spec: &'static CommandSpec) -> Self {
+        // Without credentials: those on this connection are weft's.
+        Self::new(spec, Request::new(&[b"HELLO", request.arg(1)]), 0, Vec::new())
+    }
+}
+
+impl From<Routed> for CrossShardCommand {
+    fn from(routed: Routed) -> Self {
+        Self::new(routed.spec, routed.request, routed.place.db, routed.keys.iter().map(|key| (*key, routed.place)).collect())
+    }
+}
+
+/// The result of one try.
+type Round<T> = Result<T, Setback>;
+
+/// Why a try has no result. Unless it has failed, nothing was applied, and another try follows.
+pub(crate) enum Setback {
+    /// A slot is moving, or a connection was lost.
+    Again,
+    /// More has to be read.
+    More,
+    /// No snapshot serves: the next try holds the keys.
+    UnderLocks,
+    /// There is no memory for the copies now.
+    NoRoom,
+    Failed(ExecError),
+}
+
+impl From<ExecError> for Setback {
+    fn from(error: ExecError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// A worker's computations over several participants.
+pub struct Computations {
+    shards: Rc<Shards>,
+    waits: Rc<Waits>,
+    snapshots: Rc<Snapshots>,
+    sent: SentScripts,
+}
+
+impl Computations {
+    pub(crate) fn new(waits: Rc<Waits>, snapshots: Rc<Snapshots>) -> Self {
+        Self { shards: Rc::clone(&waits.shards), waits, snapshots, sent: SentScripts::default() }
+    }
+
+    /// Carries out `commands` in order as one transaction, if no key of `watch` has changed. Also returns the messages that their scripts
+    /// have published. An error that names undeclared keys leaves the watch and the locks for the next try, which continues `search`.
+    ///
+    /// # Errors
+    /// See [`ExecError`].
+    pub async fn compute(
+        &self,
+        commands: Vec<CrossShardCommand>,
+        search: &mut Search,
+        watch: &mut Option<Watch>,
+        proto: Proto,
+    ) -> Result<(Executed, Vec<[Bytes; 3]>), ExecError> {
+        let start = Instant::now();
+        let mut steps = Steps::of(commands, search)?;
+        let (mut holds, mut tries, mut rounds) = (watch.is_some() || steps.write() || steps.search.needs_locks(), 0, 0);
+        loop {
+            reply_room::start_over();
+            if !reply_room::can_afford(steps.weight()) {
+                // Those who have the memory may wait for these locks.
+                steps.search.release().await;
+                room::afford(steps.weight()).await?;
+            }
+            let commands = steps.commands(self)?;
+            give_way_after(commands.iter().map(|command| command.keys.len()).sum()).await;
+            let (items, job) = (items(&commands, watch.as_ref(), steps.search), Job { commands: &commands, proto, tries: tries as usize });
+            give_way_after(items.len()).await;
+            // Without keys there is nothing to hold.
+            let has_keys = watch.is_some() || commands.iter().any(|command| !command.keys.is_empty());
+            let round = match holds && has_keys || !steps.search.conditions.is_empty() {
+                true => self.compute_holding(&mut steps, job, items, watch).await,
+                false => self.compute_reading(&mut steps, job, items).await,
+            };
+            match round {
+                Ok(executed) => return Ok((executed, steps.messages)),
+                Err(Setback::Failed(error)) => return Err(steps.own_error(error)),
+                Err(Setback::More) => {}
+                Err(Setback::UnderLocks) => holds = true,
+                // No lock was in the way, so this is no reason for LOCKWAIT.
+                Err(Setback::NoRoom) => continue,
+                Err(Setback::Again) => {
+                    self.shards.pause(tries).await;
+                    self.shards.counts.count(Counter::ComputeAgain);
+                    tries += 1;
+                }
+            }
+            rounds += 1;
+            if rounds > steps.rounds_owed() && start.elapsed() >= self.shards.config.lock_wait_timeout {
+                self.shards.counts.count(Counter::LockTimeouts);
+                return Err(ExecError::LockWait);
+            }
+        }
+    }
+
+    async fn compute_reading(&self, steps: &mut Steps<'_>, job: Job<'_>, mut items: Vec<Item>) -> Round<Executed> {
+        let (worked, _) = self.run(None, steps, job, &mut items).await?;
+        steps.replies(self, &worked, job.proto).map(Executed::Replies)
+    }
+
+    async fn compute_holding(
+        &self,
+        steps: &mut Steps<'_>,
+        job: Job<'_>,
+        mut items: Vec<Item>,
+        watch: &mut Option<Watch>,
+    ) -> Round<Executed> {
+        let exec_start = watch.as_ref().map(ExecStart::of);
+        let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
+        let keys = keys(job.commands).map(|(place, key, write, _)| (place, key, write));
+        let checked = steps.search.conditions.iter().map(|condition| (condition.place, condition.key.clone(), false));
+        let mut hold = Hold::of_more_keys(&self.waits, steps.search.hold.take(), keys.chain(watched).chain(checked)).await?;
+        hold.conditions.clone_from(&steps.search.conditions);
+        let (staged, replies) = match self.compute_under(&hold, steps, job, &mut items).await {
+            Ok(computed) => computed,
+            Err(setback) => {
+                match setback {
+                    // What has led to the further keys must not change until they are locked too.
+                    Setback::More | Setback::Failed(ExecError::Undeclared) => steps.search.hold = Some(hold),
+                    _ => hold.release().await,
+                }
+                return Err(setback);
+            }
+        };
+        let mut watched = watch.take();
+        let executed = match hold.exec(staged.commands, watched.as_mut(), job.proto).await {
+            Err(ExecError::Refused(error)) if is_denial(&error) && watched.is_none() && !replace(&mut steps.search.by_value, true) => None,
+            executed => executed?,
+        };
+        match executed {
+            None if let Some(exec_start) = exec_start.filter(|_| watched.iter().all(Watch::is_empty)) => Ok(exec_start.lost(&self.shards)?),
+            None => {
+                *watch = watched;
+                Err(Setback::Again)
+            }
+            Some(Executed::WatchBroken) => Ok(Executed::WatchBroken),
+            Some(Executed::Replies(applied)) => {
+                match applied.into_iter().zip(staged.may_fail).find(|(reply, may_fail)| reply.starts_with(b"-") && !may_fail) {
+                    None => Ok(Executed::Replies(replies)),
+                    Some((error, _)) => {
+                        tracing::error!(error = %String::from_utf8_lossy(&error), "a shard did not take over a computed value");
+                        Err(ExecError::Rejected(error_reply::COMPUTED_NOT_TAKEN.to_owned()).into())
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the commands that apply the result to the keys that `hold` holds, and the replies to those of `job`.
+    async fn compute_under(&self, hold: &Hold, steps: &mut Steps<'_>, job: Job<'_>, items: &mut [Item]) -> Round<(Staged, Vec<Bytes>)> {
+        let (worked, review) = self.run(Some(hold), steps, job, items).await?;
+        let replies = steps.replies(self, &worked, job.proto)?;
+        give_way_after(items.len()).await;
+        self.make_room(steps, worked.after.iter().flatten().flatten().map(Image::bytes))?;
+        let mut changes = written::changes(items, &worked, review, steps.search.by_value || self.shards.abilities().evicts).await;
+        self.try_out(&mut changes, &worked).await?;
+        self.make_room(steps, changes.iter().flat_map(|change| &change.after).map(Image::bytes))?;
+        Ok((written::stage(job.commands, changes).await?, replies))
+    }
+
+    /// Takes the memory for computing `steps` on copies of these `sizes`. If there is none now, the next round waits for it.
+    fn make_room(&self, steps: &Steps<'_>, sizes: impl Iterator<Item = usize>) -> Round<()> {
+        let bytes = sizes.sum();
+        self.within_bytes(std::iter::once(bytes))?;
+        reply_room::can_afford(steps.weight() + room::COPIES * bytes).then_some(()).ok_or(Setback::NoRoom)
+    }
+
+    fn within_bytes(&self, sizes: impl Iterator<Item = usize>) -> Result<(), ExecError> {
+        let limit = self.shards.config.compute_bytes_max;
+        if sizes.sum::<usize>() > limit { Err(ExecError::Rejected(error_reply::compute_limit(limit))) } else { Ok(()) }
+    }
+}
+
+/// Each key of each of `commands` with its place, whether that command may write it, and whether it is likely to use it.
+fn keys(commands: &[CrossShardCommand]) -> impl Iterator<Item = (Place, Bytes, bool, bool)> {
+    commands.iter().flat_map(|command| {
+        command.keys.iter().enumerate().map(|(position, (key, place))| {
+            (
+                *place,
+                command.request.arg_bytes(key.index as usize),
+                key.access == Access::Write && command.writes(),
+                command.may_use(position),
+            )
+        })
+    })
+}
+
+/// The keys of `commands` to fetch, each once and in the order of their places: those that they are likely to use, or all.
+fn items(commands: &[CrossShardCommand], watch: Option<&Watch>, search: &Search) -> Vec<Item> {
+    let mut uses: BTreeMap<(Place, Bytes), (bool, bool)> = BTreeMap::new();
+    for (place, key, write, is_used) in keys(commands) {
+        let known = uses.entry((place, key)).or_default();
+        *known = (known.0 || write, known.1 || is_used);
+    }
+    let mut watched: BTreeSet<_> = watch.iter().flat_map(|watch| watch.keys()).map(|(place, key)| (*place, key)).collect();
+    watched.extend(search.conditions.iter().map(|condition| (condition.place, &condition.key[..])));
+    let used = uses.into_iter().filter(|(_, (_, is_used))| search.reads_all || *is_used);
+    used.map(|((place, key), (write, _))| Item::new(place, key.clone(), write, watched.contains(&(place, &key[..])))).collect()
+}
+
+/// `request`, whose one key is that of `item`.
+fn on_key(item: &Item, request: Request) -> Result<Routed, ExecError> {
+    let (spec, mut keys) = (command::lookup(&request).map_err(|_| ExecError::Unreachable)?, Keys::new());
+    command::keys(spec, &request, &mut keys).map_err(|_| ExecError::Unreachable)?;
+    Ok(Routed { spec, request, place: item.place, keys, reach: Reach::Keys })
+}
+
+/// The number in an integer reply.
+fn integer(frame: &Bytes) -> Option<i64> {
+    Value::parse(frame).ok()?.integer()
+}

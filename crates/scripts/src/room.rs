@@ -1,0 +1,47 @@
+//! Memory for work whose size only the data tell: copies of values, the keys that a script or SORT finds, lists of names.
+//!
+//! Such work takes its room from the client's share of the budget ([`reply_room`]), as soon as it knows how much it needs. A round that
+//! finds no room ends, and releases its locks and copies. The next one waits for the room before it begins. The figures are estimates from
+//! a release build's peak memory.
+
+use bytes::Bytes;
+use weft_redis::resp::error_reply;
+use weft_txn::outcome::ExecError;
+use weft_shards::upstream::reply_room;
+
+/// Waits until the running request has room for `bytes`, and for all that it has asked for in vain.
+///
+/// # Errors
+/// [`ExecError::Rejected`] if there will never be so much.
+pub async fn afford(bytes: usize) -> Result<(), ExecError> {
+    if reply_room::afford(bytes).await { Ok(()) } else { Err(ExecError::Rejected(error_reply::REQUEST_TOO_LARGE.to_owned())) }
+}
+
+/// Like [`afford`], for a round that keeps no reply of the one before it.
+pub(super) async fn begin_round(bytes: usize) -> Result<(), ExecError> {
+    reply_room::start_over();
+    afford(bytes).await
+}
+
+/// What it takes to rearrange the elements of `replies`, which are arrays.
+pub fn of_elements(replies: &[Bytes]) -> usize {
+    replies.iter().map(|reply| 2 * reply.len() + length(reply) * ELEMENT_BYTES).sum()
+}
+
+/// The number of elements in `reply`; 0 unless it is an array.
+pub(super) fn length(reply: &[u8]) -> usize {
+    let digits = reply.strip_prefix(b"*").and_then(|rest| rest.split(|byte| *byte == b'\r').next());
+    digits.and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok()).unwrap_or(0)
+}
+
+/// A key that the request does not name, while it is routed, locked and read.
+pub(super) const FOUND_KEY_BYTES: usize = 1536;
+
+/// An element in a list of weft's own.
+pub const ELEMENT_BYTES: usize = 96;
+
+/// A key that SORT may look up for an element.
+pub(super) const LOOKUP_BYTES: usize = 192;
+
+/// How often a value is in memory while it is computed on: as it was read, as it is sent, and as it comes back.
+pub(super) const COPIES: usize = 3;

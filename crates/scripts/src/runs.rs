@@ -1,0 +1,237 @@
+//! Fetches values and runs the commands at the home, until a run has had all that it needs of its keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::replace;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use tokio::time::Instant;
+use weft_shards::metrics::Counter;
+use weft_redis::resp::Proto;
+use weft_shards::route::Place;
+use weft_txn::hold::Hold;
+use weft_txn::outcome::ExecError;
+use weft_txn::protocol::part;
+use weft_txn::shards::target::Redirect;
+use weft_shards::upstream::{UpstreamError, give_way_after, read_node};
+
+use crate::copy::home::{self, Given, Worked};
+use crate::copy::image::Item;
+use crate::copy::trial;
+use crate::excerpt::{self, Hints, Review, Run};
+use crate::steps::Steps;
+use crate::{Computations, CrossShardCommand, Round, Search, Setback};
+
+/// What all runs of a round share.
+#[derive(Clone, Copy)]
+pub(crate) struct Job<'a> {
+    pub(super) commands: &'a [CrossShardCommand],
+    pub(super) proto: Proto,
+    /// How many rounds have failed. Any participant can be the home, so each retry picks another: the slot of the first may be moving.
+    pub(super) tries: usize,
+}
+
+impl Computations {
+    /// The run of `job` that counts, and its review. The values come from under the `hold`, or else from snapshots.
+    pub(super) async fn run(
+        &self,
+        hold: Option<&Hold>,
+        steps: &mut Steps<'_>,
+        job: Job<'_>,
+        items: &mut [Item],
+    ) -> Round<(Worked, Review)> {
+        let (config, start) = (&self.shards.config, Instant::now());
+        let soon_ms = config.latest_commit().as_millis() as i64;
+        self.fetch(hold, items, &mut steps.search.wants).await?;
+        let mut last = steps.search.confirm(items);
+        let (mut is_current, mut runs, mut foreseen) = (last.is_some(), 0, BTreeMap::new());
+        let mut sure = job.commands.iter().position(CrossShardCommand::is_script).map_or(0, |first| first + 1);
+        loop {
+            self.make_room(steps, items.iter().map(Item::bytes).chain(last.as_ref().map(Worked::noted_bytes)))?;
+            let search = &mut *steps.search;
+            let looks = last.as_ref().map_or(&foreseen, |last| &last.looks);
+            let run =
+                Run { commands: job.commands, proto: job.proto, worked: last.as_ref(), looks, is_current, misses: search.misses, soon_ms };
+            let review = excerpt::review(run, items, &mut search.wants).await?;
+            let is_stale = items.iter().any(|item| search.wants.is_stale(item));
+            // A script that was stopped after a guess may have looped on it. It needs the keys, and no more steps.
+            let is_over = |last: &Worked| !last.was_stopped() || last.has_guessed();
+            if let Some(worked) = last.take_if(|last| !is_stale && is_current && last.hints == review.hints && is_over(last)) {
+                if review.has_excerpts {
+                    self.shards.counts.count(Counter::ComputedOnExcerpts);
+                }
+                // Without a new run, it is the one that the search has confirmed.
+                return Ok((if runs == 0 { worked } else { search.judge(job.commands, items, worked)? }, review));
+            }
+            if runs >= SNAPSHOT_RUNS_MAX && start.elapsed() > config.patience {
+                return Err(Setback::Again);
+            }
+            if is_stale {
+                // Values that change between two snapshots may lead each run to other elements.
+                if hold.is_none() && runs >= SNAPSHOT_RUNS_MAX {
+                    return Err(Setback::UnderLocks);
+                }
+                is_current &= !self.fetch(hold, items, &mut search.wants).await?;
+                continue;
+            }
+            if last.is_none() && foreseen.is_empty() {
+                foreseen = self.foresee(&review.hints, items).await;
+                if !foreseen.is_empty() {
+                    continue;
+                }
+            }
+            (runs, search.runs, search.misses) = (runs + 1, search.runs + 1, search.misses + i64::from(last.is_some()));
+            let is_new = job.commands.iter().any(|command| command.is_script() && command.used.is_none());
+            let notes_use = search.stops == 0 && (search.reads_all || is_new);
+            let has_excerpts = items.iter().any(|item| item.excerpt.is_some());
+            let given = Given {
+                hints: &review.hints,
+                sent: Some(&self.sent),
+                // No server would kill a script after its note of a used key.
+                sure: if notes_use || has_excerpts { 0 } else { sure },
+                steps_max: STEPS[(search.stops as usize).min(STEPS.len() - 1)],
+                notes_use,
+            };
+            let worked = match self.work(job, items, given).await {
+                // The home has forgotten a script. The run has changed only copies.
+                Err(Setback::More) => Box::pin(self.work(job, items, Given { sent: None, ..given })).await,
+                round => round,
+            }?;
+            if let Some((_, error)) = worked.refused.first() {
+                // The home cannot read these values. They may come as commands, or another participant may be the home.
+                let spelt = worked.refused.iter().filter(|(index, _)| !replace(&mut search.wants.of_mut(&items[*index]).as_commands, true));
+                if spelt.count() == 0 {
+                    return if job.tries + 1 < home::places(items).len() { Err(Setback::Again) } else { Err(trial::refusal(error).into()) };
+                }
+                self.shards.counts.count(Counter::CopiedByCommands);
+                continue;
+            }
+            if worked.has_missed_watched(items) {
+                // The next round finds the key expired, or computes at another home.
+                return Err(Setback::Again);
+            }
+            search.learn(job.commands, items, &worked);
+            if worked.notes.values().any(|notes| notes.met_unread) {
+                search.reads_all = true;
+                return Err(Setback::More);
+            }
+            // If the first script that has ended early had real data, it is just long.
+            let first = worked.notes.iter().find(|(_, notes)| notes.was_stopped || notes.scan.is_some() || notes.lacks_any());
+            sure = first.filter(|_| !has_excerpts).map_or(sure, |(index, _)| index + 1);
+            (last, is_current) = (Some(worked), true);
+        }
+    }
+
+    /// What the looks of `hints` at whole values will probably find, by their command. That saves an intersection its first run. These
+    /// reads need no lock, because the run that counts looks again.
+    async fn foresee(&self, hints: &Hints, items: &[Item]) -> BTreeMap<usize, Bytes> {
+        let looks = hints.iter().map(async |((index, _), hint)| {
+            let (key, _) = hint.look.as_ref()?;
+            let Item { place, .. } = items.iter().find(|item| item.key == key && item.excerpt.is_none())?;
+            let reply = self.shards.one_shard(place.shard, &hint.look(b"")?, place.db, Proto::Resp2).await.ok()?;
+            reply.starts_with(b"*").then_some((*index, reply))
+        });
+        join_all(looks).await.into_iter().flatten().collect()
+    }
+
+    /// Computes at the home. [`Setback::More`]: it needs the texts of the scripts.
+    async fn work(&self, job: Job<'_>, items: &[Item], given: Given<'_>) -> Round<Worked> {
+        let (Job { commands, proto, tries }, map) = (job, self.shards.upstreams.map());
+        // The commands may consist of a script that uses no key.
+        let (places, declared) = (home::places(items), commands.iter().find_map(|command| Some(command.keys.first()?.1)));
+        let place = places.get(tries % places.len().max(1)).copied().or(declared);
+        let place = place.or_else(|| Place::of(&map, 0, b"")).ok_or(ExecError::Unreachable)?;
+        let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
+        let node = self.shards.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?;
+        let script = home::Script::new(&participant, place, job, items, given).await;
+        let is_taken = trial::within_bulk_limit(&node, items.iter().map(Item::bytes)).await;
+        if let Err(error) = is_taken.and(trial::within_memory(&node, script.memory).await) {
+            return if tries + 1 < places.len() { Err(Setback::Again) } else { Err(error.into()) };
+        }
+        give_way_after(items.len()).await;
+        let replies = match commands.iter().any(CrossShardCommand::is_script) {
+            false => read_node(&node, place.db, proto, script.requests()).await,
+            // A script may run for long and reply anything, so it gets a connection of its own. A lost call is not retried: a script that
+            // did not end once would not end again.
+            true => match node.lease(place.db, proto, self.shards.config.lock_wait_timeout).await {
+                Ok(mut leased) => leased.call(script.requests()).await.map_err(|_| UpstreamError::NotSent),
+                Err(error) => Err(error),
+            },
+        };
+        let replies = match replies {
+            Ok(replies) => replies,
+            Err(UpstreamError::NotSent) if !node.is_closed() => return Err(ExecError::Unreachable.into()),
+            // Whatever was applied was applied to copies.
+            Err(_) => return Err(Setback::Again),
+        };
+        // A shard that takes no writes cannot have the copies, but another one can.
+        if tries + 1 < places.len() && replies.iter().any(|reply| reply.starts_with(b"-MISCONF ") || reply.starts_with(b"-NOREPLICAS ")) {
+            return Err(Setback::Again);
+        }
+        let worked = if let Some(requests) = script.apart(&replies) {
+            let leased = node.lease(place.db, proto, self.shards.config.lock_wait_timeout).await;
+            let replies = leased.map_err(|_| ExecError::Unreachable)?.call(&requests).await.map_err(|_| Setback::Again)?;
+            match script.read_apart(&replies) {
+                Err(ExecError::Refused(error)) if Redirect::parse(&error).is_some() => Ok(None),
+                worked => worked,
+            }
+        } else if let Some(redirect) = replies.iter().find_map(|reply| Redirect::parse(reply)) {
+            self.shards.follow(redirect, 0).await;
+            Ok(None)
+        } else {
+            give_way_after(replies.len()).await;
+            script.read(&replies).map(Some)
+        };
+        give_way_after(replies.len()).await;
+        let is_forgotten = |reply: &Bytes| given.sent.is_some() && reply.starts_with(b"-NOSCRIPT");
+        match worked {
+            Err(ExecError::Refused(error)) if is_forgotten(&error) => {
+                for db in BTreeSet::from_iter(commands.iter().map(|command| command.db)) {
+                    // If this fails, the sweeper deletes them.
+                    let _ = read_node(&node, db, Proto::Resp2, &[script.clearing()]).await;
+                }
+                Err(Setback::More)
+            }
+            Ok(Some(worked))
+                if commands.iter().zip(&worked.replies).any(|(command, reply)| command.source.is_some() && is_forgotten(reply)) =>
+            {
+                Err(Setback::More)
+            }
+            worked => worked?.ok_or(Setback::Again),
+        }
+    }
+}
+
+impl Search {
+    /// Keeps what the run `worked` of `commands` on `items` has shown, for the next one.
+    fn learn(&mut self, commands: &[CrossShardCommand], items: &[Item], worked: &Worked) {
+        for (index, notes) in &worked.notes {
+            let command = &commands[*index];
+            command.draws.borrow_mut().extend_from_slice(&notes.draws);
+            self.used.extend(notes.used.iter().cloned());
+            if let Some([key, scan]) = &notes.scan
+                && let Some(item) = items.iter().find(|item| item.place.db == command.db && item.key == key)
+            {
+                self.wants.of_mut(item).scans.insert(scan.clone());
+            }
+        }
+        if worked.notes.values().any(|notes| notes.was_stopped) && (self.stops < GUESSED_STOPS_MAX || !worked.has_guessed()) {
+            self.stops += 1;
+        }
+        if self.stops >= STOPS_MAX {
+            items.iter().filter(|item| item.excerpt.is_some()).for_each(|item| self.wants.of_mut(item).whole());
+        }
+    }
+}
+
+/// A computation that only reads takes locks after so many runs.
+const SNAPSHOT_RUNS_MAX: u32 = 3;
+
+/// A script may loop for ever on made-up data. So a run ends after so many steps, by the number of such ends before it.
+const STEPS: [usize; 3] = [100_000, 400_000, 1_600_000];
+
+/// Only so many ends after a guessed key raise the budget.
+const GUESSED_STOPS_MAX: u32 = 1;
+
+/// After so many such ends it gets the whole values. If it only reads, SCRIPT KILL can end it there.
+const STOPS_MAX: u32 = STEPS.len() as u32;

@@ -1,0 +1,558 @@
+//! The sandbox of a user's script: Lua text before the script, which confines it to the keys that it may use.
+//!
+//! On one server a script may use any key, whether KEYS names it or not. Behind weft, such a key may live at another shard, or a
+//! transaction may have locked it and no check has looked for that lock. So the shim (`sandbox/lua/shim.lua`) goes before the script and hides the
+//! server's `redis` behind its own. It knows from the command table which words of a command are keys, and asks the server about other
+//! commands. Before a command runs, it refuses keys that are not the script's, and commands that are not about keys. There are three kinds:
+//!
+//! - **Declared keys.** A script whose keys are at one place runs there, on the keys themselves. It may use the keys that it declares and
+//!   those of their groups ([`affinity`](weft_shards::affinity)). These live there too, and the group's lock guards them
+//!   (`crates/txn/src/protocol/part.rs`). Its writes stay unless a command is refused: the shim notes before each write how to undo it
+//!   (`sandbox/lua/undo.lua`).
+//! - **Copies.** A script whose keys are on several participants runs on copies of those that it declares ([`compute`](super)). The copies'
+//!   names replace the keys' names. In the first run other keys count as absent, and questions about all keys stay unanswered. Then weft
+//!   fetches what the script has [noted](self::notes).
+//! - **A single server.** The shim only keeps the script from weft's internal keys, and only if the script may reach them
+//!   (`sandbox/lua/alone.lua`).
+//!
+//! A call that [provably](proven_reach) keeps to its keys and their groups needs no sandbox. If it gets one for its messages or its
+//! caller's rights, the shim keeps no undo log.
+//!
+//! If a script ends with a refusal, nothing of it is applied. Any other error has Redis's semantics: earlier writes stay. A refusal ends
+//! the script, and no Lua function can catch it. A script that continued would answer as if the refused command had run.
+//!
+//! Before the text of a refusal stands a [`Token`], by which weft recognizes its own refusals, and then the key in question. weft can run
+//! the script once more with that key as if the client had declared it, wherever the key is. Such a key is **hidden**: it is the last of
+//! KEYS for the server, and the script does not see it.
+//!
+//! If the caller of the script may not do everything, the shim also checks each call against the caller's rights (`sandbox/lua/rights.lua`): at the
+//! shards, the script runs as weft's own user. Such a refusal is an error as on one server, and the script goes on after it.
+//!
+//! A script can tell this `redis` from the server's only by its type: `redis.call` is a table that can be called.
+//!
+//! The shim is one line of text. It goes on the first line of the script, after the line that begins with `#!` if there is one. So the
+//! lines in errors stay the client's. This module also restores the client's digest in errors. A function becomes a script first:
+//! [`source`].
+
+pub(super) mod meter;
+pub mod notes;
+mod proof;
+pub(super) mod sent;
+pub mod source;
+pub(super) mod text;
+mod token;
+
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+use memchr::memmem;
+use weft_shards::affinity::Affinity;
+use weft_redis::command::script::{Analysis, split};
+use weft_redis::command::{self, Flags, Touch, Writes};
+use weft_redis::resp::{Request, error_reply};
+use weft_shards::topology::{Mode, ShardId};
+use weft_txn::outcome::ExecError;
+use weft_txn::protocol::lua_text::{ARGUMENTS, code, digest, replace};
+use weft_txn::protocol::{Participant, internal_keys};
+
+pub use self::proof::proven_reach;
+use self::sent::{SentScripts, Variant};
+use self::source::Source;
+use self::text::{joined, parted};
+pub use self::token::{Refusal, Remedy, Token};
+use crate::CrossShardCommand;
+pub use weft_txn::protocol::lua_text::{NOBODY, keys_of};
+
+/// The shim that confines scripts to their declared keys and groups, ready to go before them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sandbox {
+    /// The second one also checks the rights of the script's caller.
+    shims: [Bytes; 2],
+    affinity: Affinity,
+}
+
+/// A client that may not do everything, as the caller of scripts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Caller {
+    /// What it may do, as [`User::for_scripts`](weft_redis::acl::User::for_scripts) writes it.
+    pub rights: Bytes,
+    /// The name of its user, for the log.
+    pub user: Bytes,
+    /// Its line in CLIENT LIST, for the log.
+    pub client: Bytes,
+}
+
+impl Sandbox {
+    /// For the groups of `affinity`, in a deployment of `mode`. With static shards a refusal suggests a rule that would help, in a cluster
+    /// a hash tag.
+    pub fn new(affinity: &Affinity, mode: Mode) -> Self {
+        let patterns: Vec<String> = affinity.lua_patterns().collect();
+        let refusal = match mode {
+            Mode::Static => include_str!("sandbox/lua/refuse_by_rule.lua"),
+            Mode::Cluster => include_str!("sandbox/lua/refuse_by_tag.lua"),
+        };
+        let rare = include_str!("sandbox/lua/declared_rare.lua").replace("@refusal@", refusal).replace("@patterns@", &patterns.join(", "));
+        let kind = Kind {
+            head: include_str!("sandbox/lua/declared.lua"),
+            rare: &rare.replace("@tags@", &affinity.has_tags().to_string()),
+            direct: include_str!("sandbox/lua/direct.lua"),
+            refused_command: error_reply::SCRIPT_COMMAND_HERE,
+        };
+        Self { shims: kind.shims(), affinity: affinity.clone() }
+    }
+
+    /// For a single server, which has all keys: it only keeps scripts from weft's internal keys.
+    pub fn alone() -> Self {
+        let kind =
+            Kind { head: include_str!("sandbox/lua/alone.lua"), refused_command: error_reply::SCRIPT_COMMAND_HERE, ..Kind::default() };
+        Self { shims: kind.shims(), affinity: Affinity::none() }
+    }
+
+    /// What defines its groups.
+    pub fn affinity(&self) -> &Affinity {
+        &self.affinity
+    }
+
+    /// Puts `source`, which has this `analysis`, into the sandbox. If `is_checked`, for callers that may not do everything.
+    pub fn hold(&self, source: &Source, analysis: Arc<Analysis>, is_checked: bool) -> SandboxedScript {
+        let text = joined(source.text(), &self.shims[usize::from(is_checked)], false);
+        let publishes = source.text().windows(PUBLISH.len()).any(|word| word.eq_ignore_ascii_case(PUBLISH));
+        SandboxedScript {
+            digest: digest(&text),
+            source: source.clone(),
+            analysis,
+            affinity: self.affinity.clone(),
+            text,
+            is_checked,
+            publishes,
+            conduct: AtomicU8::default(),
+            has_just_roamed: AtomicBool::default(),
+        }
+    }
+
+    /// The client's script for `call`, an EVAL or EVALSHA as a server got it, as an EVAL without a sandbox. `known` has texts to find a
+    /// digest among. `None` if it is not there, or if the sandbox is another one or checks rights.
+    pub fn release<'a>(&self, call: &Request, mut known: impl Iterator<Item = &'a Bytes>) -> Option<Request> {
+        let (name, shim) = (call.arg(1), &self.shims[0]);
+        let text = match call.arg(0).eq_ignore_ascii_case(b"EVAL") {
+            true => call.arg_bytes(1),
+            false if name == NOBODY.as_bytes() => Bytes::new(),
+            false => known.find_map(|text| {
+                [text.clone(), joined(text, shim, false)].into_iter().find(|text| name.eq_ignore_ascii_case(digest(text).as_bytes()))
+            })?,
+        };
+        let bare = parted(&text, shim).unwrap_or_else(|| text.clone());
+        let for_shim = keys_of(call).filter(|_| bare != text).map(|keys| ARGUMENTS + keys);
+        let args = (2..call.argc()).filter(|index| Some(*index) != for_shim).map(|index| call.arg(index));
+        memmem::find(&bare, BEGINNING).is_none().then(|| Request::new(&Vec::from_iter([&b"EVAL"[..], &bare].into_iter().chain(args))))
+    }
+}
+
+/// A script in its sandbox.
+#[derive(Debug)]
+pub struct SandboxedScript {
+    /// The script as the client knows it.
+    source: Source,
+    analysis: Arc<Analysis>,
+    affinity: Affinity,
+    /// The script as the server runs it, and its digest there.
+    text: Bytes,
+    digest: String,
+    /// It checks the rights of its caller.
+    is_checked: bool,
+    /// Its text names a command that publishes.
+    publishes: bool,
+    /// The greatest [`Conduct`] of its runs; 0 before the first.
+    conduct: AtomicU8,
+    has_just_roamed: AtomicBool,
+}
+
+/// What a run has shown of a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conduct {
+    /// It needed only its keys and their groups.
+    Kept = 1,
+    /// It needed more.
+    Strayed,
+    /// It needed more, and has got it on copies.
+    Roamed,
+}
+
+impl SandboxedScript {
+    /// Whether a transaction may run it where its groups are, although it cannot start again there.
+    pub fn is_trusted(&self) -> bool {
+        self.conduct.load(Ordering::Relaxed) > 0 && !self.has_strayed()
+    }
+
+    /// Notes what a run has shown.
+    pub fn note(&self, conduct: Conduct) {
+        self.conduct.fetch_max(conduct as u8, Ordering::Relaxed);
+        self.has_just_roamed.store(conduct == Conduct::Roamed, Ordering::Relaxed);
+    }
+
+    /// Whether any of its calls has needed more than its keys and their groups.
+    pub fn has_strayed(&self) -> bool {
+        self.conduct.load(Ordering::Relaxed) >= Conduct::Strayed as u8
+    }
+
+    /// Whether its last call has needed copies. A run where its keys are would then probably be undone.
+    pub fn has_just_roamed(&self) -> bool {
+        self.has_just_roamed.load(Ordering::Relaxed)
+    }
+
+    /// The text that is loaded at the servers.
+    pub fn text(&self) -> &Bytes {
+        &self.text
+    }
+
+    /// The digest of that text.
+    pub fn digest(&self) -> &str {
+        &self.digest
+    }
+
+    /// Whether `call` may leave notes, if it has keys. Without keys the script has to run on copies for that.
+    pub fn leaves_notes(&self, call: &Request) -> bool {
+        // Some programs pass the name of the command as an argument.
+        self.is_checked
+            || self.publishes
+            || call.args_from(ARGUMENTS).any(|word| word.eq_ignore_ascii_case(PUBLISH) || word.eq_ignore_ascii_case(b"spublish"))
+    }
+
+    /// Whether it leaves notes even without keys: about what its caller was denied.
+    pub fn notes_denials(&self) -> bool {
+        self.is_checked
+    }
+
+    /// The server's version of `call`, an EVAL, EVALSHA or FCALL of the script with `keys` keys. It names the script by its text or by its
+    /// digest.
+    pub fn request(&self, call: &Request, keys: usize, by_text: bool, setting: &Setting) -> Request {
+        let readonly = call.arg(0).to_ascii_uppercase().ends_with(b"_RO");
+        let verb: &[u8] = match (by_text, readonly) {
+            (true, false) => b"EVAL",
+            (true, true) => b"EVAL_RO",
+            (false, false) => b"EVALSHA",
+            (false, true) => b"EVALSHA_RO",
+        };
+        let name = if by_text { &self.text[..] } else { self.digest.as_bytes() };
+        let publishes = if self.leaves_notes(call) && keys > 0 { "p" } else { "" };
+        let roams = match setting.may_start_again {
+            true if self.conduct.load(Ordering::Relaxed) == Conduct::Roamed as u8 => "ar",
+            true => "a",
+            false => "",
+        };
+        let first_key = call.args_from(ARGUMENTS).take(keys).next();
+        let stem = first_key.and_then(|key| proof::stem(key, &self.affinity)).unwrap_or_default();
+        // To the proof, hidden keys would be among KEYS. Without keys, the shim refuses to publish.
+        let is_proven = setting.hidden == 0 && keys > 0 && proven_reach(&self.analysis, call, &self.affinity).is_some();
+        let letters = ["w", publishes, roams, if self.is_checked { "l" } else { "" }, if is_proven { "k" } else { "" }];
+        let for_shim = setting.argument(&letters.concat(), stem.len());
+        let mut words: Vec<&[u8]> = vec![verb, name, call.arg(2)];
+        words.extend((ARGUMENTS..ARGUMENTS + keys).map(|index| call.arg(index)));
+        // A caller that may do everything by now has no rights to check, and a script that asks for them denies everything.
+        words.extend(self.is_checked.then(|| setting.caller.as_ref().map_or(&b"1:0"[..], |caller| &caller.rights[..])));
+        words.push(&for_shim);
+        words.extend(call.args_from(ARGUMENTS + keys));
+        Request::new(&words)
+    }
+
+    /// Turns `reply` to a call with `token` into the client's reply. If it is a refusal, also returns what may help.
+    pub fn read(&self, reply: &Bytes, token: Token) -> (Bytes, Option<Remedy>) {
+        if reply.first() != Some(&b'-') {
+            return (reply.clone(), None);
+        }
+        let reply = self.source.in_its_words(reply, &self.digest);
+        match token.refusal(&reply) {
+            Some(Refusal { error, remedy }) => (error, remedy),
+            None => (reply, None),
+        }
+    }
+}
+
+/// How a script is called: the shim's parameters.
+#[derive(Clone, Debug)]
+pub struct Setting {
+    /// The token in its refusals.
+    pub token: Token,
+    /// How many of its keys, the last ones, the client has not declared.
+    pub hidden: usize,
+    /// The database that it runs in.
+    pub db: u32,
+    /// The prefix of weft's internal keys where it runs.
+    pub own: Bytes,
+    /// Its caller, if that may not do everything.
+    pub caller: Option<Arc<Caller>>,
+    /// It is no part of a transaction, so it can run again on copies.
+    pub may_start_again: bool,
+    /// What earlier runs of this call have [drawn](Token::draws).
+    pub draws: Bytes,
+}
+
+impl Setting {
+    /// The parameters of a script that runs at `participant`, in database `db`.
+    pub fn new(token: Token, hidden: usize, db: u32, participant: &Participant) -> Self {
+        Self { token, hidden, db, own: internal_keys::beginning(participant), caller: None, may_start_again: false, draws: Bytes::new() }
+    }
+
+    /// The same for a script of `caller`.
+    pub fn of(self, caller: Option<Arc<Caller>>) -> Self {
+        Self { caller, ..self }
+    }
+
+    /// The argument that the script does not see, with its `rights` and the `limit` on its undeclared keys.
+    fn argument(&self, rights: &str, limit: usize) -> Vec<u8> {
+        let Self { token, hidden, db, own, draws, .. } = self;
+        // weft hides script calls that name an internal key from MONITOR, so the argument leaves out the common prefix.
+        let own = own.strip_prefix(internal_keys::PREFIX).unwrap_or_default();
+        [format!("{hidden} {:016x} {db} {rights} {limit} ", token.0).as_bytes(), draws, b" ", own].concat()
+    }
+
+    /// The key of its notes, if it runs where its keys are.
+    pub(super) fn notes(&self) -> Bytes {
+        [&self.own[..], format!("n:{:016x}", self.token.0).as_bytes()].concat().into()
+    }
+
+    /// The prefix of the copies' names.
+    pub(super) fn copies(&self) -> Bytes {
+        [&self.own[..], format!("c:{:016x}:", self.token.0).as_bytes()].concat().into()
+    }
+}
+
+/// `call`, an EVAL, EVALSHA or FCALL of `keys` keys, with the keys `more`, which the script does not see.
+pub fn with_hidden(call: &Request, keys: usize, more: &[Bytes]) -> Request {
+    let count = (keys + more.len()).to_string();
+    let mut words: Vec<&[u8]> = vec![call.arg(0), call.arg(1), count.as_bytes()];
+    words.extend((ARGUMENTS..ARGUMENTS + keys).map(|index| call.arg(index)));
+    words.extend(more.iter().map(|key| &key[..]));
+    words.extend(call.args_from(ARGUMENTS + keys));
+    Request::new(&words)
+}
+
+/// What `sandbox/lua/copies.lua` gets for one run of a script.
+pub(super) struct Terms {
+    /// Further letters for weft's argument.
+    pub(super) letters: String,
+    /// The budget of the [meter].
+    pub(super) steps_max: usize,
+    pub(super) bytes_max: usize,
+    /// How many of the keys its database had before the first command.
+    pub(super) existed: usize,
+    pub(super) lists: Vec<(&'static str, Vec<Bytes>)>,
+}
+
+/// A request that runs the script of `command`, whose text is `source`, on copies. The script writes notes, so it is the shim that keeps a
+/// read-only script from other writes.
+pub(super) fn request(
+    command: &CrossShardCommand,
+    source: &Source,
+    setting: &Setting,
+    terms: Terms,
+    sent: Option<(&SentScripts, ShardId)>,
+) -> Request {
+    let Terms { letters, steps_max, bytes_max, existed, lists } = terms;
+    let (flags, _) = split(source.text());
+    let (is_called_so, says_so) = (command.spec.flags.contains(Flags::READONLY), memmem::find(flags, NO_WRITES).is_some());
+    let is_checked = command.caller.is_some();
+    let text = || on_copies(source.text(), is_checked);
+    let [verb, script] = match sent {
+        // A server refuses EVAL_RO for a script that has flags without `no-writes`.
+        _ if is_called_so && !says_so && !flags.is_empty() => ["EVAL_RO".into(), text()],
+        Some((sent, shard)) => sent.head(Variant { shard, source: digest(source.text()), is_checked }, text),
+        None => ["EVAL".into(), text()],
+    };
+    let most = command.guesses_max.min(GUESSES_MIN.max(4 * command.keys.len()));
+    let clients: Vec<Bytes> = command.keys.iter().map(|(key, _)| command.request.arg_bytes(key.index as usize)).collect();
+    let (copies, number) = (setting.copies(), |number: usize| Bytes::from(number.to_string()));
+    let mut words = vec![verb, script, number(command.keys.len())];
+    words.extend(clients.iter().map(|key| Bytes::from([&copies[..], key].concat())));
+    let rights = [if is_called_so || says_so { "" } else { "wp" }, if command.is_monitored { "m" } else { "" }, "l", &letters].concat();
+    words.extend(command.caller.as_ref().map(|caller| caller.rights.clone()));
+    words.push(setting.argument(&rights, most).into());
+    words.extend([format!("{steps_max} {} {}", bytes_max / 1024, command.stand_ins).into(), number(lists.len() + command.views.len())]);
+    for (name, list) in lists {
+        words.extend([Bytes::from(name), number(list.len())].into_iter().chain(list));
+    }
+    for (name, view) in &command.views {
+        let existed = name.starts_with(b"dbsize ").then(|| number(existed));
+        words.extend([name.clone(), number(view.len() + existed.iter().len())]);
+        words.extend(view.iter().cloned().chain(existed));
+    }
+    words.extend(command.request.args_from(ARGUMENTS + clients.len()).map(Bytes::copy_from_slice));
+    Request::new(&words)
+}
+
+/// The text of a script for a run on copies. It writes notes there, so the text must allow writes.
+fn on_copies(source: &[u8], is_checked: bool) -> Bytes {
+    let (flags, code) = split(source);
+    let flags = replace(&Bytes::copy_from_slice(flags), NO_WRITES, b"allow-oom");
+    joined(&[&flags[..], code].concat(), &COPIES[usize::from(is_checked)], true)
+}
+
+/// The flag of a read-only script.
+const NO_WRITES: &[u8] = b"no-writes";
+
+/// How many undeclared keys a script may find in one run, or four times its declared keys if that is more. A script may search for a key
+/// that exists, and find it only in the next run.
+const GUESSES_MIN: usize = 4096;
+
+/// A request that the server answers like the call of an unknown script. It has the keys of `command`, so that it goes where they are.
+pub(super) fn unknown(command: &CrossShardCommand, name: impl Fn(&[u8]) -> Bytes) -> Request {
+    let mut words = vec![command.request.arg_bytes(0), Bytes::from(NOBODY), Bytes::from(command.keys.len().to_string())];
+    words.extend(command.keys.iter().map(|(key, _)| name(command.request.arg(key.index as usize))));
+    Request::new(&words)
+}
+
+/// An error of `source` on copies, with the digest or name that the client knows. `is_checked` says whether its caller's rights were checked.
+pub(super) fn in_its_words(error: &Bytes, source: &Source, is_checked: bool) -> Bytes {
+    source.in_its_words(error, &digest(&on_copies(source.text(), is_checked)))
+}
+
+/// The error that ends the whole transaction, with nothing of `commands` applied. There is one if a reply is a refusal with `token`, or
+/// says that a user has killed the script. A killed script must not start again, whatever has happened to its keys.
+pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], token: Token) -> Option<ExecError> {
+    commands.iter().zip(replies).filter(|(command, _)| command.is_script()).find_map(|(_, reply)| {
+        let text = |error: &[u8]| String::from_utf8_lossy(&error[1..]).trim_end().to_owned();
+        match token.refusal(reply) {
+            Some(Refusal { error, .. }) => Some(ExecError::Rejected(text(&error))),
+            None if reply.first() != Some(&b'-') => None,
+            None => memmem::find(reply, error_reply::SCRIPT_KILLED).map(|_| ExecError::Rejected(text(reply))),
+        }
+    })
+}
+
+/// The shims for a script that runs on copies, without and with a check of its caller's rights.
+static COPIES: LazyLock<[Bytes; 2]> = LazyLock::new(|| {
+    Kind { head: include_str!("sandbox/lua/copies.lua"), refused_command: error_reply::SCRIPT_COMMAND, ..Kind::default() }.shims()
+});
+
+/// The parts in which the kinds of the shim differ.
+#[derive(Default)]
+struct Kind<'a> {
+    /// Defines which keys the script may use.
+    head: &'a str,
+    /// Further definitions, which only `sandbox/lua/general.lua` needs.
+    rare: &'a str,
+    /// Carries out the commands that need no such general check.
+    direct: &'a str,
+    refused_command: &'a str,
+}
+
+impl Kind<'_> {
+    fn shims(&self) -> [Bytes; 2] {
+        [false, true].map(|is_checked| line(self, is_checked).into())
+    }
+}
+
+/// The shim of this `kind` as one line. If `is_checked`, it checks the rights of the script's caller.
+fn line(kind: &Kind<'_>, is_checked: bool) -> String {
+    let parts = [
+        ("@granted@", "local granted = table.remove(ARGV, 1)"),
+        ("@permits@", include_str!("sandbox/lua/rights.lua")),
+        ("@answers@", include_str!("sandbox/lua/acl_check_cmd.lua")),
+        ("@denies@", "local denied = permits(name, args, n) if denied then return { err = denied }, n end"),
+    ];
+    let common = [
+        ("@head@", kind.head),
+        ("@direct@", if is_checked { "" } else { kind.direct }),
+        ("@general@", include_str!("sandbox/lua/general.lua")),
+        ("@rare@", kind.rare),
+        ("@chance@", include_str!("sandbox/lua/chance.lua")),
+        ("@cursors@", include_str!("sandbox/lua/cursors.lua")),
+        ("@excerpts@", include_str!("sandbox/lua/excerpts.lua")),
+        ("@meter@", include_str!("sandbox/lua/meter.lua")),
+        ("@undo@", include_str!("sandbox/lua/undo.lua")),
+        ("-- @ways@", include_str!("sandbox/lua/undo_ways.lua")),
+        ("-- @streams@", include_str!("sandbox/lua/undo_streams.lua")),
+        ("-- @consumers@", include_str!("sandbox/lua/undo_consumers.lua")),
+        ("-- @elements@", include_str!("sandbox/lua/undo_elements.lua")),
+        ("-- @lists@", include_str!("sandbox/lua/undo_lists.lua")),
+        ("-- @keys@", include_str!("sandbox/lua/undo_keys.lua")),
+        ("-- @restore@", include_str!("sandbox/lua/undo_restore.lua")),
+        ("@globals@", include_str!("sandbox/lua/globals.lua")),
+        ("@learn@", include_str!("sandbox/lua/learn.lua")),
+        ("@options@", include_str!("sandbox/lua/options.lua")),
+        ("@random@", include_str!("sandbox/lua/random.lua")),
+    ];
+    let text = common.iter().fold(include_str!("sandbox/lua/shim.lua").to_owned(), |text, (mark, part)| filled(text, mark, part));
+    let text = code(&parts.iter().fold(text, |text, (mark, part)| filled(text, mark, if is_checked { part } else { "" })));
+    let needs = if is_checked { command::lua_needs() } else { String::new() };
+    let marks = [
+        ("@needs@", &needs[..]),
+        ("@denied_command@", error_reply::acl::SCRIPT_COMMAND),
+        ("@denied_key@", error_reply::acl::SCRIPT_KEY),
+        ("@denied_database@", error_reply::acl::SCRIPT_DATABASE),
+        ("@denied_channel@", error_reply::acl::SCRIPT_CHANNEL),
+        ("@denied_by@", error_reply::acl::SORT_BY),
+        ("@denied_get@", error_reply::acl::SORT_GET),
+        ("@key@", error_reply::SCRIPT_KEY),
+        ("@own@", error_reply::SCRIPT_OWN_KEY),
+        ("@key_rule@", error_reply::SCRIPT_KEY_RULE),
+        ("@key_tag@", error_reply::SCRIPT_KEY_TAG),
+        ("@key_hash_tag@", error_reply::SCRIPT_KEY_HASH_TAG),
+        ("@key_no_tag@", error_reply::SCRIPT_KEY_NO_TAG),
+        ("@command@", kind.refused_command),
+        ("@drawing@", &Vec::from_iter(command::DRAWING.iter().map(|name| format!("name == '{name}'"))).join(" or ")),
+        ("@mark@", error_reply::SCRIPT_REFUSED),
+        ("@read_only@", error_reply::READ_ONLY_SCRIPT),
+        ("@longest@", LONGEST_KEY),
+        ("@corrected@", &command::lua_corrections()),
+        ("@counting@", &Touch::for_lua(Touch::answers_length)),
+        ("@placed@", &Touch::for_lua(Touch::writes_bytes)),
+        ("@touches@", &Touch::for_lua(|touch| touch.writes != Writes::Never)),
+        ("@rules@", &command::lua_rules()),
+    ];
+    marks.iter().fold(text, |code, (mark, text)| filled(code, mark, text))
+}
+
+/// `text` with `part` for each `mark`. Each worker builds the shim for each new map, and `str::replace` would take most of that time.
+fn filled(mut text: String, mark: &str, part: &str) -> String {
+    for at in Vec::from_iter(memmem::find_iter(text.as_bytes(), mark)).into_iter().rev() {
+        text = [&text[..at], part, &text[at + mark.len()..]].concat();
+    }
+    text
+}
+
+/// How the shim of every version begins.
+const BEGINNING: &[u8] = b"local redis, server, _G, loadstring";
+
+/// A refusal does not tell a longer key, so the script cannot run again with it.
+const LONGEST_KEY: &str = "1024";
+
+/// What the text of a script that publishes contains, in any case, unless the script composes the command's name.
+const PUBLISH: &[u8] = b"publish";
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_is_one_line_before_the_first_line_of_code() {
+        let by_rule = Sandbox::new(&Affinity::new(vec!["bull:{queue}:*".parse().unwrap()]), Mode::Static);
+        let by_tag = Sandbox::new(&Affinity::default(), Mode::Cluster);
+        for shim in COPIES.iter().chain([by_rule, by_tag, Sandbox::alone()].iter().flat_map(|sandbox| &sandbox.shims)) {
+            let text = std::str::from_utf8(shim).unwrap();
+            assert!(!text.contains('\n') && !text.contains('@') && !text.contains("--"), "{text}");
+            assert!(shim.starts_with(BEGINNING));
+        }
+    }
+
+    #[test]
+    fn a_sandboxed_call_names_hidden_keys_last_and_says_how_many() {
+        let sandboxed = Sandbox::new(&Affinity::default(), Mode::Cluster).hold(
+            &Source::script("return 1".into()),
+            Analysis::of(b"return 1").into(),
+            false,
+        );
+        let call = Request::new(&["evalsha", "digest", "1", "k", "a", "b"]);
+        assert_eq!(keys_of(&call), Some(1));
+        let call = with_hidden(&call, 1, &[Bytes::from_static(b"h")]);
+        assert_eq!(call.bytes(), Request::new(&["evalsha", "digest", "2", "k", "h", "a", "b"]).bytes());
+        let expected = Request::new(&["EVALSHA", sandboxed.digest(), "2", "k", "h", "1 00000000000000ff 3 w 0  ", "a", "b"]);
+        let setting = Setting::new(Token(0xff), 1, 3, &Participant::Shard { name: "a".into(), db: 3 });
+        assert_eq!(sandboxed.request(&call, 2, false, &setting).bytes(), expected.bytes());
+        assert_eq!(sandboxed.request(&Request::new(&["EVAL_RO", "x", "0"]), 0, true, &setting).arg(0), b"EVAL_RO");
+        assert_eq!(keys_of(&Request::new(&["EVAL", "x", "2", "k"])), None);
+        assert_eq!(keys_of(&Request::new(&["EVAL", "x", "-1"])), None);
+    }
+}

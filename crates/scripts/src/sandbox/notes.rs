@@ -1,0 +1,117 @@
+//! What a script leaves for weft to read after it has run: keys and views that it needed and did not have, and messages to be published
+//! or shown.
+//!
+//! The notes are a list under an internal key, written by the shim. They are read and deleted directly after the script, in the same MULTI.
+
+use bytes::Bytes;
+use weft_redis::resp::{Request, Value};
+use weft_shards::topology::ShardId;
+use weft_txn::outcome::ExecError;
+
+use super::Setting;
+use super::sent::{SentScripts, Variant};
+use crate::copy::image::{Content, Image};
+
+/// The notes of one script.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Notes {
+    /// Keys that the script used but did not declare.
+    pub keys: Vec<Bytes>,
+    /// What it took each of them for.
+    pub(crate) guesses: Vec<Guess>,
+    /// A note has made a full server accept writes that it would have refused.
+    pub(crate) overdrew: bool,
+    /// What it has drawn anew, for the next run to repeat.
+    pub(crate) draws: Vec<u8>,
+    /// It has ended at a scan for which it lacks pages: the key, and what `cursors.lua` asks of its shard.
+    pub(crate) scan: Option<[Bytes; 2]>,
+    /// Its writes and its calls on excerpts, in order: the name of each, and what `copies.lua` notes of it.
+    pub(crate) calls: Vec<[Bytes; 2]>,
+    /// It has used up the steps or the memory that this run allows.
+    pub(crate) was_stopped: bool,
+    /// The declared keys that it has used, if weft has asked for them.
+    pub(crate) used: Vec<Bytes>,
+    /// It has ended at a declared key that was not fetched.
+    pub(crate) met_unread: bool,
+    /// The script's questions about all keys, as the shim names them.
+    pub views: Vec<Bytes>,
+    /// What others are to hear of, in order. The messages that it published: PUBLISH or SPUBLISH, the channel and the text. Its calls,
+    /// while a client monitors: [`CALL`], the database and the request. What its caller may not do: [`DENIED`].
+    pub messages: Vec<[Bytes; 3]>,
+}
+
+/// What a script took an undeclared key for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Guess {
+    /// For absent. It has left this value there.
+    Absent(Option<Image>),
+    /// For a copy of another key.
+    StandIn,
+}
+
+impl Guess {
+    /// Reads the last word of a key's note: nothing, a question mark, or the expiry time and the DUMP.
+    fn read(text: &Bytes) -> Self {
+        let image = || {
+            let (expires, payload) = text.split_at(memchr::memchr(b' ', text)?);
+            Some(Image::new(Content::Dump(text.slice_ref(&payload[1..])), std::str::from_utf8(expires).ok()?.parse().ok()?))
+        };
+        if text.is_empty() { Self::Absent(None) } else { image().map_or(Self::StandIn, Self::Absent) }
+    }
+}
+
+impl Notes {
+    /// Reads and deletes the notes of a script that ran with `setting` where its keys are.
+    pub fn request(setting: &Setting) -> Request {
+        Request::new(&[&b"LPOP"[..], &setting.notes(), b"2147483647"])
+    }
+
+    /// Reads and deletes the notes of a run on copies whose names begin with `copies`, and the copies that the script has added.
+    pub(crate) fn request_on(copies: &[u8], sent: Option<(&SentScripts, ShardId)>) -> Request {
+        let [verb, script] = match sent {
+            Some((sent, shard)) => sent.head(Variant { shard, source: String::new(), is_checked: false }, || TEXT.into()),
+            None => ["EVAL", TEXT].map(Bytes::from),
+        };
+        Request::new(&[&verb[..], &script, b"1", copies.strip_suffix(b":").unwrap_or(copies)])
+    }
+
+    /// Reads the reply to [`request`](Self::request).
+    pub fn read(reply: &Bytes) -> Result<Self, ExecError> {
+        let value = Value::parse(reply).map_err(|_| ExecError::Unreachable)?;
+        let Some(words) = value.items().or(matches!(value, Value::Null).then_some(&[][..])) else {
+            return Err(ExecError::Refused(reply.clone()));
+        };
+        let (mut words, mut notes) = (words.iter().filter_map(Value::text).cloned(), Self::default());
+        while let (Some(kind), Some(name), Some(text)) = (words.next(), words.next(), words.next()) {
+            match &kind[..] {
+                b"key" => {
+                    notes.keys.push(name);
+                    notes.guesses.push(Guess::read(&text));
+                }
+                b"full" => notes.overdrew = true,
+                b"draws" => notes.draws.extend_from_slice(&name),
+                b"scan" => notes.scan = Some([name, text]),
+                b"on" => notes.calls.push([name, text]),
+                b"stop" => notes.was_stopped = true,
+                b"used" => notes.used.push(name),
+                b"unread" => notes.met_unread = true,
+                b"view" => notes.views.push(name),
+                _ => notes.messages.push([kind, name, text]),
+            }
+        }
+        Ok(notes)
+    }
+
+    /// Whether the script has to run again: it has taken something for absent that may exist.
+    pub fn lacks_any(&self) -> bool {
+        !self.keys.is_empty() || !self.views.is_empty()
+    }
+}
+
+/// The first part of a note about a call.
+pub const CALL: &[u8] = b"call";
+
+/// The first part of a note about a call that the caller's rights do not allow. The reason and the name of the command, key or channel follow.
+pub const DENIED: &[u8] = b"acl";
+
+const TEXT: &str = include_str!("lua/notes.lua");

@@ -1,0 +1,41 @@
+//! Whether one call of a script provably keeps to its keys and their groups, so that the sandbox could refuse it nothing.
+
+use foldhash::HashSet;
+use weft_shards::affinity::Affinity;
+use weft_redis::command::script::{Analysis, KeyName};
+use weft_redis::resp::Request;
+use weft_shards::route::{INTERNAL_PREFIX, Reach, is_internal};
+use weft_txn::protocol::lua_text::{ARGUMENTS, keys_of};
+use weft_shards::ways::Optimization;
+
+/// How far `call` reaches at most, by the `analysis` of its script. `None` if it may use other keys than those of its groups.
+pub fn proven_reach(analysis: &Analysis, call: &Request, affinity: &Affinity) -> Option<Reach> {
+    if analysis.uses_only_keys() {
+        return Some(Reach::Keys);
+    }
+    if !Optimization::Proofs.is_allowed() {
+        return None;
+    }
+    let words = Vec::from_iter(call.args_from(ARGUMENTS));
+    let (keys, args) = words.split_at_checked(keys_of(call)?)?;
+    let names = analysis.names(keys, args)?;
+    let declared: HashSet<&[u8]> = keys.iter().copied().collect();
+    let groups: HashSet<&[u8]> = keys.iter().filter_map(|key| affinity.group(key)).collect();
+    let mut reach = Reach::Keys;
+    for KeyName { text, is_prefix } in &names {
+        if !is_prefix && declared.contains(&text[..]) {
+            continue;
+        }
+        let decisive = if *is_prefix { stem(text, affinity)? } else { text };
+        if is_internal(decisive) || !groups.contains(affinity.group(decisive)?) {
+            return None;
+        }
+        reach = Reach::Groups;
+    }
+    Some(reach)
+}
+
+/// The [stem](Affinity::stem) of `key`, unless one of weft's own keys may begin with it.
+pub(super) fn stem<'a>(key: &'a [u8], affinity: &Affinity) -> Option<&'a [u8]> {
+    affinity.stem(key).filter(|stem| !is_internal(stem) && !INTERNAL_PREFIX.starts_with(stem))
+}

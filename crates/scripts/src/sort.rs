@@ -1,0 +1,249 @@
+//! SORT and SORT_RO with patterns, whose keys are known only when the elements are.
+//!
+//! Each round reads everything that is known to be needed, at one moment: at first the source alone. The result is the answer, or further
+//! keys to read. Then the next round reads everything again, with those keys. The last round is the one that has elements, weights and
+//! values of one moment. Without interference that takes two rounds, or three where LIMIT excludes some of the values.
+//!
+//! A sort that only reads takes a snapshot each time. A sort that stores holds the keys that it reads, as [`compute`](super) does, and
+//! stores under the same locks. Inside a transaction the same happens on copies: [`steps`](crate::steps).
+//!
+//! A static shard that is known to have all the keys sorts by itself. That is so if it is the only shard, or if all patterns have hash
+//! tags. The names of the keys are not known yet, so their locks cannot be checked. The [gate](weft_txn::protocol::gate) stands for all
+//! of them. While the gate is closed, the sort takes the longer way.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use weft_redis::command::{self, Arranged, CommandSpec, Keys, Known, Lookup, Sort};
+use weft_shards::metrics::Counter;
+use weft_redis::resp::{Proto, ReplyWriter, Request, Value, error_reply};
+use weft_shards::route::{self, Place, Reach, Route, RouteError, Routed};
+use weft_redis::slot::Slot;
+use weft_shards::topology::Mode;
+use weft_txn::hold::Hold;
+use weft_txn::outcome::{ExecError, Executed};
+use weft_txn::shards::target::Attempt;
+use weft_txn::{one_phase, single};
+use weft_shards::upstream::{give_way_after, reply_room};
+
+use crate::{Computations, Round, Setback, integer, room};
+
+type Lookups = BTreeSet<Lookup>;
+
+/// What one round reads.
+#[derive(Default)]
+pub(super) struct Reads {
+    /// The reads of the source, then the lookups.
+    pub(super) commands: Vec<Routed>,
+    lookups: Vec<Lookup>,
+    /// Lookups of weft's internal keys: for clients these do not exist.
+    hidden: Vec<Lookup>,
+}
+
+impl Computations {
+    /// Carries out `request`, a SORT or SORT_RO sent to database `db`, wherever its keys are.
+    ///
+    /// # Errors
+    /// See [`ExecError`].
+    pub async fn sort(&self, spec: &'static CommandSpec, request: &Request, db: u32, proto: Proto) -> Result<Bytes, ExecError> {
+        let sort = Sort::parse(spec, request).map_err(|text| ExecError::Rejected(text.to_owned()))?;
+        match self.route_sort(&sort, spec, request, db)? {
+            Some(command) => {
+                if let Some(reply) = self.sort_at_one(&sort, command, proto).await? {
+                    return Ok(reply);
+                }
+            }
+            None => self.shards.counts.count_cross_shard(spec.name),
+        }
+        let start = Instant::now();
+        let mut wanted = BTreeSet::new();
+        for round in 0.. {
+            room::begin_round(wanted.len() * room::FOUND_KEY_BYTES).await?;
+            give_way_after(wanted.len()).await;
+            let reads = self.reads(&sort, &wanted, db)?;
+            give_way_after(wanted.len()).await;
+            let sorted = match sort.destination() {
+                None => self.sort_reading(&sort, reads, &mut wanted, proto).await,
+                Some(destination) => self.sort_storing(&sort, reads, &mut wanted, destination, db).await,
+            };
+            match sorted {
+                Ok(reply) => return Ok(reply),
+                Err(Setback::Failed(error)) => return Err(error),
+                Err(Setback::More | Setback::NoRoom | Setback::UnderLocks) => {}
+                Err(Setback::Again) => {
+                    self.shards.counts.count(Counter::ComputeAgain);
+                    self.shards.pause(round).await;
+                }
+            }
+            if round >= ROUNDS_OWED && start.elapsed() >= self.shards.config.lock_wait_timeout {
+                break;
+            }
+        }
+        self.shards.counts.count(Counter::LockTimeouts);
+        Err(ExecError::LockWait)
+    }
+
+    /// Lets the one static shard sort that is known to have all keys; `None` if there is no such shard, or its gate is closed.
+    async fn sort_at_one(&self, sort: &Sort, command: Routed, proto: Proto) -> Result<Option<Bytes>, ExecError> {
+        let batch = self.shards.batch_of(command.place, std::iter::once(&command), &[], proto)?;
+        self.waits
+            .persist(&batch, async |target| match one_phase::batched(&target, proto, &batch).await {
+                None => Attempt::Done(None),
+                // A read can be repeated.
+                Some(Attempt::Failed(ExecError::OutcomeUnknown)) if sort.destination().is_none() => Attempt::Done(None),
+                Some(attempt) => attempt.map(|mut replies| replies.pop()),
+            })
+            .await
+    }
+
+    /// `request`, which is `sort`, as a command for the static shard that is known to have all of its keys. `None` if there is none.
+    ///
+    /// # Errors
+    /// A key is one of weft's own, or has no shard.
+    pub fn route_sort(&self, sort: &Sort, spec: &'static CommandSpec, request: &Request, db: u32) -> Result<Option<Routed>, ExecError> {
+        let map = self.shards.upstreams.map();
+        let mut keys = Keys::new();
+        // The error says that the patterns add further keys.
+        let _ = command::keys(spec, request, &mut keys);
+        let names = || keys.iter().map(|key| request.arg(key.index as usize));
+        if names().any(route::is_internal) {
+            return Err(ExecError::Rejected(error_reply::INTERNAL_KEY.to_owned()));
+        }
+        let Some(place) = Place::of(&map, db, request.arg(1)) else { return Err(unowned()) };
+        let here = |slot: Slot| map.owner(slot) == Some(place.shard);
+        let together = || {
+            // With affinity rules, a pattern's keys may belong to groups that the pattern does not show.
+            let told = map.is_by_slots() && sort.patterns().all(|pattern| pattern.slot().is_some_and(here));
+            told && names().all(|name| here(map.affinity().slot(name)))
+        };
+        if map.mode() == Mode::Cluster || !(map.ids().count() == 1 || together()) {
+            return Ok(None);
+        }
+        Ok(Some(Routed { spec, request: request.clone(), place, keys, reach: Reach::Keys }))
+    }
+
+    async fn sort_reading(&self, sort: &Sort, mut reads: Reads, wanted: &mut Lookups, proto: Proto) -> Round<Bytes> {
+        let together = reads.commands.windows(2).all(|pair| pair[0].place == pair[1].place);
+        let replies = match together {
+            true => single::batch(&self.waits, &reads.commands, Proto::Resp2).await?,
+            false => self.snapshots.read(std::mem::take(&mut reads.commands), Proto::Resp2).await?,
+        };
+        give_way_after(replies.len()).await;
+        let values = self.arranged(sort, &reads, &replies, wanted)?;
+        give_way_after(values.len()).await;
+        Ok(array(&values, proto))
+    }
+
+    async fn sort_storing(&self, sort: &Sort, reads: Reads, wanted: &mut Lookups, destination: &Bytes, db: u32) -> Round<Bytes> {
+        let commands = &reads.commands;
+        let read = commands.iter().flat_map(|command| command.keys.iter().map(move |key| (command, key)));
+        let read = read.map(|(command, key)| (command.place, command.request.arg_bytes(key.index as usize), false));
+        let place = Place::of(&self.shards.upstreams.map(), db, destination).ok_or_else(unowned)?;
+        let hold = Hold::of_keys(&self.waits, read.chain([(place, destination.clone(), true)])).await?;
+        let arranged = async { self.arranged(sort, &reads, &hold.read(commands).await?.ok_or(Setback::Again)?, wanted) }.await;
+        let values = match arranged {
+            Ok(values) => values,
+            Err(setback) => {
+                // The next round would meet these locks.
+                hold.release().await;
+                return Err(setback);
+            }
+        };
+        match hold.exec(self.stored(&values, destination, db)?, None, Proto::Resp2).await? {
+            None | Some(Executed::WatchBroken) => Err(Setback::Again),
+            Some(Executed::Replies(replies)) => match replies.iter().find(|reply| integer(reply).is_none()) {
+                None => Ok(Bytes::from(format!(":{}\r\n", values.len()))),
+                // These commands follow each other on one key, so none of them fails alone.
+                Some(error) => Err(ExecError::Refused(error.clone()).into()),
+            },
+        }
+    }
+
+    /// The commands that store `values` as a list under `destination`.
+    pub(super) fn stored(&self, values: &[Option<Bytes>], destination: &Bytes, db: u32) -> Result<Vec<Routed>, ExecError> {
+        let mut requests = vec![Request::new(&[b"DEL", &destination[..]])];
+        for some in values.chunks(PUSHED_AT_ONCE) {
+            let values = some.iter().map(|value| value.as_deref().unwrap_or_default());
+            requests.push(Request::new(&[&b"RPUSH"[..], destination].into_iter().chain(values).collect::<Vec<_>>()));
+        }
+        requests.into_iter().map(|request| self.routed(request, db)).collect()
+    }
+
+    /// The reads of a round that needs all of `wanted`.
+    pub(super) fn reads(&self, sort: &Sort, wanted: &Lookups, db: u32) -> Result<Reads, ExecError> {
+        let (hidden, lookups): (Vec<_>, Vec<_>) = wanted.iter().cloned().partition(|lookup| route::is_internal(&lookup.key));
+        let requests = sort.source_requests().into_iter().chain(lookups.iter().map(Lookup::request));
+        let commands = requests.map(|request| self.routed(request, db)).collect::<Result<Vec<_>, _>>()?;
+        self.within_bytes(commands.iter().map(|command| command.request.bytes().len()))?;
+        Ok(Reads { commands, lookups, hidden })
+    }
+
+    /// The answer. If that needs further lookups, they join `wanted`. An error that is the answer is [`ExecError::Refused`].
+    pub(super) fn arranged(&self, sort: &Sort, reads: &Reads, replies: &[Bytes], wanted: &mut Lookups) -> Round<Vec<Option<Bytes>>> {
+        self.within_bytes(replies.iter().map(Bytes::len))?;
+        let (about_source, values) = replies.split_at(replies.len().saturating_sub(reads.lookups.len()));
+        let lookups = about_source.iter().map(|reply| room::length(reply)).sum::<usize>() * sort.patterns().count();
+        let found = reads.lookups.len() * room::FOUND_KEY_BYTES + room::COPIES * values.iter().map(Bytes::len).sum::<usize>();
+        if !reply_room::can_afford(found.max(lookups * room::LOOKUP_BYTES) + room::of_elements(about_source)) {
+            return Err(Setback::NoRoom);
+        }
+        let source = sort.source(about_source).map_err(ExecError::Refused)?;
+        let mut known: Known = reads.hidden.iter().map(|lookup| (lookup.clone(), None)).collect();
+        for (lookup, reply) in reads.lookups.iter().zip(values) {
+            known.insert(lookup.clone(), value(reply)?);
+        }
+        match sort.arrange(source, &known) {
+            Arranged::Done(values) => Ok(values),
+            Arranged::Wanting(lookups) => {
+                wanted.extend(lookups);
+                Err(Setback::More)
+            }
+            Arranged::NotNumbers => Err(ExecError::Refused(Bytes::from(format!("-{}\r\n", error_reply::SCORES))).into()),
+        }
+    }
+
+    /// Routes `request`, whose keys are all in one place.
+    fn routed(&self, request: Request, db: u32) -> Result<Routed, ExecError> {
+        let Ok(spec) = command::lookup(&request) else { return Err(ExecError::Unreachable) };
+        match route::route(&self.shards.upstreams.map(), db, spec, &request) {
+            Ok(Route::One(routed)) => Ok(routed),
+            Err(RouteError::Unowned) => Err(unowned()),
+            Ok(Route::Several(_)) | Err(RouteError::Keys(_) | RouteError::Internal) => Err(ExecError::Unreachable),
+        }
+    }
+}
+
+fn unowned() -> ExecError {
+    ExecError::Rejected(error_reply::CLUSTERDOWN_SLOT.to_owned())
+}
+
+/// The value that a lookup found.
+fn value(reply: &Bytes) -> Result<Option<Bytes>, ExecError> {
+    match Value::parse(reply) {
+        Ok(Value::Bulk(value)) => Ok(Some(value)),
+        Ok(Value::Null) => Ok(None),
+        Ok(Value::Error(error)) if error.starts_with(b"WRONGTYPE") => Ok(None),
+        Ok(Value::Error(_)) => Err(ExecError::Refused(reply.clone())),
+        _ => Err(ExecError::Unreachable),
+    }
+}
+
+pub(super) fn array(values: &[Option<Bytes>], proto: Proto) -> Bytes {
+    let mut out = Vec::new();
+    let mut reply = ReplyWriter::new(&mut out, proto);
+    reply.array(values.len());
+    for value in values {
+        match value {
+            Some(value) => reply.bulk(value),
+            None => reply.null(),
+        }
+    }
+    out.into()
+}
+
+/// Up to the round with this index, the time-out does not count. A sort without interference needs three: source, weights, values.
+const ROUNDS_OWED: u32 = 2;
+
+/// Few enough for one command of a script.
+const PUSHED_AT_ONCE: usize = 4096;

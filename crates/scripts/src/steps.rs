@@ -1,0 +1,174 @@
+//! The steps of a computed transaction: its commands, with each SORT with patterns replaced by reads and writes.
+//!
+//! Which keys such a SORT reads depends on the commands before it. So each round runs the whole transaction on copies, with the keys that
+//! are known so far: at first only those of the SORT's source. What the SORT finds tells which further keys it reads, and which values
+//! STORE stores. The transaction ends with the first round that has read and stored everything it had to; only that round counts. Without
+//! interference that takes two rounds, three where LIMIT excludes some values, and one more for STORE.
+//!
+//! After a command that picks at random (SPOP), each round may read other keys. Then there are more rounds, until `lock_wait_timeout` is
+//! over.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use weft_redis::command::{self, KeyError, Keys, Lookup, Sort};
+use weft_redis::resp::Proto;
+use weft_txn::outcome::ExecError;
+
+use crate::copy::home::Worked;
+use crate::sort::{Reads, array};
+use crate::{Computations, CrossShardCommand, Round, Search, Setback, room};
+
+/// The steps, in the order of the client's commands.
+pub(super) struct Steps<'a> {
+    steps: Vec<Step>,
+    pub(super) search: &'a mut Search,
+    /// The messages that the scripts have published in the last round.
+    pub(super) messages: Vec<[Bytes; 3]>,
+}
+
+enum Step {
+    /// A command that a server carries out.
+    Plain(Box<CrossShardCommand>),
+    Sort(Box<Sorting>),
+}
+
+/// A SORT with patterns, and what is known about it.
+struct Sorting {
+    sort: Sort,
+    db: u32,
+    wanted: BTreeSet<Lookup>,
+    /// The values for STORE, as the last round found them. `None`: none, because of an error.
+    values: Option<Vec<Option<Bytes>>>,
+    /// The reads of this round, and the number of its commands, with those that store.
+    reads: Reads,
+    commands: usize,
+}
+
+impl<'a> Steps<'a> {
+    /// The steps of `commands`.
+    pub(super) fn of(commands: Vec<CrossShardCommand>, search: &'a mut Search) -> Result<Self, ExecError> {
+        let step = |command: CrossShardCommand| {
+            if !matches!(command::keys(command.spec, &command.request, &mut Keys::new()), Err(KeyError::Pattern | KeyError::Get)) {
+                return Ok(Step::Plain(Box::new(command)));
+            }
+            let sort = Sort::parse(command.spec, &command.request).map_err(|text| ExecError::Rejected(text.to_owned()))?;
+            let (wanted, reads) = (BTreeSet::new(), Reads::default());
+            Ok(Step::Sort(Box::new(Sorting { sort, db: command.db, wanted, values: None, reads, commands: 0 })))
+        };
+        commands.into_iter().map(step).collect::<Result<_, _>>().map(|steps| Self { steps, search, messages: Vec::new() })
+    }
+
+    /// Whether one of them may change data.
+    pub(super) fn write(&self) -> bool {
+        self.steps.iter().any(|step| match step {
+            Step::Plain(command) => command.writes(),
+            Step::Sort(sorting) => sorting.sort.destination().is_some(),
+        })
+    }
+
+    /// The memory for the keys and names that they have found.
+    pub(super) fn weight(&self) -> usize {
+        let of_name = |name: &Bytes| room::ELEMENT_BYTES + room::COPIES * name.len();
+        let of_step = |step: &Step| match step {
+            Step::Plain(command) => {
+                command.hidden * room::FOUND_KEY_BYTES + command.views.iter().flat_map(|(_, view)| view.iter()).map(of_name).sum::<usize>()
+            }
+            Step::Sort(sorting) => sorting.wanted.len() * room::FOUND_KEY_BYTES,
+        };
+        self.steps.iter().map(of_step).sum()
+    }
+
+    /// How many rounds the steps take without interference.
+    pub(super) fn rounds_owed(&self) -> u32 {
+        self.steps.iter().map(|step| if let Step::Sort(_) = step { ROUNDS_OF_SORT } else { 0 }).sum()
+    }
+
+    /// The commands that a server has to carry out in this round.
+    pub(super) fn commands(&mut self, computations: &Computations) -> Result<Vec<CrossShardCommand>, ExecError> {
+        let (mut commands, map) = (Vec::with_capacity(self.steps.len()), computations.shards.upstreams.map());
+        for step in &mut self.steps {
+            match step {
+                Step::Plain(command) => {
+                    command.keys.iter_mut().for_each(|(_, place)| *place = place.followed(&map));
+                    commands.push(CrossShardCommand::clone(command));
+                }
+                Step::Sort(sorting) => {
+                    self.search.forget();
+                    commands.extend(sorting.begin(computations)?);
+                }
+            }
+        }
+        Ok(commands)
+    }
+
+    /// Returns `error`. What the search lacks then refers to the client's commands, not to this round's.
+    pub(super) fn own_error(&mut self, error: ExecError) -> ExecError {
+        let ends = self.steps.iter().scan(0, |end, step| {
+            *end += step.commands();
+            Some(*end)
+        });
+        let ends: Vec<usize> = ends.collect();
+        self.search.lacking.iter_mut().for_each(|(command, _)| *command = ends.partition_point(|end| end <= command));
+        error
+    }
+
+    /// The replies to the client's commands, unless another round is needed. Keeps the messages of `worked`.
+    pub(super) fn replies(&mut self, computations: &Computations, worked: &Worked, proto: Proto) -> Round<Vec<Bytes>> {
+        self.messages = worked.notes.values().flat_map(|notes| notes.messages.iter().cloned()).collect();
+        let (mut rest, mut own) = (&worked.replies[..], Vec::with_capacity(self.steps.len()));
+        // The steps behind a SORT without a reply have not seen its effect, but they will probably read the same keys.
+        for step in &mut self.steps {
+            let some = rest.split_off(..step.commands()).ok_or(ExecError::Unreachable)?;
+            own.extend(if let Step::Sort(sorting) = step { sorting.end(computations, some, proto)? } else { some.first().cloned() });
+        }
+        if own.len() == self.steps.len() { Ok(own) } else { Err(Setback::More) }
+    }
+}
+
+impl Step {
+    /// The number of its commands in this round.
+    fn commands(&self) -> usize {
+        match self {
+            Self::Plain(_) => 1,
+            Self::Sort(sorting) => sorting.commands,
+        }
+    }
+}
+
+impl Sorting {
+    /// The commands of this round.
+    fn begin(&mut self, computations: &Computations) -> Result<Vec<CrossShardCommand>, ExecError> {
+        self.reads = computations.reads(&self.sort, &self.wanted, self.db)?;
+        let mut commands = self.reads.commands.clone();
+        if let (Some(values), Some(destination)) = (&self.values, self.sort.destination()) {
+            commands.extend(computations.stored(values, destination, self.db)?);
+        }
+        self.commands = commands.len();
+        Ok(commands.into_iter().map(CrossShardCommand::from).collect())
+    }
+
+    /// The reply to the SORT, from this round's `replies`. `None` if it needs another round.
+    fn end(&mut self, computations: &Computations, replies: &[Bytes], proto: Proto) -> Result<Option<Bytes>, ExecError> {
+        let (read, stored) = replies.split_at_checked(self.reads.commands.len()).ok_or(ExecError::Unreachable)?;
+        let (values, reply) = match computations.arranged(&self.sort, &self.reads, read, &mut self.wanted) {
+            Ok(values) => (Some(values), None),
+            Err(Setback::Failed(ExecError::Refused(error))) => (None, Some(error)),
+            Err(Setback::Failed(error)) => return Err(error),
+            Err(_) => return Ok(None),
+        };
+        if self.sort.destination().is_none() {
+            return Ok(Some(reply.unwrap_or_else(|| array(values.as_deref().unwrap_or_default(), proto))));
+        }
+        if self.values != values {
+            self.values = values;
+            return Ok(None);
+        }
+        let count = values.map_or(0, |values| values.len());
+        let reply = reply.or_else(|| stored.iter().find(|reply| reply.first() == Some(&b'-')).cloned());
+        Ok(Some(reply.unwrap_or_else(|| Bytes::from(format!(":{count}\r\n")))))
+    }
+}
+
+/// One round each for the source, the weights, the values and the store.
+const ROUNDS_OF_SORT: u32 = 4;

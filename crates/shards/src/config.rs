@@ -1,0 +1,579 @@
+//! The configuration: typed, complete and valid by construction.
+//!
+//! [`Config::load`] reads `proxy.yaml` before any port is bound. Every configuration that it returns can be served: every limit is in its
+//! range, every address is well-formed, every slot has exactly one shard. An error names the file, line, key and remedy. Each layer gets
+//! its own small struct and never looks anything up.
+//!
+//! The `Default` impls below are the only place for defaults. `proxy.yaml` at the top of the repository documents them, and a test keeps it
+//! equal.
+
+mod endpoint;
+mod error;
+mod import;
+mod log;
+mod overlap;
+mod overrides;
+mod raw;
+mod read;
+mod renewal;
+mod replicas;
+mod running;
+mod secret;
+mod shards;
+mod show;
+mod sidecar;
+mod slots;
+mod text;
+mod tls;
+mod value;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+pub use endpoint::{Endpoint, socket_address};
+pub use error::ConfigError;
+pub use import::import;
+pub use log::{LogConfig, LogFormat, LogLevel};
+pub use overrides::{Override, Overrides};
+pub use renewal::Renewal;
+pub use replicas::{ReadFrom, ReplicaConfig};
+pub use running::{Current, Reloaded, Running};
+pub use secret::{Credentials, Login, Secret};
+use serde::Deserialize;
+pub use shards::{SentinelConfig, StaticConfig, StaticShard};
+pub use sidecar::{Sidecar, UPSTREAM_VARIABLE};
+
+use crate::node_addr::NodeAddr;
+use crate::tls::{ClientTls, ServerTls};
+
+/// All settings of weft.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Config {
+    /// Where clients connect and how they are admitted.
+    pub listen: ListenConfig,
+    /// Where metrics and probes are served, if anywhere.
+    pub admin: Option<SocketAddr>,
+    /// The unix socket through which the next weft takes over the listening sockets, if any.
+    pub hand_over: Option<String>,
+    /// How long weft serves on, unready, after the signal to stop.
+    pub shutdown_delay: Duration,
+    /// How far plain commands respect transactions.
+    pub isolation: Isolation,
+    /// Which requests of one connection take effect in their order.
+    pub pipeline_order: PipelineOrder,
+    /// What happens to subscribers that may have missed messages.
+    pub subscriber_gap: SubscriberGap,
+    /// Reading from replicas.
+    pub replicas: ReplicaConfig,
+    /// The shards, or where to learn of them.
+    pub topology: TopologyConfig,
+    /// Connections to the shards.
+    pub upstream: UpstreamConfig,
+    /// Transactions: lease, waits and limits.
+    pub transactions: TransactionConfig,
+    /// The search for abandoned transactions.
+    pub sweep: SweepConfig,
+    /// The limits for clients.
+    pub limits: LimitsConfig,
+    /// What is logged, and how.
+    pub log: LogConfig,
+    /// The shards end with this process, so nobody needs their data to last. No file sets this.
+    pub has_temporary_shards: bool,
+}
+
+impl Config {
+    /// The defaults, with `topology`, which has none.
+    pub fn with_topology(topology: TopologyConfig) -> Self {
+        Self {
+            listen: ListenConfig::default(),
+            admin: None,
+            hand_over: None,
+            shutdown_delay: Duration::ZERO,
+            isolation: Isolation::Strict,
+            pipeline_order: PipelineOrder::Transactions,
+            subscriber_gap: SubscriberGap::Continue,
+            replicas: ReplicaConfig::default(),
+            topology,
+            upstream: UpstreamConfig::default(),
+            transactions: TransactionConfig::default(),
+            sweep: SweepConfig::default(),
+            limits: LimitsConfig::default(),
+            log: LogConfig::default(),
+            has_temporary_shards: false,
+        }
+    }
+
+    /// Reads and checks the file at `path`, and the password files it names.
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        let name = path.display().to_string();
+        let bytes = std::fs::read(path).map_err(|error| ConfigError::unreadable(&name, &error))?;
+        let text = text::decode(&bytes).map_err(|(line, (problem, remedy))| ConfigError::new(&name, Some(line), "", problem, remedy))?;
+        Self::parse(&text, &name)
+    }
+
+    /// An error about the static shard `name` of this configuration, which was read from `path`.
+    pub fn error_at_shard(&self, path: &Path, name: &str, problem: String, remedy: String) -> ConfigError {
+        let shards = if let TopologyConfig::Static(fixed) = &self.topology { &fixed.shards[..] } else { &[] };
+        let index = shards.iter().position(|shard| shard.name == name).map(|index| format!("[{index}]"));
+        let key = format!("topology.static.shards{}", index.unwrap_or_default());
+        error_at(path, &key, problem, remedy)
+    }
+
+    /// Refuses `${NAME}` as a part of an address in the file at `path`. weft starts with it, and takes it for a server that is down.
+    pub fn check_addresses(&self, path: &Path) -> Result<(), ConfigError> {
+        let is_wrong = |address: &NodeAddr| address.host().contains("${");
+        let has_wrong = |shard: &StaticShard| shard.sentinel.iter().flat_map(|all| &all.sentinels).chain([&shard.address]).any(is_wrong);
+        let key = match &self.topology {
+            TopologyConfig::Cluster(cluster) => cluster.seeds.iter().position(is_wrong).map(|at| format!("topology.cluster.seeds[{at}]")),
+            TopologyConfig::Static(fixed) => fixed.shards.iter().position(has_wrong).map(|at| format!("topology.static.shards[{at}]")),
+        };
+        let (problem, remedy) = ("a variable inside an address is not replaced", "put host and port into one variable, as \"${REDIS}\"");
+        key.map_or(Ok(()), |key| Err(error_at(path, &key, problem.into(), remedy.into())))
+    }
+
+    /// Parses and checks `text`. Errors call the file `name`.
+    pub fn parse(text: &str, name: &str) -> Result<Self, ConfigError> {
+        read::config(text, name)
+    }
+}
+
+/// An error about `key` in the file at `path`.
+fn error_at(path: &Path, key: &str, problem: String, remedy: String) -> ConfigError {
+    let line = std::fs::read(path).ok().and_then(|bytes| raw::line_of(&text::decode(&bytes).ok()?, key));
+    ConfigError::new(&path.display().to_string(), line, key, problem, remedy)
+}
+
+/// Where clients connect and how they are admitted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListenConfig {
+    /// Where clients connect, at least one. Only this machine reaches them unless there is a password.
+    pub endpoints: Vec<Endpoint>,
+    /// The address that clients of `cluster:` endpoints are told. Without it, the one that each has connected to.
+    pub cluster_announce: Option<NodeAddr>,
+    /// The certificate for endpoints that speak TLS. `None` only if none does.
+    pub tls: Option<ServerTls>,
+    /// What clients send with `AUTH`. Without a password, no client has to authenticate, unless `acl_file` says so.
+    pub credentials: Credentials,
+    /// The file of the clients' users and their rights. Without it, there is the default user, until a client adds others.
+    pub acl_file: Option<PathBuf>,
+    /// Worker threads; `None` is one for each core.
+    pub workers: Option<NonZeroUsize>,
+    /// How clients are spread over them.
+    pub spread: Spread,
+}
+
+impl ListenConfig {
+    /// Whether only this machine reaches weft.
+    pub fn is_local(&self) -> bool {
+        self.endpoints.iter().all(Endpoint::is_local)
+    }
+
+    /// Whether `acl_file` must keep other machines out where there is no `password`.
+    pub fn is_guarded_by_users(&self) -> bool {
+        self.acl_file.is_some() && !self.is_local()
+    }
+
+    /// The first TCP port with or without TLS; 0 if there is none.
+    pub fn port(&self, is_tls: bool) -> u16 {
+        self.endpoints.iter().filter(|endpoint| endpoint.is_tls() == is_tls).find_map(Endpoint::port).unwrap_or(0)
+    }
+
+    /// The addresses and names without their ports, as Redis's `bind`.
+    pub fn hosts(&self) -> String {
+        self.endpoints.iter().filter_map(Endpoint::host).collect::<Vec<_>>().join(" ")
+    }
+
+    /// All endpoints, for a log line.
+    pub fn names(&self) -> String {
+        self.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    }
+
+    /// How many worker threads to start on this machine.
+    pub fn worker_count(&self) -> NonZeroUsize {
+        self.workers.or_else(|| thread::available_parallelism().ok()).unwrap_or(NonZeroUsize::MIN)
+    }
+}
+
+impl Default for ListenConfig {
+    fn default() -> Self {
+        // One port above Redis's own, so that both run on one machine. Loopback, because there is no password by default.
+        let endpoint = Endpoint::Ip((Ipv4Addr::LOCALHOST, 6380).into());
+        Self {
+            endpoints: vec![endpoint],
+            cluster_announce: None,
+            tls: None,
+            credentials: Credentials::default(),
+            acl_file: None,
+            workers: None,
+            spread: Spread::Packed,
+        }
+    }
+}
+
+/// How clients are spread over the workers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Spread {
+    /// Over as few as can serve them; clients move between workers.
+    Packed,
+    /// As the kernel spreads connections; clients stay at their worker.
+    Even,
+}
+
+/// How far plain commands respect transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Isolation {
+    /// Plain commands respect locks: every history is strictly serializable.
+    Strict,
+    /// Plain commands ignore locks: they may see a part of a transaction.
+    Relaxed,
+}
+
+/// Which requests of one connection take effect in their order. Those with a common key always do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PipelineOrder {
+    /// Nothing passes a script, a MULTI or a command over shards. Messages and pushes follow earlier writes.
+    Transactions,
+    /// All, as at one server.
+    All,
+    /// No others, as with a cluster's client.
+    None,
+}
+
+/// What happens to a subscriber when weft's own subscription at a shard breaks, so that it may miss messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SubscriberGap {
+    /// It stays connected, and hears again when weft has subscribed again.
+    Continue,
+    /// Its connection is closed, as that to a server would be.
+    Disconnect,
+}
+
+/// The shards, or where to learn of them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TopologyConfig {
+    /// A Redis Cluster, which reports where its slots are.
+    Cluster(ClusterConfig),
+    /// Independent servers, over which weft divides the slots.
+    Static(StaticConfig),
+}
+
+/// How to find a Redis Cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterConfig {
+    /// Nodes to ask first, at least one.
+    pub seeds: Vec<NodeAddr>,
+    /// How often the cluster is asked if nothing hints at a change.
+    pub refresh_interval: Duration,
+    /// How many databases SELECT offers.
+    pub databases: u16,
+}
+
+impl ClusterConfig {
+    /// The cluster of `seeds`, with the defaults.
+    pub fn of(seeds: Vec<NodeAddr>) -> Self {
+        Self { seeds, refresh_interval: Self::REFRESH_INTERVAL, databases: 1 }
+    }
+
+    /// The default refresh interval. Redirects trigger a refresh at once; the interval only bounds how long an unnoticed change lasts.
+    pub const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+}
+
+/// Connections to the shards.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UpstreamConfig {
+    /// What weft authenticates with. Without a password it sends no `AUTH`.
+    pub credentials: Credentials,
+    /// How to speak TLS to the shards; `None` if weft does not.
+    pub tls: Option<ClientTls>,
+    /// The servers for which these two differ. [`at`](Self::at) applies them.
+    pub overrides: Overrides,
+    /// How long a connection may take to be established, including its handshake.
+    pub connect_timeout: Duration,
+    /// How long the addresses of a name are used without a new lookup, unless a connection fails or clients use a static shard there.
+    pub dns_refresh: Duration,
+    /// How long a reply may take before the connection is given up. Blocking commands never wait at a shard, so none is exempt.
+    pub reply_timeout: Duration,
+    /// How long a connection may go unused before it is closed.
+    pub idle_timeout: Duration,
+    /// Leased connections (native batches, users' scripts) of one worker to one shard. Those of clients that watch keys do not count.
+    pub leased_connections_max: usize,
+    /// With so many requests in flight to a cluster's node, a worker has the node report locks instead of checking them. 0: never.
+    pub track_locks_from: usize,
+    /// Bytes of requests that wait to be sent on one connection. Above it, sessions wait.
+    pub pending_bytes_max: usize,
+    /// Whether to use shards whose restore is not complete. Only `weft restore` does; no file says so.
+    pub passes_seal: bool,
+}
+
+impl Default for UpstreamConfig {
+    fn default() -> Self {
+        Self {
+            credentials: Credentials::default(),
+            tls: None,
+            overrides: Overrides::default(),
+            // A server in the same network answers within milliseconds. A lost SYN is sent again after a second.
+            connect_timeout: Duration::from_secs(1),
+            // A third of the TTL that Kubernetes gives.
+            dns_refresh: Duration::from_secs(10),
+            // Redis's own busy-reply-threshold. A server on which a script runs longer answers BUSY.
+            reply_timeout: Duration::from_secs(5),
+            // Long enough that clients which pause seldom pay for a handshake.
+            idle_timeout: Duration::from_secs(30),
+            // Far above what transactions hold at once, far below a server's maxclients of 10000 with many workers.
+            leased_connections_max: 64,
+            track_locks_from: 64,
+            // Enough for one batch of large values. A shard that falls further behind must slow its clients down.
+            pending_bytes_max: 64 * MIB,
+            passes_seal: false,
+        }
+    }
+}
+
+/// Transactions: lease, waits and limits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TransactionConfig {
+    /// The age at which others resolve a transaction instead of waiting for it. Safety never depends on it.
+    pub lease: Duration,
+    /// How long a command waits for a lock before it fails with nothing applied.
+    pub lock_wait_timeout: Duration,
+    /// How long a client waits for an outcome that is undecided or undelivered.
+    pub patience: Duration,
+    /// Commands queued after one MULTI.
+    pub queue_commands_max: usize,
+    /// Bytes queued after one MULTI.
+    pub queue_bytes_max: usize,
+    /// Keys watched by one session.
+    pub watch_keys_max: usize,
+    /// How long a client that watches a key goes first before others that contend for it; zero switches that off.
+    pub watch_turn: Duration,
+    /// Has no effect. Files of earlier versions set it.
+    pub track_watches_from: usize,
+    /// Run cross-shard transactions although a shard's `allkeys-*` policy may evict their records and locks.
+    pub allow_eviction: bool,
+    /// Bytes of replies kept with a committed record, for a coordinator that missed them. Larger replies are not kept.
+    pub kept_reply_bytes_max: usize,
+    /// Bytes of values that a command over several participants may move to the shard that computes it.
+    pub compute_bytes_max: usize,
+    /// How many undeclared keys of a script weft finds by running it again. With more, the script fails.
+    pub undeclared_keys_max: usize,
+    /// What happens to a command whose keys are on several participants.
+    pub multi_key: MultiKeys,
+    /// What a transaction waits for before its client gets the committed result.
+    pub wait: WaitConfig,
+}
+
+impl TransactionConfig {
+    /// How late a commit can come while its client still waits. A key with less time to live may expire under the transaction's lock.
+    pub fn latest_commit(&self) -> Duration {
+        self.lock_wait_timeout + self.patience
+    }
+}
+
+impl Default for TransactionConfig {
+    fn default() -> Self {
+        Self {
+            // Two round trips take milliseconds. Two seconds without an end mean that the coordinator died.
+            lease: Duration::from_secs(2),
+            // Longer than the lease, so that a waiting command outlives a dead owner's lease and resolves it.
+            lock_wait_timeout: Duration::from_secs(5),
+            // A failover takes a few seconds. Clients themselves give up at about this time.
+            patience: Duration::from_secs(10),
+            // Redis has no limit but memory. Clients' pipelines stay far below.
+            queue_commands_max: 65536,
+            // Half of the largest value that Redis accepts, because a batch is sent as one script call.
+            queue_bytes_max: 256 * MIB,
+            watch_keys_max: 65536,
+            // A loop of WATCH, reads and EXEC takes a few milliseconds. A client that pauses in between delays others by no more than this.
+            watch_turn: Duration::from_millis(50),
+            track_watches_from: 8,
+            // If the server evicts a record or lock, a committed transaction may be undone in part. So this needs an explicit setting.
+            allow_eviction: false,
+            // Replies of writes are short. Keeping larger ones would cost memory for a rare case.
+            kept_reply_bytes_max: 64 * KIB,
+            // Meanwhile the values are in memory at both shards and in weft. This many keep a shard busy for a second.
+            compute_bytes_max: 64 * MIB,
+            // A run finds many undeclared keys at once, which the next run has. compute_bytes_max bounds their bytes.
+            undeclared_keys_max: 100_000,
+            multi_key: MultiKeys::all(MultiKey::Atomic),
+            wait: WaitConfig::default(),
+        }
+    }
+}
+
+/// What happens to a command whose keys are on several participants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MultiKey {
+    /// It is atomic and isolated, as on one server.
+    Atomic,
+    /// Each shard gets its part in one round trip; without atomicity.
+    Split,
+    /// It is refused with `CROSSSLOT`, as by Redis Cluster.
+    Reject,
+}
+
+/// What happens to each class of such commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MultiKeys {
+    /// MGET, EXISTS, TOUCH, XREAD.
+    pub reads: MultiKey,
+    /// MSET; MSETNX cannot be split.
+    pub writes: MultiKey,
+    /// DEL, UNLINK.
+    pub deletes: MultiKey,
+    /// Commands that need values of one shard at another: RENAME, LMOVE, SUNION, SORT by patterns … They cannot be split.
+    pub computed: MultiKey,
+    /// The users' scripts, which cannot be split either.
+    pub scripts: MultiKey,
+}
+
+impl MultiKeys {
+    /// The same for all classes. Classes that cannot be split stay atomic.
+    pub fn all(what: MultiKey) -> Self {
+        let whole = if what == MultiKey::Split { MultiKey::Atomic } else { what };
+        Self { reads: what, writes: what, deletes: what, computed: whole, scripts: whole }
+    }
+}
+
+/// What a transaction waits for at each of its shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WaitConfig {
+    /// How many replicas must have it. `None`: those that are in step, for a transaction over shards.
+    pub replicas: Option<u16>,
+    /// A replica that takes longer is no longer in step.
+    pub lag: Duration,
+    /// Which servers must have it in the append-only file, with that file on disk.
+    pub fsync: WaitFsync,
+    /// How long that may take.
+    pub timeout: Duration,
+}
+
+impl WaitConfig {
+    /// Whether every transaction requires replicas or files, and fails without them.
+    pub fn is_required(&self) -> bool {
+        self.replicas > Some(0) || self.fsync != WaitFsync::None
+    }
+
+    /// Whether a transaction over shards waits for the replicas that are in step.
+    pub fn is_auto(&self) -> bool {
+        self.replicas.is_none()
+    }
+}
+
+impl Default for WaitConfig {
+    fn default() -> Self {
+        // Replicas in one network answer within milliseconds. A disk with `appendfsync everysec`
+        // takes a second or a little more. The time is also below the lease, so that a waiting coordinator is not taken for dead.
+        Self { replicas: None, lag: Duration::from_millis(500), fsync: WaitFsync::None, timeout: Duration::from_millis(1500) }
+    }
+}
+
+/// Which servers must have a transaction on disk before it counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum WaitFsync {
+    /// None.
+    None,
+    /// The primary.
+    Primary,
+    /// The primary, and the replicas that the transaction waits for.
+    All,
+}
+
+/// The search for abandoned transactions, and the ages at which their records are resolved and deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SweepConfig {
+    /// The mean pause between two rounds over the shards.
+    pub interval: Duration,
+    /// The age at which a prepared record is resolved although no command has met its locks.
+    pub prepared_age: Duration,
+    /// The age at which a committed record is deleted that its coordinator has not deleted.
+    pub committed_age: Duration,
+    /// The age at which the tombstone of an aborted transaction is deleted.
+    pub aborted_age: Duration,
+}
+
+impl Default for SweepConfig {
+    fn default() -> Self {
+        Self {
+            // The sweeper's findings are rare and not urgent.
+            interval: Duration::from_secs(60),
+            // Many leases. A command that needs the keys has resolved the transaction long before.
+            prepared_age: Duration::from_secs(60),
+            // Both are well above ten minutes, after which a coordinator no longer trusts a missing record. Committed records are few. They
+            // remain only if their coordinator died within seconds of the commit, or if they were applied again.
+            committed_age: Duration::from_secs(3600),
+            aborted_age: Duration::from_secs(1800),
+        }
+    }
+}
+
+/// The limits for clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LimitsConfig {
+    /// Clients connected at once, to all workers together.
+    pub clients_max: usize,
+    /// One argument of a request.
+    pub bulk_bytes_max: usize,
+    /// One inline request, or one line of a request's frame.
+    pub inline_bytes_max: usize,
+    /// Bytes of one request, complete or not. Above it the client is disconnected.
+    pub client_query_bytes_max: usize,
+    /// Bytes of replies that a client has not read yet. Above it the client is disconnected.
+    pub client_output_bytes_max: usize,
+    /// Pipelined commands of one client in flight. Above it weft stops reading from the client.
+    pub client_pending_commands_max: usize,
+    /// Bytes of requests and replies of all clients together, plus a little for each client. Above it weft does not read large requests. 0
+    /// derives the limit from the memory that the process may use.
+    pub clients_bytes_max: usize,
+    /// How long a client may stay silent; `None` means for ever.
+    pub client_idle_timeout: Option<Duration>,
+    /// How long a client may be silent before the kernel checks whether it still exists; `None` means that it never does.
+    pub client_keepalive: Option<Duration>,
+    /// Keys whose changes are reported to clients that cache them. Above it some are reported as changed although they are not.
+    pub tracked_keys_max: usize,
+    /// Entries of ACL LOG.
+    pub acl_log_entries_max: usize,
+}
+
+impl Default for LimitsConfig {
+    fn default() -> Self {
+        Self {
+            // Redis's maxclients.
+            clients_max: 10_000,
+            // Redis's proto-max-bulk-len.
+            bulk_bytes_max: 512 * MIB,
+            // Redis's PROTO_INLINE_MAX_SIZE.
+            inline_bytes_max: 64 * KIB,
+            // Redis's client-query-buffer-limit.
+            client_query_bytes_max: 1024 * MIB,
+            // Redis has none for normal clients; this is its hard limit for replicas.
+            client_output_bytes_max: 256 * MIB,
+            // More commands in flight do not make a connection faster. The rest waits in the socket.
+            client_pending_commands_max: 1024,
+            // A container has less than the machine; see `crates/proxy/src/server/allowance.rs`.
+            clients_bytes_max: 0,
+            // Redis's timeout.
+            client_idle_timeout: None,
+            // Redis's tcp-keepalive is five minutes. For that time a vanished client would keep resources that others wait for.
+            client_keepalive: Some(Duration::from_secs(60)),
+            // Redis's tracking-table-max-keys.
+            tracked_keys_max: 1_000_000,
+            // Redis's acllog-max-len.
+            acl_log_entries_max: 128,
+        }
+    }
+}
+
+const KIB: usize = 1024;
+const MIB: usize = 1024 * KIB;
+
+#[cfg(test)]
+mod tests;

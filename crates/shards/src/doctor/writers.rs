@@ -1,0 +1,139 @@
+//! Finds the clients that write past weft.
+//!
+//! CLIENT LIST tells the last command of each. A script or a transaction counts as a write, because the list does not say what it did.
+//! A client that has read since, or that connects for each write, shows only in a [`sample`] of the server's commands.
+
+mod sample;
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
+
+use redis::aio::MultiplexedConnection;
+use redis::{RedisResult, Value};
+use tokio::time::{Instant, sleep};
+use weft_redis::command::{self, CommandSpec};
+
+use super::Finding;
+use super::Severity::Warning;
+use crate::config::UpstreamConfig;
+use crate::topology::{AskError, NodeAddr, introduce};
+
+/// A line of CLIENT LIST.
+#[derive(Clone, Copy)]
+struct Client<'a>(&'a str);
+
+impl<'a> Client<'a> {
+    fn field(self, name: &str) -> &'a str {
+        self.0.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default()
+    }
+
+    fn number(self, name: &str) -> u64 {
+        self.field(name).parse().unwrap_or(0)
+    }
+
+    /// Whether it is neither a weft nor a sentinel, nor another server that replicates or hands a slot over.
+    fn is_foreign(self) -> bool {
+        !matches!(self.field("name").split('-').next(), Some("weft" | "sentinel"))
+            && self.field("lib-name") != "weft"
+            && !self.field("flags").contains(['M', 'S', 'I', 'i', 'g'])
+    }
+
+    fn may_hide_writes(self) -> bool {
+        ["eval", "evalsha", "fcall", "exec"].contains(&self.field("cmd")) || self.field("flags").contains('x')
+    }
+
+    /// The control plane of weft 0.2 runs scripts on connections without a name, and Redis 7.0 does not tell a client's library.
+    fn resembles_weft(self) -> bool {
+        ["eval", "evalsha"].contains(&self.field("cmd")) && self.field("name").is_empty() && !self.0.contains(" lib-name=")
+    }
+}
+
+fn foreign(list: &str) -> impl Iterator<Item = Client<'_>> {
+    list.lines().map(Client).filter(|client| client.is_foreign())
+}
+
+/// The addresses in `list`, a reply to CLIENT LIST, from which a write past weft has probably come.
+pub(crate) fn writers(list: &str) -> BTreeSet<&str> {
+    let writes = |client: &Client| client.may_hide_writes() || is_known_write(client.field("cmd")) != Some(false);
+    foreign(list).filter(writes).map(|client| client.field("addr")).collect()
+}
+
+/// The clients that write past weft at `address`. If the list shows none and it `samples`, it watches the server for a second.
+pub(crate) async fn writers_at(upstream: &UpstreamConfig, address: &NodeAddr, samples: bool) -> Result<Option<Finding>, AskError> {
+    let (mut server, facts) = introduce(upstream, address).await?;
+    let found = match other_writers(&mut server, facts.cluster_enabled).await? {
+        None if samples => finding(&sample::writers(upstream, address, &mut server).await?),
+        found => found,
+    };
+    Ok(found.map(|finding| finding.at(address)))
+}
+
+/// The clients whose last command at `server` may have written.
+pub(super) async fn other_writers(server: &mut MultiplexedConnection, is_clustered: bool) -> RedisResult<Option<Finding>> {
+    let (first, mut commands) = (list(server).await?, Commands::default());
+    let (mut found, mut suspects) = (BTreeSet::new(), HashMap::new());
+    let last_use = |client: Client| client.number("age").saturating_sub(client.number("idle"));
+    for client in foreign(&first) {
+        if client.resembles_weft() {
+            suspects.insert(client.field("id").to_owned(), last_use(client));
+        } else if client.may_hide_writes() || commands.writes(client.field("cmd"), server).await {
+            found.insert(client.field("addr").to_owned());
+        }
+    }
+    // A weft's next command is no script, and comes within this many seconds.
+    let (rest_max, start) = (if is_clustered { 35 } else { 7 }, Instant::now());
+    while found.is_empty() && !suspects.is_empty() {
+        sleep(POLL).await;
+        let (now, before) = (list(server).await?, std::mem::take(&mut suspects));
+        for (client, used) in foreign(&now).filter_map(|client| Some((client, *before.get(client.field("id"))?))) {
+            let is_overdue = client.number("idle").max(start.elapsed().as_secs()) > rest_max;
+            if client.resembles_weft() && last_use(client).abs_diff(used) < 2 && !is_overdue {
+                suspects.insert(client.field("id").to_owned(), used);
+            } else if client.may_hide_writes() || commands.writes(client.field("cmd"), server).await {
+                found.insert(client.field("addr").to_owned());
+            }
+        }
+    }
+    Ok(finding(&found))
+}
+
+fn finding(writers: &BTreeSet<String>) -> Option<Finding> {
+    let problem = format!("clients write past weft, such as {}", Vec::from_iter(writers.iter().take(5).cloned()).join(", "));
+    let (meaning, remedy) = ("they ignore the locks of transactions", "point them at weft; it can listen for cluster clients too");
+    (!writers.is_empty()).then(|| Warning.of("writers", problem, meaning, remedy))
+}
+
+async fn list(server: &mut MultiplexedConnection) -> RedisResult<String> {
+    let list: Vec<u8> = redis::cmd("CLIENT").arg("LIST").query_async(server).await?;
+    Ok(String::from_utf8_lossy(&list).into_owned())
+}
+
+/// Whether the command `name` is a client's write. `None` if the table lacks it.
+fn is_known_write(name: &str) -> Option<bool> {
+    match name {
+        // No command yet, and another node of a cluster that hands a slot over.
+        "NULL" | "restore-asking" => Some(false),
+        _ => command::named(name.as_bytes()).map(CommandSpec::is_write),
+    }
+}
+
+/// Which of the commands that the table lacks may write, as a server has told.
+#[derive(Default)]
+struct Commands(HashMap<String, bool>);
+
+impl Commands {
+    /// A module need not declare its writes, so only its commands with the flag `readonly` are taken to make none.
+    async fn writes(&mut self, name: &str, server: &mut MultiplexedConnection) -> bool {
+        if let Some(writes) = is_known_write(name).or_else(|| self.0.get(name).copied()) {
+            return writes;
+        }
+        let rows: Vec<Value> = redis::cmd("COMMAND").arg("INFO").arg(name).query_async(server).await.unwrap_or_default();
+        let writes = rows.first().and_then(|row| row.as_sequence()?.get(2)?.as_sequence()).is_none_or(|flags| {
+            let has = |flag: &str| flags.contains(&Value::SimpleString(flag.to_owned()));
+            has("write") || has("module") && !has("readonly")
+        });
+        *self.0.entry(name.to_owned()).or_insert(writes)
+    }
+}
+
+const POLL: Duration = Duration::from_millis(250);

@@ -1,0 +1,93 @@
+//! A script inside the guard of a chain (`guard.lua`), and what the reply to its call means.
+
+use std::sync::{LazyLock, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use memchr::memmem;
+use weft_redis::resp::Request;
+
+use crate::protocol::lua_text::{code, digest, replace, wrapped};
+use crate::protocol::path::Redirect;
+use crate::protocol::{Batch, Script, memory};
+
+/// A script that checks its locks itself. Its lines keep their numbers.
+#[derive(Debug)]
+pub struct Guarded {
+    pub(super) text: Bytes,
+    pub(super) digest: String,
+    /// The digest of the script without the guard.
+    inner: String,
+    /// When it was last sent to all shards.
+    spread: Mutex<Option<Instant>>,
+}
+
+/// Why a step has not run.
+pub(super) enum Stop {
+    /// The server lacks its script.
+    NoScript,
+    /// A lock is in its way, or the step before it has not run.
+    Blocked,
+    /// The chain's holder has lost its locks.
+    HoldLost,
+    Redirected(Redirect),
+    /// The server has refused it with this error.
+    Refused(Bytes),
+    /// Its reply cannot be read, so it may have run after all.
+    Unknown,
+}
+
+impl Guarded {
+    /// Guards `script`, which must compile by itself. Otherwise its text could close the guard's function.
+    pub fn new(script: &[u8]) -> Self {
+        static HEAD: LazyLock<String> = LazyLock::new(|| code(include_str!("guard.lua")));
+        // A function with `...` has one more local, and the script may need all that Lua allows.
+        let open = if memmem::find(script, b"...").is_some() { "(function(...) " } else { "(function() " };
+        let text = Bytes::from([&wrapped(script, [HEAD.as_str(), open].concat().as_bytes())[..], b"\nend)"].concat());
+        Self { digest: digest(&text), text, inner: digest(script), spread: Mutex::default() }
+    }
+
+    /// The script that runs the plain commands of `batch`.
+    pub(super) fn of_commands(batch: &Batch) -> &'static Self {
+        static SCRIPTS: LazyLock<[Guarded; 2]> =
+            LazyLock::new(|| [Script::Guarded, Script::GuardedFull].map(|script| Guarded::new(script.text().as_bytes())));
+        &SCRIPTS[usize::from(memory::needs_no_memory(batch))]
+    }
+
+    /// The script that fails if the server would refuse one of some commands. Here it must be able to write the baton.
+    pub(super) fn of_vet() -> &'static Self {
+        static VET: LazyLock<Guarded> = LazyLock::new(|| Guarded::new(Script::Vet.text().replacen("no-writes", "allow-oom", 1).as_bytes()));
+        &VET
+    }
+
+    /// The request that lets a server cache it, unless that has just gone to all. A server never evicts what comes by SCRIPT LOAD.
+    pub(super) fn load_if_due(&self) -> Option<Request> {
+        let mut spread = self.spread.lock().unwrap_or_else(PoisonError::into_inner);
+        if spread.is_some_and(|then| then.elapsed() < Duration::from_secs(1)) {
+            return None;
+        }
+        *spread = Some(Instant::now());
+        Some(Request::new(&[&b"EVAL"[..], &self.text, b"0"]))
+    }
+
+    /// What the script would have answered without the guard, from the `reply` to a call with `token`.
+    pub(super) fn read(&self, reply: &Bytes, token: &str) -> Result<Bytes, Stop> {
+        if let Some(rest) = reply.strip_prefix(b"+").and_then(|status| status.strip_prefix(token.as_bytes())) {
+            return Err(if rest.starts_with(b" lost") { Stop::HoldLost } else { Stop::Blocked });
+        }
+        if !reply.starts_with(b"-") {
+            return Ok(reply.clone());
+        }
+        // A script may make up any error. The guard marks one that it returns, and the server says where it has raised one.
+        let mark = format!(" {token}");
+        let has_run = memmem::find(reply, mark.as_bytes()).is_some() || memmem::find(reply, b" script: ").is_some();
+        if !has_run && reply.starts_with(b"-NOSCRIPT") {
+            return Err(Stop::NoScript);
+        }
+        if !has_run && let Some(redirect) = Redirect::parse(reply) {
+            return Err(Stop::Redirected(redirect));
+        }
+        let unmarked = replace(reply, mark.as_bytes(), b"");
+        Ok(replace(&unmarked, self.digest.as_bytes(), self.inner.as_bytes()))
+    }
+}

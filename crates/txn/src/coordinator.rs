@@ -1,0 +1,503 @@
+//! One attempt at a transaction over several participants. [`Attempts`] makes one after another until one is decided.
+//!
+//! Each attempt is a [`Coordinator`] state machine in a task of its own. The task outlives the client: it finishes a transaction that it
+//! began even when the client has gone.
+
+use std::borrow::Cow;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::future::{FusedFuture as _, FutureExt as _, join_all};
+use futures::stream::FuturesUnordered;
+use smallvec::{SmallVec, smallvec};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tracing::Instrument as _;
+use weft_shards::metrics::Counter;
+use weft_redis::resp::Proto;
+
+use self::anchor::Anchors;
+use crate::one_phase;
+use crate::outcome::{ExecError, Executed};
+use crate::protocol::condition::Deadline;
+use crate::protocol::part::{Part, Parts, in_order};
+use crate::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, Unmet, condition, participants_text};
+use crate::shards::target::Attempt;
+use crate::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
+use crate::step::bundle::{self, StepResult};
+use crate::step::{ParticipantDriver, STEPS_AT_ONCE, unreachable};
+use crate::wait::lock_time::part_of_command;
+use crate::wait::{Admission, BRIEFLY, EarlyRelease, GiveUp, Poll, Stake, Wait, Waits};
+
+pub(super) mod anchor;
+mod attempts;
+mod pending;
+
+pub(super) use attempts::Attempts;
+use pending::PendingStep;
+
+/// Makes the only attempt of `members`, which are in the order of `parts`. It uses up their holds and watches, so only the caller can try
+/// again. `None`: another transaction has one of the keys, or a slot is moving, and nothing was applied.
+pub(super) async fn exec_once(
+    waits: &Rc<Waits>,
+    terms: Terms,
+    parts: &Parts,
+    members: Vec<ParticipantDriver>,
+    admission: &mut Option<Admission>,
+) -> Result<Option<Executed>, ExecError> {
+    waits.shards.refuse_unconfirmable(parts.keys()).await?;
+    // A watch is consumed or renewed by its prepare, so that must be sent whatever the others answer.
+    let first = waits.shards.doubted(parts.keys()).filter(|_| !members.iter().any(ParticipantDriver::rests_on_reads));
+    let early_release = admission.as_ref().and_then(Admission::early_release);
+    waits.shards.counts.add(Counter::WayEarlyRelease, u64::from(early_release.is_some()));
+    let started = Driver::new(waits, terms, members, Order::Parallel, None, first).start(early_release);
+    match started.finish(waits, parts, admission).await? {
+        Attempted::Executed(executed) => Ok(Some(executed)),
+        Attempted::Aborted(Setback::Moving) => {
+            waits.shards.pause(0).await;
+            Ok(None)
+        }
+        Attempted::Aborted(_) => Ok(None),
+    }
+}
+
+/// What has come of an attempt, apart from an error for its client.
+enum Attempted {
+    Executed(Executed),
+    /// Nothing was applied.
+    Aborted(Setback),
+}
+
+/// Why an attempt was aborted, where another one may succeed.
+enum Setback {
+    /// Another transaction has a key.
+    Locked,
+    Stuck(Box<Stuck>),
+    /// A resolver or a flush was in the way, or a prepare was lost.
+    Fenced,
+    /// A slot is moving.
+    Moving,
+    /// A shard's clock is too far from the start of the attempt.
+    ClockApart,
+    /// Every participant has lost its record.
+    AllLost,
+}
+
+/// A [stuck](GiveUp::Stuck) `owner` has a key of `batch`.
+struct Stuck {
+    batch: Batch,
+    owner: TxnId,
+}
+
+/// An attempt whose task runs.
+struct Started {
+    told: oneshot::Receiver<ClientOutcome>,
+    /// For how long it may keep its latches.
+    lease: Duration,
+}
+
+impl Started {
+    /// Waits for the outcome. If the attempt outlasts its lease, this drops its `admission`: the next transaction may resolve its locks.
+    async fn finish(mut self, waits: &Waits, parts: &Parts, admission: &mut Option<Admission>) -> Result<Attempted, ExecError> {
+        let told = match tokio::time::timeout(self.lease, &mut self.told).await {
+            Ok(told) => told,
+            Err(_) => {
+                *admission = None;
+                self.told.await
+            }
+        };
+        // The task ends without an answer only when the worker stops, or its shards are left.
+        let told = told.unwrap_or(ClientOutcome { outcome: Outcome::Unknown, confirmed: false, stuck: None, unchecked: Vec::new() });
+        waits.shards.counts.count(counter(&told.outcome));
+        let reason = match told.outcome {
+            Outcome::Committed(_) if !told.confirmed => return Err(ExecError::Unconfirmed),
+            Outcome::Committed(replies) => return replies_of(parts, replies).map(Attempted::Executed),
+            Outcome::Pending => return Err(ExecError::TxnPending),
+            Outcome::Unknown => return Err(ExecError::TxnUnknown),
+            Outcome::Torn { is_certain } => return Err(ExecError::TxnTorn { is_certain }),
+            Outcome::Aborted(reason) => reason,
+        };
+        let setback = match reason {
+            Reason::WatchBroken => return Ok(Attempted::Executed(Executed::WatchBroken)),
+            Reason::Unmet(unmet) => {
+                *admission = None;
+                let first = Box::pin(first_unmet(waits, parts, &told.unchecked, unmet)).await;
+                return Err(ExecError::Unmet(first));
+            }
+            Reason::Late => return Err(ExecError::Late),
+            Reason::Refused(refusal) if refusal.kind == Refused::Moving => Setback::Moving,
+            Reason::Refused(refusal) => return Err(ExecError::Refused([b"-", &refusal.text[..], b"\r\n"].concat().into())),
+            Reason::Locked(_) => told.stuck.map_or(Setback::Locked, Setback::Stuck),
+            Reason::Resolved => Setback::Fenced,
+            Reason::ClockApart => Setback::ClockApart,
+            Reason::AllLost => Setback::AllLost,
+        };
+        Ok(Attempted::Aborted(setback))
+    }
+}
+
+/// The condition that decides the reply, after an attempt that has ended at `found`. Earlier conditions of the participants that are
+/// `unchecked` are read if they can turn nil into WRONGTYPE, or the reverse. The read waits for no lock.
+async fn first_unmet(waits: &Waits, parts: &Parts, unchecked: &[bool], found: Unmet) -> Unmet {
+    let parts = || parts.iter().zip(unchecked).filter_map(|(part, is_unchecked)| is_unchecked.then_some(part));
+    let earlier = |part: &Part| Vec::from_iter(part.conditions.iter().filter(|condition| condition.number < found.number).cloned());
+    if !found.is_wrong_type && parts().flat_map(|(_, part)| earlier(part)).all(|condition| condition.value().is_none()) {
+        return found;
+    }
+    let reads = parts().map(async |(place, part)| {
+        let conditions = Some(earlier(part)).filter(|conditions| !conditions.is_empty())?;
+        let probes = Part { commands: condition::probes(&conditions).enumerate().collect(), ..Part::default() };
+        let batch = waits.shards.batch_of_part(*place, &probes, Proto::Resp2).ok()?;
+        let target = waits.shards.target(&batch.participant, None)?;
+        let Attempt::Done(replies) = one_phase::read(&target, Proto::Resp2, &batch, Duration::ZERO).await else { return None };
+        condition::first_unmet(&conditions, &mut replies.into_iter()).ok()?
+    });
+    join_all(reads).await.into_iter().flatten().fold(found, Ord::min)
+}
+
+/// The replies in `outcome`, if all are integers.
+fn integers_of(outcome: &Outcome) -> Option<SmallVec<[i64; 8]>> {
+    let Outcome::Committed(replies) = outcome else { return None };
+    let integer = |reply: &Bytes| std::str::from_utf8(reply.strip_prefix(b":")?).ok()?.trim_end().parse().ok();
+    replies.iter().flatten().flatten().map(integer).collect()
+}
+
+/// The counter for an attempt's outcome.
+fn counter(outcome: &Outcome) -> Counter {
+    match outcome {
+        Outcome::Committed(_) => Counter::TwoPhaseCommitted,
+        Outcome::Pending => Counter::TwoPhasePending,
+        Outcome::Unknown | Outcome::Torn { .. } => Counter::TwoPhaseUnknown,
+        Outcome::Aborted(Reason::Locked(_)) => Counter::TwoPhaseLocked,
+        Outcome::Aborted(Reason::WatchBroken) => Counter::TwoPhaseWatch,
+        Outcome::Aborted(Reason::Resolved) => Counter::TwoPhaseFenced,
+        Outcome::Aborted(Reason::Unmet(_) | Reason::Late | Reason::ClockApart | Reason::Refused(_) | Reason::AllLost) => {
+            Counter::TwoPhaseRefused
+        }
+    }
+}
+
+/// What the client is told.
+struct ClientOutcome {
+    outcome: Outcome,
+    /// Whether replicas have confirmed it.
+    confirmed: bool,
+    stuck: Option<Box<Stuck>>,
+    /// After an unmet condition: for each participant, whether the attempt has ended without a check of its conditions.
+    unchecked: Vec<bool>,
+}
+
+/// The state of an attempt's task.
+struct Driver {
+    waits: Rc<Waits>,
+    terms: Terms,
+    members: Vec<ParticipantDriver>,
+    order: Order,
+    /// When its client stops waiting for locks.
+    deadline: Option<Instant>,
+    /// `None`: every participant's record names all.
+    anchors: Option<Anchors>,
+    /// The waits at the participants that have met a lock, by their numbers.
+    blocked: RefCell<BTreeMap<usize, Box<Wait>>>,
+    begun: std::time::Instant,
+    /// The participants that have lost their parts for good.
+    torn: RefCell<Vec<usize>>,
+    /// For each participant, whether its shard is in doubt. These prepare first, so that no other has locks while they fail to answer.
+    first: Option<Vec<bool>>,
+    /// The lock for which the attempt has given up, if its owner is stuck.
+    stuck: Cell<Option<Box<Stuck>>>,
+}
+
+impl Driver {
+    fn new(
+        waits: &Rc<Waits>,
+        terms: Terms,
+        members: Vec<ParticipantDriver>,
+        order: Order,
+        deadline: Option<Instant>,
+        first: Option<Vec<bool>>,
+    ) -> Self {
+        assert!(first.is_none() || order == Order::Parallel, "an attempt that waits takes its locks in the global order");
+        let terms = Terms {
+            participants: participants_text(members.iter().map(|member| &member.batch.participant)).into(),
+            kept_reply_bytes_max: u32::try_from(waits.shards.config.kept_reply_bytes_max).unwrap_or(u32::MAX),
+            ..terms
+        };
+        let anchors = Anchors::of(&members, order, &waits.shards.upstreams.map());
+        waits.shards.counts.add(Counter::WayAnchors, u64::from(anchors.is_some()));
+        waits.shards.counts.add(Counter::DoubtedFirst, u64::from(first.is_some()));
+        Self {
+            waits: Rc::clone(waits),
+            terms,
+            members,
+            order,
+            deadline,
+            anchors,
+            blocked: RefCell::default(),
+            begun: std::time::Instant::now(),
+            torn: RefCell::default(),
+            first,
+            stuck: Cell::new(None),
+        }
+    }
+
+    /// Starts the attempt in a task of its own.
+    fn start(self, early_release: Option<EarlyRelease>) -> Started {
+        let shards = Rc::clone(&self.waits.shards);
+        let (tell, told) = oneshot::channel();
+        // While it waits for a shard in doubt, the keys at the others are free.
+        let lease = if self.first.is_some() { shards.config.lease / 8 } else { shards.config.lease };
+        let span = tracing::debug_span!("txn", tid = %self.terms.tid);
+        // Boxed, because spawning moves a future several times. With the allocation first, it is built in place.
+        shards.spawn(part_of_command(Box::into_pin(Box::write(Box::new_uninit(), self.run(tell, early_release)))).instrument(span));
+        Started { told, lease }
+    }
+
+    /// Takes the prepares that have to wait for those [in doubt](Self::first) out of the first `actions`.
+    fn defer(&self, actions: &mut Actions) -> Vec<usize> {
+        let mut deferred = Vec::new();
+        if let Some(first) = &self.first {
+            actions.retain(|action| match action {
+                Action::Send(at, Step::Prepare) if !first[*at] => {
+                    deferred.push(*at);
+                    false
+                }
+                _ => true,
+            });
+        }
+        deferred
+    }
+
+    /// Runs the state machine to its end.
+    async fn run(self, tell: oneshot::Sender<ClientOutcome>, early_release: Option<EarlyRelease>) {
+        let mut tell = Some(tell);
+        let (mut machine, mut actions) = match &self.anchors {
+            Some(anchors) => Coordinator::anchored(self.terms.tid, anchors.are(), self.order),
+            None => Coordinator::new(self.terms.tid, self.members.len(), self.order),
+        };
+        let mut deferred = self.defer(&mut actions);
+        let mut queue = VecDeque::new();
+        let mut steps = FuturesUnordered::new();
+        let mut under_way = 0;
+        let mut patience = pin!(tokio::time::sleep(self.waits.shards.config.patience).map(|()| Event::Impatient).fuse());
+        loop {
+            let waiting = queue.len();
+            // The client that hears of a loss finds it listed. Rare: boxed, so that not every attempt reserves room for it.
+            if actions.contains(&Action::Done) && (!self.torn.borrow().is_empty() || actions.iter().any(|it| matches!(it, Action::Torn(_))))
+            {
+                Box::pin(self.note_torn(&actions)).await;
+            }
+            if !self.act(actions, &mut tell, &mut queue) {
+                return;
+            }
+            // The next request wakes before the connections do, so on this worker it leaves in the same write as the commits.
+            if let Some(early_release) = &early_release
+                && machine.is_decided()
+            {
+                early_release.release();
+            }
+            if under_way == 0 && queue.is_empty() {
+                queue.extend(deferred.drain(..).map(|at| PendingStep::Send(at, Step::Prepare, None)));
+            }
+            self.bundle(&mut queue, waiting);
+            while under_way < STEPS_AT_ONCE
+                && let Some(pending) = queue.pop_front()
+            {
+                let size = pending.members().len();
+                under_way += size;
+                // Once the client has its answer, a reshard may move the keys.
+                steps.push(self.carry_out(pending, machine.is_voting() && tell.is_some()).map(move |results| (size, results)));
+            }
+            let results = tokio::select! {
+                biased;
+                Some((size, results)) = steps.next() => {
+                    under_way -= size;
+                    results
+                }
+                event = &mut patience, if !patience.is_terminated() => {
+                    // A prepare that is never sent makes the abort certain.
+                    deferred.drain(..).map(|at| unreachable(at, Step::Prepare)).chain([event]).map(StepResult::Event).collect()
+                }
+                else => return,
+            };
+            actions = Actions::new();
+            for result in results {
+                let event = match result {
+                    StepResult::Event(event) => event,
+                    StepResult::Alone(at, step) => {
+                        queue.push_back(PendingStep::Send(at, step, None));
+                        continue;
+                    }
+                };
+                // An ordered attempt asks for this participant after the one before it. Both answers have come together.
+                if let Event::Prepare(at, _) = event
+                    && actions.last() == Some(&Action::Send(at, Step::Prepare))
+                {
+                    actions.pop();
+                }
+                if let Event::Prepare(at, answer) = &event {
+                    self.members[*at].checked.set(answer.has_checked());
+                }
+                let mut follows;
+                if let Event::Commit(at, State::Gone | State::Aborted) = event
+                    && self.members[at].has_failed_over(&self.waits.shards.upstreams.map())
+                {
+                    (machine, follows) = machine.on(self.waits.shards.unix_ms(), Event::FailedOver(at));
+                    actions.extend(follows);
+                }
+                (machine, follows) = machine.on(self.waits.shards.unix_ms(), event);
+                actions.extend(follows);
+            }
+        }
+    }
+
+    /// Carries out the state machine's `actions`, or adds them to `queue`; false when the attempt is over.
+    fn act(&self, actions: Actions, tell: &mut Option<oneshot::Sender<ClientOutcome>>, queue: &mut VecDeque<PendingStep>) -> bool {
+        let Self { waits, terms, .. } = self;
+        let mut integers = SmallVec::new();
+        for action in actions {
+            match action {
+                Action::Send(at, step) => queue.push_back(PendingStep::Send(at, step, None)),
+                // The switch of a migration has finished it.
+                Action::Resend(..) if self.members.iter().all(|member| waits.shards.is_removed(&member.batch.participant)) => return false,
+                Action::Resend(at, step, refused) => queue.push_back(PendingStep::Send(at, step, Some(refused))),
+                Action::Wait(at, locked) => queue.push_back(PendingStep::Wait(at, locked)),
+                Action::Tell(outcome) => {
+                    integers = integers_of(&outcome).unwrap_or_default();
+                    let confirmed = !self.members.iter().any(ParticipantDriver::is_unconfirmed);
+                    // A success would tell the client that its watched keys were unchanged.
+                    let is_known = matches!(outcome, Outcome::Aborted(_) | Outcome::Torn { .. })
+                        || !self.members.iter().any(|member| member.unwatched.get());
+                    let outcome = if is_known { outcome } else { Outcome::Unknown };
+                    let unchecked = match outcome {
+                        Outcome::Aborted(Reason::Unmet(_)) => self.members.iter().map(|member| !member.checked.get()).collect(),
+                        _ => Vec::new(),
+                    };
+                    // The client may have gone.
+                    let _ = tell.take().map(|tell| tell.send(ClientOutcome { outcome, confirmed, stuck: self.stuck.take(), unchecked }));
+                }
+                Action::Repair(at) => {
+                    waits.shards.counts.count(Counter::Reapplied);
+                    tracing::error!(tid = %terms.tid, participant = %self.members[at].batch.participant, "a shard lost its part of a committed transaction; applying it again")
+                }
+                Action::Torn(at) => self.torn.borrow_mut().push(at),
+                Action::Forget => waits.recovery.committed(terms.tid, self.begun, &self.members, &integers),
+                Action::Done => return false,
+            }
+        }
+        true
+    }
+
+    /// Notes the losses of this attempt, whose `last` actions may name some more.
+    async fn note_torn(&self, last: &Actions) {
+        let mut torn = self.torn.take();
+        torn.extend(last.iter().filter_map(|action| if let Action::Torn(at) = action { Some(*at) } else { None }));
+        let lost = |member: &ParticipantDriver| Batch::new(member.batch.participant.clone(), member.keys().cloned().collect(), Vec::new());
+        let lost: Vec<Batch> = torn.iter().map(|at| lost(&self.members[*at])).collect();
+        self.waits.recovery.note_torn(&self.terms, &lost).await;
+    }
+
+    /// Carries out `pending`. Once the attempt has stopped `voting`, it prepares no participant any more.
+    async fn carry_out(&self, pending: PendingStep, voting: bool) -> SmallVec<[StepResult; 1]> {
+        if !voting && pending.prepares() {
+            return pending.members().iter().map(|at| StepResult::Event(unreachable(*at, Step::Prepare))).collect();
+        }
+        smallvec![StepResult::Event(match pending {
+            PendingStep::Send(at, step, refused) => {
+                let member = &self.members[at];
+                if let Some(refused) = refused {
+                    member.prepare_again(&self.waits.shards, refused).await;
+                }
+                member.send(&self.waits.shards, &self.terms_at(at), at, step).await
+            }
+            // Waits and bundles are rare: boxed, so that not every step reserves room for one.
+            PendingStep::Wait(at, locked) => Box::pin(self.wait(at, locked)).await,
+            PendingStep::Bundle(step, members) => return Box::pin(self.send_bundle(step, &members)).await,
+        })]
+    }
+
+    async fn send_bundle(&self, step: Step, members: &[usize]) -> SmallVec<[StepResult; 1]> {
+        // The scripts that end a transaction need nothing else to know it by.
+        let terms = |at| if step == Step::Prepare { self.terms_at(at) } else { Cow::Borrowed(&self.terms) };
+        let members: Vec<_> = members.iter().map(|at| (*at, &self.members[*at], terms(*at))).collect();
+        bundle::send(&self.waits.shards, step, self.order, &members).await.into()
+    }
+
+    /// The terms for the participant number `at`.
+    fn terms_at(&self, at: usize) -> Cow<'_, Terms> {
+        let participant = &self.members[at].batch.participant;
+        let own = self.anchors.as_ref().map(|anchors| anchors.terms_at(&self.terms, at, participant));
+        let mut terms = own.map_or(Cow::Borrowed(&self.terms), Cow::Owned);
+        if let Some(deadline) = self.terms.deadline {
+            let ahead_ms = self.waits.shards.fact_at(participant, |facts| facts.probed.clock_ahead_ms).unwrap_or(0);
+            terms.to_mut().deadline = Some(Deadline { due_ms: deadline.due_ms.saturating_add_signed(ahead_ms), ..deadline });
+        }
+        terms
+    }
+
+    /// Waits for the lock that the participant number `at` has met.
+    async fn wait(&self, at: usize, locked: Locked) -> Event {
+        let batch = &self.members[at].batch;
+        let earlier = self.blocked.borrow_mut().remove(&at);
+        let mut wait = earlier.unwrap_or_else(|| Box::new(self.begin_wait(batch)));
+        let Err(reason) = self.waits.until_retry(&mut wait, batch, Some(locked)).await else {
+            self.blocked.borrow_mut().insert(at, wait);
+            return Event::Free(at);
+        };
+        if let GiveUp::Stuck(owner) = reason {
+            self.stuck.set(Some(Box::new(Stuck { batch: batch.clone(), owner })));
+        }
+        // A step that must be sent anyway, because the transaction is decided, begins a new wait.
+        Event::GaveUp(at)
+    }
+
+    /// Each participant gets a wait of its own, however long the earlier ones took. Otherwise a large attempt would fail at any lock.
+    fn begin_wait(&self, batch: &Batch) -> Wait {
+        let now = Instant::now();
+        let deadline = self.deadline.unwrap_or(now + self.waits.shards.config.lease);
+        self.waits.begin(Stake::LocksInOrder { age: Duration::ZERO }, Poll::suiting(batch), deadline.max(now + BRIEFLY))
+    }
+}
+
+/// Puts the `replies` of the participants' batches into the order of the client's commands.
+fn replies_of(parts: &Parts, replies: Vec<Option<Vec<Bytes>>>) -> Result<Executed, ExecError> {
+    let expected = || parts.values().map(|part| part.commands.len());
+    if !expected().eq(replies.iter().map(|replies| replies.as_ref().map_or(0, Vec::len))) {
+        return Err(ExecError::TxnPending);
+    }
+    let positions = parts.values().flat_map(|part| part.commands.iter().map(|(position, _)| *position));
+    Ok(Executed::Replies(in_order(expected().sum(), positions.zip(replies.into_iter().flatten().flatten()))))
+}
+
+/// A transaction of more commands lets the worker serve its other clients before each of its longer loops.
+pub(super) const COMMANDS_AT_ONCE: usize = 512;
+
+#[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use weft_redis::command::{Keys, lookup};
+    use weft_redis::resp::Request;
+    use weft_shards::route::{Place, Routed};
+    use weft_redis::slot::Slot;
+    use weft_shards::topology::ShardId;
+
+    use super::*;
+    use crate::protocol::part::divide;
+
+    #[test]
+    fn replies_count_only_if_each_participant_has_as_many_as_commands() {
+        let request = Request::new(&["PING"]);
+        let place = |(slot, shard)| Place { slot: Slot::new(slot), shard: ShardId::new(shard), db: 0 };
+        let command = |at| Routed::new(lookup(&request).unwrap(), request.clone(), place(at), Keys::new());
+        let parts = divide([(3, 0), (2, 1), (1, 0)].map(command).into());
+        let texts = |letters: &'static str| Vec::from_iter(letters.as_bytes().chunks(1).map(Bytes::from_static));
+        let of = |replies: &[&'static str]| replies_of(&parts, replies.iter().map(|some| Some(texts(some))).collect());
+        assert_eq!(of(&["c", "b", "a"]), Ok(Executed::Replies(texts("abc"))));
+        assert_eq!(of(&["cb", "", "a"]), Err(ExecError::TxnPending));
+    }
+}

@@ -1,0 +1,67 @@
+//! What becomes of a command or a transaction. Each error says whether anything was applied.
+
+use bytes::Bytes;
+
+use crate::protocol::condition::{self, Condition, Unmet};
+
+/// The result of an EXEC that was carried out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Executed {
+    /// The reply frame of each command, in order.
+    Replies(Vec<Bytes>),
+    /// A watched key has changed: nothing was applied.
+    WatchBroken,
+}
+
+/// One variant for each combination of cause, effect and whether a retry is safe that a client can distinguish.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ExecError {
+    /// Waiting for a lock of another transaction timed out. Nothing was applied; a retry is safe.
+    #[error("lock wait timed out")]
+    LockWait,
+    /// A shard could not be reached, or its slot kept moving. Nothing was applied; a retry is safe.
+    #[error("shard unreachable")]
+    Unreachable,
+    /// A request that changes data in one step was sent and its reply was lost. It may have been applied.
+    #[error("outcome unknown")]
+    OutcomeUnknown,
+    /// A transaction over several participants is undecided, as far as this proxy can tell. It will be applied everywhere or nowhere.
+    #[error("transaction outcome unknown")]
+    TxnUnknown,
+    /// A shard has lost its part of a transaction for good. The other parts are applied.
+    #[error("transaction torn")]
+    TxnTorn {
+        /// False if the shard may have lost only the record.
+        is_certain: bool,
+    },
+    /// A transaction is decided and will be applied everywhere, but its replies are not available.
+    #[error("transaction committed, replies unavailable")]
+    TxnPending,
+    /// A transaction is applied, and too few replicas have confirmed it in time.
+    #[error("transaction committed, unconfirmed")]
+    Unconfirmed,
+    /// A shard refused before anything was applied. This is the shard's error reply, a whole frame.
+    #[error("refused by a shard")]
+    Refused(Bytes),
+    /// Computed scripts used keys or views that they did not have, which their search has noted. Nothing was
+    /// applied; the commands can be tried again with these.
+    #[error("undeclared keys")]
+    Undeclared,
+    /// A condition of the transaction does not hold. Nothing was applied.
+    #[error("condition unmet")]
+    Unmet(Unmet),
+    /// A key may have expired between the checks of two participants. Nothing was applied. The transaction must hold its keys first.
+    #[error("too late for a key that expires")]
+    Late,
+    /// weft refuses: nothing was applied. The text begins with its code.
+    #[error("{0}")]
+    Rejected(String),
+}
+
+/// Fails unless all `conditions` hold, by the `replies` to their [probes](condition::probes).
+pub(super) fn require(conditions: &[Condition], replies: &[Bytes]) -> Result<(), ExecError> {
+    match condition::first_unmet(conditions, &mut replies.iter().cloned()).map_err(ExecError::Refused)? {
+        Some(unmet) => Err(ExecError::Unmet(unmet)),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,117 @@
+//! commit: *prepared → committed*. The participant runs its batch, keeps the replies and releases the locks, all in one step.
+//!
+//! Commit may be sent any number of times: a committed participant answers the replies of the one execution. If a script cannot run the
+//! batch correctly, the script returns the batch instead. The committing proxy, be it the coordinator or a resolver, then runs it natively.
+//! If a full memory refuses that, the script is told to run it.
+
+use bytes::Bytes;
+use weft_redis::resp::{Pieces, Request, Value, elements};
+
+use super::answer::{self, Said};
+use super::script::{Locks, Names};
+use super::{Command, KeyLock, LockMode, Participant, Refusal, Script, State, TxnId, internal_keys};
+
+/// The commit at `participant`, whose record has `keys`. With `all`, the script also runs a batch that should run natively, if it can run
+/// all of its commands.
+pub fn request(tid: TxnId, participant: &Participant, keys: &[KeyLock], kept_reply_bytes_max: u32, all: bool) -> Pieces {
+    let names = Names { tid, at: participant, keys, locks: Locks::Own };
+    Script::Commit.step(names, None, |fields| fields.number(kept_reply_bytes_max.into()).flag(all))
+}
+
+/// A participant's answer to commit.
+#[derive(Clone, Debug)]
+pub enum Answer {
+    /// The state after the step; `Committed` is a success.
+    Found(State),
+    /// It is prepared, and its batch has to run natively, with [`native_closing`].
+    Native(Left),
+}
+
+/// A batch that the script left to be run natively.
+#[derive(Clone, Debug)]
+pub struct Left {
+    /// The commands.
+    pub commands: Vec<Request>,
+    /// The record's text between its time and its batch.
+    pub about: Bytes,
+}
+
+/// Reads the answer. `commands` are those of the batch, if they are known. They bring the replies into the form that the client expects.
+pub fn answer(frame: &Bytes, commands: &[Command]) -> Result<Answer, Refusal> {
+    if let Some(reply) = lone_reply(frame) {
+        return Ok(Answer::Found(State::Committed(Some(vec![frame.slice_ref(reply)])).restored(commands)));
+    }
+    if let Some(replies) = frame.strip_prefix(DONE) {
+        return Ok(Answer::Found(State::Committed(elements(&frame.slice_ref(replies))?).restored(commands)));
+    }
+    match answer::read(frame)? {
+        Said::Locked(_) => Err(Refusal::malformed()),
+        Said::Word(word, rest) if word == "native" => {
+            let [batch, about] = &rest[..] else { return Err(Refusal::malformed()) };
+            let (batch, about) = (Value::parse(batch)?, Value::parse(about)?);
+            let commands = batch.items().and_then(|commands| commands.iter().map(unpacked).collect());
+            let left = commands.zip(about.text().cloned()).map(|(commands, about)| Left { commands, about });
+            left.map(Answer::Native).ok_or_else(Refusal::malformed)
+        }
+        Said::Word(word, rest) => State::of(&word, &rest).map(|state| Answer::Found(state.restored(commands))),
+    }
+}
+
+/// The reply in the short answer for a lone integer or OK. That answer is a string: `committed`, and the reply's line.
+fn lone_reply(frame: &[u8]) -> Option<&[u8]> {
+    let [b'$', _, _, text @ ..] = frame else { return None };
+    text.strip_prefix(b"\r\ncommitted\r\n")
+}
+
+/// The beginning of the answer for other replies: `Committed`. The replies follow.
+const DONE: &[u8] = b"*2\r\n$9\r\ncommitted\r\n";
+
+/// A command of a batch as the scripts store it: its kind, then its arguments.
+fn unpacked(command: &Value) -> Option<Request> {
+    let (_kind, args) = command.items()?.split_first()?;
+    let args: Vec<&Bytes> = args.iter().map(Value::text).collect::<Option<_>>()?;
+    (!args.is_empty()).then(|| Request::new(&args))
+}
+
+/// The closing step as plain commands, for a batch that must run natively. They go into the MULTI before the batch's commands, on a
+/// connection that watches the record and has seen it prepared. They leave a `committed` record without replies.
+pub fn native_closing(tid: TxnId, participant: &Participant, keys: &[KeyLock], committed: &[u8]) -> Vec<Request> {
+    let name = tid.to_string();
+    let mut closing = vec![
+        Request::new(&[b"SET", &internal_keys::record(participant, tid)[..], committed]),
+        Request::new(&[b"SREM", &internal_keys::gate(participant)[..], name.as_bytes()]),
+    ];
+    closing.extend(keys.iter().map(|lock| match lock.mode {
+        LockMode::Shared => Request::new(&[b"HDEL", &internal_keys::shared_lock(participant, &lock.key)[..], name.as_bytes()]),
+        LockMode::Exclusive | LockMode::ExclusiveAbsent => {
+            Request::new(&[b"DEL", &internal_keys::exclusive_lock(participant, &lock.key)[..]])
+        }
+    }));
+    closing
+}
+
+/// Enters the record in the ledger, after the EXEC of the closing step. Inside the MULTI, a slot that moves key by key would prevent the
+/// commit.
+pub fn listing(tid: TxnId, participant: &Participant) -> Request {
+    Request::new(&[b"SADD", &internal_keys::ledger(participant)[..], tid.name().as_bytes()])
+}
+
+/// [`listing`] for the sweeper, which has seen the record a round trip ago. The coordinator or a flush may have deleted it since.
+pub fn late_listing(tid: TxnId, participant: &Participant) -> Request {
+    Script::Enlist.call(&[internal_keys::record(participant, tid), internal_keys::ledger(participant)], &[tid.name().as_bytes()])
+}
+
+/// What a resolver sends before commit, so that a flush keeps the record for the coordinator.
+pub fn resolving(tid: TxnId, participant: &Participant) -> Request {
+    Script::Resolving.call(&[internal_keys::resolved(participant)], &[tid.name().as_bytes()])
+}
+
+impl State {
+    /// The state with the client's replies, if the batch had `commands`. If the replies do not match the commands, it has none.
+    pub(crate) fn restored(self, commands: &[Command]) -> Self {
+        match self {
+            Self::Committed(Some(replies)) if !commands.is_empty() => Self::Committed(Command::restore_all(commands, replies)),
+            other => other,
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! The gate of a participant: one key that stands for all its locks.
+//!
+//! prepare adds the transaction to this set in the step that takes its locks. commit and abort remove it in the step that releases them. So
+//! while the gate does not exist, no transaction holds a lock here, and a WATCH on it notices every new lock. Two things become cheap where
+//! many commands go to one participant, that is, on static shards. In a cluster every slot has its own gate, and a busy node
+//! reports their changes instead ([`FreeSlots`](weft_shards::upstream::FreeSlots)).
+//!
+//! - **Reads of one key** that are sent together share one check of the gate, which replaces the check of each key's lock. The argument is
+//!   that of protocol §7. Each read was requested before the shard answered the check. A transaction that takes a lock after the check
+//!   prepares later. So the read may stand before that transaction in the order, whatever the read sees of it. A read that is requested
+//!   later needs a later check, even if the bytes of the first one had only just left.
+//! - **Writes** that are sent together go as one MULTI, on a connection that watches the gate and has seen it empty; see
+//!   [`WriteBatcher`](weft_shards::upstream::WriteBatcher). EXEC and the check are one atomic step at the shard, as §7 demands.
+//!
+//! A gate that exists says that some lock is held, not which. Then each command checks the locks of its own keys. If the record of a
+//! transaction is lost, its name stays in the gate until a proxy resolves it. That costs time, never correctness: the gate only sends
+//! commands the longer way.
+//!
+//! `model::isolation` explores both, and shows what breaks in these cases: the gate changes in another step than the locks; a check covers
+//! more than it may; a batch is sent under a watch that was not set, or behind a batch that was refused.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use weft_redis::resp::Request;
+use weft_redis::slot::Slot;
+
+use super::{Participant, TxnId, internal_keys};
+
+/// Looks at a static shard's gate: `:0` says that no lock is held, and that the server is a primary.
+///
+/// The command is one that writes and finds nothing to change. A replica refuses it with `READONLY`, while it would answer `EXISTS`. A gate
+/// that exists is no hash, so the answer is an error then.
+pub fn look() -> &'static Request {
+    &LOOK
+}
+
+/// `WATCH` and `EXISTS` of a static shard's gate.
+pub fn watch_and_look() -> &'static Bytes {
+    &WATCH_AND_LOOK
+}
+
+/// `EXISTS` of a static shard's gate.
+pub fn exists() -> Request {
+    Request::new(&[b"EXISTS", &static_gate()[..]])
+}
+
+/// `WATCH` of a static shard's gate.
+pub fn watch() -> Request {
+    Request::new(&[b"WATCH", &static_gate()[..]])
+}
+
+/// The name of the gate of `slot`.
+pub fn of_slot(slot: Slot) -> Bytes {
+    internal_keys::gate(&Participant::Slot(slot, 0))
+}
+
+/// Whether `tid` is in the gate of `participant`: `:1` says that none of its locks there was taken away.
+///
+/// [`unlock`](super::unlock) removes a transaction from the gate with the first lock that it takes away, or without any. From then on plain
+/// writes may change the other keys, although their locks exist. So a transaction that relies on locks without a record asks for this, too.
+pub fn names(participant: &Participant, tid: TxnId) -> Request {
+    Request::new(&[&b"SISMEMBER"[..], &internal_keys::gate(participant), tid.name().as_bytes()])
+}
+
+static LOOK: LazyLock<Request> = LazyLock::new(|| Request::new(&[b"HDEL", &static_gate()[..], b""]));
+
+static WATCH_AND_LOOK: LazyLock<Bytes> = LazyLock::new(|| [&watch().bytes()[..], &exists().bytes()[..]].concat().into());
+
+/// The gate has the same name in every database of every static shard.
+fn static_gate() -> Bytes {
+    internal_keys::gate(&Participant::Shard { name: "".into(), db: 0 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_gate_of_a_static_shard_is_named_without_a_tag() {
+        assert_eq!(look().bytes().as_ref(), b"*3\r\n$4\r\nHDEL\r\n$8\r\n__weft:g\r\n$0\r\n\r\n");
+        assert_eq!(watch_and_look().as_ref(), b"*2\r\n$5\r\nWATCH\r\n$8\r\n__weft:g\r\n*2\r\n$6\r\nEXISTS\r\n$8\r\n__weft:g\r\n");
+    }
+}

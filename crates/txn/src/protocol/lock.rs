@@ -1,0 +1,118 @@
+//! The names of locks, and the native commands that check them.
+//!
+//! A lock is on a key, or on a group of keys by the group's name ([`part::batch`](super::part::batch)). Neither locks nor records
+//! distinguish the two, so a resolver needs no affinity rules.
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+use weft_shards::affinity::Affinity;
+use weft_redis::resp::{Request, write_head};
+use weft_redis::slot::Slot;
+
+use super::internal_keys::{self, EXCLUSIVE, write_name};
+use super::{Batch, KeyLock, Participant, guarded};
+
+/// The locks that may block a batch: readers check the x-locks, writers check both.
+#[derive(Clone, Debug)]
+pub struct LockKeys {
+    locks: Vec<Bytes>,
+    /// Watched in place of the locks.
+    gate: Option<Bytes>,
+}
+
+impl LockKeys {
+    /// The locks that may block `batch`.
+    pub fn against(batch: &Batch) -> Self {
+        Self::of(&batch.participant, &batch.keys)
+    }
+
+    /// The same, but if they are many, the participant's [gate](super::gate) is watched instead. The gate also notices locks on other keys.
+    /// But a server compares each key of a WATCH with all that the connection watches already.
+    pub fn lightly(batch: &Batch) -> Self {
+        let locks = Self::against(batch);
+        if locks.locks.len() > WATCHED_MAX { locks.by_gate(&batch.participant) } else { locks }
+    }
+
+    /// The same, watched by the gate of `participant`.
+    pub fn by_gate(self, participant: &Participant) -> Self {
+        Self { gate: Some(internal_keys::gate(participant)), ..self }
+    }
+
+    /// The locks that may block a transaction on `keys`.
+    pub fn of(participant: &Participant, keys: &[KeyLock]) -> Self {
+        let mut locks = guarded::locks(participant, keys);
+        if locks.is_empty() {
+            // WATCH and EXISTS need a key, in the participant's own slot. A lock of the empty key will do.
+            locks.push(internal_keys::exclusive_lock(participant, b""));
+        }
+        Self { locks, gate: None }
+    }
+
+    /// `WATCH` of the locks, then their check. In this order a new lock is either found or breaks the watch.
+    pub fn watch_and_look(&self) -> [Request; 2] {
+        [self.watch_with(&[]), self.exists()]
+    }
+
+    /// `WATCH` of `keys` and the locks.
+    pub fn watch_with(&self, keys: &[KeyLock]) -> Request {
+        named(b"WATCH", keys.iter().map(|lock| &lock.key).chain(self.watched()))
+    }
+
+    fn watched(&self) -> impl Iterator<Item = &Bytes> {
+        self.gate.iter().chain(self.locks.iter().filter(|_| self.gate.is_none()))
+    }
+
+    /// `EXISTS` of the locks: `:0` says that none is held.
+    pub fn exists(&self) -> Request {
+        named(b"EXISTS", self.locks.iter())
+    }
+
+    /// `EXISTS` of each lock separately.
+    pub fn each(&self) -> impl Iterator<Item = Request> {
+        self.locks.iter().map(|lock| named(b"EXISTS", std::iter::once(lock)))
+    }
+}
+
+pub(crate) fn named<'a>(command: &'a [u8], keys: impl Iterator<Item = &'a Bytes>) -> Request {
+    let words: SmallVec<[&[u8]; 8]> = std::iter::once(command).chain(keys.map(|key| &key[..])).collect();
+    Request::new(&words)
+}
+
+/// Hot: appends `EXISTS` of the x-locks of `keys` and their groups to `out`, without building the names first.
+#[inline]
+pub fn write_exists<'a>(out: &mut Vec<u8>, slot: Option<Slot>, affinity: &Affinity, keys: impl Iterator<Item = &'a [u8]> + Clone) {
+    let (count, groups) =
+        keys.clone().fold((0, 0), |(count, groups), key| (count + 1, groups + usize::from(affinity.group(key).is_some())));
+    write_head(out, b'*', 1 + count + groups);
+    out.extend_from_slice(b"$6\r\nEXISTS\r\n");
+    for key in keys {
+        write_name(out, slot, EXCLUSIVE, key);
+        if groups > 0
+            && let Some(group) = affinity.group(key)
+        {
+            write_name(out, slot, EXCLUSIVE, group);
+        }
+    }
+}
+
+/// With more locks than this, the gate is watched. A Redis 7.0 takes 20 microseconds to watch 32 keys, 200 for 128, and a second for 8,192.
+const WATCHED_MAX: usize = 32;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::internal_keys::exclusive_lock;
+
+    #[test]
+    fn the_hot_form_names_the_same_locks() {
+        let slot = Slot::of(b"key");
+        for (participant, slot) in [(Participant::Slot(slot, 0), Some(slot)), (Participant::Shard { name: "a".into(), db: 0 }, None)] {
+            let keys = [&b"key"[..], b"a longer one", b""];
+            let mut out = Vec::new();
+            write_exists(&mut out, slot, &Affinity::default(), keys.into_iter());
+            let mut words: Vec<Bytes> = vec![Bytes::from_static(b"EXISTS")];
+            words.extend(keys.iter().map(|key| exclusive_lock(&participant, key)));
+            assert_eq!(out, Request::new(&words).bytes()[..]);
+        }
+    }
+}

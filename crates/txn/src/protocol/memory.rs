@@ -1,0 +1,35 @@
+//! Which commands a server carries out although its memory is full: those without the flag DENYOOM. `one_phase/full.rs` explains how.
+
+use weft_redis::command::{self, CommandSpec, Flags, Handling};
+use weft_redis::resp::Request;
+
+use super::batch::{Batch, Kind};
+use super::script::fits_script;
+
+/// Whether `error`, with or without its leading `-`, says that the memory is full.
+pub(crate) fn is_refusal(error: &[u8]) -> bool {
+    error.strip_prefix(b"-").unwrap_or(error).starts_with(b"OOM ")
+}
+
+/// Whether `batch` can run by a script while the server's memory is full.
+pub(crate) fn needs_no_memory(batch: &Batch) -> bool {
+    let others = batch.commands.iter().filter(|command| command.kind != Kind::Lean);
+    can_run(others.map(|command| &command.request), |spec| !spec.flags.contains(Flags::DENYOOM))
+}
+
+/// Whether a script can carry out all of `commands`, and `suits` holds for each.
+pub(crate) fn can_run<'a>(mut commands: impl Iterator<Item = &'a Request>, suits: impl Fn(&CommandSpec) -> bool) -> bool {
+    commands.all(|request| {
+        command::lookup(request)
+            .is_ok_and(|spec| is_callable(spec) && suits(spec) && (fits_script(request) || DIVISIBLE.contains(&spec.name)))
+    })
+}
+
+/// Whether a script can call the command. Redis 7.0 forbids the blocking pops there, and `lua/lib/commands.lua` has stand-ins for them.
+fn is_callable(spec: &CommandSpec) -> bool {
+    let is_pop = spec.flags.contains(Flags::BLOCKING) && spec.is_write();
+    (is_pop || !spec.flags.contains(Flags::NOSCRIPT)) && spec.handling != Handling::Script
+}
+
+/// The commands that `lua/lib/commands.lua` splits if they are too long for a script: each deletes what it names.
+const DIVISIBLE: [&str; 5] = ["del", "unlink", "hdel", "srem", "zrem"];

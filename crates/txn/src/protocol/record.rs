@@ -1,0 +1,106 @@
+//! The text of a record, as far as weft writes and reads it outside Lua: `lua/lib/record.lua` describes the format.
+
+use bytes::Bytes;
+
+use super::batch::{self, array, string};
+use super::{Batch, KeyLock, Participant, State, Terms, parse_participants};
+
+/// The part of a record between its time and its batch: what a resolver has to know of the transaction at the participant of `batch`.
+/// `run_id` is the run id of the shard, as far as the proxy knows it.
+pub(crate) fn about(terms: &Terms, batch: &Batch, run_id: &str) -> Vec<u8> {
+    let keys = &batch.keys;
+    let names: usize = keys.iter().map(|lock| lock.key.len() + PER_KEY_BYTES).sum();
+    let mut text = Vec::with_capacity(HEAD_BYTES + FIELDS_BYTES + run_id.len() + terms.participants.len() + names);
+    text.extend_from_slice(batch::proto(terms.proto));
+    text.extend_from_slice(&digits(keys.len()));
+    text.extend_from_slice(&digits(0));
+    text.extend_from_slice(&array(5));
+    let mut write = |field: &[u8]| string(field, |part| text.extend_from_slice(part));
+    write(itoa::Buffer::new().format(terms.lease_ms).as_bytes());
+    write(run_id.as_bytes());
+    write(&terms.participants);
+    write(&KeyLock::modes(keys));
+    text.extend_from_slice(&array(keys.len()));
+    KeyLock::exclusive_first(keys).for_each(|lock| string(&lock.key, |part| text.extend_from_slice(part)));
+    let len = digits(text.len() - HEAD_BYTES);
+    text[HEAD_BYTES - len.len()..HEAD_BYTES].copy_from_slice(&len);
+    text
+}
+
+/// The text of a committed record without replies. `time` is when it was written, as the record had it.
+pub(crate) fn committed(time: &[u8], about: &[u8]) -> Vec<u8> {
+    [b"2c", time, about].concat()
+}
+
+/// Reads the first 15 bytes of a record: its state, and when it was written.
+pub(crate) fn read(head: &Bytes) -> (State, Bytes) {
+    let state = match head.get(..2) {
+        Some(b"2p") => State::Prepared,
+        Some(b"2c") => State::Committed(None),
+        Some(b"2a") => State::Aborted,
+        _ => return (State::Gone, Bytes::new()),
+    };
+    (state, head.slice(2..))
+}
+
+/// What a prepared record holds.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Prepared {
+    /// The participants that it names.
+    pub participants: Vec<Participant>,
+    /// The keys that it has locked.
+    pub keys: Vec<Bytes>,
+    /// The words of each staged command.
+    pub commands: Vec<Vec<Bytes>>,
+}
+
+impl Prepared {
+    /// Reads the whole `text` of a record. `None` unless it is prepared, and of this format.
+    pub fn read(text: &[u8]) -> Option<Self> {
+        let mut packed = Packed(text.strip_prefix(b"2p")?.get(TIME_BYTES + HEAD_BYTES..)?);
+        let (_fields, _lease, _run_id) = (packed.len(0x90, 0xdd)?, packed.string()?, packed.string()?);
+        let (participants, _modes, keys) = (packed.string()?, packed.string()?, packed.array(Packed::string)?);
+        let commands = packed.array(|packed| Some(packed.array(Packed::string)?.get(1..).filter(|words| !words.is_empty())?.to_vec()))?;
+        Some(Self { participants: parse_participants(str::from_utf8(&participants).ok()?).ok()?, keys, commands })
+    }
+}
+
+/// The rest of a text in msgpack, in the forms that weft writes.
+struct Packed<'a>(&'a [u8]);
+
+impl Packed<'_> {
+    /// A length that is within a first byte from `short` on, or behind the byte `long`.
+    fn len(&mut self, short: u8, long: u8) -> Option<usize> {
+        match *self.0.split_off_first()? {
+            first if first == long => Some(u32::from_be_bytes(self.0.split_off(..4)?.try_into().ok()?) as usize),
+            first => first.checked_sub(short).filter(|len| *len < 32).map(usize::from),
+        }
+    }
+
+    fn string(&mut self) -> Option<Bytes> {
+        let len = self.len(0xa0, 0xdb)?;
+        self.0.split_off(..len).map(Bytes::copy_from_slice)
+    }
+
+    fn array<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        (0..self.len(0x90, 0xdd)?).map(|_| item(self)).collect()
+    }
+}
+
+/// A number in the eight digits that the head has for it.
+fn digits(mut number: usize) -> [u8; 8] {
+    let mut digits = [b'0'; 8];
+    for digit in digits.iter_mut().rev() {
+        *digit += (number % 10) as u8;
+        number /= 10;
+    }
+    digits
+}
+
+/// The length of the time, and of the head after it.
+const TIME_BYTES: usize = 13;
+const HEAD_BYTES: usize = 17;
+
+/// The approximate overhead of the fields, and of a key.
+const FIELDS_BYTES: usize = 40;
+const PER_KEY_BYTES: usize = 6;

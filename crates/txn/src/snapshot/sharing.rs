@@ -1,0 +1,163 @@
+//! Small reads that begin together are one snapshot, so that they share its connections and round trips.
+//!
+//! All of them were requested before it begins, and none is answered before it ends. So its moment lies within each of them. It is tried
+//! once. If a key changes, a shard is slow or the values are large, each reader takes a snapshot of its own.
+
+use std::cell::{Cell, RefCell};
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::yield_now;
+use tokio::time::timeout;
+use weft_shards::metrics::Counter;
+use weft_redis::resp::Proto;
+use weft_shards::route::Routed;
+use weft_shards::threshold::Threshold;
+use weft_shards::upstream::reply_room::{self, ReplyRoom};
+
+use super::{Effort, Snapshots};
+use crate::outcome::ExecError;
+use crate::policy::Sharing;
+
+/// The reads of a worker that wait for the end of its turn.
+pub(super) struct Readers {
+    waiting: RefCell<Vec<Reader>>,
+    sharing: Cell<Sharing>,
+}
+
+struct Reader {
+    commands: Rc<Vec<Routed>>,
+    proto: Proto,
+    /// Dropping it lets the reader go on alone.
+    answer: oneshot::Sender<Vec<Bytes>>,
+}
+
+impl Default for Readers {
+    fn default() -> Self {
+        Self { waiting: RefCell::default(), sharing: Cell::new(Sharing::FULL) }
+    }
+}
+
+impl Snapshots {
+    /// Like [`read`](Self::read), for the parts of an MGET or the like.
+    ///
+    /// # Errors
+    /// See [`ExecError`].
+    pub async fn read_with_others(self: &Rc<Self>, commands: Vec<Routed>, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+        let is_small = commands.iter().map(|command| command.keys.len()).sum::<usize>() <= KEYS_MAX
+            && commands.iter().map(|command| command.request.bytes().len()).sum::<usize>() <= REQUEST_BYTES_MAX;
+        if !is_small {
+            return Box::pin(self.read(commands, proto)).await;
+        }
+        let (commands, (answer, answered)) = (Rc::new(commands), oneshot::channel());
+        self.enter(Reader { commands: Rc::clone(&commands), proto, answer });
+        let replies = match answered.await {
+            Ok(replies) => replies,
+            Err(_) => Box::pin(self.read(Rc::unwrap_or_clone(commands), proto)).await?,
+        };
+        self.readers.sharing.update(|sharing| sharing.after_read(replies.iter().map(Bytes::len).sum()));
+        Ok(replies)
+    }
+
+    fn enter(self: &Rc<Self>, reader: Reader) {
+        if self.readers.sharing.get().readers() < 2 {
+            return;
+        }
+        if self.readers.waiting.borrow().is_empty() {
+            self.shards.spawn(Rc::clone(self).gather());
+        }
+        self.readers.waiting.borrow_mut().push(reader);
+    }
+
+    /// Divides the readers among snapshots, when the worker has read what its other clients have sent.
+    async fn gather(self: Rc<Self>) {
+        yield_now().await;
+        let mut waiting = self.readers.waiting.take();
+        while let Some(proto) = waiting.first().map(|first| first.proto) {
+            let size = waiting.len().div_ceil(waiting.len().div_ceil(self.readers.sharing.get().readers()));
+            let readers = Vec::from_iter(waiting.extract_if(.., |reader| reader.proto == proto).take(size));
+            if readers.len() > 1 {
+                self.shards.spawn(Rc::clone(&self).read_for(readers, proto));
+            }
+        }
+    }
+
+    async fn read_for(self: Rc<Self>, readers: Vec<Reader>, proto: Proto) {
+        let commands = Vec::from_iter(readers.iter().flat_map(|reader| reader.commands.iter().cloned()));
+        assert!(!commands.iter().any(Routed::writes), "what shares a snapshot can be repeated alone");
+        let room = Rc::new(SmallRoom::default());
+        let mut snapshot = pin!(async {
+            tokio::select! {
+                read = reply_room::within(Rc::<SmallRoom>::clone(&room), self.read_or_lock(commands, proto, Effort::OneTry)) => read.ok()?,
+                () = room.exceeded.notified() => None,
+            }
+        });
+        match timeout(WAIT_MAX.duration(), &mut snapshot).await {
+            Ok(Some(replies)) => {
+                self.shards.counts.count(Counter::WaySharedSnapshot);
+                let mut replies = replies.into_iter();
+                readers.into_iter().for_each(|reader| drop(reader.answer.send(replies.by_ref().take(reader.commands.len()).collect())));
+            }
+            failed => {
+                self.readers.sharing.update(|sharing| sharing.after_failure(readers.len()));
+                drop(readers);
+                if failed.is_err() {
+                    // Otherwise a slow shard would also have to replace the connections.
+                    snapshot.await;
+                }
+            }
+        }
+    }
+}
+
+/// The memory for the replies of a shared snapshot. Larger ones have to count against the clients that ask for them.
+#[derive(Default)]
+struct SmallRoom {
+    taken: Cell<usize>,
+    exceeded: Notify,
+}
+
+impl ReplyRoom for SmallRoom {
+    fn take(&self, bytes: usize) -> bool {
+        self.taken.update(|taken| taken.saturating_add(bytes));
+        let fits = self.taken.get() <= REPLY_BYTES_MAX;
+        if !fits {
+            self.exceeded.notify_one();
+        }
+        fits
+    }
+
+    fn take_anyway(&self, bytes: usize) -> bool {
+        self.take(bytes)
+    }
+
+    fn poll_take(&self, bytes: usize, _cx: &Context<'_>) -> Poll<bool> {
+        if self.take(bytes) { Poll::Ready(true) } else { Poll::Pending }
+    }
+
+    fn poll_reserve(&self, bytes: usize, cx: &Context<'_>) -> Poll<bool> {
+        self.poll_take(bytes, cx)
+    }
+
+    fn is_for_reads(&self) -> bool {
+        true
+    }
+
+    fn has_arrived(&self, _bytes: usize) {}
+
+    fn give_back(&self, _bytes: usize) {}
+
+    fn start_over(&self) {}
+}
+
+/// A larger read fills its connections by itself.
+const KEYS_MAX: usize = 64;
+const REQUEST_BYTES_MAX: usize = 16 * 1024;
+
+const REPLY_BYTES_MAX: usize = 512 * 1024;
+
+/// How long a reader waits for shards that may only have the keys of others.
+const WAIT_MAX: Threshold = Threshold::from_millis(100);

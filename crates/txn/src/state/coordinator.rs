@@ -1,0 +1,448 @@
+//! One attempt of the proxy that received the transaction: prepare all participants, then commit all, and handle failures.
+//!
+//! The invariant: *the transaction is committed if and only if every participant has been prepared*. So a lost prepare is not a no. A fence
+//! settles it, and its answer is a vote like prepare's. A step in doubt is never sent again. A certain step (commit, abort, fence) is sent
+//! until it is answered.
+
+mod participant;
+
+use smallvec::smallvec;
+
+use self::participant::{ParticipantState, Stand};
+use super::{Action, Actions, BELIEVED_MS, Event, Outcome, Reason, Refused, State};
+use crate::protocol::{Locked, Refusal, Step, TxnId, prepare, reapply};
+
+/// The order in which an attempt prepares its participants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Order {
+    /// All at once, and a lock counts as a no: an attempt that holds locks in no order must not wait.
+    Parallel,
+    /// One after another in the global order of participants. Such an attempt may wait while it holds locks: no cycle can form.
+    Ordered,
+}
+
+/// One attempt at a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Coordinator {
+    start_ms: u64,
+    order: Order,
+    phase: Phase,
+    members: Vec<ParticipantState>,
+    /// How many participants have a step under way, or wait for a lock.
+    under_way: usize,
+    /// How many of these steps are prepares.
+    preparing: usize,
+    told: bool,
+    repaired: bool,
+}
+
+/// The phase of the whole attempt.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Phase {
+    /// Undecided.
+    Voting,
+    /// Every participant has been prepared.
+    Committing,
+    /// Every participant has been prepared, and then all of them lost the transaction: check what each really has.
+    Surveying,
+    /// The transaction can never commit: a participant said no to prepare, or has a tombstone.
+    Aborting(Reason, Evidence),
+    /// Over.
+    Done,
+}
+
+/// The evidence for an abort.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Evidence {
+    /// A participant refused to prepare: it was never prepared, and never will be.
+    Refusal,
+    /// A participant has no record. It may have lost one after a resolver committed elsewhere. So the client is told nothing before all
+    /// participants have answered.
+    Absence,
+}
+
+impl Coordinator {
+    /// Begins an attempt with `participants` participants; at least one.
+    pub fn new(tid: TxnId, participants: usize, order: Order) -> (Self, Actions) {
+        Self::anchored(tid, &vec![false; participants], order)
+    }
+
+    /// Begins an attempt with one participant for each element of `anchors`. The anchors among them prepare last.
+    pub fn anchored(tid: TxnId, anchors: &[bool], order: Order) -> (Self, Actions) {
+        let member = |&is_anchor| ParticipantState { stand: Stand::Idle, is_anchor, unanswered: false, refusal: None };
+        let (start_ms, members) = (tid.start_ms, anchors.iter().map(member).collect());
+        let mut attempt = Self { start_ms, order, phase: Phase::Voting, members, under_way: 0, preparing: 0, told: false, repaired: false };
+        let mut actions = smallvec![];
+        attempt.proceed(&mut actions);
+        (attempt, actions)
+    }
+
+    /// Handles an event that happened at `now_ms`.
+    #[must_use]
+    pub fn on(mut self, now_ms: u64, event: Event) -> (Self, Actions) {
+        let mut actions = smallvec![];
+        if self.phase == Phase::Done {
+            return (self, actions);
+        }
+        let (phase, was_preparing, at) = (std::mem::discriminant(&self.phase), self.preparing > 0, event.participant());
+        match event {
+            Event::Impatient => self.impatient(&mut actions),
+            Event::FailedOver(at) => self.members[at].unanswered = false,
+            Event::Refused(at, step, refusal) => self.refused(at, step, refusal, &mut actions),
+            Event::Lost(at, step) => self.lost(at, step, &mut actions),
+            Event::Free(at) => self.free(at, &mut actions),
+            Event::GaveUp(at) => self.gave_up(at, &mut actions),
+            Event::WatchBroken(at) => self.no(at, Reason::WatchBroken),
+            Event::Prepare(at, answer) => self.voted(at, answer, &mut actions),
+            Event::Reapply(at, answer) => self.reapplied(at, answer, &mut actions),
+            Event::Fence(at, record) => self.found(at, record.state, now_ms, &mut actions),
+            Event::Commit(at, state) | Event::Abort(at, state) | Event::Inspect(at, super::Record { state, .. }) => {
+                self.found(at, state, now_ms, &mut actions);
+            }
+        }
+        // While other steps are under way, an event concerns its own participant only, unless it ends the phase or the prepares. Checking
+        // all participants each time would have quadratic cost.
+        let is_turning_point = std::mem::discriminant(&self.phase) != phase || was_preparing && self.preparing == 0;
+        match at {
+            Some(at) if self.under_way > 0 && !is_turning_point => self.follow(at, &mut actions),
+            _ => self.proceed(&mut actions),
+        }
+        (self, actions)
+    }
+
+    /// Whether the attempt is undecided. Otherwise no participant needs to be prepared any more.
+    pub fn is_voting(&self) -> bool {
+        matches!(self.phase, Phase::Voting)
+    }
+
+    /// Whether every participant is known to have been prepared.
+    pub fn is_decided(&self) -> bool {
+        matches!(self.phase, Phase::Committing)
+    }
+
+    /// The same attempt with its participants renumbered: the first one is the former `order[0]`.
+    pub fn renumbered(mut self, order: &[usize]) -> Self {
+        self.members = order.iter().map(|at| self.members[*at].clone()).collect();
+        self
+    }
+
+    fn voted(&mut self, at: usize, answer: prepare::Answer, actions: &mut Actions) {
+        match answer {
+            prepare::Answer::Found(State::Prepared) => self.stands(at, Stand::Prepared),
+            prepare::Answer::Found(State::Committed(replies)) => self.stands(at, Stand::Committed(replies)),
+            prepare::Answer::Found(State::Aborted | State::Gone) => self.no(at, Reason::Resolved),
+            prepare::Answer::Unmet(unmet) => self.no(at, Reason::Unmet(unmet)),
+            prepare::Answer::Late => self.no(at, Reason::Late),
+            prepare::Answer::ClockApart => self.no(at, Reason::ClockApart),
+            prepare::Answer::Locked(locked) if self.order == Order::Ordered && self.phase == Phase::Voting => {
+                self.wait(at, locked, Step::Prepare, actions);
+            }
+            prepare::Answer::Locked(locked) => self.no(at, Reason::Locked(locked)),
+        }
+    }
+
+    /// A definite no: the participant has no record, and no further prepare is sent to it.
+    fn no(&mut self, at: usize, reason: Reason) {
+        let evidence = if reason == Reason::Resolved { Evidence::Absence } else { Evidence::Refusal };
+        self.stands(at, Stand::Nothing);
+        // As at one server, a broken watch counts before the conditions, and these count in their order.
+        let counts = match (&self.phase, &reason) {
+            (Phase::Aborting(Reason::Unmet(known), _), Reason::Unmet(unmet)) => unmet < known,
+            (Phase::Aborting(Reason::Unmet(_), _), Reason::WatchBroken) | (Phase::Voting, _) => true,
+            _ => false,
+        };
+        if counts {
+            self.phase = Phase::Aborting(reason, evidence);
+        }
+    }
+
+    /// Handles the state in the answer to commit, abort, fence or inspect.
+    fn found(&mut self, at: usize, state: State, now_ms: u64, actions: &mut Actions) {
+        let absent = matches!(state, State::Aborted | State::Gone);
+        let decides = !matches!(self.phase, Phase::Aborting(_, Evidence::Refusal));
+        if absent && decides && now_ms > self.start_ms.saturating_add(BELIEVED_MS) {
+            return self.disbelieve(actions);
+        }
+        let stand = match state {
+            State::Prepared => Stand::Prepared,
+            State::Committed(replies) => Stand::Committed(replies),
+            State::Aborted | State::Gone if self.phase == Phase::Committing => Stand::Lost,
+            State::Aborted | State::Gone => Stand::Nothing,
+        };
+        self.stands(at, stand);
+        if absent && self.phase == Phase::Voting {
+            let reason = self.members[at].refusal.take().map_or(Reason::Resolved, |refusal| Reason::Refused(*refusal));
+            self.phase = Phase::Aborting(reason, Evidence::Absence);
+        }
+    }
+
+    fn reapplied(&mut self, at: usize, answer: reapply::Answer, actions: &mut Actions) {
+        match answer {
+            reapply::Answer::Found(State::Committed(replies)) => self.stands(at, Stand::Committed(replies)),
+            reapply::Answer::Found(_) => self.send(at, Step::Reapply, actions),
+            reapply::Answer::Locked(locked) => self.wait(at, locked, Step::Reapply, actions),
+            reapply::Answer::TooLate => self.tear(at, actions),
+        }
+    }
+
+    fn refused(&mut self, at: usize, step: Step, refusal: Refusal, actions: &mut Actions) {
+        match (step, refusal.kind) {
+            (Step::Prepare, Refused::NoScript | Refused::Moved | Refused::Ask) if self.phase != Phase::Voting => {
+                self.stands(at, Stand::Nothing);
+            }
+            (Step::Prepare, Refused::Later | Refused::Moving) => self.no(at, Reason::Refused(refusal)),
+            // A script that stopped half way also answers an error: only a fence tells what is there.
+            (Step::Prepare, Refused::Error | Refused::Malformed) => {
+                self.members[at].refusal = Some(Box::new(refusal));
+                self.send(at, Step::Fence, actions);
+            }
+            (Step::Commit | Step::Reapply, Refused::Malformed) => self.lost(at, step, actions),
+            (step, kind) => actions.push(Action::Resend(at, step, kind)),
+        }
+    }
+
+    fn lost(&mut self, at: usize, step: Step, actions: &mut Actions) {
+        match step {
+            Step::Prepare => self.send(at, Step::Fence, actions),
+            Step::Commit => {
+                self.members[at].unanswered = true;
+                actions.push(Action::Resend(at, Step::Commit, Refused::Later));
+            }
+            // A commit finds out whether reapply was applied.
+            Step::Reapply => {
+                self.members[at].unanswered = true;
+                self.stands(at, Stand::Committing);
+                actions.push(Action::Resend(at, Step::Commit, Refused::Later));
+            }
+            Step::Abort | Step::Fence | Step::Inspect | Step::Unlock => actions.push(Action::Resend(at, step, Refused::Later)),
+        }
+    }
+
+    fn wait(&mut self, at: usize, locked: Locked, step: Step, actions: &mut Actions) {
+        self.stands(at, Stand::Waiting(Box::new(locked), step));
+        actions.push(Action::Wait(at, locked));
+    }
+
+    fn free(&mut self, at: usize, actions: &mut Actions) {
+        if let Stand::Waiting(_, step) = self.members[at].stand {
+            self.send(at, step, actions);
+        }
+    }
+
+    /// Giving up a prepare is a no. A reapply is certain, so it is sent again until the lock is gone or it is too late.
+    fn gave_up(&mut self, at: usize, actions: &mut Actions) {
+        match self.members[at].stand {
+            Stand::Waiting(ref locked, Step::Prepare) => self.no(at, Reason::Locked(**locked)),
+            Stand::Waiting(_, step) => self.send(at, step, actions),
+            _ => {}
+        }
+    }
+
+    fn impatient(&mut self, actions: &mut Actions) {
+        let outcome = if self.phase == Phase::Committing { Outcome::Pending } else { Outcome::Unknown };
+        self.tell(outcome, actions);
+    }
+
+    /// The absence of a record is no longer evidence. A proxy that finds the other records will resolve them.
+    fn disbelieve(&mut self, actions: &mut Actions) {
+        self.tell(Outcome::Unknown, actions);
+        self.done(actions);
+    }
+
+    /// Sends the next step to a participant that has answered, while others are under way.
+    fn follow(&mut self, at: usize, actions: &mut Actions) {
+        match self.phase {
+            Phase::Committing if self.members[at].stand == Stand::Prepared => self.send(at, Step::Commit, actions),
+            Phase::Aborting(..) if self.members[at].stand == Stand::Prepared => self.send(at, Step::Abort, actions),
+            _ => {}
+        }
+    }
+
+    /// Sends all steps that are now possible or necessary.
+    fn proceed(&mut self, actions: &mut Actions) {
+        match self.phase {
+            Phase::Voting => self.proceed_voting(actions),
+            Phase::Committing => self.proceed_committing(actions),
+            Phase::Surveying => self.proceed_surveying(actions),
+            Phase::Aborting(..) => self.proceed_aborting(actions),
+            Phase::Done => {}
+        }
+    }
+
+    fn proceed_voting(&mut self, actions: &mut Actions) {
+        if self.all(|stand| matches!(stand, Stand::Prepared | Stand::Committed(_))) {
+            self.phase = Phase::Committing;
+            // Commit also fetches the replies of a participant that has committed.
+            self.send_where(|stand| !matches!(stand, Stand::Committed(Some(_))), Step::Commit, actions);
+            return self.proceed_committing(actions);
+        }
+        match self.order {
+            Order::Parallel => {
+                let is_open =
+                    |member: &ParticipantState| !member.is_anchor && !matches!(member.stand, Stand::Prepared | Stand::Committed(_));
+                let anchors_too = !self.members.iter().any(is_open);
+                for at in 0..self.members.len() {
+                    if self.members[at].stand == Stand::Idle && (anchors_too || !self.members[at].is_anchor) {
+                        self.send(at, Step::Prepare, actions);
+                    }
+                }
+            }
+            Order::Ordered => {
+                let next = self.members.iter().position(|member| !matches!(member.stand, Stand::Prepared | Stand::Committed(_)));
+                if let Some(next) = next.filter(|next| self.members[*next].stand == Stand::Idle) {
+                    self.send(next, Step::Prepare, actions);
+                }
+            }
+        }
+    }
+
+    /// Repair begins after every commit was answered: only then is it known whether the decision left a trace.
+    fn proceed_committing(&mut self, actions: &mut Actions) {
+        self.send_where(|stand| *stand == Stand::Prepared, Step::Commit, actions);
+        if !self.all(|stand| matches!(stand, Stand::Committed(_) | Stand::Lost | Stand::Torn)) {
+            return;
+        }
+        if !self.any(|stand| matches!(stand, Stand::Committed(_))) {
+            self.phase = Phase::Surveying;
+            return self.send_where(|stand| *stand == Stand::Lost, Step::Fence, actions);
+        }
+        for at in 0..self.members.len() {
+            if self.members[at].stand != Stand::Lost {
+                continue;
+            }
+            if self.members[at].unanswered {
+                self.tear(at, actions);
+            } else {
+                self.repaired = true;
+                actions.push(Action::Repair(at));
+                self.send(at, Step::Reapply, actions);
+            }
+        }
+        if self.all(|stand| matches!(stand, Stand::Committed(_) | Stand::Torn)) {
+            self.finish(actions);
+        }
+    }
+
+    /// Ends the attempt: every participant has committed, or has lost its part for good.
+    fn finish(&mut self, actions: &mut Actions) {
+        let torn = self.any(|stand| *stand == Stand::Torn);
+        let is_certain = self.members.iter().any(|member| member.stand == Stand::Torn && !member.unanswered);
+        let replies = self.members.iter_mut().map(|member| match &mut member.stand {
+            Stand::Committed(replies) => replies.take(),
+            _ => None,
+        });
+        let outcome = Outcome::Committed(replies.collect());
+        self.tell(if torn { Outcome::Torn { is_certain } } else { outcome }, actions);
+        if !torn && !self.repaired {
+            actions.push(Action::Forget);
+        }
+        self.done(actions);
+    }
+
+    fn proceed_surveying(&mut self, actions: &mut Actions) {
+        if self.any(|stand| *stand == Stand::Fencing) {
+            return;
+        }
+        if self.any(|stand| matches!(stand, Stand::Committed(_))) {
+            return self.stand_by_decision(actions);
+        }
+        self.phase = Phase::Aborting(Reason::AllLost, Evidence::Absence);
+        self.proceed_aborting(actions);
+    }
+
+    /// A participant has committed after all, so the decision stands. Commit asks for the replies.
+    fn stand_by_decision(&mut self, actions: &mut Actions) {
+        self.phase = Phase::Committing;
+        for at in 0..self.members.len() {
+            let lost = self.members[at].stand == Stand::Nothing;
+            self.stands(at, if lost { Stand::Lost } else { Stand::Prepared });
+        }
+        self.proceed_committing(actions);
+    }
+
+    fn proceed_aborting(&mut self, actions: &mut Actions) {
+        let Phase::Aborting(reason, evidence) = self.phase.clone() else { return };
+        let may_be_overruled = matches!(reason, Reason::Unmet(unmet) if unmet.number > 0 || unmet.is_wrong_type);
+        // A late transaction holds its keys next. That hold would pass the abort of a vote that is still to come, and meet its locks.
+        let awaits_votes = may_be_overruled || reason == Reason::Late;
+        if evidence == Evidence::Refusal && !(awaits_votes && self.preparing > 0) {
+            self.tell(Outcome::Aborted(reason.clone()), actions);
+        }
+        self.send_where(|stand| *stand == Stand::Prepared, Step::Abort, actions);
+        for at in 0..self.members.len() {
+            if matches!(self.members[at].stand, Stand::Idle | Stand::Waiting(..)) {
+                self.stands(at, Stand::Nothing);
+            }
+        }
+        if !self.all(|stand| matches!(stand, Stand::Nothing | Stand::Committed(_))) {
+            return;
+        }
+        let committed = self.members.iter().position(|member| matches!(member.stand, Stand::Committed(_)));
+        match (committed, evidence) {
+            (None, _) => {
+                let doubt = self.members.iter().any(|member| member.unanswered);
+                self.tell(if doubt { Outcome::Unknown } else { Outcome::Aborted(reason) }, actions);
+                self.done(actions);
+            }
+            (Some(_), Evidence::Absence) => self.stand_by_decision(actions),
+            (Some(_), Evidence::Refusal) => {
+                actions.extend((0..self.members.len()).filter(|at| self.members[*at].stand == Stand::Nothing).map(Action::Torn));
+                self.done(actions);
+            }
+        }
+    }
+
+    fn tear(&mut self, at: usize, actions: &mut Actions) {
+        self.stands(at, Stand::Torn);
+        actions.push(Action::Torn(at));
+    }
+
+    fn tell(&mut self, outcome: Outcome, actions: &mut Actions) {
+        if !std::mem::replace(&mut self.told, true) {
+            actions.push(Action::Tell(outcome));
+        }
+    }
+
+    fn done(&mut self, actions: &mut Actions) {
+        if std::mem::replace(&mut self.phase, Phase::Done) != Phase::Done {
+            actions.push(Action::Done);
+        }
+    }
+
+    fn send_where(&mut self, is: impl Fn(&Stand) -> bool, step: Step, actions: &mut Actions) {
+        for at in 0..self.members.len() {
+            if is(&self.members[at].stand) {
+                self.send(at, step, actions);
+            }
+        }
+    }
+
+    fn send(&mut self, at: usize, step: Step, actions: &mut Actions) {
+        let stand = match step {
+            Step::Prepare => Stand::Preparing,
+            Step::Commit => Stand::Committing,
+            Step::Reapply => Stand::Reapplying,
+            Step::Abort => Stand::Aborting,
+            Step::Fence | Step::Inspect | Step::Unlock => Stand::Fencing,
+        };
+        self.stands(at, stand);
+        actions.push(Action::Send(at, step));
+    }
+
+    /// The only place where a participant's `stand` changes.
+    fn stands(&mut self, at: usize, stand: Stand) {
+        self.under_way += usize::from(stand.is_under_way());
+        self.preparing += usize::from(stand == Stand::Preparing);
+        let before = std::mem::replace(&mut self.members[at].stand, stand);
+        self.under_way -= usize::from(before.is_under_way());
+        self.preparing -= usize::from(before == Stand::Preparing);
+    }
+
+    fn all(&self, is: impl Fn(&Stand) -> bool) -> bool {
+        self.members.iter().all(|member| is(&member.stand))
+    }
+
+    fn any(&self, is: impl Fn(&Stand) -> bool) -> bool {
+        self.members.iter().any(|member| is(&member.stand))
+    }
+}
