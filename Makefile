@@ -161,7 +161,7 @@ lua: ## Write each script as a shard gets it to target/lua; the names have the d
 lint: ## Check formatting, clippy, the documentation's links, the shell and Lua scripts and the Python programs
 	@deploy/need.sh cargo cc shellcheck luacheck
 	cargo fmt --all --check
-	cargo clippy --all-targets --features weft-core/paused-time -- --deny warnings
+	cargo clippy --all-targets --features weft-txn/paused-time -- --deny warnings
 	RUSTDOCFLAGS='--deny warnings' cargo doc --no-deps --document-private-items
 	shellcheck $(SCRIPTS)
 	luacheck --quiet crates/txn/src/protocol/lua crates/txn/src/chain crates/proxy/src/tracking $(patsubst %,crates/scripts/src/sandbox/lua/%.lua,chance cursors globals meter notes options random undo*)

@@ -204,7 +204,9 @@ fn what_it_points_at_is_there() {
             assert!(target.exists(), "{page}: {link}");
             assert!(heading.is_empty() || headings(&target).any(|it| it == heading), "{page}: {link} names no heading");
         }
-        for file in text.split('`').skip(1).step_by(2).filter(|word| word.starts_with("src/") || word.starts_with("tests/")) {
+        for file in
+            text.split('`').skip(1).step_by(2).filter(|word| ["src/", "crates/", "tests/"].iter().any(|folder| word.starts_with(folder)))
+        {
             assert!(path(file.split(' ').next().unwrap()).exists(), "{page}: {file}");
         }
         let commands = ["`make ", "\nmake "].into_iter().flat_map(|make| text.split(make).skip(1));

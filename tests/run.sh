@@ -8,10 +8,10 @@ cd "$(dirname "$0")/.."
 export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((8 * $(getconf _NPROCESSORS_ONLN)))}
 
 read -ra optimized <<<"${OPTIMIZED:?}"
-# Unit tests are compiled with the whole library, and compute little. So they are never optimised.
+# Unit tests are compiled with their whole crate, and compute little. So they are never optimised.
 read -ra unoptimized <<<"${UNOPTIMIZED-}"
 # Some pause the clock, so cargo builds tokio and what uses it once more.
-unit_tests=("${unoptimized[@]}" --lib --features=weft-core/paused-time --config=profile.dev.package.{tokio,redis,combine}.opt-level=0)
+unit_tests=("${unoptimized[@]}" --lib --features=weft-txn/paused-time --config=profile.dev.package.{tokio,redis,combine}.opt-level=0)
 # Its time is that at which the last optimised build began.
 stamp=${CARGO_TARGET_DIR:-target}/optimized
 
@@ -54,7 +54,7 @@ run_all() {
 }
 
 is_optimized_build_fresh() {
-    [ -e "$stamp" ] && [ -z "$(find src/* Cargo.toml Cargo.lock -path crates/models -prune -o -newer "$stamp" -print)" ]
+    [ -e "$stamp" ] && [ -z "$(find crates/* Cargo.toml Cargo.lock -path crates/models -prune -o -newer "$stamp" -print)" ]
 }
 
 # Whether the arguments are one name, and perhaps options for the test program.
@@ -79,7 +79,7 @@ run_named() {
     local targets=() has_unit_tests='' flags=("${unoptimized[@]}")
     # Optimising the library takes minutes, which a few tests do not repay. So they use that build only while it is up to date.
     if is_optimized_build_fresh; then flags=("${optimized[@]}"); fi
-    if may_have "$1" --exclude-dir=models src; then has_unit_tests=yes; fi
+    if may_have "$1" --exclude-dir=models src crates; then has_unit_tests=yes; fi
     if may_have "$1" crates/models; then targets+=(--test models); fi
     if may_have "$1" --exclude-dir=.venv --exclude-dir=node_modules tests; then targets+=(--test main); fi
     if may_have "$1" benches; then targets+=(--test bench_code); fi

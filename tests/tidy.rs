@@ -9,168 +9,23 @@ use std::path::Path;
 #[test]
 fn the_source_is_tidy() {
     let mut flaws = Vec::new();
-    for folder in ["src", "tests", "benches"] {
+    for folder in FOLDERS {
         visit(Path::new(env!("CARGO_MANIFEST_DIR")), folder, &mut |path, text| flaws.extend(check(path, text)));
     }
     assert!(flaws.is_empty(), "\n{}\n", flaws.join("\n"));
 }
 
-/// The modules of the library, lowest first, each with the modules that it may import.
-const MAY_IMPORT: &[(&str, &[&str])] = &[
-    ("slot", &[]),
-    ("affinity", &["slot"]),
-    ("node_addr", &[]),
-    ("glob", &[]),
-    ("ring", &[]),
-    ("resp", &[]),
-    ("dump", &[]),
-    ("job", &[]),
-    ("metrics", &[]),
-    ("ways", &[]),
-    ("threshold", &[]),
-    ("tls", &[]),
-    ("config", &["glob", "slot", "ring", "affinity", "node_addr", "tls"]),
-    ("transport", &["node_addr", "config"]),
-    ("telemetry", &["config", "metrics"]),
-    ("command", &["resp", "slot"]),
-    ("acl", &["command", "glob", "resp"]),
-    ("topology", &["command", "slot", "ring", "affinity", "node_addr", "resp", "config", "transport"]),
-    ("route", &["command", "topology", "slot", "affinity", "resp"]),
-    ("upstream", &["command", "topology", "slot", "node_addr", "resp", "config", "metrics", "ways", "threshold", "transport"]),
-    (
-        "txn",
-        &[
-            "command",
-            "glob",
-            "route",
-            "topology",
-            "slot",
-            "affinity",
-            "resp",
-            "upstream",
-            "node_addr",
-            "config",
-            "dump",
-            "metrics",
-            "ways",
-            "threshold",
-        ],
-    ),
-    ("advise", &["command", "route", "topology", "affinity", "slot", "resp"]),
-    ("listen", &["advise", "transport", "node_addr", "resp", "config"]),
-    ("clients", &["advise", "txn", "upstream", "acl", "command", "route", "topology", "affinity", "resp", "config"]),
-    (
-        "session",
-        &[
-            "clients",
-            "txn",
-            "acl",
-            "command",
-            "route",
-            "topology",
-            "slot",
-            "affinity",
-            "node_addr",
-            "glob",
-            "resp",
-            "upstream",
-            "config",
-            "metrics",
-            "ways",
-            "threshold",
-            "tls",
-        ],
-    ),
-    ("doctor", &["topology", "transport", "command", "node_addr", "slot", "config"]),
-    (
-        "server",
-        &[
-            "doctor",
-            "session",
-            "clients",
-            "txn",
-            "upstream",
-            "acl",
-            "transport",
-            "topology",
-            "node_addr",
-            "resp",
-            "config",
-            "metrics",
-            "threshold",
-            "tls",
-        ],
-    ),
-    ("dev", &["server", "telemetry", "topology", "node_addr", "slot", "config"]),
-    (
-        "copier",
-        &["job", "dump", "command", "transport", "node_addr", "txn", "upstream", "route", "topology", "slot", "resp", "config", "metrics"],
-    ),
-    ("fleet", &["copier", "job", "doctor", "txn", "upstream", "topology", "resp", "config", "metrics"]),
-    ("reshard", &["affinity", "fleet", "copier", "job", "doctor", "txn", "transport", "route", "topology", "resp", "config"]),
-    ("declare_lost", &["fleet", "job", "txn", "transport", "topology", "resp", "config"]),
-    ("migrate", &["affinity", "fleet", "copier", "job", "doctor", "dump", "route", "topology", "slot", "resp", "config"]),
-    (
-        "backup",
-        &[
-            "fleet",
-            "copier",
-            "job",
-            "server",
-            "doctor",
-            "dump",
-            "glob",
-            "txn",
-            "route",
-            "topology",
-            "command",
-            "slot",
-            "node_addr",
-            "resp",
-            "config",
-        ],
-    ),
-    (
-        "cli",
-        &[
-            "advise",
-            "listen",
-            "backup",
-            "declare_lost",
-            "affinity",
-            "migrate",
-            "dev",
-            "doctor",
-            "reshard",
-            "node_addr",
-            "server",
-            "telemetry",
-            "topology",
-            "config",
-            "ways",
-        ],
-    ),
-];
+const FOLDERS: [&str; 4] = ["src", "crates", "tests", "benches"];
 
 /// Files, and folders of files, that contain only plain functions over values.
 const PURE: &[&str] = &[
-    "crates/redis/src/slot.rs",
+    "crates/redis/",
+    "crates/advise/",
     "crates/shards/src/affinity.rs",
     "crates/shards/src/affinity/edit.rs",
     "crates/shards/src/node_addr.rs",
-    "crates/redis/src/glob.rs",
     "crates/shards/src/ring.rs",
     "crates/shards/src/ring/",
-    "crates/redis/src/dump.rs",
-    "crates/redis/src/dump/",
-    "crates/redis/src/resp.rs",
-    "crates/redis/src/resp/",
-    "crates/redis/src/command.rs",
-    "crates/redis/src/command/",
-    "crates/advise/src/lib.rs",
-    "crates/advise/src/",
-    "crates/redis/src/acl.rs",
-    "crates/redis/src/acl/",
     "crates/shards/src/topology/slot_map.rs",
     "crates/shards/src/topology/layout/placement.rs",
     "crates/shards/src/topology/layout.rs",
@@ -198,18 +53,25 @@ const PURE: &[&str] = &[
     "crates/txn/src/protocol/",
 ];
 
-/// The layers inside a module, lowest first. Each may import only those before it. A file belongs to the longest path that leads to it.
+/// The layers inside a crate or a module, lowest first. Each may import only those before it. A file belongs to the longest path that
+/// leads to it. Between crates, the compiler enforces the layers.
 const LAYERS: &[(&str, &str)] = &[
+    ("crates/redis/src/", "slot glob resp dump command acl"),
+    ("crates/shards/src/", "affinity node_addr ring metrics ways threshold tls config transport topology route plan upstream doctor"),
+    ("crates/ops/src/", "job listen copier fleet reshard declare_lost migrate backup"),
     (
-        "topology",
+        "crates/shards/src/topology/",
         "proxy_id rights output_limit standalone::tenure slot_map layout cluster::discovery replication::report facts inquiry replication \
          published abilities standalone replication::inquest layout::register standalone::primaries cluster layout::follower refresh",
     ),
-    ("upstream", "error contain give_way overload reply_room delimiter conn overflow feed pipeline node catalogue rerouted set replicas"),
     (
-        "txn",
+        "crates/shards/src/upstream/",
+        "error contain give_way overload reply_room delimiter conn overflow feed pipeline node catalogue rerouted set replicas",
+    ),
+    (
+        "crates/txn/src/",
         "protocol state policy plan outcome failpoint shards one_phase watching step recovery wait single chain coordinator group watch \
-         hold snapshot exec compute keyspace engine",
+         hold snapshot exec keyspace engine",
     ),
 ];
 
@@ -250,6 +112,7 @@ fn check(path: &str, text: &str) -> Vec<String> {
         flaw(length, &format!("more than {LINES_MAX} lines"), "split it by subject into a folder beside it");
     }
 
+    let is_program = path.starts_with("src/") || path.starts_with("crates/");
     let pure = PURE.iter().any(|place| path == *place || place.ends_with('/') && path.starts_with(place)) && stem != "tests";
     // A module of tests that has its own file may be declared above the code.
     let ends_code = |(line, next): &(&str, &str)| line.starts_with("#[cfg(test)]") && !next.ends_with("mod tests;");
@@ -264,67 +127,42 @@ fn check(path: &str, text: &str) -> Vec<String> {
         {
             flaw(number, "a connection that TLS does not protect", "open it with `transport::dial`");
         }
-        if path.starts_with("src/") && path != "crates/shards/src/transport/dns.rs" && LOOKUPS.iter().any(|call| line.contains(call)) {
+        if is_program && path != "crates/shards/src/transport/dns.rs" && LOOKUPS.iter().any(|call| line.contains(call)) {
             flaw(number, "a lookup that depends on the name server", "ask `transport::dns`");
-        }
-        if let Some(inner) = path.strip_prefix("crates/proxy/src/session/") {
-            check_session_layers(inner, line, |problem, remedy| flaw(number, problem, remedy));
         }
         if stem != "tests" && !line.ends_with("super::*;") {
             check_layers(path, line, |problem, remedy| flaw(number, problem, remedy));
         }
-        if line.starts_with("impl") && contains_word(line, "Engine") && path.starts_with("src/") && path != ENGINE {
+        if line.starts_with("impl") && contains_word(line, "Engine") && is_program && path != ENGINE {
             flaw(number, "methods of `Engine` outside its file", "give them to the part that owns the state");
         }
-        if let Some(module) = module_of(path) {
-            // Each module of `ops` has a row of its own.
-            check_imports(module, &line.replace("crate::ops::", "crate::"), |problem, remedy| flaw(number, problem, remedy));
+        if is_program && line.contains("super::super::") {
+            flaw(number, "a path that climbs", "write it from the top, as `crate::…`");
         }
     }
     flaws
 }
 
-/// Reports an import in a line of `module` that the table does not allow, or that is written so that this test cannot see it.
-fn check_imports(module: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {
-    if line.contains("crate::{") {
-        flaw("a grouped import of several modules", "write one `use crate::…` for each module");
-    }
-    if line.contains("super::super::") {
-        flaw("a path that climbs", "write it from the top, as `crate::…`");
-    }
-    let row = |wanted: &str| MAY_IMPORT.iter().find(|(name, _)| *name == wanted);
-    for imported in line.split("crate::").skip(1).map(identifier).filter(|name| *name != module && row(name).is_some()) {
-        match row(module) {
-            Some((_, allowed)) if allowed.contains(&imported) => {}
-            Some(_) => flaw(
-                &format!("`{module}` may not import `{imported}`"),
-                "hand the value down as an argument, or move the shared type to a lower module",
-            ),
-            None => flaw(
-                &format!("`{module}` is not in the import table"),
-                "add it to MAY_IMPORT in tests/tidy.rs, at its layer, with what it may import",
-            ),
-        }
-    }
-}
-
 /// Reports a line of the file at `path` that uses a higher one of [`LAYERS`], or hides which one it uses.
 fn check_layers(path: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {
-    let Some((top, inner)) = path.strip_prefix("src/").and_then(|path| path.strip_suffix(".rs")?.split_once('/')) else { return };
-    let Some((_, layers)) = LAYERS.iter().find(|(name, _)| *name == top) else { return };
-    let layer = |path: &str| {
-        let leading = layers.split(' ').enumerate().filter(|(_, layer)| format!("{path}::").starts_with(&format!("{layer}::")));
-        leading.max_by_key(|(_, layer)| layer.len())
-    };
-    let module = inner.replace('/', "::");
-    let Some((rank, own)) = layer(&module) else {
-        return flaw(&format!("`{module}` is in no layer of `{top}`"), "add it to LAYERS in tests/tidy.rs");
-    };
-    let (root, parent) = (format!("crate::{top}::"), module.trim_end_matches(|c| c != ':'));
-    for (start, base) in [(&root[..], ""), ("super::", parent), ("self::", &format!("{module}::"))] {
-        for used in line.split(start).skip(1).flat_map(paths).map(|rest| format!("{base}{rest}")) {
-            if layer(&used).is_none_or(|(other, _)| other > rank) {
-                flaw(&format!("`{own}` may not use `{top}::{used}`"), "name a lower module, or hand the value down as an argument");
+    for (folder, layers) in LAYERS {
+        let Some(file) = path.strip_prefix(folder).filter(|file| *file != "lib.rs") else { continue };
+        let layer = |path: &str| {
+            let leading = layers.split(' ').enumerate().filter(|(_, layer)| format!("{path}::").starts_with(&format!("{layer}::")));
+            leading.max_by_key(|(_, layer)| layer.len())
+        };
+        let module = file.trim_end_matches(".rs").replace('/', "::");
+        let Some((rank, own)) = layer(&module) else {
+            return flaw(&format!("`{module}` is in no layer of {folder}"), "add it to LAYERS in tests/tidy.rs");
+        };
+        let top = folder.split_once("src/").unwrap().1.replace('/', "::");
+        let root = format!("crate::{top}");
+        let parent = module.trim_end_matches(|c| c != ':');
+        for (start, base) in [(&root[..], ""), ("super::", parent), ("self::", &format!("{module}::"))] {
+            for used in line.split(start).skip(1).flat_map(paths).map(|rest| format!("{base}{rest}")) {
+                if layer(&used).is_none_or(|(other, _)| other > rank) {
+                    flaw(&format!("`{own}` may not use `{top}{used}`"), "name a lower module, or hand the value down as an argument");
+                }
             }
         }
     }
@@ -334,33 +172,6 @@ fn check_layers(path: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {
 fn paths(text: &str) -> Vec<String> {
     let (head, rest) = text.split_at(text.find(|c: char| !c.is_ascii_alphanumeric() && !"_:".contains(c)).unwrap_or(text.len()));
     rest.strip_prefix('{').unwrap_or_default().split(',').map(|name| format!("{head}{}", identifier(name.trim_start()))).collect()
-}
-
-/// The modules of `session` that never see a session, the lowest first. All others stand above them.
-const SESSION_LAYERS: &str = "order rescue local weight split wake queue window hub barrier paused executor publish script cross_shard keyed \
-    subscriptions tracking blocking schedule";
-
-/// Reports a line of `crates/proxy/src/session/<inner>` that uses a higher layer of `session`.
-fn check_session_layers(inner: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {
-    let layer = |name: &str| SESSION_LAYERS.split(' ').position(|layer| layer == name);
-    let Some(own) = layer(identifier(inner)) else { return };
-    if contains_word(line, "Session") {
-        flaw("a lower layer that sees the session", "take what it needs as an argument, or from an `Executor`");
-    }
-    let from_parent = line.strip_prefix("use super::").filter(|_| !inner.contains('/'));
-    for rest in line.split("crate::session::").skip(1).chain(from_parent) {
-        let names = rest.strip_prefix('{').map_or(rest.split(',').take(1), |names| names.split(',').take(usize::MAX));
-        let modules = names.map(|name| identifier(name.trim_start())).filter(|name| name.starts_with(char::is_lowercase));
-        for used in modules.filter(|used| layer(used).is_none_or(|used| used > own)) {
-            flaw(&format!("`{}` may not use `session::{used}`", identifier(inner)), "name a lower module, or hand the value down");
-        }
-    }
-}
-
-/// The module of the library that a file belongs to. The crate's roots, models, tests and benches are outside the layers.
-fn module_of(path: &str) -> Option<&str> {
-    let name = identifier(path.strip_prefix("crates/ops/src/").or(path.strip_prefix("src/"))?);
-    (!["lib", "main", "models"].contains(&name)).then_some(name)
 }
 
 fn identifier(text: &str) -> &str {
@@ -397,8 +208,9 @@ fn every_file_that_is_named_is_there() {
         word.contains('/') && [".rs", ".lua", ".md", ".sh", ".py"].iter().any(|end| word.ends_with(end)) && word.chars().all(of_path)
     };
     let mut look = |path: &str, text: &str| {
-        // A comment may name a file from the top, from `src`, or from its own folder or that of its module.
-        let places = [top.to_owned(), top.join("src"), top.join(path).with_file_name(""), top.join(path).with_extension("")];
+        let source_folder = top.join(path.split_inclusive("src/").next().unwrap());
+        // A comment may name a file from the top, from its crate's `src`, or from its own folder or that of its module.
+        let places = [top.to_owned(), source_folder, top.join(path).with_file_name(""), top.join(path).with_extension("")];
         let words = text
             .lines()
             .filter(|line| path.ends_with(".md") || line.trim_start().starts_with("//"))
@@ -406,7 +218,7 @@ fn every_file_that_is_named_is_there() {
         let gone = words.filter(is_path).filter(|word| !places.iter().any(|place| place.join(word).exists()));
         missing.extend(gone.map(|word| format!("{path}: {word}")));
     };
-    for folder in ["src", "tests", "benches"] {
+    for folder in FOLDERS {
         visit(top, folder, &mut look);
     }
     crate::docs::pages().iter().for_each(|(page, text)| look(page, text));
@@ -418,31 +230,37 @@ fn every_rule_can_be_broken() {
     let long = format!("//! Long.\n{}", "\n".repeat(LINES_MAX));
     let broken = [
         ("crates/redis/src/slot.rs", "use std::fmt;\n", "no `//!` header"),
-        ("src/route/utils.rs", "//! Things.\n", "the name says nothing"),
+        ("crates/shards/src/route/utils.rs", "//! Things.\n", "the name says nothing"),
         ("tests/long.rs", &long, "more than 800 lines"),
-        ("src/route/plan.rs", "//! Plans.\nuse std::time::Instant;\n", "`Instant` in a pure file"),
-        ("src/route/plan.rs", "//! Plans.\nuse crate::upstream::Pool;\n", "`route` may not import `upstream`"),
-        ("src/extra.rs", "//! New.\nuse crate::resp::Request;\n", "`extra` is not in the import table"),
-        ("crates/txn/src/state.rs", "//! States.\nuse crate::{resp, slot};\n", "a grouped import"),
+        ("crates/shards/src/route/plan.rs", "//! Plans.\nuse std::time::Instant;\n", "`Instant` in a pure file"),
+        ("crates/shards/src/route/plan.rs", "//! Plans.\nuse crate::upstream::Pool;\n", "`route` may not use `upstream::Pool`"),
         ("crates/txn/src/hold/bundles.rs", "//! Locks.\nuse super::super::session;\n", "a path that climbs"),
-        ("crates/shards/src/topology/inquiry.rs", "//! Asks.\nlet stream = TcpStream::connect(address);\n", "a connection that TLS does not protect"),
-        ("crates/txn/src/protocol/lock.rs", "//! Locks.\nuse crate::txn::engine::Engine;\n", "`protocol` may not use `txn::engine::Engine`"),
-        ("crates/txn/src/wait.rs", "//! Waits.\nuse crate::txn::{step, group};\n", "`wait` may not use `txn::group`"),
-        ("crates/txn/src/wait.rs", "//! Waits.\nuse super::group;\n", "`wait` may not use `txn::group`"),
+        (
+            "crates/shards/src/topology/inquiry.rs",
+            "//! Asks.\nlet stream = TcpStream::connect(address);\n",
+            "a connection that TLS does not protect",
+        ),
+        ("crates/txn/src/protocol/lock.rs", "//! Locks.\nuse crate::engine::Engine;\n", "`protocol` may not use `engine::Engine`"),
+        ("crates/txn/src/wait.rs", "//! Waits.\nuse crate::{step, group};\n", "`wait` may not use `group`"),
+        ("crates/txn/src/wait.rs", "//! Waits.\nuse super::group;\n", "`wait` may not use `group`"),
         ("crates/shards/src/upstream/conn/link.rs", "//! Links.\nuse crate::upstream::Node;\n", "`conn` may not use `upstream::Node`"),
-        ("crates/shards/src/upstream/conn.rs", "//! Links.\n#[cfg(test)]\nmod tests;\nuse super::node;\n", "`conn` may not use `upstream::node`"),
+        (
+            "crates/shards/src/upstream/conn.rs",
+            "//! Links.\n#[cfg(test)]\nmod tests;\nuse super::node;\n",
+            "`conn` may not use `upstream::node`",
+        ),
         (
             "crates/shards/src/topology/layout/plan.rs",
             "//! Plans.\nuse super::{Layout, register};\n",
             "`layout` may not use `topology::layout::register`",
         ),
-        ("src/txn/turbo.rs", "//! New.\nmod boost;\n", "in no layer"),
+        ("crates/txn/src/turbo.rs", "//! New.\nmod boost;\n", "in no layer"),
         ("crates/txn/src/hold.rs", "//! Locks.\nimpl Engine {\n", "methods of `Engine`"),
     ];
     for (path, text, problem) in broken {
         let flaws = check(path, text);
         assert!(flaws.len() == 1 && flaws[0].contains(problem), "{path}: {flaws:?}");
     }
-    let fine = "//! Fine.\n// Instant\nuse crate::slot::Slot;\nstruct InstantSlot;\n#[cfg(test)]\nuse tokio::time::Instant;\n";
-    assert!(check("src/route/plan.rs", fine).is_empty());
+    let fine = "//! Fine.\n// Instant\nuse weft_redis::slot::Slot;\nstruct InstantSlot;\n#[cfg(test)]\nuse tokio::time::Instant;\n";
+    assert!(check("crates/shards/src/route/plan.rs", fine).is_empty());
 }

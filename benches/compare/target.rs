@@ -100,8 +100,8 @@ impl Target {
             Self::Twemproxy => twemproxy::command(site).map(Some),
             Self::Envoy => envoy::command(site).map(Some),
             Self::Predixy => predixy::command(site).map(Some),
-            Self::Earlier | Self::WeftStrict => weft_redis::command(self.program()?, site, "strict", "").map(Some),
-            Self::WeftRelaxed => weft_redis::command(weft::program(), site, "relaxed", "").map(Some),
+            Self::Earlier | Self::WeftStrict => weft::command(self.program()?, site, "strict", "").map(Some),
+            Self::WeftRelaxed => weft::command(weft::program(), site, "relaxed", "").map(Some),
         }
     }
 

@@ -10,8 +10,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use weft_shards::config::{Config, Running};
 use weft_redis::resp::{Limits, ReplyScanner, Request, RequestDecoder};
+use weft_shards::config::{Config, Running};
 use weft_txn::Script;
 
 /// The running weft.

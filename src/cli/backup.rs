@@ -71,7 +71,14 @@ pub(super) struct RestoreArgs {
 impl RestoreArgs {
     pub(super) fn run(self) -> Result<()> {
         let selection = Selection { patterns: self.patterns.into_iter().map(OsString::into_encoded_bytes).collect(), databases: self.db };
-        let order = Order { from: self.from, selection, is_live: self.live, is_dry_run: self.dry_run, rate: self.rate };
+        let order = Order {
+            from: self.from,
+            selection,
+            is_live: self.live,
+            is_dry_run: self.dry_run,
+            rate: self.rate,
+            serve: |config, stop| Box::pin(weft_proxy::server::serve_within(config, stop)),
+        };
         self.source.run(|config| weft_ops::backup::restore(config, &order))
     }
 }

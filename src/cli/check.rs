@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use clap::Args;
+use weft_ops::reshard::{Order, Pace};
 use weft_shards::config::{ConfigError, Running, Sidecar, TopologyConfig};
 use weft_shards::doctor::{self, Report};
-use weft_ops::reshard::{Order, Pace};
 
 use super::source::{Origin, Source};
 use super::{accept_strays, paths, print, warn};

@@ -1,11 +1,11 @@
 //! The arguments of `weft migrate`.
 
 use clap::{ArgGroup, Args, value_parser};
+use weft_ops::Reading;
+use weft_ops::migrate::{ACCEPTABLE, Order, Target, Terms};
 use weft_shards::affinity::{Edit, Entry};
 use weft_shards::config::{Config, StaticShard};
 use weft_shards::node_addr::NodeAddr;
-use weft_ops::Reading;
-use weft_ops::migrate::{ACCEPTABLE, Order, Target, Terms};
 
 use super::reshard::shard;
 use super::source::Source;

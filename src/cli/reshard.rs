@@ -1,10 +1,10 @@
 //! The arguments of `weft reshard`.
 
 use clap::{ArgGroup, Args, value_parser};
+use weft_ops::reshard::{Order, Pace};
 use weft_shards::affinity::{Edit, Entry};
 use weft_shards::config::{Config, SentinelConfig, StaticShard, TopologyConfig};
 use weft_shards::node_addr::NodeAddr;
-use weft_ops::reshard::{Order, Pace};
 use weft_shards::topology::layout::Change;
 
 use super::source::Source;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use redis::aio::MultiplexedConnection;
 use tokio::time::{Instant, sleep};
-use weft_shards::node_addr::NodeAddr;
 use weft_redis::slot::Slot;
+use weft_shards::node_addr::NodeAddr;
 use weft_shards::topology::share;
 
 use super::shards::Shards;

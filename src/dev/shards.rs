@@ -8,9 +8,9 @@ use anyhow::{Context as _, bail, ensure};
 use redis::aio::MultiplexedConnection;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
+use weft_redis::slot::SLOT_COUNT;
 use weft_shards::config::{ClusterConfig, StaticConfig, StaticShard, TopologyConfig};
 use weft_shards::node_addr::NodeAddr;
-use weft_redis::slot::SLOT_COUNT;
 use weft_shards::topology::{Mode, share};
 
 use super::locate;

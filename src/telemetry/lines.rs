@@ -85,7 +85,7 @@ impl<'a> MakeWriter<'a> for Lines {
 
     /// Warnings and errors may repeat without an end. Those about the configuration answer an operator, each time.
     fn make_writer_for(&'a self, meta: &Metadata<'_>) -> Line<'a> {
-        let is_answer = meta.target().starts_with("weft::config");
+        let is_answer = meta.target().starts_with("weft_shards::config");
         Line { lines: self, is_limited: *meta.level() <= Level::WARN && !is_answer }
     }
 }

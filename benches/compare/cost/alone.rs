@@ -7,10 +7,10 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, anyhow, bail};
 use bytes::BytesMut;
 use weft_redis::command;
-use weft_shards::node_addr::NodeAddr;
 use weft_redis::resp::{Limits, ReplyScanner, Request, RequestDecoder};
-use weft_shards::route::{Route, route as find_place};
 use weft_redis::slot::SLOT_COUNT;
+use weft_shards::node_addr::NodeAddr;
+use weft_shards::route::{Route, route as find_place};
 use weft_shards::topology::{Mode, Shard, SlotMap};
 
 use crate::cost::callgrind::{Callgrind, instructions};

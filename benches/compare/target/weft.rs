@@ -58,7 +58,7 @@ mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
     use std::path::Path;
 
-    use ::weft::config::{Config, Isolation, TopologyConfig};
+    use weft_shards::config::{Config, Isolation, TopologyConfig};
 
     use super::*;
 

@@ -153,9 +153,9 @@ impl Costs {
     }
 
     fn read(mode: Mode) -> Option<Self> {
-        let sidecars: Value = serde_json::from_str(include_str!("../../benches/results/sidecars.json")).ok()?;
-        let proxies: Value = serde_json::from_str(include_str!("../../benches/results/latest.json")).ok()?;
-        let counts: Value = serde_json::from_str(include_str!("../../benches/results/cost.json")).ok()?;
+        let sidecars: Value = serde_json::from_str(include_str!("../../../benches/results/sidecars.json")).ok()?;
+        let proxies: Value = serde_json::from_str(include_str!("../../../benches/results/latest.json")).ok()?;
+        let counts: Value = serde_json::from_str(include_str!("../../../benches/results/cost.json")).ok()?;
         let shards = if mode == Mode::Cluster { "cluster" } else { "static" };
 
         let time = |work: &str, shards: &str, target: &str, has_many: bool| {

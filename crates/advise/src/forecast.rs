@@ -1,9 +1,9 @@
 //! Places the keys of a workload as the proxy would under some plan, and adds up what its calls cost.
 
 use foldhash::HashMap;
+use weft_redis::slot::hash_tag;
 use weft_shards::affinity::{Affinity, Rule};
 use weft_shards::route::{Place, are_several};
-use weft_redis::slot::hash_tag;
 use weft_shards::topology::{Mode, NodeAddr, Shard, SlotMap, share};
 
 use crate::call::Kind;

@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use weft_shards::affinity::{Affinity, PRESETS, Rule};
 use weft_redis::slot::tagged;
+use weft_shards::affinity::{Affinity, PRESETS, Rule};
 
 use crate::forecast::{Forecast, distinct};
 use crate::pattern::{ID, ends_field, first_word};

@@ -3,9 +3,9 @@
 use super::server::Server;
 use super::world::{home, participant, place, routed};
 use super::*;
-use weft_shards::affinity::Affinity;
 use weft_redis::command::Test;
 use weft_redis::resp::Proto;
+use weft_shards::affinity::Affinity;
 use weft_txn::protocol::condition::RevivalLimits;
 use weft_txn::protocol::part::Part;
 use weft_txn::protocol::{Batch, Condition, Unmet};

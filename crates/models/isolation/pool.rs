@@ -21,9 +21,9 @@ use super::server::Server;
 use super::world::{Act, World, home};
 use super::{Mutant, Op, Scenario};
 use weft_redis::resp::{Limits, Request, RequestDecoder};
-use weft_txn::protocol::gate;
 use weft_shards::upstream::Gate;
 use weft_shards::upstream::arming::{Arming, GateGuard, Guard, Heard};
+use weft_txn::protocol::gate;
 
 /// The connections to one server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

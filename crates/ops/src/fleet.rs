@@ -17,8 +17,8 @@ use weft_shards::doctor::{Finding, writers_at};
 use weft_shards::metrics::Metrics;
 use weft_shards::topology::layout::{CLUSTER, Layout, Side};
 use weft_shards::topology::{AskError, Register, ServerFacts, Tenure, Topology, connect_primary, introduce, renew_login, set_name};
-use weft_txn::{Engine, TxnIds, gate};
 use weft_shards::upstream::{Handshake, Upstreams};
+use weft_txn::{Engine, TxnIds, gate};
 
 use crate::copier::{HEARTBEAT, Server, Servers};
 

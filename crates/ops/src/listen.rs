@@ -9,9 +9,9 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until, timeout};
 use weft_advise::Log;
+use weft_redis::resp::Request;
 use weft_shards::config::UpstreamConfig;
 use weft_shards::node_addr::NodeAddr;
-use weft_redis::resp::Request;
 use weft_shards::transport::{ShardStream, dial, dns};
 
 /// Reads into `log` for `duration`, or until Ctrl-C. Returns why it has left earlier, if it has.

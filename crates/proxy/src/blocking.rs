@@ -22,6 +22,8 @@ pub(crate) mod alarm;
 mod form;
 mod outage;
 mod take;
+pub(crate) mod waiters;
+pub(crate) mod wake;
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::pin::pin;
@@ -38,16 +40,16 @@ use weft_shards::route::{self, Route, RouteError, Routed};
 use weft_txn::ExecError;
 
 use self::form::{Form, Operation, is_nothing};
-use crate::execute::Executor;
-use crate::tracking::Touched;
-use crate::blocking::wake::SERVING_MAX;
-use crate::weight::LOOKS_AT_ONCE;
-use crate::session::Context;
-use crate::queue::Pending;
-use crate::errors;
-use crate::clients::budget::Kept;
 use crate::blocking::waiters::{Family, Line, PlaceInLine, Release, Tokens, WakeToken};
+use crate::blocking::wake::SERVING_MAX;
+use crate::clients::budget::Kept;
+use crate::errors;
+use crate::execute::Executor;
+use crate::queue::Pending;
+use crate::session::Context;
+use crate::tracking::Touched;
 use crate::weight;
+use crate::weight::LOOKS_AT_ONCE;
 
 /// A client that waits.
 pub(crate) struct Blocked {

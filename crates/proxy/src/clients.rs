@@ -9,9 +9,7 @@
 //! | `users` | who they may authenticate as |
 //! | `budget` | how much memory they may hold together |
 //! | `pause`, `precedence` | whose commands wait: during CLIENT PAUSE, and behind SUBSCRIBEs |
-//! | `lines` | which blocked client waits for which key |
 //! | `invalidation_queue` | the invalidations for clients of other workers |
-//! | `scripts` | the scripts that they have used, and those that run now |
 //! | `slow_log` | their commands that took long |
 
 pub(crate) mod budget;
@@ -28,9 +26,7 @@ pub(crate) mod users;
 
 pub use budget::{Budget, CommonRoom};
 pub use invalidation_queue::InvalidationQueue;
-pub use crate::blocking::waiters::{Release, WaitingRoom};
 pub use registry::{ClientRegistry, Registration};
-pub use crate::scripts::Scripts;
 pub use slow_log::SlowLog;
 pub use state::{ClientState, Peer, PeerAddr};
 pub use users::Users;

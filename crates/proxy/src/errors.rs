@@ -1,11 +1,11 @@
 //! The one place where an error becomes bytes for the client, and where errors are counted.
 
 use weft_redis::command::{CommandSpec, KeyError, LookupError};
-use weft_shards::metrics::WorkerMetrics;
 use weft_redis::resp::{ProtocolError, ReplyWriter, Request, error_reply};
+use weft_shards::metrics::WorkerMetrics;
 use weft_shards::route::RouteError;
-use weft_txn::ExecError;
 use weft_shards::upstream::{UpstreamError, Upstreams};
+use weft_txn::ExecError;
 
 /// A request whose command cannot be looked up.
 pub(crate) fn lookup(reply: &mut ReplyWriter<'_>, error: &LookupError, request: &Request) {

@@ -1,5 +1,10 @@
 //! What a request needs of its client while it runs. It borrows nothing from the session, so many can run at once.
 
+pub(crate) mod cross_shard;
+pub(crate) mod keyed;
+pub(crate) mod paused;
+pub(crate) mod script;
+
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;

@@ -33,11 +33,11 @@ use weft_redis::command::{CommandSpec, Flags};
 use weft_redis::resp::{Proto, Request, Value};
 
 pub use self::scripts::ScriptFeed;
-use crate::queue::{Shown, acts_at_once};
-use crate::window::{Message, Window};
-use crate::session::{Context, Mode, Session};
-use crate::commands::local;
 use crate::clients::Budget;
+use crate::commands::local;
+use crate::queue::{Shown, acts_at_once};
+use crate::session::{Context, Mode, Session};
+use crate::window::{Message, Window};
 
 /// The clients of all workers that monitor.
 #[derive(Debug, Default)]

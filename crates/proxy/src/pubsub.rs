@@ -18,8 +18,11 @@
 //! it; see [`publish`](crate::pubsub::publish).
 
 mod counted;
+pub(crate) mod hub;
 mod precedence;
+pub(crate) mod publish;
 mod questions;
+pub(crate) mod subscriptions;
 
 use std::rc::Rc;
 
@@ -29,13 +32,13 @@ use weft_redis::resp::{Proto, ReplyWriter, error_reply};
 use weft_shards::upstream::{ReplySink, TopicKind, needs_own_conn};
 
 use self::counted::Counted;
-use crate::session::dispatch::Step;
-use crate::pubsub::hub::subscriber_counts::Excess;
 use crate::order::Class;
+use crate::pubsub::hub::subscriber_counts::Excess;
 use crate::pubsub::publish::topic_of;
-use crate::window::{RequestClass, Shape, Window};
 use crate::queue::Pending;
 use crate::session::Session;
+use crate::session::dispatch::Step;
+use crate::window::{RequestClass, Shape, Window};
 
 /// Whether a RESP2 client with subscriptions may send the command. It reads messages, and could not tell other replies from them.
 pub(crate) fn is_for_listeners(spec: &CommandSpec) -> bool {

@@ -3,18 +3,24 @@
 use bytes::Bytes;
 use weft_redis::command::{CommandSpec, Handling};
 use weft_redis::resp::{Proto, Request};
+use weft_scripts::CrossShardCommand;
 use weft_shards::route::{self, Place, Routed};
 use weft_shards::topology::ShardId;
 use weft_txn::Condition;
-use weft_scripts::CrossShardCommand;
 use weft_txn::watch::Watch;
 
+use crate::blocking::wake::{Effect, Writer};
 use crate::clients::budget::FREE_BYTES;
 use crate::clients::pause;
-use crate::queue::Pending;
 use crate::split;
-use crate::blocking::wake::{Effect, Writer};
 use crate::weight::Weight;
+
+/// A request whose command is known and has the right number of arguments.
+#[derive(Clone)]
+pub(crate) struct Pending {
+    pub(crate) spec: &'static CommandSpec,
+    pub(crate) request: Request,
+}
 
 /// What was queued since MULTI.
 pub(crate) struct Queue {

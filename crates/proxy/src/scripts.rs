@@ -9,21 +9,22 @@
 mod cache;
 mod resent;
 pub(crate) mod running;
+pub(crate) mod running_scripts;
 pub(crate) mod usage;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
-use weft_shards::affinity::Affinity;
 use weft_redis::command::script::Analysis;
 use weft_redis::resp::Request;
-use weft_shards::route::Reach;
-use weft_shards::topology::SlotMap;
-use weft_txn::chain::Guarded;
 use weft_scripts::CrossShardCommand;
 use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{Conduct, Sandbox, SandboxedScript, keys_of, proven_reach};
+use weft_shards::affinity::Affinity;
+use weft_shards::route::Reach;
+use weft_shards::topology::SlotMap;
+use weft_txn::chain::Guarded;
 use weft_txn::internal_keys;
 
 use self::cache::Cache;

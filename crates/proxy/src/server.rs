@@ -40,9 +40,9 @@ use self::pulse::Pulse;
 use self::signals::Signals;
 use self::sockets::ListeningSockets;
 use self::startup::Startup;
+use crate::blocking::waiters::WaitingRoom;
 use crate::clients::{Budget, ClientRegistry, SlowLog, Users};
 use crate::scripts::Scripts;
-use crate::blocking::waiters::WaitingRoom;
 use crate::session::{Monitors, Placement, Question, ServerIdentity, SubscriberCounts, TrackingTotals};
 
 /// State that all workers share.

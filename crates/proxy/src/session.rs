@@ -30,17 +30,17 @@
 //!
 //! What concerns all clients of the process is in [`crate::clients`].
 
-mod admission;
-mod connection;
-mod dispatch;
-mod forward;
-mod multi;
-mod permission;
-mod placement;
-mod run_exclusive;
-mod schedule;
-mod submit;
-mod task;
+pub(crate) mod admission;
+pub(crate) mod connection;
+pub(crate) mod dispatch;
+pub(crate) mod forward;
+pub(crate) mod multi;
+pub(crate) mod permission;
+pub(crate) mod placement;
+pub(crate) mod run_exclusive;
+pub(crate) mod schedule;
+pub(crate) mod submit;
+pub(crate) mod task;
 
 use std::cell::RefCell;
 use std::io;
@@ -54,52 +54,53 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tracing::Instrument as _;
 use weft_redis::command::{CommandSpec, MultiKeyClass};
+use weft_redis::resp::{Limits, ReplyWriter, Request, error_reply};
+use weft_scripts::Computations;
 use weft_shards::config::{self, Config, Current, Isolation, MultiKey, PipelineOrder, ReadFrom};
 use weft_shards::metrics::{Counter, Metrics, Seldom, WorkerMetrics};
-use weft_redis::resp::{Limits, ReplyWriter, Request, error_reply};
 use weft_shards::topology::{OutputLimit, Topology};
+use weft_shards::upstream::{ConnIndex, Replicas, SharedConn, Upstreams};
 use weft_txn::watch::Watch;
 use weft_txn::{ContentionHint, Engine};
-use weft_shards::upstream::{ConnIndex, Replicas, SharedConn, Upstreams};
 
 pub use crate::barrier::Barrier;
 pub use crate::blocking::alarm::Alarm;
-pub use crate::pubsub::hub::Hub;
-pub use crate::pubsub::hub::subscriber_counts::SubscriberCounts;
 pub use crate::commands::local::info::ServerIdentity;
 pub use crate::commands::local::weft::Inquiry;
 pub use crate::commands::local::{Databases, LocalSettings};
-pub use crate::monitor::{Monitors, ScriptFeed};
 pub use crate::commands::operator::console::{Operator, OperatorRefusal, Question, ShardReport, answer_questions, clients};
 pub use crate::commands::operator::sight::Sight;
 pub use crate::execute::paused::Detours;
-pub use placement::{ActiveClients, MigratingClient, Placement};
+pub use crate::monitor::{Monitors, ScriptFeed};
+pub use crate::pubsub::hub::Hub;
+pub use crate::pubsub::hub::subscriber_counts::SubscriberCounts;
 pub use crate::pubsub::publish::Unshared;
-pub use schedule::Contention;
-pub use task::closing::Closing;
 pub use crate::tracking::totals::TrackingTotals;
 pub use crate::tracking::tracker::Tracker;
 pub use crate::window::IdleBuffers;
+pub use placement::{ActiveClients, MigratingClient, Placement};
+pub use schedule::Contention;
+pub use task::closing::Closing;
 
+use crate::blocking::waiters::WaitingRoom;
 use crate::clients::budget::{Claim, Kept, Running};
 use crate::clients::pause;
 use crate::clients::precedence::Subscribing;
 use crate::clients::{Budget, ClientRegistry, ClientState, Registration, SlowLog, Users};
 use crate::scripts::Scripts;
-use crate::blocking::waiters::WaitingRoom;
 
 use crate::execute::Executor;
-use forward::WriteRuns;
-use forward::replica_reads::ReplicaReads;
 use crate::monitor::Monitoring;
 use crate::order::Lane;
-use placement::SessionState;
-use crate::queue::Queue;
-use schedule::{Pace, Schedule};
 use crate::pubsub::subscriptions::Subscriptions;
+use crate::queue::{Pending, Queue};
 use crate::tracking::{CacheTracking, Tracking};
 use crate::weight::Weight;
 use crate::window::{Room, Window};
+use forward::WriteRuns;
+use forward::replica_reads::ReplicaReads;
+use placement::SessionState;
+use schedule::{Pace, Schedule};
 
 /// State that the sessions of a worker share.
 pub struct Context {
@@ -123,6 +124,8 @@ pub struct Context {
     pub unshared: Unshared,
     /// Runs transactions.
     pub engine: Rc<Engine>,
+    /// Runs commands and scripts that need the values of several participants.
+    pub computations: Computations,
     /// The clients of all workers.
     pub registry: Arc<ClientRegistry>,
     /// The users that clients may be.
@@ -179,19 +182,19 @@ impl Context {
         self.barrier.answered().wrapping_add(self.counts.get(Counter::Commands))
     }
 
-    fn is_strict(&self) -> bool {
+    pub(crate) fn is_strict(&self) -> bool {
         self.config.isolation == Isolation::Strict
     }
 
     /// Whether a transaction concerns only its client and its shard. That is so while no client blocks on a key, monitors or runs a long script,
     /// and replicas need not confirm transactions.
-    fn is_undisturbed(&self) -> bool {
+    pub(crate) fn is_undisturbed(&self) -> bool {
         let waits = !self.waiting.is_empty() || self.waiting.has_arrivals();
         !waits && !self.monitors.is_any() && !self.scripts.running.is_long() && !self.config.transactions.wait.is_required()
     }
 
     /// How to handle a command of `spec` whose keys are on several participants.
-    fn multi_key(&self, spec: &CommandSpec) -> MultiKey {
+    pub(crate) fn multi_key(&self, spec: &CommandSpec) -> MultiKey {
         let by_class = &self.config.transactions.multi_key;
         match spec.multi_key_class() {
             MultiKeyClass::Reads => by_class.reads,
@@ -208,75 +211,68 @@ impl Context {
 /// The order of the fields matters. What every request needs comes first, on as few cache lines as possible. What is rare and large is
 /// boxed. With many clients, none of this is in the processor's nearest cache when it is needed.
 #[repr(C)]
-struct Session {
-    context: Rc<Context>,
-    window: Rc<Window>,
+pub(crate) struct Session {
+    pub(crate) context: Rc<Context>,
+    pub(crate) window: Rc<Window>,
     /// The connection that the last request was sent on, if it was full then. The session takes no more requests until that connection has
     /// room.
-    full_conn: Option<Rc<SharedConn>>,
+    pub(crate) full_conn: Option<Rc<SharedConn>>,
     /// A request that could not be sent yet. The session does not look at the requests behind it.
-    stalled: Option<Box<Pending>>,
+    pub(crate) stalled: Option<Box<Pending>>,
     /// The unfinished jobs, if there are any.
-    schedule: Option<Box<Schedule>>,
+    pub(crate) schedule: Option<Box<Schedule>>,
     /// What its earlier jobs have shown, if it has had any.
-    pace: Option<Rc<Pace>>,
-    mode: Mode,
+    pub(crate) pace: Option<Rc<Pace>>,
+    pub(crate) mode: Mode,
     /// Set if reads may go to replicas.
-    replica_reads: Option<Box<ReplicaReads>>,
+    pub(crate) replica_reads: Option<Box<ReplicaReads>>,
     /// Set while the client is in MONITOR.
-    monitoring: Option<Box<Monitoring>>,
+    pub(crate) monitoring: Option<Box<Monitoring>>,
     /// The worker that the client is to migrate to.
-    leaving: Option<usize>,
+    pub(crate) leaving: Option<usize>,
     /// Set while commands of other clients wait for this one's SUBSCRIBE.
-    subscribing: Option<Subscribing>,
+    pub(crate) subscribing: Option<Subscribing>,
     /// See [`ActiveClients`].
-    seen: u32,
+    pub(crate) seen: u32,
     /// Which write batcher sends the session's writes while any of them is in flight.
-    conn_index: ConnIndex,
+    pub(crate) conn_index: ConnIndex,
     /// The limit by which the requests in flight have got their connections.
-    output_limit: OutputLimit,
+    pub(crate) output_limit: OutputLimit,
     /// The session reads no more, and ends when all replies are written.
-    closing: bool,
+    pub(crate) closing: bool,
     /// The client has sent more behind the request that is being dispatched.
-    is_followed: bool,
-    order: PipelineOrder,
-    lane: Lane,
+    pub(crate) is_followed: bool,
+    pub(crate) order: PipelineOrder,
+    pub(crate) lane: Lane,
     /// Writes that were dispatched but not sent yet.
-    runs: WriteRuns,
-    client: ClientState,
+    pub(crate) runs: WriteRuns,
+    pub(crate) client: ClientState,
     /// The client's share of the budget.
-    claim: Rc<Claim>,
+    pub(crate) claim: Rc<Claim>,
     /// The weight of the last heavy request, for the time in which it waits or runs.
-    weight: Weight,
+    pub(crate) weight: Weight,
     /// What WAIT has to know about the client's writes.
-    writes: all_shards::Writes,
-    tracked: CacheTracking,
+    pub(crate) writes: all_shards::Writes,
+    pub(crate) tracked: CacheTracking,
     /// The keys that EXEC depends on.
-    watch: Option<Watch>,
+    pub(crate) watch: Option<Watch>,
     /// The memory for those keys.
-    watch_kept: Kept,
+    pub(crate) watch_kept: Kept,
     /// What the last EXEC over watched keys tells about the next one.
-    contention_hint: ContentionHint,
-    subscriptions: Subscriptions,
+    pub(crate) contention_hint: ContentionHint,
+    pub(crate) subscriptions: Subscriptions,
     /// The [pause](pause::Pause::number) during which the stalled request has turned out to only read.
-    reads_in_pause: Option<u32>,
+    pub(crate) reads_in_pause: Option<u32>,
     /// Keeps the client in the registry.
-    registration: Registration,
+    pub(crate) registration: Registration,
 }
 
 /// Whether commands run or are queued.
-enum Mode {
+pub(crate) enum Mode {
     /// Commands run.
     Plain,
     /// After MULTI: commands are queued.
     Multi(Box<Queue>),
-}
-
-/// A request whose command is known and has the right number of arguments.
-#[derive(Clone)]
-struct Pending {
-    spec: &'static CommandSpec,
-    request: Request,
 }
 
 /// Serves a client until it has disconnected and its requests have run, it is disconnected, or it migrates to another worker.
@@ -359,13 +355,13 @@ pub async fn turn_away(mut stream: TcpStream) {
 
 impl Session {
     /// Appends a reply that weft itself writes.
-    fn reply(&self, write: impl FnOnce(&mut ReplyWriter<'_>)) {
+    pub(crate) fn reply(&self, write: impl FnOnce(&mut ReplyWriter<'_>)) {
         let proto = self.client.proto();
         self.window.reply(|out| write(&mut ReplyWriter::new(out, proto)));
     }
 
     /// What runs a request for the client as it is now.
-    fn executor(&self) -> Executor {
+    pub(crate) fn executor(&self) -> Executor {
         Executor {
             context: Rc::clone(&self.context),
             db: self.client.profile.db,
@@ -376,24 +372,24 @@ impl Session {
         }
     }
 
-    fn tracking(&mut self) -> Tracking<'_> {
+    pub(crate) fn tracking(&mut self) -> Tracking<'_> {
         Tracking { tracked: &self.tracked, client: &mut self.client, mode: &self.mode, window: &self.window, context: &self.context }
     }
 
     /// Tells the tracker which replies have left. Returns whether it waits for further ones.
     #[inline(always)]
-    fn tell_tracker(&self) -> bool {
+    pub(crate) fn tell_tracker(&self) -> bool {
         self.client.profile.tracking.is_some() && self.tracked.note_answered(&self.window)
     }
 
     /// The limits of the decoder. They are tighter before the client has authenticated.
-    fn limits(&self) -> &Limits {
+    pub(crate) fn limits(&self) -> &Limits {
         if self.client.authenticated { &self.context.engine.limits } else { &Limits::UNAUTHENTICATED }
     }
 
     /// Notes that a request was sent on `conn`.
     #[inline(always)]
-    fn note_sent(&mut self, conn: &Rc<SharedConn>) {
+    pub(crate) fn note_sent(&mut self, conn: &Rc<SharedConn>) {
         if conn.is_full(self.context.config.upstream.pending_bytes_max) {
             self.full_conn = Some(Rc::clone(conn));
         }
@@ -401,18 +397,18 @@ impl Session {
 
     /// Whether the session may take one more request. If not, the session's task is woken when that may have changed.
     #[inline(always)]
-    fn has_room(&mut self, cx: &TaskContext<'_>) -> bool {
+    pub(crate) fn has_room(&mut self, cx: &TaskContext<'_>) -> bool {
         let is_free = self.full_conn.is_none() && self.leaving.is_none() && self.room() == Room::Free;
         is_free || self.finds_room(cx)
     }
 
     #[inline(always)]
-    fn room(&self) -> Room {
+    pub(crate) fn room(&self) -> Room {
         self.window.room(self.context.config.limits.client_pending_commands_max)
     }
 
     #[cold]
-    fn finds_room(&mut self, cx: &TaskContext<'_>) -> bool {
+    pub(crate) fn finds_room(&mut self, cx: &TaskContext<'_>) -> bool {
         if let Some(conn) = &self.full_conn {
             if conn.poll_room(cx, self.context.config.upstream.pending_bytes_max).is_pending() {
                 return false;
@@ -430,7 +426,7 @@ impl Session {
     }
 
     /// Registers the session's running task, so that it is woken when there is something to do.
-    fn register(&self, cx: &TaskContext<'_>) {
+    pub(crate) fn register(&self, cx: &TaskContext<'_>) {
         // `ClientShared::wake` consumes the waker that `is_served_by` registers. Only idle clients are woken that way more than once.
         if self.window.register(cx) || self.context.registry.times().idle_timeout().is_some() {
             self.client.is_served_by(cx);
@@ -439,12 +435,12 @@ impl Session {
 
     /// Whether anything may keep the session from taking requests: it is to end, to send requests again, or to migrate.
     #[inline]
-    fn is_interrupted(&self) -> bool {
+    pub(crate) fn is_interrupted(&self) -> bool {
         self.window.is_interrupted() || self.client.is_called() || self.leaving.is_some()
     }
 
     /// Whether the session is to end now: the client was killed, or does not read what it is sent.
-    fn is_doomed(&mut self, cx: &TaskContext<'_>) -> bool {
+    pub(crate) fn is_doomed(&mut self, cx: &TaskContext<'_>) -> bool {
         if self.window.is_overrun() && !self.client.is_killed() {
             self.give_up(
                 "disconnected: more messages wait for it than limits.client_output_bytes_max allows, or the memory of the process",
@@ -454,25 +450,25 @@ impl Session {
     }
 
     /// Disconnects the client, and logs `why`.
-    fn give_up(&self, why: &str) {
+    pub(crate) fn give_up(&self, why: &str) {
         tracing::warn!(client = self.client.id(), address = %self.client.peer().addr, bytes = self.window.buffered(), "{why}");
         self.client.shared().kill();
     }
 
     /// Whether the client has sent no request for so long that it is to be disconnected. Called when there is nothing to read from it.
-    fn is_idle_for_long(&self) -> bool {
+    pub(crate) fn is_idle_for_long(&self) -> bool {
         let Some(timeout) = self.context.registry.times().idle_timeout() else { return false };
         self.window.len() == 0 && self.client.profile.is_idle(timeout, self.context.engine.now())
     }
 
     /// Whether the session is to end because the process is to stop.
-    fn is_leaving(&self) -> bool {
+    pub(crate) fn is_leaving(&self) -> bool {
         let registry = &self.context.registry;
         registry.is_draining() && self.client.shared().age(self.context.engine.now()) >= registry.newcomers()
     }
 
     /// Whether the process is to stop and this session is done: all requests are answered, and no transaction is under way.
-    fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         self.is_leaving()
             && self.window.len() == 0
             && self.window.out_len() == 0
@@ -481,14 +477,14 @@ impl Session {
     }
 
     /// Whether `pending` has to wait for the end of a CLIENT PAUSE or, if it was just read, for SUBSCRIBEs.
-    fn is_paused(&mut self, pending: &Pending, is_new: bool) -> bool {
+    pub(crate) fn is_paused(&mut self, pending: &Pending, is_new: bool) -> bool {
         let pause = self.context.registry.pause();
         let only_reads = self.reads_in_pause.take() == Some(pause.number());
         pause.holds(!only_reads && self.may_replicate(pending)) || is_new && self.is_behind_subscribes(pending)
     }
 
     /// Whether CLIENT PAUSE counts `pending` as a write. For EXEC, the queued commands decide.
-    fn may_replicate(&self, pending: &Pending) -> bool {
+    pub(crate) fn may_replicate(&self, pending: &Pending) -> bool {
         match &self.mode {
             Mode::Multi(queue) if pending.spec.name == "exec" => queue.may_replicate(),
             _ => pause::may_replicate(pending.spec),
@@ -496,13 +492,13 @@ impl Session {
     }
 
     /// What `pending` may do if it runs now.
-    fn running(&self, pending: &Pending) -> Running {
+    pub(crate) fn running(&self, pending: &Pending) -> Running {
         if self.may_replicate(pending) { Running::Write } else { Running::Read }
     }
 
     /// How many bytes the session holds, beside input that is not decoded yet.
     #[inline(always)]
-    fn buffered(&self) -> usize {
+    pub(crate) fn buffered(&self) -> usize {
         let stalled = self.stalled.as_ref().map_or(0, |pending| pending.request.bytes().len());
         let queued = match &self.mode {
             Mode::Plain => 0,

@@ -48,16 +48,16 @@ use weft_redis::resp::Request;
 use weft_scripts::sandbox::keys_of;
 
 use self::tracker::Tracker;
-use crate::pubsub::hub::Listener;
-use crate::execute::keyed::sets_expiry;
-use crate::queue::acts_at_once;
-use crate::window::Window;
-use crate::session::{Context, Mode};
-use crate::queue::Pending;
 use crate::clients::ClientState;
 use crate::clients::budget::{Budget, Kept};
 use crate::clients::tracking_options::{Kind, TrackingOptions, TrackingRequest};
+use crate::execute::keyed::sets_expiry;
+use crate::pubsub::hub::Listener;
+use crate::queue::Pending;
+use crate::queue::acts_at_once;
+use crate::session::{Context, Mode};
 use crate::weight;
+use crate::window::Window;
 
 /// A client's entry in the tracker. Dropping it removes the client.
 pub(crate) struct CacheTracking {

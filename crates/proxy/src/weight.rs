@@ -8,12 +8,12 @@
 
 use weft_redis::command::{self, Handling, Keys};
 use weft_redis::resp::Request;
-use weft_shards::route::Place;
 use weft_redis::slot::SLOT_COUNT;
+use weft_shards::route::Place;
 use weft_shards::topology;
 
-use crate::session::Context;
 use crate::queue::Pending;
+use crate::session::Context;
 
 /// The weight of one request, or of all commands in a queue.
 #[derive(Clone, Copy, Debug, Default)]

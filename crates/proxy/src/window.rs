@@ -31,12 +31,12 @@ use std::task::{Context, Waker};
 use bytes::Bytes;
 use tokio::net::tcp::OwnedWriteHalf;
 use weft_redis::command;
-use weft_shards::metrics::{ONE_IN, WorkerMetrics, is_sampled};
 use weft_redis::resp::Request;
+use weft_shards::metrics::{ONE_IN, WorkerMetrics, is_sampled};
 use weft_shards::route::Place;
 use weft_shards::tls::TlsSession;
-use weft_txn::path::{InFlight, Path, Reader};
 use weft_shards::upstream::{LARGE_FRAME_BYTES, Upstreams};
+use weft_txn::path::{InFlight, Path, Reader};
 
 use self::early::{EarlyReplies, EarlyReply};
 pub(crate) use self::fan_out::{BODY_BYTES_MIN, Bodies, Message};
@@ -48,10 +48,10 @@ use self::output::Output;
 use self::timing::Timing;
 pub(crate) use self::traffic::RequestClass;
 use self::traffic::Traffic;
-use crate::queue::Queue;
-use crate::errors;
 use crate::clients::budget::{Claim, Running};
 use crate::clients::pause;
+use crate::errors;
+use crate::queue::Queue;
 
 /// What is in flight for one session, and what can be written to its client. The session and the connections share it.
 #[repr(C)]

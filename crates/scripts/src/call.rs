@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use weft_redis::command::{self, Flags, Keys, Part, Touch, Writes};
 use weft_redis::resp::{Proto, Request, Value, elements};
-use weft_txn::outcome::ExecError;
 use weft_shards::upstream::give_way;
+use weft_txn::ExecError;
 
 use crate::copy::image::{Name, Words, texts};
 use crate::excerpt::Run;

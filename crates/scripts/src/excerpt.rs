@@ -32,8 +32,8 @@ use bytes::Bytes;
 use weft_redis::command::ValueType;
 use weft_redis::dump::Format;
 use weft_redis::resp::Proto;
-use weft_txn::outcome::ExecError;
 use weft_shards::upstream::give_way;
+use weft_txn::ExecError;
 
 pub(super) use self::hint::{Hint, Hints};
 use self::trace::{NAME_BYTES_MAX, Trace};

@@ -50,18 +50,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
-use weft_shards::metrics::Counter;
 use weft_redis::resp::{Proto, Request, Value, error_reply};
+use weft_shards::metrics::Counter;
 use weft_shards::route::{Place, Reach, Routed};
-use weft_txn::hold::Hold;
-use weft_txn::outcome::{ExecError, Executed};
-use weft_txn::protocol::denial::is_denial;
-use weft_txn::shards::Shards;
-use weft_txn::snapshot::Snapshots;
-use weft_txn::wait::Waits;
-use weft_txn::watch::Watch;
-use weft_txn::watch::exec_start::ExecStart;
 use weft_shards::upstream::{give_way_after, reply_room};
+use weft_txn::ExecStart;
+use weft_txn::hold::Hold;
+use weft_txn::protocol::denial::is_denial;
+use weft_txn::watch::Watch;
+use weft_txn::{Engine, Shards};
+use weft_txn::{ExecError, Executed};
 
 use self::copy::image::{Image, Item};
 use self::copy::written::{self, Staged};
@@ -204,14 +202,14 @@ impl From<ExecError> for Setback {
 /// A worker's computations over several participants.
 pub struct Computations {
     shards: Rc<Shards>,
-    waits: Rc<Waits>,
-    snapshots: Rc<Snapshots>,
+    engine: Rc<Engine>,
     sent: SentScripts,
 }
 
 impl Computations {
-    pub(crate) fn new(waits: Rc<Waits>, snapshots: Rc<Snapshots>) -> Self {
-        Self { shards: Rc::clone(&waits.shards), waits, snapshots, sent: SentScripts::default() }
+    /// Creates the computations of the worker that owns `engine`.
+    pub fn new(engine: Rc<Engine>) -> Self {
+        Self { shards: Rc::clone(&engine.shards), engine, sent: SentScripts::default() }
     }
 
     /// Carries out `commands` in order as one transaction, if no key of `watch` has changed. Also returns the messages that their scripts
@@ -283,7 +281,7 @@ impl Computations {
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
         let keys = keys(job.commands).map(|(place, key, write, _)| (place, key, write));
         let checked = steps.search.conditions.iter().map(|condition| (condition.place, condition.key.clone(), false));
-        let mut hold = Hold::of_more_keys(&self.waits, steps.search.hold.take(), keys.chain(watched).chain(checked)).await?;
+        let mut hold = self.engine.hold_more_keys(steps.search.hold.take(), keys.chain(watched).chain(checked)).await?;
         hold.conditions.clone_from(&steps.search.conditions);
         let (staged, replies) = match self.compute_under(&hold, steps, job, &mut items).await {
             Ok(computed) => computed,

@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 use weft_redis::resp::error_reply;
-use weft_txn::outcome::ExecError;
 use weft_shards::upstream::reply_room;
+use weft_txn::ExecError;
 
 /// Waits until the running request has room for `bytes`, and for all that it has asked for in vain.
 ///

@@ -47,12 +47,12 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use memchr::memmem;
-use weft_shards::affinity::Affinity;
 use weft_redis::command::script::{Analysis, split};
 use weft_redis::command::{self, Flags, Touch, Writes};
 use weft_redis::resp::{Request, error_reply};
+use weft_shards::affinity::Affinity;
 use weft_shards::topology::{Mode, ShardId};
-use weft_txn::outcome::ExecError;
+use weft_txn::ExecError;
 use weft_txn::protocol::lua_text::{ARGUMENTS, code, digest, replace};
 use weft_txn::protocol::{Participant, internal_keys};
 

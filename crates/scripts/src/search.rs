@@ -11,8 +11,8 @@
 use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
+use weft_txn::ExecError;
 use weft_txn::hold::Hold;
-use weft_txn::outcome::ExecError;
 use weft_txn::protocol::Condition;
 
 use crate::CrossShardCommand;

@@ -16,16 +16,14 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::command::{self, Arranged, CommandSpec, Keys, Known, Lookup, Sort};
-use weft_shards::metrics::Counter;
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value, error_reply};
-use weft_shards::route::{self, Place, Reach, Route, RouteError, Routed};
 use weft_redis::slot::Slot;
+use weft_shards::metrics::Counter;
+use weft_shards::route::{self, Place, Reach, Route, RouteError, Routed};
 use weft_shards::topology::Mode;
-use weft_txn::hold::Hold;
-use weft_txn::outcome::{ExecError, Executed};
-use weft_txn::shards::target::Attempt;
-use weft_txn::{one_phase, single};
 use weft_shards::upstream::{give_way_after, reply_room};
+use weft_txn::hold::Hold;
+use weft_txn::{ExecError, Executed};
 
 use crate::{Computations, Round, Setback, integer, room};
 
@@ -50,7 +48,7 @@ impl Computations {
         let sort = Sort::parse(spec, request).map_err(|text| ExecError::Rejected(text.to_owned()))?;
         match self.route_sort(&sort, spec, request, db)? {
             Some(command) => {
-                if let Some(reply) = self.sort_at_one(&sort, command, proto).await? {
+                if let Some(reply) = self.engine.single_if_unlocked(command, proto).await? {
                     return Ok(reply);
                 }
             }
@@ -84,19 +82,6 @@ impl Computations {
         Err(ExecError::LockWait)
     }
 
-    /// Lets the one static shard sort that is known to have all keys; `None` if there is no such shard, or its gate is closed.
-    async fn sort_at_one(&self, sort: &Sort, command: Routed, proto: Proto) -> Result<Option<Bytes>, ExecError> {
-        let batch = self.shards.batch_of(command.place, std::iter::once(&command), &[], proto)?;
-        self.waits
-            .persist(&batch, async |target| match one_phase::batched(&target, proto, &batch).await {
-                None => Attempt::Done(None),
-                // A read can be repeated.
-                Some(Attempt::Failed(ExecError::OutcomeUnknown)) if sort.destination().is_none() => Attempt::Done(None),
-                Some(attempt) => attempt.map(|mut replies| replies.pop()),
-            })
-            .await
-    }
-
     /// `request`, which is `sort`, as a command for the static shard that is known to have all of its keys. `None` if there is none.
     ///
     /// # Errors
@@ -126,8 +111,8 @@ impl Computations {
     async fn sort_reading(&self, sort: &Sort, mut reads: Reads, wanted: &mut Lookups, proto: Proto) -> Round<Bytes> {
         let together = reads.commands.windows(2).all(|pair| pair[0].place == pair[1].place);
         let replies = match together {
-            true => single::batch(&self.waits, &reads.commands, Proto::Resp2).await?,
-            false => self.snapshots.read(std::mem::take(&mut reads.commands), Proto::Resp2).await?,
+            true => self.engine.batch(&reads.commands, Proto::Resp2).await?,
+            false => self.engine.snapshots.read(std::mem::take(&mut reads.commands), Proto::Resp2).await?,
         };
         give_way_after(replies.len()).await;
         let values = self.arranged(sort, &reads, &replies, wanted)?;
@@ -140,7 +125,7 @@ impl Computations {
         let read = commands.iter().flat_map(|command| command.keys.iter().map(move |key| (command, key)));
         let read = read.map(|(command, key)| (command.place, command.request.arg_bytes(key.index as usize), false));
         let place = Place::of(&self.shards.upstreams.map(), db, destination).ok_or_else(unowned)?;
-        let hold = Hold::of_keys(&self.waits, read.chain([(place, destination.clone(), true)])).await?;
+        let hold = self.engine.hold_keys(read.chain([(place, destination.clone(), true)])).await?;
         let arranged = async { self.arranged(sort, &reads, &hold.read(commands).await?.ok_or(Setback::Again)?, wanted) }.await;
         let values = match arranged {
             Ok(values) => values,

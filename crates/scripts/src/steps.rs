@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use weft_redis::command::{self, KeyError, Keys, Lookup, Sort};
 use weft_redis::resp::Proto;
-use weft_txn::outcome::ExecError;
+use weft_txn::ExecError;
 
 use crate::copy::home::Worked;
 use crate::sort::{Reads, array};

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use weft_shards::metrics::Counter;
 use weft_redis::resp::{EXEC, MULTI, Proto};
+use weft_shards::metrics::Counter;
 use weft_shards::route::{Place, Routed};
 use weft_shards::topology::{OutputLimit, Tenure};
 use weft_shards::upstream::{call, call_dedicated, call_written, needs_own_conn, overflow};

@@ -18,8 +18,8 @@ use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Instrument as _;
-use weft_shards::metrics::Counter;
 use weft_redis::resp::Proto;
+use weft_shards::metrics::Counter;
 
 use self::anchor::Anchors;
 use crate::one_phase;
@@ -482,8 +482,8 @@ pub(super) const COMMANDS_AT_ONCE: usize = 512;
 mod tests {
     use weft_redis::command::{Keys, lookup};
     use weft_redis::resp::Request;
-    use weft_shards::route::{Place, Routed};
     use weft_redis::slot::Slot;
+    use weft_shards::route::{Place, Routed};
     use weft_shards::topology::ShardId;
 
     use super::*;

@@ -1,4 +1,4 @@
-//! The engine of one worker. It owns the parts of [`txn`](super), and sends each transaction to the part that carries it out.
+//! The engine of one worker. It owns the parts of this crate, and sends each transaction to the part that carries it out.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -8,12 +8,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use tokio::task::yield_now;
+use weft_redis::resp::{Limits, Proto};
 use weft_shards::config::{Config, TransactionConfig};
 use weft_shards::metrics::WorkerMetrics;
-use weft_redis::resp::{Limits, Proto};
 use weft_shards::route::{Place, Routed};
 use weft_shards::topology::Topology;
-use weft_scripts::Computations;
 use weft_shards::upstream::{Upstreams, call_written};
 
 use crate::chain::{self, ChainTerms, Link, LinkResult};
@@ -43,8 +42,6 @@ pub struct Engine {
     pub watches: Rc<Watches>,
     /// Reads over several participants.
     pub snapshots: Rc<Snapshots>,
-    /// Commands and scripts that need the values of several participants.
-    pub computations: Computations,
     /// Commands about all keys.
     pub keyspace: Keyspace,
     /// What clients may send.
@@ -73,7 +70,6 @@ impl Engine {
             shards,
             recovery,
             watches: Rc::new(Watches::new(Rc::clone(&waits))),
-            computations: Computations::new(Rc::clone(&waits), Rc::clone(&snapshots)),
             snapshots,
             keyspace: Keyspace::new(Rc::clone(&waits)),
             limits: Limits {
@@ -110,6 +106,11 @@ impl Engine {
         single::command(&self.waits, command, proto, strict)
     }
 
+    /// Runs one command if its static shard has no lock at all. Returns `None` if the caller has to run it in another way.
+    pub fn single_if_unlocked(&self, command: Routed, proto: Proto) -> impl Future<Output = Result<Option<Bytes>, ExecError>> {
+        single::if_unlocked(&self.waits, command, proto)
+    }
+
     /// Carries out `commands`, all at one participant, in one atomic step.
     pub fn batch(&self, commands: &[Routed], proto: Proto) -> impl Future<Output = Result<Vec<Bytes>, ExecError>> {
         single::batch(&self.waits, commands, proto)
@@ -128,6 +129,15 @@ impl Engine {
     /// Holds each key at its place, exclusively if its flag is true. After an error, nothing is held.
     pub fn hold_keys(&self, keys: impl IntoIterator<Item = (Place, Bytes, bool)>) -> impl Future<Output = Result<Hold, ExecError>> {
         Hold::of_keys(&self.waits, keys)
+    }
+
+    /// Like [`hold_keys`](Self::hold_keys), for a transaction that has held some of the keys `earlier`. The caller must read those again.
+    pub fn hold_more_keys(
+        &self,
+        earlier: Option<Hold>,
+        keys: impl IntoIterator<Item = (Place, Bytes, bool)>,
+    ) -> impl Future<Output = Result<Hold, ExecError>> {
+        Hold::of_more_keys(&self.waits, earlier, keys)
     }
 
     /// One hold for each of the `sets`, which have no key in common. `None` unless all can be had soon.

@@ -6,8 +6,8 @@ mod at_one;
 use std::rc::Rc;
 
 use tokio::time::Instant;
-use weft_shards::metrics::{Counter, Health};
 use weft_redis::resp::Proto;
+use weft_shards::metrics::{Counter, Health};
 use weft_shards::route::Routed;
 
 use crate::hold::Hold;

@@ -39,8 +39,8 @@ use futures::future::{join_all, try_join_all};
 use futures::stream;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
-use weft_shards::metrics::Counter;
 use weft_redis::resp::{Proto, Request, error_reply};
+use weft_shards::metrics::Counter;
 use weft_shards::route::{Place, Routed, Site};
 use weft_shards::topology::ShardId;
 use weft_shards::upstream::{UpstreamError, give_way, give_way_after, read_node};
@@ -76,7 +76,7 @@ pub struct Hold {
     /// Why a vote at one of its shards would not count, as found before it took its locks.
     refusal: Option<ExecError>,
     /// Each read fails unless these hold.
-    pub(super) conditions: Vec<Condition>,
+    pub conditions: Vec<Condition>,
     /// It has [probed](Self::probe) the conditions of its prepare.
     has_probed: bool,
 }
@@ -406,7 +406,7 @@ impl Hold {
     }
 
     /// Like [`read`](Self::read), with the replies in `proto`.
-    pub(super) async fn read_as(&self, commands: &[Routed], proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
+    pub async fn read_as(&self, commands: &[Routed], proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
         // A key may expire between two reads, so the conditions are checked before and after the commands.
         let (probes, begun) = (Vec::from_iter(condition::probes(&self.conditions)), Instant::now());
         let Some(mut replies) = self.ask(probes.iter().chain(commands).chain(&probes), proto).await? else { return Ok(None) };

@@ -71,7 +71,7 @@
 //! | module | job |
 //! |---|---|
 //! | `engine` | owns the parts, and sends each transaction to one of them |
-//! | `keyspace`, [`compute`] | commands about all keys; commands and scripts over shards |
+//! | `keyspace` | commands about all keys |
 //! | `exec` | EXEC after WATCH, or on a key that expires soon |
 //! | `snapshot`, [`hold`] | reads over participants; locks ahead of a transaction |
 //! | [`watch`] | WATCH, until EXEC |
@@ -127,8 +127,8 @@ pub use shards::Shards;
 pub use shards::durable::{TRACE, trace};
 pub use shards::ground::sizes;
 pub use shards::target::{Attempt, Redirect};
-pub use snapshot::KEYS_PER_CONNECTION;
-pub use snapshot::Snapshots;
+pub use snapshot::{KEYS_PER_CONNECTION, Snapshots, is_watchable};
 pub use wait::latch::Latches;
 pub use wait::lock_time::{lock_time, with_lock_time};
+pub use watch::exec_start::ExecStart;
 pub use watch::queue::ContentionHint;

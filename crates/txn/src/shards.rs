@@ -17,9 +17,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::task::{AbortHandle, JoinSet};
+use weft_redis::resp::{Proto, Request, Value, error_reply};
 use weft_shards::config::{Current, TransactionConfig};
 use weft_shards::metrics::{Counter, WorkerMetrics};
-use weft_redis::resp::{Proto, Request, Value, error_reply};
 use weft_shards::route::{Place, Routed};
 use weft_shards::threshold::Threshold;
 use weft_shards::topology::layout::Side;
@@ -34,10 +34,10 @@ use crate::protocol::{Batch, Participant, Script, Terms, TxnIds, denial, interna
 
 /// What all transactions of a worker need to send a request.
 pub struct Shards {
-    pub(super) upstreams: Rc<Upstreams>,
+    pub upstreams: Rc<Upstreams>,
     pub(super) topology: Topology,
-    pub(super) config: Current<TransactionConfig>,
-    pub(super) counts: Arc<WorkerMetrics>,
+    pub config: Current<TransactionConfig>,
+    pub counts: Arc<WorkerMetrics>,
     abilities: Cell<Abilities>,
     ids: RefCell<TxnIds>,
     /// INFO, by its section.

@@ -5,8 +5,8 @@ mod scatter;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use weft_shards::metrics::Counter;
 use weft_redis::resp::Proto;
+use weft_shards::metrics::Counter;
 use weft_shards::route::{Place, Routed};
 use weft_shards::upstream::{Confirmation, Node, needs_own_conn, overflow};
 
@@ -41,6 +41,20 @@ pub(super) async fn command(waits: &Waits, command: Routed, proto: Proto, strict
         }
     }
     waits.persist(&batch, async |target| one_phase::unguarded(&target, proto, &command.request, write).await).await
+}
+
+/// Runs `command` only if its static shard has no lock at all, so the command may read keys that it does not name. Returns `None` if the
+/// caller has to run it in another way.
+pub(super) async fn if_unlocked(waits: &Waits, command: Routed, proto: Proto) -> Result<Option<Bytes>, ExecError> {
+    let batch = waits.shards.batch_of(command.place, std::iter::once(&command), &[], proto)?;
+    waits
+        .persist(&batch, async |target| match one_phase::batched(&target, proto, &batch).await {
+            None => Attempt::Done(None),
+            // A read can be repeated.
+            Some(Attempt::Failed(ExecError::OutcomeUnknown)) if command.written().next().is_none() => Attempt::Done(None),
+            Some(attempt) => attempt.map(|mut replies| replies.pop()),
+        })
+        .await
 }
 
 /// Carries out `commands`, at least one and all at one participant, in one atomic step.

@@ -284,7 +284,7 @@ fn positions(commands: &[Routed], name: &str) -> Vec<usize> {
 
 /// Whether a watch notices every change of the value in the `payload` of a DUMP. Its first byte tells the type. Strings, lists,
 /// sets, sorted sets and hashes qualify, in each form that servers write. Streams, values of modules, and types of future servers do not.
-pub(super) fn is_watchable(payload: &[u8]) -> bool {
+pub fn is_watchable(payload: &[u8]) -> bool {
     payload.first().is_some_and(|kind| matches!(kind, 0..=5 | 9..=14 | 16..=18 | 20 | 22..=25))
 }
 

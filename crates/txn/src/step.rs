@@ -14,8 +14,8 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use weft_shards::metrics::{Counter, Joined, Timed, is_sampled};
 use weft_redis::resp::{Frame, Pieces, Proto};
+use weft_shards::metrics::{Counter, Joined, Timed, is_sampled};
 use weft_shards::topology::{Abilities, SlotMap};
 use weft_shards::upstream::{Confirmation, Node, ServerRun, UpstreamError, needs_own_conn, overflow};
 
@@ -23,7 +23,10 @@ use crate::failpoint::{self, Deed, Moment};
 use crate::policy::Policy;
 use crate::protocol::commit::Left;
 use crate::protocol::watch::Conditional;
-use crate::protocol::{Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, memory, prepare, reapply, record, unlock};
+use crate::protocol::{
+    Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, memory, prepare,
+    reapply, record, unlock,
+};
 use crate::shards::Shards;
 use crate::shards::target::Redirect;
 use crate::state::Event;

@@ -100,7 +100,7 @@ impl Watch {
     }
 
     /// The watched keys.
-    pub(super) fn keys(&self) -> impl Iterator<Item = (&Place, &[u8])> {
+    pub fn keys(&self) -> impl Iterator<Item = (&Place, &[u8])> {
         self.places().flat_map(|(place, keys)| keys.iter().map(move |key| (place, &key[..])))
     }
 

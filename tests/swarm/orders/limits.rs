@@ -180,7 +180,9 @@ impl Circumstances<'_> {
     pub(super) fn shard_of(&self, key: &[u8]) -> usize {
         if self.world.has(With(Regroup)) {
             // A rule parts keys that share a slot only by chance.
-            return weft_redis::slot::hash_tag(key).iter().fold(0, |hash: usize, byte| hash.wrapping_mul(257).wrapping_add(usize::from(*byte)));
+            return weft_redis::slot::hash_tag(key)
+                .iter()
+                .fold(0, |hash: usize, byte| hash.wrapping_mul(257).wrapping_add(usize::from(*byte)));
         }
         if self.world.moves_keys() { Slot::of(key).index() } else { super::program::shard_of(key, self.world) }
     }

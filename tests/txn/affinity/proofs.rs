@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use fastrand::Rng;
-use weft_shards::affinity::Affinity;
 use weft_redis::command::script::Analysis;
 use weft_redis::resp::Request;
+use weft_scripts::sandbox::source::Source;
+use weft_scripts::sandbox::{Sandbox, Setting, Token, proven_reach};
+use weft_shards::affinity::Affinity;
 use weft_shards::route::Reach;
 use weft_shards::topology;
 use weft_txn::Participant;
-use weft_scripts::sandbox::source::Source;
-use weft_scripts::sandbox::{Sandbox, Setting, Token, proven_reach};
 
 use super::{RULES, eval};
 use crate::support::{Flavor, Reply, Server, Shards, Weft};

@@ -6,7 +6,10 @@ use std::net::TcpStream;
 use bytes::Bytes;
 use weft_redis::resp::{Frame, Proto, ReplyScanner, Request};
 use weft_txn::protocol::hold;
-use weft_txn::{Batch, Command, KeyLock, Kind, LockMode, Locked, Participant, ReRead, Refusal, Refused, Script, State, Terms, TxnId, TxnIds, abort, commit, fence, forget, guarded, prepare, reapply};
+use weft_txn::{
+    Batch, Command, KeyLock, Kind, LockMode, Locked, Participant, ReRead, Refusal, Refused, Script, State, Terms, TxnId, TxnIds, abort,
+    commit, fence, forget, guarded, prepare, reapply,
+};
 
 use crate::support::{Flavor, PATIENCE, Server, read_some};
 

@@ -16,8 +16,8 @@ use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use weft_shards::route::is_internal;
 use weft_redis::slot::Slot;
+use weft_shards::route::is_internal;
 use weft_shards::topology::layout::{KEY, Layout, key_in};
 use weft_shards::topology::{Mode, Topology};
 

@@ -43,8 +43,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Error, Result, bail, ensure};
 use bytes::{Buf as _, Bytes};
 use crc::{CRC_64_XZ, Crc, Table};
-use zstd::bulk::{Compressor, Decompressor};
 use weft_redis::dump;
+use zstd::bulk::{Compressor, Decompressor};
 
 use crate::copier::Entry;
 use crate::job::{Lasting, leave_stdout, unix_ms};

@@ -29,12 +29,12 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use redis::aio::MultiplexedConnection;
 use weft_redis::command;
-use weft_shards::config::{ClusterConfig, Config, TopologyConfig, UpstreamConfig};
-use weft_shards::doctor::find_shards;
 use weft_redis::glob;
 use weft_redis::resp::Value;
-use weft_shards::route::is_internal;
 use weft_redis::slot::Slot;
+use weft_shards::config::{ClusterConfig, Config, TopologyConfig, UpstreamConfig};
+use weft_shards::doctor::find_shards;
+use weft_shards::route::is_internal;
 use weft_shards::topology::layout::{KEY, Layout, key_in};
 use weft_txn::internal_keys;
 
@@ -65,6 +65,8 @@ pub struct Order {
     pub is_dry_run: bool,
     /// The most keys to write in a second.
     pub rate: Option<u64>,
+    /// Starts the proxy through which a restore replaces live keys and repeats transactions.
+    pub serve: proxy::Serve,
 }
 
 /// The keys that match one of the patterns in one of the databases. An empty list stands for all.
@@ -220,7 +222,7 @@ impl Restore<'_> {
     async fn replace(&self, target: &mut Target) -> Result<Counts> {
         let is_draft = |key: &Bytes| internal_keys::is_draft(key);
         target.clear(is_draft).await.context("nothing is restored")?;
-        let written = proxy::through(self.config, async |proxy| self.write(target, Some(proxy)).await).await;
+        let written = proxy::through(self.order.serve, self.config, async |proxy| self.write(target, Some(proxy)).await).await;
         if written.is_err() {
             let _ = target.clear(is_draft).await;
         }
@@ -243,7 +245,7 @@ impl Restore<'_> {
         output.flush(target).await?;
         let finished = match output.proxy {
             Some(_) => plan.replay.run_on_drafts(locked, plan.time, target).await?,
-            None => plan.replay.run_in_place(locked, plan.time, self.config, target).await?,
+            None => plan.replay.run_in_place(locked, plan.time, self.order.serve, self.config, target).await?,
         };
         for (db, entry) in finished {
             output.put(db, entry, target).await?;

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::sleep;
+use weft_redis::resp::{Proto, Request, Value};
 use weft_shards::config::UpstreamConfig;
 use weft_shards::node_addr::NodeAddr;
-use weft_redis::resp::{Proto, Request, Value};
 use weft_shards::topology::{OutputLimit, Replication, Report, ShardId};
 use weft_shards::upstream::{Leased, Node};
 

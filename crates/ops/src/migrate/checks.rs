@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use weft_redis::slot::Slot;
 use weft_shards::config::{ClusterConfig, Config, StaticConfig, StaticShard, TopologyConfig};
 use weft_shards::doctor::Severity::{Fatal, Warning};
 use weft_shards::doctor::{self, Finding, find_shards};
 use weft_shards::route::is_internal;
-use weft_redis::slot::Slot;
 use weft_shards::topology::layout::{Cluster, KEY, Layout, Member, SEAL, Side, key_in};
 use weft_shards::topology::{Mode, ServerFacts, Topology, cluster_map, introduce};
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use weft_shards::route::Place;
 use weft_shards::topology::ShardId;
-use weft_txn::ExecError;
 use weft_shards::upstream::Node;
+use weft_txn::ExecError;
 
 use super::Blocked;
 use crate::session::Context;

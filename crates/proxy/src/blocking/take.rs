@@ -24,8 +24,8 @@ use weft_txn::ExecError;
 use super::form::{Operation, Pop, is_nothing};
 use super::{Blocked, SERVING_MAX, look_at_each};
 use crate::blocking::waiters::{Family, Tokens};
-use crate::session::Context;
 use crate::execute::Executor;
+use crate::session::Context;
 
 /// The result of a try.
 enum Taken {

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use weft_redis::command::{Access, Categories, CommandSpec, KeyRef};
 use weft_redis::resp::Request;
-use weft_shards::route::{Place, Routed};
 use weft_scripts::CrossShardCommand;
+use weft_shards::route::{Place, Routed};
 
 use crate::blocking::waiters::{Underway, WakeToken};
 use crate::session::Context;

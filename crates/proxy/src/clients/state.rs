@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::task::AtomicWaker;
 use weft_redis::acl;
-use weft_shards::config::Endpoint;
 use weft_redis::resp::Proto;
+use weft_shards::config::Endpoint;
 use weft_shards::upstream::TopicKind;
 
 use crate::clients::invalidation_queue::InvalidationQueue;

@@ -15,8 +15,8 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use weft_redis::acl::{self, DEFAULT, Log, User};
-use weft_shards::config::{Config, Credentials};
 use weft_redis::resp::error_reply::acl as texts;
+use weft_shards::config::{Config, Credentials};
 
 use crate::clients::filter::Criterion;
 use crate::clients::registry::ClientRegistry;

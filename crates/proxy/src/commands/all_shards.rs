@@ -32,16 +32,16 @@ use std::rc::Rc;
 use bytes::Bytes;
 use weft_redis::command::{Flags, Handling, Survey};
 use weft_redis::resp::{Proto, ReplyWriter, Request, elements, error_reply};
-use weft_shards::route;
-use weft_txn::ExecError;
 use weft_scripts::room;
+use weft_shards::route;
 use weft_shards::upstream::needs_own_conn;
+use weft_txn::ExecError;
 
 pub(crate) use acknowledge::Writes;
 
-use crate::session::{Databases, Session};
-use crate::queue::Pending;
 use super::local;
+use crate::queue::Pending;
+use crate::session::{Databases, Session};
 
 impl Session {
     /// Runs a command for all shards.

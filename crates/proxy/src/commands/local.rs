@@ -25,8 +25,8 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use weft_redis::command::{CommandSpec, Flags};
-use weft_shards::node_addr::NodeAddr;
 use weft_redis::resp::{Proto, ReplyWriter, Request};
+use weft_shards::node_addr::NodeAddr;
 
 use self::info::Sections;
 use crate::blocking::waiters::WaitingRoom;
@@ -219,8 +219,9 @@ pub fn needs_auth(client: &ClientState, spec: &CommandSpec) -> bool {
 
 /// The database that `arg` names, or the error to answer with. A cluster has one database.
 pub fn database(arg: &[u8], databases: Databases) -> Result<u32, &'static str> {
-    connection::database(arg, databases)
-        .map_err(|error| if error == weft_redis::resp::error_reply::SELECT_IN_CLUSTER { weft_redis::resp::error_reply::DB_INDEX } else { error })
+    connection::database(arg, databases).map_err(|error| {
+        if error == weft_redis::resp::error_reply::SELECT_IN_CLUSTER { weft_redis::resp::error_reply::DB_INDEX } else { error }
+    })
 }
 
 /// The database that `request`, a SELECT, asks for. `None` if it does not exist.

@@ -11,14 +11,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use weft_shards::config::Reloaded;
 use weft_redis::resp::{ReplyWriter, Request, error_reply};
+use weft_shards::config::Reloaded;
 use weft_shards::route::{self, Place};
 use weft_txn::{Decision, Engine, ExecError, KeyLock, LockMode, LockOwner, Overview, ParticipantView, Resolution, State, TxnView};
 
 use self::sight::Sight;
-use crate::session::Session;
 use super::local::weft::Inquiry;
+use crate::session::Session;
 
 impl Session {
     /// Answers an operator's command.

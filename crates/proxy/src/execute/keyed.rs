@@ -4,21 +4,21 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use weft_redis::command::{self, Handling, KeyError, Sort, SplitKind};
+use weft_redis::resp::error_reply;
+use weft_scripts::Search;
 use weft_shards::config::MultiKey;
 use weft_shards::metrics::WorkerMetrics;
-use weft_redis::resp::error_reply;
 use weft_shards::route::{self, Located, Place, Route, RouteError, Routed};
-use weft_scripts::Search;
+use weft_shards::upstream::give_way_after;
 use weft_txn::watch::Watch;
 use weft_txn::{Condition, ExecError, Executed, internal_keys};
-use weft_shards::upstream::give_way_after;
 
 use super::Executor;
 use super::paused::{self, or_detour};
-use crate::queue::{Element, Queue};
 use crate::blocking::wake::PlacedRequest;
-use crate::session::Context;
 use crate::queue::Pending;
+use crate::queue::{Element, Queue};
+use crate::session::Context;
 use crate::{errors, split};
 
 /// The reply to a command.

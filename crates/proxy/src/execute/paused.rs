@@ -23,14 +23,14 @@ use weft_redis::command::{self, CommandSpec, Flags, Handling};
 use weft_redis::resp::{Proto, Request};
 use weft_shards::route::{Place, Routed, Site};
 use weft_shards::threshold::Threshold;
+use weft_shards::upstream::Leased;
 use weft_txn::path::is_redirect;
 use weft_txn::protocol::snapshot::{Found, Snapshot};
 use weft_txn::{ExecError, Executed, part};
-use weft_shards::upstream::Leased;
 
-use crate::session::{Context, Mode};
-use crate::queue::Pending;
 use crate::clients::pause;
+use crate::queue::Pending;
+use crate::session::{Context, Mode};
 
 /// Limits the detours of a worker, and so their connections. Paused writes may have used up all other leases.
 pub struct Detours(Semaphore);

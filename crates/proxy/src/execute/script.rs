@@ -25,19 +25,19 @@ use std::time::Instant;
 use bytes::Bytes;
 use weft_redis::command::{self, CommandSpec};
 use weft_redis::resp::{Proto, Request, Value, error_reply};
+use weft_scripts::sandbox::source::{self, Source};
+use weft_scripts::sandbox::{self, Remedy};
 use weft_shards::route::{self, Place, Reach, Route, Routed};
 use weft_shards::topology::ShardId;
 use weft_txn::ExecError;
 use weft_txn::chain::{ChainKind, Form};
-use weft_scripts::sandbox::source::{self, Source};
-use weft_scripts::sandbox::{self, Remedy};
 
 use self::call::{Outcome, Run, Script, ScriptCall, Strayed};
 use self::chain::Chained;
 use super::Executor;
 use super::paused::{as_read_only, or_detour};
-use crate::session::Context;
 use crate::errors;
+use crate::session::Context;
 
 impl Executor {
     /// Runs a script or function whose keys are at one participant.

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_shards::route::INTERNAL_PREFIX;
-use weft_txn::chain::CLIENT_MARK;
 use weft_shards::upstream::{MonitorConn, MonitorSink, Upstreams};
+use weft_txn::chain::CLIENT_MARK;
 
 use super::{MonitorQueue, put_all};
 use crate::session::Context;

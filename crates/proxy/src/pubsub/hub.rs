@@ -26,10 +26,10 @@ use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use weft_shards::config::{Config, SubscriberGap};
 use weft_redis::resp::{Proto, elements};
-use weft_shards::route::is_hidden;
 use weft_redis::slot::Slot;
+use weft_shards::config::{Config, SubscriberGap};
+use weft_shards::route::is_hidden;
 use weft_shards::topology::{Mode, Topology};
 use weft_shards::upstream::{MessageSink, Subscriber, Topic, TopicKind, Upstreams, bulk_text};
 

@@ -13,17 +13,17 @@ use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::command::{self, Keys};
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::route::{Place, Routed};
-use weft_shards::topology::{Mode, ShardId};
-use weft_txn::ExecError;
 use weft_scripts::sandbox::Caller;
 use weft_scripts::sandbox::notes::{CALL, DENIED};
-use weft_txn::path::is_redirect;
+use weft_shards::route::{Place, Routed};
+use weft_shards::topology::{Mode, ShardId};
 use weft_shards::upstream::{SHARING_LEASE, Topic, TopicKind, UpstreamError, call_node};
+use weft_txn::ExecError;
+use weft_txn::path::is_redirect;
 
-use crate::session::Context;
 use crate::pubsub::hub::subscriber_counts::Excess;
 use crate::pubsub::hub::{echoes, home_slot};
+use crate::session::Context;
 use crate::window::add_receivers;
 
 /// Until when no other process shares a subscription at each shard.

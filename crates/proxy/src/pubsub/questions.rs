@@ -11,12 +11,12 @@ use futures::future::try_join_all;
 use tokio::time::Instant;
 use weft_redis::resp::{Proto, Request, Value};
 use weft_shards::topology::ShardId;
-use weft_txn::ExecError;
 use weft_shards::upstream::{Topic, TopicKind};
+use weft_txn::ExecError;
 
 use super::written;
-use crate::session::Context;
 use crate::pubsub::hub::home_slot;
+use crate::session::Context;
 
 impl Context {
     /// The channel names that all shards know together.

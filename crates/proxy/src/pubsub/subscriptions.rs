@@ -9,12 +9,12 @@ use bytes::Bytes;
 use weft_redis::resp::{Proto, ReplyWriter, Request, error_reply};
 use weft_shards::upstream::{Topic, TopicKind, give_way};
 
-use crate::session::Context;
 use super::hub::{Hub, Listener};
-use crate::weight::LISTENER_BYTES;
-use crate::window::Window;
 use crate::clients::budget::{Budget, Claim, Kept};
 use crate::clients::{ClientState, state};
+use crate::session::Context;
+use crate::weight::LISTENER_BYTES;
+use crate::window::Window;
 
 /// One client's subscriptions. Dropping this ends them.
 pub(crate) struct Subscriptions {

@@ -22,8 +22,8 @@ use weft_shards::topology::ShardId;
 use weft_txn::ExecError;
 
 use crate::execute::paused::or_detour;
-use crate::session::Context;
 use crate::queue::Pending;
+use crate::session::Context;
 
 impl Context {
     /// The replies of all shards to SCRIPT KILL or FUNCTION KILL. What a shard takes for a script may be a function to the client.

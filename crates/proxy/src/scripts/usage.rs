@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use weft_advise::ScriptCalls;
 use weft_redis::resp::{ReplyWriter, Request};
-use weft_shards::topology::Mode;
 use weft_scripts::{CrossShardCommand, Search};
+use weft_shards::topology::Mode;
 
 /// The usage of scripts by their digest, and of functions by their name.
 #[derive(Debug, Default)]

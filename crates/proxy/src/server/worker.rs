@@ -19,13 +19,16 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::coop::unconstrained;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
+use weft_scripts::Computations;
 use weft_shards::config::{Current, Endpoint, Isolation, TopologyConfig};
 use weft_shards::metrics::{Counter, Health, Seldom};
 use weft_shards::threshold::Threshold;
 use weft_shards::topology::{Mode, SlotMap};
 use weft_shards::transport::keep_alive;
+use weft_shards::upstream::{
+    Handshake, Replicas, ScriptSet, Upstreams, contained_task, delimit_by_echo, overflow, reply_room, trust_scripts,
+};
 use weft_txn::{Engine, Script, TRACE, TxnIds, gate};
-use weft_shards::upstream::{Handshake, Replicas, ScriptSet, Upstreams, contained_task, delimit_by_echo, overflow, reply_room, trust_scripts};
 
 use super::handshake::Handshakes;
 use super::listener::{Accepted, Listeners, Sockets};
@@ -136,6 +139,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         config: Current::new(shared.config),
         running: Arc::clone(&shared.running),
         upstreams,
+        computations: Computations::new(Rc::clone(&engine)),
         engine,
         barrier: Barrier::default(),
         registry: Arc::clone(&shared.registry),

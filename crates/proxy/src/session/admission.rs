@@ -1,24 +1,24 @@
 //! Hot path: decides whether a request runs, and answers those that do not: unknown commands, wrong arguments, lacking rights.
 
-pub(super) mod learnt;
+pub(crate) mod learnt;
 
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use tracing::level_filters::LevelFilter;
 use weft_redis::command::{self, CommandSpec, Handling, LookupError};
-use weft_shards::metrics::Counter;
 use weft_redis::resp::{Proto, ProtocolError, ReplyWriter, Request, error_reply};
+use weft_shards::metrics::Counter;
 
-use crate::queue::acts_at_once;
 use super::{Mode, Session, connection};
 use crate::queue::Pending;
-use crate::{pubsub, errors};
+use crate::queue::acts_at_once;
+use crate::{errors, pubsub};
 
 impl Session {
     /// Looks up the command of `request`. A request that cannot run is answered here. If the table lacks the command, the session first
     /// asks the shards about it, with nothing else in flight. The same holds for commands that an ACL command is about.
-    pub(super) fn admit(&mut self, request: &Request) -> Option<&'static CommandSpec> {
+    pub(crate) fn admit(&mut self, request: &Request) -> Option<&'static CommandSpec> {
         match command::lookup(request) {
             Err(error) if self.client.authenticated && command::question(request, error).is_some() => Some(&command::UNKNOWN),
             Ok(spec) if matches!(spec.handling, Handling::Local) && self.needs_catalogue(spec, request) => Some(&command::UNKNOWN),
@@ -28,7 +28,7 @@ impl Session {
 
     /// Does the same with the result `found` of a lookup.
     #[inline(always)]
-    pub(super) fn admit_as(&mut self, found: Result<&'static CommandSpec, LookupError>, request: &Request) -> Option<&'static CommandSpec> {
+    pub(crate) fn admit_as(&mut self, found: Result<&'static CommandSpec, LookupError>, request: &Request) -> Option<&'static CommandSpec> {
         match found {
             Ok(spec) if self.client.is_free || !self.is_refused(spec, request) => {
                 if self.is_listening() && !pubsub::is_for_listeners(spec) {
@@ -61,14 +61,14 @@ impl Session {
 
     /// Whether `pending` has to claim its weight. All other requests fit into what a client may hold without being counted.
     #[inline(always)]
-    pub(super) fn is_heavy(&self, pending: &Pending) -> bool {
+    pub(crate) fn is_heavy(&self, pending: &Pending) -> bool {
         pending.request.argc() > LIGHT_ARGS || matches!(&self.mode, Mode::Multi(queue) if queue.is_heavy())
     }
 
     /// Ready with true when the client has room for `pending`, which was weighed last, and for `input` bytes behind it. False means that
     /// the client has got an error instead.
     #[cold]
-    pub(super) fn poll_afford(&mut self, pending: &Pending, input: usize, cx: &Context<'_>) -> Poll<bool> {
+    pub(crate) fn poll_afford(&mut self, pending: &Pending, input: usize, cx: &Context<'_>) -> Poll<bool> {
         let more = match &self.mode {
             Mode::Plain => self.weight.total(),
             // The queue has claimed what EXEC needs, except for conditions.
@@ -105,7 +105,7 @@ impl Session {
     }
 
     /// Refuses a command with `text`, so that it is not queued. As in Redis, an EXEC that fails for any reason ends the transaction.
-    pub(super) fn refuse_in_transaction(&mut self, spec: &CommandSpec, text: &str) {
+    pub(crate) fn refuse_in_transaction(&mut self, spec: &CommandSpec, text: &str) {
         if spec.name == "exec" {
             self.leave_multi();
             self.unwatch();
@@ -116,19 +116,19 @@ impl Session {
     }
 
     /// Refuses a request before it runs or is queued.
-    pub(super) fn refuse_outright(&mut self, write: impl FnOnce(&mut ReplyWriter<'_>)) {
+    pub(crate) fn refuse_outright(&mut self, write: impl FnOnce(&mut ReplyWriter<'_>)) {
         self.reply(write);
         self.advance_reply_mode();
     }
 
     /// Notes that a command was not queued, so that EXEC fails.
-    pub(super) fn flag_aborted(&mut self) {
+    pub(crate) fn flag_aborted(&mut self) {
         if let Mode::Multi(queue) = &mut self.mode {
             queue.flag_aborted();
         }
     }
 
-    pub(super) fn protocol_error(&mut self, error: &ProtocolError) {
+    pub(crate) fn protocol_error(&mut self, error: &ProtocolError) {
         if *error == ProtocolError::Tls
             && let Some(times) = self.context.misdirected.due(Instant::now())
         {

@@ -5,21 +5,21 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::join_all;
 use weft_redis::command::{self, CommandSpec, Flags, Handling};
-use weft_shards::metrics::{Counter, ProcessUsage};
 use weft_redis::resp::error_reply;
+use weft_shards::metrics::{Counter, ProcessUsage};
 use weft_shards::topology::Mode;
 use weft_txn::ContentionHint;
 
 use super::dispatch::Step;
+use super::{Context, Session};
 use crate::commands::local::info::{self, Facts, Memory, Persistence, Sections, ShardsFacts, Statistics, aggregate_keyspace};
 use crate::commands::local::{self, Call, LocalContext, LocalOutcome};
-use super::{Context, Session};
-use crate::queue::Pending;
 use crate::pubsub;
+use crate::queue::Pending;
 
 impl Session {
     /// Answers a command about the connection, if no shard has to be asked.
-    pub(super) fn local(&mut self, pending: Pending) -> Step {
+    pub(crate) fn local(&mut self, pending: Pending) -> Step {
         if self.ends_subscriptions(&pending) {
             return Step::Alone(pending);
         }
@@ -101,7 +101,7 @@ impl Session {
     }
 
     /// Answers a command about the connection, or one that any shard can answer, with nothing in flight.
-    pub(super) async fn alone_local(&mut self, pending: Pending) {
+    pub(crate) async fn alone_local(&mut self, pending: Pending) {
         if pending.spec.handling == Handling::PubSub {
             return self.pubsub_alone(pending).await;
         }
@@ -215,7 +215,7 @@ impl Context {
 }
 
 /// Whether weft counts the calls of the command itself. It does if no shard sees the command unchanged, and as often as clients call it.
-pub(super) fn is_counted(spec: &CommandSpec) -> bool {
+pub(crate) fn is_counted(spec: &CommandSpec) -> bool {
     match spec.handling {
         Handling::Learnt(_) => false,
         Handling::Keyed | Handling::Split(_) | Handling::Move => spec.flags.contains(Flags::BLOCKING),

@@ -3,15 +3,15 @@
 use weft_redis::command::{Handling, Scope};
 use weft_redis::resp::{Request, error_reply};
 
-use crate::commands::local::{self, cluster};
-use crate::queue::acts_at_once;
 use super::{Mode, Session};
-use crate::queue::Pending;
 use crate::clients::state::ReplyMode;
 use crate::clients::tracking_options::TrackingOptions;
+use crate::commands::local::{self, cluster};
+use crate::queue::Pending;
+use crate::queue::acts_at_once;
 
 /// What became of a request.
-pub(super) enum Step {
+pub(crate) enum Step {
     /// It was answered, sent or scheduled.
     Sent,
     /// It may be sent only after something in flight has been answered.
@@ -22,7 +22,7 @@ pub(super) enum Step {
 
 impl Session {
     /// Runs, sends or queues `pending`.
-    pub(super) fn dispatch(&mut self, pending: Pending) -> Step {
+    pub(crate) fn dispatch(&mut self, pending: Pending) -> Step {
         // A command without a name is unknown, so a shard is asked about it.
         if pending.spec.name.is_empty() {
             return Step::Alone(pending);
@@ -39,7 +39,7 @@ impl Session {
 
     /// Notes that a request has its reply, or its entry in the window. CLIENT REPLY SKIP means the request after it.
     #[inline(always)]
-    pub(super) fn advance_reply_mode(&mut self) {
+    pub(crate) fn advance_reply_mode(&mut self) {
         if self.client.reply_mode != ReplyMode::On {
             self.client.reply_mode = self.client.reply_mode.next();
             self.follow_reply_mode();
@@ -48,7 +48,7 @@ impl Session {
 
     /// Makes the window mute as CLIENT REPLY says now.
     #[inline(never)]
-    pub(super) fn follow_reply_mode(&self) {
+    pub(crate) fn follow_reply_mode(&self) {
         self.window.set_muted(self.client.reply_mode.mutes());
     }
 
@@ -110,12 +110,12 @@ impl Session {
     }
 
     /// Whether `select` names the database in use. StackExchange.Redis sends such a SELECT after each EXEC.
-    pub(super) fn keeps_database(&self, select: &Request) -> bool {
+    pub(crate) fn keeps_database(&self, select: &Request) -> bool {
         local::selected(select, self.context.settings.databases.get()) == Some(self.client.profile.db)
     }
 
     /// Answers with an error.
-    pub(super) fn refuse(&mut self, text: &str) -> Step {
+    pub(crate) fn refuse(&mut self, text: &str) -> Step {
         self.reply(|reply| reply.error(text));
         Step::Sent
     }

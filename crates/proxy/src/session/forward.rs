@@ -7,7 +7,7 @@
 
 mod apart;
 mod overtake;
-pub(super) mod replica_reads;
+pub(crate) mod replica_reads;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -17,22 +17,22 @@ use smallvec::SmallVec;
 use weft_redis::command::{self, KeyError};
 use weft_shards::route::{self, Located, Place, RouteError, Routed};
 use weft_shards::topology::{OutputLimit, SlotMap};
+use weft_shards::upstream::{ConnIndex, ReplySink, ShardSet, SharedConn, UpstreamError, WriteBatcher, needs_own_conn, overflow};
+use weft_shards::ways::Optimization;
 use weft_txn::path::{Connections, Duty, InFlight, Path};
 use weft_txn::policy::Policy;
 use weft_txn::{gate, runs};
-use weft_shards::upstream::{ConnIndex, ReplySink, ShardSet, SharedConn, UpstreamError, WriteBatcher, needs_own_conn, overflow};
-use weft_shards::ways::Optimization;
 
-use super::dispatch::Step;
-use crate::order::Class;
-use crate::window::{RequestClass, Shape, Window};
-use crate::queue::Pending;
 use super::Session;
+use super::dispatch::Step;
 use crate::errors;
+use crate::order::Class;
+use crate::queue::Pending;
+use crate::window::{RequestClass, Shape, Window};
 
 /// Writes that were dispatched since the session's task woke up. They are sent before it pauses, as one run for each participant.
 #[derive(Default)]
-pub(super) struct WriteRuns(Vec<WriteRun>);
+pub(crate) struct WriteRuns(Vec<WriteRun>);
 
 struct WriteRun {
     place: Place,
@@ -53,7 +53,7 @@ const RUN_COMMANDS_MAX: usize = 256;
 
 impl Session {
     /// Sends a command to the participant that has all its keys.
-    pub(super) fn forward(&mut self, pending: Pending) -> Step {
+    pub(crate) fn forward(&mut self, pending: Pending) -> Step {
         let Pending { spec, mut request } = pending;
         if command::may_wait(spec, &request) {
             return Step::Alone(Pending { spec, request });
@@ -141,7 +141,7 @@ impl Session {
 
     /// Puts `routed` on `conn`, and adds it to the window.
     #[inline(always)]
-    pub(super) fn transmit(&mut self, conn: &Rc<SharedConn>, path: Path, routed: Routed, class: RequestClass, map: &SlotMap) {
+    pub(crate) fn transmit(&mut self, conn: &Rc<SharedConn>, path: Path, routed: Routed, class: RequestClass, map: &SlotMap) {
         let (ticket, is_quick) = (self.window.next(), self.context.slow_log.is_quick([&routed]));
         let is_open = path.send(conn, Rc::<Window>::clone(&self.window), ticket, map.affinity(), &routed, self.client.proto());
         // The window keeps the request itself, which costs less than a copy. No frame can come before that.
@@ -158,7 +158,7 @@ impl Session {
 
     /// The write batcher for a write to `place`, if it is ready.
     #[inline(always)]
-    pub(super) fn write_batcher(&mut self, place: Place) -> Option<Rc<WriteBatcher>> {
+    pub(crate) fn write_batcher(&mut self, place: Place) -> Option<Rc<WriteBatcher>> {
         let batcher = self.context.upstreams.with_primary(place.shard, |node| {
             let batcher = |index| node.write_batcher(place.db, self.client.proto(), index, gate::watch_and_look());
             if self.window.has_writes() {
@@ -214,7 +214,7 @@ impl Session {
 
     /// Sends the runs that were collected.
     #[inline(always)]
-    pub(super) fn flush_runs(&mut self) {
+    pub(crate) fn flush_runs(&mut self) {
         if !self.runs.0.is_empty() {
             self.send_runs();
         }
@@ -232,7 +232,7 @@ impl Session {
     }
 
     /// Sends `commands` to `place` as one run. `members` of the window get the replies: one each, or one all of them.
-    pub(super) fn send_run(&mut self, place: Place, members: &[u64], commands: &[Routed]) {
+    pub(crate) fn send_run(&mut self, place: Place, members: &[u64], commands: &[Routed]) {
         let (map, proto) = (self.context.upstreams.map(), self.client.proto());
         let Some(conn) = self.context.upstreams.with_primary(place.shard, |node| node.shared(place.db, proto)) else {
             return members.iter().for_each(|member| self.window.failed(*member, UpstreamError::NotSent));

@@ -14,29 +14,29 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_redis::command::{self, CommandSpec, Flags, Handling, Scope};
-use weft_shards::metrics::Counter;
 use weft_redis::resp::{Request, error_reply};
-use weft_shards::route::{Place, Routed};
 use weft_redis::slot::Slot;
+use weft_shards::metrics::Counter;
+use weft_shards::route::{Place, Routed};
 use weft_shards::topology::ShardId;
+use weft_shards::upstream::{ReplySink, ShardSet, WriteBatcher, overflow};
 use weft_txn::path::{Batcher, Duty, InFlight, Path};
 use weft_txn::{ExecError, Executed};
-use weft_shards::upstream::{ReplySink, ShardSet, WriteBatcher, overflow};
 
 use super::dispatch::Step;
+use super::{Context, Mode, Session};
+use crate::clients::state::Queued;
+use crate::commands::local;
+use crate::errors;
 use crate::order::Class;
+use crate::queue::Pending;
 use crate::queue::{Element, Queue};
 use crate::split;
 use crate::window::{RequestClass, Shape, Window};
-use super::{Context, Mode, Session};
-use crate::queue::Pending;
-use crate::commands::local;
-use crate::errors;
-use crate::clients::state::Queued;
 
 impl Session {
     /// MULTI, DISCARD, EXEC, WATCH, UNWATCH.
-    pub(super) fn transaction(&mut self, pending: Pending) -> Step {
+    pub(crate) fn transaction(&mut self, pending: Pending) -> Step {
         match pending.spec.name {
             "multi" => self.multi(),
             "discard" if !matches!(self.mode, Mode::Multi(_)) => self.refuse(error_reply::DISCARD_WITHOUT_MULTI),
@@ -59,7 +59,7 @@ impl Session {
     }
 
     /// Ends the client's WATCH.
-    pub(super) fn unwatch(&mut self) {
+    pub(crate) fn unwatch(&mut self) {
         self.watch = None;
         self.watch_kept.set(0);
     }
@@ -163,7 +163,7 @@ impl Session {
     }
 
     /// Leaves the MULTI state, and returns what was queued.
-    pub(super) fn leave_multi(&mut self) -> Option<Box<Queue>> {
+    pub(crate) fn leave_multi(&mut self) -> Option<Box<Queue>> {
         self.client.profile.queued = None;
         match std::mem::replace(&mut self.mode, Mode::Plain) {
             Mode::Multi(queue) => Some(queue),
@@ -173,7 +173,7 @@ impl Session {
 
     /// Whether the unsent output contains only the replies to MULTI and to the queued commands, and `pending` is their EXEC. Then all
     /// replies can leave together, because a client that has already sent EXEC did not wait for the others.
-    pub(super) fn answers_together(&self, pending: &Pending) -> bool {
+    pub(crate) fn answers_together(&self, pending: &Pending) -> bool {
         match &self.mode {
             Mode::Multi(queue) if pending.spec.name == "exec" => self.window.out_len() <= queue.answers_len(),
             Mode::Multi(_) | Mode::Plain => false,
@@ -181,7 +181,7 @@ impl Session {
     }
 
     /// Queues `pending`, or answers why not.
-    pub(super) fn enqueue(&mut self, pending: Pending) -> Step {
+    pub(crate) fn enqueue(&mut self, pending: Pending) -> Step {
         match self.element(pending) {
             Ok(element) => {
                 let Mode::Multi(queue) = &mut self.mode else { return Step::Sent };
@@ -273,7 +273,7 @@ impl Session {
     }
 
     /// Runs EXEC.
-    pub(super) async fn exec(&mut self, request: &Request) {
+    pub(crate) async fn exec(&mut self, request: &Request) {
         let Some(mut queue) = self.leave_multi() else { return };
         queue.close(request);
         let shown = std::mem::take(&mut queue.shown);
@@ -283,7 +283,7 @@ impl Session {
     }
 
     /// Runs the queued commands and answers EXEC. Returns whether the commands ran.
-    pub(super) async fn carry_out_queue(&mut self, mut queue: Queue) -> bool {
+    pub(crate) async fn carry_out_queue(&mut self, mut queue: Queue) -> bool {
         let (begun, mut watch) = (Instant::now(), self.watch.take());
         let context = Rc::clone(&self.context);
         if let Err(text) = self.reroute(&mut queue) {

@@ -23,12 +23,12 @@ use weft_redis::resp::error_reply::{self, acl as texts};
 use weft_scripts::sandbox::Caller;
 
 use super::{Mode, Session};
-use crate::commands::local;
 use crate::clients::users::Account;
+use crate::commands::local;
 
 impl Session {
     /// Whether the session is to end now, after it has looked at what others want of it.
-    pub(super) fn attend(&mut self, cx: &TaskContext<'_>) -> bool {
+    pub(crate) fn attend(&mut self, cx: &TaskContext<'_>) -> bool {
         // A wake-up has consumed the waker. This comes first, so that the next change either is seen here or wakes the task.
         self.client.is_served_by(cx);
         if self.client.takes_user_change() {
@@ -63,7 +63,7 @@ impl Session {
 
     /// Whether the client may not send `request`. Then it has got the error.
     #[cold]
-    pub(super) fn is_refused(&mut self, spec: &'static CommandSpec, request: &Request) -> bool {
+    pub(crate) fn is_refused(&mut self, spec: &'static CommandSpec, request: &Request) -> bool {
         if local::needs_auth(&self.client, spec) {
             self.refuse_in_transaction(spec, error_reply::NOAUTH);
             return true;
@@ -83,7 +83,7 @@ impl Session {
     }
 
     /// The error for a command that the client may not run, which also goes to ACL LOG.
-    pub(super) fn denied(&mut self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
+    pub(crate) fn denied(&mut self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
         let account = self.client.account().cloned()?;
         let denial = account.check(spec, request, db).err()?;
         // The entry shows the client's last command.
@@ -98,12 +98,12 @@ impl Session {
     }
 
     /// The database of the client's next command, after the SELECTs that it has queued.
-    pub(super) fn next_db(&self) -> u32 {
+    pub(crate) fn next_db(&self) -> u32 {
         if let Mode::Multi(queue) = &self.mode { queue.db } else { self.client.profile.db }
     }
 
     /// The error for a SORT with patterns that the client may not use.
-    pub(super) fn denied_patterns(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<&'static str> {
+    pub(crate) fn denied_patterns(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<&'static str> {
         let account = self.client.account().filter(|_| !self.client.is_free)?;
         let gets = sort_patterns(spec, request)?;
         let may = account.may_read_all_keys_by(spec, request, db);
@@ -111,7 +111,7 @@ impl Session {
     }
 
     /// The error for a queued command that the client may no longer run.
-    pub(super) fn denied_since(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
+    pub(crate) fn denied_since(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
         let account = self.client.account()?;
         let denial = account.check(spec, request, db).err()?;
         self.log_denial(account, denial, spec, request);
@@ -124,7 +124,7 @@ impl Session {
     }
 
     /// The rights to which the client's scripts are held. `None` if it may do everything.
-    pub(super) fn caller(&self) -> Option<Arc<Caller>> {
+    pub(crate) fn caller(&self) -> Option<Arc<Caller>> {
         let account = self.client.account().filter(|_| !self.client.is_free)?;
         let client = self.client.line(self.context.engine.now()).trim_ascii_end().to_vec().into();
         Some(Arc::new(Caller { rights: account.for_scripts().clone(), user: account.name().clone(), client }))
@@ -145,13 +145,13 @@ impl Session {
 
 impl super::Context {
     /// Adds an entry to ACL LOG.
-    pub(super) fn log_denial(&self, reason: Reason, context: acl::Context, object: Bytes, user: Bytes, client: Bytes) {
+    pub(crate) fn log_denial(&self, reason: Reason, context: acl::Context, object: Bytes, user: Bytes, client: Bytes) {
         let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.users.log().add(Entry { count: 1, reason, context, object, user, time, client });
     }
 
     /// Notes what a script of `caller` was denied: the reason and the name, as the sandbox notes them.
-    pub(super) fn log_script_denial(&self, caller: &Caller, reason: &[u8], object: &Bytes) {
+    pub(crate) fn log_script_denial(&self, caller: &Caller, reason: &[u8], object: &Bytes) {
         let reason = match reason {
             b"database" => Reason::Database,
             b"key" => Reason::Key,

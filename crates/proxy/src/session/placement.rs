@@ -28,17 +28,17 @@ use bytes::BytesMut;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::sync::Notify;
+use weft_redis::resp::RequestDecoder;
 use weft_shards::config::Spread;
 use weft_shards::metrics::Counter;
-use weft_redis::resp::RequestDecoder;
 use weft_shards::tls::TlsSession;
 use weft_txn::ContentionHint;
 
-use crate::commands::all_shards::Writes;
 use super::{Mode, Session};
-use crate::queue::Pending;
 use crate::clients::invalidation_queue::InvalidationQueue;
 use crate::clients::{ClientState, Registration};
+use crate::commands::all_shards::Writes;
+use crate::queue::Pending;
 
 /// Which worker serves each client of the process.
 pub struct Placement {
@@ -64,23 +64,23 @@ struct WorkerInbox {
 
 /// A client that migrates to another worker.
 pub struct MigratingClient {
-    pub(super) client: ClientState,
-    pub(super) registration: Registration,
-    pub(super) stream: std::net::TcpStream,
-    pub(super) state: SessionState,
+    pub(crate) client: ClientState,
+    pub(crate) registration: Registration,
+    pub(crate) stream: std::net::TcpStream,
+    pub(crate) state: SessionState,
 }
 
 /// The session's state that migrates with the client.
 #[derive(Default)]
-pub(super) struct SessionState {
+pub(crate) struct SessionState {
     /// Whether a worker has served the client before.
-    pub(super) has_past: bool,
-    pub(super) input: BytesMut,
-    pub(super) decoder: RequestDecoder,
-    pub(super) stalled: Option<Box<Pending>>,
-    pub(super) contention_hint: ContentionHint,
-    pub(super) writes: Writes,
-    pub(super) tls: Option<Box<TlsSession>>,
+    pub(crate) has_past: bool,
+    pub(crate) input: BytesMut,
+    pub(crate) decoder: RequestDecoder,
+    pub(crate) stalled: Option<Box<Pending>>,
+    pub(crate) contention_hint: ContentionHint,
+    pub(crate) writes: Writes,
+    pub(crate) tls: Option<Box<TlsSession>>,
 }
 
 impl Placement {
@@ -154,7 +154,7 @@ pub struct ActiveClients {
 
 impl ActiveClients {
     /// The number of the present review, for a new client. So a client that comes and goes between two reviews does not count.
-    pub(super) fn turn(&self) -> u32 {
+    pub(crate) fn turn(&self) -> u32 {
         self.turn.get()
     }
 
@@ -183,7 +183,7 @@ impl ActiveClients {
 
 impl Session {
     /// Notes that the client is active, and decides whether it is to leave.
-    pub(super) fn report(&mut self) {
+    pub(crate) fn report(&mut self) {
         self.context.active_clients.see(&mut self.seen);
         if self.leaving.is_none() && self.context.active_clients.leaving.get().1 > 0 && self.is_free() {
             self.leaving = self.context.active_clients.pick();
@@ -202,12 +202,12 @@ impl Session {
     }
 
     /// The worker that the client migrates to now, if all its requests are answered.
-    pub(super) fn departs(&self) -> Option<usize> {
+    pub(crate) fn departs(&self) -> Option<usize> {
         self.leaving.filter(|_| self.is_idle() && self.window.out_len() == 0 && !self.window.is_again())
     }
 
     /// Sends the client to worker `target`. `stream` is its socket; the rest was read from there.
-    pub(super) fn depart(self: Box<Self>, target: usize, stream: OwnedReadHalf, input: BytesMut, decoder: RequestDecoder) {
+    pub(crate) fn depart(self: Box<Self>, target: usize, stream: OwnedReadHalf, input: BytesMut, decoder: RequestDecoder) {
         let context = std::rc::Rc::clone(&self.context);
         // The connection would close if the socket could not be taken along, which does not happen.
         let Some((client, tls)) = self.window.leave() else { return };

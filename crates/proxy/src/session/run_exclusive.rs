@@ -7,29 +7,29 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use weft_redis::command::{self, Handling, KeyRef, Scope};
-use weft_shards::metrics::{ONE_IN, Timed};
 use weft_redis::resp::{Request, error_reply};
+use weft_shards::metrics::{ONE_IN, Timed};
 use weft_shards::route::{self, Place, Route};
 use weft_txn::watch::Watch;
 use weft_txn::{ExecError, lock_time};
 
-use crate::blocking::Blocked;
-use crate::execute::keyed::Reply;
-use crate::commands::local::cluster;
-use crate::tracking::TrackedCall;
-use crate::window::Sent;
 use super::{Mode, Session};
-use crate::queue::Pending;
-use crate::{pubsub, queue, errors};
+use crate::blocking::Blocked;
 use crate::clients::slow_log::Words;
+use crate::commands::local::cluster;
+use crate::execute::keyed::Reply;
+use crate::queue::Pending;
+use crate::tracking::TrackedCall;
 use crate::weight;
+use crate::window::Sent;
+use crate::{errors, pubsub, queue};
 
 impl Session {
     /// Runs `pending` and appends its reply.
     ///
     /// If the client has to wait in a blocking command, this returns [`Blocked`], which the session's task then handles. It is boxed,
     /// because each poll of this future moves its result several times.
-    pub(super) async fn alone(&mut self, mut pending: Pending) -> Option<Box<Blocked>> {
+    pub(crate) async fn alone(&mut self, mut pending: Pending) -> Option<Box<Blocked>> {
         if self.replica_reads.is_some() {
             pending = Box::pin(self.choose_replica(pending)).await?;
         }
@@ -81,7 +81,7 @@ impl Session {
     }
 
     /// Everything except transactions is boxed. Otherwise each future would be as large as the largest of them.
-    pub(super) async fn carry_out_now(&mut self, pending: Pending) -> Option<Box<Blocked>> {
+    pub(crate) async fn carry_out_now(&mut self, pending: Pending) -> Option<Box<Blocked>> {
         match pending.spec.handling {
             Handling::Blocking => return Box::pin(self.block(pending)).await.map(Box::new),
             Handling::Keyed if command::may_wait(pending.spec, &pending.request) => {
@@ -112,7 +112,7 @@ impl Session {
     }
 
     /// Runs a request from the window again.
-    pub(super) async fn again(&mut self, sent: Sent) {
+    pub(crate) async fn again(&mut self, sent: Sent) {
         self.leave_replicas();
         self.tracked.hold();
         match sent {
@@ -153,7 +153,7 @@ impl Session {
     }
 
     /// Runs a command with keys.
-    pub(super) async fn keyed_alone(&mut self, pending: Pending) {
+    pub(crate) async fn keyed_alone(&mut self, pending: Pending) {
         match self.executor().command(pending, Some(&*self.context.counts)).await {
             Ok(Reply::Whole(reply)) => self.deliver(Ok(reply)),
             Ok(Reply::Pieces(pieces)) => self.window.reply_in_pieces(pieces),
@@ -161,7 +161,7 @@ impl Session {
         }
     }
 
-    pub(super) fn deliver(&self, result: Result<Bytes, ExecError>) {
+    pub(crate) fn deliver(&self, result: Result<Bytes, ExecError>) {
         match result {
             Ok(reply) => self.window.reply_with([reply]),
             Err(ExecError::Refused(reply)) if !errors::is_unsent(&reply) => self.window.reply_with([reply]),
@@ -183,7 +183,7 @@ impl Session {
     }
 
     /// Tries once more for a client that waits. Returns true when the waiting is over, because the client was answered.
-    pub(super) async fn attempt_again(&mut self, blocked: &mut Blocked) -> bool {
+    pub(crate) async fn attempt_again(&mut self, blocked: &mut Blocked) -> bool {
         let (mut turn, before) = (self.tracking().resume_turn(std::mem::take(&mut blocked.touched)), self.window.out_len());
         let answered = self.attempt(blocked).await;
         if !answered && let Some(turn) = &mut turn {

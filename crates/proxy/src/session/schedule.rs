@@ -17,7 +17,7 @@
 //!
 //! A job that meets anything unusual has changed nothing, and goes on in a smaller unit, or back to the session to run exclusively.
 
-pub(super) mod again;
+pub(crate) mod again;
 mod components;
 mod contention;
 mod held;
@@ -35,26 +35,26 @@ use std::time::Instant;
 use futures::StreamExt as _;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
-use weft_txn::with_lock_time;
 use weft_shards::upstream::overload::on_behalf_of;
 use weft_shards::ways::Optimization;
+use weft_txn::with_lock_time;
 
 pub use self::contention::Contention;
-pub(super) use self::job::Job;
+pub(crate) use self::job::Job;
 use self::job::Stage;
-pub(super) use self::pace::Pace;
+pub(crate) use self::pace::Pace;
 use self::plan::{Planner, Round, Waiting};
 use self::profile::Span;
 use self::unit::Unit;
-use crate::clients::budget::Claim;
-use crate::session::Context;
 use crate::barrier::Running;
+use crate::clients::budget::Claim;
 use crate::execute::Executor;
 use crate::order::Class;
+use crate::session::Context;
 use crate::window::Window;
 
 /// The unfinished jobs of a connection.
-pub(super) struct Schedule {
+pub(crate) struct Schedule {
     window: Rc<Window>,
     claim: Rc<Claim>,
     pace: Rc<Pace>,
@@ -75,37 +75,37 @@ struct Entry {
 }
 
 impl Schedule {
-    pub(super) fn new(window: Rc<Window>, claim: Rc<Claim>, pace: Rc<Pace>) -> Self {
+    pub(crate) fn new(window: Rc<Window>, claim: Rc<Claim>, pace: Rc<Pace>) -> Self {
         Self { window, claim, pace, jobs: Vec::new(), rounds: Vec::new(), units_begun: 0, weight: 0, has_changed: false }
     }
 
-    pub(super) fn push(&mut self, job: Job) {
+    pub(crate) fn push(&mut self, job: Job) {
         self.weight += job.weight;
         self.has_changed = true;
         self.jobs.push(Entry { job: Rc::new(job), unit: None });
     }
 
     /// How many jobs are unfinished.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.jobs.len()
     }
 
     /// The memory that they need.
-    pub(super) fn weight(&self) -> usize {
+    pub(crate) fn weight(&self) -> usize {
         self.weight
     }
 
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         !self.rounds.is_empty()
     }
 
     /// Whether all jobs are of these `classes`.
-    pub(super) fn has_only(&self, classes: Class) -> bool {
+    pub(crate) fn has_only(&self, classes: Class) -> bool {
         self.jobs.iter().rev().all(|entry| classes.contains(entry.job.profile.class))
     }
 
     /// Lets the rounds go on. Returns whether a new one might begin.
-    pub(super) fn poll_rounds(&mut self, cx: &mut TaskContext<'_>) -> bool {
+    pub(crate) fn poll_rounds(&mut self, cx: &mut TaskContext<'_>) -> bool {
         let mut ended = Vec::new();
         for round in &mut self.rounds {
             while let Poll::Ready(Some(unit)) = round.poll_next_unpin(cx) {
@@ -132,7 +132,7 @@ impl Schedule {
     }
 
     /// Begins the next round, if there is one, or hands the first job to the window to run exclusively.
-    pub(super) fn begin_round(&mut self, executor: Executor, running: Running) {
+    pub(crate) fn begin_round(&mut self, executor: Executor, running: Running) {
         let context = &executor.context;
         if self.rounds.is_empty() && self.jobs.first().is_some_and(|entry| is_apart(context, &entry.job)) {
             let job = self.jobs.remove(0).job;

@@ -4,21 +4,21 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use weft_redis::command::Handling;
-use weft_shards::config::PipelineOrder;
 use weft_redis::resp::ReplyWriter;
+use weft_shards::config::PipelineOrder;
 
 use super::dispatch::Step;
+use super::schedule::{Job, Schedule};
+use super::{Mode, Session};
 use crate::order::{Class, Lane};
 use crate::queue::Element;
-use super::schedule::{Job, Schedule};
-use crate::window::{Room, Sent};
-use super::{Mode, Session};
 use crate::queue::Pending;
+use crate::window::{Room, Sent};
 
 impl Session {
     /// Hot: whether the fast path may send a request of `class` now. If so, this notes what will have to follow it.
     #[inline(always)]
-    pub(super) fn may_pass(&mut self, class: Class) -> bool {
+    pub(crate) fn may_pass(&mut self, class: Class) -> bool {
         self.lane.is_open_to(class) || self.opens_to(class)
     }
 
@@ -40,7 +40,7 @@ impl Session {
 
     /// Like [`submit`](Self::submit), for a request of `class` that may not [pass](Self::may_pass).
     #[cold]
-    pub(super) fn submit_barred(&mut self, pending: Pending, class: Class) -> Step {
+    pub(crate) fn submit_barred(&mut self, pending: Pending, class: Class) -> Step {
         // Otherwise a busy connection would never get back to the fast path.
         let unordered = match self.order {
             PipelineOrder::None => [Class::ATOMIC.complement(); 3],
@@ -53,7 +53,7 @@ impl Session {
     }
 
     /// Makes a job of `pending`, which has keys or is a message or EXEC. With nothing before or behind it, it runs exclusively instead.
-    pub(super) fn submit(&mut self, pending: Pending) -> Step {
+    pub(crate) fn submit(&mut self, pending: Pending) -> Step {
         let jobs = self.schedule.as_ref().map_or(0, |schedule| schedule.len());
         if self.is_idle() && !self.is_followed || !self.window.has_room_for_replies(jobs) {
             return Step::Alone(pending);
@@ -113,13 +113,13 @@ impl Session {
 
     /// Whether nothing is in flight or scheduled.
     #[inline]
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.window.len() == 0 && self.schedule.is_none()
     }
 
     /// Lets the jobs go on, and begins those whose turn has come. Called when the session has dispatched all that it can, so that they
     /// begin together. Whatever the session has to do then wakes its task again.
-    pub(super) fn poll_schedule(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn poll_schedule(&mut self, cx: &mut Context<'_>) {
         let Some(mut schedule) = self.schedule.take() else { return };
         self.register(cx);
         let before = schedule.len();

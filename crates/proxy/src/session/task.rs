@@ -7,7 +7,7 @@
 //!
 //! The session outlasts its connection until the requests that it has read have run: see `ending`.
 
-pub(super) mod closing;
+pub(crate) mod closing;
 mod ending;
 mod input;
 mod socket;
@@ -23,23 +23,23 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 use weft_redis::resp::RequestDecoder;
 use weft_shards::tls::TlsSession;
-use weft_txn::with_lock_time;
 use weft_shards::upstream::overload::on_behalf_of;
 use weft_shards::upstream::reply_room;
+use weft_txn::with_lock_time;
 
 use self::socket::is_filled;
-use crate::blocking::Blocked;
 use super::dispatch::Step;
-use crate::queue::acts_at_once;
 use super::schedule::again::{self, Together};
+use super::{Mode, Session};
+use crate::blocking::Blocked;
+use crate::clients::budget::FREE_BYTES;
+use crate::queue::Pending;
+use crate::queue::acts_at_once;
 use crate::weight::Weight;
 use crate::window::{Room, Window};
-use super::{Mode, Session};
-use crate::queue::Pending;
-use crate::clients::budget::FREE_BYTES;
 
 /// The client's socket and the input that was read from it. Output goes through the window.
-pub(super) struct Downstream {
+pub(crate) struct Downstream {
     stream: OwnedReadHalf,
     _way_out: WayOut,
     input: BytesMut,
@@ -111,7 +111,7 @@ enum DispatchResult {
 ///
 /// Rare futures are boxed, because an idle client pays for the largest thing that its task may ever wait for. If the client comes from
 /// another worker, `input` and `decoder` contain what that worker has read.
-pub(super) async fn run(
+pub(crate) async fn run(
     mut session: Box<Session>,
     stream: TcpStream,
     tls: Option<Box<TlsSession>>,

@@ -31,8 +31,8 @@ use super::totals::TrackingTotals;
 use crate::clients::invalidation_queue::{Invalidation, InvalidationQueue};
 use crate::clients::tracking_options::{Kind, TrackingOptions};
 use crate::clients::{Budget, ClientRegistry};
-use crate::pubsub::hub::Listener;
 use crate::commands::local::info::Totals;
+use crate::pubsub::hub::Listener;
 use crate::window::{Bodies, Message};
 
 /// CLIENT TRACKING for the clients of one worker.

@@ -174,8 +174,8 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::{Wake, Waker};
 
-    use weft_shards::metrics::Metrics;
     use weft_redis::resp::Request;
+    use weft_shards::metrics::Metrics;
     use weft_shards::route::Place;
     use weft_shards::topology::ShardId;
     use weft_shards::upstream::ReplySink;

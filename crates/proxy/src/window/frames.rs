@@ -4,11 +4,11 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use weft_shards::metrics::Counter;
 use weft_redis::resp::{Proto, ReplyWriter, Value, error_reply};
-use weft_txn::path::{Pipelined, Reader, Verdict, is_redirect};
+use weft_shards::metrics::Counter;
 use weft_shards::upstream::reply_room::ReplyRoom;
 use weft_shards::upstream::{ReplySink, UpstreamError};
+use weft_txn::path::{Pipelined, Reader, Verdict, is_redirect};
 
 use super::early::EarlyReply;
 use super::output::Output;

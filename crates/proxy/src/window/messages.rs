@@ -115,8 +115,8 @@ impl Drop for Withheld {
 
 #[cfg(test)]
 mod tests {
-    use weft_shards::metrics::Metrics;
     use weft_redis::resp::Request;
+    use weft_shards::metrics::Metrics;
     use weft_shards::route::Place;
     use weft_shards::topology::ShardId;
     use weft_shards::upstream::ReplySink;

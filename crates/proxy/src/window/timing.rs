@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 use weft_redis::command::{self, CommandSpec, Keys};
-use weft_shards::metrics::{Timed, WorkerMetrics, is_sampled};
 use weft_redis::resp::Request;
+use weft_shards::metrics::{Timed, WorkerMetrics, is_sampled};
 
 use super::output::PIECE_BYTES_MIN;
 use super::{Inner, Sent, Window};

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use weft_redis::command::{self, Access, KeyRef, ValueType};
 use weft_redis::resp::{Proto, Request, Value};
 use weft_shards::route::Routed;
-use weft_txn::hold::Hold;
-use weft_txn::outcome::ExecError;
-use weft_txn::protocol::{Script, internal_keys};
-use weft_txn::snapshot::{KEYS_PER_CONNECTION, is_watchable};
 use weft_shards::upstream::{give_way, reply_room};
+use weft_txn::ExecError;
+use weft_txn::hold::Hold;
+use weft_txn::protocol::{Script, internal_keys};
+use weft_txn::{KEYS_PER_CONNECTION, is_watchable};
 
 use super::image::{self, Content, Image, Item, Words, texts};
 use crate::excerpt::{END_MIN, Excerpt, Question, Wanted, Wants, digits};
@@ -40,7 +40,7 @@ impl Computations {
             }
             replies = match hold {
                 Some(hold) => hold.read_as(&commands, proto).await?.ok_or(Setback::Again)?,
-                None => self.snapshots.try_read(commands, proto).await?.ok_or(Setback::UnderLocks)?,
+                None => self.engine.snapshots.try_read(commands, proto).await?.ok_or(Setback::UnderLocks)?,
             };
             if !replies.iter().any(|reply| reply.starts_with(b"-NOSCRIPT")) {
                 break;

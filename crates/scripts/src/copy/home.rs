@@ -31,9 +31,9 @@ use weft_redis::dump;
 use weft_redis::resp::{EXEC, MULTI, Proto, Request, Value, elements};
 use weft_shards::route::Place;
 use weft_shards::topology::ShardId;
-use weft_txn::outcome::ExecError;
-use weft_txn::protocol::{Participant, denial, memory};
 use weft_shards::upstream::give_way;
+use weft_txn::ExecError;
+use weft_txn::protocol::{Participant, denial, memory};
 
 use super::image::{Content, HEAVY_BYTES, Image, Item, Name, Version, Words, texts};
 use super::trial;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use weft_redis::dump;
 use weft_redis::resp::{Request, Value};
 use weft_shards::route::Place;
-use weft_txn::outcome::ExecError;
+use weft_txn::ExecError;
 
 use crate::excerpt::Excerpt;
 use crate::integer;

@@ -24,14 +24,14 @@ use bytes::Bytes;
 use futures::future::join_all;
 use memchr::memmem;
 use weft_redis::dump::{self, Format};
-use weft_shards::metrics::Counter;
 use weft_redis::resp::{Proto, Request, Value, error_reply};
+use weft_shards::metrics::Counter;
 use weft_shards::route::{Place, Site};
 use weft_shards::topology::ShardId;
-use weft_txn::outcome::ExecError;
-use weft_txn::protocol::part;
-use weft_txn::shards::target::Redirect;
 use weft_shards::upstream::{Node, give_way, read_node};
+use weft_txn::ExecError;
+use weft_txn::Redirect;
+use weft_txn::protocol::part;
 
 use super::home::{Worked, forced};
 use super::image::{Content, HEAVY_BYTES, Image};

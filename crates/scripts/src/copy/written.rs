@@ -7,8 +7,8 @@ use weft_redis::command::{self, CommandSpec, Effect, Flags};
 use weft_redis::dump::Format;
 use weft_redis::resp::Request;
 use weft_shards::route::Routed;
-use weft_txn::outcome::ExecError;
 use weft_shards::upstream::give_way;
+use weft_txn::ExecError;
 
 use super::home::Worked;
 use super::image::{self, HEAVY_BYTES, Image, Item, with_key};

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use weft_redis::resp::{Request, Value};
 use weft_shards::topology::ShardId;
-use weft_txn::outcome::ExecError;
+use weft_txn::ExecError;
 
 use super::Setting;
 use super::sent::{SentScripts, Variant};

@@ -1,12 +1,12 @@
 //! Whether one call of a script provably keeps to its keys and their groups, so that the sandbox could refuse it nothing.
 
 use foldhash::HashSet;
-use weft_shards::affinity::Affinity;
 use weft_redis::command::script::{Analysis, KeyName};
 use weft_redis::resp::Request;
+use weft_shards::affinity::Affinity;
 use weft_shards::route::{INTERNAL_PREFIX, Reach, is_internal};
-use weft_txn::protocol::lua_text::{ARGUMENTS, keys_of};
 use weft_shards::ways::Optimization;
+use weft_txn::protocol::lua_text::{ARGUMENTS, keys_of};
 
 /// How far `call` reaches at most, by the `analysis` of its script. `None` if it may use other keys than those of its groups.
 pub fn proven_reach(analysis: &Analysis, call: &Request, affinity: &Affinity) -> Option<Reach> {

@@ -4,7 +4,7 @@
 
 use super::*;
 
-const SAMPLE: &str = include_str!("../../proxy.yaml");
+const SAMPLE: &str = include_str!("../../../../proxy.yaml");
 const SHARDS: &str = "topology: {static: {shards: [{name: a, address: h:1}]}}\n";
 
 fn error_of(text: &str) -> String {

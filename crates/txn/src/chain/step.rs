@@ -1,8 +1,8 @@
 //! Links of a chain that share a check of their locks: a client's script, or adjacent plain commands (pure).
 
 use bytes::Bytes;
-use weft_shards::affinity::Affinity;
 use weft_redis::resp::{Proto, Request, elements};
+use weft_shards::affinity::Affinity;
 use weft_shards::route::Routed;
 
 use super::guarded::Stop;

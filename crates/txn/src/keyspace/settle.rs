@@ -20,8 +20,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::Instant;
-use weft_shards::metrics::Counter;
 use weft_redis::resp::{Proto, Request, Value, elements};
+use weft_shards::metrics::Counter;
 use weft_shards::route::is_hidden;
 use weft_shards::topology::ShardId;
 

@@ -15,8 +15,8 @@
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use weft_shards::metrics::Counter;
 use weft_redis::resp::{Proto, Request, error_reply};
+use weft_shards::metrics::Counter;
 use weft_shards::topology::{Mode, ShardId};
 
 use super::Keyspace;

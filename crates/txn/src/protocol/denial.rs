@@ -9,7 +9,7 @@ use weft_shards::route::Routed;
 use super::Script;
 
 /// Whether `error`, with or without its leading `-`, says that a script has run nothing because the server would refuse a command.
-pub(crate) fn is_denial(error: &[u8]) -> bool {
+pub fn is_denial(error: &[u8]) -> bool {
     let text = error.strip_prefix(b"-").unwrap_or(error);
     NEVER_RAN.iter().chain([&WRONG_ARITY]).any(|start| text.starts_with(start))
 }

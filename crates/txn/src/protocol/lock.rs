@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use weft_shards::affinity::Affinity;
 use weft_redis::resp::{Request, write_head};
 use weft_redis::slot::Slot;
+use weft_shards::affinity::Affinity;
 
 use super::internal_keys::{self, EXCLUSIVE, write_name};
 use super::{Batch, KeyLock, Participant, guarded};

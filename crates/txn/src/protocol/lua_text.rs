@@ -11,7 +11,7 @@ pub fn keys_of(call: &Request) -> Option<usize> {
 }
 
 /// `source` with `shim` before its code.
-pub(crate) fn wrapped(source: &[u8], shim: &[u8]) -> Bytes {
+pub fn wrapped(source: &[u8], shim: &[u8]) -> Bytes {
     let behind = match source.starts_with(b"#!") {
         false => 0,
         // A `#!` line without a second line: the server refuses it.
@@ -22,19 +22,19 @@ pub(crate) fn wrapped(source: &[u8], shim: &[u8]) -> Bytes {
 }
 
 /// The digest by which a server knows `text`.
-pub(crate) fn digest(text: &[u8]) -> String {
+pub fn digest(text: &[u8]) -> String {
     sha1_smol::Sha1::from(text).digest().to_string()
 }
 
 /// The code of `text` on one line, without comments; the script's code follows on that line.
-pub(crate) fn code(text: &str) -> String {
+pub fn code(text: &str) -> String {
     let lines = text.lines().map(str::trim);
     let code: Vec<&str> = lines.filter(|line| !line.is_empty() && !line.starts_with("--")).collect();
     code.join(" ") + " "
 }
 
 /// `text` with every `from` replaced by `to`.
-pub(crate) fn replace(text: &Bytes, from: &[u8], to: &[u8]) -> Bytes {
+pub fn replace(text: &Bytes, from: &[u8], to: &[u8]) -> Bytes {
     let mut out = Vec::new();
     let mut rest = 0;
     for at in memmem::find_iter(text, from) {
@@ -53,4 +53,4 @@ pub(crate) fn replace(text: &Bytes, from: &[u8], to: &[u8]) -> Bytes {
 pub const NOBODY: &str = "----------------------------------------";
 
 /// The index of the first key of EVAL.
-pub(crate) const ARGUMENTS: usize = 3;
+pub const ARGUMENTS: usize = 3;

@@ -7,7 +7,7 @@ use super::batch::{Batch, Kind};
 use super::script::fits_script;
 
 /// Whether `error`, with or without its leading `-`, says that the memory is full.
-pub(crate) fn is_refusal(error: &[u8]) -> bool {
+pub fn is_refusal(error: &[u8]) -> bool {
     error.strip_prefix(b"-").unwrap_or(error).starts_with(b"OOM ")
 }
 

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use weft_shards::affinity::Affinity;
 use weft_redis::command::{self, Access, Flags, Handling, ScriptReply, Test};
 use weft_redis::resp::Proto;
+use weft_shards::affinity::Affinity;
 use weft_shards::route::{Place, Reach, Routed};
 use weft_shards::topology::{Mode, SlotMap};
 

@@ -22,9 +22,9 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use weft_shards::affinity::Affinity;
 use weft_redis::command::{differs_in_null_only, is_plain_set};
 use weft_redis::resp::{EXEC, MULTI, Proto};
+use weft_shards::affinity::Affinity;
 use weft_shards::route::{Place, Routed};
 use weft_shards::upstream::{ReplySink, SharedConn, needs_own_conn};
 

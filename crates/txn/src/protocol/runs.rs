@@ -9,9 +9,9 @@
 
 use std::sync::LazyLock;
 
-use weft_shards::affinity::Affinity;
 use weft_redis::command::{Access, is_mset};
 use weft_redis::resp::{Proto, write_head};
+use weft_shards::affinity::Affinity;
 use weft_shards::route::Routed;
 use weft_shards::upstream::{Coding, RunScript};
 

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use weft_shards::affinity::Affinity;
 use weft_redis::resp::{EXEC, Frame, MULTI, Pieces, Request, elements};
+use weft_shards::affinity::Affinity;
 use weft_shards::route::Place;
 
 use super::lock::{named, write_exists};

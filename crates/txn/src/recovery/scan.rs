@@ -8,10 +8,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use weft_shards::metrics::Health;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::route::Place;
 use weft_redis::slot::Slot;
+use weft_shards::metrics::Health;
+use weft_shards::route::Place;
 use weft_shards::threshold::Threshold;
 use weft_shards::topology::{Mode, ShardId, SlotMap};
 use weft_shards::upstream::{self, Node};

@@ -27,9 +27,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use weft_redis::resp::{Proto, Request, Value};
 use weft_shards::config::SweepConfig;
 use weft_shards::metrics::Counter;
-use weft_redis::resp::{Proto, Request, Value};
 use weft_shards::topology::{Need, ShardId};
 use weft_shards::upstream::{Confirmation, Node};
 

@@ -19,9 +19,9 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use weft_redis::resp::{Proto, Request, Value};
 use weft_shards::metrics::Counter;
 use weft_shards::node_addr::NodeAddr;
-use weft_redis::resp::{Proto, Request, Value};
 use weft_shards::topology::ShardId;
 
 use super::Recovery;

@@ -46,9 +46,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use weft_redis::resp::{Request, Value, error_reply};
 use weft_shards::config::{WaitConfig, WaitFsync};
 use weft_shards::metrics::Counter;
-use weft_redis::resp::{Request, Value, error_reply};
 use weft_shards::route::Place;
 use weft_shards::topology::Clearance;
 use weft_shards::upstream::{Confirmation, Node, UpstreamError};

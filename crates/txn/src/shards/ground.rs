@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, Value};
-use weft_shards::route::Place;
 use weft_redis::slot::{SLOT_COUNT, Slot};
+use weft_shards::route::Place;
 use weft_shards::topology::{Mode, ShardId};
 
 use super::Shards;

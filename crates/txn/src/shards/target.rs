@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use weft_shards::metrics::Counter;
 use weft_redis::resp::{Frame, Proto};
+use weft_shards::metrics::Counter;
 use weft_shards::route::Place;
 use weft_shards::upstream::{ConnIndex, Leased, Node, ServerRun, UpstreamError, WriteBatcher, by_text, call_node, write_node};
 
@@ -151,7 +151,7 @@ impl Shards {
     }
 
     /// Does what a redirect asks for. Returns the node to ask next, if the redirect named one that the topology knows.
-    pub(crate) async fn follow(&self, redirect: Redirect, tries: u32) -> Option<Rc<Node>> {
+    pub async fn follow(&self, redirect: Redirect, tries: u32) -> Option<Rc<Node>> {
         self.counts.count(match redirect {
             Redirect::Refresh => Counter::RedirectMoved,
             Redirect::Ask(_) => Counter::RedirectAsk,
@@ -170,7 +170,7 @@ impl Shards {
     }
 
     /// Sleeps for a moment, longer after more tries, with jitter.
-    pub(crate) async fn pause(&self, tries: u32) {
+    pub async fn pause(&self, tries: u32) {
         let most = (1 << tries.min(5)) as f64;
         let jitter = 0.5 + fastrand::f64() / 2.0;
         tokio::time::sleep(Duration::from_secs_f64(most * jitter / 1000.0)).await;

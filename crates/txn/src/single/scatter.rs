@@ -9,7 +9,9 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_redis::resp::Proto;
 use weft_shards::route::{Place, Routed};
-use weft_shards::upstream::{ConnIndex, Node, SentCall, SharedConn, UpstreamError, WriteBatcher, call_by, give_way, needs_own_conn, overflow};
+use weft_shards::upstream::{
+    ConnIndex, Node, SentCall, SharedConn, UpstreamError, WriteBatcher, call_by, give_way, needs_own_conn, overflow,
+};
 
 use crate::outcome::ExecError;
 use crate::policy::Policy;

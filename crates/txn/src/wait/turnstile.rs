@@ -11,8 +11,8 @@ use std::time::Duration;
 use futures::future::pending;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
-use weft_shards::metrics::Counter;
 use weft_redis::resp::Proto;
+use weft_shards::metrics::Counter;
 use weft_shards::ways::Optimization;
 
 use super::{Poll, Stake, Waits};

@@ -16,7 +16,7 @@ use crate::outcome::{ExecError, Executed};
 use crate::shards::Shards;
 
 /// When an EXEC began, and what its watch rested on then.
-pub(crate) struct ExecStart {
+pub struct ExecStart {
     at: Instant,
     /// The watching nodes, each with its count of [failed calls](Node::failed_calls).
     nodes: SmallVec<[(Rc<Node>, u64); 2]>,
@@ -24,14 +24,14 @@ pub(crate) struct ExecStart {
 }
 
 impl ExecStart {
-    pub(crate) fn of(watch: &Watch) -> Self {
+    pub fn of(watch: &Watch) -> Self {
         let nodes = watch.connections.iter().map(|watching| watching.leased.node()).map(|node| (Rc::clone(node), node.failed_calls()));
         Self { at: Instant::now(), nodes: nodes.collect(), places: watch.places().map(|(place, _)| *place).collect() }
     }
 
     /// The result of that EXEC, which has applied nothing and cannot tell whether a watched key has changed. A watch that has gone with its
     /// connection, its server or its slot gives nil, however long that took.
-    pub(crate) fn lost(&self, shards: &Shards) -> Result<Executed, ExecError> {
+    pub fn lost(&self, shards: &Shards) -> Result<Executed, ExecError> {
         let map = shards.upstreams.map();
         let is_gone = self.nodes.iter().any(|(node, failed)| node.is_closed() || node.failed_calls() != *failed)
             || self.places.iter().any(|place| place.followed(&map).shard != place.shard);

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
-use weft_shards::metrics::Counter;
 use weft_redis::resp::{Request, error_reply};
+use weft_shards::metrics::Counter;
 use weft_shards::topology::Mode;
 
 use super::lot::{Parked, Parking};

@@ -123,11 +123,7 @@ impl Watches {
     }
 
     /// Queues for a turn to watch `keys`. `None` if it need not queue, or has waited for too long.
-    pub(crate) async fn queue_to_watch(
-        &self,
-        keys: &[(Place, Vec<Bytes>)],
-        contention_hint: &ContentionHint,
-    ) -> Option<QueueTicket> {
+    pub(crate) async fn queue_to_watch(&self, keys: &[(Place, Vec<Bytes>)], contention_hint: &ContentionHint) -> Option<QueueTicket> {
         if self.shards.config.watch_turn.is_zero() {
             return None;
         }

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use rustix::process::{Resource, getrlimit};
-use weft_shards::node_addr::NodeAddr;
 use weft_redis::resp::Request;
+use weft_shards::node_addr::NodeAddr;
 
 use crate::policy::{Connections, Policy};
 use crate::watching::Watching;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{LocalBoxFuture, try_join_all};
 use redis::aio::MultiplexedConnection;
 use tempfile::TempDir;
 use tokio::sync::Notify;
@@ -18,6 +18,9 @@ use weft_shards::topology::layout::key_text;
 
 use crate::copier::{Entry, is_refusal_of_dump};
 use crate::job::PATIENCE;
+
+/// Runs a proxy with the given settings until it is notified. The program supplies it, so this crate does not depend on the client side.
+pub type Serve = fn(Config, &Notify) -> LocalBoxFuture<'_, Result<()>>;
 
 /// Where the proxy listens.
 pub(super) struct Socket {
@@ -38,7 +41,11 @@ impl Socket {
 }
 
 /// Does `work` through a proxy before the shards of `config`. Returns when that has finished its transactions.
-pub(super) async fn through<T>(config: &Config, work: impl AsyncFnOnce(&mut MultiplexedConnection) -> Result<T>) -> Result<T> {
+pub(super) async fn through<T>(
+    serve: Serve,
+    config: &Config,
+    work: impl AsyncFnOnce(&mut MultiplexedConnection) -> Result<T>,
+) -> Result<T> {
     let Socket { path, address, _folder } = Socket::reserve()?;
     let mut own = Config { upstream: config.upstream.clone(), ..Config::with_topology(config.topology.clone()) };
     (own.listen.endpoints, own.listen.workers) = (vec![Endpoint::Unix(path)], Some(NonZeroUsize::MIN));
@@ -62,7 +69,7 @@ pub(super) async fn through<T>(config: &Config, work: impl AsyncFnOnce(&mut Mult
         stop.notify_one();
         Ok(worked)
     };
-    tokio::try_join!(weft_proxy::server::serve_within(own, &stop), client)?.1
+    tokio::try_join!(serve(own, &stop), client)?.1
 }
 
 /// Replaces each key of `entries` in one step.

@@ -9,9 +9,9 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use redis::aio::MultiplexedConnection;
 use weft_redis::command::{self, Handling};
-use weft_shards::config::Config;
 use weft_redis::dump;
 use weft_redis::resp::Request;
+use weft_shards::config::Config;
 use weft_shards::topology::layout::key_text;
 
 use super::log::keys_of;
@@ -111,7 +111,14 @@ impl Replay {
     }
 
     /// What the commands make of `states` as of the cut at `time`. They run at `target`, the sealed shards of `config`, and leave no key.
-    pub(super) async fn run_in_place(&self, states: States, time: u64, config: &Config, target: &mut Target) -> Result<States> {
+    pub(super) async fn run_in_place(
+        &self,
+        states: States,
+        time: u64,
+        serve: proxy::Serve,
+        config: &Config,
+        target: &mut Target,
+    ) -> Result<States> {
         if self.keys.is_empty() {
             return Ok(states);
         }
@@ -119,7 +126,7 @@ impl Replay {
         for (db, entry) in states {
             target.put(db, vec![shift.entry(entry)]).await?;
         }
-        proxy::through(config, async |proxy| self.send(proxy, target, &mut shift).await).await?;
+        proxy::through(serve, config, async |proxy| self.send(proxy, target, &mut shift).await).await?;
         for (db, key) in self.keys.keys() {
             results.extend(target.servers.read(*db, &mut vec![key.clone()]).await?.pop().map(|entry| (*db, shift.back(entry))));
             target.put(*db, vec![Entry::absent(key.clone())]).await?;

@@ -25,15 +25,15 @@ use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::command::Handling;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::route::{self, Located};
 use weft_redis::slot::{SLOT_COUNT, Slot};
+use weft_shards::route::{self, Located};
 use weft_shards::topology::{Mode, ShardId, SlotMap};
-use weft_txn::{ExecError, Participant};
 use weft_shards::upstream::{ShardSet, Upstreams};
+use weft_txn::{ExecError, Participant};
 
 use crate::queue::Element;
-use crate::session::{self, Session};
 use crate::queue::Pending;
+use crate::session::{self, Session};
 
 impl Session {
     /// Notes the shards that `pending` may write. The fast path notes its own, so that it need not locate the keys twice.

@@ -37,8 +37,8 @@ use weft_txn::ExecError;
 use self::merge::Answer;
 use self::parameter::{Change, IMMUTABLE, Own, Setter, is_of_shards};
 use super::error;
-use crate::session::{Context, Session};
 use crate::errors;
+use crate::session::{Context, Session};
 
 impl Session {
     /// `CONFIG GET pattern …`

@@ -22,9 +22,9 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_redis::command::Survey;
 use weft_redis::resp::{ReplyWriter, Request, Value, elements, error_reply};
+use weft_scripts::room;
 use weft_shards::route;
 use weft_shards::topology::{ShardId, SlotMap};
-use weft_scripts::room;
 use weft_txn::{ExecError, Listing};
 
 use super::cursor::Cursor;
@@ -225,7 +225,8 @@ mod tests {
     #[test]
     fn weft_keeps_its_own_names_to_itself() {
         let reply = Bytes::from_static(b"*4\r\n$1\r\na\r\n$9\r\n__weft:xy\r\n$6\r\n__weft\r\n$10\r\na__weft:xy\r\n");
-        let names: Vec<Bytes> = users_own(&SlotMap::new(weft_shards::topology::Mode::Static, Vec::new()), ShardId::new(0), &reply).collect();
+        let names: Vec<Bytes> =
+            users_own(&SlotMap::new(weft_shards::topology::Mode::Static, Vec::new()), ShardId::new(0), &reply).collect();
         assert_eq!(names, [&b"$1\r\na\r\n"[..], b"$6\r\n__weft\r\n", b"$10\r\na__weft:xy\r\n"]);
     }
 }

@@ -1,8 +1,8 @@
 //! CLUSTER at a `cluster:` endpoint: weft is one node that has all slots, so a client is never redirected.
 
-use weft_shards::config::Endpoint;
 use weft_redis::resp::{ReplyWriter, error_reply};
 use weft_redis::slot::{SLOT_COUNT, Slot};
+use weft_shards::config::Endpoint;
 
 use super::{Call, LocalOutcome};
 use crate::clients::state::{ClientState, PeerAddr};

@@ -15,9 +15,9 @@ mod tests;
 
 use std::time::{Duration, Instant};
 
+use weft_redis::resp::{Proto, ReplyWriter};
 use weft_shards::config::Isolation;
 use weft_shards::metrics::{ProcessUsage, Snapshot};
-use weft_redis::resp::{Proto, ReplyWriter};
 use weft_shards::topology::ProxyId;
 
 pub use keyspace::aggregate as aggregate_keyspace;

@@ -20,8 +20,8 @@ use super::sight::Sight;
 use crate::clients::registry::ClientRegistry;
 use crate::clients::users::Users;
 use crate::commands::local::weft::Inquiry;
-use crate::session::Context;
 use crate::commands::operator;
+use crate::session::Context;
 
 /// A question to a worker, and where the answer goes.
 #[derive(Debug)]

@@ -6,24 +6,24 @@
 use std::collections::BTreeSet;
 
 use weft_redis::command::{self, CommandSpec, Handling, KeyError, KeyRef, Scope, Sort, SplitKind};
-use weft_shards::config::MultiKey;
 use weft_redis::resp::{ReplyWriter, Request, error_reply};
+use weft_scripts::CrossShardCommand;
+use weft_shards::config::MultiKey;
 use weft_shards::route::{self, Located, Place, RouteError, Routed};
 use weft_shards::topology::SlotMap;
-use weft_scripts::CrossShardCommand;
 use weft_txn::path::{Batcher, Duty, InFlight, Path};
 use weft_txn::{NAMED_MAX, part};
 
 use super::sight::Sight;
 use super::{field, field_or_null, integer_or_null};
-use crate::execute::cross_shard::streams;
-use crate::execute::Executor;
-use crate::queue::Element;
-use crate::execute::script::is_function;
-use crate::queue::Pending;
-use crate::session::Session;
 use crate::commands::local;
 use crate::errors;
+use crate::execute::Executor;
+use crate::execute::cross_shard::streams;
+use crate::execute::script::is_function;
+use crate::queue::Element;
+use crate::queue::Pending;
+use crate::session::Session;
 
 /// How a command would run.
 struct Explanation {
@@ -174,7 +174,7 @@ fn sort_with_patterns(executor: &Executor, spec: &'static CommandSpec, request: 
     let context = &executor.context;
     let keys = context.spread_sort(spec, request, executor.db)?.keys;
     let sort = Sort::parse(spec, request).map_err(str::to_owned)?;
-    let explanation = match context.engine.computations.route_sort(&sort, spec, request, executor.db) {
+    let explanation = match context.computations.route_sort(&sort, spec, request, executor.db) {
         Ok(Some(_)) => Way::OneShard.taking(1),
         _ if sort.destination().is_some() => Way::LockFirst.varying(),
         _ => Way::Snapshot.varying(),

@@ -6,8 +6,8 @@ use weft_redis::resp::Request;
 use weft_txn::lock_time;
 
 use crate::clients::slow_log::{Answered, Words, cut};
-use crate::session::Session;
 use crate::queue::Queue;
+use crate::session::Session;
 
 impl Queue {
     /// What the client has sent from MULTI to EXEC.

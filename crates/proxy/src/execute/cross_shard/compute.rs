@@ -15,23 +15,23 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use weft_redis::command::{self, Access, CommandSpec, KeyRef, Keys};
-use weft_shards::config::MultiKey;
 use weft_redis::resp::{Proto, Request, error_reply};
-use weft_shards::route::{self, Place};
-use weft_shards::topology::{ShardId, SlotMap};
 use weft_scripts::sandbox::notes::Notes;
 use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{self, Caller, Conduct};
 use weft_scripts::{CrossShardCommand, Search};
+use weft_shards::config::MultiKey;
+use weft_shards::route::{self, Place};
+use weft_shards::topology::{ShardId, SlotMap};
 use weft_txn::watch::Watch;
 use weft_txn::{ExecError, Executed};
 
-use crate::scripts::Called;
-use crate::scripts::running::Guard;
+use crate::commands::local;
 use crate::execute::Executor;
 use crate::execute::script::{is_function, is_loaded_by};
+use crate::scripts::Called;
+use crate::scripts::running::Guard;
 use crate::session::Context;
-use crate::commands::local;
 
 impl Executor {
     /// Runs a command, or answers why it cannot run.
@@ -47,7 +47,7 @@ impl Executor {
     pub(crate) async fn sort(&self, spec: &'static CommandSpec, request: &Request) -> Result<Bytes, ExecError> {
         let Self { context, db, proto, .. } = self;
         let mut sort = context.spread_sort(spec, request, *db).map_err(ExecError::Rejected)?;
-        context.writing(&mut sort, async |_| context.engine.computations.sort(spec, request, *db, *proto).await).await
+        context.writing(&mut sort, async |_| context.computations.sort(spec, request, *db, *proto).await).await
     }
 }
 
@@ -106,7 +106,7 @@ impl Context {
             // A run with stand-ins cannot count, so every other run has none.
             self.allow_guesses(commands, runs >= PLAIN_RUNS && runs % 2 == 0);
             runs += 1;
-            match self.engine.computations.compute(commands.to_vec(), &mut search, watch, proto).await {
+            match self.computations.compute(commands.to_vec(), &mut search, watch, proto).await {
                 Err(ExecError::Undeclared) if runs > RUNS_OWED && begun.elapsed() >= patience => {
                     break Err(ExecError::Rejected(error_reply::undeclared_time_limit(patience)));
                 }
@@ -261,12 +261,7 @@ impl Context {
     }
 
     /// The same for a SORT with patterns.
-    pub(crate) fn spread_sort(
-        &self,
-        spec: &'static CommandSpec,
-        request: &Request,
-        db: u32,
-    ) -> Result<CrossShardCommand, String> {
+    pub(crate) fn spread_sort(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Result<CrossShardCommand, String> {
         let map = self.upstreams.map();
         let mut keys = Keys::new();
         // Ignore the error. It says that there are other keys, which are not known yet.

@@ -14,15 +14,15 @@ use std::pin::pin;
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::command::{self, Access, CommandSpec, KeyRef, Keys};
-use weft_shards::config::MultiKey;
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
-use weft_shards::route::{Place, Reach, Routed};
 use weft_scripts::Search;
+use weft_shards::config::MultiKey;
+use weft_shards::route::{Place, Reach, Routed};
 use weft_txn::watch::expiry::without_revivals;
 use weft_txn::{ExecError, Executed, KEYS_PER_CONNECTION};
 
-use crate::session::Context;
 use crate::execute::paused::{self, or_detour};
+use crate::session::Context;
 
 impl Context {
     /// Reads the streams `keys` of `request`, which are at the given places.
@@ -36,7 +36,7 @@ impl Context {
         let commands = divide(spec, request, keys).ok_or_else(|| ExecError::Rejected(error_reply::SYNTAX.to_owned()))?;
         if !command::reads_each_stream_alone(request) {
             let whole = self.spread(spec, request, keys[0].1.db, keys).map_err(ExecError::Rejected)?;
-            return match Box::pin(self.engine.computations.compute(vec![whole], &mut Search::default(), &mut None, proto)).await? {
+            return match Box::pin(self.computations.compute(vec![whole], &mut Search::default(), &mut None, proto)).await? {
                 (Executed::Replies(mut replies), _) => replies.pop().ok_or(ExecError::Unreachable),
                 (Executed::WatchBroken, _) => Err(ExecError::LockWait),
             };

@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::command::{self, KeyRef, Keys};
-use weft_shards::config::MultiKey;
 use weft_redis::resp::{Proto, Request, Value, error_reply};
+use weft_shards::config::MultiKey;
 use weft_shards::route::{Place, Reach, Routed};
 use weft_txn::{ExecError, Executed};
 

@@ -5,21 +5,21 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use weft_redis::command::{self, CommandSpec};
-use weft_shards::metrics::Counter;
 use weft_redis::resp::Request;
-use weft_shards::route::{Reach, Routed};
-use weft_txn::chain::Link;
 use weft_scripts::sandbox::notes::Notes;
 use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{Conduct, Remedy, SandboxedScript, Setting, Token, keys_of, proven_reach};
+use weft_shards::metrics::Counter;
+use weft_shards::route::{Reach, Routed};
+use weft_txn::chain::Link;
 use weft_txn::{ExecError, part};
 
 use super::{is_function, rerouted};
 use crate::clients::pause;
+use crate::execute::Executor;
 use crate::scripts::Called;
 use crate::scripts::running::{Guard, Running};
 use crate::session::Context;
-use crate::execute::Executor;
 
 /// The script or function that a request calls.
 #[derive(Clone)]

@@ -13,11 +13,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::command::Handling;
-use weft_shards::metrics::Counter;
 use weft_redis::resp::{Proto, Request, error_reply};
+use weft_scripts::Search;
+use weft_shards::metrics::Counter;
 use weft_shards::route::{Reach, Routed};
 use weft_txn::chain::{ChainKind, Form, Link};
-use weft_scripts::Search;
 use weft_txn::watch::Watch;
 use weft_txn::{Condition, ExecError, Executed, part};
 
@@ -25,9 +25,9 @@ use super::call::{Outcome, Run, Script, ScriptCall, digest_of, is_by_text};
 use super::chain::Chained;
 use super::{as_unknown, is_found, is_loaded_by};
 use crate::clients::pause;
-use crate::session::Context;
 use crate::execute::Executor;
 use crate::queue::{Element, Queue};
+use crate::session::Context;
 
 /// A command of the transaction.
 enum Member {

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, Request, Value};
+use weft_scripts::room;
 use weft_shards::route;
 use weft_shards::topology::{ShardId, SlotMap};
-use weft_scripts::room;
 use weft_txn::{ExecError, sizes};
 
 use crate::session::Context;

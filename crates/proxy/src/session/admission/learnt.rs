@@ -17,11 +17,11 @@ use weft_redis::command::{self, CommandSpec, Flags, Handling, Scope};
 use weft_redis::resp::{Proto, Request, Value, error_reply};
 use weft_redis::slot;
 use weft_shards::topology::{Mode, ShardId};
-use weft_txn::ExecError;
 use weft_shards::upstream::learn_catalogue;
+use weft_txn::ExecError;
 
-use crate::session::{Context, Session};
 use crate::queue::Pending;
+use crate::session::{Context, Session};
 
 impl Session {
     /// Whether weft must know all commands of the shards to answer `request`, whose command is `spec`.

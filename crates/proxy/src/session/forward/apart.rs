@@ -4,9 +4,9 @@ use weft_shards::route::{Place, Routed};
 use weft_shards::topology::OutputLimit;
 use weft_shards::upstream::overflow;
 
-use crate::session::dispatch::Step;
 use crate::queue::Pending;
 use crate::session::Session;
+use crate::session::dispatch::Step;
 
 impl Session {
     /// What becomes of `routed` if it cannot go on a shared connection now.

@@ -16,12 +16,12 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use weft_redis::command;
-use weft_shards::metrics::Counter;
 use weft_redis::resp::{Request, Value};
+use weft_shards::metrics::Counter;
 use weft_shards::route::{self, Place, Route, Routed};
+use weft_shards::upstream::{SharedConn, call_written, reply_room};
 use weft_txn::path::{Batcher, InFlight, Path, Verdict};
 use weft_txn::policy::Policy;
-use weft_shards::upstream::{SharedConn, call_written, reply_room};
 
 use crate::clients::budget::Running;
 use crate::session::Session;

@@ -9,13 +9,13 @@ use foldhash::HashMap;
 use weft_redis::command::Handling;
 use weft_shards::route::{self, Located, Routed};
 use weft_shards::topology::{ShardId, SlotMap};
-use weft_txn::path::Path;
 use weft_shards::upstream::Pin;
+use weft_txn::path::Path;
 
-use crate::session::dispatch::Step;
-use crate::window::RequestClass;
 use crate::queue::Pending;
 use crate::session::Session;
+use crate::session::dispatch::Step;
+use crate::window::RequestClass;
 
 /// Where one client reads.
 #[derive(Default)]

@@ -12,8 +12,8 @@ use super::job::{Job, Stage};
 use super::profile::Span;
 use super::unit::Unit;
 use crate::clients::budget::Claim;
-use crate::queue::Pending;
 use crate::execute::Executor;
+use crate::queue::Pending;
 use crate::window::Window;
 
 /// What became of the first request that is to be sent again.

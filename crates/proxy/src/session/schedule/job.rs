@@ -8,28 +8,28 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 use weft_redis::command::{Handling, returns_data};
+use weft_redis::resp::{Proto, ReplyWriter, Request};
 use weft_shards::config::MultiKey;
 use weft_shards::metrics::Counter;
-use weft_redis::resp::{Proto, ReplyWriter, Request};
 use weft_shards::route::{self, Place, Routed};
 use weft_shards::topology::SlotMap;
+use weft_shards::upstream::Upstreams;
 use weft_txn::chain::{self, Link};
 use weft_txn::{Condition, ExecError, part};
-use weft_shards::upstream::Upstreams;
 
 use super::pace::Sample;
 use super::profile::{Profile, Span};
 use super::unit::may_be_applied;
-use crate::session::Context;
-use crate::execute::Executor;
-use crate::order::Class;
-use crate::queue::Element;
+use crate::blocking::wake::{Effect, Writer};
 use crate::errors;
+use crate::execute::Executor;
 use crate::execute::script::call::{ScriptCall, may_publish};
 use crate::execute::script::chain::Chained;
 use crate::execute::script::is_function;
+use crate::order::Class;
+use crate::queue::Element;
+use crate::session::Context;
 use crate::split;
-use crate::blocking::wake::{Effect, Writer};
 use crate::window::Window;
 
 /// A command, or the commands of an EXEC.

@@ -6,22 +6,22 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use weft_redis::command::returns_data;
-use weft_shards::metrics::Counter;
 use weft_redis::resp::error_reply;
+use weft_shards::metrics::Counter;
+use weft_shards::upstream::reply_room::{self, ReplyRoom as _};
 use weft_txn::chain::{self, ChainKind, Form};
 use weft_txn::{ExecError, Executed};
-use weft_shards::upstream::reply_room::{self, ReplyRoom as _};
 
 use super::job::{Job, Stage};
 use super::profile::Span;
 use super::share::Share;
 use crate::clients::budget::Claim;
+use crate::errors;
 use crate::execute::Executor;
 use crate::execute::keyed::Reply;
 use crate::execute::paused::or_detour;
-use crate::queue::Queue;
-use crate::errors;
 use crate::execute::script::chain::{Chained, Ran};
+use crate::queue::Queue;
 
 /// Jobs of one client in their order, while they run.
 pub(super) struct Unit<'a> {

@@ -23,8 +23,8 @@ use weft_redis::command::{self, Handling};
 use weft_shards::metrics::Counter;
 
 use super::Downstream;
-use crate::session::{Mode, Session};
 use crate::queue::Pending;
+use crate::session::{Mode, Session};
 
 impl Downstream {
     /// Reads on behalf of a session that dispatches nothing now, until the input has `bytes_max` bytes.

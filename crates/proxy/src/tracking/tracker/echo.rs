@@ -19,8 +19,8 @@ use weft_redis::command;
 use weft_redis::resp::{Proto, Request, elements};
 use weft_shards::route::{self, Place, Route, Routed};
 use weft_shards::threshold::Threshold;
-use weft_txn::{ExecError, Executed};
 use weft_shards::upstream::call;
+use weft_txn::{ExecError, Executed};
 
 use super::{Kind, State, Tracker};
 use crate::execute::Executor;
@@ -60,12 +60,7 @@ impl Executor {
     }
 
     /// Runs `commands` in one step, as an EXEC if `is_exec`, without their `echo`. `None`: nothing has run, and they have to go as usual.
-    pub(crate) async fn without_echo(
-        &self,
-        echo: Echo,
-        commands: &[Routed],
-        is_exec: bool,
-    ) -> Result<Option<Vec<Bytes>>, ExecError> {
+    pub(crate) async fn without_echo(&self, echo: Echo, commands: &[Routed], is_exec: bool) -> Result<Option<Vec<Bytes>>, ExecError> {
         let engine = &self.context.engine;
         let tracker = &self.context.tracker;
         let topology = tracker.upstreams.version();

@@ -9,9 +9,9 @@ use weft_txn::chain::Link;
 use weft_txn::part::{self, Parts};
 
 use super::results::Portion;
+use crate::execute::script::chain::Chained;
 use crate::session::schedule::components::{Components, Contents};
 use crate::session::schedule::job::Job;
-use crate::execute::script::chain::Chained;
 
 #[derive(Default)]
 pub(super) struct Layout<'a> {

@@ -1,0 +1,20 @@
+//! weft's client side: listeners, sessions, and the execution of requests.
+
+mod barrier;
+mod blocking;
+pub mod clients;
+mod commands;
+mod errors;
+mod execute;
+mod monitor;
+mod order;
+mod pubsub;
+mod queue;
+mod scripts;
+pub mod session;
+mod split;
+mod tracking;
+mod weight;
+mod window;
+
+pub mod server;
