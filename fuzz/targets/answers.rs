@@ -7,7 +7,10 @@ use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_txn::{Command, Kind, ReRead, TxnId, abort, commit, fence, forget, guarded, internal_keys, parse_participants, participants_text, prepare, reapply};
+use weft_txn::{
+    Command, Kind, ReRead, TxnId, abort, commit, fence, forget, guarded, internal_keys, parse_participants, participants_text, prepare,
+    reapply,
+};
 
 fuzz_target!(|bytes: &[u8]| {
     let frame = Bytes::copy_from_slice(bytes);

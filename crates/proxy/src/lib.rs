@@ -3,7 +3,7 @@
 mod barrier;
 mod blocking;
 pub mod clients;
-mod commands;
+pub mod commands;
 mod errors;
 mod execute;
 mod monitor;

@@ -54,7 +54,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tracing::Instrument as _;
 use weft_redis::command::{CommandSpec, MultiKeyClass};
-use weft_redis::resp::{Limits, ReplyWriter, Request, error_reply};
+use weft_redis::resp::{Limits, ReplyWriter, error_reply};
 use weft_scripts::Computations;
 use weft_shards::config::{self, Config, Current, Isolation, MultiKey, PipelineOrder, ReadFrom};
 use weft_shards::metrics::{Counter, Metrics, Seldom, WorkerMetrics};
@@ -252,7 +252,7 @@ pub(crate) struct Session {
     /// The weight of the last heavy request, for the time in which it waits or runs.
     pub(crate) weight: Weight,
     /// What WAIT has to know about the client's writes.
-    pub(crate) writes: all_shards::Writes,
+    pub(crate) writes: crate::commands::all_shards::Writes,
     pub(crate) tracked: CacheTracking,
     /// The keys that EXEC depends on.
     pub(crate) watch: Option<Watch>,

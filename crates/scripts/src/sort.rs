@@ -22,7 +22,6 @@ use weft_shards::metrics::Counter;
 use weft_shards::route::{self, Place, Reach, Route, RouteError, Routed};
 use weft_shards::topology::Mode;
 use weft_shards::upstream::{give_way_after, reply_room};
-use weft_txn::hold::Hold;
 use weft_txn::{ExecError, Executed};
 
 use crate::{Computations, Round, Setback, integer, room};

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use weft_redis::slot::SLOT_COUNT;
 
 pub use self::finding::{Finding, Report, Severity};
-pub(crate) use self::writers::{writers, writers_at};
+pub use self::writers::{writers, writers_at};
 use crate::config::{Config, StaticConfig, TopologyConfig};
 use crate::topology::{Mode, ServerFacts, ServerKind, SlotMap, Topology, introduce};
 
@@ -42,7 +42,7 @@ pub fn examine(config: &Config) -> std::io::Result<Report> {
 }
 
 /// Asks the shards of `topology`.
-pub(crate) async fn report(config: &Config, topology: &Topology) -> Report {
+pub async fn report(config: &Config, topology: &Topology) -> Report {
     let (map, facts) = (topology.current(), topology.facts());
     let asked = join_all(map.shards().iter().map(|shard| checkup::of(config, topology, shard))).await;
     let versions = BTreeSet::from_iter(facts.values().map(version));
@@ -93,7 +93,7 @@ pub async fn log_findings(config: &Config, topology: &Topology) {
 }
 
 /// The shards of `config`, for a command that must not wait for them. It stores no first layout.
-pub(crate) async fn find_shards(config: &Config) -> anyhow::Result<Topology> {
+pub async fn find_shards(config: &Config) -> anyhow::Result<Topology> {
     let upstream = &config.upstream;
     let patience = upstream.reply_timeout + 4 * upstream.connect_timeout;
     Ok(match &config.topology {

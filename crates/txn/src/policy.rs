@@ -138,14 +138,14 @@ const SHARED_BYTES: usize = 256 * 1024;
 impl Policy {
     /// Whether a node with so many requests `in_flight` is asked to report its locks. `from` is `upstream.track_locks_from`.
     #[inline(always)]
-    pub(crate) fn tracks_locks(in_flight: usize, from: usize) -> bool {
+    pub fn tracks_locks(in_flight: usize, from: usize) -> bool {
         Optimization::TrackedReads.is_taken((1..=in_flight + 1).contains(&from))
     }
 
     /// The write batcher that sends a write sooner than the first one, if any. The arguments tell how many writes are `waiting` at a batcher,
     /// and how many are `flying` if it has a batch in flight.
     #[inline(always)]
-    pub(crate) fn other_batcher(waiting: impl Fn(ConnIndex) -> usize, flying: impl Fn(ConnIndex) -> Option<usize>) -> Option<ConnIndex> {
+    pub fn other_batcher(waiting: impl Fn(ConnIndex) -> usize, flying: impl Fn(ConnIndex) -> Option<usize>) -> Option<ConnIndex> {
         let first = ConnIndex::default();
         if waiting(first) >= WAITING_WRITES_MAX {
             ConnIndex::all()
@@ -159,7 +159,7 @@ impl Policy {
     }
 
     /// Below how many bytes the reads of a client overtake a reply of `ahead` bytes. `None` if its `recent` replies were larger.
-    pub(crate) fn overtakes_below(ahead: usize, recent: usize) -> Option<usize> {
+    pub fn overtakes_below(ahead: usize, recent: usize) -> Option<usize> {
         let small = (ahead / OVERTAKING_RATIO_MIN).clamp(LARGE_FRAME_BYTES, OVERTAKING_BYTES_MAX);
         Optimization::Overtaking.is_taken(recent < small).then_some(small)
     }

@@ -34,9 +34,12 @@ use crate::protocol::{Batch, Participant, Script, Terms, TxnIds, denial, interna
 
 /// What all transactions of a worker need to send a request.
 pub struct Shards {
+    /// The worker's connections.
     pub upstreams: Rc<Upstreams>,
     pub(super) topology: Topology,
+    /// The settings for transactions.
     pub config: Current<TransactionConfig>,
+    /// The worker's counters.
     pub counts: Arc<WorkerMetrics>,
     abilities: Cell<Abilities>,
     ids: RefCell<TxnIds>,

@@ -23,7 +23,7 @@
 //! Its writes must not break the watch of a client that was told of them before.
 
 pub(super) mod exec_start;
-pub(crate) mod expiry;
+pub mod expiry;
 pub(super) mod lot;
 pub(super) mod parking;
 pub(super) mod queue;

@@ -15,7 +15,8 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    pub(crate) fn new(file: &str, line: Option<usize>, key: &str, problem: String, remedy: String) -> Self {
+    /// A `problem` with the setting `key` in `file`.
+    pub fn new(file: &str, line: Option<usize>, key: &str, problem: String, remedy: String) -> Self {
         Self { file: file.into(), line, key: key.into(), problem, remedy }
     }
 

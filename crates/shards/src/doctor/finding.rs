@@ -35,7 +35,8 @@ pub struct Finding {
 }
 
 impl Severity {
-    pub(crate) fn of(self, check: &'static str, problem: impl AsRef<str>, meaning: &'static str, remedy: &'static str) -> Finding {
+    /// A finding of this severity by `check`.
+    pub fn of(self, check: &'static str, problem: impl AsRef<str>, meaning: &'static str, remedy: &'static str) -> Finding {
         // A server's words must not control the terminal.
         Finding { severity: self, check, servers: Vec::new(), problem: problem.as_ref().replace(char::is_control, " "), meaning, remedy }
     }
@@ -52,7 +53,7 @@ impl Finding {
     }
 
     /// Its lines in a report.
-    pub(crate) fn in_full(&self) -> String {
+    pub fn in_full(&self) -> String {
         let severity = if self.severity == Severity::Fatal { "fatal" } else { "warning" };
         format!("{severity}: {self}\n  meaning: {}\n  remedy:  {}\n", self.meaning, self.remedy)
     }
@@ -77,7 +78,8 @@ pub struct Report {
     pub ok: bool,
     shards: usize,
     versions: BTreeSet<String>,
-    pub(crate) findings: Vec<Finding>,
+    /// What the checks have found.
+    pub findings: Vec<Finding>,
 }
 
 impl Report {

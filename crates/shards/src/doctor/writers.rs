@@ -53,13 +53,13 @@ fn foreign(list: &str) -> impl Iterator<Item = Client<'_>> {
 }
 
 /// The addresses in `list`, a reply to CLIENT LIST, from which a write past weft has probably come.
-pub(crate) fn writers(list: &str) -> BTreeSet<&str> {
+pub fn writers(list: &str) -> BTreeSet<&str> {
     let writes = |client: &Client| client.may_hide_writes() || is_known_write(client.field("cmd")) != Some(false);
     foreign(list).filter(writes).map(|client| client.field("addr")).collect()
 }
 
 /// The clients that write past weft at `address`. If the list shows none and it `samples`, it watches the server for a second.
-pub(crate) async fn writers_at(upstream: &UpstreamConfig, address: &NodeAddr, samples: bool) -> Result<Option<Finding>, AskError> {
+pub async fn writers_at(upstream: &UpstreamConfig, address: &NodeAddr, samples: bool) -> Result<Option<Finding>, AskError> {
     let (mut server, facts) = introduce(upstream, address).await?;
     let found = match other_writers(&mut server, facts.cluster_enabled).await? {
         None if samples => finding(&sample::writers(upstream, address, &mut server).await?),

@@ -24,6 +24,7 @@ pub struct ExecStart {
 }
 
 impl ExecStart {
+    /// Notes the state of `watch` when its EXEC begins.
     pub fn of(watch: &Watch) -> Self {
         let nodes = watch.connections.iter().map(|watching| watching.leased.node()).map(|node| (Rc::clone(node), node.failed_calls()));
         Self { at: Instant::now(), nodes: nodes.collect(), places: watch.places().map(|(place, _)| *place).collect() }

@@ -110,7 +110,7 @@ impl Watches {
     }
 
     /// The revivals of those `keys` that expire soon. `None`: a slot moves.
-    pub(crate) async fn revivals_of(&self, keys: impl Iterator<Item = (Place, &[u8])>) -> Result<Option<Vec<Routed>>, ExecError> {
+    pub async fn revivals_of(&self, keys: impl Iterator<Item = (Place, &[u8])>) -> Result<Option<Vec<Routed>>, ExecError> {
         let mut used: BTreeMap<Place, BTreeSet<&[u8]>> = BTreeMap::new();
         for (place, key) in keys {
             used.entry(place).or_default().insert(key);
@@ -169,7 +169,7 @@ fn revival(place: Place, key: &[u8], copy: &Bytes) -> Routed {
 }
 
 /// `executed` without the replies to its first commands, so many `revivals`. It returns when the keys that came back have expired again.
-pub(crate) async fn without_revivals(mut executed: Executed, revivals: usize) -> Executed {
+pub async fn without_revivals(mut executed: Executed, revivals: usize) -> Executed {
     if let Executed::Replies(replies) = &mut executed
         && replies.drain(..revivals.min(replies.len())).any(|reply| reply == "+OK\r\n")
     {

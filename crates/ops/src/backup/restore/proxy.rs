@@ -20,7 +20,7 @@ use crate::copier::{Entry, is_refusal_of_dump};
 use crate::job::PATIENCE;
 
 /// Runs a proxy with the given settings until it is notified. The program supplies it, so this crate does not depend on the client side.
-pub type Serve = fn(Config, &Notify) -> LocalBoxFuture<'_, Result<()>>;
+pub(super) type Serve = fn(Config, &Notify) -> LocalBoxFuture<'_, Result<()>>;
 
 /// Where the proxy listens.
 pub(super) struct Socket {
