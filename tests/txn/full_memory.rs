@@ -288,3 +288,23 @@ fn blocking_commands_in_a_transaction_neither_wait_nor_fail() {
         }
     }
 }
+
+#[test]
+fn a_full_primary_whose_replica_is_frozen_still_deletes_across_shards() {
+    let options = ["--cluster-node-timeout", "600000"];
+    let shards = Shards::cluster_with(Flavor::Redis8, 3, &options);
+    let mut replica = shards.replica_with(0, Flavor::Redis8, &options);
+    let [a, b] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let mut primary = shards.servers()[0].client();
+    primary.must_ok(&["SET", &a, "1"]);
+    primary.must_int("WAIT 1 15000", 1);
+    shards.servers()[1].client().must_ok(&["SET", &b, "2"]);
+    let weft = Weft::setup(&shards).set("transactions.patience_ms", 60_000).start();
+
+    limit(&shards, 1);
+    primary.must_err("SUBSCRIBE channel", "OOM");
+    replica.process().pause();
+    let mut client = weft.client();
+    client.set_patience(3 * PATIENCE);
+    client.must_int(&["DEL", &a, &b], 2);
+}

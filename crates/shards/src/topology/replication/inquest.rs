@@ -146,10 +146,12 @@ impl Inquest {
     }
 }
 
-/// `None` if the server lacks or forbids the command.
+/// `None` if the server lacks or forbids the command, or refuses it because its memory is full, as Redis 8.8 does with SUBSCRIBE.
 fn allowed<T>(reply: RedisResult<T>) -> RedisResult<Option<T>> {
     match reply {
-        Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) && !error.to_string().contains("max number of clients") => Ok(None),
+        Err(error) if matches!(error.code(), Some("NOPERM" | "OOM" | "ERR")) && !error.to_string().contains("max number of clients") => {
+            Ok(None)
+        }
         reply => reply.map(Some),
     }
 }

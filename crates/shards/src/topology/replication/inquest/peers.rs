@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A peer that delivers a time has heard from the primary since then. The first half shows that the primary hears too. Without it, beacons
-//! would keep the peers from replacing a deaf primary. Only where PUBLISH or SUBSCRIBE is forbidden do the times of the PINGs count.
+//! would keep the peers from replacing a deaf primary. Only where PUBLISH or SUBSCRIBE is refused do the times of the PINGs count.
 
 use std::time::{Duration, Instant};
 
