@@ -1,6 +1,7 @@
 //! The process: its settings, sockets, credentials and memory, from start to exit.
 
 pub(crate) mod admin;
+mod connections;
 mod hand_over;
 mod kubernetes;
 mod leaving;

@@ -42,6 +42,7 @@ pub use conn::handshake::Handshake;
 pub use conn::link::Link;
 pub use conn::script_set::{ScriptSet, by_text};
 pub use conn::server_run::ServerRun;
+pub use conn::usage::ConnectionUsage;
 pub use contain::contained_task;
 pub use delimiter::{delimit_by_echo, trust_scripts};
 pub use error::UpstreamError;

@@ -6,7 +6,7 @@
 use foldhash::{HashMap, HashSet};
 use smallvec::SmallVec;
 use weft_shards::route::Place;
-use weft_shards::upstream::{ConnIndex, LARGE_FRAME_BYTES};
+use weft_shards::upstream::{ConnIndex, ConnectionUsage, LARGE_FRAME_BYTES};
 use weft_shards::ways::Optimization;
 
 /// Places without their slots, in order. The slots of a node count as one, because their steps travel together.
@@ -21,13 +21,6 @@ pub struct Policy {
     crowded: HashSet<Databases>,
     /// How many groups in a row over these shards have met a lock in a parallel attempt.
     aborted: HashMap<Databases, u8>,
-}
-
-/// How many connections a server has, and how many it takes.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Connections {
-    pub(super) open: u64,
-    pub(super) max: u64,
 }
 
 impl Policy {
@@ -93,7 +86,7 @@ impl Policy {
 
     /// Whether an idle watch gives up its connection, by those of its `server` and the descriptors of this `process`. A flush may leave a
     /// parked watch in doubt. So a busy worker is no reason, only that WATCH would soon fail.
-    pub(super) fn parks(server: Connections, process: Connections) -> bool {
+    pub(super) fn parks(server: ConnectionUsage, process: ConnectionUsage) -> bool {
         Optimization::Parking.is_taken([server, process].iter().any(|connections| connections.open >= connections.max / 2))
     }
 }
@@ -248,7 +241,7 @@ mod tests {
 
     #[test]
     fn watches_are_parked_only_when_half_of_the_connections_are_taken() {
-        let (few, half) = (Connections { open: 4_999, max: 10_000 }, Connections { open: 5_000, max: 10_000 });
+        let (few, half) = (ConnectionUsage { open: 4_999, max: 10_000 }, ConnectionUsage { open: 5_000, max: 10_000 });
         assert_eq!([(few, few), (half, few), (few, half)].map(|(server, process)| Policy::parks(server, process)), [false, true, true]);
     }
 }

@@ -10,6 +10,7 @@ pub(super) mod pulse;
 pub(super) mod screen;
 pub(super) mod script_set;
 pub(super) mod server_run;
+pub(super) mod usage;
 
 use std::time::Duration;
 

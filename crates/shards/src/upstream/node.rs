@@ -2,6 +2,7 @@
 
 pub(super) mod call;
 mod health;
+mod idle;
 pub(super) mod leased;
 mod roles;
 pub(super) mod several;
@@ -42,6 +43,7 @@ use crate::topology::Tenure;
 
 /// A server of the topology, as one worker sees it.
 pub struct Node {
+    this: Weak<Self>,
     address: NodeAddr,
     tenure: Option<Tenure>,
     handshake: Handshake,
@@ -106,7 +108,8 @@ impl Node {
         let credentials = config.overrides.find(&address).map_or(handshake.credentials, |own| own.credentials);
         let handshake = Handshake { credentials, ..handshake };
         let leases = Arc::new(Semaphore::new(config.leased_connections_max));
-        Rc::new(Self {
+        Rc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
             meter: Meter::new(&handshake.shard, &counts),
             address,
             tenure,
@@ -528,6 +531,7 @@ impl Node {
             pulse: Rc::clone(&self.pulse),
             backoff: Rc::clone(&self.backoff),
             meter: Rc::clone(&self.meter),
+            idle: Weak::<Self>::clone(&self.this),
         }
     }
 }

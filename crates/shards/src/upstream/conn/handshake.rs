@@ -70,7 +70,12 @@ impl Handshake {
         }
         requests.extend(self.preload.iter().cloned());
         requests.extend(self.scripts.iter().map(|scripts| scripts.question().clone()));
-        requests.push(Request::new(&["INFO", "server", "replication"]));
+        if db == 0 {
+            requests.push(Request::new(&["INFO", "server", "replication"]));
+        } else {
+            // The server's free connections decide how many of other databases stay open.
+            requests.push(Request::new(&["INFO", "server", "replication", "clients"]));
+        }
         requests
     }
 

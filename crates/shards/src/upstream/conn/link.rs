@@ -4,7 +4,7 @@
 //! [`Tenure`]). A node of a cluster is reached by its name.
 
 use std::io;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -17,6 +17,7 @@ use super::meter::Meter;
 use super::pulse::Pulse;
 use super::screen::screened;
 use super::server_run::{self, ServerRun};
+use super::usage::{ConnectionUsage, IdleConnections};
 use crate::config::{Renewal, UpstreamConfig};
 use crate::metrics::{Counter, Failure, Seldom, WorkerMetrics};
 use crate::node_addr::NodeAddr;
@@ -38,6 +39,7 @@ pub struct Link {
     pub(in crate::upstream) pulse: Rc<Pulse>,
     pub(in crate::upstream) backoff: Rc<Backoff>,
     pub(in crate::upstream) meter: Rc<Meter>,
+    pub(in crate::upstream) idle: Weak<dyn IdleConnections>,
 }
 
 /// A new connection, on which no reply is outstanding.
@@ -78,6 +80,13 @@ impl Link {
     pub(in crate::upstream) fn complain_of_multi(&self) {
         if let Some(times) = self.complaints.due(Instant::now()) {
             tracing::error!(shard = %self.address, times, "weft's user lacks +multi at this shard, so no watch stops a command");
+        }
+    }
+
+    /// Tells the node that only `free` more connections can be opened.
+    fn make_room(&self, free: usize) {
+        if let Some(idle) = self.idle.upgrade() {
+            idle.make_room(self.db, free);
         }
     }
 
@@ -124,6 +133,9 @@ async fn open(link: &Link) -> io::Result<(Connected, Unasked<'_>)> {
     // While the control plane forbids connections, none reaches the server.
     let failure = connected.as_ref().err().filter(|error| !is_left(error) && link.handshake.bar.is_none());
     link.backoff.end(attempt, scope, failure);
+    if failure.is_some_and(is_full) {
+        link.make_room(0);
+    }
     link.counts.count(if connected.is_ok() { Counter::UpstreamOpened } else { Counter::UpstreamFailed });
     tracing::debug!(shard = %link.address, db = link.db, opened = connected.is_ok(), "a new connection to a shard");
     connected
@@ -176,6 +188,9 @@ pub(in crate::upstream) async fn greet<'a>(wire: &mut FramedStream, link: &'a Li
         tenure.set_disputed(true);
         tenure.doubt();
         return Err(io::Error::other(NoPrimary));
+    }
+    if link.db != 0 {
+        link.make_room(ConnectionUsage::of_server(info).free().min(ConnectionUsage::of_process().free()));
     }
     if let Some(scripts) = link.handshake.lacking(&replies) {
         scripts.load(wire, link.config.reply_timeout / 4).await?;

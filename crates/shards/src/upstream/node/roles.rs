@@ -71,6 +71,11 @@ impl SharedConns {
         self.0.borrow().iter().map(|entry| Rc::clone(&entry.conn)).collect()
     }
 
+    /// The connections of the databases that `is_wanted` selects.
+    pub(super) fn of_databases(&self, is_wanted: impl Fn(u32) -> bool) -> Vec<Rc<SharedConn>> {
+        self.0.borrow().iter().filter(|entry| is_wanted(entry.db)).map(|entry| Rc::clone(&entry.conn)).collect()
+    }
+
     /// Closes and returns all connections.
     pub(super) fn close(&self) -> Vec<Rc<SharedConn>> {
         let close = |Entry { role, conn, .. }| {

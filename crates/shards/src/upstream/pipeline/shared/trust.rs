@@ -100,6 +100,12 @@ impl SharedConn {
         state.idle.filter(|_| state.pending.is_empty()).map_or(Duration::ZERO, |idle| now.saturating_duration_since(idle))
     }
 
+    /// Whether [`hang_up`](Self::hang_up) would close a socket.
+    pub(in crate::upstream) fn can_hang_up(&self) -> bool {
+        let state = self.state.borrow();
+        state.renewal.is_some() && matches!(state.trust, Trust::Fresh | Trust::Stale) && state.is_unused()
+    }
+
     /// Ends the connection if it is idle. The next request connects again.
     pub(in crate::upstream) fn hang_up(&self) {
         let mut state = self.state.borrow_mut();
