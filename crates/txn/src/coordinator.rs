@@ -342,6 +342,10 @@ impl Driver {
                 }
                 if let Event::Prepare(at, answer) = &event {
                     self.members[*at].checked.set(answer.has_checked());
+                    if answer.has_checked() {
+                        // The prepare has got past the locks, so its turnstiles may open.
+                        self.blocked.borrow_mut().remove(at);
+                    }
                 }
                 let mut follows;
                 if let Event::Commit(at, State::Gone | State::Aborted) = event

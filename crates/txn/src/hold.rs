@@ -17,7 +17,7 @@
 //! transaction can come between its reads and its writes.
 //!
 //! The first attempt asks all participants at once, and releases everything if one refuses. Later attempts ask one participant after the
-//! other, in the global order (`Taking`). They may wait for half a lease while they hold keys.
+//! other, in the global order (`Taking`). They may wait for half a lease while they hold keys, and renew it as they advance.
 //!
 //! # Holds that grow
 //!
@@ -277,6 +277,11 @@ impl Hold {
                 Ok(held) => {
                     blocked.take_if(|blocked| blocked.at < held);
                     step = Taking::after(held, self.batches.len());
+                    // Short waits at many participants add up to more than a lease, and a new attempt would take just as long.
+                    if step != Taking::Held && contested && begun.elapsed() > self.waits.shards.config.lease / 4 {
+                        begun = Instant::now();
+                        Box::pin(renew(&self.waits.shards, &self.terms, &self.batches[..held])).await;
+                    }
                 }
                 Err(Obstacle::Locked(at, locked)) => {
                     met = locked;
@@ -372,19 +377,14 @@ impl Hold {
     fn keep(&mut self) {
         let (waits, terms, batches) = (Rc::clone(&self.waits), self.terms.clone(), Rc::clone(&self.batches));
         let since = Rc::clone(&self.renewed);
-        let renew = async move {
+        let renewal = async move {
             loop {
                 tokio::time::sleep_until(since.get() + waits.shards.config.lease / 2).await;
-                let renewed = batches.iter().map(async |(_, batch)| {
-                    let target = waits.shards.target(&batch.participant, None)?;
-                    target.eval(Proto::Resp2, Script::Hold, &request(&terms, batch, true)).await.ok()
-                });
-                // A participant that refuses the renewal refuses the prepare, too.
-                stream::iter(renewed).buffered(STEPS_AT_ONCE).count().await;
+                renew(&waits.shards, &terms, &batches).await;
                 since.set(Instant::now());
             }
         };
-        self.renewal.replace(self.waits.shards.spawn(renew)).inspect(AbortHandle::abort);
+        self.renewal.replace(self.waits.shards.spawn(renewal)).inspect(AbortHandle::abort);
     }
 
     /// The replies to `commands`, which read only keys that are held; `None` if a slot is moving, or a key was taken away.
@@ -594,6 +594,15 @@ fn batches(shards: &Shards, keys: Vec<(Place, Vec<KeyLock>)>) -> Result<Rc<[(Pla
 fn covers(held: &[KeyLock], needed: &[KeyLock]) -> bool {
     let held: foldhash::HashSet<&Bytes> = held.iter().filter(|lock| lock.is_exclusive()).map(|lock| &lock.key).collect();
     needed.iter().all(|lock| !lock.is_exclusive() || held.contains(&lock.key))
+}
+
+/// Renews the lease of the keys of `batches`. A participant that refuses the renewal refuses the prepare, too.
+async fn renew(shards: &Shards, terms: &Terms, batches: &[(Place, Batch)]) {
+    let renewed = batches.iter().map(async |(_, batch)| {
+        let target = shards.target(&batch.participant, None)?;
+        target.eval(Proto::Resp2, Script::Hold, &request(terms, batch, true)).await.ok()
+    });
+    stream::iter(renewed).buffered(STEPS_AT_ONCE).count().await;
 }
 
 /// Releases the keys of `batches` that `tid` holds. A shard that does not answer keeps the locks until their lease is over.

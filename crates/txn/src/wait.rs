@@ -14,7 +14,7 @@
 //! | [`permits`] | queues the transactions over the same shards |
 //! | [`admission`] | passes latches on, so that a long queue gets a longer turn at the shards |
 //! | [`convoy`] | lets queued commands of one participant pass together |
-//! | [`turnstile`] | lets a writer pass the readers of other processes |
+//! | [`turnstile`] | lets a request pass transactions whose locks overlap without a gap |
 //! | [`lock_time`] | adds up how long a command has waited |
 
 mod admission;

@@ -1,4 +1,5 @@
-//! Readers of other proxies keep a key locked without a gap. Its writers still get their turn.
+//! Readers of other proxies keep a key locked without a gap. Its writers still get their turn. So does a request for several
+//! keys whose writers overlap.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -10,7 +11,7 @@ use weft_txn::{Batch, KeyLock, LockMode, Script, Terms, TxnId, TxnIds};
 
 use super::{counted, must_have_no_locks, number, waits};
 use crate::server::admin::Administered;
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, encode, eventually};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, encode, eventually, eventually_some};
 
 /// Takes shared locks on one key, with weft's own scripts.
 struct Readers {
@@ -30,6 +31,12 @@ impl Readers {
         }
         let keys = vec![KeyLock { key: key.to_owned().into(), mode: LockMode::Shared }];
         Self { shard, batch: Batch::new(shards.participant(key), keys, Vec::new()), ids: TxnIds::new(proxy.into(), 1), stops: 0 }
+    }
+
+    /// Takes exclusive locks instead.
+    fn writing(mut self) -> Self {
+        self.batch.keys[0].mode = LockMode::Exclusive;
+        self
     }
 
     fn call(&mut self, request: &impl Frame) -> Vec<u8> {
@@ -274,4 +281,74 @@ fn a_reader_opens_the_turnstile_of_a_dead_writer() {
         assert_eq!(pipeline(&mut weft.client(), &format!("MULTI; INCR {other}; EXEC NX {key}")), Reply::array([1]));
         must_have_no_locks(&shards);
     }
+}
+
+/// Keeps one of `keys` locked exclusively at every moment, unless a new lock has to wait, until `work` is done.
+fn with_overlapping_writers<T: Send>(shards: &Shards, keys: [&str; 2], work: impl FnOnce() -> T + Send) -> T {
+    let [mut current, mut next] = [0, 1].map(|index| Readers::of(shards, keys[index], 1 + index as u32).writing());
+    let mut owner = Some(eventually_some(PATIENCE, "the first writer enters", || current.enter(60_000)));
+    thread::scope(|scope| {
+        let worker = scope.spawn(work);
+        while !worker.is_finished() {
+            let successor = next.enter(60_000);
+            if let Some(tid) = owner {
+                current.leave(tid);
+            }
+            owner = successor;
+            std::mem::swap(&mut current, &mut next);
+        }
+        if let Some(tid) = owner {
+            current.leave(tid);
+        }
+        worker.join().unwrap()
+    })
+}
+
+#[test]
+fn every_kind_of_request_for_several_keys_passes_writers_that_overlap() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 15_000).start();
+        let other = shards.key_on(1 - shards.shard_of("{t}a"), "other");
+        let mut client = weft.client();
+        for (request, expected) in [
+            ("MSET {t}a 1 {t}b 2", Reply::ok()),
+            ("MGET {t}a {t}b", Reply::array(["1", "2"])),
+            ("MSET {t}a 3 {t}b 4 OTHER 5", Reply::ok()),
+            ("MGET {t}a {t}b OTHER", Reply::array(["3", "4", "5"])),
+            ("MULTI; INCR {t}a; INCR {t}b; INCR OTHER; EXEC", Reply::array([4, 5, 6])),
+            ("EVAL return(redis.call('INCR',KEYS[1])) 2 {t}a {t}b", Reply::Integer(5)),
+            ("EVAL return(redis.call('INCR',KEYS[1])) 3 {t}a {t}b OTHER", Reply::Integer(6)),
+            ("WATCH {t}a {t}b", Reply::ok()),
+            ("MULTI; INCR {t}a; INCR {t}b; EXEC", Reply::array([7, 6])),
+        ] {
+            let commands = request.replace("OTHER", &other);
+            let reply = with_overlapping_writers(&shards, ["{t}a", "{t}b"], || pipeline(&mut client, &commands));
+            assert_eq!(reply, expected, "{mode:?}: {request}");
+        }
+        must_have_no_locks(&shards);
+    }
+}
+
+#[test]
+fn a_request_for_several_keys_stops_no_writer_of_another_key() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 60_000).set("transactions.lease_ms", 60_000).start();
+    let [a, b, c] = ["a", "b", "c"].map(|name| shards.key_on(0, name));
+    let [mut busy, mut slow, mut bystander] = [(&a, 1), (&b, 2), (&c, 3)].map(|(key, proxy)| Readers::of(&shards, key, proxy).writing());
+    let slow_owner = slow.enter(60_000).unwrap();
+    let mut client = weft.client();
+    client.send(&["MGET", &a, &b]);
+    let mut owner = busy.enter(60_000);
+    eventually(PATIENCE, "new writers have to wait", || {
+        busy.leave(owner.unwrap());
+        owner = busy.enter(60_000);
+        owner.is_none()
+    });
+
+    let unrelated = bystander.enter(60_000).expect("its key has no turnstile");
+    bystander.leave(unrelated);
+    slow.leave(slow_owner);
+    assert_eq!(client.receive(), Reply::Array(vec![Reply::Nil, Reply::Nil]));
+    must_have_no_locks(&shards);
 }

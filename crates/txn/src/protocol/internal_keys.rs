@@ -123,6 +123,16 @@ pub fn door(participant: &Participant) -> Bytes {
     exclusive_lock(participant, &internal(participant, b"", b""))
 }
 
+/// A name that is only locked. Its shared locks list the turnstiles of `participant` that also stop writers.
+pub(crate) fn waiters(participant: &Participant) -> Bytes {
+    internal(participant, b"y", b"")
+}
+
+/// A name whose shared locks list those of the [`waiters`] that let the writers of `proxy` pass.
+pub(crate) fn exemptions(participant: &Participant, proxy: u64) -> Bytes {
+    internal(participant, b"y", format!("{proxy:x}").as_bytes())
+}
+
 /// The prefixes of the internal keys at each of `participants`, separated by spaces.
 pub(crate) fn prefixes(participants: impl Iterator<Item = Participant>) -> Vec<u8> {
     let mut prefixes = Vec::new();

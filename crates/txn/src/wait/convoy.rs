@@ -11,6 +11,7 @@ use weft_shards::ways::Optimization;
 
 use super::latch::{Grant, LatchGuard};
 use super::turnstile::Turnstile;
+use super::waiter::Rivals;
 use super::{GiveUp, Poll, Stake, Wait, Waits};
 use crate::outcome::ExecError;
 use crate::protocol::{Batch, KeyLock, Locked, part};
@@ -83,7 +84,7 @@ impl Position {
                 // A reader may have come between the last leader and its convoy. The turnstile keeps this convoy whole.
                 let may_be_reader = locked.is_none_or(|locked| locked.is_shared);
                 if convoys > 0 && may_be_reader && batch.keys.iter().any(KeyLock::is_exclusive) {
-                    wait.turnstile = Turnstile::close(waits, batch, Instant::now());
+                    wait.turnstile = Turnstile::close(waits, batch, Rivals::Readers, Stake::Latches, Instant::now());
                 }
                 Self::Leader { latched, wait }
             }

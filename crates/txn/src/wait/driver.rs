@@ -10,10 +10,10 @@ use weft_shards::upstream::overload::Unserved;
 use super::latch::Latches;
 use super::lock_time::{LockWait, add_lock_time};
 use super::turnstile::Turnstile;
-use super::waiter::{Action, Event, GiveUp, Poll, Stake, Waiter};
+use super::waiter::{Action, Event, GiveUp, Poll, Rivals, Stake, Waiter};
 use crate::protocol::{Locked, TxnId};
 
-/// The wait of one request at one participant. The request keeps it until it has passed there, because it may be stopping readers.
+/// The wait of one request at one participant. The request keeps it until it has passed there, because it may be stopping its rivals.
 pub(crate) struct Wait {
     waiter: Waiter,
     start: Instant,
@@ -30,8 +30,8 @@ pub(super) trait LockedKeys {
     /// Makes one try to finish the transaction `owner`.
     async fn resolve(&self, owner: TxnId);
 
-    /// Begins to stop new readers, which have been in the way `since` then.
-    fn close_turnstile(&self, since: Instant) -> Option<Turnstile>;
+    /// Begins to stop new `rivals`, which have been in the way `since` then.
+    fn close_turnstile(&self, rivals: Rivals, stake: Stake, since: Instant) -> Option<Turnstile>;
 
     /// Counts a poll that has met a lock.
     fn count_poll(&self);
@@ -74,9 +74,9 @@ impl Wait {
                     sleep_until(end.min(Instant::now() + pause)).await;
                     Event::Done
                 }
-                Action::CloseTurnstile { since } => {
+                Action::CloseTurnstile { rivals, since } => {
                     if !self.turnstile.as_ref().is_some_and(Turnstile::is_closed) {
-                        self.turnstile = keys.close_turnstile(self.start + since);
+                        self.turnstile = keys.close_turnstile(rivals, self.waiter.stake(), self.start + since);
                     }
                     Event::Done
                 }

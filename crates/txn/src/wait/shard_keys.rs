@@ -10,6 +10,7 @@ use super::Waits;
 use super::driver::LockedKeys;
 use super::latch::Latches;
 use super::turnstile::Turnstile;
+use super::waiter::{Rivals, Stake};
 use crate::one_phase::guarded_answer;
 use crate::protocol::{Batch, Locked, Script, TxnId, guarded};
 use crate::shards::target::Attempt;
@@ -51,8 +52,8 @@ impl LockedKeys for ShardKeys<'_> {
         self.waits.recovery.resolve(owner, &self.batch.participant, self.batch.keys.clone()).await;
     }
 
-    fn close_turnstile(&self, since: Instant) -> Option<Turnstile> {
-        Turnstile::close(self.waits, self.batch, since)
+    fn close_turnstile(&self, rivals: Rivals, stake: Stake, since: Instant) -> Option<Turnstile> {
+        Turnstile::close(self.waits, self.batch, rivals, stake, since)
     }
 
     fn count_poll(&self) {

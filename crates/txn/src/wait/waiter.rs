@@ -23,7 +23,8 @@ pub(super) struct Waiter {
     polls: u32,
     /// The refusals that have named no owner.
     unnamed: u32,
-    readers: Option<Readers>,
+    readers: Option<Turnover>,
+    writers: Option<Turnover>,
 }
 
 /// What a request keeps from others while it waits.
@@ -42,7 +43,7 @@ pub(crate) enum Stake {
         tid: TxnId,
         setbacks: u32,
     },
-    /// What belongs to the request for which it works: a pipeline, or the writer at a turnstile. It cannot release that.
+    /// What belongs to the request for which it works: a pipeline, or the waiter at a turnstile. It cannot release that.
     Borrowed,
 }
 
@@ -77,8 +78,9 @@ pub(super) enum Action {
     Probe,
     /// Sleep for at most so long.
     Sleep(Duration),
-    /// Stop new readers. They have been in the way `since` this time of the wait.
+    /// Stop new `rivals`. They have been in the way `since` this time of the wait.
     CloseTurnstile {
+        rivals: Rivals,
         since: Duration,
     },
     /// Resolve this owner, if that is quick.
@@ -102,10 +104,17 @@ pub(crate) enum GiveUp {
     Stuck(TxnId),
 }
 
-/// The shared locks that a writer has met.
-struct Readers {
-    oldest: TxnId,
-    /// How often the oldest one has changed.
+/// The kind of transactions that keep overtaking a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rivals {
+    Readers,
+    Writers,
+}
+
+/// How often the locks of one kind of [`Rivals`] have changed hands during a wait.
+struct Turnover {
+    /// The last owner that a shard has named. Of several readers it names the oldest.
+    owner: TxnId,
     changes: u32,
     since: Duration,
 }
@@ -126,7 +135,11 @@ impl Waiter {
             Stake::LocksInOrder { age } => timeout.min((lease / 2).saturating_sub(age)),
             Stake::LocksOutOfOrder { .. } => timeout.min(lease),
         };
-        Self { stake, poll, timeout, patience, owner: None, polls: 0, unnamed: 0, readers: None }
+        Self { stake, poll, timeout, patience, owner: None, polls: 0, unnamed: 0, readers: None, writers: None }
+    }
+
+    pub(super) fn stake(&self) -> Stake {
+        self.stake
     }
 
     /// The time of the wait beyond which no action may last.
@@ -168,25 +181,30 @@ impl Waiter {
         if previous.is_some_and(|previous| previous != locked.owner) {
             self.polls = 0;
         }
-        if locked.is_shared && self.stake != Stake::Borrowed {
-            return self.meet_readers(locked.owner, waited);
-        }
-        self.pace()
-    }
-
-    /// Closes the turnstile if readers keep coming. A single slow reader is no reason to stop the others.
-    fn meet_readers(&mut self, oldest: TxnId, waited: Duration) -> Action {
-        let readers = self.readers.get_or_insert(Readers { oldest, changes: 0, since: waited });
-        if readers.oldest != oldest {
-            readers.oldest = oldest;
-            readers.changes += 1;
-        }
-        if readers.changes < READER_CHANGES_MAX {
+        if self.stake == Stake::Borrowed {
             return self.pace();
         }
-        let since = readers.since;
-        self.readers = None;
-        Action::CloseTurnstile { since }
+        self.count_turnover(locked, waited)
+    }
+
+    /// Closes the turnstile if new owners keep coming. A single slow owner is no reason to stop the others.
+    fn count_turnover(&mut self, locked: Locked, waited: Duration) -> Action {
+        let (rivals, seen, changes_max) = if locked.is_shared {
+            (Rivals::Readers, &mut self.readers, READER_CHANGES_MAX)
+        } else {
+            (Rivals::Writers, &mut self.writers, WRITER_CHANGES_MAX)
+        };
+        let turnover = seen.get_or_insert(Turnover { owner: locked.owner, changes: 0, since: waited });
+        if turnover.owner != locked.owner {
+            turnover.owner = locked.owner;
+            turnover.changes += 1;
+        }
+        if turnover.changes < changes_max {
+            return self.pace();
+        }
+        let since = turnover.since;
+        *seen = None;
+        Action::CloseTurnstile { rivals, since }
     }
 
     fn pace(&mut self) -> Action {
@@ -234,6 +252,9 @@ const REFUSALS_PER_PROBE: u32 = 4;
 
 /// One change may be chance, and a turnstile costs the shard two scripts.
 const READER_CHANGES_MAX: u32 = 2;
+
+/// A request may lose a few races for a hot key without starving.
+const WRITER_CHANGES_MAX: u32 = 4;
 
 /// Most locks are gone after so many pauses.
 const POLLS_OUT_OF_ORDER: u32 = 3;

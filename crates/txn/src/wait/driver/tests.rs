@@ -74,8 +74,9 @@ impl LockedKeys for Key {
         self.is_resolved.set(true);
     }
 
-    fn close_turnstile(&self, _: Instant) -> Option<Turnstile> {
-        unreachable!("the key has no readers")
+    fn close_turnstile(&self, rivals: Rivals, _: Stake, _: Instant) -> Option<Turnstile> {
+        assert_eq!(rivals, Rivals::Writers, "the key has no readers");
+        None
     }
 
     fn count_poll(&self) {

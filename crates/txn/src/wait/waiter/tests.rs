@@ -89,7 +89,9 @@ fn a_request_releases_its_own_stake_before_a_slow_resolution() {
 
 #[test]
 fn only_a_writer_in_order_stops_readers_and_only_if_they_keep_coming() {
-    let closes = |stake, locks: [Locked; 3]| refuse(&mut waiter(stake), locks).contains(&Action::CloseTurnstile { since: ms(7) });
+    let closes = |stake, locks: [Locked; 3]| {
+        refuse(&mut waiter(stake), locks).contains(&Action::CloseTurnstile { rivals: Rivals::Readers, since: ms(7) })
+    };
     for stake in [Stake::Nothing, Stake::Latches, IN_ORDER] {
         assert!(closes(stake, [1, 2, 3].map(reader)));
         assert!(!closes(stake, [1, 2, 2].map(reader)));
@@ -98,6 +100,13 @@ fn only_a_writer_in_order_stops_readers_and_only_if_they_keep_coming() {
     for stake in [OUT_OF_ORDER, Stake::Borrowed] {
         assert!(!closes(stake, [1, 2, 3].map(reader)));
     }
+}
+
+#[test]
+fn a_request_stops_writers_after_four_have_overtaken_it() {
+    let actions = refuse(&mut waiter(IN_ORDER), [1, 2, 3, 4, 4, 5].map(writer));
+    assert_eq!(actions[..5], [Action::Retry; 5]);
+    assert_eq!(actions[5], Action::CloseTurnstile { rivals: Rivals::Writers, since: ms(7) });
 }
 
 #[test]

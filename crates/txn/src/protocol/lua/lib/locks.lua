@@ -52,18 +52,38 @@ function locks.are_owned(names, exclusive, tid)
   return redis.call('SISMEMBER', names[#names], tid) == 1
 end
 
+-- The error for a turnstile that keeps tid from a new exclusive lock, or nil. The hash `waiters` names the owners of such turnstiles.
+function locks.turnstile(names, prefix, exclusive, tid, waiters)
+  local count, owners = (#names - 2) / 3, redis.call('HGETALL', waiters)
+  -- A hold that grows passes, because the owner of the turnstile may be waiting for it to finish.
+  if #owners == 0 or redis.call('SISMEMBER', names[#names], tid) == 1 then return end
+  local exemptions = waiters .. string.match(tid, '^%x*')
+  for at = 1, #owners, 2 do
+    local owner, deadline = owners[at], owners[at + 1]
+    if redis.call('HEXISTS', exemptions, owner) == 0 then
+      for i = 2 + count, 1 + count + exclusive do
+        local writes = redis.call('GET', prefix .. 'x:' .. names[i]) == owner .. ' ' .. deadline
+        if writes or redis.call('HEXISTS', prefix .. 's:' .. names[i], owner) == 1 then
+          return { err = string.format('WEFTLOCKED %s %d', owner, (tonumber(deadline) or 0) - clock.now()) }
+        end
+      end
+    end
+  end
+end
+
 -- The answer that keeps tid from its locks, or nil. If `is_held`, tid must have them already.
 function locks.obstacle(names, prefix, exclusive, tid, is_held)
   local door, count = prefix .. 'x:' .. prefix, (#names - 2) / 3
-  local last = is_held and 1 or 1 + count + exclusive
+  local waiters = prefix .. 's:' .. prefix .. 'y'
+  local checked, last = names, is_held and 1 or 1 + count + exclusive
   -- A new shared lock also waits at its turnstile (`txn/wait/turnstile.rs`).
   if count > exclusive and not is_held then
     local all = { names[1], 0, 0, 0, 0 }
     for i = 2, 1 + 2 * count do all[i] = i <= last and names[i] or prefix .. 'x:' .. names[i] end
-    names, last = all, 1 + 2 * count
+    checked, last = all, 1 + 2 * count
   end
   -- The server refuses this EXISTS if the slot is elsewhere, or moves key by key.
-  local found = redis.pcall('EXISTS', door, unpack(names, 1, last < 4000 and last or 4000))
+  local found = redis.pcall('EXISTS', door, waiters, unpack(checked, 1, last < 4000 and last or 4000))
   if found ~= 0 and type(found) == 'table' then return found end
   if is_held then
     if not locks.are_owned(names, exclusive, tid) then return { 'gone' } end
@@ -80,7 +100,9 @@ function locks.obstacle(names, prefix, exclusive, tid, is_held)
     if clock.now() < tonumber(deadline) then return { 'gone' } end
     redis.call('DEL', door)
   end
-  return locks.conflict(names, 2, last, tid)
+  local refusal = locks.conflict(checked, 2, last, tid)
+  if refusal or is_held then return refusal end
+  return locks.turnstile(names, prefix, exclusive, tid, waiters)
 end
 
 -- Takes the locks of tid, or renews them if `is_held`. With a `text`, it writes the record in the same command.
