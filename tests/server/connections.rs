@@ -1,6 +1,6 @@
 //! How many connections weft keeps to a shard, and which requests share one.
 
-use crate::support::{Client, Flavor, Setup, Shards, Weft};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Server, Setup, Shards, Way, Weft, eventually};
 
 const DATABASES: usize = 64;
 
@@ -48,4 +48,64 @@ fn idle_connections_of_other_databases_close_before_descriptors_run_out() {
     for shard in 0..2 {
         visit_databases(&mut weft.client(), &shards.key_on(shard, "k"));
     }
+}
+
+#[test]
+fn no_request_waits_behind_the_vector_search_of_another_client() {
+    for mode in Mode::ALL {
+        let mut shards = Shards::start(mode, Flavor::Redis8, 2);
+        let wires = [0, 1].map(|shard| FaultProxy::start(shards.servers()[shard].address()));
+        if mode == Mode::Cluster {
+            shards.announce(&wires);
+        }
+        let [vectors, near, far] = [(0, "vectors"), (0, "near"), (1, "far")].map(|(shard, name)| shards.key_on(shard, name));
+        shards.servers()[0].client().must_int(&format!("VADD {vectors} VALUES 2 1 0 ~held~"), 1);
+        for isolation in ["strict", "relaxed"] {
+            let setup = Weft::setup(&shards).through(&wires[0], &shards.servers()[0]).set("isolation", isolation).set("workers", 1);
+            let weft = setup.set("upstream.leased_connections_max", 1).set("upstream.reply_timeout_ms", 60_000).start();
+            let mut searcher = weft.client();
+            let mut other = weft.client();
+            // The first search makes weft learn the command, so the second one is dispatched differently.
+            for value in ["1", "2"] {
+                wires[0].set(Way::Requests, "~held~", Fault::Hold);
+                searcher.send(&["VSIM", &vectors, "ELE", "~held~"]);
+                wires[0].must_spring();
+                other.must_ok(&["MSET", &near, value, &far, value]);
+                other.must_bulk(&["GET", &near], value);
+                other.must_reply(&["MGET", &near, &far], Reply::array([value, value]));
+                wires[0].release();
+                assert_eq!(searcher.receive(), Reply::array(["~held~"]), "{mode:?} {isolation}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_replica_runs_a_vector_search_on_a_connection_of_its_own() {
+    let shards = Shards::fixed(Flavor::Redis8, 1);
+    let port = shards.servers()[0].address().port().to_string();
+    let replica = Server::start(Flavor::Redis8, &["--replicaof", "127.0.0.1", &port]);
+    let weft = Weft::setup(&shards).set("read_from", "replicas").set("isolation", "relaxed").set("workers", 1).start();
+    let mut client = weft.client();
+    client.must_int("VADD vectors VALUES 2 1 0 a CAS", 1);
+    let mut monitor = replica.client();
+    monitor.must_ok("MONITOR");
+    eventually(PATIENCE, "the replica answers both kinds of read", || {
+        client.must_reply("VSIM vectors ELE a", Reply::array(["a"]));
+        client.must_nil("GET absent");
+        replica.calls("VSIM") > 0 && replica.calls("get") > 0
+    });
+
+    let mut searcher = None;
+    let mut reader = None;
+    while searcher.is_none() || reader.is_none() {
+        let Reply::Simple(line) = monitor.receive() else { panic!("MONITOR sends status lines") };
+        let connection = line.split(['[', ']']).nth(1).map(str::to_owned);
+        if line.contains(r#""VSIM""#) {
+            searcher = connection;
+        } else if line.contains(r#""GET" "absent""#) {
+            reader = connection;
+        }
+    }
+    assert_ne!(searcher, reader);
 }

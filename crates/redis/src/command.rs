@@ -25,7 +25,7 @@ pub use columns::{Handling, ReRead, Scope, ScriptReply, SplitKind, Survey};
 pub use conditions::{Test, conditions};
 pub use effect::{Effect, effect};
 pub use keys::{Access, KeyError, KeyRef, Keys, keys, without_keys};
-pub use learnt::{UNKNOWN, learn, question};
+pub use learnt::{UNKNOWN, blocks_connection, learn, question};
 pub use lookup::{LookupError, all, index_of, lookup, named};
 pub use lua::{DRAWING, lua_corrections, lua_description, lua_needs, lua_rules};
 pub use needs::{Needed, Needs, needs};

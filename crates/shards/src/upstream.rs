@@ -5,7 +5,7 @@
 //! - **Shared**: one for each database and RESP version in use at a node. It pipelines the requests of all sessions of the worker. A
 //!   busy node of a cluster gets one more, for reads of [`FreeSlots`]. A bypass lets small reads overtake large replies.
 //! - **Leased**: a pool for each node. One transaction or script holds a connection at a time, because it carries state (WATCH, MULTI) that
-//!   must not mix with other clients' requests. A very large request also gets one, so that no other request waits behind it.
+//!   must not mix with other clients' requests. A request that is very large or may block also gets one, so that none waits behind it.
 //! - **Batchers**: [`WriteBatcher`] sends the writes of all sessions in batches under a WATCH.
 //! - **Listeners**, where they are needed: [`Subscriber`] receives messages of a node's channels. [`InvalidationConn`] hears which keys
 //!   change, [`KeyTrackingConn`] does so for certain keys only. Each client of MONITOR has a [`MonitorConn`].

@@ -23,7 +23,7 @@ use weft_redis::command::{self, CommandSpec, Flags, Handling};
 use weft_redis::resp::{Proto, Request};
 use weft_shards::route::{Place, Routed, Site};
 use weft_shards::threshold::Threshold;
-use weft_shards::upstream::Leased;
+use weft_shards::upstream::{Leased, Node};
 use weft_txn::path::is_redirect;
 use weft_txn::protocol::snapshot::{Found, Snapshot};
 use weft_txn::{ExecError, Executed, part};
@@ -106,6 +106,14 @@ impl Context {
         // A watch does not notice what consumers do to a stream.
         let is_blind = |read: &Routed| matches!(read.spec.name, "xpending" | "dump") || read.spec.name.starts_with("xinfo|");
         if keys > KEYS_MAX || reads.iter().any(|read| read.writes() || pause::may_replicate(read.spec) || is_blind(read)) {
+            return None;
+        }
+        // A slow search is a blocked client itself, so INFO would report a pause. The breaker tells whether there is one.
+        let is_merely_slow = |read: &Routed| {
+            command::blocks_connection(read.spec, &read.request)
+                && self.upstreams.with_primary(read.place.shard, Node::is_stalled) != Some(true)
+        };
+        if reads.iter().any(is_merely_slow) {
             return None;
         }
         let mut sites: BTreeMap<Site, Vec<usize>> = BTreeMap::new();

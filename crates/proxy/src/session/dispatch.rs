@@ -1,6 +1,6 @@
 //! Hot path: chooses the path of a command by its row.
 
-use weft_redis::command::{Handling, Scope};
+use weft_redis::command::{Handling, Scope, blocks_connection};
 use weft_redis::resp::{Request, error_reply};
 
 use super::{Mode, Session};
@@ -80,6 +80,7 @@ impl Session {
             return if self.context.scripts.running.is_long() { Step::Alone(pending) } else { self.enqueue(pending) };
         }
         match pending.spec.handling {
+            Handling::Learnt(Scope::Keys) if self.would_block(&pending) => Step::Alone(pending),
             Handling::Keyed | Handling::Move | Handling::Split(_) | Handling::Learnt(Scope::Keys) => self.forward(pending),
             Handling::Script => self.submit(pending),
             Handling::Blocking | Handling::AnyShard | Handling::Everywhere | Handling::Keyspace(_) => Step::Alone(pending),
@@ -98,6 +99,11 @@ impl Session {
             Handling::Disabled(text) => self.set_read_mode(pending.spec.name).unwrap_or_else(|| self.refuse(text)),
             Handling::Refused(reason) => self.refuse(&error_reply::refused(pending.spec.name, reason)),
         }
+    }
+
+    /// Whether `pending` would block a shared connection. In strict isolation a write runs inside MULTI, where nothing blocks.
+    fn would_block(&self, pending: &Pending) -> bool {
+        blocks_connection(pending.spec, &pending.request) && !(pending.spec.is_write() && self.context.is_strict())
     }
 
     /// Whether the local command `pending` neither affects earlier requests nor depends on them.

@@ -50,6 +50,21 @@ pub fn learn(answer: &Value) {
     }
 }
 
+/// Whether the server may block the connection of `request` and serve others meanwhile, because the command runs on another thread or
+/// waits for something. The requests behind it on a shared connection would have to wait too. No command blocks inside MULTI.
+///
+/// This is false for the blocking commands of the table, because weft sends only their non-blocking forms.
+pub fn blocks_connection(spec: &CommandSpec, request: &Request) -> bool {
+    if !matches!(spec.handling, Handling::Learnt(_) | Handling::Everywhere) {
+        return false;
+    }
+    if spec.name == "vadd" {
+        return request.args_from(2).any(|word| word.eq_ignore_ascii_case(b"CAS"));
+    }
+    let waits = spec.handling != Handling::Everywhere && spec.flags.contains(Flags::BLOCKING);
+    waits || THREADED.contains(&spec.name)
+}
+
 impl CommandSpec {
     /// How it is split if its keys are on several participants. Without a way, it is computed on copies. So is JSON.MSET, which writes no
     /// key if one of its paths is wrong.
@@ -119,6 +134,22 @@ pub(super) const CORRECTED: &[(&str, &[KeySpec])] = &[
 
 /// Commands that begin with the first prefix, and with none of the others, work on an index of the server's keys.
 const INDEXED: (&str, [&str; 4]) = ("ft.", ["ft.sug", "ft._", "ft.config", "ft.debug"]);
+
+/// Commands that their modules may run on other threads or nodes. Their descriptions do not tell that.
+const THREADED: &[&str] = &[
+    "vsim",
+    "ft.search",
+    "ft.aggregate",
+    "ft.hybrid",
+    "ft.profile",
+    "graph.query",
+    "graph.ro_query",
+    "graph.profile",
+    "ts.mget",
+    "ts.mrange",
+    "ts.mrevrange",
+    "ts.queryindex",
+];
 
 /// Commands that leave state in their connection. No server's description tells that.
 const STATEFUL: &[&str] = &["himport"];

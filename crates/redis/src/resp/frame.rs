@@ -17,11 +17,20 @@ pub trait Frame {
     fn size(&self) -> usize {
         self.pieces().iter().map(Bytes::len).sum()
     }
+
+    /// The request with access to its arguments, unless only its bytes are known.
+    fn as_request(&self) -> Option<&Request> {
+        None
+    }
 }
 
 impl Frame for Request {
     fn pieces(&self) -> &[Bytes] {
         std::slice::from_ref(self.bytes())
+    }
+
+    fn as_request(&self) -> Option<&Request> {
+        Some(self)
     }
 }
 
@@ -51,6 +60,10 @@ impl Frame for Bytes {
 impl<F: Frame + ?Sized> Frame for &F {
     fn pieces(&self) -> &[Bytes] {
         (**self).pieces()
+    }
+
+    fn as_request(&self) -> Option<&Request> {
+        (**self).as_request()
     }
 }
 

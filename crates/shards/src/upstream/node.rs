@@ -68,6 +68,7 @@ pub struct Node {
     pub(super) is_importing: Cell<bool>,
     failed_calls: Cell<u64>,
     leases: Arc<Semaphore>,
+    blocking: Arc<Semaphore>,
     /// Permits for connections on which clients WATCH keys. They are unlimited, as at a server itself, and separate from `leases`, so that
     /// other leases do not wait for them.
     watches: Arc<Semaphore>,
@@ -80,6 +81,8 @@ pub struct Node {
 pub enum Pool {
     /// `leased_connections_max`.
     Leases,
+    /// As many again for commands that block their connection, so that transactions do not queue behind slow searches.
+    Blocking,
     /// None: a client that watches keys may keep its connection for as long as it likes.
     Watches,
 }
@@ -108,6 +111,7 @@ impl Node {
         let credentials = config.overrides.find(&address).map_or(handshake.credentials, |own| own.credentials);
         let handshake = Handshake { credentials, ..handshake };
         let leases = Arc::new(Semaphore::new(config.leased_connections_max));
+        let blocking = Arc::new(Semaphore::new(config.leased_connections_max));
         Rc::new_cyclic(|this| Self {
             this: Weak::clone(this),
             meter: Meter::new(&handshake.shard, &counts),
@@ -129,6 +133,7 @@ impl Node {
             is_importing: Cell::new(false),
             failed_calls: Cell::new(0),
             leases,
+            blocking,
             watches: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
             dials: Semaphore::new(DIALS_MAX),
         })
@@ -352,6 +357,7 @@ impl Node {
     async fn permits(&self, pool: Pool, count: usize, end: Instant) -> Result<Option<OwnedSemaphorePermit>, UpstreamError> {
         let (kind, count) = match pool {
             Pool::Leases => (&self.leases, count.min(self.config.leased_connections_max)),
+            Pool::Blocking => (&self.blocking, count.min(self.config.leased_connections_max)),
             Pool::Watches => (&self.watches, count),
         };
         let count = u32::try_from(count).unwrap_or(u32::MAX);

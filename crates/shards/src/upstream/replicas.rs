@@ -12,13 +12,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::future::join_all;
 use tokio::sync::Mutex;
 use tokio::task::spawn_local;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use weft_redis::resp::{Proto, Request};
 
 use super::node::Node;
+use super::node::call::call_dedicated;
 use super::pipeline::call::call;
 use super::pipeline::shared::SharedConn;
 use super::set::Upstreams;
@@ -152,6 +154,24 @@ impl Pin {
         }
         (replica_set.key == key && *losses == replica.conn.losses() && replica.as_of(replica_set.lag_max).is_some())
             .then_some(&replica.conn)
+    }
+
+    /// The replica's reply to `request` on a leased connection. `None` if the primary has to answer instead.
+    pub async fn read_leased(&self, request: &Request) -> Option<Bytes> {
+        let key @ (_, db, proto) = self.replica_set.key;
+        let outdated = async {
+            while self.conn(key).is_some() {
+                sleep(self.replica_set.lag_max / SAMPLES_PER_LAG).await;
+            }
+        };
+        let mut run = None;
+        let reply = tokio::select! {
+            replies = call_dedicated(&self.replica.node, db, proto, std::slice::from_ref(request), &mut run) => replies.ok()?.pop()?,
+            () = outdated => return None,
+        };
+        // The replica's age is known only for the server behind the shared connection. Any error may be about the replica itself.
+        let is_same_server = run.is_some() && run == self.conn(key)?.run();
+        (is_same_server && !reply.starts_with(b"-")).then_some(reply)
     }
 }
 

@@ -5,16 +5,17 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use foldhash::HashMap;
-use weft_redis::command::Handling;
-use weft_shards::route::{self, Located, Routed};
+use weft_redis::command::{Handling, Scope, blocks_connection};
+use weft_shards::route::{self, Located, Route, Routed};
 use weft_shards::topology::{ShardId, SlotMap};
 use weft_shards::upstream::Pin;
 use weft_txn::path::Path;
 
 use crate::queue::Pending;
-use crate::session::Session;
 use crate::session::dispatch::Step;
+use crate::session::{Mode, Session};
 use crate::window::RequestClass;
 
 /// Where one client reads.
@@ -42,6 +43,13 @@ impl ReplicaReads {
         Box::new(Self { has_past, ..Self::default() })
     }
 
+    /// Forgets the servers that were chosen under another `version` of the map.
+    fn follow(&mut self, version: u64) {
+        if self.version != version {
+            *self = Self { has_past: self.has_past || !self.stays.is_empty(), version, ..Self::default() };
+        }
+    }
+
     fn leave(&mut self, now: Instant) {
         self.has_past = true;
         self.stays.values_mut().filter(|stay| matches!(stay, Stay::Replica(_))).for_each(|stay| *stay = Stay::Primary(now + STAY));
@@ -64,23 +72,52 @@ impl Session {
         Some(Step::Sent)
     }
 
-    /// Sends `routed` to a replica, or makes it wait. `None` if it is to go to the primary now.
-    #[cold]
-    pub(crate) fn send_to_replica(&mut self, routed: &Routed, map: &SlotMap) -> Option<Step> {
-        let (place, now, version) = (routed.place, Instant::now(), self.context.upstreams.version());
+    fn wants_replica(&self, routed: &Routed) -> bool {
         // WATCH and invalidations are those of the primary. A cursor belongs to one server.
-        let is_wanted = self.client.reads_replicas.unwrap_or(!self.context.is_strict())
+        self.client.reads_replicas.unwrap_or(!self.context.is_strict())
             && !routed.writes()
             && !routed.keys.is_empty()
             && self.watch.is_none()
             && self.client.profile.tracking.is_none()
-            && !routed.spec.name.ends_with("scan");
+            && !routed.spec.name.ends_with("scan")
+    }
+
+    /// A replica's reply to `pending`, if that command blocks its connection. `None` if it is to go to the primary.
+    async fn read_blocking_at_replica(&mut self, pending: &Pending) -> Option<Bytes> {
+        let Pending { spec, request } = pending;
+        if !matches!(self.mode, Mode::Plain) || spec.handling != Handling::Learnt(Scope::Keys) || !blocks_connection(spec, request) {
+            return None;
+        }
+        let Ok(Route::One(routed)) = route::route(&self.context.upstreams.map(), self.client.profile.db, spec, request) else {
+            return None;
+        };
+        if !self.wants_replica(&routed) {
+            return None;
+        }
+        let shard = routed.place.shard;
+        let key = (shard, routed.place.db, self.client.proto());
+        let reads = self.replica_reads.as_mut()?;
+        reads.follow(self.context.upstreams.version());
+        let pin = match reads.stays.remove(&shard) {
+            Some(Stay::Replica(pin)) if pin.conn(key).is_some() => pin,
+            stay => self.context.replicas.pin(key, reads.has_past || stay.is_some()).await?,
+        };
+        let reply = pin.read_leased(request).await?;
+        reads.stays.insert(shard, Stay::Replica(pin));
+        Some(reply)
+    }
+
+    /// Sends `routed` to a replica, or makes it wait. `None` if it is to go to the primary now.
+    #[cold]
+    pub(crate) fn send_to_replica(&mut self, routed: &Routed, map: &SlotMap) -> Option<Step> {
+        let (place, now, version) = (routed.place, Instant::now(), self.context.upstreams.version());
+        let is_wanted = self.wants_replica(routed);
         let reads = self.replica_reads.as_mut()?;
         if reads.version != version {
             if !self.window.is_settled() {
                 return Some(Step::Stalled(routed.clone().into()));
             }
-            **reads = ReplicaReads { has_past: reads.has_past || !reads.stays.is_empty(), version, ..ReplicaReads::default() };
+            reads.follow(version);
         }
         reads.is_choosing = false;
         match reads.stays.get(&place.shard) {
@@ -102,8 +139,14 @@ impl Session {
         }
     }
 
-    /// Chooses a replica if `pending` waits for that, and puts it back to be dispatched. Otherwise returns it, to run exclusively.
+    /// Chooses a replica if `pending` waits for that, and puts it back to be dispatched. A command that blocks its connection
+    /// is answered here instead. Returns `pending` if it is to run exclusively at the primary.
     pub(crate) async fn choose_replica(&mut self, pending: Pending) -> Option<Pending> {
+        if let Some(reply) = self.read_blocking_at_replica(&pending).await {
+            self.deliver(Ok(reply));
+            self.advance_reply_mode();
+            return None;
+        }
         let Some(reads) = &mut self.replica_reads else { return Some(pending) };
         let located = std::mem::take(&mut reads.is_choosing)
             .then(|| route::locate(&self.context.upstreams.map(), self.client.profile.db, pending.spec, &pending.request));

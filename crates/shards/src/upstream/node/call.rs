@@ -1,11 +1,12 @@
-//! Awaiting replies from a node: on its shared connection, or on a leased one where the requests or their replies are too large for that.
+//! Awaiting replies from a node: on its shared connection, or on a leased one where the requests would delay those of other clients.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
+use weft_redis::command;
 use weft_redis::resp::{Frame, Proto};
 
-use super::Node;
+use super::{Node, Pool};
 use crate::topology::OutputLimit;
 use crate::upstream::conn::server_run::ServerRun;
 use crate::upstream::error::UpstreamError;
@@ -16,6 +17,13 @@ use crate::upstream::pipeline::call::{Effect, call_noting, exchange};
 /// its buffer would hold a second copy of their bytes.
 pub fn needs_own_conn<'a, F: Frame + 'a>(requests: impl IntoIterator<Item = &'a F>) -> bool {
     requests.into_iter().map(Frame::size).sum::<usize>() > APART_BYTES
+}
+
+/// Whether the server may [block the connection](command::blocks_connection) for `requests`. A client's command is either the last of
+/// them, or inside a MULTI.
+fn may_block(requests: &[impl Frame]) -> bool {
+    let Some(request) = requests.last().and_then(Frame::as_request) else { return false };
+    command::lookup(request).is_ok_and(|spec| command::blocks_connection(spec, request))
 }
 
 /// More bytes than a shared connection sends in a fraction of a millisecond.
@@ -32,12 +40,14 @@ pub async fn call_dedicated(
     requests: &[impl Frame],
     run: &mut Option<ServerRun>,
 ) -> Result<Vec<Bytes>, UpstreamError> {
-    let mut leased = node.lease(db, proto, node.reply_timeout()).await?;
+    let pool = if may_block(requests) { Pool::Blocking } else { Pool::Leases };
+    let mut leased = node.lease_as(pool, db, proto, node.reply_timeout()).await?;
     *run = leased.run();
     leased.call(requests).await
 }
 
-/// Like [`call_noting`], on the shared connection to `node`, or on a leased one if the requests or their replies may be too large for that.
+/// Like [`call_noting`], on the shared connection to `node`, or on a leased one if the requests may block it, or they or their replies
+/// may be too large for it.
 ///
 /// # Errors
 /// As [`call_dedicated`].
@@ -48,7 +58,7 @@ pub async fn call_node(
     requests: &[impl Frame],
     run: &mut Option<ServerRun>,
 ) -> Result<Vec<Bytes>, UpstreamError> {
-    if needs_own_conn(requests) || overflow::reads_alone() {
+    if needs_own_conn(requests) || may_block(requests) || overflow::reads_alone() {
         return Box::pin(call_dedicated(node, db, proto, requests, run)).await;
     }
     call_noting(&node.shared(db, proto), requests, run).await
