@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 
 use super::admin::Administered;
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, eventually};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, encode, eventually};
 
 #[test]
 fn requests_of_each_kind_run_after_a_reset_behind_a_lock() {
@@ -135,6 +135,90 @@ fn a_stop_is_clean_that_disconnects_a_paused_client_which_waits_for_its_reply() 
     assert_eq!(weft.terminate().code(), Some(0));
     client.must_be_closed();
     shards.servers()[0].client().must_nil("GET k");
+}
+
+#[test]
+fn departed_clients_of_a_frozen_shard_take_bounded_memory_and_cost_other_shards_nothing() {
+    for mode in Mode::ALL {
+        let mut shards = Shards::start_with(mode, Flavor::Redis, 2, &["--cluster-node-timeout", "600000"]);
+        let setup = patient(&shards).set("limits.clients_bytes_max", 16 << 20).set("upstream.reply_timeout_ms", 600_000);
+        let mut weft = setup.set("workers", 1).start();
+        let [frozen, healthy] = [1, 0].map(|shard| shards.key_on(shard, "k"));
+        let value = "x".repeat(12_000);
+        let push = encode(&["RPUSH", &frozen, &value]);
+        let mut other = weft.client();
+        other.must_int(&["LLEN", &frozen], 0);
+        shards.server(1).process().pause();
+        send_and_close(&weft, &encode(&["RPUSH", &frozen, "first"]));
+        for _ in 0..300 {
+            send_and_close(&weft, &push.repeat(4));
+        }
+        eventually(PATIENCE, "requests for the frozen shard fail at once", || {
+            other.must_ok("MULTI");
+            let reply = other.call(&["LLEN", &frozen]);
+            other.must_ok("DISCARD");
+            matches!(reply, Reply::Error(text) if text.starts_with("UNAVAILABLE"))
+        });
+
+        let before = weft.process().memory();
+        let requests = [
+            push.clone(),
+            [encode("MULTI"), push, encode("EXEC")].concat(),
+            encode(&["EVAL", "return redis.call('RPUSH', KEYS[1], ARGV[1])", "1", &frozen, &value]),
+            encode(&["MSET", &frozen, &value, &healthy, "0"]),
+        ];
+        for _ in 0..200 {
+            for request in &requests {
+                send_and_close(&weft, &request.repeat(4));
+            }
+            send_and_close(&weft, &encode(&["INCR", &healthy]));
+        }
+        eventually(PATIENCE, "the healthy shard has got every write", || other.call(&["GET", &healthy]) == "200".into());
+        let growth = weft.process().memory().saturating_sub(before);
+        assert!(growth < 16 << 20, "{mode:?}: {growth} bytes more after 38 MB of requests");
+
+        shards.server(1).process().resume();
+        eventually(PATIENCE, "the oldest request has run", || matches!(other.call(&["LPOS", &frozen, "first"]), Reply::Integer(_)));
+    }
+}
+
+#[test]
+fn behind_a_lock_only_the_departed_clients_beyond_the_budget_are_shed() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let admin = Administered::with(patient(&shards).set("limits.clients_bytes_max", 16 << 20).set("workers", 1));
+    let mut watcher = admin.weft.client();
+    shards.lock("k", OWNER, FOR_EVER);
+    // With replies off, closing does not count as giving up, so the lock's queue sheds nothing by itself.
+    let requests = [encode("CLIENT REPLY OFF"), encode(&["RPUSH", "k", &"x".repeat(48_000)])].concat();
+    for _ in 0..300 {
+        send_and_close(&admin.weft, &requests);
+    }
+    eventually(PATIENCE, "most requests are shed", || admin.metric(SHED) >= 200.0);
+    shards.unlock("k", OWNER);
+    eventually(PATIENCE, "every request has run or is counted", || {
+        watcher.call("LLEN k") == Reply::Integer(300 - admin.metric(SHED) as i64)
+    });
+    assert!(admin.metric(SHED) <= 250.0, "8 MiB hold more than 50 of these clients");
+}
+
+#[test]
+fn departed_clients_leave_their_places_to_others() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = patient(&shards).set("limits.clients_max", 40).set("workers", 1).start();
+    shards.lock("k", OWNER, FOR_EVER);
+    for _ in 0..100 {
+        send_and_close(&weft, b"CLIENT REPLY OFF\r\nINCR k\r\n");
+    }
+    let mut client = weft.client();
+    shards.unlock("k", OWNER);
+    eventually(PATIENCE, "all requests have run", || client.call("GET k") == "100".into());
+}
+
+/// Waits until weft serves a new client, sends `requests`, and closes.
+fn send_and_close(weft: &Weft, requests: &[u8]) {
+    let mut client = weft.client();
+    client.must_reply("PING", Reply::Simple("PONG".into()));
+    client.send_raw(requests);
 }
 
 fn patient(shards: &Shards) -> Setup {

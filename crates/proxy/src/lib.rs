@@ -4,6 +4,7 @@ mod barrier;
 mod blocking;
 pub mod clients;
 pub mod commands;
+mod departed;
 mod errors;
 mod execute;
 mod monitor;

@@ -70,6 +70,7 @@ pub use crate::commands::local::weft::Inquiry;
 pub use crate::commands::local::{Databases, LocalSettings};
 pub use crate::commands::operator::console::{Operator, OperatorRefusal, Question, ShardReport, answer_questions, clients};
 pub use crate::commands::operator::sight::Sight;
+pub use crate::departed::Departed;
 pub use crate::execute::paused::Detours;
 pub use crate::monitor::{Monitors, ScriptFeed};
 pub use crate::pubsub::hub::Hub;
@@ -158,6 +159,8 @@ pub struct Context {
     pub resting: IdleBuffers,
     /// The sockets of clients that have left.
     pub closing: Closing,
+    /// The clients that have left before their requests have run.
+    pub departed: Departed,
     /// What the configuration says about connections.
     pub settings: LocalSettings,
     /// Clients that gave a wrong password, for the log.
@@ -308,6 +311,7 @@ fn begin(
     window.log_slow_requests(&context.slow_log, client.shared());
     let claim = Rc::new(Claim::new(Arc::clone(&context.budget), Arc::clone(client.shared())));
     window.charge_messages_to(&claim);
+    context.departed.add(&window, &claim);
     let subscriptions = Subscriptions::new(Rc::clone(&context.hub), &client, Rc::clone(&window), &context.budget);
     let seen = context.active_clients.turn();
     let session = Box::new(Session {

@@ -142,7 +142,7 @@ pub(crate) enum Sent {
 impl Sent {
     /// How many bytes of requests it holds.
     #[inline(always)]
-    fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         match self {
             Self::Command(request) => request.bytes().len(),
             Self::Transaction(queue) => queue.bytes(),
@@ -443,6 +443,12 @@ impl Window {
     /// How many bytes of requests are in flight.
     pub(crate) fn sent(&self) -> usize {
         self.inner.borrow().sent
+    }
+
+    /// The memory of all requests in the window, also of those that wait to be sent. This visits every entry.
+    pub(crate) fn unanswered_bytes(&self) -> usize {
+        let inner = self.inner.borrow();
+        inner.entries.iter().chain(&inner.behind).map(|entry| size_of::<Entry>() + entry.sent.as_ref().map_or(0, Sent::size)).sum()
     }
 
     /// Gives `take` the bytes that wait to be written to the client.

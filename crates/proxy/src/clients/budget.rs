@@ -19,6 +19,7 @@
 //! - Some data cannot be held back, such as messages for subscribers, and may exceed the budget. Then the clients that hold most are
 //!   disconnected first, after [`HASTE`]. One whose next message [does not fit](Claim::take_unasked) gets no such time.
 
+mod departed;
 mod kept;
 mod messages;
 
@@ -45,6 +46,7 @@ pub struct Budget {
     beyond_max: usize,
     /// What all [`Kept`] count.
     kept: AtomicUsize,
+    departed: AtomicUsize,
     state: Mutex<State>,
 }
 
@@ -102,7 +104,13 @@ impl State {
 impl Budget {
     /// A budget of `bytes_max` bytes. One client at a time may hold more, up to `beyond_max`.
     pub fn new(bytes_max: usize, beyond_max: usize) -> Self {
-        Self { bytes_max, beyond_max: beyond_max.max(bytes_max), kept: AtomicUsize::new(0), state: Mutex::default() }
+        Self {
+            bytes_max,
+            beyond_max: beyond_max.max(bytes_max),
+            kept: AtomicUsize::new(0),
+            departed: AtomicUsize::new(0),
+            state: Mutex::default(),
+        }
     }
 
     /// Whether the process has memory for `bytes` of all clients.
@@ -240,13 +248,27 @@ pub(crate) struct Claim {
     running: Cell<Option<Running>>,
     /// How often the client had sent or read something when it last rested.
     acted: Cell<u32>,
+    undispatched: Cell<usize>,
+    is_shed: Cell<bool>,
 }
 
 impl Claim {
     /// An empty claim for `client`.
     pub(crate) fn new(budget: Arc<Budget>, client: Arc<ClientShared>) -> Self {
         let (bytes, pinned, arriving, reserved, needed) = Default::default();
-        Self { budget, client, bytes, pinned, arriving, reserved, needed, running: Cell::new(None), acted: Cell::new(0) }
+        Self {
+            budget,
+            client,
+            bytes,
+            pinned,
+            arriving,
+            reserved,
+            needed,
+            running: Cell::new(None),
+            acted: Cell::new(0),
+            undispatched: Cell::new(0),
+            is_shed: Cell::new(false),
+        }
     }
 
     /// How many bytes the client holds, beside replies that are arriving.

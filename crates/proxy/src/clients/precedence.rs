@@ -10,20 +10,17 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use crate::clients::registry::ClientRegistry;
+use crate::clients::registry::{ClientRegistry, SlowAdmission};
 
 /// The SUBSCRIBEs of all workers that are under way.
 #[derive(Debug, Default)]
 pub struct Precedence {
-    /// How many there are. While there are none, commands look no further.
-    count: AtomicUsize,
     underway: Mutex<Underway>,
     ended: Notify,
 }
@@ -43,23 +40,18 @@ pub(crate) type Host = Option<IpAddr>;
 pub(crate) struct Subscribing {
     registry: Arc<ClientRegistry>,
     number: u64,
+    _admission: SlowAdmission,
 }
 
 impl Drop for Subscribing {
     fn drop(&mut self) {
         let precedence = self.registry.precedence();
         precedence.lock().subscribes.remove(&self.number);
-        precedence.count.fetch_sub(1, Ordering::Release);
         precedence.ended.notify_waiters();
     }
 }
 
 impl Precedence {
-    /// Whether a command may have to wait.
-    pub fn is_any(&self) -> bool {
-        self.count.load(Ordering::Acquire) > 0
-    }
-
     /// Returns when all SUBSCRIBEs that `host` has sent until now have taken effect.
     pub(crate) async fn over(&self, host: Host) {
         let begun = self.lock().begun;
@@ -90,8 +82,7 @@ impl ClientRegistry {
         let number = underway.begun;
         underway.begun += 1;
         underway.subscribes.insert(number, (host, Instant::now() + WAIT_MAX));
-        precedence.count.fetch_add(1, Ordering::Release);
-        Subscribing { registry: Arc::clone(self), number }
+        Subscribing { registry: Arc::clone(self), number, _admission: self.slow_admission() }
     }
 }
 

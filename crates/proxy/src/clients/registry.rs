@@ -3,7 +3,7 @@
 //! All workers share the registry. Its lock is taken when a client comes or goes, and for listings, but never by a command of the data
 //! path.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -25,6 +25,8 @@ pub struct ClientRegistry {
     table: Mutex<Table>,
     pause: Pause,
     precedence: Precedence,
+    /// How many [`SlowAdmission`]s exist.
+    slow_admissions: AtomicUsize,
     draining: AtomicBool,
     overdue: AtomicBool,
     /// For how long a client that has connected is served in any case, in milliseconds.
@@ -36,6 +38,8 @@ struct Table {
     last_id: u64,
     /// By id, so that a listing is in the order of arrival.
     clients: BTreeMap<u64, Arc<ClientShared>>,
+    /// Those of them that have closed their connections, and no longer count against `clients_max`.
+    departed: BTreeSet<u64>,
 }
 
 impl ClientRegistry {
@@ -48,6 +52,7 @@ impl ClientRegistry {
             table: Mutex::default(),
             pause: Pause::default(),
             precedence: Precedence::default(),
+            slow_admissions: AtomicUsize::new(0),
             draining: AtomicBool::new(false),
             overdue: AtomicBool::new(false),
             newcomers: AtomicU64::new(0),
@@ -63,7 +68,7 @@ impl ClientRegistry {
         mailbox: &Arc<InvalidationQueue>,
     ) -> Option<(ClientState, Registration)> {
         let mut table = self.lock();
-        if table.clients.len() >= self.clients_max() {
+        if table.clients.len() - table.departed.len() >= self.clients_max() || table.clients.len() >= self.clients_possible() {
             return None;
         }
         table.last_id += 1;
@@ -71,6 +76,14 @@ impl ClientRegistry {
         let client = ClientState::new(id, peer, authenticated, now, Arc::clone(mailbox));
         table.clients.insert(id, Arc::clone(client.shared()));
         Some((client, Registration { registry: Arc::clone(self), id }))
+    }
+
+    /// Frees the place of client `id`, which has closed although its session goes on, unless `departed_max` such clients exist already.
+    pub(crate) fn note_departed(&self, id: u64, departed_max: usize) {
+        let mut table = self.lock();
+        if table.departed.len() < departed_max && table.clients.contains_key(&id) {
+            table.departed.insert(id);
+        }
     }
 
     /// Makes every session look at its user again, before it takes another request.
@@ -128,9 +141,15 @@ impl ClientRegistry {
         &self.precedence
     }
 
-    /// Whether a command may have to wait for the end of a CLIENT PAUSE or for SUBSCRIBEs.
+    /// Whether a command may have to wait for the end of a CLIENT PAUSE or for SUBSCRIBEs, or may be refused because of departed clients.
     pub fn may_hold(&self) -> bool {
-        self.pause.is_on() | self.precedence.is_any()
+        self.pause.is_on() | (self.slow_admissions.load(Ordering::Acquire) > 0)
+    }
+
+    /// Makes [`may_hold`](Self::may_hold) true until the result is dropped.
+    pub(crate) fn slow_admission(self: &Arc<Self>) -> SlowAdmission {
+        self.slow_admissions.fetch_add(1, Ordering::Release);
+        SlowAdmission(Arc::clone(self))
     }
 
     /// Kills the clients that `filter` selects, except `own`. Returns how many, and whether it selects `own` too. Those that were killed before
@@ -208,6 +227,16 @@ fn lines<'a>(clients: impl Iterator<Item = &'a Arc<ClientShared>>, now: Instant)
     out
 }
 
+/// A reason for sessions to check each request before they dispatch it. All reasons share one counter, which is all that a request reads
+/// while there is none.
+pub(crate) struct SlowAdmission(Arc<ClientRegistry>);
+
+impl Drop for SlowAdmission {
+    fn drop(&mut self) {
+        self.0.slow_admissions.fetch_sub(1, Ordering::Release);
+    }
+}
+
 /// A client's entry in the registry, held by its session.
 #[derive(Debug)]
 pub struct Registration {
@@ -217,7 +246,9 @@ pub struct Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.registry.lock().clients.remove(&self.id);
+        let mut table = self.registry.lock();
+        table.clients.remove(&self.id);
+        table.departed.remove(&self.id);
     }
 }
 

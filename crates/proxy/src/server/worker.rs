@@ -36,6 +36,7 @@ use super::proxy_header::Origin;
 use super::pulse::Pulse;
 use super::{Shared, Stop};
 use crate::clients::{ClientState, CommonRoom, Peer, Registration};
+use crate::departed::Departed;
 use crate::session::{
     self, ActiveClients, Alarm, Barrier, Closing, Context, Databases, Hub, IdleBuffers, LocalSettings, MigratingClient, Question, Tracker,
 };
@@ -169,6 +170,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         scratch: RefCell::new(BytesMut::new()),
         resting: IdleBuffers::default(),
         closing: Closing::default(),
+        departed: Departed::new(&shared.registry, &shared.budget),
     })
 }
 
@@ -335,6 +337,7 @@ async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
             context.registry.wake_idle(timeout, now);
         }
         context.budget.check_timeouts(now);
+        context.departed.tick(&context.counts, now);
         check_health(index, context, now);
         // The first worker's chores would connect again and again.
         if context.upstreams.close_idle(now, index == 0) {

@@ -1,5 +1,6 @@
 //! Hot path: decides whether a request runs, and answers those that do not: unknown commands, wrong arguments, lacking rights.
 
+mod departed;
 pub(crate) mod learnt;
 
 use std::task::{Context, Poll, ready};

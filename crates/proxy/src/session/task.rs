@@ -192,9 +192,13 @@ async fn run_again(session: &mut Session, count: usize) -> usize {
         }
     }
     let Some(sent) = session.window.take_again() else { return 0 };
+    // The request has left the window, but still counts if its client closes.
+    let undispatched = session.claim.undispatched();
+    session.claim.set_undispatched(undispatched + sent.size());
     let room = session.claim.begin(sent.running());
     on_behalf_of(client, with_lock_time(reply_room::within(room, Box::pin(session.again(sent))))).await;
     session.claim.end();
+    session.claim.set_undispatched(undispatched);
     more
 }
 
@@ -228,7 +232,9 @@ impl Downstream {
                 }
             }
             Poll::Ready(shift) => {
-                session.claim.set(present + shift.bytes(session));
+                let running = shift.bytes(session);
+                session.claim.set(present + running);
+                self.note_undispatched(session, running);
                 session.claim.works();
             }
         }
@@ -279,13 +285,18 @@ impl Downstream {
                 DispatchResult::Full if session.has_room(cx) || session.window.widen(|| is_filled(self.stream.as_ref())) => continue,
                 DispatchResult::Full if self.is_stuck(session) => return Poll::Ready(FastPathExit::Over),
                 DispatchResult::Full => {
+                    self.note_undispatched(session, 0);
                     session.window.list(&session.context.resting);
                     return Poll::Pending;
                 }
-                DispatchResult::Blocked => return Poll::Pending,
+                DispatchResult::Blocked => {
+                    self.note_undispatched(session, 0);
+                    return Poll::Pending;
+                }
                 DispatchResult::Hungry => {}
             }
             if session.closing || self.ended {
+                self.note_undispatched(session, 0);
                 let flushed = session.window.len() == 0 && session.window.out_len() == 0;
                 return if flushed { Poll::Ready(FastPathExit::Over) } else { Poll::Pending };
             }
@@ -447,9 +458,14 @@ impl Downstream {
                 let is_weighed = !(is_queued && acts_at_once(pending.spec.name));
                 session.weight = if is_weighed { session.context.weigh(&pending, is_queued) } else { Weight::default() };
             }
-            if session.context.registry.may_hold() && session.is_paused(&pending, is_new) {
-                session.stalled = Some(Box::new(pending));
-                return DispatchResult::Paused;
+            if session.context.registry.may_hold() {
+                if session.is_paused(&pending, is_new) {
+                    session.stalled = Some(Box::new(pending));
+                    return DispatchResult::Paused;
+                }
+                if is_new && session.refuse_for_departed(&pending) {
+                    continue;
+                }
             }
             if session.context.barrier.holds_back(pending.spec, || session.watch.is_none(), cx) {
                 session.stalled = Some(Box::new(pending));

@@ -7,7 +7,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
 
 use bytes::BytesMut;
@@ -79,6 +79,11 @@ impl Window {
         inner.client.take().map(|client| (client, tls))
     }
 
+    /// Whether the session waits for its client's next request, and so would notice by itself that the client closes.
+    pub(crate) fn awaits_input(&self) -> bool {
+        self.inner.borrow().resting
+    }
+
     /// Whether the client has closed its connection, or the half on which it sends.
     pub(crate) fn is_closed_by_client(&self) -> bool {
         // The kernel reports the end of the input while requests before it are still unread.
@@ -99,6 +104,10 @@ impl Requester for Window {
     fn has_left(&self) -> bool {
         // The client of a muted request waits for no reply, so it does not give up by closing.
         !self.inner.borrow().mutes && self.is_closed_by_client()
+    }
+
+    fn is_shed(&self) -> bool {
+        self.claim.get().and_then(Weak::upgrade).is_some_and(|claim| claim.is_shed())
     }
 }
 

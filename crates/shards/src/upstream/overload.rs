@@ -24,6 +24,9 @@ use tokio::time::{Instant, timeout_at};
 pub trait Requester {
     /// Whether it has closed its connection, or the half on which it sends, although it has asked for the reply.
     fn has_left(&self) -> bool;
+
+    /// Whether its requests are to leave every queue, because departed clients have used up their budget.
+    fn is_shed(&self) -> bool;
 }
 
 /// Why a request has left its queue without its turn.
@@ -57,7 +60,7 @@ async fn queue_long<F: Future + Unpin>(number: u64, since: Instant, deadline: In
     let Ok(client) = CLIENT.try_with(Rc::clone) else { return timeout_at(deadline, turn).await.map_err(|_| Unserved::TimedOut) };
     let (Waiter { queue, .. }, mut presence) = (&Waiter::enter(number), if client.has_left() { Presence::Absent } else { Presence::Waits });
     loop {
-        if queue.sheds(since, Instant::now(), presence) {
+        if client.is_shed() || queue.sheds(since, Instant::now(), presence) {
             // The log writes a line that repeats only once in a while.
             tracing::warn!("a queue is overloaded, and sheds requests that have not begun: see weft_requests_shed_total");
             return Err(Unserved::Shed);

@@ -11,6 +11,7 @@
 //! | the client leaves while a blocking command waits | is shed: it was to run after a reply that never comes |
 //! | the client leaves, or the stop is overdue, during a CLIENT PAUSE | is shed, as by a server: a client that times out sends it again |
 //! | the client is killed | is shed |
+//! | [departed clients](crate::departed) exceed their budget | is shed if it is among the newest, and has stopped moving |
 //!
 //! What is shed is counted and logged.
 
@@ -30,6 +31,12 @@ impl Downstream {
     /// Reads on behalf of a session that dispatches nothing now, until the input has `bytes_max` bytes.
     pub(super) fn read_ahead(&mut self, session: &mut Session, bytes_max: usize, cx: &mut Context<'_>) {
         while !self.ended && self.input.len() < bytes_max && self.poll_input(session, cx).is_ready() {}
+    }
+
+    /// Records what the client would leave behind outside the window, including a `running` request of that many bytes.
+    pub(super) fn note_undispatched(&self, session: &Session, running: usize) {
+        let in_window = session.window.sent() + session.window.buffered();
+        session.claim.set_undispatched(self.input.len() + running + session.buffered() - in_window);
     }
 
     /// Whether the socket has input. The runtime may not know that yet.
@@ -125,7 +132,7 @@ impl Session {
                 address = %self.client.peer().addr,
                 requests,
                 times,
-                "requests were shed: their client was disconnected, or left while it was blocked or paused"
+                "requests were shed: their client was disconnected, left while it was blocked or paused, or left when too many others had"
             );
         }
     }

@@ -42,6 +42,7 @@ impl Downstream {
             let buffered = self.buffered(session);
             if session.claim.poll_grow(buffered, cx).is_pending() {
                 if session.claim.may_ever_hold(buffered - session.window.buffered()) {
+                    self.note_undispatched(session, 0);
                     return Poll::Pending;
                 }
                 session.give_up("disconnected: its requests need more memory than this process has for one client");

@@ -88,6 +88,10 @@ impl Breaker {
         self.is_suspect.get() || self.is_distrusted.get() || self.quiet.get() >= 2 * self.patience()
     }
 
+    pub(in crate::upstream) fn is_late(&self) -> bool {
+        self.delay.get() != Delay::None
+    }
+
     fn is_overdue(&self) -> bool {
         self.probe.get() >= Some(self.patience())
     }

@@ -23,6 +23,11 @@ impl Node {
         self.meter.breaker.is_stalled()
     }
 
+    /// Whether a reply of the server was overdue at the last tick.
+    pub fn is_late(&self) -> bool {
+        self.meter.breaker.is_late()
+    }
+
     /// Whether a transaction may begin without [`ready`](Self::ready).
     #[inline]
     pub fn is_ready(&self) -> bool {
