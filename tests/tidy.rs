@@ -57,7 +57,10 @@ const PURE: &[&str] = &[
 /// leads to it. Between crates, the compiler enforces the layers.
 const LAYERS: &[(&str, &str)] = &[
     ("crates/redis/src/", "slot glob resp dump command acl"),
-    ("crates/shards/src/", "affinity node_addr ring metrics ways threshold tls config transport topology route plan upstream doctor"),
+    (
+        "crates/shards/src/",
+        "calendar encoding affinity node_addr ring metrics ways threshold tls config transport topology route plan upstream doctor",
+    ),
     ("crates/ops/src/", "job listen copier fleet reshard declare_lost migrate backup"),
     (
         "crates/shards/src/topology/",

@@ -46,6 +46,7 @@ use serde::Deserialize;
 pub use shards::{SentinelConfig, StaticConfig, StaticShard};
 pub use sidecar::{Sidecar, UPSTREAM_VARIABLE};
 
+use crate::encoding;
 use crate::node_addr::NodeAddr;
 use crate::tls::{ClientTls, ServerTls};
 
@@ -110,7 +111,8 @@ impl Config {
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let name = path.display().to_string();
         let bytes = std::fs::read(path).map_err(|error| ConfigError::unreadable(&name, &error))?;
-        let text = text::decode(&bytes).map_err(|(line, (problem, remedy))| ConfigError::new(&name, Some(line), "", problem, remedy))?;
+        let text =
+            encoding::decode(&bytes).map_err(|(line, (problem, remedy))| ConfigError::new(&name, Some(line), "", problem, remedy))?;
         Self::parse(&text, &name)
     }
 
@@ -142,7 +144,7 @@ impl Config {
 
 /// An error about `key` in the file at `path`.
 fn error_at(path: &Path, key: &str, problem: String, remedy: String) -> ConfigError {
-    let line = std::fs::read(path).ok().and_then(|bytes| raw::line_of(&text::decode(&bytes).ok()?, key));
+    let line = std::fs::read(path).ok().and_then(|bytes| raw::line_of(&encoding::decode(&bytes).ok()?, key));
     ConfigError::new(&path.display().to_string(), line, key, problem, remedy)
 }
 

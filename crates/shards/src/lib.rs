@@ -10,14 +10,17 @@
 //! | [`config`], [`tls`], [`metrics`] | settings, certificates and counters |
 //! | [`ways`], [`threshold`] | the switches of optimizations, and when a server counts as slow |
 //! | [`affinity`], [`ring`], [`node_addr`] | rules that keep keys together, twemproxy's placement, and addresses |
+//! | [`encoding`], [`calendar`] | the encodings of text files, and dates |
 //!
 //! A **node** is one server, and a **shard** is a primary with its replicas. A **participant** is the scope in which Redis itself runs
 //! several keys atomically: a slot of a cluster, or a database of a static shard. A [`Place`](route::Place) is a participant together with
 //! the shard that has it now.
 
 pub mod affinity;
+pub mod calendar;
 pub mod config;
 pub mod doctor;
+pub mod encoding;
 pub mod metrics;
 pub mod node_addr;
 pub mod ring;

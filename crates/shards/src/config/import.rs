@@ -8,8 +8,8 @@ use std::path::Path;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::text::decode;
 use super::{Config, ConfigError, StaticConfig, raw};
+use crate::encoding::decode;
 
 /// The keys of a pool that decide where data is and how it is reached. The others tune twemproxy itself.
 #[derive(Default, Deserialize)]

@@ -5,8 +5,8 @@ use std::path::Path;
 use serde::Deserialize;
 use serde_yaml::Value;
 
-use super::text;
 use super::value::Loose;
+use crate::encoding;
 
 /// What is logged, and how.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl LogFormat {
         let word = match file {
             // A pipe can be read only once.
             Some(file) if !file.is_file() => return None,
-            Some(file) => serde_yaml::from_str::<Value>(&text::decode(&std::fs::read(file).ok()?).ok()?).ok()?["log"]["format"].clone(),
+            Some(file) => serde_yaml::from_str::<Value>(&encoding::decode(&std::fs::read(file).ok()?).ok()?).ok()?["log"]["format"].clone(),
             None => Value::from("${WEFT_LOG_FORMAT}"),
         };
         Loose::deserialize(word).ok().map(|Loose(format)| format)

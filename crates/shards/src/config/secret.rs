@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Deserializer};
 
-use super::text;
+use crate::encoding;
 
 /// A password. Its `Debug` form is `***`. Only [`expose`](Self::expose) returns the text.
 #[derive(Clone)]
@@ -135,7 +135,7 @@ impl Secret {
 pub(super) fn read(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
-    let text = text::decode(&bytes).map_err(|(_, (problem, _))| io::Error::other(problem))?;
+    let text = encoding::decode(&bytes).map_err(|(_, (problem, _))| io::Error::other(problem))?;
     match text.trim_end_matches(['\r', '\n']) {
         "" => Err(io::Error::other("the password is empty")),
         password => Ok(password.to_owned()),

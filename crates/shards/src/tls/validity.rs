@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::certificate::{Certificate, element};
 use super::files::{Flaw, Part};
+use crate::calendar::{DAY, date, days_to};
 
 /// The time in which a certificate, and those that vouch for it in the same file, are valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,8 +52,6 @@ impl Validity {
 
 const RENEWAL: Duration = Duration::from_secs(14 * DAY);
 
-const DAY: u64 = 24 * 60 * 60;
-
 fn of_one(certificate: &[u8]) -> Option<Validity> {
     let (tag, start, rest) = element(Certificate::read(certificate)?.validity)?;
     let start = time(tag, start)?;
@@ -81,22 +80,6 @@ fn time(tag: u8, text: &[u8]) -> Option<SystemTime> {
     }
     let seconds = days_to(year, month)? + day.checked_sub(1)?;
     UNIX_EPOCH.checked_add(Duration::from_secs(seconds * DAY + pair(4)? * 3600 + pair(6)? * 60 + pair(8)?))
-}
-
-/// The days from 1970 to the first of `month`.
-fn days_to(year: u64, month: u64) -> Option<u64> {
-    let leap_days = |year: u64| year / 4 - year / 100 + year / 400;
-    let is_leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    let before = [0, 31, 59, 90, 120, 151, 181, 212, 243, 273, 304, 334].get(usize::try_from(month).ok()?.checked_sub(1)?)?;
-    Some((year - 1970) * 365 + leap_days(year - 1) - leap_days(1969) + before + u64::from(is_leap && month > 2))
-}
-
-/// The day of `time`, as 2027-01-31.
-fn date(time: SystemTime) -> Option<String> {
-    let days = time.duration_since(UNIX_EPOCH).ok()?.as_secs() / DAY;
-    let year = (1970..).take_while(|year| days_to(*year, 1).is_some_and(|first| first <= days)).last()?;
-    let month = (1..=12).take_while(|month| days_to(year, *month).is_some_and(|first| first <= days)).last()?;
-    Some(format!("{year}-{month:02}-{:02}", days - days_to(year, month)? + 1))
 }
 
 #[cfg(test)]
