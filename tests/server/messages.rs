@@ -5,7 +5,7 @@ use std::fs;
 use clap::{CommandFactory as _, Parser as _};
 use weft::cli::Cli;
 
-use crate::support::{Flavor, Operator, Reply, Shards, Weft};
+use crate::support::{Authority, Flavor, Operator, Reply, Shards, Weft};
 
 const SHARDS: &str = "topology: {static: {shards: [{name: a, address: 'unix:/missing/redis.sock'}]}}";
 const CHECK: &str = "check --config proxy.yaml";
@@ -110,4 +110,31 @@ fn the_file_and_config_set_know_the_same_log_levels() {
         let shown = Operator::with(&format!("{SHARDS}\nlog: {{level: {of_redis}}}")).must_run(CHECK);
         assert!(shown.contains(&format!("level: {own}\n")), "{shown}");
     }
+}
+
+#[test]
+fn acl_and_pem_files_from_windows_are_read() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let authority = Authority::new();
+    let (certificate, key) = authority.certificate();
+    let operator = Operator::with(&format!(
+        "topology: {}\nacl_file: users.acl\nupstream: {{tls: true, tls_cert_file: pem, tls_ca_cert_file: pem}}",
+        shards.topology()
+    ));
+    let encodings: [fn(&str) -> Vec<u8>; 3] = [
+        |text| text.into(),
+        |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |text| text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    ];
+    for encode in encodings {
+        fs::write(operator.path("users.acl"), encode("\u{feff}user app on >Zürich +@all\r\n")).unwrap();
+        fs::write(operator.path("pem"), encode(&format!("\u{feff}{certificate}{key}"))).unwrap();
+        operator.must_run(CHECK);
+        let weft = Weft::setup(&shards).set("acl_file", operator.path("users.acl")).start();
+        weft.client().must_ok("AUTH app Zürich");
+    }
+    fs::write(operator.path("users.acl"), b"user app on ~binary\xFF*").unwrap();
+    operator.must_run(CHECK);
+    fs::write(operator.path("users.acl"), b"\xFF\xFE\0\0u\0\0\0").unwrap();
+    must_refuse(&operator, CHECK, "UTF-32; save it as UTF-8");
 }

@@ -39,6 +39,18 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<String, (usize, Fault)> {
     }
 }
 
+/// The content of a file whose format allows any bytes, such as an ACL file. Converts UTF-16 to UTF-8, and removes a byte-order mark.
+///
+/// # Errors
+/// The file is in UTF-32 or in damaged UTF-16.
+pub fn normalize(bytes: &[u8]) -> Result<Vec<u8>, Fault> {
+    match bytes {
+        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] | [0, ..] | [_, 0, ..] => decode(bytes).map(String::into_bytes).map_err(|(_, fault)| fault),
+        [0xEF, 0xBB, 0xBF, rest @ ..] => Ok(rest.to_vec()),
+        _ => Ok(bytes.to_vec()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use weft_redis::acl::{self, DEFAULT, Log, User};
 use weft_redis::resp::error_reply::acl as texts;
 use weft_shards::config::{Config, Credentials};
+use weft_shards::encoding;
 
 use crate::clients::filter::Criterion;
 use crate::clients::registry::ClientRegistry;
@@ -210,7 +211,8 @@ impl Users {
     pub fn load(&self, has_password: bool) -> Result<bool, String> {
         let Some(file) = &self.file else { return Ok(false) };
         let name = file.display().to_string();
-        let text = fs::read(file).map_err(|error| format!("Error loading ACLs, opening file '{name}': {error}"))?;
+        let bytes = fs::read(file).map_err(|error| format!("Error loading ACLs, opening file '{name}': {error}"))?;
+        let text = encoding::normalize(&bytes).map_err(|(problem, remedy)| format!("{name}: {problem}; {remedy}."))?;
         let users = acl::parse(&text, &name)?;
         if has_password && users.get(DEFAULT).is_some_and(|user| user.is_open() || user.hashes().next().is_some()) {
             return Err(format!("{name}: the default user has a password or nopass here, and `password` in weft's configuration file."));

@@ -15,6 +15,7 @@ use tokio_rustls::rustls::{Error, InconsistentKeys, RootCertStore};
 use super::certificate::key_of_version_1;
 use super::provider;
 use super::validity::Validity;
+use crate::encoding;
 
 /// Why TLS settings cannot be used. It repeats nothing of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,7 +141,7 @@ pub(super) fn certificates(path: &Path, part: Part) -> Result<Vec<CertificateDer
 fn read(path: &Path, part: Part) -> Result<Vec<u8>, Flaw> {
     let mut bytes = Vec::new();
     match File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
-        Ok(_) => Ok(bytes),
+        Ok(_) => encoding::normalize(&bytes).map_err(|(problem, remedy)| Flaw::new(part, problem, remedy)),
         Err(error) => Err(Flaw::new(part, format!("the file cannot be read: {error}"), "name a PEM file that weft's user may read")),
     }
 }
