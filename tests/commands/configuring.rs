@@ -77,7 +77,7 @@ fn what_weft_decides_itself_changes_at_once_for_this_weft() {
     third.must_err("PING", "NOAUTH");
     third.must_err("AUTH wrong", "WRONGPASS");
     third.must_ok("AUTH secret");
-    third.must_err("ACL SETUSER default >other", "ERR The password of the 'default' user is set by");
+    third.must_err("ACL SETUSER default nopass", "ERR The password of the 'default' user is set by");
     // The file has not changed, so a reload changes nothing either.
     first.call("WEFT RELOAD");
     weft.client().must_err("PING", "NOAUTH");

@@ -253,7 +253,7 @@ fn weft_does_not_start_with_a_wrong_file_of_users() {
     let file = folder.path().join("users.acl");
     for (text, problem) in [
         ("user app on +nonsense\n", "users.acl:1: Error in applying operation '+nonsense': Unknown command"),
-        ("user default on nopass ~* +@all\n", "the default user has a password or nopass here, and `password`"),
+        ("user default on nopass ~* +@all\n", "the default user has nopass here, and `password`"),
     ] {
         std::fs::write(&file, text).unwrap();
         let mut weft = Weft::setup(&shards).set("password", "sesame").set("acl_file", file.display()).begin();
@@ -269,7 +269,7 @@ fn the_password_of_the_configuration_is_the_default_users() {
     let mut client = weft.client();
     client.must_err("ACL WHOAMI", "NOAUTH");
     client.must_ok("AUTH sesame");
-    client.must_err("ACL SETUSER default >other", "ERR The password of the 'default' user is set by `password`");
+    client.must_err("ACL SETUSER default nopass", "ERR The password of the 'default' user is set by `password`");
     client.must_ok("ACL SETUSER app on >other +ping");
     let hash = "d9298a10d1b0735837dc4bd85dac641b0f3cef27a47e5d53a54f2f3f5b2fcffa";
     let app = format!("user app on #{hash} resetchannels -@all +ping");

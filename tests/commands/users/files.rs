@@ -64,3 +64,52 @@ fn a_file_that_guards_the_default_user_lets_weft_listen_beyond_loopback() {
         connect().must_ok("AUTH secret");
     }
 }
+
+/// Checks that the default user accepts exactly the `expected` ones of three passwords.
+#[track_caller]
+fn must_accept(weft: &Weft, expected: &[&str]) {
+    let is_accepted = |password: &&str| !matches!(weft.client().call(&["AUTH", *password]), Reply::Error(_));
+    assert_eq!(Vec::from_iter(["old", "new", "other"].into_iter().filter(is_accepted)), expected);
+    weft.client().must_err("PING", "NOAUTH");
+}
+
+#[test]
+fn the_configured_password_rotates_like_any_other() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let users = tempfile::NamedTempFile::new().unwrap();
+    let password = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&password, "old").unwrap();
+    let setup = Weft::setup(&shards).set("acl_file", users.path().display()).set("password_file", password.path().display());
+    let weft = setup.clone().start();
+    let mut admin = weft.client();
+    admin.must_ok("AUTH old");
+    for rules in ["<old", "resetpass", ">new nopass", ">new <old +nonsense", "<other"] {
+        admin.must_err(&format!("ACL SETUSER default {rules}"), "ERR");
+        must_accept(&weft, &["old"]);
+    }
+    for rules in ["resetpass >new", "reset on +@all >new", ">new <old"] {
+        admin.must_ok(&format!("ACL SETUSER default {rules}"));
+        must_accept(&weft, &["new"]);
+        admin.must_ok("ACL LOAD");
+        must_accept(&weft, &["old"]);
+    }
+
+    admin.must_ok("ACL SETUSER default >new");
+    admin.must_ok("ACL SAVE");
+    must_accept(&weft, &["old", "new"]);
+    let later = setup.start();
+    must_accept(&later, &["old", "new"]);
+
+    admin.must_ok("ACL SETUSER default <old");
+    admin.must_err("ACL SETUSER default <old", "ERR");
+    admin.must_ok("ACL SETUSER unsaved");
+    admin.must_ok("ACL LOAD");
+    must_accept(&weft, &["new"]);
+
+    std::fs::write(&password, "new").unwrap();
+    must_accept(&later, &["new"]);
+    std::fs::write(&password, "other").unwrap();
+    must_accept(&weft, &["new", "other"]);
+    admin.must_ok("CONFIG SET requirepass old");
+    must_accept(&weft, &["old"]);
+}

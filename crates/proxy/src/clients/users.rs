@@ -3,8 +3,8 @@
 //! A client holds its [`Account`]. When users change, every session is told to look at its own again before it takes another request. So the
 //! change counts from the reply to ACL SETUSER on, and a client without rules pays nothing for it.
 //!
-//! The password in `proxy.yaml`, or else that of CONFIG SET requirepass, is the default user's if there is one. Then rules cannot change it,
-//! so that there is one place for it.
+//! The default user accepts the configured password, from `proxy.yaml` or CONFIG SET requirepass, and those that rules add. So clients can
+//! move to a new password one by one. The configured password is not among the user's rules, because its file can change at any time.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -16,7 +16,7 @@ use std::{fs, io};
 use bytes::Bytes;
 use weft_redis::acl::{self, DEFAULT, Log, User};
 use weft_redis::resp::error_reply::acl as texts;
-use weft_shards::config::{Config, Credentials};
+use weft_shards::config::{Config, Credentials, Secret};
 use weft_shards::encoding;
 
 use crate::clients::filter::Criterion;
@@ -41,11 +41,21 @@ pub(crate) struct Account {
     user: User,
     may_do_all: bool,
     for_scripts: OnceLock<Bytes>,
+    /// The configured password, if a rule has removed it from the default user.
+    revoked: Option<Secret>,
 }
 
 impl Account {
     fn new(user: User) -> Arc<Self> {
-        Arc::new(Self { may_do_all: user.may_do_all(), user, for_scripts: OnceLock::new() })
+        Self::with_revoked(user, None)
+    }
+
+    fn with_revoked(user: User, revoked: Option<Secret>) -> Arc<Self> {
+        Arc::new(Self { may_do_all: user.may_do_all(), user, for_scripts: OnceLock::new(), revoked })
+    }
+
+    fn has_revoked(&self, password: &[u8]) -> bool {
+        self.revoked.as_ref().is_some_and(|revoked| revoked.matches(password))
     }
 
     /// Whether no request has to be checked.
@@ -112,8 +122,8 @@ impl Users {
         self.password.is_none() && self.default_user().is_open()
     }
 
-    /// Whether ACL LIST shows the passwords of `user`. It does not show the one in `proxy.yaml`.
-    pub(crate) fn shows_passwords(&self, user: &User) -> bool {
+    /// Whether ACL LIST shows the flag `nopass` of `user`. A configured password overrides that flag.
+    pub(crate) fn shows_nopass(&self, user: &User) -> bool {
         user.name() != DEFAULT || self.password.is_none()
     }
 
@@ -136,7 +146,7 @@ impl Users {
     pub(crate) fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {
         let account = self.find(name).filter(|account| account.is_on())?;
         let is_right = match self.password.login().filter(|_| name == DEFAULT) {
-            Some(login) => login.password.matches(password),
+            Some(login) => account.has_password(password) || login.password.matches(password) && !account.has_revoked(password),
             // A reload changes the users and `password` one after the other.
             None if self.exposes(&account) => false,
             None => account.is_open() || account.has_password(password),
@@ -162,9 +172,8 @@ impl Users {
         if acl::has_spaces(name) {
             return Err(texts::USER_NAME.to_owned());
         }
-        if name == DEFAULT && !self.password.is_none() && User::concerns_passwords(rules.iter().copied()) {
-            return Err(texts::PASSWORD_IN_FILE.to_owned());
-        }
+        let changes_default_passwords = name == DEFAULT && User::concerns_passwords(rules.iter().copied());
+        let configured = self.password.login().filter(|_| changes_default_passwords).map(|login| login.password.expose());
         let rules = acl::merged(rules.iter().copied()).map_err(texts::unmatched)?;
         let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
         let mut user = match accounts.get(name) {
@@ -172,8 +181,18 @@ impl Users {
             None if accounts.len() >= acl::USERS_MAX => return Err(texts::USERS_MAX.to_owned()),
             None => User::new(Bytes::copy_from_slice(name)),
         };
+        let mut revoked = accounts.get(name).and_then(|account| account.revoked.clone());
+        let mut accepted = configured.as_deref().filter(|text| revoked.as_ref().is_none_or(|revoked| !revoked.matches(text.as_bytes())));
         for rule in &rules {
-            user.apply(rule).map_err(|problem| texts::rule(rule, problem))?;
+            let applied = user.apply(rule);
+            match accepted.take_if(|text| User::removes_password(rule, text.as_bytes())) {
+                // `user` need not have this password itself, so its error does not count.
+                Some(text) => revoked = Some(Secret::new(text)),
+                None => applied.map_err(|problem| texts::rule(rule, problem))?,
+            }
+        }
+        if configured.is_some() && accepted.is_none() && user.hashes().next().is_none() {
+            return Err(texts::PASSWORD_IN_FILE.to_owned());
         }
         if self.password.is_none() && self.exposes(&user) {
             return Err(texts::EXPOSED.to_owned());
@@ -182,8 +201,11 @@ impl Users {
         if others.sum::<usize>() + user.size() > ALL_BYTES_MAX {
             return Err(texts::USERS_MAX.to_owned());
         }
-        accounts.insert(user.name().clone(), Account::new(user));
+        accounts.insert(user.name().clone(), Account::with_revoked(user, revoked));
         drop(accounts);
+        if configured.is_some() && accepted.is_none() {
+            tracing::warn!("a rule has removed the configured password; change `password` too, or weft accepts it again after a restart");
+        }
         self.registry.note_user_change();
         Ok(())
     }
@@ -214,8 +236,8 @@ impl Users {
         let bytes = fs::read(file).map_err(|error| format!("Error loading ACLs, opening file '{name}': {error}"))?;
         let text = encoding::normalize(&bytes).map_err(|(problem, remedy)| format!("{name}: {problem}; {remedy}."))?;
         let users = acl::parse(&text, &name)?;
-        if has_password && users.get(DEFAULT).is_some_and(|user| user.is_open() || user.hashes().next().is_some()) {
-            return Err(format!("{name}: the default user has a password or nopass here, and `password` in weft's configuration file."));
+        if has_password && users.get(DEFAULT).is_some_and(User::is_open) {
+            return Err(format!("{name}: the default user has nopass here, and `password` in weft's configuration file."));
         }
         if !has_password && self.exposes(users.get(DEFAULT).unwrap_or(&User::default_user())) {
             return Err(format!("{name}: weft is open to other machines, so the default user must be off or have a password."));
@@ -229,7 +251,7 @@ impl Users {
     /// The file is as before.
     pub(crate) fn save(&self) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
-        let text = acl::write(self.all().iter().map(|account| account.line(self.shows_passwords(account))));
+        let text = acl::write(self.all().iter().map(|account| account.line(self.shows_nopass(account))));
         // The new file is only for weft's own eyes, unless the old one was for others too.
         let mut new =
             tempfile::NamedTempFile::new_in(file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(".".as_ref()))?;
@@ -260,7 +282,12 @@ impl Users {
         if accounts.values().map(|account| &account.user).eq(users.values()) {
             return false;
         }
-        *accounts = users.into_iter().map(|(name, user)| (name, Account::new(user))).collect();
+        let former = std::mem::take(&mut *accounts);
+        for (name, user) in users {
+            // A removed password stays removed, unless the user would be left without any.
+            let revoked = former.get(&name).and_then(|account| account.revoked.clone()).filter(|_| user.hashes().next().is_some());
+            accounts.insert(name, Account::with_revoked(user, revoked));
+        }
         drop(accounts);
         self.registry.note_user_change();
         true

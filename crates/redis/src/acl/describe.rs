@@ -10,13 +10,13 @@ use super::user::{Sanitize, User};
 use crate::command::{self, CommandSpec, Needs};
 
 impl User {
-    /// The words before the passwords. Without `shows_passwords` it does not say that any password will do.
-    pub fn flags(&self, shows_passwords: bool) -> impl Iterator<Item = &'static str> {
+    /// The words before the passwords. Without `shows_nopass` it does not say that any password will do.
+    pub fn flags(&self, shows_nopass: bool) -> impl Iterator<Item = &'static str> {
         let sanitize = self.sanitize.map(|sanitize| match sanitize {
             Sanitize::Skip => "skip-sanitize-payload",
             Sanitize::Always => "sanitize-payload",
         });
-        let nopass = (self.is_open && shows_passwords).then_some("nopass");
+        let nopass = (self.is_open && shows_nopass).then_some("nopass");
         std::iter::once(if self.is_on { "on" } else { "off" }).chain(nopass).chain(sanitize)
     }
 
@@ -25,14 +25,14 @@ impl User {
         self.passwords.iter().map(|hash| hash.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
-    /// The user as a line of the file. Without `shows_passwords`, the line says nothing about them.
-    pub fn line(&self, shows_passwords: bool) -> Vec<u8> {
+    /// The user as a line of the file. Without `shows_nopass`, the line leaves out that flag.
+    pub fn line(&self, shows_nopass: bool) -> Vec<u8> {
         let mut line = [b"user ", &self.name[..], b" "].concat();
-        for flag in self.flags(shows_passwords) {
+        for flag in self.flags(shows_nopass) {
             line.extend_from_slice(flag.as_bytes());
             line.push(b' ');
         }
-        for hash in self.hashes().filter(|_| shows_passwords) {
+        for hash in self.hashes() {
             line.extend_from_slice(format!("#{hash} ").as_bytes());
         }
         for (index, selector) in self.selectors.iter().enumerate() {

@@ -106,6 +106,12 @@ impl User {
         rules.into_iter().any(is_about_passwords)
     }
 
+    /// Whether `rule` takes `password` away from a user that has it.
+    pub fn removes_password(rule: &[u8], password: &[u8]) -> bool {
+        let mut user = Self { passwords: vec![hash(password)], ..Self::new(Bytes::new()) };
+        user.apply(rule).is_ok() && !user.has_password(password)
+    }
+
     /// How many bytes the user takes.
     pub fn size(&self) -> usize {
         self.name.len()

@@ -28,7 +28,7 @@ pub(super) fn users(mut call: Call<'_>) -> LocalOutcome {
 /// `ACL LIST`
 pub(super) fn list(mut call: Call<'_>) -> LocalOutcome {
     let users = call.context.users;
-    let lines: Vec<Vec<u8>> = users.all().iter().map(|user| user.line(users.shows_passwords(user))).collect();
+    let lines: Vec<Vec<u8>> = users.all().iter().map(|user| user.line(users.shows_nopass(user))).collect();
     let mut reply = call.reply();
     reply.array(lines.len());
     lines.iter().for_each(|line| reply.bulk(line));
@@ -42,9 +42,9 @@ pub(super) fn user(mut call: Call<'_>) -> LocalOutcome {
         call.reply().null();
         return LocalOutcome::Replied;
     };
-    let shows_passwords = users.shows_passwords(&user);
-    let flags: Vec<&str> = user.flags(shows_passwords).collect();
-    let hashes: Vec<String> = user.hashes().filter(|_| shows_passwords).collect();
+    let shows_nopass = users.shows_nopass(&user);
+    let flags: Vec<&str> = user.flags(shows_nopass).collect();
+    let hashes: Vec<String> = user.hashes().collect();
     let mut reply = call.reply();
     reply.map(3 + user.selectors().first().map_or(0, fields));
     reply.bulk(b"flags");

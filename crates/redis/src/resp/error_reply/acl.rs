@@ -16,9 +16,9 @@ pub const DEFAULT_USER: &str = "ERR The 'default' user cannot be removed";
 pub const USER_NAME: &str = "ERR Usernames can't contain spaces or null characters";
 /// ACL SETUSER of one user too many.
 pub const USERS_MAX: &str = "ERR There are as many users as weft stores";
-/// ACL SETUSER that changes the password which `proxy.yaml` sets.
-pub const PASSWORD_IN_FILE: &str =
-    "ERR The password of the 'default' user is set by `password` in weft's configuration file or by CONFIG SET requirepass";
+/// ACL SETUSER would leave the default user without a password, although one is configured.
+pub const PASSWORD_IN_FILE: &str = "ERR The password of the 'default' user is set by `password` in weft's configuration file or by CONFIG SET requirepass; \
+     add another one before you remove it";
 /// ACL GENPASS with a number of bits out of range.
 pub const GENPASS: &str = "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096";
 /// ACL GENPASS on a machine that has no random numbers.
