@@ -13,16 +13,19 @@ mod source;
 use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use weft_shards::config::{Config, ConfigError, LogConfig, LogFormat, LogLevel, Running, TopologyConfig, UPSTREAM_VARIABLE};
+use weft_shards::config::{
+    Config, ConfigError, LogConfig, LogFormat, LogLevel, Options, Running, TopologyConfig, UPSTREAM_VARIABLE, variables,
+};
 use weft_shards::topology::Mode;
 
 pub use self::help::suggest_option;
 pub use self::passwords::{hide_passwords, without_passwords};
 use self::source::{Origin, Source, discover};
 use crate::dev::DevOptions;
+use crate::telemetry::warn;
 
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("WEFT_BUILT_FROM"), ")");
 
@@ -122,7 +125,10 @@ impl Cli {
             Command::Advise(args) => args.run(),
             Command::Check(args) => args.run(),
             Command::Doctor(args) => args.run(),
-            Command::Dev(args) => crate::dev::run(&args.into()),
+            Command::Dev(args) => {
+                warn_all(&variables::unused_by_dev());
+                crate::dev::run(&args.into())
+            }
             Command::Reshard(args) => args.source.clone().run(|config| args.run(config)),
             Command::Migrate(args) => args.source.clone().run(|config| args.run(config)),
             Command::Backup(args) => args.run(),
@@ -132,21 +138,21 @@ impl Cli {
     }
 
     fn serve(&self) -> anyhow::Result<()> {
-        let origin = self.source.origin().inspect_err(|_| begin_last_log(None))?;
+        let origin = self.source.choose_origin().inspect_err(|_| self.begin_last_log())?;
         match &origin {
-            Origin::File(path) => {
-                let mut config = Config::load(path).inspect_err(|_| begin_last_log(origin.file()))?;
+            Origin::File(path, options) => {
+                let mut config = Config::load_with(path, options).inspect_err(|_| self.begin_last_log())?;
                 if self.accept_strays {
                     accept_strays(&mut config);
                 }
-                let set_log_level = begin(&config, &path.display().to_string(), self.take_over)?;
+                let set_log_level = self.begin(&config, &path.display().to_string())?;
                 let running = Running::new(config, origin.file(), set_log_level);
                 let config = running.current();
                 weft_proxy::server::run(running, self.take_over).map_err(|error| origin.locate(config, error))
             }
             Origin::Variables(sidecar) => {
-                let assumed = sidecar.config(true).inspect_err(|_| begin_last_log(None))?;
-                let set_log_level = begin(&assumed, "", self.take_over).map_err(|error| origin.locate(&assumed, error))?;
+                let assumed = sidecar.config(true).inspect_err(|_| self.begin_last_log())?;
+                let set_log_level = self.begin(&assumed, "").map_err(|error| origin.locate(&assumed, error))?;
                 let mut is_discovered = false;
                 let discovery = async {
                     let config = discover(sidecar, true).await?;
@@ -159,24 +165,27 @@ impl Cli {
             }
         }
     }
-}
 
-/// What comes before serving by `config`, which is from `origin`. Returns how to change the level of the log.
-fn begin(config: &Config, origin: &str, takes_over: bool) -> anyhow::Result<impl Fn(LogLevel) + Send + Sync + use<>> {
-    let set_log_level = crate::telemetry::init(&config.log);
-    if takes_over && config.hand_over.is_none() {
-        let remedy = "name a unix socket there, as /run/weft/hand-over.sock".to_owned();
-        return Err(ConfigError::new(origin, None, "hand_over", "--take-over needs it".to_owned(), remedy).into());
+    /// What comes before serving by `config`, which is from `origin`. Returns how to change the level of the log.
+    fn begin(&self, config: &Config, origin: &str) -> anyhow::Result<impl Fn(LogLevel) + Send + Sync + use<>> {
+        let set_log_level = crate::telemetry::init(&config.log);
+        self.source.warn_about_variables();
+        if self.take_over && config.hand_over.is_none() {
+            let remedy = "name a unix socket there, as /run/weft/hand-over.sock".to_owned();
+            return Err(ConfigError::new(origin, None, "hand_over", "--take-over needs it".to_owned(), remedy).into());
+        }
+        let forced = std::env::var("WEFT_WAYS").unwrap_or_default();
+        weft_shards::ways::force(&forced)
+            .map_err(|entry| anyhow::anyhow!("WEFT_WAYS: `{entry}` does not switch an optimization on or off"))?;
+        Ok(set_log_level)
     }
-    let forced = std::env::var("WEFT_WAYS").unwrap_or_default();
-    weft_shards::ways::force(&forced).map_err(|entry| anyhow::anyhow!("WEFT_WAYS: `{entry}` does not switch an optimization on or off"))?;
-    Ok(set_log_level)
-}
 
-/// Starts the log for the error in the configuration of `file`, if the format can be known. A collector of JSON would drop a line of text.
-fn begin_last_log(file: Option<&Path>) {
-    if let Some(format) = LogFormat::asked_by(file) {
-        let _ = crate::telemetry::init(&LogConfig { format, ..LogConfig::default() });
+    /// Starts the log for an error in the configuration, if the format can be known. A collector of JSON would drop a line of text.
+    fn begin_last_log(&self) {
+        if let Some(format) = LogFormat::asked_by(self.source.config.as_deref()) {
+            let _ = crate::telemetry::init(&LogConfig { format, ..LogConfig::default() });
+        }
+        self.source.warn_about_variables();
     }
 }
 
@@ -190,9 +199,17 @@ fn address(text: &str) -> Result<SocketAddr, &'static str> {
     weft_shards::config::socket_address(text).ok_or("write a port, or an address such as 127.0.0.1:6380")
 }
 
-fn warn(warning: &str) {
-    // Nobody reads a closed output.
-    let _ = writeln!(std::io::stderr(), "warning: {warning}");
+/// Warns about misspelt variables after `weft` alone has printed its help, because one of them may be meant as `WEFT_UPSTREAM`.
+pub fn explain_help(error: &clap::Error) {
+    if error.kind() == clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+        warn_all(&variables::unused_without_file(&Options::default(), false));
+    }
+}
+
+fn warn_all(warnings: &[String]) {
+    for warning in warnings {
+        warn(warning);
+    }
 }
 
 fn print(text: &str) -> anyhow::Result<()> {

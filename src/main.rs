@@ -13,6 +13,7 @@ fn main() -> ExitCode {
             cli::suggest_option(&mut error);
             // This includes --help and --version, which are no errors. If they cannot be printed, there is no reader.
             let _ = error.print();
+            cli::explain_help(&error);
             return if error.use_stderr() { ExitCode::from(cli::EXIT_USAGE) } else { ExitCode::SUCCESS };
         }
     };

@@ -5,7 +5,7 @@
 
 mod lines;
 
-use std::io::IsTerminal as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::panic::PanicHookInfo;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -37,6 +37,16 @@ pub fn init(config: &LogConfig) -> impl Fn(LogLevel) + Send + Sync + use<> {
 /// Writes the `error` with which the process ends. A collector of JSON would drop a line of text.
 pub fn fatal(error: &str) {
     if IS_JSON.load(Ordering::Relaxed) { tracing::error!("{error}") } else { eprintln!("weft: {error}") }
+}
+
+/// Writes a `warning` about how weft was started, whether or not logging has begun.
+pub fn warn(warning: &str) {
+    if IS_JSON.load(Ordering::Relaxed) {
+        tracing::warn!("{warning}");
+    } else {
+        // A closed output has no reader to warn.
+        let _ = writeln!(std::io::stderr(), "warning: {warning}");
+    }
 }
 
 static IS_JSON: AtomicBool = AtomicBool::new(false);

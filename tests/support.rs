@@ -45,7 +45,7 @@ pub(crate) use programs::{in_tests, library, venv};
 pub(crate) use reply::{Reply, decode};
 pub(crate) use server::{Flavor, Server};
 pub(crate) use shards::{Mode, Shards, bus_port};
-pub(crate) use weft::{Setup, Weft, binary, earlier};
+pub(crate) use weft::{Setup, Weft, binary, earlier, without_test_variables};
 
 /// The time limit for operations that take milliseconds on an idle machine. Two cores run many tests at once.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);

@@ -8,10 +8,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use clap::{Args, value_parser};
 use weft_advise::{Log, Report};
-use weft_shards::config::{Sidecar, UPSTREAM_VARIABLE};
+use weft_shards::config::{Options, Sidecar, UPSTREAM_VARIABLE, variables};
 use weft_shards::topology::Mode;
 
-use super::{paths, print};
+use super::{paths, print, warn_all};
 
 #[derive(Debug, Args)]
 pub(super) struct AdviseArgs {
@@ -61,6 +61,7 @@ impl AdviseArgs {
     }
 
     fn listen(&self) -> Result<Report> {
+        warn_all(&variables::unused_without_file(&Options::default(), self.upstream.is_some()));
         let sidecar = Sidecar::read(self.upstream.as_slice(), &[], None)?;
         let [server] = &sidecar.servers[..] else { return Err(sidecar.error("several servers", "name one Redis, or one weft").into()) };
         let upstream = sidecar.config(false)?.upstream;

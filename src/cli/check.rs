@@ -93,7 +93,7 @@ impl DoctorArgs {
 fn show(report: &Report, origin: &Origin, is_json: bool) -> Result<()> {
     let text = if is_json { serde_json::to_string_pretty(report)? + "\n" } else { report.to_string() };
     match origin {
-        Origin::File(_) => print(&text)?,
+        Origin::File(..) => print(&text)?,
         Origin::Variables(_) => print(&Sidecar::reword(&text))?,
     }
     ensure!(report.ok, "fix the fatal findings before clients rely on weft");

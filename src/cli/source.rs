@@ -7,11 +7,11 @@ use anyhow::{Result, bail};
 use clap::Args;
 use futures::future::select_ok;
 use tokio::runtime::Builder;
-use weft_shards::config::{Config, ConfigError, Running, Sidecar, UPSTREAM_VARIABLE, UpstreamConfig};
+use weft_shards::config::{Config, ConfigError, Options, Running, Sidecar, UPSTREAM_VARIABLE, UpstreamConfig, variables};
 use weft_shards::node_addr::NodeAddr;
 use weft_shards::topology::{Disagreement, UnfitShards, introduce};
 
-use super::{paths, warn};
+use super::{paths, warn, warn_all};
 
 // Every command that uses shards takes all of these, so that a job can have the arguments of the weft that serves.
 #[derive(Clone, Debug, Args)]
@@ -23,24 +23,42 @@ pub(super) struct Source {
     /// come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]
     #[arg(long, value_name = "URL", conflicts_with = "config", help_heading = HEADING)]
     pub(super) upstream: Vec<String>,
-    /// Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]
-    #[arg(long, value_name = "ADDR", conflicts_with = "config", help_heading = HEADING)]
+    /// Address or port for clients; overrides `listen` of the file [env: WEFT_LISTEN] [default: 127.0.0.1:6380]
+    #[arg(long, value_name = "ADDR", help_heading = HEADING)]
     listen: Vec<String>,
-    /// Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]
-    #[arg(long, value_name = "ADDR", conflicts_with = "config", help_heading = HEADING)]
+    /// Address or port of the console, metrics and probes; overrides `admin` of the file [env: WEFT_ADMIN]
+    #[arg(long, value_name = "ADDR", help_heading = HEADING)]
     admin: Option<String>,
 }
 
 /// What a [`Source`] has chosen.
 pub(super) enum Origin {
-    File(PathBuf),
+    File(PathBuf, Options),
     Variables(Sidecar),
 }
 
 impl Source {
+    /// Chooses the origin, and warns about the variables that it leaves unused.
     pub(super) fn origin(&self) -> Result<Origin, ConfigError> {
+        self.warn_about_variables();
+        self.choose_origin()
+    }
+
+    pub(super) fn warn_about_variables(&self) {
         match &self.config {
-            Some(path) => Ok(Origin::File(path.clone())),
+            Some(path) => warn_all(&variables::unused_beside(path)),
+            None => warn_all(&variables::unused_without_file(&self.options(), !self.upstream.is_empty())),
+        }
+    }
+
+    fn options(&self) -> Options {
+        Options { listen: self.listen.clone(), admin: self.admin.clone() }
+    }
+
+    /// Chooses the origin without any output, for a caller that has yet to start its log.
+    pub(super) fn choose_origin(&self) -> Result<Origin, ConfigError> {
+        match &self.config {
+            Some(path) => Ok(Origin::File(path.clone(), self.options())),
             None => Sidecar::read(&self.upstream, &self.listen, self.admin.as_deref()).map(Origin::Variables),
         }
     }
@@ -60,14 +78,15 @@ impl Source {
         if std::env::var_os(UPSTREAM_VARIABLE).is_some() {
             warn(&format!("using ./{DEFAULT_FILE} and not {UPSTREAM_VARIABLE}; choose with --config or --upstream"));
         }
-        Ok(Origin::File(DEFAULT_FILE.into()))
+        warn_all(&variables::unused_beside(Path::new(DEFAULT_FILE)));
+        Ok(Origin::File(DEFAULT_FILE.into(), Options::default()))
     }
 }
 
 impl Origin {
     pub(super) fn file(&self) -> Option<&Path> {
         match self {
-            Self::File(path) => Some(path),
+            Self::File(path, _) => Some(path),
             Self::Variables(_) => None,
         }
     }
@@ -75,7 +94,7 @@ impl Origin {
     /// The configuration. An error that is no [`ConfigError`] says that no server has told whether it is in a cluster.
     pub(super) fn load(&self) -> Result<Config> {
         match self {
-            Self::File(path) => Ok(Config::load(path)?),
+            Self::File(path, options) => Ok(Config::load_with(path, options)?),
             Self::Variables(sidecar) => Builder::new_current_thread().enable_all().build()?.block_on(discover(sidecar, false)),
         }
     }
@@ -84,10 +103,10 @@ impl Origin {
     pub(super) fn locate(&self, config: &Config, error: anyhow::Error) -> anyhow::Error {
         let disagreement = error.downcast_ref().and_then(UnfitShards::disagreement).or(error.downcast_ref()).cloned();
         match (self, disagreement) {
-            (Self::File(path), Some(Disagreement { shard, problem, remedy })) => {
+            (Self::File(path, _), Some(Disagreement { shard, problem, remedy })) => {
                 config.error_at_shard(path, &shard, problem, remedy).into()
             }
-            (Self::File(_), None) => error,
+            (Self::File(..), None) => error,
             (Self::Variables(sidecar), Some(copy)) if copy.is_about_copy() => sidecar.error(&copy.problem, &copy.remedy).into(),
             (Self::Variables(sidecar), Some(_)) => {
                 sidecar.error("the server is a static shard of other wefts", "use their file, by --config").into()

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::read;
-use crate::support::{PATIENCE, Process, binary, eventually, in_tests, reserved_port};
+use crate::support::{PATIENCE, Process, binary, eventually, in_tests, reserved_port, without_test_variables};
 
 #[test]
 fn the_tutorial_shows_what_its_commands_print() {
@@ -109,6 +109,7 @@ fn steps(page: &str) -> Vec<Step> {
 fn shell(folder: &Path, command: &str) -> Command {
     let mut shell = Command::new("bash");
     shell.arg("-c").arg(format!("redis-cli() {{ command redis-cli --no-raw \"$@\"; }}\n{command}")).current_dir(folder);
+    without_test_variables(&mut shell);
     shell.env("PATH", format!("{}:{}", folder.display(), std::env::var("PATH").unwrap()));
     shell
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use weft_advise::{Log, Report, ScriptCalls};
 use weft_shards::topology::Mode;
 
-use crate::support::{Flavor, Operator, PATIENCE, Server, Shards, Weft, binary, eventually};
+use crate::support::{Flavor, Operator, PATIENCE, Server, Shards, Weft, binary, eventually, without_test_variables};
 
 /// The log of `commands`, which semicolons separate. One that begins with `@name` is of that client.
 fn log(commands: &str) -> String {
@@ -219,6 +219,7 @@ fn it_reads_a_file_and_names_a_wrong_one() {
 
 fn listening(server: SocketAddr, password: Option<&str>) -> Child {
     let mut command = Command::new(binary());
+    without_test_variables(&mut command);
     command.args(["advise", "--json", "--seconds", "60", "--upstream", &format!("redis://{server}")]);
     command.envs(password.map(|password| ("WEFT_UPSTREAM_PASSWORD", password)));
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()

@@ -5,7 +5,7 @@ use std::fs;
 use clap::{CommandFactory as _, Parser as _};
 use weft::cli::Cli;
 
-use crate::support::{Authority, Flavor, Operator, Reply, Shards, Weft};
+use crate::support::{Authority, Client, Flavor, Operator, PATIENCE, Reply, Shards, Weft, eventually_some, reserved_port};
 
 const SHARDS: &str = "topology: {static: {shards: [{name: a, address: 'unix:/missing/redis.sock'}]}}";
 const CHECK: &str = "check --config proxy.yaml";
@@ -137,4 +137,21 @@ fn acl_and_pem_files_from_windows_are_read() {
     operator.must_run(CHECK);
     fs::write(operator.path("users.acl"), b"\xFF\xFE\0\0u\0\0\0").unwrap();
     must_refuse(&operator, CHECK, "UTF-32; save it as UTF-8");
+}
+
+#[test]
+fn options_override_the_file_and_pass_the_same_checks() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let operator = Operator::with(&format!("topology: {}\nlisten: 7\nadmin: 8", shards.topology()));
+    must_refuse(&operator, &format!("{CHECK} --listen 9,0.0.0.0:10"), "--listen: 0.0.0.0:10 is open to other machines");
+    must_refuse(&operator, &format!("{CHECK} --admin 7"), "--admin: it overlaps");
+    must_refuse(&operator, &format!("{CHECK} --admin sesame"), "--admin: not an IP address");
+
+    let (listen, _listen_reservation) = reserved_port();
+    let (admin, _admin_reservation) = reserved_port();
+    let weft = operator.begin(&format!("--config proxy.yaml --listen {listen} --admin {admin}"));
+    let mut client = eventually_some(PATIENCE, "weft listens", || Client::try_connect(([127, 0, 0, 1], listen).into()).ok());
+    client.call("WEFT RELOAD");
+    assert!(weft.log().contains("was reloaded") && !weft.log().contains("need a restart"), "{}", weft.log());
+    assert_eq!(super::admin::answer_at(([127, 0, 0, 1], admin).into(), "GET /metrics", "Host: weft\r\n").0, 200);
 }

@@ -89,6 +89,7 @@ fn an_error_names_its_option_or_variable_and_no_password() {
         (format!("{a} --admin secret"), None, "--admin: not an IP address"),
         (format!("{a}"), Some(("WEFT_TRANSACTIONS_LEASE_MS", "1")), "WEFT_TRANSACTIONS_LEASE_MS: 1 is not between"),
         (format!("{a}"), Some(("WEFT_UPSTREAM_PASWORD", "secret")), "_PASWORD: unknown key; did you mean `WEFT_UPSTREAM_PASSWORD`"),
+        (format!("{a}"), Some(("WEFT_UPSTREAM_PASS", "secret")), "_PASS: unknown key; did you mean `WEFT_UPSTREAM_PASSWORD`"),
         (format!("{a}"), Some(("WEFT_UPSTREAM_TLS_CA_CERT_FILE", "ca.crt")), "set `WEFT_UPSTREAM_TLS=true`, or unset it"),
         (format!("{a} --listen tls:{a}"), None, "set `WEFT_TLS_CERT_FILE` and `WEFT_TLS_KEY_FILE`"),
         (format!("{a}"), Some(("WEFT_ACL_FILE", "missing.acl")), "without a file: WEFT_ACL_FILE: "),
@@ -207,4 +208,53 @@ fn no_error_repeats_a_password_of_the_command_line() {
             assert!(!output.status.success() && !format!("{output:?}").contains("Sesame"), "{words}: {output:?}");
         }
     }
+}
+
+/// What `weft check` warns about, with `args` and only one variable.
+fn warnings_about(args: &str, name: &str, value: &str) -> String {
+    let output = Command::new(binary()).arg("check").args(args.split(' ')).env_clear().env(name, value).output().unwrap();
+    assert!(output.status.success(), "{name}: {output:?}");
+    let said = String::from_utf8(output.stderr).unwrap();
+    said.lines().filter(|line| line.contains("WEFT_")).collect()
+}
+
+#[test]
+fn a_variable_without_effect_gets_a_warning() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let sidecar = format!("--upstream {} --admin 7", shards.servers()[0].address());
+    for (name, reason) in [
+        ("WEFT_PASWORD", "did you mean `WEFT_PASSWORD`?"),
+        ("WEFT_SHUTDOWN_DELAY", "did you mean `WEFT_SHUTDOWN_DELAY_MS`?"),
+        ("WEFT_TRANSACTION_WAIT_REPLICAS", "did you mean `WEFT_TRANSACTIONS_WAIT_REPLICAS`?"),
+        ("WEFT_LEASE_MS", "did you mean `WEFT_TRANSACTIONS_LEASE_MS`?"),
+        ("WEFT_LOGLEVEL", "did you mean `WEFT_LOG_LEVEL`?"),
+        ("WEFT_PORT", "did you mean `WEFT_LISTEN`?"),
+        ("WEFT_AFFINITY", "only a file for --config can set `affinity`"),
+        ("WEFT_TOPOLOGY_CLUSTER_DATABASES", "only a file for --config can set `topology`"),
+        ("WEFT_ADMIN", "--admin replaces it"),
+        ("WEFT_UPSTREAM", "--upstream replaces it"),
+        ("WEFT_XYZ", "no setting has this name"),
+    ] {
+        assert_eq!(warnings_about(&sidecar, name, "secret"), format!("warning: {name} has no effect: {reason}"));
+    }
+    for name in ["PASSWORD", "PORT", "SERVICE_HOST", "SERVICE_PORT_REDIS", "PORT_6380_TCP_ADDR", "UPSTREAM_SERVICE_HOST", "LOG_PORT"] {
+        assert_eq!(warnings_about(&sidecar, &format!("WEFT_{name}"), "tcp://a:1"), "");
+    }
+    let mut alone = Started::with(&[], &[("WEFT_UPSTRAEM", "secret")]);
+    assert_eq!(alone.process.must_exit().code(), Some(64));
+    assert!(alone.process.log().contains("did you mean `WEFT_UPSTREAM`?"));
+}
+
+#[test]
+fn beside_a_file_only_the_variables_that_it_names_have_an_effect() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let setup = Weft::setup(&shards).set("log.format", "json").set("limits.clients_max", "'${WEFT_MINE}'");
+    let mut weft = setup.env("WEFT_MINE", "50").env("WEFT_PASSWORD", "sesame").start();
+    weft.client().must_ok("SET k v");
+    let log = weft.process().log();
+    let warnings = Vec::from_iter(log.lines().filter(|line| line.contains("has no effect")));
+    assert_eq!(warnings.len(), 1, "{log}");
+    let event: serde_json::Value = serde_json::from_str(warnings[0]).unwrap();
+    let message = event["message"].as_str().unwrap();
+    assert!(message.starts_with("WEFT_PASSWORD ") && message.ends_with("set `password` there") && !log.contains("sesame"), "{log}");
 }

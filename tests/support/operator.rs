@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use tempfile::TempDir;
 
-use super::{PATIENCE, Process, Shards, binary, eventually, eventually_some};
+use super::{PATIENCE, Process, Shards, binary, eventually, eventually_some, without_test_variables};
 
 /// Runs weft's commands.
 pub(crate) struct Operator(TempDir);
@@ -38,7 +38,7 @@ impl Operator {
     pub(crate) fn begin_in(folder: &Path, args: &str) -> Process {
         static RUNS: AtomicU32 = AtomicU32::new(0);
         let mut command = Command::new(binary());
-        command.current_dir(folder).args(args.split(' '));
+        without_test_variables(&mut command).current_dir(folder).args(args.split(' '));
         Process::start(&format!("weft {args}"), command, folder.join(format!("run-{}.log", RUNS.fetch_add(1, Ordering::Relaxed))))
     }
 

@@ -287,6 +287,7 @@ impl Setup {
                 shell
             }
         };
+        without_test_variables(&mut command);
         command.arg("--config").arg(path).args(self.takes_over.then_some("--take-over")).envs(self.environment.iter().cloned());
         Process::start_with(&format!("weft on {address}"), command, stdin, folder.join("log"))
     }
@@ -337,4 +338,14 @@ const PORTS_TRIED: usize = 5;
 /// The program of the previous release, which `make versions` builds.
 pub(crate) fn earlier() -> PathBuf {
     std::env::var_os("WEFT_EARLIER").expect("WEFT_EARLIER names the earlier program").into()
+}
+
+/// Keeps weft from inheriting the variables of the test run itself, such as `WEFT_PROGRAM`. It would warn about each.
+pub(crate) fn without_test_variables(command: &mut Command) -> &mut Command {
+    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        if name.starts_with("WEFT_") && !weft_shards::config::variables::TEST_SWITCHES.contains(&name.as_str()) {
+            command.env_remove(name);
+        }
+    }
+    command
 }

@@ -150,6 +150,7 @@ fn an_error_in_the_configuration_is_json_if_that_is_asked_for() {
         must_tell(&weft.process().log(), told);
     }
     let mut weft = std::process::Command::new(crate::support::binary());
+    crate::support::without_test_variables(&mut weft);
     weft.args(["--upstream", &shards.servers()[0].address().to_string()]).envs([("WEFT_LOG_FORMAT", "json"), ("WEFT_WORKERS", "many")]);
     must_tell(&String::from_utf8_lossy(&weft.output().unwrap().stderr), "WEFT_WORKERS");
 }

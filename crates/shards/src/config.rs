@@ -11,6 +11,7 @@ mod endpoint;
 mod error;
 mod import;
 mod log;
+mod options;
 mod overlap;
 mod overrides;
 mod raw;
@@ -26,6 +27,7 @@ mod slots;
 mod text;
 mod tls;
 mod value;
+pub mod variables;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroUsize;
@@ -37,6 +39,7 @@ pub use endpoint::{Endpoint, socket_address};
 pub use error::ConfigError;
 pub use import::import;
 pub use log::{LogConfig, LogFormat, LogLevel};
+pub use options::Options;
 pub use overrides::{Override, Overrides};
 pub use renewal::Renewal;
 pub use replicas::{ReadFrom, ReplicaConfig};
@@ -83,6 +86,8 @@ pub struct Config {
     pub log: LogConfig,
     /// The shards end with this process, so nobody needs their data to last. No file sets this.
     pub has_temporary_shards: bool,
+    /// The options that have replaced settings of the file. A reload applies them again.
+    pub options: Options,
 }
 
 impl Config {
@@ -104,16 +109,22 @@ impl Config {
             limits: LimitsConfig::default(),
             log: LogConfig::default(),
             has_temporary_shards: false,
+            options: Options::default(),
         }
     }
 
     /// Reads and checks the file at `path`, and the password files it names.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        Self::load_with(path, &Options::default())
+    }
+
+    /// Like [`load`](Self::load), but `options` replace their settings.
+    pub fn load_with(path: &Path, options: &Options) -> Result<Self, ConfigError> {
         let name = path.display().to_string();
         let bytes = std::fs::read(path).map_err(|error| ConfigError::unreadable(&name, &error))?;
         let text =
             encoding::decode(&bytes).map_err(|(line, (problem, remedy))| ConfigError::new(&name, Some(line), "", problem, remedy))?;
-        Self::parse(&text, &name)
+        read::config(&text, &name, options)
     }
 
     /// An error about the static shard `name` of this configuration, which was read from `path`.
@@ -138,7 +149,7 @@ impl Config {
 
     /// Parses and checks `text`. Errors call the file `name`.
     pub fn parse(text: &str, name: &str) -> Result<Self, ConfigError> {
-        read::config(text, name)
+        read::config(text, name, &Options::default())
     }
 }
 

@@ -26,8 +26,8 @@ end
 
 complete -c weft -n "__fish_weft_needs_command" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
 complete -c weft -n "__fish_weft_needs_command" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
-complete -c weft -n "__fish_weft_needs_command" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
-complete -c weft -n "__fish_weft_needs_command" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
+complete -c weft -n "__fish_weft_needs_command" -l listen -d 'Address or port for clients; overrides `listen` of the file [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_needs_command" -l admin -d 'Address or port of the console, metrics and probes; overrides `admin` of the file [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_needs_command" -l take-over -d 'Take over the listening sockets of the running weft, which drains and exits. Needs `hand_over` in the configuration'
 complete -c weft -n "__fish_weft_needs_command" -l accept-strays -d 'Start on static shards even if many existing keys are on the wrong shard, where clients will not find them'
 complete -c weft -n "__fish_weft_needs_command" -s h -l help -d 'Print help'
@@ -51,8 +51,8 @@ complete -c weft -n "__fish_weft_using_subcommand advise" -l json -d 'Print JSON
 complete -c weft -n "__fish_weft_using_subcommand advise" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand check" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
 complete -c weft -n "__fish_weft_using_subcommand check" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
-complete -c weft -n "__fish_weft_using_subcommand check" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
-complete -c weft -n "__fish_weft_using_subcommand check" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
+complete -c weft -n "__fish_weft_using_subcommand check" -l listen -d 'Address or port for clients; overrides `listen` of the file [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_using_subcommand check" -l admin -d 'Address or port of the console, metrics and probes; overrides `admin` of the file [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand check" -l import -d 'Convert this twemproxy configuration, and print the result' -r -F
 complete -c weft -n "__fish_weft_using_subcommand check" -l pool -d 'The pool to import, if the file has several' -r
 complete -c weft -n "__fish_weft_using_subcommand check" -l shards -d 'Compare the configuration with the layout and keys of the static shards, and print the layout. For a cluster, run `doctor`'
@@ -60,8 +60,8 @@ complete -c weft -n "__fish_weft_using_subcommand check" -l accept-strays -d 'On
 complete -c weft -n "__fish_weft_using_subcommand check" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand doctor" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
 complete -c weft -n "__fish_weft_using_subcommand doctor" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
-complete -c weft -n "__fish_weft_using_subcommand doctor" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
-complete -c weft -n "__fish_weft_using_subcommand doctor" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
+complete -c weft -n "__fish_weft_using_subcommand doctor" -l listen -d 'Address or port for clients; overrides `listen` of the file [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_using_subcommand doctor" -l admin -d 'Address or port of the console, metrics and probes; overrides `admin` of the file [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand doctor" -l json -d 'Print JSON'
 complete -c weft -n "__fish_weft_using_subcommand doctor" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand dev" -l shards -d 'Number of shards' -r
@@ -75,8 +75,8 @@ complete -c weft -n "__fish_weft_using_subcommand dev" -l demo -d 'Run some tran
 complete -c weft -n "__fish_weft_using_subcommand dev" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
-complete -c weft -n "__fish_weft_using_subcommand reshard" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l listen -d 'Address or port for clients; overrides `listen` of the file [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l admin -d 'Address or port of the console, metrics and probes; overrides `admin` of the file [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l add -d 'Add an empty server as a shard; with Sentinel, NAME=MASTER@SENTINEL,SENTINEL' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l remove -d 'Remove a shard, and move its keys to the others' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l weights -d 'Distribute the slots by these weights; shards that are not listed have weight 1' -r
@@ -94,8 +94,8 @@ complete -c weft -n "__fish_weft_using_subcommand reshard" -l delete-strays -d '
 complete -c weft -n "__fish_weft_using_subcommand reshard" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
-complete -c weft -n "__fish_weft_using_subcommand migrate" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l listen -d 'Address or port for clients; overrides `listen` of the file [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_using_subcommand migrate" -l admin -d 'Address or port of the console, metrics and probes; overrides `admin` of the file [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l to -d 'Start copying, and replicate changes until --finish. Give one node of an empty cluster as redis://host:6379, or repeat for each empty server: URL, NAME=URL, or with Sentinel NAME=MASTER@SENTINEL,SENTINEL' -r
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l affinity -d 'Give the target this affinity rule or preset, after those of the source' -r
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l remove-affinity -d 'Leave out this affinity rule or preset of the source at the target' -r
@@ -121,8 +121,8 @@ complete -c weft -n "__fish_weft_using_subcommand migrate" -l status -d 'Print t
 complete -c weft -n "__fish_weft_using_subcommand migrate" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c weft -n "__fish_weft_using_subcommand backup" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
 complete -c weft -n "__fish_weft_using_subcommand backup" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
-complete -c weft -n "__fish_weft_using_subcommand backup" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
-complete -c weft -n "__fish_weft_using_subcommand backup" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
+complete -c weft -n "__fish_weft_using_subcommand backup" -l listen -d 'Address or port for clients; overrides `listen` of the file [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_using_subcommand backup" -l admin -d 'Address or port of the console, metrics and probes; overrides `admin` of the file [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand backup" -l to -d 'The folder for the backup; it is created if missing. `-` is the standard output' -r -F
 complete -c weft -n "__fish_weft_using_subcommand backup" -l verify -d 'Check the backup in this folder or file instead, without a server. `-` is the standard input' -r -F
 complete -c weft -n "__fish_weft_using_subcommand backup" -l rate -d 'Maximum keys to read per second, not counting those that clients change [default: 0, no limit]' -r
@@ -134,8 +134,8 @@ scan\t'SCAN and DUMP; a key that changes is read again whole'"
 complete -c weft -n "__fish_weft_using_subcommand backup" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c weft -n "__fish_weft_using_subcommand restore" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
 complete -c weft -n "__fish_weft_using_subcommand restore" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
-complete -c weft -n "__fish_weft_using_subcommand restore" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
-complete -c weft -n "__fish_weft_using_subcommand restore" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
+complete -c weft -n "__fish_weft_using_subcommand restore" -l listen -d 'Address or port for clients; overrides `listen` of the file [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_using_subcommand restore" -l admin -d 'Address or port of the console, metrics and probes; overrides `admin` of the file [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand restore" -l from -d 'The folder or file of a backup, or one or more RDB files. `-` is the standard input' -r -F
 complete -c weft -n "__fish_weft_using_subcommand restore" -l match -d 'Restore only the keys that match this pattern, as in SCAN; can be repeated' -r
 complete -c weft -n "__fish_weft_using_subcommand restore" -l db -d 'Restore only the keys of these databases' -r
@@ -145,8 +145,8 @@ complete -c weft -n "__fish_weft_using_subcommand restore" -l dry-run -d 'Check 
 complete -c weft -n "__fish_weft_using_subcommand restore" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
-complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l listen -d 'Address or port for clients, when weft serves without --config [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
-complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l admin -d 'Address or port of the console, metrics and probes, when weft serves without --config [env: WEFT_ADMIN]' -r
+complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l listen -d 'Address or port for clients; overrides `listen` of the file [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
+complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l admin -d 'Address or port of the console, metrics and probes; overrides `admin` of the file [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l apply -d 'Finish the transactions; without this, nothing is changed'
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "advise" -d 'Tell from a server\'s traffic what sharding will cost, and how to make it cheaper. Writes nothing'

@@ -3,11 +3,12 @@
 use super::interrupted::held_at;
 use super::layout::{listing, must_refuse};
 use super::*;
-use crate::support::Way;
+use crate::support::{Way, without_test_variables};
 
 /// The exit code of `weft check --shards` with the file of `weft`, and its complaints.
 fn check(weft: &Weft, more: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(binary());
+    without_test_variables(&mut command);
     let output = command.current_dir(weft.folder()).args(["check", "--shards", "--config", "proxy.yaml"]).args(more).output().unwrap();
     (output.status.code(), String::from_utf8(output.stderr).unwrap())
 }

@@ -20,6 +20,10 @@ impl ConfigError {
         Self { file: file.into(), line, key: key.into(), problem, remedy }
     }
 
+    pub(super) fn key(&self) -> &str {
+        &self.key
+    }
+
     /// The same error about a text that weft has made from `file`. `origin` turns its key into the line and the key there.
     pub(super) fn traced(self, file: &str, origin: impl FnOnce(&str) -> (Option<usize>, String)) -> Self {
         let (line, key) = origin(&self.key);

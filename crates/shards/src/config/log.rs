@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_yaml::Value;
 
 use super::value::Loose;
-use crate::encoding;
+use super::variables::peek;
 
 /// What is logged, and how.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,9 +54,7 @@ impl LogFormat {
     /// The format that the `file` asks for, whatever else is wrong with its settings. Without a file, that of the environment.
     pub fn asked_by(file: Option<&Path>) -> Option<Self> {
         let word = match file {
-            // A pipe can be read only once.
-            Some(file) if !file.is_file() => return None,
-            Some(file) => serde_yaml::from_str::<Value>(&encoding::decode(&std::fs::read(file).ok()?).ok()?).ok()?["log"]["format"].clone(),
+            Some(file) => peek(file)?["log"]["format"].clone(),
             None => Value::from("${WEFT_LOG_FORMAT}"),
         };
         Loose::deserialize(word).ok().map(|Loose(format)| format)

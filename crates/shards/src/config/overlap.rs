@@ -16,11 +16,12 @@ impl Config {
             }
             let Some(address) = socket_address(&place.to_string()) else { continue };
             if self.admin.is_some_and(|admin| overlap(admin, address)) {
-                return Err(error("admin"));
+                return Err(self.options.locate(error("admin")));
             }
             // Beside another endpoint with its port, weft keeps `[::]` to IPv6.
             if let Some(other) = earlier.iter().find(|other| other.is_ipv6() == address.is_ipv6() && overlap(**other, address)) {
-                return Err(error_at(path, "listen", format!("{place} overlaps {other}"), "keep one of the two".into()));
+                let error = error_at(path, "listen", format!("{place} overlaps {other}"), "keep one of the two".into());
+                return Err(self.options.locate(error));
             }
             earlier.push(address);
         }

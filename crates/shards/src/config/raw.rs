@@ -287,6 +287,18 @@ pub(super) fn is_key(path: &str) -> bool {
     is_plain && serde_yaml::from_str::<Option<RawConfig>>(&nested(path, "null")).is_ok()
 }
 
+/// The paths of all keys at the top level and in the [`SECTIONS`].
+pub(super) fn keys() -> Vec<String> {
+    let mut keys = Vec::new();
+    for prefix in std::iter::once(String::new()).chain(SECTIONS.map(|section| format!("{section}."))) {
+        // Serde lists the fields of a struct in its error about an unknown one.
+        if let Err(error) = serde_yaml::from_str::<RawConfig>(&nested(&format!("{prefix}_"), "null")) {
+            keys.extend(error.to_string().split('`').skip(3).step_by(2).map(|key| format!("{prefix}{key}")));
+        }
+    }
+    keys
+}
+
 /// The line that sets the key at `path` to `value`: `log: {level: info}`.
 fn nested(path: &str, value: &str) -> String {
     format!("{}: {value}{}", path.replace('.', ": {"), "}".repeat(path.matches('.').count()))

@@ -15,8 +15,9 @@ use super::value::{self, Loose};
 use super::*;
 
 /// Reads `text` and the password files that it names.
-pub(super) fn config(text: &str, file: &str) -> Result<Config, ConfigError> {
+pub(super) fn config(text: &str, file: &str, options: &Options) -> Result<Config, ConfigError> {
     let mut raw = raw::parse(text, file)?;
+    options.apply(&mut raw);
     let read = Reader { text, file };
     let upstream = read.upstream(raw.upstream.take().unwrap_or_default())?;
     let affinity = read.affinity(&raw)?;
@@ -28,8 +29,8 @@ pub(super) fn config(text: &str, file: &str) -> Result<Config, ConfigError> {
             read_from: given(raw.read_from, ReadFrom::Primary),
             lag_max: read.millis("replica_lag_ms_max", raw.replica_lag_ms_max, 20..=600_000, ReplicaConfig::default().lag_max)?,
         },
-        listen: read.listen(&raw)?,
-        admin: read.admin(&raw)?,
+        listen: read.listen(&raw).map_err(|error| options.locate(error))?,
+        admin: read.admin(&raw).map_err(|error| options.locate(error))?,
         hand_over: read.hand_over(&raw)?,
         shutdown_delay: read.millis("shutdown_delay_ms", raw.shutdown_delay_ms, 0..=3_600_000, Duration::ZERO)?,
         topology: read.topology(raw.topology.unwrap_or_default(), affinity, upstream.tls.is_some())?,
@@ -39,6 +40,7 @@ pub(super) fn config(text: &str, file: &str) -> Result<Config, ConfigError> {
         limits: read.limits(&raw.limits.unwrap_or_default())?,
         log: log(&raw.log.unwrap_or_default()),
         has_temporary_shards: false,
+        options: options.clone(),
     })
 }
 

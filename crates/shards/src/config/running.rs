@@ -120,7 +120,7 @@ impl Running {
         let Some(file) = &self.file else {
             return Ok(Reloaded { changed: Vec::from_iter(self.read_other(self.current())?.map(str::to_owned)), kept: Vec::new() });
         };
-        let wanted = Config::load(file).inspect_err(|error| {
+        let wanted = Config::load_with(file, &self.current().options).inspect_err(|error| {
             tracing::error!(%error, "the configuration was not reloaded; nothing has changed");
         })?;
         let before = self.current();

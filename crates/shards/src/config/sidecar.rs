@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use redis::{ConnectionAddr, IntoConnectionInfo as _};
 use serde_json::{Value, json};
 
-use super::raw::{SECTIONS, is_key};
+use super::variables::{self, has_variable, variable};
 use super::{Config, ConfigError};
 use crate::node_addr::NodeAddr;
 
@@ -28,7 +28,9 @@ impl Sidecar {
     /// Reads the environment. The values of `--upstream`, `--listen` and `--admin` replace their variables.
     pub fn read(upstream: &[String], listen: &[String], admin: Option<&str>) -> Result<Self, ConfigError> {
         let mut this = Self { servers: Vec::new(), settings: json!({}), options: BTreeMap::new() };
-        std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).for_each(|name| this.refer_to(&name));
+        for name in variables::names() {
+            this.refer_to(&name)?;
+        }
         let listen = this.list("listen", "--listen", listen);
         if !listen.is_empty() {
             this.settings["listen"] = json!(listen);
@@ -86,15 +88,18 @@ impl Sidecar {
         text.split(',').map(str::trim).filter(|value| !value.is_empty()).map(str::to_owned).collect()
     }
 
-    /// Sets the key that the variable `name` stands for, if any. Kubernetes sets others, such as `WEFT_PORT` for a service of that name.
-    fn refer_to(&mut self, name: &str) {
-        let Some(key) = name.strip_prefix("WEFT_").map(str::to_lowercase) else { return };
-        let place = match key.split_once('_') {
-            Some((section, key)) if SECTIONS.contains(&section) => &mut self.settings[section][key],
-            _ if TOP_KEYS.split(' ').any(|known| known == key) => &mut self.settings[&key],
-            _ => return,
+    /// Sets the key that the variable `name` stands for, if any.
+    fn refer_to(&mut self, name: &str) -> Result<(), ConfigError> {
+        let Some(key) = variables::key_of(name) else { return Ok(()) };
+        if !has_variable(&key) {
+            return Err(ConfigError::new("without a file", None, name, "unknown key".to_owned(), variables::unknown(name)));
+        }
+        let place = match key.split_once('.') {
+            Some((section, key)) => &mut self.settings[section][key],
+            None => &mut self.settings[&key],
         };
         *place = json!(format!("${{{name}}}"));
+        Ok(())
     }
 
     /// Adds the server at `url`. An error repeats nothing of it, because it may hold a password.
@@ -136,19 +141,3 @@ fn with_variables(section: &str, text: &str) -> String {
     }
     parts.join("`").replace("remove the line", "unset it")
 }
-
-fn has_variable(key: &str) -> bool {
-    match key.split_once('.') {
-        Some((section, name)) => SECTIONS.contains(&section) && name != "overrides" && is_key(key),
-        None => key == "listen" || TOP_KEYS.split(' ').any(|known| known == key),
-    }
-}
-
-fn variable(key: &str) -> String {
-    format!("WEFT_{}", key.replace('.', "_").to_uppercase())
-}
-
-/// The keys outside sections that have a single value.
-const TOP_KEYS: &str = "acl_file admin cluster_announce hand_over isolation password password_file pipeline_order read_from \
-                        replica_lag_ms_max shutdown_delay_ms spread subscriber_gap tls_auth_clients tls_ca_cert_file tls_cert_file \
-                        tls_key_file tls_protocols workers";
