@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use clap::Args;
 use futures::future::select_ok;
 use tokio::runtime::Builder;
 use weft_shards::config::{Config, ConfigError, Options, Running, Sidecar, UPSTREAM_VARIABLE, UpstreamConfig, variables};
 use weft_shards::node_addr::NodeAddr;
-use weft_shards::topology::{Disagreement, UnfitShards, introduce};
+use weft_shards::topology::{AskError, Disagreement, UnfitShards, introduce};
 
 use super::{paths, warn, warn_all};
 
@@ -99,9 +99,33 @@ impl Origin {
         }
     }
 
+    /// What to change if `error` says that a server refuses weft's login.
+    fn login_remedy(&self, upstream: &UpstreamConfig, error: &anyhow::Error) -> Option<String> {
+        // A single server's error is about one that the command line names, such as the target of a migration.
+        if error.downcast_ref().is_some_and(AskError::is_login_refused) {
+            return Some("a server with a login of its own needs an entry under `upstream.overrides`, in a file for --config".to_owned());
+        }
+        error.downcast_ref::<UnfitShards>()?.errors().iter().find_map(|(server, error)| match (error, self) {
+            (AskError::Sentinels(_, cause), _) if cause.is_login_refused() => {
+                Some("set or correct `username` and `password` under the shard's `sentinel`, or remove them".to_owned())
+            }
+            _ if !error.is_login_refused() => None,
+            (_, Self::File(..)) => Some(upstream.login_remedy(server)),
+            (_, Self::Variables(sidecar)) => Some(sidecar.login_remedy(upstream, server)),
+        })
+    }
+
     /// Makes an `error` that comes of using `config` name the line, the option or the variable to change.
     pub(super) fn locate(&self, config: &Config, error: anyhow::Error) -> anyhow::Error {
         let disagreement = error.downcast_ref().and_then(UnfitShards::disagreement).or(error.downcast_ref()).cloned();
+        if disagreement.is_none()
+            && let Some(remedy) = self.login_remedy(&config.upstream, &error)
+        {
+            // The errors that wrap the server's reply each repeat its text.
+            let mut causes = Vec::from_iter(error.chain().map(ToString::to_string));
+            causes.dedup();
+            return anyhow!("{}; {remedy}", causes.join(": ").trim_end_matches('.'));
+        }
         match (self, disagreement) {
             (Self::File(path, _), Some(Disagreement { shard, problem, remedy })) => {
                 config.error_at_shard(path, &shard, problem, remedy).into()
@@ -125,14 +149,16 @@ impl Origin {
 /// If it `waits`, servers may start later, as for a file.
 pub(super) async fn discover(sidecar: &Sidecar, waits: bool) -> Result<Config> {
     let upstream = sidecar.config(true)?.upstream;
-    let (is_cluster, _) = select_ok(sidecar.servers.iter().map(|server| Box::pin(is_in_cluster(&upstream, server, waits)))).await?;
+    let (is_cluster, _) =
+        select_ok(sidecar.servers.iter().map(|server| Box::pin(is_in_cluster(sidecar, &upstream, server, waits)))).await?;
     Ok(sidecar.config(is_cluster)?)
 }
 
-async fn is_in_cluster(upstream: &UpstreamConfig, server: &NodeAddr, waits: bool) -> Result<bool> {
+async fn is_in_cluster(sidecar: &Sidecar, upstream: &UpstreamConfig, server: &NodeAddr, waits: bool) -> Result<bool> {
     loop {
         match introduce(upstream, server).await {
             Ok((_, facts)) => return Ok(facts.cluster_enabled),
+            Err(error) if error.is_login_refused() => bail!("cannot use {server}: {error}; {}", sidecar.login_remedy(upstream, server)),
             Err(error) if error.is_lasting() || !waits => bail!("cannot use {server}: {}", Sidecar::reword(&error.to_string())),
             Err(error) => tracing::warn!(%server, error = %Sidecar::reword(&error.to_string()), "waiting for the server"),
         }

@@ -258,3 +258,35 @@ fn beside_a_file_only_the_variables_that_it_names_have_an_effect() {
     let message = event["message"].as_str().unwrap();
     assert!(message.starts_with("WEFT_PASSWORD ") && message.ends_with("set `password` there") && !log.contains("sesame"), "{log}");
 }
+
+#[test]
+fn a_refused_login_names_the_setting_to_change() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let [guarded, open] = [0, 1].map(|shard| shards.servers()[shard].address().to_string());
+    shards.servers()[0].client().must_ok("CONFIG SET requirepass sesame");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "mistyped").unwrap();
+    for (url, variable, remedy) in [
+        (&guarded, None, "set `WEFT_UPSTREAM_PASSWORD`"),
+        (&guarded, Some(("WEFT_UPSTREAM_PASSWORD", "mistyped")), "correct `WEFT_UPSTREAM_PASSWORD`"),
+        (&open, Some(("WEFT_UPSTREAM_PASSWORD_FILE", file.path().to_str().unwrap())), "`WEFT_UPSTREAM_PASSWORD_FILE`, or unset it"),
+        (&format!("redis://:mistyped@{guarded}"), None, "the password in `WEFT_UPSTREAM`"),
+    ] {
+        let mut weft = Started::with(&[], &Vec::from_iter(variable.into_iter().chain([("WEFT_UPSTREAM", url.as_str())])));
+        assert_eq!(weft.process.must_exit().code(), Some(1));
+        let log = weft.process.log();
+        assert!(log.lines().last().unwrap().contains(remedy) && !log.contains("mistyped"), "{log}");
+    }
+
+    let file_for = |address: &str| file_of(&format!("{{name: a, address: '{address}'}}"));
+    for (file, remedy) in [
+        (file_for(&guarded), "set `upstream.password`"),
+        (file_for(&guarded) + "upstream: {overrides: [{addresses: ['*:*'], password: mistyped}]}", "under `upstream.overrides`"),
+        (file_of(&format!("{{name: a, sentinel: {{master: m, password: x, sentinels: ['{guarded}']}}}}")), "under the shard's `sentinel`"),
+    ] {
+        Operator::with(&file).must_fail("backup --to b", remedy);
+    }
+    for command in ["migrate --to", "reshard --add"] {
+        Operator::with(&file_for(&open)).must_fail(&format!("{command} b={guarded}"), "under `upstream.overrides`");
+    }
+}

@@ -53,7 +53,7 @@ async fn monitor(server: &NodeAddr, upstream: &UpstreamConfig) -> Result<BufRead
         let words = Vec::from_iter(["AUTH"].into_iter().chain(login.username.as_deref()).chain([&*password]));
         // The reply is not shown: a server that lacks a command repeats its arguments.
         if call(&mut stream, &words).await? != "+OK" {
-            bail!("it refuses the user or the password");
+            bail!("it refuses the user or the password; correct WEFT_UPSTREAM_PASSWORD, or unset it if the server needs none");
         }
     }
     let reply = call(&mut stream, &["MONITOR"]).await?;

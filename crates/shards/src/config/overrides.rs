@@ -9,6 +9,7 @@ use weft_redis::glob;
 
 use super::raw::{RawOverride, RawUpstream};
 use super::read::Reader;
+use super::secret::Origin;
 use super::show::access;
 use super::value::Text;
 use super::{ConfigError, Credentials, UpstreamConfig};
@@ -35,6 +36,19 @@ impl UpstreamConfig {
         let common = Self { overrides: Overrides::default(), ..self.clone() };
         let Some(Override { credentials, tls, .. }) = self.overrides.find(address) else { return common };
         Self { credentials, tls, ..common }
+    }
+
+    /// Which settings to change when the server at `address` refuses weft's login.
+    pub fn login_remedy(&self, address: &NodeAddr) -> String {
+        if self.overrides.find(address).is_some() {
+            return format!("correct the user and the password for {address} under `upstream.overrides`");
+        }
+        let Some(login) = self.credentials.login() else { return "set `upstream.password` or `upstream.password_file`".to_owned() };
+        let key = if matches!(login.password.origin(), Origin::File(_)) { "upstream.password_file" } else { "upstream.password" };
+        match login.username {
+            Some(_) => format!("check the user's name, and correct `{key}`"),
+            None => format!("correct `{key}`, or unset it if the server needs no password; an ACL user also needs `upstream.username`"),
+        }
     }
 
     /// Each kind of TLS that weft speaks to servers, with the beginning of its settings' names.

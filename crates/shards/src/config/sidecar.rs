@@ -8,7 +8,7 @@ use redis::{ConnectionAddr, IntoConnectionInfo as _};
 use serde_json::{Value, json};
 
 use super::variables::{self, has_variable, variable};
-use super::{Config, ConfigError};
+use super::{Config, ConfigError, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 
 /// The variable that stands for `--upstream`.
@@ -22,12 +22,13 @@ pub struct Sidecar {
     settings: Value,
     /// The options that keys come from. The other keys come from their variables.
     options: BTreeMap<&'static str, &'static str>,
+    has_password_in_url: bool,
 }
 
 impl Sidecar {
     /// Reads the environment. The values of `--upstream`, `--listen` and `--admin` replace their variables.
     pub fn read(upstream: &[String], listen: &[String], admin: Option<&str>) -> Result<Self, ConfigError> {
-        let mut this = Self { servers: Vec::new(), settings: json!({}), options: BTreeMap::new() };
+        let mut this = Self { servers: Vec::new(), settings: json!({}), options: BTreeMap::new(), has_password_in_url: false };
         for name in variables::names() {
             this.refer_to(&name)?;
         }
@@ -68,6 +69,14 @@ impl Sidecar {
     /// A `text` about the servers, with variables in place of the keys that it quotes.
     pub fn reword(text: &str) -> String {
         with_variables("upstream", text)
+    }
+
+    /// Which variable to change when `server` refuses the login of `upstream`.
+    pub fn login_remedy(&self, upstream: &UpstreamConfig, server: &NodeAddr) -> String {
+        if self.has_password_in_url {
+            return format!("correct the user and the password in `{UPSTREAM_VARIABLE}`, or remove them if the server needs none");
+        }
+        Self::reword(&upstream.login_remedy(server))
     }
 
     /// An error about the servers.
@@ -125,6 +134,7 @@ impl Sidecar {
                 return Err(("another URL or a variable sets TLS, the user or the password too", "set each of them in one place"));
             }
         }
+        self.has_password_in_url |= login.password().is_some();
         self.servers.push(NodeAddr::new(host, *port).filter(|_| !host.contains('$')).ok_or(wrong)?);
         Ok(())
     }

@@ -97,6 +97,11 @@ impl AskError {
         matches!(self, Self::Unfit(Unfit::Replica))
     }
 
+    /// Whether the server asks for a password, or rejects the one that it got.
+    pub fn is_login_refused(&self) -> bool {
+        matches!(self, Self::Redis(error) if error.kind() == ErrorKind::AuthenticationFailed || error.code() == Some("NOAUTH"))
+    }
+
     /// Whether the error lasts until an operator changes the configuration or the server. Any other error may pass by itself.
     pub fn is_lasting(&self) -> bool {
         match self {

@@ -52,6 +52,11 @@ impl UnfitShards {
         are_all_late.then(|| list(&self.0))
     }
 
+    /// Each server with the reason why it is unfit.
+    pub fn errors(&self) -> &[(NodeAddr, AskError)] {
+        &self.0
+    }
+
     /// The first place where the file contradicts the layout at the shards.
     pub fn disagreement(&self) -> Option<&Disagreement> {
         self.0
