@@ -155,3 +155,16 @@ fn options_override_the_file_and_pass_the_same_checks() {
     assert!(weft.log().contains("was reloaded") && !weft.log().contains("need a restart"), "{}", weft.log());
     assert_eq!(super::admin::answer_at(([127, 0, 0, 1], admin).into(), "GET /metrics", "Host: weft\r\n").0, 200);
 }
+
+#[test]
+fn the_rules_that_a_reshard_prints_can_be_copied_into_the_file() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let _weft = Weft::start(&shards);
+    let operator = Operator::of(&shards);
+    for (option, line) in [("--affinity", r#"affinity: ["cart:{id}:*"]"#), ("--remove-affinity", "affinity: []")] {
+        let printed = operator.must_run(&format!("reshard --hold-ms 5000 {option} cart:{{id}}:*"));
+        assert_eq!(printed.lines().last(), Some(line));
+        fs::write(operator.path("proxy.yaml"), format!("topology: {}\n{line}", shards.topology())).unwrap();
+        assert!(!operator.must_run(&format!("{CHECK} --shards")).contains("other rules"));
+    }
+}

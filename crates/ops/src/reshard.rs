@@ -75,11 +75,11 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
             Order::Cancel => _ = fleet.amend(|layout| under_way(layout).map(|()| layout.for_mover(mover).cancelled())).await?,
             Order::Pause => {
                 fleet.amend(|layout| under_way(layout).map(|()| layout.for_mover(0))).await?;
-                say(&status(&fleet.layout()));
+                say(&status(&fleet.layout(), fleet.config));
                 return Ok(());
             }
             Order::Status | Order::Check | Order::Forget => {
-                say(&status(&layout));
+                say(&status(&layout, fleet.config));
                 if matches!(order, Order::Check) {
                     check::strays(&fleet, file.accepts_strays).await?;
                     weft_shards::doctor::fatal(config, &fleet.topology).map_or(Ok(()), |finding| bail!("{finding}; {}", finding.remedy))?;
@@ -167,7 +167,7 @@ async fn carry_out(fleet: &Fleet, mut mover: u64, pace: Pace) -> Result<()> {
         mover = if layout.mover() == next { next } else { mover };
         if layout.mover() != mover {
             ensure!(layout.mover() == 0, "another `weft reshard` has taken over");
-            say(&status(&layout));
+            say(&status(&layout, fleet.config));
             return Ok(());
         }
         let attempt = async {
@@ -222,7 +222,7 @@ impl Pace {
 }
 
 /// `layout` for an operator, with the shards as `proxy.yaml` has them.
-fn status(layout: &Layout) -> String {
+fn status(layout: &Layout, config: &Config) -> String {
     let state = layout.reshard.as_ref().map_or("no reshard is under way".to_owned(), |reshard| {
         let phase = reshard.step.as_ref().map_or("beginning".to_owned(), |step| format!("{:?}", step.phase).to_lowercase());
         format!("{}; {}", if reshard.mover == 0 { "paused" } else { &phase }, progress(layout))
@@ -234,6 +234,12 @@ fn status(layout: &Layout) -> String {
     }
     lines.extend(layout.next_rules().map(|rules| format!("# after the next switch, {}", affinity::yaml(rules))));
     lines.extend(layout.serving().yaml());
+    if let (None, Some(rules), TopologyConfig::Static(file)) = (&layout.reshard, &layout.affinity, &config.topology)
+        && *rules != file.affinity
+    {
+        lines.push("# The configuration has other rules. Put this line at the top level of its file:".to_owned());
+        lines.push(affinity::yaml(rules));
+    }
     lines.join("\n")
 }
 

@@ -83,7 +83,7 @@ impl Display for StaticConfig {
             }
             writeln!(f, "}}")?;
         }
-        let rules: Vec<String> = self.affinity.iter().map(|rule| format!("\"{rule}\"")).collect();
+        let rules: Vec<String> = self.affinity.iter().map(|rule| format!("{:?}", rule.to_string())).collect();
         writeln!(f, "affinity: [{}]", rules.join(", "))
     }
 }
