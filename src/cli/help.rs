@@ -17,9 +17,12 @@ pub fn suggest_option(error: &mut clap::Error) {
         format!("to name a server, use '--upstream {word}'")
     } else if error.kind() == ErrorKind::ArgumentConflict && super::Cli::command().find_subcommand(word).is_some() {
         "a command comes before its options, as in 'weft check --config proxy.yaml'".to_owned()
+    } else if error.kind() != ErrorKind::UnknownArgument && ["serve", "server", "start", "run", "proxy"].contains(&word.as_str()) {
+        "weft serves without a command, as in 'weft --config proxy.yaml'".to_owned()
     } else {
         return;
     };
+    error.remove(ContextKind::SuggestedSubcommand);
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
 }
 

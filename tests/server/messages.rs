@@ -4,6 +4,7 @@ use std::fs;
 
 use clap::{CommandFactory as _, Parser as _};
 use weft::cli::Cli;
+use weft_shards::calendar::date_time;
 
 use crate::support::{Authority, Client, Flavor, Operator, PATIENCE, Reply, Shards, Weft, eventually_some, reserved_port};
 
@@ -167,4 +168,25 @@ fn the_rules_that_a_reshard_prints_can_be_copied_into_the_file() {
         fs::write(operator.path("proxy.yaml"), format!("topology: {}\n{line}", shards.topology())).unwrap();
         assert!(!operator.must_run(&format!("{CHECK} --shards")).contains("other rules"));
     }
+}
+
+#[test]
+fn a_guessed_command_for_serving_is_not_taken_for_restore() {
+    let operator = Operator::with("");
+    for args in ["serve", "start --config proxy.yaml", "--config proxy.yaml run"] {
+        let mut run = operator.until(args, "weft serves without a command");
+        assert_eq!(run.must_exit().code(), Some(64));
+        assert!(!run.log().contains("restore"), "{}", run.log());
+    }
+}
+
+#[test]
+fn a_backup_tells_its_time_as_a_date() {
+    let shards = Shards::fixed(Flavor::Redis, 1);
+    let operator = Operator::of(&shards);
+    operator.must_run("backup --hold-ms 5000 --to b");
+    let printed = operator.must_run("backup --verify b");
+    assert!(printed.contains("it shows the data as of 20") && printed.contains(" UTC. "), "{printed}");
+    assert_eq!(date_time(951_868_799).unwrap(), "2000-02-29 23:59:59 UTC");
+    assert_eq!(date_time(u64::MAX), None);
 }

@@ -123,7 +123,7 @@ fn every_command_takes_the_options_and_the_variables() {
     must_tell("migrate --status", 0, "main");
     must_tell("declare-lost main", 1, "no shard would be left");
     must_tell("backup --to b", 0, "has the backup");
-    must_tell(&format!("restore --from b --upstream {target}"), 0, "1 keys restored");
+    must_tell(&format!("restore --from b --upstream {target}"), 0, "1 key restored");
     clients[1].must_bulk("GETDEL k", "v");
 
     fs::write(

@@ -10,7 +10,7 @@ use anyhow::{Error, Result};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::time::{Instant, sleep, sleep_until};
 
-pub(crate) use self::terminal::{leave_stdout, say};
+pub(crate) use self::terminal::{counted, leave_stdout, say};
 
 /// A failure that another attempt would meet too.
 #[derive(Debug, thiserror::Error)]

@@ -20,7 +20,7 @@ use weft_shards::topology::layout::{Change, Head, KEY, Layout};
 use weft_shards::topology::{Topology, connect_shard};
 
 use crate::fleet::{Fleet, proxies};
-use crate::job::{self, Lasting, Retries, new_attempt, say};
+use crate::job::{self, Lasting, Retries, counted, new_attempt, say};
 
 /// What to do.
 #[derive(Debug)]
@@ -152,7 +152,7 @@ async fn admit(fleet: &Fleet, shard: &StaticShard, runs: &mut Vec<String>) -> Re
     let stored: Option<Vec<u8>> = redis::cmd("GET").arg(KEY).query_async(&mut server).await?;
     let keyspace: String = redis::cmd("INFO").arg("keyspace").query_async(&mut server).await?;
     let count = weft_txn::sizes(&keyspace).map(|(_, count)| count).sum::<i64>() - i64::from(stored.is_some());
-    ensure!(count == 0, "it has {count} keys, and a new shard must be empty");
+    ensure!(count == 0, "it has {}, and a new shard must be empty", counted(count, "key", "keys"));
     let is_free = stored.is_none_or(|stored| Head::parse(&stored).is_some_and(|head| head.member == Head::REMOVED));
     ensure!(is_free, "it is a shard of other proxies; if it is not any more, empty it with FLUSHALL");
     Ok(redis::pipe().del(KEY).cmd("SELECT").arg(fleet.register.file.databases - 1).exec_async(&mut server).await?)
@@ -246,9 +246,9 @@ fn status(layout: &Layout, config: &Config) -> String {
 fn progress(layout: &Layout) -> String {
     let (all, keys) = layout.reshard.as_ref().map_or((0, 0), |reshard| (reshard.slots, reshard.keys));
     if all == 0 {
-        return format!("{keys} keys have moved");
+        return counted(keys, "key has moved", "keys have moved");
     }
-    format!("{} of {all} slots and {keys} keys have moved", all.saturating_sub(layout.slots_to_move().len()))
+    format!("{} of {all} slots and {} have moved", all.saturating_sub(layout.slots_to_move().len()), counted(keys, "key", "keys"))
 }
 
 /// A switch usually takes some hundredths of this. Clients' time-outs begin at three seconds.

@@ -1,6 +1,15 @@
 //! Converts between Unix time and dates in UTC.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// The Unix time `seconds` as `2027-01-31 12:00:00 UTC`. `None` after the year 9999.
+pub fn date_time(seconds: u64) -> Option<String> {
+    if seconds / DAY >= days_to(10_000, 1)? {
+        return None;
+    }
+    let date = date(UNIX_EPOCH + Duration::from_secs(seconds))?;
+    Some(format!("{date} {:02}:{:02}:{:02} UTC", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60))
+}
 
 /// The days from 1970 to the first of `month`.
 pub(crate) fn days_to(year: u64, month: u64) -> Option<u64> {

@@ -115,7 +115,10 @@ fn several_snapshots_are_merged_and_their_keys_are_selected_and_counted() {
     fs::write(operator.path("old.aof"), [&old[..], b"*1\r\n$7\r\nFLUSHDB\r\n"].concat()).unwrap();
     operator.must_fail("restore --from old.rdb --from old.aof", "old.aof goes on behind its snapshot");
     let printed = operator.must_run(&format!("restore --from old.rdb {} --db 0 --match ? --match _*", saved(&server)));
-    assert!(printed.contains("3 keys restored, 1 expired, 3 left out") && printed.contains("a later file has them"), "{printed}");
+    assert!(
+        printed.contains("3 keys restored, 1 expired, 3 left out") && printed.contains("1 key is left out because a later file has it"),
+        "{printed}"
+    );
     let weft = Weft::start(&target);
     for (question, answer) in [("GET a", "new"), ("ZSCORE z n", "inf"), ("HGET h f", "v")] {
         weft.client().must_bulk(question, answer);

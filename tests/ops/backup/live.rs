@@ -50,7 +50,7 @@ fn a_dry_run_names_the_keys_and_changes_none() {
         let mut client = target.servers()[target.shard_of("user:1")].client();
         client.must_ok("SET user:1 new");
         let log = Operator::of(&target).must_run(&format!("restore --from {} --match user:* --live --dry-run", backup.path("b")));
-        for line in ["would replace `user:1` in database 0\n", "would create `user:2`", "1 keys would be replaced, and 1 created"] {
+        for line in ["would replace `user:1` in database 0\n", "would create `user:2`", "1 key would be replaced, and 1 created"] {
             assert!(log.contains(line), "{log}");
         }
         client.must_bulk("GET user:1", "new");

@@ -33,7 +33,7 @@ fn the_last_state_of_a_key_in_format_1_is_restored_and_counted_once() {
     let key = |head, text: &str| [words(head), vec![weft_redis::dump::of_string(text.as_bytes()).to_vec()]].concat();
     let records =
         [key("K 0 a 9", "1"), key("K 0 b 0", "1"), key("K 0 c 0", "1"), key("K 0 a 0", "2"), words("K 0 b 0 "), key("K 0 c 9", "2")];
-    assert!(with_file(&target, 1, &records).must_run("restore --from b").contains("1 keys restored, 1 expired, 0 left out"));
+    assert!(with_file(&target, 1, &records).must_run("restore --from b").contains("1 key restored, 1 expired, 0 left out"));
     Weft::start(&target).client().must_bulk("GET a", "2");
 }
 
@@ -53,7 +53,7 @@ fn nothing_expires_between_writes_and_their_keys_may_lie_apart() {
         client.must_reply("HGETALL h", Reply::array(["f", "2"]));
         client.must_reply("SMEMBERS s", Reply::array(["3"]));
         client.must_int("DEL s u", 2);
-        assert!(operator.must_run("restore --from b --live --match u").contains("1 keys restored"));
+        assert!(operator.must_run("restore --from b --live --match u").contains("1 key restored"));
         client.must_reply("SMEMBERS u", Reply::array(["1", "2"]));
         client.must_int("DBSIZE", 4);
     }
@@ -64,7 +64,7 @@ fn a_write_that_the_target_lacks_matters_only_to_the_keys_that_depend_on_it() {
     let (target, writes) = (Shards::fixed(Flavor::Redis, 2), "VADD a VALUES 2 1 1 e,RENAME a b,SET a 1");
     let operator = with_writes(&target, writes);
     operator.must_fail("restore --from b", "nothing is restored: `b` in database 0 needs VADD, which these servers lack");
-    assert!(operator.must_run("restore --from b --match a").contains("1 keys restored"));
+    assert!(operator.must_run("restore --from b --match a").contains("1 key restored"));
     let target = Shards::fixed(Flavor::Redis8, 2);
     restored(&with_writes(&target, writes).path("b"), &target).client().must_int("VCARD b", 1);
 }

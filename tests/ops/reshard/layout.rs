@@ -78,7 +78,7 @@ fn a_change_that_would_lose_keys_is_refused_before_it_begins() {
     let (shards, new) = (Shards::fixed(Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
     let weft = Weft::start(&shards);
     new.client().must_ok("SET theirs v");
-    must_refuse(&weft, &add(&new), "it has 1 keys");
+    must_refuse(&weft, &add(&new), "it has 1 key");
     must_refuse(&weft, &add(&shards.servers()[1]), "it is the server of another shard");
     must_refuse(&weft, "--remove s0 --remove s1", "no shard would be left");
     must_refuse(&weft, "--weights s2=2", "there is no shard `s2`");

@@ -19,7 +19,7 @@ use weft_shards::topology::Mode;
 use weft_txn::{Participant, internal_keys};
 
 use crate::copier::{Server, Servers};
-use crate::job::Lasting;
+use crate::job::{Lasting, counted};
 
 /// The primaries that had keys of clients.
 pub(super) struct Baseline(Vec<Primary>);
@@ -126,9 +126,9 @@ impl Primary {
 
     fn loss(&self, next: &Server) -> Lasting {
         Lasting(format!(
-            "`{}` has restarted or failed over, and may have lost data: it had {} keys, and has {}. Another run saves the shards as they are",
+            "`{}` has restarted or failed over, and may have lost data: it had {}, and has {}. Another run saves the shards as they are",
             next.name,
-            self.keys,
+            counted(self.keys, "key", "keys"),
             next.size()
         ))
     }

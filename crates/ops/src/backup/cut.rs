@@ -25,7 +25,7 @@ use super::file::{Folder, Record};
 use super::log::{Log, gate_of};
 use super::pending;
 use crate::copier::{Code, Copier, Method, Server, Servers, busiest, clients_keys};
-use crate::job::{Lasting, Progress, say, unix_ms};
+use crate::job::{Lasting, Progress, counted, say, unix_ms};
 
 /// Why a cut does not count. The keys that it has copied stay good for the next one.
 #[derive(Debug, thiserror::Error)]
@@ -97,7 +97,7 @@ impl<'a> Backup<'a> {
         }
         let bytes = file.finish(self.copier.source.all[0].number("server_time_usec") / 1000)?;
         say(&busiest());
-        Ok(format!("about {keys} keys in {bytes} bytes; writes were held for {} ms", paused_for.as_millis()))
+        Ok(format!("about {} in {bytes} bytes; writes were held for {} ms", counted(keys, "key", "keys"), paused_for.as_millis()))
     }
 
     /// Tries cuts until one counts. Returns its pending transactions, and the longest pause.

@@ -50,7 +50,7 @@ use super::connect;
 use super::file::Record;
 use crate::copier::{Code, Entry, Servers, busiest};
 use crate::fleet::proxies;
-use crate::job::{self, Lasting, Progress, new_attempt, say};
+use crate::job::{self, Lasting, Progress, counted, new_attempt, say};
 
 /// What to restore, and how.
 #[derive(Debug)]
@@ -282,7 +282,10 @@ impl Restore<'_> {
             }
         }
         if repeated > 0 {
-            say(&format!("warning: {repeated} keys are left out because a later file has them too"));
+            say(&format!(
+                "warning: {} too",
+                counted(repeated, "key is left out because a later file has it", "keys are left out because a later file has them")
+            ));
         }
         let mut wanted = Vec::from_iter(plan.written().filter_map(|(db, key, draft)| Some((db, key, draft?))));
         let skipped = plan.written().count() - wanted.len();

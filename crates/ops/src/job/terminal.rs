@@ -10,6 +10,13 @@ pub(crate) fn say(line: &str) {
     print(&format!("{line}\n"));
 }
 
+/// `count` with the words that agree with it, as in "1 key" and "2 keys".
+pub(crate) fn counted(count: impl ToString, singular: &str, plural: &str) -> String {
+    let count = count.to_string();
+    let words = if count == "1" { singular } else { plural };
+    format!("{count} {words}")
+}
+
 /// Prints to the standard error from now on, because the standard output carries data.
 pub(crate) fn leave_stdout() {
     USES_STDERR.store(true, Relaxed);

@@ -15,7 +15,7 @@ use super::{POLL, Terms, migration};
 use crate::copier::{Code, Lagging, Method, OUTAGE_MAX, Server, Servers, busiest};
 use crate::fleet::switch::{Spoilt, change_over};
 use crate::fleet::{Fleet, proxies};
-use crate::job::{Lasting, Progress, Retries, new_attempt, say, unix_ms};
+use crate::job::{Lasting, Progress, Retries, counted, new_attempt, say, unix_ms};
 
 /// Takes the migration over, and goes on until it is finished.
 pub(super) async fn run(fleet: &Fleet, terms: &Terms) -> Result<()> {
@@ -94,9 +94,9 @@ impl Attempt<'_> {
         if guarded.is_some() && copies.saturating_sub(count) > gone_max {
             let progress = Progress::new("earlier copies counted", copies, terms.rate);
             let gone = self.reporting(&progress, prune(&mut serving, &mut other, &progress, true)).await?;
-            ensure!(gone <= gone_max, loss(format!("{gone} keys are gone where clients work")));
+            ensure!(gone <= gone_max, loss(format!("{} gone where clients work", counted(gone, "key is", "keys are"))));
         }
-        say(&format!("copying {count} keys from {} to {}", layout.serving().text(), standby.text()));
+        say(&format!("copying {} from {} to {}", counted(count, "key", "keys"), layout.serving().text(), standby.text()));
         let progress = Progress::new("earlier copies checked", copies, terms.rate);
         self.reporting(&progress, prune(&mut serving, &mut other, &progress, false)).await?;
         let progress = Progress::new("keys copied", count, terms.rate);

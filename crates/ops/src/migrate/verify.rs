@@ -15,7 +15,7 @@ use weft_shards::topology::layout::{Layout, key_text};
 use super::{POLL, following, migration};
 use crate::copier::{Entry, Scan, Server, Servers, busiest};
 use crate::fleet::Fleet;
-use crate::job::{Lasting, Progress, say, unix_ms};
+use crate::job::{Lasting, Progress, counted, say, unix_ms};
 
 /// Compares at most `rate` keys in a second. Fails for good if any differ.
 pub(super) async fn run(fleet: &Fleet, rate: Option<u64>) -> Result<()> {
@@ -27,7 +27,12 @@ pub(super) async fn run(fleet: &Fleet, rate: Option<u64>) -> Result<()> {
     check.pass(STANDBY, "copies checked for their originals", rate).await?;
     check.judge().await?;
     let Check { busy, opaque, differing, .. } = check;
-    say(&format!("{compared} keys are compared, after {:.1} s; {busy} were being written", start.elapsed().as_secs_f64()));
+    say(&format!(
+        "{} compared, after {:.1} s; {} being written",
+        counted(compared, "key is", "keys are"),
+        start.elapsed().as_secs_f64(),
+        counted(busy, "was", "were")
+    ));
     say(&busiest());
     if opaque > 0 {
         say(&format!("warning: weft cannot read {opaque} values, as those of modules, whose DUMPs are not the same; their expiries are"));

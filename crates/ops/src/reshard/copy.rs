@@ -15,7 +15,7 @@ use super::inventory;
 use crate::copier::{BATCH, Code, Copier, Entry, Method, Reading, Scan, Server, Servers, Sink, Wanted, is_refusal_of_dump};
 use crate::fleet::Fleet;
 use crate::fleet::switch::Copies;
-use crate::job::{Lasting, Progress, say};
+use crate::job::{Lasting, Progress, counted, say};
 
 /// One attempt at the keys of a step.
 pub(super) struct StepCopy {
@@ -96,7 +96,8 @@ impl StepCopy {
             let count = self.scan(target, &["SCAN"], appears, async |_: &mut Self, _, _: &[Bytes]| Ok(())).await?;
             if count > 0 {
                 let name = &self.server(target)?.name;
-                say(&format!("warning: `{name}` has {count} stray keys of these slots; they stay, and clients find them after the switch"));
+                let strays = counted(count, "stray key", "stray keys");
+                say(&format!("warning: `{name}` has {strays} of these slots; strays stay, and clients find them after the switch"));
             }
         }
         Ok(())

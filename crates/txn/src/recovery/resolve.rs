@@ -59,7 +59,7 @@ impl Recovery {
                         }
                         Some(Verdict::Finished) | None => {}
                     }
-                    tracing::info!(%tid, ?verdict, "resolved a transaction that was left");
+                    tracing::info!(%tid, verdict = verdict.map(tracing::field::debug), "resolved a transaction that was left");
                     // The starter may not wait for the verdict.
                     let _ = verdict.map(|verdict| end.send(verdict));
                 }

@@ -175,7 +175,12 @@ impl Primary {
         let has_enough = result.as_ref().ok().filter(|told| **told != Confirmation::Lost).map(|told| *told == Confirmation::Enough);
         self.with(|server| server.counted = Some(Instant::now()));
         if self.with(|server| std::mem::replace(&mut server.has_enough, has_enough)) == Some(Some(true)) && has_enough != Some(true) {
-            tracing::warn!(shard = %self.address, ?result, "replicas do not confirm what the shard was told");
+            let reason = match &result {
+                Ok(Confirmation::Lost) => "the shard does not answer as a primary".to_owned(),
+                Ok(_) => "too few have confirmed in time".to_owned(),
+                Err(error) => error.to_string(),
+            };
+            tracing::warn!(shard = %self.address, reason, "replicas do not confirm what the shard was told");
         }
         result
     }

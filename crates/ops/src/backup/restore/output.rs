@@ -10,7 +10,7 @@ use weft_shards::topology::layout::key_text;
 
 use super::{BATCH_BYTES, Selection, Target, proxy};
 use crate::copier::Entry;
-use crate::job::{Progress, say, unix_ms};
+use crate::job::{Progress, counted, say, unix_ms};
 
 /// Takes each key once, as it was at the cut.
 pub(super) struct Output<'a> {
@@ -86,7 +86,7 @@ impl<'a> Output<'a> {
 
 impl Display for Counts {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        write!(f, "{} keys restored, {} expired, {} left out", self.restored, self.expired, self.left_out)
+        write!(f, "{} restored, {} expired, {} left out", counted(self.restored, "key", "keys"), self.expired, self.left_out)
     }
 }
 

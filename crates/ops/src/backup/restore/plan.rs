@@ -9,6 +9,7 @@ use std::fmt::{self, Display, Formatter};
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use weft_redis::command::Access;
+use weft_shards::calendar::date_time;
 use weft_shards::route::is_internal;
 use weft_shards::topology::layout::key_text;
 
@@ -19,7 +20,7 @@ use super::replay::Replay;
 use super::seen::Seen;
 use crate::backup::file::Record;
 use crate::copier::{Code, Entry};
-use crate::job::{Progress, unix_ms};
+use crate::job::Progress;
 
 /// What a backup has, apart from the values.
 #[derive(Default)]
@@ -185,7 +186,7 @@ impl Plan {
 impl Display for Plan {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let (Self { states, writes, code, replay, time, .. }, databases) = (self, BTreeSet::from_iter(self.databases.values()).len());
-        write!(f, "its cut was {} s ago, at {} in Unix time. ", unix_ms().saturating_sub(*time) / 1000, time / 1000)?;
+        write!(f, "it shows the data as of {}. ", date_time(time / 1000).as_deref().unwrap_or("an invalid time"))?;
         write!(f, "Records of keys: {states}; databases: {databases}; libraries: {}; ", code.libraries.len())?;
         write!(f, "scripts: {}; pending commands: {}; writes: {writes}", code.loaded.len() + code.run.len(), replay.len())
     }

@@ -14,7 +14,7 @@ use super::output::has_expired;
 use super::plan::Plan;
 use crate::backup::file::Record;
 use crate::copier::Servers;
-use crate::job::say;
+use crate::job::{counted, say};
 
 /// Prints the keys of `selection`, and whether `servers` have them now.
 pub(super) async fn print(input: &Input, plan: &Plan, selection: &Selection, servers: &mut Servers) -> Result<()> {
@@ -47,7 +47,7 @@ pub(super) async fn print(input: &Input, plan: &Plan, selection: &Selection, ser
         }
     }
     preview.flush().await?;
-    say(&format!("nothing is restored; {} keys would be replaced, and {} created", preview.replaced, preview.created));
+    say(&format!("nothing is restored; {} would be replaced, and {} created", counted(preview.replaced, "key", "keys"), preview.created));
     Ok(())
 }
 
