@@ -11,5 +11,17 @@ context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 trap 'exit 130' INT TERM
 "$root/deploy/package/tree.sh" "$2" "$context/image" /usr/local
+install -m 755 "$root/deploy/package/entrypoint.sh" "$context/image/usr/local/bin/weft-entrypoint"
+bundle=/etc/ssl/certs/ca-certificates.crt
+mkdir -p "$context/etc/ssl/certs"
+# Debian keeps the public CAs apart from those that an administrator has added. On other systems, the image gets the whole bundle.
+if [ -d /usr/share/ca-certificates/mozilla ]; then
+    awk 1 /usr/share/ca-certificates/mozilla/*.crt
+elif [ -e "$bundle" ]; then
+    cat "$bundle"
+else
+    cat /etc/pki/tls/certs/ca-bundle.crt
+fi >"$context$bundle"
+chmod 644 "$context$bundle"
 sed -n 's/^COPY --from=build /COPY /; /^FROM debian/,$p' "$root/Dockerfile" >"$context/Dockerfile"
 docker build --quiet --tag "$1" "$context"

@@ -2,6 +2,7 @@
 //! lines. The manual pages and completions in `deploy/package` are made from the command line, by `WEFT_WRITE_README=1 cargo test deploy`.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use clap::{CommandFactory as _, Parser as _};
 use clap_complete::Shell;
@@ -26,18 +27,32 @@ fn every_command_line_is_understood() {
         ("deploy/weft.service", "ExecStartPre=/usr/local/bin/weft "),
         ("deploy/weft.service", "ExecStart=/usr/local/bin/weft "),
         ("Makefile", "/demo/weft "),
-        ("Dockerfile", "CMD [\"--"),
     ];
     for (path, beginning) in places {
         let text = read(path);
         let line = text.lines().find(|line| line.contains(beginning)).unwrap_or_else(|| panic!("{path} starts weft: {beginning}"));
-        let arguments = match beginning {
-            "CMD [\"--" => serde_yaml::from_str(line.trim_start_matches("CMD ")).unwrap(),
-            _ => line.split_once(beginning).unwrap().1.split_whitespace().map(str::to_owned).collect::<Vec<_>>(),
-        };
-        let parsed = Cli::try_parse_from(std::iter::once("weft".to_owned()).chain(arguments));
+        let arguments = line.split_once(beginning).unwrap().1.split_whitespace();
+        let parsed = Cli::try_parse_from(std::iter::once("weft").chain(arguments));
         assert!(parsed.is_ok(), "{path}: {line}: {:?}", parsed.err());
     }
+}
+
+#[test]
+fn the_image_uses_its_arguments_or_a_mounted_file_or_the_variables() {
+    assert!(read("Dockerfile").ends_with("ENTRYPOINT [\"weft-entrypoint\"]\n"));
+    let folder = tempfile::tempdir().unwrap();
+    let script = read("deploy/package/entrypoint.sh").replace("/etc/weft/", "").replace("exec weft", "echo weft");
+    let must_run = |upstream: &str, args: &[&str], code: i32, line: &str| {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script, "entrypoint"]).args(args).env("WEFT_UPSTREAM", upstream).current_dir(&folder);
+        let output = shell.output().unwrap();
+        assert!(output.status.code() == Some(code) && output.stdout == line.as_bytes(), "{output:?}");
+    };
+    must_run("", &[], 64, "");
+    must_run("redis:6379", &[], 0, "weft\n");
+    std::fs::write(folder.path().join("proxy.yaml"), "").unwrap();
+    must_run("redis:6379", &[], 0, "weft --config proxy.yaml\n");
+    must_run("", &["doctor", "--json"], 0, "weft doctor --json\n");
 }
 
 #[test]
