@@ -50,7 +50,7 @@ fn must_show(place: &str, table: &str) {
 
 /// All pages with their texts.
 pub(crate) fn pages() -> Vec<(String, String)> {
-    let mut names = Vec::from(["README.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(str::to_owned));
+    let mut names = Vec::from(["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"].map(str::to_owned));
     for folder in GUIDES.into_iter().chain(["docs", "docs/reference", "docs/internals"]) {
         names.extend(fs::read_dir(path(folder)).unwrap().map(|file| format!("{folder}/{}", file.unwrap().file_name().to_string_lossy())));
     }
