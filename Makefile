@@ -10,10 +10,14 @@ export OPTIMIZED ?= --config=tests/optimized.toml
 export UNOPTIMIZED ?=
 # Debian has no package of ruff. If the machine lacks it, it is installed beside the build.
 RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
-SCRIPTS := .ci/run $(wildcard deploy/*.sh deploy/compose/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/server/tls/*.sh fuzz/*.sh)
+SCRIPTS := .ci/run $(wildcard deploy/*.sh deploy/compose/*.sh deploy/helm/*.sh deploy/helm/weft/files/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/server/*/*.sh fuzz/*.sh)
+VERSION = $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
+# Finds the programs that tests/tools.sh installs.
+WITH_TOOLS = PATH="$(CURDIR)/tests/.venv/bin:$$PATH"
 
 .DEFAULT_GOAL := help
 .PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-advise bench-forecast bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
+.PHONY: manifests test-chart dist-image checksums draft-release toolchain lint-workflows
 
 help: ## Print this list
 	@sed -n 's/^\([a-z-]*\): ## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
@@ -152,6 +156,35 @@ image: ## Build the container image weft; BINARY=target/debug/weft packs another
 test-dist: ## Install what `make dist` has built in scratch roots, and run it
 	@deploy/need.sh redis-server redis-cli
 	@deploy/package/test.sh $(TARGET_DIR)/dist
+
+dist-image: ## Build the image, and save it in target/dist for `docker load`
+	@deploy/package/image.sh weft:$(VERSION) $(BINARY)
+	@mkdir -p $(TARGET_DIR)/dist
+	file=$(TARGET_DIR)/dist/weft-$(VERSION)-image-$$(docker image inspect --format '{{.Architecture}}' weft:$(VERSION)).tar && \
+	docker save --output "$$file" weft:$(VERSION) && gzip --force "$$file"
+
+checksums: ## Write target/dist/SHA256SUMS for the files of this version
+	cd $(TARGET_DIR)/dist && sha256sum weft[-_]$(VERSION)[-_]* >SHA256SUMS
+
+draft-release: ## Attach those files to a draft release on GitHub; TAG must be this version with a v before it
+	@[ "$$TAG" = v$(VERSION) ] || { echo "TAG is not v$(VERSION), the version in Cargo.toml" >&2; exit 1; }
+	gh release create v$(VERSION) --draft --verify-tag --notes 'See CHANGELOG.md.' $(TARGET_DIR)/dist/weft[-_]$(VERSION)[-_]* $(TARGET_DIR)/dist/SHA256SUMS
+
+manifests: ## Generate deploy/kubernetes from the Helm chart
+	@tests/tools.sh helm
+	@$(WITH_TOOLS) deploy/helm/manifests.sh deploy/kubernetes
+
+test-chart: ## Apply the chart to a temporary Kubernetes API server; CRDS=folder adds the CRDs of the Prometheus Operator
+	@deploy/need.sh python3 openssl
+	@tests/tools.sh helm kubectl kube-apiserver etcd
+	@$(WITH_TOOLS) tests/server/kubernetes/apply.sh $(CRDS)
+
+toolchain: ## Add clippy and rustfmt to a minimal Rust toolchain
+	rustup component add clippy rustfmt
+
+lint-workflows: ## Check the GitHub workflows with actionlint
+	@tests/tools.sh actionlint
+	@$(WITH_TOOLS) actionlint
 
 lua: ## Write each script as a shard gets it to target/lua; the names have the digests
 	@deploy/need.sh cargo cc

@@ -33,13 +33,14 @@ build() {
 }
 
 run_all() {
-    local timed status=0
+    local timed unavailable=() status=0
     mapfile -t timed < <(grep -v -e '^#' -e '^$' tests/timed.txt)
     build
+    if [ ! -x tests/.venv/bin/helm ]; then unavailable=(--skip=kubernetes::helm::); fi
     cargo test "${optimized[@]}" --no-fail-fast --test models --test bench_code || status=$?
     # The unit tests are built while the integration tests run, whose first line shows that cargo has unlocked the build folder. If that
     # build fails, the next step repeats it and shows why.
-    cargo test "${optimized[@]}" --test main -- "${timed[@]/#/--skip=}" | {
+    cargo test "${optimized[@]}" --test main -- "${timed[@]/#/--skip=}" "${unavailable[@]}" | {
         IFS= read -r first_line || true
         beside cargo test "${unit_tests[@]}" --no-run >/dev/null 2>&1
         printf '%s\n' "$first_line"
@@ -50,6 +51,7 @@ run_all() {
     cargo test "${optimized[@]}" --doc || status=$?
     # The timed tests come last, when the load of the others is gone (tests/support/timed.rs).
     RUST_TEST_THREADS=1 cargo test "${optimized[@]}" --test main -- "${timed[@]}" || status=$?
+    if [ "${unavailable[*]}" ]; then echo "NOT RUN: the tests of the Helm chart, which need helm or micromamba"; fi
     return "$status"
 }
 

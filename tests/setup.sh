@@ -76,6 +76,11 @@ install_kustomize() {
     fi
 }
 case $chosen in all | *kubernetes::*) install_kustomize ;; esac
+# Where Helm cannot be had, a run of all tests goes on, and tests/run.sh reports those that need it.
+case $chosen in
+    all) tests/tools.sh helm || [ $? = 69 ] ;;
+    *kubernetes::helm::*) tests/tools.sh helm ;;
+esac
 
 lock=$node/package-lock.json
 if [ "$node" ] && ! cmp -s "$lock" "$node/node_modules/made-from"; then

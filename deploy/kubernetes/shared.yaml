@@ -1,42 +1,103 @@
-# weft as a shared tier. Applications connect to weft:6380, with the password of the Secret `weft`.
+# Generated from deploy/helm by `make manifests`.
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: weft
+  labels:
+    app.kubernetes.io/name: weft
+    app.kubernetes.io/instance: "weft"
+spec:
+  maxUnavailable: 1
+  # No weft is ready while Redis is down, which must not block the drain of a node.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels:
+      weft: shared
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: weft
+  labels:
+    app.kubernetes.io/name: weft
+    app.kubernetes.io/instance: "weft"
+spec:
+  type: ClusterIP
+  selector:
+    weft: shared
+  ports:
+    - {name: redis, port: 6380, targetPort: redis}
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: weft
+  labels:
+    app.kubernetes.io/name: weft
+    app.kubernetes.io/instance: "weft"
 spec:
   replicas: 3
   strategy:
     rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
   selector:
-    matchLabels: {weft: shared}
+    matchLabels:
+      weft: shared
   template:
     metadata:
-      labels: {weft: shared}
+      labels:
+        app.kubernetes.io/instance: weft
+        app.kubernetes.io/name: weft
+        weft: shared
+        weft/instance: weft
     spec:
       automountServiceAccountToken: false
-      # The delay below, and 30 s for the requests that weft has read.
+      # The shutdown delay, and 30 s for the requests that weft has read.
       terminationGracePeriodSeconds: 35
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {weft: shared}
+            matchLabels:
+              weft: shared
       containers:
         - name: weft
           image: weft
-          args: [--listen, "0.0.0.0:6380", --admin, "0.0.0.0:9380"]
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+            runAsNonRoot: true
+            seccompProfile:
+              type: RuntimeDefault
+          args: ["--listen","[::]:6380","--admin","[::]:9380"]
           envFrom:
-            - configMapRef: {name: weft}
+            - configMapRef:
+                name: weft
           env:
-            - {name: WEFT_PASSWORD_FILE, value: /secrets/weft/password}
-            # One for each core that the container requests.
-            - {name: WEFT_WORKERS, value: "2"}
-            # The Service still sends new clients for a moment after SIGTERM.
-            - {name: WEFT_SHUTDOWN_DELAY_MS, value: "5000"}
+            - name: WEFT_PASSWORD_FILE
+              value: /secrets/weft/password
+            - name: WEFT_SHUTDOWN_DELAY_MS
+              value: "5000"
+            - name: WEFT_WORKERS
+              value: "2"
           volumeMounts:
-            - {name: redis, mountPath: /secrets/redis, readOnly: true}
-            - {name: weft, mountPath: /secrets/weft, readOnly: true}
+            - mountPath: /secrets/redis
+              name: redis
+              readOnly: true
+            - mountPath: /secrets/weft
+              name: weft
+              readOnly: true
+          resources:
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: "2"
+              memory: 256Mi
           ports:
             - {name: redis, containerPort: 6380}
             - {name: weft-admin, containerPort: 9380}
@@ -49,37 +110,10 @@ spec:
             timeoutSeconds: 3
             periodSeconds: 5
             failureThreshold: 6
-          resources:
-            requests: {cpu: "2", memory: 256Mi}
-            limits: {memory: 1Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            runAsNonRoot: true
-            capabilities: {drop: [ALL]}
-            seccompProfile: {type: RuntimeDefault}
       volumes:
         - name: redis
-          secret: {secretName: redis, optional: true}
+          secret:
+            optional: true
+            secretName: redis
         - name: weft
-          secret: {secretName: weft}
----
-apiVersion: v1
-kind: Service
-metadata:
-  name: weft
-spec:
-  selector: {weft: shared}
-  ports:
-    - {name: redis, port: 6380, targetPort: redis}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: weft
-spec:
-  maxUnavailable: 1
-  # No weft is ready while Redis is down, which must not block the drain of a node.
-  unhealthyPodEvictionPolicy: AlwaysAllow
-  selector:
-    matchLabels: {weft: shared}
+          secret: {secretName: "weft"}

@@ -1,7 +1,6 @@
-# weft as a sidecar of the application `shop`, which connects to 127.0.0.1:6380 as to one Redis.
-#
-# Loopback is the pod's own, so weft needs no password there. It is an init container that keeps running (Kubernetes 1.29 and later): it
-# serves before the application starts, and stops after that has ended. As an ordinary container it needs WEFT_SHUTDOWN_DELAY_MS.
+# Generated from deploy/helm by `make manifests`.
+---
+# The application `shop` connects to 127.0.0.1:6380 as to one Redis. Only this pod reaches that address, so weft needs no password there.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -12,22 +11,46 @@ spec:
     matchLabels: {app: shop}
   template:
     metadata:
-      labels: {app: shop, weft: sidecar}
+      labels:
+        app: shop
+        weft: sidecar
+        weft/instance: weft
     spec:
       # What the application needs to stop, and 30 s for weft.
       terminationGracePeriodSeconds: 60
       initContainers:
         - name: weft
-          image: weft
+          # Since Kubernetes 1.29, such an init container starts before the application and stops after it.
+          # As an ordinary container, weft would need `shutdown_delay_ms`.
           restartPolicy: Always
-          args: [--listen, "127.0.0.1:6380", --admin, "0.0.0.0:9380"]
+          image: weft
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+            runAsNonRoot: true
+            seccompProfile:
+              type: RuntimeDefault
+          args: ["--listen","127.0.0.1:6380","--admin","[::]:9380"]
           envFrom:
-            - configMapRef: {name: weft}
+            - configMapRef:
+                name: weft
           env:
-            # By default weft starts a worker for each core of the host, each with connections of its own.
-            - {name: WEFT_WORKERS, value: "1"}
+            - name: WEFT_WORKERS
+              value: "1"
           volumeMounts:
-            - {name: redis, mountPath: /secrets/redis, readOnly: true}
+            - mountPath: /secrets/redis
+              name: redis
+              readOnly: true
+          resources:
+            limits:
+              memory: 256Mi
+            requests:
+              cpu: 100m
+              memory: 32Mi
           ports:
             - {name: weft-admin, containerPort: 9380}
           # The application starts when this has passed.
@@ -35,7 +58,7 @@ spec:
             httpGet: {path: /readyz, port: 9380}
             periodSeconds: 1
             failureThreshold: 300
-          # It counts for the whole pod. Remove it if the application can serve without Redis.
+          # This counts for the whole pod. An application that can serve without Redis does not need it.
           readinessProbe:
             httpGet: {path: /readyz, port: 9380}
             timeoutSeconds: 3
@@ -45,20 +68,18 @@ spec:
             timeoutSeconds: 3
             periodSeconds: 5
             failureThreshold: 6
-          resources:
-            requests: {cpu: 100m, memory: 32Mi}
-            limits: {memory: 256Mi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            runAsNonRoot: true
-            capabilities: {drop: [ALL]}
-            seccompProfile: {type: RuntimeDefault}
       containers:
         - name: shop
           image: shop
           env:
             - {name: REDIS_URL, value: "redis://127.0.0.1:6380"}
+          securityContext:
+            allowPrivilegeEscalation: false
+            runAsNonRoot: true
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
       volumes:
         - name: redis
-          secret: {secretName: redis, optional: true}
+          secret:
+            optional: true
+            secretName: redis

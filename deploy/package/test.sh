@@ -86,7 +86,8 @@ in_root() { dpkg --root="$root" --log=/dev/null --force-script-chrootless --forc
 in_root --install "$folder"/weft_"$version"_*.deb || fail "the package cannot be installed"
 must_serve "$root/usr/bin/weft" "$root/etc/weft/proxy.yaml" 4
 for file in lib/systemd/system/weft.socket share/doc/weft/docs/operate/deploy.md share/doc/weft/deploy/prometheus-alerts.yaml \
-    share/doc/weft/deploy/grafana-dashboard.json share/doc/weft/deploy/kubernetes/kustomization.yaml; do
+    share/doc/weft/deploy/grafana-dashboard.json share/doc/weft/deploy/kubernetes/kustomization.yaml \
+    share/doc/weft/deploy/helm/weft/files/prometheus-alerts.yaml; do
     [ -s "$root/usr/$file" ] || fail "the package lacks $file"
 done
 if command -v systemd-analyze >/dev/null; then

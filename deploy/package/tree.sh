@@ -19,6 +19,6 @@ cp "$here/completions/weft.fish" "$to/share/fish/vendor_completions.d/weft.fish"
 cp "$here/../../README.md" "$here/../../CHANGELOG.md" "$here/../../LICENSE-MIT" "$here/../../LICENSE-APACHE" "$to/share/doc/weft/"
 # In the layout of the repository, so that the manual's links to them hold.
 mkdir -p "$to/share/doc/weft/deploy"
-cp -R "$here/../../docs" "$here/../../proxy.yaml" "$to/share/doc/weft/"
-cp -R "$here/../kubernetes" "$here"/../weft.* "$here"/../*.yaml "$here/../grafana-dashboard.json" "$to/share/doc/weft/deploy/"
+cp -R "$here/../../docs" "$here/../../proxy.yaml" "$here/../../SECURITY.md" "$to/share/doc/weft/"
+cp -R "$here/../helm" "$here/../kubernetes" "$here"/../weft.* "$here"/../*.yaml "$here/../grafana-dashboard.json" "$to/share/doc/weft/deploy/"
 chmod -R u=rwX,go=rX "$to"

@@ -1,78 +1,121 @@
-//! `deploy/kubernetes`, as Kustomize renders it. The test stands in for the kubelet: it starts weft with each container's arguments and
-//! variables, and changes only addresses and the folders of volumes.
+//! The manifests for Kubernetes: here as Kustomize renders `deploy/kubernetes`, and in `helm` as Helm renders the chart.
 
-use std::fs;
-use std::net::SocketAddr;
+mod helm;
+mod kubelet;
+
 use std::process::Command;
 
 use serde::Deserialize as _;
-use serde_json::Value;
-use tempfile::TempDir;
+use serde_json::{Value, json};
 
-use super::admin::answer_at;
-use crate::support::{Client, Flavor, Operator, PATIENCE, Process, Reservation, Shards, binary, eventually, in_tests, reserved_port, venv};
+use self::kubelet::{Kubelet, POD_NAME};
+use crate::support::{Client, Flavor, Operator, Shards, in_tests, venv};
 
 #[test]
 fn each_container_does_its_job() {
-    let manifests = Manifests::render();
+    must_serve_a_cluster(&kustomize());
+}
+
+#[test]
+fn selectors_and_ports_lead_to_the_wefts() {
+    let manifests = kustomize();
+    must_lead_to_the_wefts(&manifests);
+    // `kubectl apply` cannot change the selector of an installed Deployment.
+    assert_eq!(manifests.find("Deployment", "weft")["spec"]["selector"], json!({"matchLabels": {"weft": "shared"}}));
+}
+
+#[test]
+fn every_container_is_restricted() {
+    must_be_restricted(&kustomize());
+}
+
+fn kustomize() -> Manifests {
+    let folder = in_tests("../deploy/kubernetes");
+    if in_tests(".venv/bin/kustomize").exists() {
+        Manifests::render(venv("kustomize").arg("build").arg(folder))
+    } else {
+        Manifests::render(Command::new("kubectl").arg("kustomize").arg(folder))
+    }
+}
+
+/// Writes through the sidecar, reads through the shared tier, and takes a backup.
+fn must_serve_a_cluster(manifests: &Manifests) {
     let shards = Shards::cluster(Flavor::Redis, 2);
     for server in shards.servers() {
         server.client().must_ok("CONFIG SET requirepass secret-of-redis");
     }
     let [one, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let mut kubelet = Kubelet::new(manifests);
+    kubelet.add_service("redis-cluster:6379", shards.servers()[0].address().port());
+    kubelet.add_secret("redis", "password", "secret-of-redis");
+    kubelet.add_secret("weft", "password", "secret-of-weft");
 
-    let sidecar = Pod::start(&manifests, manifests.template("shop"), &shards);
-    let mut client = sidecar.client_when_ready();
+    let sidecar = kubelet.serve("shop");
+    let mut client = Client::connect(sidecar.listen);
     client.must_ok(&format!("MSET {one} 1 {other} 2"));
     assert!(client.call("INFO weft").text().unwrap().contains("workers:1\r"));
 
-    let shared = Pod::start(&manifests, manifests.template("weft"), &shards);
-    let mut client = shared.client_when_ready();
+    let shared = kubelet.serve("weft");
+    let mut client = Client::connect(shared.listen);
     client.must_err("PING", "NOAUTH");
     client.must_ok("AUTH secret-of-weft");
     client.must_bulk(&format!("GET {other}"), "2");
 
-    let mut job = Pod::start(&manifests, &manifests.find("CronJob", "weft-backup")["spec"]["jobTemplate"]["spec"]["template"], &shards);
-    job.process.must_succeed(5 * PATIENCE);
-    assert!(job.process.log().contains("reading the replication stream"), "{}", job.process.log());
-    let verified = Operator::with("").must_run(&format!("backup --verify {}/backups/{POD_NAME}", job.root.path().display()));
+    must_back_up_two_keys(&kubelet);
+}
+
+fn must_back_up_two_keys(kubelet: &Kubelet<'_>) {
+    let log = kubelet.run_backup();
+    assert!(log.contains("reading the replication stream"), "{log}");
+    let verified = Operator::with("").must_run(&format!("backup --verify {}", kubelet.claim().join(POD_NAME).display()));
     assert!(verified.contains("Records of keys: 2;"), "{verified}");
 }
 
-#[test]
-fn selectors_and_ports_lead_to_the_wefts() {
-    let manifests = Manifests::render();
+fn must_lead_to_the_wefts(manifests: &Manifests) {
     let shared = manifests.template("weft");
+    let sidecar = manifests.template("shop");
     let service = &manifests.find("Service", "weft")["spec"];
-    assert_eq!(service["selector"], shared["metadata"]["labels"]);
-    assert_eq!(manifests.find("PodDisruptionBudget", "weft")["spec"]["selector"]["matchLabels"], shared["metadata"]["labels"]);
+    let selector = &manifests.find("PodDisruptionBudget", "weft")["spec"]["selector"];
+    assert_eq!(service["selector"], selector["matchLabels"]);
+    assert!(selects(selector, shared) && !selects(selector, sidecar) && !selects(selector, manifests.backup()));
     must_expose(shared, &service["ports"][0]["targetPort"], "--listen");
     let monitor = &manifests.find("PodMonitor", "weft")["spec"];
-    for template in [shared, manifests.template("shop")] {
-        assert!(template["metadata"]["labels"][text(&monitor["selector"]["matchExpressions"][0]["key"])].is_string());
+    for template in [shared, sidecar] {
+        assert!(selects(&monitor["selector"], template));
         must_expose(template, &monitor["podMetricsEndpoints"][0]["port"], "--admin");
     }
 }
 
-/// Checks that `option` opens the port with this `name` to other pods.
+fn selects(selector: &Value, template: &Value) -> bool {
+    let labels = &template["metadata"]["labels"];
+    let has_labels = selector["matchLabels"].as_object().into_iter().flatten().all(|(name, value)| labels[name] == *value);
+    has_labels && items(&selector["matchExpressions"]).iter().all(|exists| labels[text(&exists["key"])].is_string())
+}
+
+/// Checks that `option` opens the port with this `name` to other pods, by IPv4 and IPv6.
 fn must_expose(template: &Value, name: &Value, option: &str) {
     let container = weft_of(template);
     let port = &named(&container["ports"], name)["containerPort"];
     let value = items(&container["args"]).iter().map(text).skip_while(|arg| *arg != option).nth(1).unwrap();
-    assert_eq!(value, format!("0.0.0.0:{port}"));
+    assert_eq!(value, format!("[::]:{port}"));
+}
+
+/// Checks the fields that the Pod Security level `restricted` requires. `make test-chart` asks a real API server.
+fn must_be_restricted(manifests: &Manifests) {
+    for container in [manifests.template("shop"), manifests.template("weft"), manifests.backup()].into_iter().flat_map(containers) {
+        let context = &container["securityContext"];
+        assert_eq!(context["allowPrivilegeEscalation"], false, "{container}");
+        assert_eq!(context["runAsNonRoot"], true, "{container}");
+        assert_eq!(context["capabilities"], json!({"drop": ["ALL"]}), "{container}");
+        assert_eq!(context["seccompProfile"]["type"], "RuntimeDefault", "{container}");
+    }
 }
 
 struct Manifests(Vec<Value>);
 
 impl Manifests {
-    fn render() -> Self {
-        let folder = in_tests("../deploy/kubernetes");
-        let output = if in_tests(".venv/bin/kustomize").exists() {
-            venv("kustomize").arg("build").arg(folder).output()
-        } else {
-            Command::new("kubectl").arg("kustomize").arg(folder).output()
-        };
-        let output = output.expect("Kustomize; run `make test`");
+    fn render(command: &mut Command) -> Self {
+        let output = command.output().expect("a tool is missing; run `make test`");
         assert!(output.status.success(), "{output:?}");
         let documents = serde_yaml::Deserializer::from_slice(&output.stdout);
         Self(documents.map(|document| Value::deserialize(document).unwrap()).collect())
@@ -86,86 +129,20 @@ impl Manifests {
     fn template(&self, deployment: &str) -> &Value {
         &self.find("Deployment", deployment)["spec"]["template"]
     }
+
+    fn backup(&self) -> &Value {
+        &self.find("CronJob", "weft-backup")["spec"]["jobTemplate"]["spec"]["template"]
+    }
 }
 
-/// The weft of a pod. Each Secret has the key `password`, with `secret-of-` and its name.
-struct Pod {
-    process: Process,
-    container: Value,
-    /// What stands for the ports 6380 and 9380.
-    listen: SocketAddr,
-    admin: SocketAddr,
-    root: TempDir,
-    _ports: [(u16, Reservation); 2],
-}
-
-impl Pod {
-    fn start(manifests: &Manifests, template: &Value, shards: &Shards) -> Self {
-        let container = weft_of(template);
-        let root = tempfile::tempdir().unwrap();
-        let ports = [reserved_port(), reserved_port()];
-        let listen = SocketAddr::from(([127, 0, 0, 1], ports[0].0));
-        let admin = SocketAddr::from(([127, 0, 0, 1], ports[1].0));
-        let mounts = items(&container["volumeMounts"]);
-        let localize = |value: &Value| match text(value) {
-            "127.0.0.1:6380" | "0.0.0.0:6380" => listen.to_string(),
-            "0.0.0.0:9380" => admin.to_string(),
-            url if url.starts_with("redis://") => format!("redis://{}", shards.servers()[0].address()),
-            path if path.starts_with('/') => {
-                assert!(mounts.iter().any(|mount| path.starts_with(text(&mount["mountPath"]))), "{path} is on no volume");
-                format!("{}{path}", root.path().display())
-            }
-            other => other.to_owned(),
-        };
-        for mount in mounts {
-            let folder = localize(&mount["mountPath"]);
-            fs::create_dir_all(&folder).unwrap();
-            let volume = named(&template["spec"]["volumes"], &mount["name"]);
-            if let Some(secret) = volume["secret"]["secretName"].as_str() {
-                fs::write(format!("{folder}/password"), format!("secret-of-{secret}")).unwrap();
-            } else if volume["emptyDir"].is_null() {
-                manifests.find("PersistentVolumeClaim", text(&volume["persistentVolumeClaim"]["claimName"]));
-            }
-        }
-        let mut command = Command::new(binary());
-        for source in items(&container["envFrom"]) {
-            for (name, value) in manifests.find("ConfigMap", text(&source["configMapRef"]["name"]))["data"].as_object().unwrap() {
-                command.env(name, localize(value));
-            }
-        }
-        let mut args = Vec::from_iter(items(&container["args"]).iter().map(&localize));
-        for variable in items(&container["env"]) {
-            let name = text(&variable["name"]);
-            let is_pod_name = variable["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name";
-            let value = if is_pod_name { POD_NAME.to_owned() } else { localize(&variable["value"]) };
-            for arg in &mut args {
-                *arg = arg.replace(&format!("$({name})"), &value);
-            }
-            command.env(name, value);
-        }
-        // The root file system is read-only, so only a volume has room for temporary files.
-        command.args(args).current_dir(root.path()).env("TMPDIR", root.path().join("tmp"));
-        let process = Process::start("weft", command, root.path().join("log"));
-        Self { process, container: container.clone(), listen, admin, root, _ports: ports }
-    }
-
-    /// Waits until all probes pass.
-    fn client_when_ready(&self) -> Client {
-        eventually(PATIENCE, "the admin port is open", || Client::try_connect(self.admin).is_ok());
-        let probes = [&self.container["readinessProbe"], &self.container["livenessProbe"]];
-        for probe in self.container.get("startupProbe").into_iter().chain(probes) {
-            assert_eq!(probe["httpGet"]["port"], 9380);
-            let request = format!("GET {}", text(&probe["httpGet"]["path"]));
-            eventually(PATIENCE, &request, || answer_at(self.admin, &request, "Host: pod\r\n").0 == 200);
-        }
-        Client::connect(self.listen)
-    }
+/// The containers of a pod, in the order in which they start.
+fn containers(template: &Value) -> impl Iterator<Item = &Value> {
+    items(&template["spec"]["initContainers"]).iter().chain(items(&template["spec"]["containers"]))
 }
 
 fn weft_of(template: &Value) -> &Value {
     let image = concat!("weft:", env!("CARGO_PKG_VERSION"));
-    let mut containers = items(&template["spec"]["initContainers"]).iter().chain(items(&template["spec"]["containers"]));
-    containers.find(|container| container["image"] == image).expect("this version as newTag in kustomization.yaml")
+    containers(template).find(|container| container["image"] == image).expect("this version in kustomization.yaml and Chart.yaml")
 }
 
 fn named<'a>(list: &'a Value, name: &Value) -> &'a Value {
@@ -179,5 +156,3 @@ fn items(list: &Value) -> &[Value] {
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("{value} is no string"))
 }
-
-const POD_NAME: &str = "pod-1";

@@ -1,0 +1,2 @@
+weft:
+  shared: {enabled: false}
