@@ -56,6 +56,19 @@ fn the_image_uses_its_arguments_or_a_mounted_file_or_the_variables() {
 }
 
 #[test]
+fn the_workflows_only_call_make_targets() {
+    let makefile = read("Makefile");
+    let workflows = read(".github/workflows/ci.yml") + &read(".github/workflows/release.yml");
+    let commands = Vec::from_iter(workflows.lines().filter_map(|line| Some(line.split_once(" run: ")?.1)));
+    assert!(commands.contains(&".ci/run"));
+    for command in commands.into_iter().filter(|command| *command != ".ci/run") {
+        for target in command.strip_prefix("make ").expect(command).split(' ') {
+            assert!(makefile.contains(&format!("\n{target}:")), "{command}");
+        }
+    }
+}
+
+#[test]
 fn the_manual_and_the_completions_are_those_of_the_command_line() {
     let made = tempfile::tempdir().unwrap();
     clap_mangen::generate_to(Cli::command().version(env!("CARGO_PKG_VERSION")), made.path()).unwrap();
