@@ -40,7 +40,7 @@ use weft_shards::route::{self, Route, RouteError, Routed};
 use weft_txn::ExecError;
 
 use self::form::{Form, Operation, is_nothing};
-use crate::blocking::waiters::{Family, Line, PlaceInLine, Release, Tokens, WakeToken};
+use crate::blocking::waiters::{Family, QueueName, Release, Ticket, Tokens, WakeToken};
 use crate::blocking::wake::SERVING_MAX;
 use crate::clients::budget::Kept;
 use crate::errors;
@@ -56,7 +56,7 @@ pub(crate) struct Blocked {
     /// What the client has sent, for when its rights change.
     pub(crate) sent: Pending,
     form: Form,
-    place: PlaceInLine,
+    place: Ticket,
     deadline: Option<Instant>,
     /// How long the next pause is.
     pause: Duration,
@@ -132,7 +132,7 @@ impl Blocked {
     pub(crate) async fn rest(&mut self, next: Option<Instant>) {
         let until = [next, self.deadline].into_iter().flatten().min();
         tokio::select! {
-            () = self.place.rung() => {
+            () = self.place.woken() => {
                 self.pause = PAUSE_MIN;
                 // A consumer may have got its turn, or its group may have changed. A look shows neither.
                 self.seen.take_if(|_| self.form.group.is_some());
@@ -151,7 +151,7 @@ impl Blocked {
             // Closed: the clients ahead have tried.
             _ = timeout_at(last, done) => {}
             // The token came back to this client, which is first now.
-            () = self.place.rung() => {}
+            () = self.place.woken() => {}
         }
         tokens.add(self.place.tokens());
     }
@@ -220,7 +220,8 @@ impl Executor {
         if matches!(route::route(&self.context.upstreams.map(), db, spec, &request), Ok(Route::Several(_))) {
             self.context.counts.count_cross_shard(spec.name);
         }
-        let lines = form.keys.iter().map(|key| Line { db, key: key.clone(), family: form.family, group: form.group.clone() }).collect();
+        let lines =
+            form.keys.iter().map(|key| QueueName { db, key: key.clone(), family: form.family, group: form.group.clone() }).collect();
         let place = self.context.waiting.join(client, lines);
         let begun = self.fix_ends(&mut form).await?;
         Ok(Blocked {
@@ -243,7 +244,7 @@ impl Executor {
     /// Tries the command once, unless the client is `denied` it by now. Returns the reply, or `None` if the client goes on waiting.
     pub(crate) async fn attempt(&self, blocked: &mut Blocked, denied: Option<String>) -> Option<Result<Bytes, ExecError>> {
         let mut tokens = blocked.place.tokens();
-        let mut moving = blocked.destination(self.db).map(|place| self.context.waiting.set_out([place]));
+        let mut moving = blocked.destination(self.db).map(|place| self.context.waiting.begin_write([place]));
         let is_over = blocked.is_over();
         let result = match blocked.place.released() {
             Some(Release::Error) => Err(ExecError::Rejected(error_reply::UNBLOCKED.to_owned())),
@@ -410,7 +411,7 @@ impl Context {
             looks = looks => looks,
             // A shard may hang, and meanwhile other consumers wait behind this one at the streams of other shards. Nothing rings again for
             // a stream that the last try has left out because its shard was late.
-            _ = timeout(SERVING_MAX, blocked.place.rung()), if is_consumer => {
+            _ = timeout(SERVING_MAX, blocked.place.woken()), if is_consumer => {
                 blocked.seen = None;
                 return true;
             }

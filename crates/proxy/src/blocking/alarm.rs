@@ -89,7 +89,7 @@ impl KeySink for Bell {
     }
 
     fn lost(&self) {
-        self.waiting.ring_all();
+        self.waiting.wake_all();
     }
 
     fn is_wanted(&self, key: &Bytes) -> bool {

@@ -48,7 +48,7 @@ pub(crate) enum Family {
 /// Names a queue: the clients that wait for the same type of value under the same key of the same database. The queues of a key are
 /// neighbours in the order of names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Line {
+pub(crate) struct QueueName {
     pub(crate) db: u32,
     pub(crate) key: Bytes,
     pub(crate) family: Family,
@@ -56,7 +56,7 @@ pub(crate) struct Line {
     pub(crate) group: Option<Arc<[u8]>>,
 }
 
-impl Line {
+impl QueueName {
     /// Whether what comes goes to one client, so that the clients take turns.
     fn has_turns(&self) -> bool {
         self.family != Family::Stream || self.group.is_some()
@@ -68,16 +68,16 @@ impl Line {
 pub struct WaitingRoom {
     /// How many clients are in a queue. Every write reads this, without the lock.
     count: AtomicUsize,
-    /// How many of them have looked once and found nothing.
+    /// How many of them have found nothing at their first attempt.
     blocked: AtomicUsize,
     /// How many clients have come to a stream and have not read it yet.
     arriving: AtomicUsize,
-    lines: Mutex<Lines>,
+    state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
-struct Lines {
-    by_key: BTreeMap<Line, Queue>,
+struct State {
+    by_key: BTreeMap<QueueName, Queue>,
     by_client: HashMap<u64, Arc<Waiter>>,
     in_flight: InFlight,
     /// How many clients have come so far.
@@ -100,8 +100,8 @@ type Key = (u32, Bytes);
 struct Waiter {
     /// How many clients came before this one.
     number: u64,
-    lines: Arc<[Line]>,
-    bell: Notify,
+    names: Arc<[QueueName]>,
+    wakeup: Notify,
     /// The tokens that this client holds while it tries. Writers wait for them.
     tokens: Mutex<Tokens>,
     /// `Some` until the client has read the stream that it came to. It contains the tokens of commands that let it read first.
@@ -120,20 +120,20 @@ pub enum Release {
 }
 
 impl WaitingRoom {
-    /// How many clients have looked, found nothing and wait. They will see whatever happens from now on.
+    /// How many clients wait after their first attempt. They will see whatever happens from now on.
     pub fn blocked(&self) -> usize {
         self.blocked.load(Ordering::Relaxed)
     }
 
     /// For how many keys clients wait, and for how many of them a consumer group does, whose wait ends if the key is deleted.
     pub fn keys(&self) -> (usize, usize) {
-        let lines = self.lock();
-        let count = |is_counted: fn(&Line) -> bool| {
+        let state = self.lock();
+        let count = |is_counted: fn(&QueueName) -> bool| {
             let mut last = None;
-            let keys = lines.by_key.keys().filter(|line| is_counted(line)).map(|line| (line.db, &line.key));
+            let keys = state.by_key.keys().filter(|name| is_counted(name)).map(|name| (name.db, &name.key));
             keys.filter(|key| last.replace(*key) != Some(*key)).count()
         };
-        (count(|_| true), count(|line| line.group.is_some()))
+        (count(|_| true), count(|name| name.group.is_some()))
     }
 
     /// How many clients wait, or are about to.
@@ -148,15 +148,15 @@ impl WaitingRoom {
 
     /// Something may have come to `key` of database `db`. Wakes the clients that may try next.
     pub(crate) fn signal_key_ready(&self, db: u32, key: &Bytes) {
-        for (line, queue) in self.lock().at(db, key) {
-            let served = if line.has_turns() { 1 } else { queue.len() };
-            queue.iter().take(served).for_each(|waiter| waiter.bell.notify_one());
+        for (name, queue) in self.lock().at(db, key) {
+            let served = if name.has_turns() { 1 } else { queue.len() };
+            queue.iter().take(served).for_each(|waiter| waiter.wakeup.notify_one());
         }
     }
 
     /// Something may have come to any key. Wakes all clients.
-    pub(crate) fn ring_all(&self) {
-        self.lock().by_client.values().for_each(|waiter| waiter.bell.notify_one());
+    pub(crate) fn wake_all(&self) {
+        self.lock().by_client.values().for_each(|waiter| waiter.wakeup.notify_one());
     }
 
     /// Whether a client waits for `key` of database `db`, whatever type it waits for.
@@ -166,82 +166,83 @@ impl WaitingRoom {
 
     /// Whether a client waits to take something away from `key` of database `db`.
     pub(crate) fn awaits(&self, db: u32, key: &Bytes) -> bool {
-        self.lock().at(db, key).any(|(line, _)| line.has_turns())
+        self.lock().at(db, key).any(|(name, _)| name.has_turns())
     }
 
     /// Whether a client waits for `key` of database `db`, and also for a key that `is_other`.
     pub(crate) fn is_waited_for_with(&self, db: u32, key: &Bytes, is_other: impl Fn(&Bytes) -> bool) -> bool {
-        self.lock().at(db, key).flat_map(|(_, queue)| queue).any(|waiter| waiter.lines.iter().any(|line| is_other(&line.key)))
+        self.lock().at(db, key).flat_map(|(_, queue)| queue).any(|waiter| waiter.names.iter().any(|name| is_other(&name.key)))
     }
 
     /// Ends the wait of client `id`. Returns false if it did not wait, or was released before.
     pub fn release(&self, id: u64, how: Release) -> bool {
-        let lines = self.lock();
-        let Some(waiter) = lines.by_client.get(&id) else { return false };
+        let state = self.lock();
+        let Some(waiter) = state.by_client.get(&id) else { return false };
         // The first CLIENT UNBLOCK counts. On a server it would have taken effect already.
         let first = waiter.release.compare_exchange(0, how as u8, Ordering::Relaxed, Ordering::Relaxed).is_ok();
-        waiter.bell.notify_one();
+        waiter.wakeup.notify_one();
         first
     }
 
-    /// Puts client `id` at the end of the queues `lines`. It leaves them when the returned place is dropped.
-    pub(crate) fn join(self: &Arc<Self>, id: u64, lines: Vec<Line>) -> PlaceInLine {
-        let arrival = Mutex::new(self.arrive(&lines));
-        let (lines, mut all) = (Arc::<[Line]>::from(lines), self.lock());
+    /// Puts client `id` at the end of the queues `names`. It leaves them when the returned ticket is dropped.
+    pub(crate) fn join(self: &Arc<Self>, id: u64, names: Vec<QueueName>) -> Ticket {
+        let arrival = Mutex::new(self.arrive(&names));
+        let names = Arc::<[QueueName]>::from(names);
+        let mut all = self.lock();
         let waiter = Arc::new(Waiter {
             number: all.come,
-            lines: Arc::clone(&lines),
-            bell: Notify::new(),
+            names: Arc::clone(&names),
+            wakeup: Notify::new(),
             tokens: Mutex::default(),
             arrival,
             release: AtomicU8::new(0),
         });
         all.come += 1;
-        for line in lines.iter() {
-            let line = &mut all.by_key.entry(line.clone()).or_default().waiters;
+        for name in names.iter() {
+            let queue = &mut all.by_key.entry(name.clone()).or_default().waiters;
             // A key that the command names twice is waited for once.
-            if !line.back().is_some_and(|last| Arc::ptr_eq(last, &waiter)) {
-                line.push_back(Arc::clone(&waiter));
+            if !queue.back().is_some_and(|last| Arc::ptr_eq(last, &waiter)) {
+                queue.push_back(Arc::clone(&waiter));
             }
         }
         all.by_client.insert(id, Arc::clone(&waiter));
         self.count.store(all.by_client.len(), Ordering::Relaxed);
         drop(all);
-        PlaceInLine { room: Arc::clone(self), id, waiter, lines, blocked: false }
+        Ticket { room: Arc::clone(self), id, waiter, names, blocked: false }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Lines> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Lines {
+impl State {
     /// The queues of `key` of database `db`.
-    fn at<'a>(&'a self, db: u32, key: &Bytes) -> impl Iterator<Item = (&'a Line, &'a VecDeque<Arc<Waiter>>)> + use<'a> {
-        let first = Line { db, key: key.clone(), family: Family::List, group: None };
-        let queues = self.by_key.range(&first..).map(|(line, queue)| (line, &queue.waiters));
-        queues.take_while(move |(line, _)| line.db == first.db && line.key == first.key)
+    fn at<'a>(&'a self, db: u32, key: &Bytes) -> impl Iterator<Item = (&'a QueueName, &'a VecDeque<Arc<Waiter>>)> + use<'a> {
+        let first = QueueName { db, key: key.clone(), family: Family::List, group: None };
+        let queues = self.by_key.range(&first..).map(|(name, queue)| (name, &queue.waiters));
+        queues.take_while(move |(name, _)| name.db == first.db && name.key == first.key)
     }
 
     /// The clients whose turn it is at `key`.
     fn firsts<'a>(&'a self, (db, key): &Key) -> impl Iterator<Item = &'a Arc<Waiter>> + use<'a> {
-        self.at(*db, key).filter(|(line, _)| line.has_turns()).filter_map(|(_, queue)| queue.front())
+        self.at(*db, key).filter(|(name, _)| name.has_turns()).filter_map(|(_, queue)| queue.front())
     }
 
-    /// Takes `waiter` out of the queues `lines`. Returns the clients that get its turns.
-    fn remove(&mut self, waiter: &Waiter, lines: &[Line]) -> Vec<Arc<Waiter>> {
+    /// Takes `waiter` out of the queues `names`. Returns the clients that get its turns.
+    fn remove(&mut self, waiter: &Waiter, names: &[QueueName]) -> Vec<Arc<Waiter>> {
         let mut next = Vec::new();
-        for line in lines {
-            let Some(Queue { waiters: queue, starved_below }) = self.by_key.get_mut(line) else { continue };
+        for name in names {
+            let Some(Queue { waiters: queue, starved_below }) = self.by_key.get_mut(name) else { continue };
             let Ok(at) = queue.binary_search_by_key(&waiter.number, |other| other.number) else { continue };
             queue.remove(at);
             match queue.front() {
-                Some(first) if at == 0 && line.has_turns() => {
+                Some(first) if at == 0 && name.has_turns() => {
                     *starved_below = self.come.min(*starved_below);
                     next.push(Arc::clone(first));
                 }
                 Some(_) => {}
-                None => drop(self.by_key.remove(line)),
+                None => drop(self.by_key.remove(name)),
             }
         }
         next
@@ -254,7 +255,7 @@ fn hand(tokens: Tokens, mut waiters: Vec<Arc<Waiter>>) {
     waiters.dedup_by_key(|waiter| waiter.number);
     for (waiter, tokens) in waiters.iter().zip(std::iter::repeat_n(tokens, waiters.len())) {
         waiter.tokens().add(tokens);
-        waiter.bell.notify_one();
+        waiter.wakeup.notify_one();
     }
 }
 
@@ -266,17 +267,17 @@ impl Waiter {
 
 /// A client's place in its queues. Dropping it leaves them and wakes the next client in each.
 #[derive(Debug)]
-pub(crate) struct PlaceInLine {
+pub(crate) struct Ticket {
     room: Arc<WaitingRoom>,
     id: u64,
     waiter: Arc<Waiter>,
-    lines: Arc<[Line]>,
-    /// The client has looked and found nothing.
+    names: Arc<[QueueName]>,
+    /// The client has found nothing at its first attempt.
     blocked: bool,
 }
 
-impl PlaceInLine {
-    /// Notes that the client has looked once and found nothing.
+impl Ticket {
+    /// Notes that the client has found nothing at its first attempt.
     pub(crate) fn block(&mut self) {
         self.settle();
         if !std::mem::replace(&mut self.blocked, true) {
@@ -284,35 +285,35 @@ impl PlaceInLine {
         }
     }
 
-    /// Whether this client may try the queue `line` now.
-    pub(crate) fn is_next(&self, line: &Line) -> bool {
-        !line.has_turns()
+    /// Whether this client may try the queue `name` now.
+    pub(crate) fn is_next(&self, name: &QueueName) -> bool {
+        !name.has_turns()
             || self
                 .room
                 .lock()
                 .by_key
-                .get(line)
+                .get(name)
                 .and_then(|queue| queue.waiters.front())
                 .is_some_and(|first| Arc::ptr_eq(first, &self.waiter))
     }
 
     /// Whether this client may try the key with this `number` now.
     pub(crate) fn is_next_at(&self, number: usize) -> bool {
-        self.lines.get(number).is_some_and(|line| self.is_next(line))
+        self.names.get(number).is_some_and(|name| self.is_next(name))
     }
 
     /// Whether a consumer is ahead at the stream with this `number`, for which the stream once had nothing.
     pub(crate) fn is_behind_starved(&self, number: usize) -> bool {
-        let lines = self.room.lock();
-        let Some(queue) = self.lines.get(number).and_then(|line| lines.by_key.get(line)) else { return false };
+        let state = self.room.lock();
+        let Some(queue) = self.names.get(number).and_then(|name| state.by_key.get(name)) else { return false };
         queue.waiters.front().is_some_and(|first| first.number < self.waiter.number.min(queue.starved_below))
     }
 
     /// Notes that the streams for which `were_read` says so have nothing for this consumer's group.
     pub(crate) fn found_nothing(&self, were_read: &[bool]) {
-        let mut lines = self.room.lock();
-        for (line, _) in self.lines.iter().zip(were_read).filter(|(_, was_read)| **was_read) {
-            if let Some(queue) = lines.by_key.get_mut(line) {
+        let mut state = self.room.lock();
+        for (name, _) in self.names.iter().zip(were_read).filter(|(_, was_read)| **was_read) {
+            if let Some(queue) = state.by_key.get_mut(name) {
                 queue.starved_below = u64::MAX;
             }
         }
@@ -320,13 +321,13 @@ impl PlaceInLine {
 
     /// Lets the clients try that are first in the queues of the keys with these `numbers`, and hands them `tokens`.
     pub(crate) fn give_way(&self, numbers: &[usize], tokens: Tokens) {
-        let lines = self.room.lock();
-        hand(tokens, numbers.iter().filter_map(|number| lines.by_key.get(self.lines.get(*number)?)?.waiters.front().cloned()).collect());
+        let state = self.room.lock();
+        hand(tokens, numbers.iter().filter_map(|number| state.by_key.get(self.names.get(*number)?)?.waiters.front().cloned()).collect());
     }
 
     /// Ready when the client was woken since the last call.
-    pub(crate) async fn rung(&self) {
-        self.waiter.bell.notified().await;
+    pub(crate) async fn woken(&self) {
+        self.waiter.wakeup.notified().await;
     }
 
     /// Takes the tokens that this client was handed. The client is about to try.
@@ -339,15 +340,15 @@ impl PlaceInLine {
     ///
     /// All this happens under one lock. Otherwise a writer could look for the client that has the moved element, and find none.
     pub(crate) fn leave(&mut self, moving: Option<&Underway>, mut tokens: Tokens) {
-        let mut lines = self.room.lock();
+        let mut state = self.room.lock();
         tokens.add(self.tokens());
-        let mut next = lines.remove(&self.waiter, &self.lines);
-        for place in moving.map(|moving| lines.in_flight.moved_on(&self.lines, moving)).unwrap_or_default() {
-            next.extend(lines.firsts(&place).cloned());
+        let mut next = state.remove(&self.waiter, &self.names);
+        for place in moving.map(|moving| state.in_flight.moved_on(&self.names, moving)).unwrap_or_default() {
+            next.extend(state.firsts(&place).cloned());
         }
         hand(tokens, next);
-        drop(lines);
-        self.lines = Arc::default();
+        drop(state);
+        self.names = Arc::default();
     }
 
     /// How CLIENT UNBLOCK has ended the wait, if it has.
@@ -360,14 +361,14 @@ impl PlaceInLine {
     }
 }
 
-impl Drop for PlaceInLine {
+impl Drop for Ticket {
     fn drop(&mut self) {
         self.settle();
         if self.blocked {
             self.room.blocked.fetch_sub(1, Ordering::Relaxed);
         }
         let mut all = self.room.lock();
-        hand(self.tokens(), all.remove(&self.waiter, &self.lines));
+        hand(self.tokens(), all.remove(&self.waiter, &self.names));
         all.by_client.remove(&self.id);
         self.room.count.store(all.by_client.len(), Ordering::Relaxed);
     }
@@ -379,14 +380,14 @@ mod tests {
 
     use super::*;
 
-    fn line(family: Family, key: &'static str) -> Line {
-        Line { family, db: 0, key: Bytes::from_static(key.as_bytes()), group: None }
+    fn name(family: Family, key: &'static str) -> QueueName {
+        QueueName { family, db: 0, key: Bytes::from_static(key.as_bytes()), group: None }
     }
 
     #[test]
     fn turns_are_taken_in_the_order_of_arrival() {
         let room = Arc::new(WaitingRoom::default());
-        let (a, b) = (line(Family::List, "a"), line(Family::List, "b"));
+        let (a, b) = (name(Family::List, "a"), name(Family::List, "b"));
         let first = room.join(1, vec![a.clone()]);
         let second = room.join(2, vec![a.clone(), b.clone(), a.clone()]);
         assert!(first.is_next(&a) && !second.is_next(&a) && second.is_next(&b));
@@ -400,15 +401,15 @@ mod tests {
     #[test]
     fn an_errand_goes_from_hand_to_hand_until_nobody_is_left() {
         let room = Arc::new(WaitingRoom::default());
-        let (a, b) = (line(Family::List, "a"), line(Family::SortedSet, "b"));
+        let (a, b) = (name(Family::List, "a"), name(Family::SortedSet, "b"));
         let (mut first, second, other) = (room.join(1, vec![a.clone()]), room.join(2, vec![a.clone()]), room.join(3, vec![b.clone()]));
         assert!(room.awaits(0, &a.key) && room.awaits(0, &b.key) && !room.awaits(1, &a.key));
         let (token, mut done) = oneshot::channel();
-        room.set_out([(0, a.key)]).arrive([], Arc::new(token));
+        room.begin_write([(0, a.key)]).finish([], Arc::new(token));
         let carried = first.tokens();
         assert!(carried.len() == 1 && second.tokens().len() == 0);
         // It was served, and has moved something to the other key.
-        first.leave(Some(&room.set_out([(0, b.key)])), carried);
+        first.leave(Some(&room.begin_write([(0, b.key)])), carried);
         assert_eq!(done.try_recv(), Err(oneshot::error::TryRecvError::Empty));
         // Neither finds anything.
         drop(second.tokens());
@@ -420,7 +421,7 @@ mod tests {
     #[test]
     fn readers_of_a_stream_pass_each_other_and_other_families() {
         let room = Arc::new(WaitingRoom::default());
-        let (stream, list) = (line(Family::Stream, "k"), line(Family::List, "k"));
+        let (stream, list) = (name(Family::Stream, "k"), name(Family::List, "k"));
         let _first = room.join(1, vec![stream.clone()]);
         let second = room.join(2, vec![stream.clone()]);
         let third = room.join(3, vec![list.clone()]);
@@ -431,7 +432,7 @@ mod tests {
     fn only_who_waits_can_be_released_and_only_once() {
         let room = Arc::new(WaitingRoom::default());
         assert!(!room.release(1, Release::Error));
-        let place = room.join(1, vec![line(Family::List, "k")]);
+        let place = room.join(1, vec![name(Family::List, "k")]);
         assert_eq!(place.released(), None);
         assert!(room.release(1, Release::TimedOut) && !room.release(1, Release::Error));
         assert_eq!(place.released(), Some(Release::TimedOut));

@@ -55,7 +55,7 @@ impl Context {
         if self.waiting.has_arrivals() && !self.are_delayed(writer.affected(Effect::Takes)) {
             wait_for(self.waiting.arrivals(writer.affected(Effect::Takes))).await;
         }
-        let underway = (!self.waiting.is_empty()).then(|| self.waiting.set_out(writer.affected(Effect::Brings)));
+        let underway = (!self.waiting.is_empty()).then(|| self.waiting.begin_write(writer.affected(Effect::Brings)));
         let result = write(writer).await;
         if !self.waiting.is_empty() {
             let done = self.serve(underway, writer.affected(Effect::Brings).collect());
@@ -104,7 +104,7 @@ impl Context {
     fn serve(&self, underway: Option<Underway>, keys: Vec<(u32, Bytes)>) -> oneshot::Receiver<()> {
         keys.iter().for_each(|(db, key)| self.waiting.signal_key_ready(*db, key));
         let (token, done) = oneshot::channel();
-        underway.unwrap_or_else(|| self.waiting.set_out([])).arrive(keys, WakeToken::new(token));
+        underway.unwrap_or_else(|| self.waiting.begin_write([])).finish(keys, WakeToken::new(token));
         done
     }
 }

@@ -12,7 +12,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
-use super::{Family, Key, Line, PlaceInLine, Tokens, Waiter, WaitingRoom, WakeToken};
+use super::{Family, Key, QueueName, Ticket, Tokens, Waiter, WaitingRoom, WakeToken};
 
 /// Ready when the clients have read that came before. The channel then closes; nothing is sent on it.
 pub(crate) type Arrivals = oneshot::Receiver<()>;
@@ -25,29 +25,29 @@ impl WaitingRoom {
 
     /// Waits for the clients that have come to one of the streams `keys`. `None` if there are none.
     pub(crate) fn arrivals(&self, keys: impl Iterator<Item = Key>) -> Option<Arrivals> {
-        let lines = self.has_arrivals().then(|| self.lock())?;
+        let state = self.has_arrivals().then(|| self.lock())?;
         waited_for(
-            keys.flat_map(|(db, key)| lines.at(db, &key)).filter(|(line, _)| line.family == Family::Stream).flat_map(|(_, queue)| queue),
+            keys.flat_map(|(db, key)| state.at(db, &key)).filter(|(name, _)| name.family == Family::Stream).flat_map(|(_, queue)| queue),
         )
     }
 
     /// Waits for the clients that have come to any stream. `None` if there are none.
     pub(crate) fn arrivals_anywhere(&self) -> Option<Arrivals> {
-        let lines = self.has_arrivals().then(|| self.lock())?;
-        waited_for(lines.by_client.values())
+        let state = self.has_arrivals().then(|| self.lock())?;
+        waited_for(state.by_client.values())
     }
 
-    /// Notes that a client comes to `lines`. If a stream is among them, returns the set for the tokens of commands that let it read
+    /// Notes that a client comes to `names`. If a stream is among them, returns the set for the tokens of commands that let it read
     /// first.
-    pub(super) fn arrive(&self, lines: &[Line]) -> Option<Tokens> {
-        lines.iter().any(|line| line.family == Family::Stream).then(|| {
+    pub(super) fn arrive(&self, names: &[QueueName]) -> Option<Tokens> {
+        names.iter().any(|name| name.family == Family::Stream).then(|| {
             self.arriving.fetch_add(1, Ordering::Relaxed);
             Tokens::default()
         })
     }
 }
 
-impl PlaceInLine {
+impl Ticket {
     /// Notes that the client has read its streams, or is gone.
     pub(super) fn settle(&self) {
         if self.waiter.arrival().take().is_some() {
@@ -81,11 +81,11 @@ mod tests {
     #[test]
     fn who_takes_a_stream_away_waits_for_those_who_came_before_and_for_nobody_else() {
         let room = Arc::new(WaitingRoom::default());
-        let line = |family, key: &'static str| vec![Line { family, db: 0, key: Bytes::from_static(key.as_bytes()), group: None }];
+        let name = |family, key: &'static str| vec![QueueName { family, db: 0, key: Bytes::from_static(key.as_bytes()), group: None }];
         let arrivals = |key: &'static str| room.arrivals([(0, Bytes::from_static(key.as_bytes()))].into_iter());
-        let _list = room.join(1, line(Family::List, "k"));
+        let _list = room.join(1, name(Family::List, "k"));
         assert!(!room.has_arrivals() && arrivals("k").is_none());
-        let (mut first, second) = (room.join(2, line(Family::Stream, "k")), room.join(3, line(Family::Stream, "k")));
+        let (mut first, second) = (room.join(2, name(Family::Stream, "k")), room.join(3, name(Family::Stream, "k")));
         assert!(arrivals("other").is_none());
         let mut both = arrivals("k").into_iter().chain(room.arrivals_anywhere()).collect::<Vec<_>>();
         assert_eq!(both.len(), 2);
@@ -93,7 +93,7 @@ mod tests {
         both.iter_mut().for_each(|done| assert_eq!(done.try_recv(), Err(TryRecvError::Empty)));
         drop(second);
         both.iter_mut().for_each(|done| assert_eq!(done.try_recv(), Err(TryRecvError::Closed)));
-        // It waits, and has looked.
+        // The first client has read its stream, and waits.
         assert!(!room.has_arrivals() && arrivals("k").is_none());
     }
 }

@@ -9,12 +9,12 @@
 //! has its answer, it hands its token to the first client at each of its keys. The element is at one of these keys, or the first client
 //! there is just moving it on and takes the token along.
 //!
-//! A key too many costs one look. The keys are forgotten with the write, so a circle of moves ends like any other chain.
+//! A key too many costs one attempt. The keys are forgotten with the write, so a circle of moves ends like any other chain.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use super::{Key, Line, WaitingRoom, WakeToken, hand};
+use super::{Key, QueueName, WaitingRoom, WakeToken, hand};
 
 /// A write, or a move by a waiting client, that is not answered yet.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(super) struct InFlight {
 
 impl WaitingRoom {
     /// Registers a command that is about to bring something to `keys`.
-    pub(crate) fn set_out(self: &Arc<Self>, keys: impl IntoIterator<Item = Key>) -> Underway {
+    pub(crate) fn begin_write(self: &Arc<Self>, keys: impl IntoIterator<Item = Key>) -> Underway {
         let in_flight = &mut self.lock().in_flight;
         let number = in_flight.next;
         in_flight.next += 1;
@@ -47,10 +47,10 @@ impl WaitingRoom {
 
 impl Underway {
     /// The write was answered, and may have brought something to `keys` too. Hands `token` to the clients that may have what it brought.
-    pub(crate) fn arrive(self, keys: impl IntoIterator<Item = Key>, token: WakeToken) {
-        let mut lines = self.room.lock();
-        let places = lines.in_flight.remove(self.number).into_iter().chain(keys);
-        hand(token.into(), places.flat_map(|place| lines.firsts(&place)).cloned().collect());
+    pub(crate) fn finish(self, keys: impl IntoIterator<Item = Key>, token: WakeToken) {
+        let mut state = self.room.lock();
+        let places = state.in_flight.remove(self.number).into_iter().chain(keys);
+        hand(token.into(), places.flat_map(|place| state.firsts(&place)).cloned().collect());
     }
 }
 
@@ -61,11 +61,11 @@ impl Drop for Underway {
 }
 
 impl InFlight {
-    /// A client has taken something from one of `lines`, and its move is over. Returns where the element may be now.
-    pub(super) fn moved_on(&mut self, lines: &[Line], moving: &Underway) -> Vec<Key> {
+    /// A client has taken something from one of `names`, and its move is over. Returns where the element may be now.
+    pub(super) fn moved_on(&mut self, names: &[QueueName], moving: &Underway) -> Vec<Key> {
         let places = self.remove(moving.number);
         let bringing: Vec<u64> =
-            lines.iter().filter_map(|line| self.numbers.get(&(line.db, line.key.clone()))).flatten().copied().collect();
+            names.iter().filter_map(|name| self.numbers.get(&(name.db, name.key.clone()))).flatten().copied().collect();
         for number in bringing {
             self.add(number, places.iter().cloned());
         }
@@ -93,21 +93,21 @@ mod tests {
     use bytes::Bytes;
     use tokio::sync::oneshot::{self, error::TryRecvError};
 
-    use super::super::{Family, PlaceInLine, Tokens};
+    use super::super::{Family, Ticket, Tokens};
     use super::*;
 
-    fn wait(room: &Arc<WaitingRoom>, id: u64, key: &'static str) -> PlaceInLine {
-        room.join(id, vec![Line { family: Family::List, db: 0, key: Bytes::from_static(key.as_bytes()), group: None }])
+    fn wait(room: &Arc<WaitingRoom>, id: u64, key: &'static str) -> Ticket {
+        room.join(id, vec![QueueName { family: Family::List, db: 0, key: Bytes::from_static(key.as_bytes()), group: None }])
     }
 
     fn to(room: &Arc<WaitingRoom>, key: &'static str) -> Underway {
-        room.set_out([(0, Bytes::from_static(key.as_bytes()))])
+        room.begin_write([(0, Bytes::from_static(key.as_bytes()))])
     }
 
     fn must_be_empty(room: &WaitingRoom) {
-        let lines = room.lock();
-        assert!(lines.in_flight.places.is_empty() && lines.in_flight.numbers.is_empty());
-        assert!(lines.by_key.is_empty() && lines.by_client.is_empty());
+        let state = room.lock();
+        assert!(state.in_flight.places.is_empty() && state.in_flight.numbers.is_empty());
+        assert!(state.by_key.is_empty() && state.by_client.is_empty());
     }
 
     #[test]
@@ -120,7 +120,7 @@ mod tests {
         second.leave(Some(&other), Tokens::default());
         first.leave(Some(&one), Tokens::default());
         let (token, mut done) = oneshot::channel();
-        write.arrive([], Arc::new(token));
+        write.finish([], Arc::new(token));
         assert_eq!(done.try_recv(), Err(TryRecvError::Empty));
         assert_eq!(third.tokens().len(), 1);
         assert_eq!(done.try_recv(), Err(TryRecvError::Closed));
@@ -137,7 +137,7 @@ mod tests {
         second.leave(Some(&other), Tokens::default());
         // The first client's move is not answered when the write is.
         let (token, mut done) = oneshot::channel();
-        write.arrive([], Arc::new(token));
+        write.finish([], Arc::new(token));
         first.leave(Some(&one), Tokens::default());
         assert_eq!(done.try_recv(), Err(TryRecvError::Empty));
         drop(third);
@@ -154,7 +154,7 @@ mod tests {
         let (one, other) = (to(&room, "b"), to(&room, "a"));
         first.leave(Some(&one), Tokens::default());
         let (token, mut done) = oneshot::channel();
-        write.arrive([], Arc::new(token));
+        write.finish([], Arc::new(token));
         assert_eq!(done.try_recv(), Err(TryRecvError::Empty));
         second.leave(Some(&other), second.tokens());
         assert_eq!(done.try_recv(), Err(TryRecvError::Closed));
