@@ -9,9 +9,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
+use weft_redis::command::Handling;
 use weft_redis::resp::Proto;
 use weft_scripts::sandbox::Caller;
+use weft_txn::ExecError;
 
+use crate::blocking::CrossShardRunner;
+use crate::blocking::wake::PlacedRequest;
 use crate::session::Context;
 
 /// Runs commands with keys for one client, and returns their replies.
@@ -25,4 +31,14 @@ pub(crate) struct Executor {
     pub(crate) noloop_client: Option<u64>,
     /// When its requests began to run.
     pub(crate) begun: Instant,
+}
+
+impl CrossShardRunner for Executor {
+    fn run_attempt<'a>(&'a self, command: PlacedRequest<'a>) -> LocalBoxFuture<'a, Result<Bytes, ExecError>> {
+        let PlacedRequest { spec, request, keys } = command;
+        match spec.handling {
+            Handling::Move => Box::pin(self.context.transfer(request, keys, self.proto)),
+            _ => Box::pin(self.context.read_streams(spec, request, keys, self.proto)),
+        }
+    }
 }

@@ -9,7 +9,6 @@ use weft_shards::topology::ShardId;
 use weft_txn::Condition;
 use weft_txn::watch::Watch;
 
-use crate::blocking::wake::{Effect, Writer};
 use crate::clients::budget::FREE_BYTES;
 use crate::clients::pause;
 use crate::split;
@@ -138,7 +137,7 @@ impl Queue {
     }
 
     /// The commands for participants.
-    fn routed(&self) -> impl Iterator<Item = &Routed> {
+    pub(crate) fn routed(&self) -> impl Iterator<Item = &Routed> {
         self.elements.iter().flat_map(Element::commands)
     }
 
@@ -194,12 +193,6 @@ impl Queue {
     /// Makes EXEC fail.
     pub(crate) fn flag_aborted(&mut self) {
         self.is_aborted = true;
-    }
-}
-
-impl Writer for &Queue {
-    fn affected(&self, effect: Effect) -> impl Iterator<Item = (u32, Bytes)> {
-        self.routed().flat_map(move |command| command.affected(effect))
     }
 }
 

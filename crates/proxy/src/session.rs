@@ -64,7 +64,7 @@ use weft_txn::watch::Watch;
 use weft_txn::{ContentionHint, Engine};
 
 pub use crate::barrier::Barrier;
-pub use crate::blocking::alarm::Alarm;
+pub use crate::blocking::Blocking;
 pub use crate::commands::local::info::ServerIdentity;
 pub use crate::commands::local::weft::Inquiry;
 pub use crate::commands::local::{Databases, LocalSettings};
@@ -83,7 +83,6 @@ pub use placement::{ActiveClients, MigratingClient, Placement};
 pub use schedule::Contention;
 pub use task::closing::Closing;
 
-use crate::blocking::waiters::WaitingRoom;
 use crate::clients::budget::{Claim, Kept, Running};
 use crate::clients::pause;
 use crate::clients::precedence::Subscribing;
@@ -135,10 +134,8 @@ pub struct Context {
     pub budget: Arc<Budget>,
     /// The users' scripts, to reload them into shards that have lost them.
     pub scripts: Arc<Scripts>,
-    /// The clients of all workers that wait in blocking commands.
-    pub waiting: Arc<WaitingRoom>,
-    /// Wakes this worker's clients in `waiting` when another process writes their keys.
-    pub alarm: Alarm,
+    /// Runs blocking commands, and wakes their clients after writes.
+    pub blocking: Rc<Blocking>,
     /// The clients of all workers that are in MONITOR.
     pub monitors: Arc<Monitors>,
     /// What scripts call at the shards, while one of them is a client of this worker.
@@ -192,7 +189,7 @@ impl Context {
     /// Whether a transaction concerns only its client and its shard. That is so while no client blocks on a key, monitors or runs a long script,
     /// and replicas need not confirm transactions.
     pub(crate) fn is_undisturbed(&self) -> bool {
-        let waits = !self.waiting.is_empty() || self.waiting.has_arrivals();
+        let waits = !self.blocking.waiting().is_empty();
         !waits && !self.monitors.is_any() && !self.scripts.running.is_long() && !self.config.transactions.wait.is_required()
     }
 

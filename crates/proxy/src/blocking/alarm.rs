@@ -17,16 +17,16 @@ use weft_shards::upstream::{KeySink, KeyTrackingConn, Node, Upstreams};
 use crate::blocking::waiters::WaitingRoom;
 
 /// The [`KeyTrackingConn`]s of a worker.
-pub struct Alarm {
+pub(super) struct Alarm {
     upstreams: Rc<Upstreams>,
-    bell: Rc<Bell>,
+    notifier: Rc<Notifier>,
     feeds: RefCell<Vec<(Rc<Node>, Rc<KeyTrackingConn>)>>,
     /// When a client was last seen to wait.
     used: Cell<Option<Instant>>,
 }
 
 /// Wakes the clients that wait for a key.
-struct Bell {
+struct Notifier {
     waiting: Arc<WaitingRoom>,
     /// The databases in which clients have waited. A server does not say in which database a key has changed.
     databases: RefCell<BTreeSet<u32>>,
@@ -34,30 +34,30 @@ struct Bell {
 
 impl Alarm {
     /// For the clients in `waiting`, where none waits yet.
-    pub fn new(upstreams: Rc<Upstreams>, waiting: Arc<WaitingRoom>) -> Self {
-        let bell = Rc::new(Bell { waiting, databases: RefCell::default() });
-        Self { upstreams, bell, feeds: RefCell::default(), used: Cell::new(None) }
+    pub(super) fn new(upstreams: Rc<Upstreams>, waiting: Arc<WaitingRoom>) -> Self {
+        let notifier = Rc::new(Notifier { waiting, databases: RefCell::default() });
+        Self { upstreams, notifier, feeds: RefCell::default(), used: Cell::new(None) }
     }
 
     /// Whether the next change of `key` in database `db` wakes the clients that wait for it. If not, starts to track the key as far as
     /// possible.
-    pub(super) fn hears(&self, db: u32, key: &Bytes) -> bool {
+    pub(super) fn track(&self, db: u32, key: &Bytes) -> bool {
         let place = Place::of(&self.upstreams.map(), db, key);
         let Some(node) = place.and_then(|place| self.upstreams.primary(place.shard)) else { return false };
-        self.bell.databases.borrow_mut().insert(db);
+        self.notifier.databases.borrow_mut().insert(db);
         let mut feeds = self.feeds.borrow_mut();
         if let Some((_, feed)) = feeds.iter().find(|(other, _)| Rc::ptr_eq(other, &node)) {
             return feed.hears(key);
         }
-        let sink: Rc<dyn KeySink> = Rc::<Bell>::clone(&self.bell);
+        let sink: Rc<dyn KeySink> = Rc::<Notifier>::clone(&self.notifier);
         let feed = node.key_feed(sink);
         feeds.push((node, feed));
         false
     }
 
     /// Closes connections that do not answer within `limit`. Closes all when no client has waited for `UNUSED_MAX`. Call it periodically.
-    pub fn check_timeouts(&self, now: Instant, limit: Duration) {
-        if !self.bell.waiting.is_empty() {
+    pub(super) fn check_timeouts(&self, now: Instant, limit: Duration) {
+        if !self.notifier.waiting.is_empty() {
             self.used.set(Some(now));
         }
         let is_used = self.used.get().is_some_and(|used| now.duration_since(used) < UNUSED_MAX);
@@ -65,11 +65,11 @@ impl Alarm {
         self.feeds.borrow().iter().for_each(|(_, feed)| feed.check_timeouts(now, limit));
     }
 
-    /// Keys may be on other shards now. All waiting clients look again, and have their keys tracked where these are.
-    pub fn follow_topology(&self) {
+    /// Keys may be on other shards now. All waiting clients make an attempt, and have their keys tracked where these are.
+    pub(super) fn follow_topology(&self) {
         let primaries = self.upstreams.primaries();
         self.retain(|node| primaries.iter().any(|primary| Rc::ptr_eq(primary, node)));
-        self.bell.lost();
+        self.notifier.lost();
     }
 
     fn retain(&self, stays: impl Fn(&Rc<Node>) -> bool) {
@@ -83,7 +83,7 @@ impl Alarm {
     }
 }
 
-impl KeySink for Bell {
+impl KeySink for Notifier {
     fn changed(&self, key: &Bytes) {
         self.databases.borrow().iter().for_each(|db| self.waiting.signal_key_ready(*db, key));
     }

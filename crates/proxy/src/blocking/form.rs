@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use weft_redis::resp::{Proto, ReplyWriter, Request, elements, error_reply};
 
-use crate::blocking::waiters::Family;
+use crate::blocking::waiters::{Family, QueueName};
 
 /// A parsed blocking command.
 #[derive(Debug)]
@@ -64,6 +64,21 @@ enum Answer {
     Behind(Bytes),
     /// Flatten it: `[key, [value]]` becomes `[key, value]`, and `[key, [[member, score]]]` becomes `[key, member, score]`.
     Nested,
+}
+
+impl Form {
+    /// The queue of each key in database `db`.
+    pub(super) fn queues(&self, db: u32) -> Vec<QueueName> {
+        self.keys.iter().map(|key| QueueName { db, key: key.clone(), family: self.family, group: self.group.clone() }).collect()
+    }
+
+    /// The key to which the command moves an element.
+    pub(super) fn destination(&self) -> Option<Bytes> {
+        match &self.operation {
+            Operation::Move(lmove) => Some(lmove.arg_bytes(2)),
+            Operation::Pop(_) | Operation::Read(_) => None,
+        }
+    }
 }
 
 impl Pop {

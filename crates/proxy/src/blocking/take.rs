@@ -1,268 +1,206 @@
-//! Takes something from the first of several keys that has something, as one server would (protocol §7).
+//! Takes an element from the first of a client's lists or sorted sets that has one, as a single server would.
 //!
-//! A server looks at all keys at one moment. Here the keys may be on several shards. A transaction may fill two of them between a look at
-//! the first and a pop from the second. The client must be served from the first key all the same. So:
+//! A server checks all keys at one instant. Here they may be on several shards, and a transaction may fill two of them between the check
+//! of the first and a pop from the second. The first key must serve the client all the same:
 //!
-//! - If the keys are at one participant, weft leaves the choice to the one command that makes it atomically (LMPOP, ZMPOP). It tries the
-//!   leading keys that way before it looks at any other.
-//! - If the keys are at several participants, a look tells which key is the first that has something. The pop is then a transaction, on
-//!   condition that the keys before it still do not exist. If it finds otherwise, the look is repeated, as a snapshot.
+//! - The leading keys that share a participant go into one LMPOP or ZMPOP, so their server chooses atomically.
+//! - For the other keys, TYPE shows which is the first with an element. The pop is then a transaction, on condition that the keys before
+//!   it still do not exist. If the condition fails, weft reads the types again, as a snapshot.
 //!
-//! A client leaves what it finds to the clients that came to the key before it, and then tries no later key. When its time-out is over, it
-//! lets them try first, and then looks once more itself.
-
-use std::pin::pin;
-use std::rc::Rc;
+//! A client leaves an element to the clients that are ahead of it at that key, and then tries no later key. At its timeout it waits for
+//! their attempts, and then checks once more.
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
-use weft_redis::resp::{Proto, Request, error_reply};
-use weft_shards::route::{Place, Routed};
-use weft_shards::topology::Version;
+use weft_redis::resp::error_reply;
 use weft_txn::ExecError;
 
-use super::form::{Operation, Pop, is_nothing};
-use super::{Blocked, SERVING_MAX, look_at_each};
-use crate::blocking::waiters::{Family, Tokens};
-use crate::execute::Executor;
-use crate::session::Context;
+use super::SERVING_MAX;
+use super::attempt::Attempt;
+use super::form::{Operation, is_nothing};
+use super::store::{is_wrong_type, read_each};
 
-/// The result of a try.
+/// The result of one pass over a client's keys.
 enum Taken {
     /// The reply of the blocking command.
     Reply(Bytes),
-    /// There was nothing.
+    /// All keys are empty.
     Nothing,
-    /// The key of this number has something, for a client that came to it before.
-    Others(usize),
+    /// The key with this index has an element, but another client is ahead there.
+    ReservedAt(usize),
 }
 
-/// What a client's keys hold at one moment.
-enum Contents {
-    /// The keys of these numbers do not exist. After them, the key of that number has something to take.
-    Something(Vec<usize>, usize),
-    /// A key that decides holds a value of another type.
-    OtherType,
-    /// There is nothing to take.
-    Nothing,
+/// The key to pop from, by its index in the command.
+struct Source {
+    index: usize,
+    /// The keys before it, which must still be missing at the pop.
+    absent: Vec<usize>,
 }
 
-impl Executor {
-    /// Tries to take something for a client that holds `tokens`. A client whose time-out is over gets its last try.
-    pub(super) async fn take(&self, blocked: &mut Blocked, tokens: &mut Tokens) -> Result<Option<Bytes>, ExecError> {
-        let (context, db, proto) = (Rc::clone(&self.context), self.db, self.proto);
-        let last = blocked.is_over().then(|| Instant::now() + SERVING_MAX);
+impl Attempt<'_> {
+    /// Pops or moves an element. `None` if there is none for this client.
+    pub(super) async fn take(&mut self) -> Result<Option<Bytes>, ExecError> {
+        let deadline = self.client.is_timed_out().then(|| Instant::now() + SERVING_MAX);
         loop {
-            let others = match context.take(blocked, last, db, proto).await? {
+            let taken = match deadline {
+                // The last attempt decides on a nil reply, so it relies on no hint.
+                Some(_) => self.take_first_ready(&self.usable(), None, deadline).await?,
+                None => self.take_with_hints().await?,
+            };
+            let index = match taken {
                 Taken::Reply(reply) => return Ok(Some(reply)),
                 Taken::Nothing => return Ok(None),
-                Taken::Others(key) => key,
+                Taken::ReservedAt(index) => index,
             };
-            let Some(last) = last.filter(|last| Instant::now() < *last) else {
-                blocked.place.give_way(&[others], tokens.clone());
-                // A later key may have something too, and no write need follow that would wake the client.
-                blocked.is_unsure = true;
+            let Some(deadline) = deadline.filter(|deadline| Instant::now() < *deadline) else {
+                self.client.ticket.give_way(&[index], self.tokens.clone());
+                // A later key may have an element too, and no further write would wake the client for it.
+                self.client.is_inconclusive = true;
                 return Ok(None);
             };
-            blocked.let_others_try(&[others], tokens, last).await;
-        }
-    }
-}
-
-impl Context {
-    /// Tries once. If the client's time-out is over, the try ends at `last`.
-    async fn take(&self, blocked: &Blocked, last: Option<Instant>, db: u32, proto: Proto) -> Result<Taken, ExecError> {
-        let (start, keys) = (Instant::now(), &blocked.form.keys[..]);
-        let (mut count, mut guess) = (keys.len(), None);
-        // A last try begins with a look, so that a shard that hangs costs the client nothing.
-        if last.is_none() {
-            if blocked.tries > 0 {
-                (count, guess) = self.promising(blocked, db).await;
-            }
-            if let Some(taken) = self.take_leading(blocked, count, db, proto).await? {
-                return Ok(taken);
-            }
-            if blocked.tries == 0 {
-                (count, guess) = self.promising(blocked, db).await;
-            }
-            if count == 0 {
-                return Ok(Taken::Nothing);
-            }
-        }
-        loop {
-            let look = self.look(blocked, count, db);
-            let contents = match (guess.take().filter(|at| blocked.place.is_next_at(*at)), last) {
-                // The pop checks this itself.
-                (Some(at), _) => Ok(Contents::Something(blocked.reachable(at).collect(), at)),
-                (None, Some(last)) => timeout_at(last, look).await.unwrap_or(Err(ExecError::LockWait)),
-                (None, None) => look.await,
-            };
-            let (absent, at) = match contents? {
-                Contents::Something(absent, at) => (absent, at),
-                Contents::OtherType => return Err(ExecError::Rejected(error_reply::WRONGTYPE.to_owned())),
-                Contents::Nothing => return Ok(Taken::Nothing),
-            };
-            if !blocked.place.is_next_at(at) {
-                return Ok(Taken::Others(at));
-            }
-            let numbers = || absent.iter().copied().chain([at]);
-            let named: Vec<Bytes> = numbers().map(|number| keys[number].clone()).collect();
-            let taken = match &blocked.form.operation {
-                Operation::Pop(pop) if self.left_to_server(blocked, numbers(), db) < named.len() => {
-                    self.take_last(pop, &named, db, proto).await?
-                }
-                _ => self.take_from(blocked, &named, db, proto).await?,
-            };
-            match taken {
-                // An element that the destination does not take ends the waiting too.
-                Some(reply) if !is_of_other_type(&reply) || matches!(blocked.form.operation, Operation::Move(_)) => {
-                    return Ok(Taken::Reply(reply));
-                }
-                _ if start.elapsed() >= self.config.transactions.lock_wait_timeout => return Err(ExecError::LockWait),
-                // Another client was faster, or a key before this one has been filled.
-                _ => {}
-            }
+            self.wait_for_clients_ahead(&[index], deadline).await;
         }
     }
 
-    /// Takes something from those of the client's first `count` keys that the server can choose among by itself. `None` if that decides
-    /// nothing.
-    async fn take_leading(&self, blocked: &Blocked, count: usize, db: u32, proto: Proto) -> Result<Option<Taken>, ExecError> {
-        let leading = self.left_to_server(blocked, blocked.reachable(count), db);
-        if leading == 0 {
+    /// A first attempt often finds an element, so it starts with the pop. Later ones mostly find none, so they start with the hints.
+    async fn take_with_hints(&self) -> Result<Taken, ExecError> {
+        let mut candidates = self.usable();
+        let mut hint = None;
+        if self.client.has_waited() {
+            hint = self.narrow_by_hints(&mut candidates).await;
+        }
+        if let Some(taken) = self.take_leading(&candidates).await? {
+            return Ok(taken);
+        }
+        if !self.client.has_waited() {
+            hint = self.narrow_by_hints(&mut candidates).await;
+        }
+        if candidates.is_empty() {
+            return Ok(Taken::Nothing);
+        }
+        self.take_first_ready(&candidates, hint, None).await
+    }
+
+    /// Pops from the leading `candidates` among which one server can choose. `None` if that does not decide the attempt.
+    async fn take_leading(&self, candidates: &[usize]) -> Result<Option<Taken>, ExecError> {
+        let leading = &candidates[..self.count_leading(candidates)];
+        if leading.is_empty() {
             return Ok(None);
         }
-        let keys = Vec::from_iter(blocked.reachable(count).take(leading).map(|number| blocked.form.keys[number].clone()));
-        Ok(match self.take_from(blocked, &keys, db, proto).await? {
-            // A key of another type does not end the waiting by itself.
-            Some(reply) if blocked.tries > 0 && is_of_other_type(&reply) => None,
+        let keys = self.client.keys_at(leading);
+        Ok(match self.pop_at_server(&keys).await? {
+            // A key that changes its type does not by itself unblock a client.
+            Some(reply) if self.client.has_waited() && is_wrong_type(&reply) => None,
             Some(reply) => Some(Taken::Reply(reply)),
-            None => (leading == blocked.reachable(count).count()).then_some(Taken::Nothing),
+            None if leading.len() == candidates.len() => Some(Taken::Nothing),
+            None => None,
         })
     }
 
-    /// How many of the client's keys, counted from the first, are worth a try. Also the key that has something behind keys that do not
-    /// exist, if there is one. There is no lock check, so both are only hints.
-    async fn promising(&self, blocked: &Blocked, db: u32) -> (usize, Option<usize>) {
-        let wanted = kind_of(blocked.form.family);
-        let numbers = Vec::from_iter(blocked.reachable(blocked.form.keys.len()));
-        let keys = Vec::from_iter(numbers.iter().map(|number| blocked.form.keys[*number].clone()));
-        // If a key's type is unknown, no key after it can be served.
-        let kinds = look_at_each(&keys, async |key| self.kind(key, db).await).await;
-        let existing = kinds.iter().position(|kind| kind != ABSENT);
-        let count = match existing {
-            _ if blocked.tries > 0 => kinds.iter().position(|kind| kind == wanted).map_or(0, |at| numbers[at] + 1),
-            None if kinds.len() == keys.len() => 0,
-            Some(at) if kinds[at] == wanted && !blocked.place.is_next_at(numbers[at]) => 0,
-            _ => blocked.form.keys.len(),
-        };
-        (count, existing.filter(|at| *at > 0 && kinds[*at] == wanted).map(|at| numbers[at]))
-    }
-
-    /// How many of the keys of these `numbers`, counted from the first, a server can choose among by itself. It must have them all, and no
-    /// other client may be ahead at one of them.
-    fn left_to_server(&self, blocked: &Blocked, numbers: impl Iterator<Item = usize>, db: u32) -> usize {
-        let (map, mut first) = (self.upstreams.map(), None);
-        let is_there = |number: &usize| {
-            let place = Place::of(&map, db, &blocked.form.keys[*number]);
-            *first.get_or_insert(place) == place && blocked.place.is_next_at(*number)
-        };
-        numbers.take_while(is_there).count()
-    }
-
-    /// What the client's first `count` keys hold at one moment.
-    async fn look(&self, blocked: &Blocked, count: usize, db: u32) -> Result<Contents, ExecError> {
-        let numbers = Vec::from_iter(blocked.reachable(count));
-        let keys = Vec::from_iter(numbers.iter().map(|number| &blocked.form.keys[*number][..]));
-        let looks = keys.iter().map(|key| self.at_one(&Request::new(&[&b"TYPE"[..], *key]), db));
-        let looks: Vec<Routed> = looks.collect::<Result<_, _>>()?;
-        let read = pin!(self.read_at_once(looks));
-        let kinds = self.unless_stalled(&keys, read).await?;
-        if let Some(error) = kinds.iter().find(|kind| kind.starts_with(b"-")) {
-            return Err(ExecError::Refused(error.clone()));
-        }
-        let (wanted, has_waited) = (kind_of(blocked.form.family), blocked.tries > 0);
-        let something = kinds.iter().position(|kind| kind == wanted);
-        let existing = kinds.iter().position(|kind| kind != ABSENT);
-        Ok(match something {
-            None if has_waited || existing.is_none() => Contents::Nothing,
-            Some(at) if something == existing || (has_waited && !self.begins_anew()) => {
-                Contents::Something((0..at).filter(|before| kinds[*before] == ABSENT).map(|before| numbers[before]).collect(), numbers[at])
+    /// Pops from the first of `candidates` that has an element. A `hint` saves the first snapshot. No snapshot outlasts `deadline`.
+    async fn take_first_ready(
+        &self,
+        candidates: &[usize],
+        mut hint: Option<Source>,
+        deadline: Option<Instant>,
+    ) -> Result<Taken, ExecError> {
+        let start = Instant::now();
+        let is_move = matches!(self.client.form.operation, Operation::Move(_));
+        loop {
+            let source = match (hint.take(), deadline) {
+                (Some(hint), _) if self.client.ticket.is_next_at(hint.index) => Some(hint),
+                (_, Some(deadline)) => timeout_at(deadline, self.find_source(candidates)).await.unwrap_or(Err(ExecError::LockWait))?,
+                (_, None) => self.find_source(candidates).await?,
+            };
+            let Some(source) = source else { return Ok(Taken::Nothing) };
+            if !self.client.ticket.is_next_at(source.index) {
+                return Ok(Taken::ReservedAt(source.index));
             }
-            _ => Contents::OtherType,
-        })
-    }
-
-    /// The replies to `looks` at one moment.
-    async fn read_at_once(&self, looks: Vec<Routed>) -> Result<Vec<Bytes>, ExecError> {
-        if looks.windows(2).all(|pair| pair[0].place == pair[1].place) {
-            self.engine.batch(&looks, Proto::Resp2).await
-        } else if self.engine.shards.may_lock(looks.iter().map(|look| &look.place)) {
-            self.engine.snapshots.read(looks, Proto::Resp2).await
-        } else {
-            // Without transactions over these shards, nothing can fill two keys at once.
-            self.engine.scatter(looks, Proto::Resp2).await
+            // A destination of the wrong type ends the command too.
+            if let Some(reply) = self.pop_from(source).await?
+                && (is_move || !is_wrong_type(&reply))
+            {
+                return Ok(Taken::Reply(reply));
+            }
+            // Another client was faster, or an earlier key has been filled.
+            if start.elapsed() >= self.blocking.config.transactions.lock_wait_timeout {
+                return Err(ExecError::LockWait);
+            }
         }
     }
 
-    /// Whether servers restart a blocked command from its first key when a key gets something, as they do since 7.2. Then they also meet
-    /// earlier keys that hold another type by now. Older servers serve from the key itself.
-    pub(super) fn begins_anew(&self) -> bool {
-        self.is_since_7_2()
+    /// Reads the types of `candidates` without a lock check, and removes those that are not worth a pop. Returns the likely source, if
+    /// missing keys precede it.
+    async fn narrow_by_hints(&self, candidates: &mut Vec<usize>) -> Option<Source> {
+        let wanted = self.client.form.family.type_reply();
+        // The types end at the first key whose shard does not answer, because no later key may serve the client.
+        let types = read_each(&self.client.keys_at(candidates), async |key| self.store.type_hint(key).await).await;
+        let first_ready = types.iter().position(|reply| reply == wanted);
+        let first_existing = types.iter().position(|reply| reply != ABSENT);
+        let likely = first_ready.filter(|_| first_ready == first_existing);
+        let source = likely.filter(|at| *at > 0).map(|at| Source { index: candidates[at], absent: candidates[..at].to_vec() });
+        let are_all_absent = first_existing.is_none() && types.len() == candidates.len();
+        if self.client.has_waited() {
+            candidates.truncate(first_ready.map_or(0, |at| at + 1));
+        } else if are_all_absent || likely.is_some_and(|at| !self.client.ticket.is_next_at(candidates[at])) {
+            candidates.clear();
+        }
+        source
     }
 
-    /// Whether all servers have version 7.2 or a later one.
-    pub(crate) fn is_since_7_2(&self) -> bool {
-        let version = self.topology.facts().values().map(|facts| facts.version).min();
-        version.is_some_and(|version| version >= Version { major: 7, minor: 2, patch: 0 })
+    /// Finds the first of `candidates` with an element, in a snapshot. Fails with WRONGTYPE where a server would.
+    async fn find_source(&self, candidates: &[usize]) -> Result<Option<Source>, ExecError> {
+        let types = self.store.type_snapshot(&self.client.keys_at(candidates)).await?;
+        let first_ready = types.iter().position(|reply| reply == self.client.form.family.type_reply());
+        let first_existing = types.iter().position(|reply| reply != ABSENT);
+        match first_ready {
+            None if self.client.has_waited() || first_existing.is_none() => Ok(None),
+            Some(at) if first_ready == first_existing || self.client.has_waited() && !self.blocking.is_since_7_2() => {
+                let absent = (0..at).filter(|before| types[*before] == ABSENT).map(|before| candidates[before]).collect();
+                Ok(Some(Source { index: candidates[at], absent }))
+            }
+            _ => Err(ExecError::Rejected(error_reply::WRONGTYPE.to_owned())),
+        }
     }
 
-    /// Lets the server take something from the first of `keys` that has something.
-    async fn take_from(&self, blocked: &Blocked, keys: &[Bytes], db: u32, proto: Proto) -> Result<Option<Bytes>, ExecError> {
-        match &blocked.form.operation {
+    /// Counts the leading keys of `indexes` that share a participant, and at which no other client is ahead.
+    fn count_leading(&self, indexes: &[usize]) -> usize {
+        let place = |index: usize| self.store.place(&self.client.form.keys[index]);
+        let first = indexes.first().and_then(|index| place(*index));
+        indexes.iter().take_while(|index| place(**index) == first && self.client.ticket.is_next_at(**index)).count()
+    }
+
+    /// Pops from `source`, unless a key before it has been filled.
+    async fn pop_from(&self, source: Source) -> Result<Option<Bytes>, ExecError> {
+        let mut indexes = source.absent;
+        indexes.push(source.index);
+        let keys = self.client.keys_at(&indexes);
+        match &self.client.form.operation {
+            Operation::Pop(pop) if self.count_leading(&indexes) < indexes.len() => {
+                let (absent, last) = keys.split_at(keys.len() - 1);
+                let command = pop.from(last);
+                let reply = self.store.pop_if_absent(&command.request, absent, self.client.proto).await?;
+                Ok(reply.and_then(|reply| command.reply(reply, self.client.proto)))
+            }
+            _ => self.pop_at_server(&keys).await,
+        }
+    }
+
+    /// Sends the one command that takes an element from the first of `keys` that has one. They share a participant.
+    async fn pop_at_server(&self, keys: &[Bytes]) -> Result<Option<Bytes>, ExecError> {
+        match &self.client.form.operation {
             Operation::Pop(pop) => {
-                let each = pop.from(keys);
-                Ok(each.reply(self.try_once(&each.request, db, proto).await?, proto))
+                let command = pop.from(keys);
+                let reply = self.send(&command.request).await?;
+                Ok(command.reply(reply, self.client.proto))
             }
             Operation::Move(request) | Operation::Read(request) => {
-                Ok(Some(self.try_once(request, db, proto).await?).filter(|reply| !is_nothing(reply)))
+                let reply = self.send(request).await?;
+                Ok(Some(reply).filter(|reply| !is_nothing(reply)))
             }
         }
     }
-
-    /// Takes something from the last of `keys` if the others do not exist.
-    async fn take_last(&self, pop: &Pop, keys: &[Bytes], db: u32, proto: Proto) -> Result<Option<Bytes>, ExecError> {
-        let Some((key, absent)) = keys.split_last() else { return Ok(None) };
-        let each = pop.from(std::slice::from_ref(key));
-        let routed = self.at_one(&each.request, db)?;
-        let map = self.upstreams.map();
-        let absent = absent.iter().map(|key| Some((Place::of(&map, db, key)?, key.clone()))).collect::<Option<Vec<_>>>();
-        let absent = absent.ok_or(ExecError::Unreachable)?;
-        let replies = match self.engine.shards.may_lock(absent.iter().map(|(place, _)| place).chain([&routed.place])) {
-            true => self.engine.exec_if_absent(vec![routed.clone()], absent, proto).await?,
-            false => Some(self.engine.batch(std::slice::from_ref(&routed), proto).await?),
-        };
-        let reply = replies.and_then(|mut replies| each.reply(replies.pop()?, proto));
-        self.counts.count_try(routed.spec.name);
-        if reply.is_some() {
-            self.signal_key_ready(&routed);
-        }
-        Ok(reply)
-    }
 }
 
-/// What TYPE answers for a key that has something for clients of `family`.
-fn kind_of(family: Family) -> &'static [u8] {
-    match family {
-        Family::List => b"+list\r\n",
-        Family::SortedSet => b"+zset\r\n",
-        Family::Stream => b"+stream\r\n",
-    }
-}
-
-/// What TYPE answers for a key that does not exist.
+/// The reply to TYPE for a key that does not exist.
 const ABSENT: &[u8] = b"+none\r\n";
-
-fn is_of_other_type(reply: &[u8]) -> bool {
-    reply.starts_with(b"-WRONGTYPE")
-}

@@ -45,6 +45,17 @@ pub(crate) enum Family {
     Stream,
 }
 
+impl Family {
+    /// The reply to TYPE for such a key.
+    pub(super) fn type_reply(self) -> &'static [u8] {
+        match self {
+            Self::List => b"+list\r\n",
+            Self::SortedSet => b"+zset\r\n",
+            Self::Stream => b"+stream\r\n",
+        }
+    }
+}
+
 /// Names a queue: the clients that wait for the same type of value under the same key of the same database. The queues of a key are
 /// neighbours in the order of names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,9 +1,7 @@
-//! What a write owes to the clients that wait for its keys.
+//! Orders the writes of this process with the attempts of the clients that wait for their keys.
 //!
-//! Every write outside the fast path passes [`Context::writing`]. A write stays on the fast path only if
-//! [`Context::lets_pass`] finds that it has to wait for no client.
-
-use std::time::Duration;
+//! Every write outside the fast path runs inside [`Blocking::writing`]. A write stays on the fast path only if [`Blocking::lets_pass`]
+//! finds that it has to wait for no client.
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -12,8 +10,9 @@ use weft_redis::resp::Request;
 use weft_scripts::CrossShardCommand;
 use weft_shards::route::{Place, Routed};
 
-use crate::blocking::waiters::{Underway, WakeToken};
-use crate::session::Context;
+use super::waiters::{Underway, WakeToken};
+use super::{Blocking, SERVING_MAX};
+use crate::queue::Queue;
 
 /// What a write may do to a key that clients wait for.
 #[derive(Clone, Copy)]
@@ -47,34 +46,37 @@ pub(crate) trait Writer {
     fn affected(&self, effect: Effect) -> impl Iterator<Item = (u32, Bytes)>;
 }
 
-impl Context {
-    /// Runs `write`, which carries out `writer`. A script may add keys to `writer` meanwhile.
+impl Blocking {
+    /// Runs `write`, which executes the commands of `writer`. A script may add keys to `writer` meanwhile.
     ///
-    /// Before, clients that came earlier read the streams that it may delete. Afterwards, all clients try that it may serve.
+    /// Before the write, clients that came earlier read the streams that it may delete. After it, each client that it may serve makes an
+    /// attempt. So the writer's next command sees what it would see in Redis.
     pub(crate) async fn writing<W: Writer, T>(&self, writer: &mut W, write: impl AsyncFnOnce(&mut W) -> T) -> T {
-        if self.waiting.has_arrivals() && !self.are_delayed(writer.affected(Effect::Takes)) {
-            wait_for(self.waiting.arrivals(writer.affected(Effect::Takes))).await;
+        if self.waiting.has_arrivals()
+            && !self.waiters_need_unhealthy_shard(writer.affected(Effect::Takes))
+            && let Some(first_reads) = self.waiting.arrivals(writer.affected(Effect::Takes))
+        {
+            wait_for(first_reads).await;
         }
-        let underway = (!self.waiting.is_empty()).then(|| self.waiting.begin_write(writer.affected(Effect::Brings)));
+        let underway = if self.waiting.is_empty() { None } else { Some(self.waiting.begin_write(writer.affected(Effect::Brings))) };
         let result = write(writer).await;
         if !self.waiting.is_empty() {
-            let done = self.serve(underway, writer.affected(Effect::Brings).collect());
-            wait_for((!self.are_delayed(writer.affected(Effect::Brings))).then_some(done)).await;
+            let attempts = self.wake_after(underway, writer.affected(Effect::Brings).collect());
+            if !self.waiters_need_unhealthy_shard(writer.affected(Effect::Brings)) {
+                wait_for(attempts).await;
+            }
         }
         result
     }
 
-    /// Whether a client that waits for one of `keys` needs an ill shard. Its try may hang, and each write would wait for it in vain.
-    fn are_delayed(&self, mut keys: impl Iterator<Item = (u32, Bytes)>) -> bool {
-        let (map, ill) = (self.upstreams.map(), self.metrics.ill_shards());
-        let is_ill = |key: &Bytes| map.locate(key).and_then(|(_, shard)| map.shard(shard)).is_some_and(|shard| ill.contains(&shard.name));
-        !ill.is_empty() && keys.any(|(db, key)| self.waiting.is_waited_for_with(db, &key, is_ill))
+    /// Whether the write `routed` has to wait for no blocked client. If so, this wakes the clients in XREAD on its keys. A client that
+    /// wakes before the write has run polls again after a moment.
+    #[inline(always)]
+    pub(crate) fn lets_pass(&self, routed: &Routed) -> bool {
+        self.waiting.is_empty() || self.lets_pass_waiters(routed)
     }
 
-    /// Whether `routed` has to wait for no client. If so, this wakes the clients that only read its keys. One that is woken before the
-    /// write has run looks again after a moment.
-    #[inline]
-    pub(crate) fn lets_pass(&self, routed: &Routed) -> bool {
+    fn lets_pass_waiters(&self, routed: &Routed) -> bool {
         if self.serves(routed) || self.waiting.has_arrivals() && self.waiting.arrivals(routed.affected(Effect::Takes)).is_some() {
             return false;
         }
@@ -82,37 +84,62 @@ impl Context {
         true
     }
 
-    /// Whether `routed` may bring what a client of this process waits to take.
+    /// Whether `routed` may add an element that a client of this process waits to take.
     #[inline(always)]
     pub(crate) fn serves(&self, routed: &Routed) -> bool {
         !self.waiting.is_empty() && routed.affected(Effect::Brings).any(|(db, key)| self.waiting.awaits(db, &key))
     }
 
-    /// Wakes the clients that wait for the keys that `routed` writes, and does not wait for them.
+    /// Wakes the clients that wait for the keys that `routed` writes, and does not wait for their attempts.
     pub(crate) fn signal_key_ready(&self, routed: &Routed) {
         if !self.waiting.is_empty() {
-            routed.affected(Effect::Brings).for_each(|(db, key)| self.waiting.signal_key_ready(db, &key));
+            for (db, key) in routed.affected(Effect::Brings) {
+                self.waiting.signal_key_ready(db, &key);
+            }
         }
     }
 
-    /// Before a command that may delete all streams, waits until their earlier clients have read them.
-    pub(crate) async fn let_all_look(&self) {
-        wait_for(self.waiting.arrivals_anywhere()).await;
+    /// Waits until each client in XREAD or XREADGROUP has read its streams once. A command that deletes all streams calls this first.
+    pub(crate) async fn wait_for_first_reads(&self) {
+        if let Some(first_reads) = self.waiting.arrivals_anywhere() {
+            wait_for(first_reads).await;
+        }
     }
 
-    /// Wakes the clients that wait for `keys`, after the write `underway`.
-    fn serve(&self, underway: Option<Underway>, keys: Vec<(u32, Bytes)>) -> oneshot::Receiver<()> {
-        keys.iter().for_each(|(db, key)| self.waiting.signal_key_ready(*db, key));
-        let (token, done) = oneshot::channel();
-        underway.unwrap_or_else(|| self.waiting.begin_write([])).finish(keys, WakeToken::new(token));
-        done
+    /// Whether a client that waits for one of `keys` has a key on an unhealthy shard. Its attempt may hang, so writers do not wait for it.
+    fn waiters_need_unhealthy_shard(&self, mut keys: impl Iterator<Item = (u32, Bytes)>) -> bool {
+        let unhealthy = self.metrics.ill_shards();
+        if unhealthy.is_empty() {
+            return false;
+        }
+        let map = self.upstreams.map();
+        let is_unhealthy = |key: &Bytes| {
+            let shard = map.locate(key).and_then(|(_, shard)| map.shard(shard));
+            shard.is_some_and(|shard| unhealthy.contains(&shard.name))
+        };
+        keys.any(|(db, key)| self.waiting.is_waited_for_with(db, &key, is_unhealthy))
+    }
+
+    /// Wakes the clients that wait for `keys`, after the write `underway`. The channel closes when they have made their attempts.
+    fn wake_after(&self, underway: Option<Underway>, keys: Vec<(u32, Bytes)>) -> oneshot::Receiver<()> {
+        for (db, key) in &keys {
+            self.waiting.signal_key_ready(*db, key);
+        }
+        let (token, attempts) = oneshot::channel();
+        let underway = underway.unwrap_or_else(|| self.waiting.begin_write([]));
+        underway.finish(keys, WakeToken::new(token));
+        attempts
     }
 }
 
-/// Waits until the clients have tried that a write concerns. Nothing is ever sent on `done`: it closes when they have.
-async fn wait_for(done: Option<oneshot::Receiver<()>>) {
-    if let Some(done) = done {
-        let _ = tokio::time::timeout(SERVING_MAX, done).await;
+/// Waits until the channel `attempts` closes, for [`SERVING_MAX`] at most. Nothing is ever sent on it.
+async fn wait_for(attempts: oneshot::Receiver<()>) {
+    let _ = tokio::time::timeout(SERVING_MAX, attempts).await;
+}
+
+impl Writer for &Queue {
+    fn affected(&self, effect: Effect) -> impl Iterator<Item = (u32, Bytes)> {
+        self.routed().flat_map(move |command| command.affected(effect))
     }
 }
 
@@ -146,9 +173,6 @@ impl<W: Writer> Writer for Vec<W> {
         self.iter().flat_map(move |writer| writer.affected(effect))
     }
 }
-
-/// How long a writer waits for the clients that its write may serve.
-pub(crate) const SERVING_MAX: Duration = Duration::from_secs(1);
 
 /// The categories of commands that can bring what a client waits for.
 const WAITED_FOR: Categories =

@@ -65,7 +65,7 @@ impl Session {
         }
         let proto = self.client.proto();
         if matches!(spec.name, "flushall" | "flushdb" | "swapdb") {
-            context.let_all_look().await;
+            context.blocking.wait_for_first_reads().await;
         }
         // These commands empty the databases, where weft stores the texts of scripts. Scripts must survive, so weft stores them again
         // below.

@@ -52,17 +52,17 @@ impl Executor {
         let reply = match route {
             (Ok(Route::One(routed)), Handling::Script) => Box::pin(self.script(routed)).await,
             (Ok(Route::One(mut routed)), _) if self.noloop_client.is_some() && sets_expiry(spec.name) => {
-                Box::pin(context.writing(&mut routed, async |routed| self.single_without_echo(routed).await)).await
+                Box::pin(context.blocking.writing(&mut routed, async |routed| self.single_without_echo(routed).await)).await
             }
             (Ok(Route::One(mut routed)), _) => {
-                context.writing(&mut routed, async |routed| context.single_command(routed, proto, context.is_strict()).await).await
+                context.blocking.writing(&mut routed, async |routed| context.single_command(routed, proto, context.is_strict()).await).await
             }
             (Ok(Route::Several(keys)), _) if let Some(kind) = spec.split() => {
                 return self.split(kind, PlacedRequest { spec, request: &request, keys: &keys }).await;
             }
             (Ok(Route::Several(keys)), Handling::Move) => {
                 let mut moving = context.spread(spec, &request, db, &keys).map_err(ExecError::Rejected)?;
-                Box::pin(context.writing(&mut moving, async |_| context.transfer(&request, &keys, proto).await)).await
+                Box::pin(context.blocking.writing(&mut moving, async |_| context.transfer(&request, &keys, proto).await)).await
             }
             (Ok(Route::Several(keys)), _) if matches!(spec.name, "xread" | "xreadgroup") => {
                 Box::pin(context.read_streams(spec, &request, &keys, proto)).await
@@ -89,7 +89,7 @@ impl Executor {
         give_way_after(keys.len()).await;
         let mut plan = split::divide(kind, spec, request, keys).ok_or_else(|| ExecError::Rejected(error_reply::wrong_arity(spec.name)))?;
         let parts = std::mem::take(&mut plan.commands);
-        Ok(match self.context.writing(&mut whole, async |whole| self.run_parts(parts, kind, whole).await).await? {
+        Ok(match self.context.blocking.writing(&mut whole, async |whole| self.run_parts(parts, kind, whole).await).await? {
             Some(replies) => Reply::Pieces(split::merge(&plan, &replies, self.proto)),
             None => Reply::Whole(Bytes::from_static(b":0\r\n")),
         })
@@ -154,7 +154,7 @@ impl Executor {
                 engine.exec(commands, proto).await
             }
         };
-        context.writing(&mut &*queue, exec).await
+        context.blocking.writing(&mut &*queue, exec).await
     }
 }
 

@@ -107,7 +107,7 @@ impl Executor {
             let reads = call.by_text().iter().map(as_read_only).collect::<Option<Vec<_>>>()?;
             context.detour(&reads, self.proto).await.map(Ok)
         };
-        let replies = context.writing(&mut call.routed.clone(), async |_| or_detour(pin!(self.send(call)), detour).await).await?;
+        let replies = context.blocking.writing(&mut call.routed.clone(), async |_| or_detour(pin!(self.send(call)), detour).await).await?;
         if call.script.is_new && is_loaded_by(&replies[0]) {
             Box::pin(context.note_script_unless_paused(&call.routed)).await;
         }
@@ -172,7 +172,7 @@ impl Executor {
         let context = &self.context;
         let begun = Instant::now();
         let mut command = self.without_text(&routed);
-        let mut result = context.writing(&mut command, async |command| self.pass_through(command).await).await;
+        let mut result = context.blocking.writing(&mut command, async |command| self.pass_through(command).await).await;
         // Outside MULTI a full server decides script by script, but only a guard can check locks there.
         if matches!(&result, Err(ExecError::Refused(error)) if error.starts_with(b"-OOM ")) {
             if !routed.keys.is_empty() {

@@ -38,7 +38,8 @@ use super::{Shared, Stop};
 use crate::clients::{ClientState, CommonRoom, Peer, Registration};
 use crate::departed::Departed;
 use crate::session::{
-    self, ActiveClients, Alarm, Barrier, Closing, Context, Databases, Hub, IdleBuffers, LocalSettings, MigratingClient, Question, Tracker,
+    self, ActiveClients, Barrier, Blocking, Closing, Context, Databases, Hub, IdleBuffers, LocalSettings, MigratingClient, Question,
+    Tracker,
 };
 
 /// Runs worker `index` until the process stops. If it gets `questions`, it answers them.
@@ -135,7 +136,15 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
             output_bytes_max,
         ),
         hub: Hub::new(Rc::clone(&upstreams), shared.topology.clone(), Arc::clone(&shared.census), &shared.budget, shared.config),
-        alarm: Alarm::new(Rc::clone(&upstreams), Arc::clone(&shared.waiting)),
+        blocking: Blocking::new(
+            Arc::clone(&shared.waiting),
+            shared.config,
+            Rc::clone(&engine),
+            Rc::clone(&upstreams),
+            shared.topology.clone(),
+            Arc::clone(&shared.metrics),
+            Arc::clone(&shared.counts[index]),
+        ),
         replicas: Replicas::new(Rc::clone(&upstreams), Arc::clone(shared.topology.replication()), shared.config.replicas),
         config: Current::new(shared.config),
         running: Arc::clone(&shared.running),
@@ -149,7 +158,6 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         active_clients: ActiveClients::default(),
         budget: Arc::clone(&shared.budget),
         scripts: Arc::clone(&shared.scripts),
-        waiting: Arc::clone(&shared.waiting),
         monitors: Arc::clone(&shared.monitors),
         script_feed: Default::default(),
         topology: shared.topology.clone(),
@@ -348,7 +356,7 @@ async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
             context.topology.request_refresh();
         }
         context.tracker.check_timeouts(now, context.config.upstream.reply_timeout);
-        context.alarm.check_timeouts(now, context.config.upstream.reply_timeout);
+        context.blocking.check_timeouts(now);
     }
 }
 
@@ -411,6 +419,7 @@ async fn follow_config(context: &Context) {
     loop {
         let config = *versions.borrow_and_update();
         context.config.set(config);
+        context.blocking.configure(config);
         context.engine.configure(&config.transactions);
         if versions.changed().await.is_err() {
             std::future::pending::<()>().await;
@@ -441,7 +450,7 @@ async fn follow_topology(index: usize, context: &Context) {
         context.tracker.follow_topology();
         // This makes all blocked clients look again, which a drain would have to wait for.
         if !is_switching {
-            context.alarm.follow_topology();
+            context.blocking.follow_topology();
         }
     }
 }

@@ -87,7 +87,7 @@ impl Session {
         if !self.may_pass(class) {
             return self.submit_barred(routed.into(), class);
         }
-        if write && !self.context.lets_pass(&routed) || needs_own_conn([&routed.request]) {
+        if write && !self.context.blocking.lets_pass(&routed) || needs_own_conn([&routed.request]) {
             return Step::Alone(routed.into());
         }
         if self.replica_reads.is_some()

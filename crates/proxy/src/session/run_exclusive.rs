@@ -171,11 +171,12 @@ impl Session {
 
     /// Runs a blocking command as far as possible without waiting. `None` if it was answered; otherwise the client waits.
     async fn block(&mut self, pending: Pending) -> Option<Blocked> {
-        let mut blocked = self.executor().line_up(self.client.id(), pending).await.map_err(|error| self.deliver(Err(error))).ok()?;
+        let registered = self.context.blocking.register(self.client.id(), self.client.profile.db, self.client.proto(), pending).await;
+        let mut blocked = registered.map_err(|error| self.deliver(Err(error))).ok()?;
         if self.attempt(&mut blocked).await {
             return None;
         }
-        if !blocked.begin() {
+        if !blocked.start_waiting(&self.context.budget) {
             self.refuse(error_reply::TOO_MUCH_KEPT);
             return None;
         }
@@ -198,9 +199,9 @@ impl Session {
 
     async fn attempt(&mut self, blocked: &mut Blocked) -> bool {
         // Since 7.2, a server checks the client's rights at each try.
-        let checks = !self.client.is_free && self.context.is_since_7_2();
+        let checks = !self.client.is_free && self.context.blocking.is_since_7_2();
         let denied = checks.then(|| self.denied(blocked.sent.spec, &blocked.sent.request, self.client.profile.db)).flatten();
-        let Some(result) = self.executor().attempt(blocked, denied).await else { return false };
+        let Some(result) = self.context.blocking.attempt(blocked, denied, &self.executor()).await else { return false };
         self.deliver(result);
         true
     }

@@ -324,11 +324,11 @@ impl Downstream {
         session.client.publish();
         let gives_up = |downstream: &Self, session: &Session| downstream.ended || session.is_leaving();
         let stays = loop {
-            let next = blocked.next_look(&session.context, session.client.profile.db);
+            let next = session.context.blocking.next_poll(&mut blocked);
             tokio::select! {
                 biased;
                 () = poll_fn(|cx| self.poll_waiting(session, gives_up, cx)) => break false,
-                () = blocked.rest(next) => {}
+                () = blocked.sleep(next) => {}
             }
             let _running = session.context.barrier.enter().await;
             // The client may have left while keys moved, or behind more input than was read.

@@ -47,7 +47,7 @@ impl Executor {
     pub(crate) async fn sort(&self, spec: &'static CommandSpec, request: &Request) -> Result<Bytes, ExecError> {
         let Self { context, db, proto, .. } = self;
         let mut sort = context.spread_sort(spec, request, *db).map_err(ExecError::Rejected)?;
-        context.writing(&mut sort, async |_| context.computations.sort(spec, request, *db, *proto).await).await
+        context.blocking.writing(&mut sort, async |_| context.computations.sort(spec, request, *db, *proto).await).await
     }
 }
 
@@ -86,7 +86,8 @@ impl Context {
             command.caller = caller.clone().filter(|_| command.is_script());
         }
         let _running = self.running(&commands);
-        self.writing(&mut commands, async |commands| self.compute_finding_keys(search, commands, watch, proto, caller.as_deref()).await)
+        self.blocking
+            .writing(&mut commands, async |commands| self.compute_finding_keys(search, commands, watch, proto, caller.as_deref()).await)
             .await
     }
 

@@ -62,7 +62,7 @@ impl Context {
         match hold.exec(commands.clone(), None, proto).await? {
             None | Some(Executed::WatchBroken) => Ok(None),
             Some(Executed::Replies(_)) => {
-                commands.iter().for_each(|command| self.signal_key_ready(command));
+                commands.iter().for_each(|command| self.blocking.signal_key_ready(command));
                 Ok(Some(element.clone()))
             }
         }

@@ -84,7 +84,7 @@ impl Executor {
             }
         }
         let begun = Instant::now();
-        match context.writing(&mut &*queue, async |_| self.exec_members(&mut members, conditions, watch).await).await? {
+        match context.blocking.writing(&mut &*queue, async |_| self.exec_members(&mut members, conditions, watch).await).await? {
             Executed::Replies(replies) => Ok(Executed::Replies(self.read_members(&members, &replies, begun).await?)),
             Executed::WatchBroken => Ok(Executed::WatchBroken),
         }

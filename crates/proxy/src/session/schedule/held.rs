@@ -71,7 +71,7 @@ async fn attempt(unit: &Unit<'_>, conditions: Conditions) {
     let group = Group { executor, jobs, layout: Layout::of(jobs, &context.upstreams.map()), results: Results::new(jobs), conditions };
     let work = async {
         // Blocked clients are served only after the release, because they need the same keys.
-        match context.writing(&mut { jobs }, async |_| group.run().await).await {
+        match context.blocking.writing(&mut { jobs }, async |_| group.run().await).await {
             Ok(()) | Err(ExecError::LockWait) => {}
             Err(ExecError::Unmet(_) | ExecError::Late) => unit.has_unmet.set(true),
             Err(_) => set_apart(jobs),

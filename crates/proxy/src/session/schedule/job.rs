@@ -277,12 +277,12 @@ fn span(executor: &Executor, elements: &[Element], conditions: &[Condition], is_
         _ if is_exec => {}
         [Element::Local(_)] => return Some(Span::Published),
         [Element::Single(script)] if script.is_script() => {
-            return Some(if context.serves(script) { Span::Serving(script.place) } else { Span::Chained(script.place) });
+            return Some(if context.blocking.serves(script) { Span::Serving(script.place) } else { Span::Chained(script.place) });
         }
         [Element::Split(plan)] => match context.multi_key(plan.commands.first()?.spec) {
             MultiKey::Reject => return None,
             MultiKey::Split => {
-                let fits = |one: &Routed| !context.serves(one) && (!one.writes() || part::reply_survives_lua(one, executor.proto));
+                let fits = |one: &Routed| !context.blocking.serves(one) && (!one.writes() || part::reply_survives_lua(one, executor.proto));
                 return commands().all(fits).then_some(Span::Scattered);
             }
             MultiKey::Atomic => {}
@@ -290,7 +290,7 @@ fn span(executor: &Executor, elements: &[Element], conditions: &[Condition], is_
         _ => {}
     }
     // As at one server, blocked clients are served before the next command runs.
-    let is_plain = |command: &Routed| !command.keys.is_empty() && !context.serves(command);
+    let is_plain = |command: &Routed| !command.keys.is_empty() && !context.blocking.serves(command);
     let fits = |element: &Element| matches!(element, Element::Single(_) | Element::Split(_) | Element::Answered(_));
     (elements.iter().all(fits) && commands().all(is_plain)).then_some(())?;
     let (place, writes) = (commands().next()?.place, commands().any(Routed::writes));

@@ -75,7 +75,7 @@ impl<'a> Unit<'a> {
             // Together, each job would wait for the locks of all.
             Span::Chained(_) | Span::Native(_) if is_shared && !needs_replicas && self.is_well() => self.try_once().await,
             span => {
-                let replies = context.writing(&mut { self.jobs }, async |_| self.commands(span).await).await;
+                let replies = context.blocking.writing(&mut { self.jobs }, async |_| self.commands(span).await).await;
                 self.conclude(replies);
             }
         }
@@ -94,7 +94,7 @@ impl<'a> Unit<'a> {
     pub(super) async fn try_once(&self) {
         let Executor { context, proto, .. } = self.executor;
         let commands = Vec::from_iter(self.jobs.iter().flat_map(|job| job.commands()).cloned());
-        match context.writing(&mut { self.jobs }, async |_| Box::pin(context.engine.try_batch(&commands, *proto)).await).await {
+        match context.blocking.writing(&mut { self.jobs }, async |_| Box::pin(context.engine.try_batch(&commands, *proto)).await).await {
             Ok(replies) if self.may_hide_refusal(&replies) => set_apart(self.jobs),
             Ok(replies) => {
                 let mut replies = replies.into_iter();
@@ -181,13 +181,16 @@ impl<'a> Unit<'a> {
         let mut chained = Vec::from_iter(self.jobs.iter().map(|job| job.link_of(job.commands().cloned().collect())));
         chained.truncate(chain::reach(chained.iter().map(Chained::link)));
         let mut sent = &self.jobs[..chained.len()];
-        let Ran { results, messages, strayed } =
-            match context.writing(&mut sent, async |_| self.executor.advance(&chained, ChainKind::Pipeline, Form::Digest).await).await {
-                Ok(ran) => ran,
-                // No chain runs on a full server, but the script alone may.
-                Err(ExecError::Refused(_)) => return set_apart(sent),
-                Err(error) => return self.fail(sent, &error),
-            };
+        let Ran { results, messages, strayed } = match context
+            .blocking
+            .writing(&mut sent, async |_| self.executor.advance(&chained, ChainKind::Pipeline, Form::Digest).await)
+            .await
+        {
+            Ok(ran) => ran,
+            // No chain runs on a full server, but the script alone may.
+            Err(ExecError::Refused(_)) => return set_apart(sent),
+            Err(error) => return self.fail(sent, &error),
+        };
         context.pass_on(messages.concat(), caller.as_deref()).await;
         let next = sent.get(results.len());
         for (job, result) in sent.iter().zip(results) {

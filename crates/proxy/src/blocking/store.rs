@@ -1,0 +1,219 @@
+//! Sends the requests of a blocked client to the shards.
+//!
+//! A read is cancelled when its shard stops answering. A pop is not, because it may have taken an element.
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use weft_redis::command;
+use weft_redis::resp::{Proto, Request, error_reply};
+use weft_shards::config::Isolation;
+use weft_shards::route::{self, Place, Route, RouteError, Routed};
+use weft_shards::upstream::Node;
+use weft_txn::ExecError;
+
+use super::form::is_nothing;
+use super::wake::PlacedRequest;
+use super::{Blocking, CrossShardRunner};
+use crate::errors;
+use crate::weight::LOOKS_AT_ONCE;
+
+/// One database, over all shards.
+#[derive(Clone, Copy)]
+pub(super) struct Store<'a> {
+    blocking: &'a Blocking,
+    db: u32,
+}
+
+impl<'a> Store<'a> {
+    pub(super) fn new(blocking: &'a Blocking, db: u32) -> Self {
+        Self { blocking, db }
+    }
+
+    /// Runs the non-blocking form of a command.
+    pub(super) async fn run(self, request: &Request, proto: Proto, runner: &dyn CrossShardRunner) -> Result<Bytes, ExecError> {
+        let spec = command::lookup(request).map_err(|_| ExecError::Unreachable)?;
+        let route = route::route(&self.blocking.upstreams.map(), self.db, spec, request);
+        if let Ok(Route::Several(keys)) = route {
+            return runner.run_attempt(PlacedRequest { spec, request, keys: &keys }).await;
+        }
+        let reply = self.run_at_one(request, proto, self.is_strict()).await?;
+        self.blocking.counts.count_try(spec.name);
+        Ok(reply)
+    }
+
+    /// Runs `pop` in a transaction, on condition that the keys `absent` do not exist. `None` if one of them does.
+    pub(super) async fn pop_if_absent(self, pop: &Request, absent: &[Bytes], proto: Proto) -> Result<Option<Bytes>, ExecError> {
+        let engine = &self.blocking.engine;
+        let routed = self.route_to_one(pop)?;
+        let mut conditions = Vec::with_capacity(absent.len());
+        for key in absent {
+            conditions.push((self.place(key).ok_or(ExecError::Unreachable)?, key.clone()));
+        }
+        let replies = if engine.shards.may_lock(conditions.iter().map(|(place, _)| place).chain([&routed.place])) {
+            engine.exec_if_absent(vec![routed.clone()], conditions, proto).await?
+        } else {
+            Some(engine.batch(std::slice::from_ref(&routed), proto).await?)
+        };
+        self.blocking.counts.count_try(routed.spec.name);
+        let reply = replies.and_then(|mut replies| replies.pop());
+        if reply.as_ref().is_some_and(|reply| !is_nothing(reply)) {
+            self.blocking.signal_key_ready(&routed);
+        }
+        Ok(reply)
+    }
+
+    /// The reply to TYPE, if the shard answers. It has no lock check, which makes it cheap, but only a hint.
+    pub(super) async fn type_hint(self, key: &Bytes) -> Option<Bytes> {
+        self.read(key, &Request::new(&[b"TYPE", &key[..]]), false).await.ok()
+    }
+
+    /// The replies to TYPE for all `keys` at one instant.
+    pub(super) async fn type_snapshot(self, keys: &[Bytes]) -> Result<Vec<Bytes>, ExecError> {
+        let engine = &self.blocking.engine;
+        let mut reads = Vec::with_capacity(keys.len());
+        for key in keys {
+            reads.push(self.route_to_one(&Request::new(&[b"TYPE", &key[..]]))?);
+        }
+        let snapshot = pin!(async move {
+            if reads.windows(2).all(|pair| pair[0].place == pair[1].place) {
+                engine.batch(&reads, Proto::Resp2).await
+            } else if engine.shards.may_lock(reads.iter().map(|read| &read.place)) {
+                engine.snapshots.read(reads, Proto::Resp2).await
+            } else {
+                // Without transactions over these shards, nothing can fill two keys at once.
+                engine.scatter(reads, Proto::Resp2).await
+            }
+        });
+        let types = self.unless_stalled(keys, snapshot).await?;
+        match types.iter().find(|reply| reply.starts_with(b"-")) {
+            Some(error) => Err(ExecError::Refused(error.clone())),
+            None => Ok(types),
+        }
+    }
+
+    /// The last entry of the stream `key`, as XREVRANGE returns it.
+    pub(super) async fn last_entry(self, key: &Bytes, checks_locks: bool) -> Result<Bytes, ExecError> {
+        self.read(key, &Request::new(&[b"XREVRANGE", &key[..], b"+", b"-", b"COUNT", b"1"]), checks_locks).await
+    }
+
+    async fn read(self, key: &Bytes, request: &Request, checks_locks: bool) -> Result<Bytes, ExecError> {
+        let read = pin!(self.run_at_one(request, Proto::Resp2, checks_locks));
+        self.unless_stalled(std::slice::from_ref(key), read).await
+    }
+
+    /// Runs a request whose keys are all at one participant.
+    async fn run_at_one(self, request: &Request, proto: Proto, checks_locks: bool) -> Result<Bytes, ExecError> {
+        let routed = self.route_to_one(request)?;
+        let result = self.blocking.engine.single(routed.clone(), proto, checks_locks).await;
+        if let Ok(reply) | Err(ExecError::Refused(reply)) = &result
+            && let Some(error) = reply.strip_prefix(b"-")
+        {
+            self.blocking.upstreams.with_primary(routed.place.shard, |node| node.note_refusal(error));
+        }
+        if routed.writes() && result.as_ref().is_ok_and(|reply| !is_nothing(reply)) {
+            self.blocking.signal_key_ready(&routed);
+        }
+        result
+    }
+
+    fn route_to_one(self, request: &Request) -> Result<Routed, ExecError> {
+        let map = self.blocking.upstreams.map();
+        let spec = command::lookup(request).map_err(|_| ExecError::Unreachable)?;
+        match route::route(&map, self.db, spec, request) {
+            Ok(Route::One(routed)) => Ok(routed),
+            Ok(Route::Several(_)) => Err(ExecError::Rejected(error_reply::several_shards(spec.name))),
+            Err(RouteError::Keys(error)) if errors::is_the_shards_to_tell(error) => {
+                route::anywhere(&map, spec, request.clone()).ok_or(ExecError::Unreachable)
+            }
+            Err(error) => Err(ExecError::Rejected(errors::route(&error, spec))),
+        }
+    }
+
+    /// Awaits `read`, which must change nothing. Cancels it when the server of one of `keys` stops answering.
+    pub(super) async fn unless_stalled<T>(self, keys: &[Bytes], read: impl Future<Output = Result<T, ExecError>>) -> Result<T, ExecError> {
+        let is_stalled = || keys.iter().any(|key| self.is_stalled(key));
+        cancel_if(is_stalled, read).await.unwrap_or(Err(ExecError::Unreachable))
+    }
+
+    /// Waits until the server of each of `keys` has answered recently, or is known to be stalled.
+    pub(super) async fn refresh_health(self, keys: impl Iterator<Item = &Bytes>) {
+        let mut nodes: Vec<Rc<Node>> = Vec::new();
+        for node in keys.filter_map(|key| self.primary(key)) {
+            if !node.is_ready() && !nodes.iter().any(|other| Rc::ptr_eq(other, &node)) {
+                nodes.push(node);
+            }
+        }
+        join_all(nodes.iter().map(|node| cancel_if(move || node.is_stalled(), node.ready()))).await;
+    }
+
+    pub(super) fn is_healthy(self, key: &[u8]) -> bool {
+        self.place(key).is_some_and(|place| self.blocking.engine.shards.is_well(place.shard))
+    }
+
+    /// Whether the server of `key` is known to leave requests unanswered.
+    pub(super) fn is_stalled(self, key: &[u8]) -> bool {
+        self.primary(key).is_some_and(|node| node.is_stalled())
+    }
+
+    /// Whether the server of `key` is late with a reply, or has refused a request recently.
+    pub(super) fn is_suspect(self, key: &[u8]) -> bool {
+        self.primary(key).is_some_and(|node| node.is_in_doubt())
+    }
+
+    /// Whether plain commands check the locks of transactions.
+    pub(super) fn is_strict(self) -> bool {
+        self.blocking.config.isolation == Isolation::Strict
+    }
+
+    pub(super) fn place(self, key: &[u8]) -> Option<Place> {
+        Place::of(&self.blocking.upstreams.map(), self.db, key)
+    }
+
+    fn primary(self, key: &[u8]) -> Option<Rc<Node>> {
+        self.blocking.upstreams.primary(self.place(key)?.shard)
+    }
+}
+
+/// Runs `read` for each of `keys`, a limited number at a time. Returns the results before the first `None`.
+pub(super) async fn read_each<T>(keys: &[Bytes], read: impl AsyncFn(&Bytes) -> Option<T>) -> Vec<T> {
+    let mut results = Vec::with_capacity(keys.len());
+    for chunk in keys.chunks(LOOKS_AT_ONCE) {
+        for result in join_all(chunk.iter().map(|key| read(key))).await {
+            let Some(result) = result else { return results };
+            results.push(result);
+        }
+    }
+    results
+}
+
+/// Whether `reply` is a server's error that goes away by itself.
+pub(super) fn is_transient(reply: &[u8]) -> bool {
+    TRANSIENT_ERRORS.iter().any(|code| reply.starts_with(code.as_bytes()))
+}
+
+pub(super) fn is_wrong_type(reply: &[u8]) -> bool {
+    reply.starts_with(b"-WRONGTYPE")
+}
+
+/// Returns the result of `work`, or `None` once `condition` holds.
+async fn cancel_if<T>(condition: impl Fn() -> bool, work: impl Future<Output = T>) -> Option<T> {
+    let cancelled = async {
+        while !condition() {
+            tokio::time::sleep(HEALTH_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = cancelled => None,
+        result = work => Some(result),
+    }
+}
+
+const TRANSIENT_ERRORS: [&str; 7] = ["-LOADING", "-CLUSTERDOWN", "-MASTERDOWN", "-READONLY", "-TRYAGAIN", "-BUSY", "-NOREPLICAS"];
+
+/// The worker updates the health of its servers at this interval.
+const HEALTH_INTERVAL: Duration = Duration::from_millis(100);
