@@ -1,7 +1,7 @@
 //! The keys of an unhealthy shard count as empty.
 
 use super::until_blocked;
-use crate::support::{Flavor, Mode, Reply, Shards, Weft};
+use crate::support::{Flavor, Mode, Reply, Server, Shards, Weft};
 
 /// A write, and a blocking command that it serves. `@` is a healthy key, and `*` stands for both keys.
 const FORMS: [(&str, &str); 7] = [
@@ -84,4 +84,67 @@ fn a_shard_that_refuses_writes_hides_no_other_keys() {
     shards.servers()[1].client().must_ok("CONFIG SET min-replicas-to-write 1");
     client.must_reply(&format!("BLPOP {ill} {well} 0"), Reply::array([well.as_str(), "job"]));
     client.must_err(&format!("BLPOP {ill} 0"), "NOREPLICAS");
+}
+
+#[test]
+fn no_pop_goes_to_a_shard_that_has_frozen_a_moment_ago() {
+    for mode in Mode::ALL {
+        must_avoid_the_last_shard(mode, |server| server.process().pause(), |server| server.process().resume());
+    }
+}
+
+#[test]
+fn no_pop_goes_to_a_shard_that_has_paused_writes_a_moment_ago() {
+    for mode in Mode::ALL {
+        let pause = |server: &mut Server| server.client().must_ok("CLIENT PAUSE 600000 WRITE");
+        must_avoid_the_last_shard(mode, pause, |server| server.client().must_ok("CLIENT UNPAUSE"));
+    }
+}
+
+/// Sends each kind of blocking write right after `stop`, before weft can know of it. All are answered before `resume`, and take nothing
+/// from the stopped shard.
+fn must_avoid_the_last_shard(mode: Mode, stop: fn(&mut Server), resume: fn(&mut Server)) {
+    let mut shards = Shards::start_with(mode, Flavor::Redis, 3, &["--cluster-node-timeout", "600000"]);
+    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 60_000).start();
+    let [list, source, set, stream] = ["list", "source", "set", "stream"].map(|name| shards.key_on(0, name));
+    let [far_list, far_alone, far_source, far_set, far_stream] =
+        ["list", "alone", "source", "set", "stream"].map(|name| shards.key_on(2, name));
+    let entries = Reply::array([Reply::Array(vec!["1-0".into(), Reply::array(["job", "1"])])]);
+    let calls = [
+        (format!("BLPOP {far_alone} 0.01"), Reply::NilArray),
+        (format!("BLPOP {far_list} {list} 0"), Reply::array([list.as_str(), "job"])),
+        (format!("BZPOPMIN {far_set} {set} 0"), Reply::array([set.as_str(), "job", "1"])),
+        (format!("BLMOVE {source} {far_list} LEFT LEFT 0.01"), Reply::NilArray),
+        (format!("BLMOVE {far_source} {source} LEFT LEFT 0.01"), Reply::NilArray),
+        (format!("XREADGROUP GROUP g me BLOCK 10 STREAMS {far_stream} >"), Reply::NilArray),
+        (
+            format!("XREADGROUP GROUP g you BLOCK 0 STREAMS {far_stream} {stream} > >"),
+            Reply::array([Reply::Array(vec![stream.as_str().into(), entries])]),
+        ),
+    ];
+    let mut clients = calls.each_ref().map(|_| weft.client());
+    let mut writer = weft.client();
+    for key in [&list, &source, &far_list, &far_alone, &far_source] {
+        writer.must_int(&format!("RPUSH {key} job"), 1);
+    }
+    for (set, stream) in [(&set, &stream), (&far_set, &far_stream)] {
+        writer.must_int(&format!("ZADD {set} 1 job"), 1);
+        writer.must_bulk(&format!("XADD {stream} 1 job 1"), "1-0");
+        writer.must_ok(&format!("XGROUP CREATE {stream} g 0"));
+    }
+
+    stop(shards.server(2));
+    for (client, (command, _)) in clients.iter_mut().zip(&calls) {
+        client.send(command);
+    }
+    for (client, (command, expected)) in clients.iter_mut().zip(&calls) {
+        assert_eq!(client.receive(), *expected, "{mode:?}: {command}");
+    }
+    resume(shards.server(2));
+
+    for key in [&source, &far_list, &far_alone, &far_source] {
+        writer.must_int(&format!("LLEN {key}"), 1);
+    }
+    writer.must_int(&format!("ZCARD {far_set}"), 1);
+    writer.must_reply(&format!("XPENDING {far_stream} g - + 1"), Reply::Array(Vec::new()));
 }

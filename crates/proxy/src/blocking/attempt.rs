@@ -85,9 +85,6 @@ impl<'a> Attempt<'a> {
 
     /// Runs the non-blocking form. If a shard fails meanwhile and nothing was taken, runs it again without that shard's keys.
     async fn try_healthy_keys(&mut self) -> Result<Option<Bytes>, ExecError> {
-        if !self.client.has_waited() && self.client.sent.spec.is_write() {
-            self.refresh_health().await;
-        }
         self.skip_unhealthy_keys();
         loop {
             // A command without keys is sent all the same, so that the server reports what is wrong with it.

@@ -1,7 +1,10 @@
 //! Sends the requests of a blocked client to the shards.
 //!
-//! A read is cancelled when its shard stops answering. A pop is not, because it may have taken an element.
+//! A read is cancelled when its shard stops answering. A pop is not, because it may have taken an element. So a pop goes only to a
+//! server that has just answered a read or a [probe](Store::probe) of the same attempt. An older reply proves nothing: the server may have
+//! frozen since, and the pop would then keep the client far beyond its timeout.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,8 +15,9 @@ use weft_redis::command;
 use weft_redis::resp::{Proto, Request, error_reply};
 use weft_shards::config::Isolation;
 use weft_shards::route::{self, Place, Route, RouteError, Routed};
-use weft_shards::upstream::Node;
+use weft_shards::upstream::{Node, write_node};
 use weft_txn::ExecError;
+use weft_txn::protocol::gate;
 
 use super::form::is_nothing;
 use super::wake::PlacedRequest;
@@ -137,6 +141,23 @@ impl<'a> Store<'a> {
     pub(super) async fn unless_stalled<T>(self, keys: &[Bytes], read: impl Future<Output = Result<T, ExecError>>) -> Result<T, ExecError> {
         let is_stalled = || keys.iter().any(|key| self.is_stalled(key));
         cancel_if(is_stalled, read).await.unwrap_or(Err(ExecError::Unreachable))
+    }
+
+    /// Waits for a fresh reply from the server of each of `keys`. Fails if one of them is stalled.
+    ///
+    /// The probe is a write that changes nothing, so it also detects a server that has paused writes. Its errors are ignored, because the
+    /// pop that follows meets them too.
+    pub(super) async fn probe(self, keys: &[Bytes]) -> Result<(), ExecError> {
+        let slots: BTreeMap<_, _> = keys.iter().filter_map(|key| self.place(key)).map(|place| (place.shard, place.slot)).collect();
+        let probes = slots.into_iter().map(|(shard, slot)| async move {
+            let Some(node) = self.blocking.upstreams.primary(shard) else { return };
+            let reply = write_node(&node, 0, Proto::Resp2, &gate::empty_write(slot), &mut None).await;
+            if reply.is_ok_and(|reply| !reply.starts_with(b"-") || is_wrong_type(&reply)) {
+                self.blocking.counts.count_try("hdel");
+            }
+        });
+        let is_stalled = || keys.iter().any(|key| self.is_stalled(key));
+        cancel_if(is_stalled, join_all(probes)).await.map(drop).ok_or(ExecError::Unreachable)
     }
 
     /// Waits until the server of each of `keys` has answered recently, or is known to be stalled.

@@ -78,8 +78,9 @@ impl Attempt<'_> {
     async fn xreadgroup(&self, request: &Request, keys: &[Bytes]) -> Result<Bytes, ExecError> {
         // The streams may exist when the command begins, and be gone when its first attempt reaches them.
         let existed = async { self.client.has_waited() || self.are_streams(keys).await };
-        let (existed, reply) = join(existed, pin!(self.send(request))).await;
-        let reply = reply?;
+        let (existed, probed) = join(existed, self.store.probe(keys)).await;
+        probed?;
+        let reply = self.send(request).await?;
         // Before 7.2, a server has special errors for a blocked client whose stream or group is deleted.
         let is_missing = reply.starts_with(b"-NOGROUP") || is_wrong_type(&reply);
         if is_missing && existed && !self.blocking.is_since_7_2() {

@@ -88,6 +88,9 @@ impl Attempt<'_> {
             return Ok(None);
         }
         let keys = self.client.keys_at(leading);
+        if !self.client.has_waited() {
+            self.store.probe(&keys).await?;
+        }
         Ok(match self.pop_at_server(&keys).await? {
             // A key that changes its type does not by itself unblock a client.
             Some(reply) if self.client.has_waited() && is_wrong_type(&reply) => None,
@@ -195,6 +198,13 @@ impl Attempt<'_> {
                 Ok(command.reply(reply, self.client.proto))
             }
             Operation::Move(request) | Operation::Read(request) => {
+                // Only the shard of the source has answered so far.
+                let shard = |key: &Bytes| self.store.place(key).map(|place| place.shard);
+                if let Some(destination) = self.client.form.destination()
+                    && shard(&destination) != keys.first().and_then(shard)
+                {
+                    self.store.probe(&[destination]).await?;
+                }
                 let reply = self.send(request).await?;
                 Ok(Some(reply).filter(|reply| !is_nothing(reply)))
             }

@@ -35,6 +35,14 @@ pub fn look() -> &'static Request {
     &LOOK
 }
 
+/// A write that changes nothing, for the node of `slot` or for a static shard. A server that has paused writes holds it back.
+pub fn empty_write(slot: Option<Slot>) -> Request {
+    match slot {
+        Some(slot) => Request::new(&[b"HDEL", &of_slot(slot)[..], b""]),
+        None => look().clone(),
+    }
+}
+
 /// `WATCH` and `EXISTS` of a static shard's gate.
 pub fn watch_and_look() -> &'static Bytes {
     &WATCH_AND_LOOK
