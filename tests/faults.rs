@@ -32,6 +32,7 @@ pub(crate) mod moves;
 mod native;
 mod overtaking;
 pub(crate) mod partition;
+mod partly_applied;
 mod pause;
 mod refusal;
 mod renewal;

@@ -39,20 +39,27 @@ pub(crate) fn naming(text: &str, shards: &[String]) -> String {
 /// A command or a transaction that did not run, or whose outcome is unknown.
 pub(crate) fn exec(reply: &mut ReplyWriter<'_>, error: &ExecError, upstreams: &Upstreams) {
     match error {
-        ExecError::LockWait | ExecError::Late => reply.error(error_reply::LOCK_WAIT),
-        ExecError::Unreachable => reply.error(&naming(error_reply::UPSTREAM_UNAVAILABLE, &upstreams.failing())),
-        ExecError::OutcomeUnknown => reply.error(error_reply::OUTCOME_UNKNOWN),
-        ExecError::TxnUnknown => reply.error(error_reply::TXNUNKNOWN),
-        ExecError::TxnTorn { is_certain: true } => reply.error(error_reply::TXNTORN),
-        ExecError::TxnTorn { is_certain: false } => reply.error(error_reply::TXN_MAYBE_TORN),
-        ExecError::TxnPending => reply.error(error_reply::TXNPENDING),
-        ExecError::Unconfirmed => reply.error(error_reply::TXNUNCONFIRMED),
-        ExecError::Unmet(unmet) if unmet.is_wrong_type => reply.error(&error_reply::exec_abort(error_reply::WRONGTYPE)),
-        ExecError::Unmet(_) => reply.null_array(),
-        ExecError::Rejected(text) => reply.error(text),
-        // This is rare: other clients kept changing what the script reads, until it was too late to give it the keys that it lacks.
-        ExecError::Undeclared => reply.error(error_reply::LOCK_WAIT),
-        ExecError::Refused(frame) => reply.error(&server_error(frame, upstreams)),
+        ExecError::Unmet(unmet) if !unmet.is_wrong_type => reply.null_array(),
+        error => reply.error(&exec_text(error, upstreams)),
+    }
+}
+
+fn exec_text(error: &ExecError, upstreams: &Upstreams) -> String {
+    match error {
+        // `Undeclared` is rare: other clients kept changing what a script reads, until it was too late to give it the keys that it lacks.
+        ExecError::LockWait | ExecError::Late | ExecError::Undeclared => error_reply::LOCK_WAIT.to_owned(),
+        ExecError::Unreachable => naming(error_reply::UPSTREAM_UNAVAILABLE, &upstreams.failing()),
+        ExecError::OutcomeUnknown => error_reply::OUTCOME_UNKNOWN.to_owned(),
+        ExecError::PartlyApplied(cause) => error_reply::partly_applied(&exec_text(cause, upstreams)),
+        ExecError::ValueNotStored => error_reply::COMPUTED_NOT_TAKEN.to_owned(),
+        ExecError::TxnUnknown => error_reply::TXNUNKNOWN.to_owned(),
+        ExecError::TxnTorn { is_certain: true } => error_reply::TXNTORN.to_owned(),
+        ExecError::TxnTorn { is_certain: false } => error_reply::TXN_MAYBE_TORN.to_owned(),
+        ExecError::TxnPending => error_reply::TXNPENDING.to_owned(),
+        ExecError::Unconfirmed => error_reply::TXNUNCONFIRMED.to_owned(),
+        ExecError::Unmet(_) => error_reply::exec_abort(error_reply::WRONGTYPE),
+        ExecError::Rejected(text) => text.clone(),
+        ExecError::Refused(frame) => server_error(frame, upstreams),
     }
 }
 

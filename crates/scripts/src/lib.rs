@@ -311,7 +311,7 @@ impl Computations {
                     None => Ok(Executed::Replies(replies)),
                     Some((error, _)) => {
                         tracing::error!(error = %String::from_utf8_lossy(&error), "a shard did not take over a computed value");
-                        Err(ExecError::Rejected(error_reply::COMPUTED_NOT_TAKEN.to_owned()).into())
+                        Err(ExecError::ValueNotStored.into())
                     }
                 }
             }

@@ -126,6 +126,11 @@ impl Engine {
         single::scatter(&self.waits, commands, proto)
     }
 
+    /// Like [`scatter`](Self::scatter), but returns the result of each command.
+    pub fn scatter_each(&self, commands: Vec<Routed>, proto: Proto) -> impl Future<Output = Vec<Result<Bytes, ExecError>>> {
+        single::scatter_each(&self.waits, commands, proto)
+    }
+
     /// Holds each key at its place, exclusively if its flag is true. After an error, nothing is held.
     pub fn hold_keys(&self, keys: impl IntoIterator<Item = (Place, Bytes, bool)>) -> impl Future<Output = Result<Hold, ExecError>> {
         Hold::of_keys(&self.waits, keys)

@@ -114,7 +114,7 @@ pub use engine::Engine;
 pub use keyspace::Keyspace;
 pub use keyspace::listing::Listing;
 pub use one_phase::{Look, guarded_answer, native_replies, native_transaction};
-pub use outcome::{ExecError, Executed};
+pub use outcome::{ExecError, Executed, combine_writes};
 pub use plan::NAMED_MAX;
 pub use protocol::{
     Batch, Command, Condition, KeyLock, Kind, LockMode, Locked, Malformed, Participant, ReRead, Refusal, Refused, Script, State, Terms,

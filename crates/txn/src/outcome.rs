@@ -25,6 +25,12 @@ pub enum ExecError {
     /// A request that changes data in one step was sent and its reply was lost. It may have been applied.
     #[error("outcome unknown")]
     OutcomeUnknown,
+    /// One part of a command that is not atomic has failed with this error, and other parts may have been applied.
+    #[error("partly applied: {0}")]
+    PartlyApplied(Box<ExecError>),
+    /// A computed command has committed, but a shard did not accept one of its values. The other values are stored.
+    #[error("computed value not stored")]
+    ValueNotStored,
     /// A transaction over several participants is undecided, as far as this proxy can tell. It will be applied everywhere or nowhere.
     #[error("transaction outcome unknown")]
     TxnUnknown,
@@ -56,6 +62,60 @@ pub enum ExecError {
     /// weft refuses: nothing was applied. The text begins with its code.
     #[error("{0}")]
     Rejected(String),
+}
+
+impl ExecError {
+    /// Whether the request may have taken effect, wholly or in part. Otherwise weft may run it again, or report that nothing was applied.
+    pub fn may_be_applied(&self) -> bool {
+        match self {
+            Self::LockWait | Self::Unreachable | Self::Refused(_) | Self::Undeclared | Self::Unmet(_) | Self::Late | Self::Rejected(_) => {
+                false
+            }
+            Self::OutcomeUnknown
+            | Self::PartlyApplied(_)
+            | Self::ValueNotStored
+            | Self::TxnUnknown
+            | Self::TxnTorn { .. }
+            | Self::TxnPending
+            | Self::Unconfirmed => true,
+        }
+    }
+
+    /// Converts the error of one part into that of a whole request, of which another part has been applied.
+    #[must_use]
+    pub fn after_partial_write(self) -> Self {
+        if self.may_be_applied() { self } else { Self::PartlyApplied(Box::new(self)) }
+    }
+
+    /// The error of the failed part of a partly applied request. Any other error is its own cause.
+    pub fn cause(&self) -> &Self {
+        match self {
+            Self::PartlyApplied(cause) => cause,
+            error => error,
+        }
+    }
+}
+
+/// Combines the results of the `parts` of a write, which have run independently.
+///
+/// # Errors
+/// That of a failed part. It says that nothing was applied only if this holds for all parts.
+pub fn combine_writes(parts: Vec<Result<Bytes, ExecError>>) -> Result<Vec<Bytes>, ExecError> {
+    let mut failure = None;
+    let mut has_written = false;
+    for part in &parts {
+        match part {
+            Err(error) if error.may_be_applied() => return Err(error.clone()),
+            Err(error) => failure = Some(error.clone()),
+            Ok(reply) if reply.starts_with(b"-") => failure = Some(ExecError::Refused(reply.clone())),
+            // A DEL that has found no key has changed nothing.
+            Ok(reply) => has_written |= reply != ":0\r\n",
+        }
+    }
+    match failure {
+        Some(failure) if has_written => Err(failure.after_partial_write()),
+        _ => parts.into_iter().collect(),
+    }
 }
 
 /// Fails unless all `conditions` hold, by the `replies` to their [probes](condition::probes).

@@ -1,22 +1,25 @@
 //! Commands and transactions of one participant: chooses their path, and repeats them after locks and redirects.
 
 mod scatter;
+mod sender;
 
 use std::rc::Rc;
 
 use bytes::Bytes;
+use weft_redis::command::Handling;
 use weft_redis::resp::Proto;
 use weft_shards::metrics::Counter;
 use weft_shards::route::{Place, Routed};
 use weft_shards::upstream::{Confirmation, Node, needs_own_conn, overflow};
 
-pub(super) use self::scatter::scatter;
+pub(super) use self::scatter::{scatter, scatter_each};
+use self::sender::Sender;
 use crate::one_phase;
 use crate::outcome::{ExecError, Executed};
 use crate::protocol::part::Part;
 use crate::protocol::path::{Batcher, Duty, InFlight, Path};
 use crate::protocol::{LockKeys, Participant, denial, part};
-use crate::shards::target::{Attempt, Redirect, Target};
+use crate::shards::target::{Attempt, Target};
 use crate::wait::Waits;
 
 /// Carries out one command at its participant, respecting locks if `strict`. Users' scripts always respect them: they need a connection
@@ -25,7 +28,8 @@ use crate::wait::Waits;
 /// # Errors
 /// See [`ExecError`].
 pub(super) async fn command(waits: &Waits, command: Routed, proto: Proto, strict: bool) -> Result<Bytes, ExecError> {
-    let write = command.writes();
+    // A message changes no key, but it may have been delivered although its reply is lost.
+    let write = command.writes() || command.spec.handling == Handling::PubSub;
     let duty = if strict { Duty::Strict } else { Duty::Relaxed };
     let path = Path::choose([&command].into_iter(), duty, proto, InFlight::default(), &mut Batcher(|| false));
     if !matches!(path, Some(Path::Plain | Path::Checked)) || overflow::writes_alone([(command.spec, &command.request)].into_iter()) {
@@ -83,38 +87,12 @@ enum Manner {
 async fn batch_at(waits: &Waits, commands: &[Routed], proto: Proto, manner: Manner) -> Result<(Vec<Bytes>, Option<Rc<Node>>), ExecError> {
     let Some(first) = commands.first() else { return Ok((Vec::new(), None)) };
     let batch = waits.shards.batch_of(first.place, commands.iter(), &[], proto)?;
-    // In a slot that moves, a second command may find its key elsewhere after the first has run.
-    let may_migrate = commands.len() == 1 && manner == Manner::Usual;
-    waits
-        .persist(&batch, async |target| {
-            let choose = |may_batch: bool| {
-                let mut batcher = Batcher(|| may_batch && target.write_batcher(proto).is_some_and(|batcher| batcher.is_ready()));
-                Path::choose(commands.iter(), Duty::Atomic, proto, InFlight::default(), &mut batcher)
-            };
-            let done = |attempt: Attempt<_>| match attempt {
-                Attempt::Locked(_) | Attempt::Redirected(_) if manner == Manner::Once => Attempt::Failed(ExecError::LockWait),
-                attempt => attempt.map(|replies| (replies, Some(Rc::clone(target.node())))),
-            };
-            let path = match choose(true) {
-                _ if overflow::writes_alone(commands.iter().map(|one| (one.spec, &one.request))) => Some(Path::Native),
-                Some(Path::Batched) if let Some(attempt) = one_phase::batched(&target, proto, &batch).await => return done(attempt),
-                Some(Path::Batched) => choose(false),
-                path => path,
-            };
-            let attempt = match path {
-                Some(Path::Atomic) => one_phase::read(&target, proto, &batch, waits.shards.config.lock_wait_timeout).await,
-                Some(Path::Scripted) => match one_phase::scripted(&target, proto, &batch).await {
-                    Attempt::Redirected(Redirect::TryAgain | Redirect::Ask(_)) if may_migrate => {
-                        Box::pin(waits.shards.write_migrating(first, &batch, proto)).await
-                    }
-                    attempt => attempt,
-                },
-                // Rare: boxed, so that not every transaction reserves room for it.
-                _ => Box::pin(one_phase::native(&target, proto, &batch, waits.shards.config.lock_wait_timeout)).await,
-            };
-            done(attempt)
-        })
-        .await
+    let attempt =
+        async |target: Target| match Sender::new(&waits.shards, &target, proto).run(commands, &batch, manner == Manner::Usual).await {
+            Attempt::Locked(_) | Attempt::Redirected(_) if manner == Manner::Once => Attempt::Failed(ExecError::LockWait),
+            attempt => attempt.map(|replies| (replies, Some(Rc::clone(target.node())))),
+        };
+    waits.persist(&batch, attempt).await
 }
 
 /// Carries out EXEC where one participant has all keys and nothing is watched.

@@ -67,7 +67,8 @@ impl<'a> Attempt<'a> {
         self.client.is_inconclusive = false;
         let result = self.try_healthy_keys().await;
         self.client.is_inconclusive |= self.is_usable.contains(&false);
-        let is_retryable = match &result {
+        // A partly applied XREADGROUP has delivered no entries, so it can be repeated like one that has failed as a whole.
+        let is_retryable = match result.as_ref().map_err(ExecError::cause) {
             // A blocked XREAD treats a key that has changed its type as missing.
             Ok(Some(reply)) | Err(ExecError::Refused(reply)) => is_transient(reply) || self.client.is_xread() && is_wrong_type(reply),
             Err(ExecError::Unreachable | ExecError::LockWait) => true,
@@ -95,7 +96,7 @@ impl<'a> Attempt<'a> {
                 Operation::Pop(_) | Operation::Move(_) => self.take().await,
                 Operation::Read(_) => self.read_streams().await,
             };
-            match &result {
+            match result.as_ref().map_err(ExecError::cause) {
                 Ok(None) | Err(ExecError::LockWait) => {}
                 Ok(Some(reply)) if reply.starts_with(b"-") => {}
                 Err(ExecError::Unreachable | ExecError::Refused(_)) => self.refresh_health().await,

@@ -46,7 +46,7 @@ impl Attempt<'_> {
         }
 
         let result = if self.client.is_xread() { self.xread(&request, &keys).await } else { self.xreadgroup(&request, &keys).await };
-        if matches!(&result, Err(ExecError::Refused(error)) if is_transient(error)) {
+        if matches!(result.as_ref().map_err(ExecError::cause), Err(ExecError::Refused(error)) if is_transient(error)) {
             // A request for each key marks the shard that refuses as unhealthy.
             self.are_streams(&keys).await;
         }

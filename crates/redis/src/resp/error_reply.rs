@@ -209,6 +209,13 @@ pub fn client_attribute_value(attribute: &str) -> String {
 pub const LOCK_WAIT: &str = "LOCKWAIT timed out waiting for a transaction that holds a key of this command; nothing was applied";
 /// The connection broke between a write and its reply. Not safe to retry unless the command is idempotent.
 pub const OUTCOME_UNKNOWN: &str = "UNKNOWN the connection to the shard was lost before it answered; the command may have been applied";
+
+/// One part of a split command has failed with the error `cause`, and other parts have run. Not safe to retry unless it is idempotent.
+pub fn partly_applied(cause: &str) -> String {
+    // What the cause says about its own part does not hold for the whole command.
+    format!("UNKNOWN the command may have been applied in part; one part has failed: {}", cause.replace("; nothing was applied", ""))
+}
+
 /// CLIENT TRACKING with REDIRECT twice.
 pub const TRACKING_ONE_REDIRECT: &str = "ERR A client can only redirect to a single other client";
 /// CLIENT TRACKING with REDIRECT to a client that does not exist.

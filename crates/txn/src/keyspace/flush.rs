@@ -32,6 +32,7 @@
 //! version that knows no doors prepares all the same. While such a proxy serves the shards, a flush may still delete a part of its
 //! transactions. Slots are not closed while they move key by key.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -75,14 +76,15 @@ impl Keyspace {
         try_join_all(self.grounds(db).iter().map(|ground| self.shards.refuse_cut_off(ground.first()))).await?;
         let start = Instant::now();
         let tid = self.shards.terms(Proto::Resp2).tid.to_string();
-        let flushed = self.again_after_moves(|| self.flush_closed(db, tid.as_bytes(), request)).await;
+        let has_flushed = Cell::new(false);
+        let flushed = self.again_after_moves(|| self.flush_closed(db, tid.as_bytes(), request, &has_flushed)).await;
         if !matches!(&flushed, Ok(replies) if replies.iter().all(|reply| reply.first() == Some(&b'+'))) {
             // A shard that does not answer keeps its doors closed until their lease is over.
             let grounds = self.grounds(db);
             join_all(grounds.iter().map(async |ground| self.shards.call_ground(ground, Script::Open, &[tid.as_bytes()]).await)).await;
         }
         self.next_flush.set(Instant::now() + start.elapsed().min(COURTESY_MAX));
-        flushed
+        flushed.map_err(|error| if has_flushed.get() { error.after_partial_write() } else { error })
     }
 
     /// The participants of each shard in database `db`, by the current slot map.
@@ -90,11 +92,18 @@ impl Keyspace {
         self.shards.upstreams.map().ids().filter_map(|shard| self.shards.ground(shard, db)).collect()
     }
 
-    async fn flush_closed(&self, db: Option<u32>, tid: &[u8], request: &Request) -> Result<Vec<Bytes>, ExecError> {
+    /// Sets `has_flushed` once a shard has flushed. After that, no error may say that nothing was applied.
+    async fn flush_closed(
+        &self,
+        db: Option<u32>,
+        tid: &[u8],
+        request: &Request,
+        has_flushed: &Cell<bool>,
+    ) -> Result<Vec<Bytes>, ExecError> {
         let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
         // Once a shard has lacked its doors, there is more time to finish.
         let mut extended = deadline + self.shards.config.patience;
-        let (mut begun, mut with_holds) = (false, true);
+        let mut with_holds = true;
         // At an endpoint, closing takes a request for each slot.
         let least = if self.shards.abilities().keep_to_one_slot() { 8 * DOOR_LEASE_MIN } else { DOOR_LEASE_MIN };
         let (config, lease, own) = (&self.shards.config, self.shards.config.lease.max(least), [tid]);
@@ -126,14 +135,16 @@ impl Keyspace {
             }
             let replies = join_all(grounds.iter().map(|ground| self.flush_ground(ground, tid, request, patience))).await;
             let replies: Vec<Bytes> = replies.into_iter().collect::<Result<_, _>>()?;
+            if replies.iter().any(|reply| reply != NOT_CLOSED) {
+                has_flushed.set(true);
+            }
             if replies.iter().all(|reply| reply != NOT_CLOSED) {
                 return try_join_all(grounds.iter().map(|ground| self.confirm(ground))).await.map(|_| replies);
             }
-            begun |= replies.iter().any(|reply| reply != NOT_CLOSED);
             deadline = extended;
         }
         self.shards.counts.count(Counter::LockTimeouts);
-        Err(if begun { ExecError::Unreachable } else { ExecError::LockWait })
+        Err(ExecError::LockWait)
     }
 
     /// Flushes one shard. Until `patience` it waits for shared locks, which an EXEC takes in place of its watch when it meets the door.

@@ -19,7 +19,7 @@ use weft_scripts::Search;
 use weft_shards::config::MultiKey;
 use weft_shards::route::{Place, Reach, Routed};
 use weft_txn::watch::expiry::without_revivals;
-use weft_txn::{ExecError, Executed, KEYS_PER_CONNECTION};
+use weft_txn::{ExecError, Executed, KEYS_PER_CONNECTION, combine_writes};
 
 use crate::execute::paused::{self, or_detour};
 use crate::session::Context;
@@ -43,6 +43,7 @@ impl Context {
         }
         let replies = match self.multi_key(spec) {
             MultiKey::Reject => return Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned())),
+            MultiKey::Split if spec.is_write() => delivered(self.engine.scatter_each(commands, proto).await)?,
             MultiKey::Split => self.engine.scatter(commands, proto).await?,
             MultiKey::Atomic if !spec.is_write() => {
                 let detour = async || {
@@ -108,6 +109,14 @@ impl Context {
         }
         Err(ExecError::LockWait)
     }
+}
+
+/// The replies to the `parts` of a split XREADGROUP. Entries that one part has delivered must reach the consumer, so they take precedence
+/// over the error of a part that has certainly not run.
+fn delivered(parts: Vec<Result<Bytes, ExecError>>) -> Result<Vec<Bytes>, ExecError> {
+    let has_streams = parts.iter().flatten().any(|reply| matches!(elements(reply), Ok(Some(streams)) if !streams.is_empty()));
+    let is_complete = parts.iter().filter_map(|part| part.as_ref().err()).all(|error| has_streams && !error.may_be_applied());
+    if is_complete { Ok(parts.into_iter().flatten().collect()) } else { combine_writes(parts) }
 }
 
 /// A read of one key at `place`.

@@ -13,7 +13,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::command::Handling;
-use weft_redis::resp::{Proto, Request, error_reply};
+use weft_redis::resp::{Proto, Request};
 use weft_scripts::Search;
 use weft_shards::metrics::Counter;
 use weft_shards::route::{Reach, Routed};
@@ -78,8 +78,8 @@ impl Executor {
             let search = Search::on(conditions.clone());
             match Box::pin(context.compute_from(search, commands, &mut watch, self.proto, self.caller.clone())).await {
                 // Nothing was applied: the values are too large, or the shards refuse locks. Running the commands where the keys are may
-                // work, unless the computation has used the watch up, or has committed.
-                Err(ExecError::Rejected(text)) if watch.is_some() == is_watching && text != error_reply::COMPUTED_NOT_TAKEN => {}
+                // work, unless the computation has used the watch up.
+                Err(ExecError::Rejected(_)) if watch.is_some() == is_watching => {}
                 executed => return executed,
             }
         }

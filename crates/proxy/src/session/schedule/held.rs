@@ -28,7 +28,7 @@ use self::layout::{Chain, Layout, ShardChains};
 use self::results::{Portion, Results};
 use super::job::{Job, Stage, key_id};
 use super::profile::Span;
-use super::unit::{Unit, may_be_applied, set_apart};
+use super::unit::{Unit, set_apart};
 use crate::clients::budget::Claim;
 use crate::execute::Executor;
 use crate::execute::script::chain::Chained;
@@ -199,7 +199,7 @@ impl Group<'_> {
         let mut replies = match hold.exec_parts(&self.parts(staged), None, self.executor.proto).await {
             Ok(Some(Executed::Replies(replies))) => replies.into_iter(),
             Ok(Some(Executed::WatchBroken) | None) => return Err(ExecError::LockWait),
-            Err(refusal) if !may_be_applied(&refusal) => return Err(refusal),
+            Err(refusal) if !refusal.may_be_applied() => return Err(refusal),
             Err(error) => {
                 for portion in staged {
                     self.results.note(portion, Err(error.clone()));

@@ -19,7 +19,6 @@ use weft_txn::{Condition, ExecError, part};
 
 use super::pace::Sample;
 use super::profile::{Profile, Span};
-use super::unit::may_be_applied;
 use crate::blocking::wake::{Effect, Writer};
 use crate::errors;
 use crate::execute::Executor;
@@ -208,7 +207,7 @@ impl Job {
         if self.is_exec && self.profile.span.place().is_some() {
             context.counts.count(match &result {
                 Ok(_) => Counter::OnePhaseCommitted,
-                Err(error) if may_be_applied(error) => Counter::OnePhaseUnknown,
+                Err(error) if error.may_be_applied() => Counter::OnePhaseUnknown,
                 Err(_) => Counter::OnePhaseRefused,
             });
         }

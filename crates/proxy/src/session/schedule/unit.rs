@@ -6,7 +6,6 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use weft_redis::command::returns_data;
-use weft_redis::resp::error_reply;
 use weft_shards::metrics::Counter;
 use weft_shards::upstream::reply_room::{self, ReplyRoom as _};
 use weft_txn::chain::{self, ChainKind, Form};
@@ -225,10 +224,10 @@ impl<'a> Unit<'a> {
         let context = &self.executor.context;
         let is_outage = matches!(error, ExecError::Unreachable) || matches!(error, ExecError::Refused(text) if errors::is_unsent(text));
         let is_ill = |job: &Job| is_outage && job.places().any(|place| !context.engine.shards.is_well(place.shard));
-        let is_final = may_be_applied(error) || jobs.len() == 1 && (!self.share.was_refused() || jobs[0].profile.span == Span::Scattered);
+        let is_final = error.may_be_applied() || jobs.len() == 1 && (!self.share.was_refused() || jobs[0].profile.span == Span::Scattered);
         let last_write = jobs.iter().rposition(|job| job.profile.writes);
         for (number, job) in jobs.iter().enumerate() {
-            if may_be_applied(error) && last_write.is_some() && !job.profile.writes {
+            if error.may_be_applied() && last_write.is_some() && !job.profile.writes {
                 // A read goes again, unless it could then see a later write.
                 if Some(number) < last_write {
                     job.fail(&ExecError::Unreachable, &context.upstreams);
@@ -239,15 +238,6 @@ impl<'a> Unit<'a> {
                 job.stage.set(Stage::Apart);
             }
         }
-    }
-}
-
-/// Whether commands may have taken effect although they ended with `error`.
-pub(super) fn may_be_applied(error: &ExecError) -> bool {
-    match error {
-        ExecError::LockWait | ExecError::Unreachable | ExecError::Refused(_) | ExecError::Unmet(_) | ExecError::Late => false,
-        ExecError::Rejected(text) => text == error_reply::COMPUTED_NOT_TAKEN,
-        _ => true,
     }
 }
 

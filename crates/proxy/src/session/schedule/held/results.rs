@@ -9,13 +9,12 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, watch};
-use weft_txn::ExecError;
+use weft_txn::{ExecError, combine_writes};
 
 use crate::execute::Executor;
 use crate::session::schedule::job::Job;
 use crate::session::schedule::pace::REPLY_BYTES_MAX;
 use crate::session::schedule::share::Share;
-use crate::session::schedule::unit::may_be_applied;
 
 /// The results of `jobs` so far, by their numbers in the group.
 pub(super) struct Results<'a> {
@@ -37,6 +36,19 @@ struct Gathered {
     error: Option<ExecError>,
     messages: Vec<[Bytes; 3]>,
     may_have_written: bool,
+    /// It is a write whose parts run independently.
+    is_split_write: bool,
+}
+
+impl Gathered {
+    fn into_result(self) -> Result<Vec<Bytes>, ExecError> {
+        match self.error {
+            Some(error) if self.may_have_written => Err(error.after_partial_write()),
+            Some(error) => Err(error),
+            None if self.is_split_write => combine_writes(self.replies.into_iter().map(Ok).collect()),
+            None => Ok(self.replies),
+        }
+    }
 }
 
 /// The commands of a job that get their result together.
@@ -83,8 +95,9 @@ impl<'a> Results<'a> {
     pub(super) fn note(&self, portion: &Portion, result: Result<Vec<Bytes>, ExecError>) {
         let writes = self.jobs[portion.job].profile.writes;
         let gathered = &mut self.gathered.borrow_mut()[portion.job];
+        gathered.is_split_write = writes && portion.positions.len() < gathered.replies.len();
         gathered.missing -= portion.positions.len();
-        gathered.may_have_written |= writes && result.as_ref().err().is_none_or(may_be_applied);
+        gathered.may_have_written |= writes && result.as_ref().err().is_none_or(ExecError::may_be_applied);
         match result {
             Ok(replies) => {
                 for (position, reply) in portion.positions.iter().zip(replies) {
@@ -93,6 +106,7 @@ impl<'a> Results<'a> {
                 }
             }
             Err(ExecError::OutcomeUnknown) if !writes => gathered.error = Some(ExecError::Unreachable),
+            Err(_) if gathered.error.as_ref().is_some_and(ExecError::may_be_applied) => {}
             Err(error) => gathered.error = Some(error),
         }
         self.changed.notify_one();
@@ -131,7 +145,7 @@ impl<'a> Results<'a> {
                 let bytes: usize = gathered.replies.iter().map(Bytes::len).sum();
                 self.early_bytes.update(|early| early - bytes);
                 share.hand_over(bytes);
-                let result = gathered.error.map_or(Ok(gathered.replies), Err);
+                let result = gathered.into_result();
                 self.jobs[next].conclude(result, &executor.context);
                 next += 1;
             }
