@@ -5,8 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::commands::Command;
 use crate::support::Reply;
 use crate::swarm::told;
-use crate::swarm::world::Event::{Failover, MoveAtOnce, ShardRestarted};
-use crate::swarm::world::Feature::{Blocking, InFlight, Mixed, Scripts, With};
+use crate::swarm::world::Event::{Failover, Migration, MoveAtOnce, ShardRestarted};
+use crate::swarm::world::Feature::{Blocking, InFlight, Mixed, Redis8, Scripts, Valkey, With};
 use crate::swarm::world::World;
 
 /// The reply to `command`, which came within minutes of `when`, in its normal form.
@@ -31,7 +31,10 @@ pub(super) fn normal(command: &Command, reply: Reply, world: &World, when: Syste
         ("PTTL" | "HPTTL", reply) => time_left(reply, 1, None),
         ("EXPIRETIME" | "HEXPIRETIME", reply) => time_left(reply, 1_000, Some(when)),
         ("PEXPIRETIME" | "HPEXPIRETIME", reply) => time_left(reply, 1, Some(when)),
-        ("XINFO", Reply::Array(groups)) if command.word(1) == "GROUPS" => Reply::array(groups.into_iter().map(|one| group(one, world))),
+        ("XINFO", Reply::Array(groups)) if command.word(1) == "GROUPS" => Reply::array(groups.iter().map(|one| group(one, world))),
+        ("XINFO", Reply::Array(consumers)) if command.word(1) == "CONSUMERS" && may_drop_unused_consumers(world) => {
+            Reply::array(consumers.iter().filter_map(used_consumer))
+        }
         ("DUMP" | "MEMORY" | "OBJECT" | "XINFO", _) => Reply::Simple("something".to_owned()),
         (_, reply) => reply,
     }
@@ -69,18 +72,46 @@ fn time_left(reply: Reply, unit: i64, since: Option<SystemTime>) -> Reply {
     }
 }
 
-/// A group in the reply to XINFO GROUPS.
+/// Whether the counters of consumer groups are those of a plain server.
 ///
-/// Three of its counters differ between versions, and a server that replays commands does not restore them. A client that waits for
-/// entries and an undone script change them too.
-fn group(reply: Reply, world: &World) -> Reply {
-    let is_exact = !world.has_any(&[Mixed, Blocking, Scripts, InFlight, With(ShardRestarted), With(Failover), With(MoveAtOnce)]);
-    let pairs: Vec<Reply> = match reply {
-        Reply::Map(pairs) => pairs.into_iter().flat_map(<[Reply; 2]>::from).collect(),
-        other => other.items().unwrap_or_default().to_vec(),
-    };
-    let counts = |pair: &&[Reply]| is_exact || !["consumers", "entries-read", "lag"].map(Reply::from).contains(&pair[0]);
-    Reply::Array(pairs.chunks(2).filter(counts).flatten().cloned().collect())
+/// Three of them differ between versions, and a server that replays commands does not restore them. A client that waits for entries and an
+/// undone script change them too.
+fn has_exact_groups(world: &World) -> bool {
+    !world.has_any(&[Mixed, Blocking, Scripts, InFlight, With(ShardRestarted), With(Failover), With(MoveAtOnce)])
+}
+
+/// Whether groups are exact but for the consumers that have never received an entry. A migration may drop those, because newer servers do
+/// not replicate them (`docs/reference/copying.md`). The checker then compares the names of the other consumers in place of the count.
+pub(super) fn may_drop_unused_consumers(world: &World) -> bool {
+    has_exact_groups(world) && world.has(With(Migration)) && world.has_any(&[Redis8, Valkey])
+}
+
+/// A group in the reply to XINFO GROUPS.
+fn group(reply: &Reply, world: &World) -> Reply {
+    let mut fields = fields(reply);
+    fields.retain(|(name, _)| match name.text().as_deref() {
+        Some("consumers") => has_exact_groups(world) && !may_drop_unused_consumers(world),
+        Some("entries-read" | "lag") => has_exact_groups(world),
+        _ => true,
+    });
+    Reply::array(fields.into_iter().flat_map(<[Reply; 2]>::from))
+}
+
+/// The name of a consumer in the reply to XINFO CONSUMERS, unless it has never received an entry.
+fn used_consumer(reply: &Reply) -> Option<Reply> {
+    let fields = fields(reply);
+    if fields.contains(&("inactive".into(), Reply::Integer(-1))) {
+        return None;
+    }
+    fields.into_iter().find(|(name, _)| *name == Reply::from("name")).map(|(_, value)| value)
+}
+
+/// The pairs of a map, in either protocol.
+fn fields(reply: &Reply) -> Vec<(Reply, Reply)> {
+    match reply {
+        Reply::Map(pairs) => pairs.clone(),
+        other => other.items().unwrap_or_default().chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
+    }
 }
 
 /// ZSCAN spells a large score as its set's encoding does.
@@ -107,4 +138,18 @@ const UNORDERED: [&str; 10] =
 fn a_moment_counts_from_its_reply_however_late_it_is_judged() {
     let then = UNIX_EPOCH + std::time::Duration::from_secs(1_000_000);
     assert_eq!(time_left(Reply::Integer(1_003_000_000), 1, Some(then)), Reply::Integer(3_000));
+}
+
+#[test]
+fn a_migration_may_drop_only_the_consumers_that_have_received_nothing() {
+    let world = World::named(1, "Valkey,Migration");
+    let consumer = |name: &str, inactive| Reply::Array(vec!["name".into(), name.into(), "inactive".into(), Reply::Integer(inactive)]);
+    let reply = Reply::array([consumer("me", 7), consumer("you", -1)]);
+    assert_eq!(normal(&Command::of("XINFO CONSUMERS _0 g"), reply, &world, UNIX_EPOCH), Reply::array(["me"]));
+
+    let counters = Reply::array(["consumers", "2", "lag", "0"]);
+    assert_eq!(group(&counters, &world), Reply::array(["lag", "0"]));
+    for features in ["Valkey", "Migration"] {
+        assert_eq!(group(&counters, &World::named(1, features)), counters);
+    }
 }

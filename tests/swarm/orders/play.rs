@@ -132,6 +132,9 @@ pub(super) fn read_all(program: &Program, stage: &Stage<'_>) -> Result<Vec<Reque
             "hash" => "HGETALL K",
             "set" => "SMEMBERS K",
             "zset" => "ZRANGE K 0 -1 WITHSCORES",
+            "stream" if super::normal::may_drop_unused_consumers(stage.world) => {
+                "XRANGE K - +;XINFO GROUPS K;XPENDING K g;XINFO CONSUMERS K g"
+            }
             "stream" => "XRANGE K - +;XINFO GROUPS K;XPENDING K g",
             _ => return Vec::new(),
         };
