@@ -12,6 +12,7 @@
 //! | a request on keys of its own at a healthy shard gets one Redis's reply, whatever is pipelined beside it | [`fates`] |
 //! | more clients at once than a pool has room for are all served | [`herds`] |
 //! | a script that finds its keys in data that others change never gives up | [`seekers`] |
+//! | the reply to a split write tells the truth about its parts | [`splits`] |
 //! | every request is answered within its time-outs | [`stage`] |
 //! | the writes of a client that closes without waiting apply | [`leavers`] |
 //! | weft stays within its memory, and no assertion fires | [`rig`] |
@@ -35,6 +36,7 @@ mod run;
 mod seekers;
 mod shrink;
 mod soak;
+mod splits;
 mod stage;
 mod tally;
 mod told;
@@ -122,6 +124,14 @@ fn the_writes_of_clients_that_leave_apply() {
     for features in ["EarlyClose,SeveralWefts,Roving,WeftStopped", "EarlyClose,Cluster,SeveralWefts,Delay,MoveByKeys"] {
         let tally = must_hold(&World::named(1, features), Length::Usual);
         assert!(tally.of(Count::Operations) > 2 * tally.of(Count::Unknown), "hardly any write succeeds\n{tally}");
+    }
+}
+
+#[test]
+fn the_replies_to_split_writes_are_true() {
+    for features in ["Splits,ShardRestarted", "Splits,Cluster,OrderAll,Cut"] {
+        let tally = must_hold(&World::named(1, features), Length::Usual);
+        assert!(tally.of(Count::AcrossShards) > 0, "no write succeeds\n{tally}");
     }
 }
 

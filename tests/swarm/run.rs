@@ -10,7 +10,7 @@ use crate::swarm::rig::Rig;
 use crate::swarm::stage::Stage;
 use crate::swarm::tally::{Count, Tally};
 use crate::swarm::world::{Event, Feature, World};
-use crate::swarm::{fates, herds, histories, marks, orders, seekers};
+use crate::swarm::{fates, herds, histories, marks, orders, seekers, splits};
 
 /// How long a world plays.
 #[derive(Clone, Copy)]
@@ -35,7 +35,8 @@ pub(crate) fn run(world: &World, length: Length) -> (Tally, Vec<Finding>) {
 
 fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>, Finding> {
     let mut rig = Rig::start(world)?;
-    let has_own_clients = world.has_any(&[Feature::Histories, Feature::Seekers, Feature::EarlyClose, Feature::Fates]) || world.has_marks();
+    let has_own_clients =
+        world.has_any(&[Feature::Histories, Feature::Seekers, Feature::EarlyClose, Feature::Fates, Feature::Splits]) || world.has_marks();
     let mut programs = if has_own_clients { None } else { Some(orders::Programs::start(world, &mut rig)?) };
     let rounds = if world.has(Feature::Fates) { fates::ROUNDS } else { world.events().len() };
     let began = Instant::now();
@@ -89,6 +90,11 @@ fn round<'w>(rig: &mut Rig<'w>, stage: Stage<'w>, programs: Option<&mut orders::
         None if stage.world.has(Feature::EarlyClose) => {
             let (record, timeline) = perform(rig, &stage, tally, || leavers::play(&stage));
             check(&stage, || leavers::judge(&record?, &stage, rig, tally).err());
+            timeline
+        }
+        None if stage.world.has(Feature::Splits) => {
+            let (writes, timeline) = perform(rig, &stage, tally, || splits::play(&stage));
+            check(&stage, || splits::judge(&writes?, &stage, rig, tally).err());
             timeline
         }
         None if stage.world.has(Feature::Fates) => {

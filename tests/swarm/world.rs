@@ -78,6 +78,8 @@ pub(crate) enum Feature {
     EarlyClose,
     /// Clients with keys of their own send pipelines while a shard falls ill, in place of short programs and events.
     Fates,
+    /// The wefts have `multi_key: split`, and the clients send writes of several keys in place of short programs.
+    Splits,
     /// Up to ten programs run at a time.
     Teams,
     /// Up to 38 clients of a program send the same commands.
@@ -165,8 +167,8 @@ impl World {
         let drawn = CHANCES.iter().filter(|(feature, percent)| plain.dice(&feature.to_string(), 0).u8(..100) < *percent);
         let (needed, harmful) = RECIPES.get((seed % RECIPES_PERIOD) as usize).copied().unwrap_or_default();
         let drawn = drawn.map(|(feature, _)| *feature).filter(|feature| !harmful.contains(feature));
-        let drawn =
-            drawn.filter(|feature| needed.is_empty() || !DOMINANT.contains(feature) && ![Seekers, EarlyClose, Fates].contains(feature));
+        let drawn = drawn
+            .filter(|feature| needed.is_empty() || !DOMINANT.contains(feature) && ![Seekers, EarlyClose, Fates, Splits].contains(feature));
         Self::fitted(seed, drawn.chain(needed.iter().copied()).collect())
     }
 
@@ -368,11 +370,11 @@ const CHANCES: &[(Feature, u8)] = &[
     (With(ShardRestarted), 10), (With(ShardPaused), 10), (With(Failover), 75), (With(MoveByKeys), 45), (With(MoveAtOnce), 40),
     (With(Reshard), 12), (With(Regroup), 70), (With(Flush), 15), (With(FullMemory), 10), (With(ScriptFlush), 10), (With(LossyFailover), 6),
     (With(Backup), 75), (With(Migration), 30), (With(Partition), 5), (With(Outage), 4), (EarlyClose, 10),
-    (Fates, 8),
+    (Fates, 8), (Splits, 6),
 ];
 
 /// Some ways need several features at once, which chance seldom gives. So the first seeds of each period get those on the left, and none
-/// of those on the right. Nor do they draw one of [`DOMINANT`], [`Seekers`], [`EarlyClose`] or [`Fates`].
+/// of those on the right. Nor do they draw one of [`DOMINANT`], [`Seekers`], [`EarlyClose`], [`Fates`] or [`Splits`].
 #[rustfmt::skip]
 const RECIPES: [(&[Feature], &[Feature]); 7] = [
     // Groups and tracked reads.
@@ -401,7 +403,7 @@ const NOT_WITH_NETWORK: &[Feature] = &[
     OneShard, Name, Eviction, MissingRight, Earlier, TinyLimits, TinyTimeouts, Teams, Crowd, Resp3, SecondDatabase, Pipelines, Transactions,
     Watches, Scripts, Blocking, ShortLives, LargeValues, Congestion, ManyKeys, OddBytes, SharedSlots, Keyspace, Keyless, NewCommands, Mixed,
     With(Delay), With(Cut), With(ShardRestarted), With(ShardPaused), With(Failover), With(MoveByKeys), With(MoveAtOnce), With(Reshard),
-    With(Flush), With(FullMemory), With(Backup), With(Migration), Seekers, EarlyClose,
+    With(Flush), With(FullMemory), With(Backup), With(Migration), Seekers, EarlyClose, Splits,
 ];
 
 /// All that a world with [`Fates`] can have. It brings its own requests and faults, and two of its shards stay healthy.
@@ -416,14 +418,17 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
         OneShard, Replicas, Eviction, MissingRight, Earlier, TinyLimits, TinyTimeouts, Histories, Teams, Crowd, Resp3, SecondDatabase,
         Pipelines, Transactions, Watches, Scripts, Blocking, ShortLives, LargeValues, Congestion, ManyKeys, OddBytes, SharedSlots, Keyspace,
         Keyless, NewCommands, Mixed, With(MoveByKeys), With(MoveAtOnce), With(Reshard), With(Flush), With(FullMemory), With(Migration),
-        With(Partition), With(Outage), Seekers, EarlyClose,
+        With(Partition), With(Outage), Seekers, EarlyClose, Splits,
     ]),
     (With(Partition), NOT_WITH_NETWORK),
     (With(Outage), NOT_WITH_NETWORK),
     // Their checker knows neither refusals nor flushes.
     (Seekers, &[Histories, Eviction, MissingRight, TinyLimits, TinyTimeouts, With(Flush), With(FullMemory)]),
-    (Seekers, &[EarlyClose]),
-    (Histories, &[EarlyClose]),
+    (Seekers, &[EarlyClose, Splits]),
+    (Histories, &[EarlyClose, Splits]),
+    (EarlyClose, &[Splits]),
+    // Their checker knows neither refusals nor flushes. Herds expect atomic commands, and version 0.4.0 reports partial writes wrongly.
+    (Splits, &[Earlier, Eviction, MissingRight, TinyLimits, Stampedes, With(Flush), With(FullMemory)]),
     // Nothing tells these clients of a failure. So their world has no fault that is meant to cause one, and no release that drops writes.
     (EarlyClose, &[
         Earlier, Eviction, MissingRight, WaitReplicas, TinyLimits, TinyTimeouts, With(Cut), With(WeftKilled), With(WeftDies),

@@ -157,6 +157,9 @@ impl<'a> Proxies<'a> {
         if world.has_network() {
             setup = Network::environment(door).iter().fold(setup, |setup, (name, value)| setup.env(name, value));
         }
+        if world.has(Splits) {
+            setup = setup.set("transactions.multi_key", "split");
+        }
         if world.has(Relaxed) {
             setup = setup.set("isolation", "relaxed");
         }
