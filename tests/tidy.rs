@@ -86,7 +86,7 @@ const CONNECTS: &[&str] = &["TcpStream::connect", "TcpSocket::", "Client::open"]
 const MAY_CONNECT: &[&str] = &["crates/shards/src/transport.rs", "src/dev/", "tests/", "benches/"];
 
 /// How host names are resolved.
-const LOOKUPS: &[&str] = &["lookup_host", "to_socket_addrs"];
+const LOOKUPS: &[&str] = &["dns_lookup", "lookup_host", "to_socket_addrs"];
 
 /// What pure files may not use.
 const IMPURE: &[&str] = &["tokio", "Instant", "SystemTime", "TcpStream", "std::fs", "std::thread", "std::env"];

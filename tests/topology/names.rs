@@ -1,9 +1,10 @@
-//! Host names whose name server is slow, fails, or names an address that is silent.
+//! Host names whose name server is slow, fails, names an address that is silent, or withdraws one.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 use socket2::SockRef;
 use tempfile::TempDir;
@@ -111,5 +112,71 @@ fn an_answer_is_kept_until_a_connection_fails() {
     drop(former);
     must_connect_again(&weft, &shards);
 }
+
+#[test]
+fn a_known_server_stays_in_use_when_its_name_is_gone() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 1);
+        let names = NameServer::start(0, "127.0.0.1");
+        let mut weft = names.weft(&shards).set("upstream.dns_refresh_ms", 0).start();
+        weft.client().must_ok("SET key 1");
+        names.answer(0, NO_SUCH_NAME);
+        must_connect_again(&weft, &shards);
+        eventually(PATIENCE, "weft warns", || weft.process().log().contains("the name does not exist any more"));
+        must_connect_again(&weft, &shards);
+    }
+}
+
+#[test]
+fn a_server_that_restarts_while_the_name_server_fails_is_used() {
+    let mut shards = Shards::fixed(Flavor::Redis, 1);
+    let names = NameServer::start(0, "127.0.0.1");
+    let weft = names.weft(&shards).start();
+    names.answer(0, "");
+    shards.server(0).restart();
+    must_connect_again(&weft, &shards);
+}
+
+#[test]
+fn another_server_at_a_former_address_is_not_used_until_the_name_gives_it() {
+    for (mode, answer) in [(Mode::Static, NO_SUCH_NAME), (Mode::Static, "127.0.0.3"), (Mode::Cluster, NO_SUCH_NAME)] {
+        let mut own = Shards::start(mode, Flavor::Redis, 1);
+        let foreign = Shards::start(mode, Flavor::Redis, 1);
+        let mut theirs = foreign.servers()[0].client();
+        theirs.must_ok("SET owner them");
+        let pod = FaultProxy::start_at(elsewhere(&own), own.servers()[0].address());
+        let names = NameServer::start(0, "127.0.0.2");
+        let mut weft = names.weft(&own).set("upstream.dns_refresh_ms", 0).set("upstream.reply_timeout_ms", 2000).start();
+        let mut client = weft.client();
+        client.must_ok("SET owner us");
+
+        names.answer(0, answer);
+        let mut lookups = || weft.process().log().matches("lookup of shard.test").count();
+        let before = lookups();
+        // The first of these lookups may have read the former answer. The third begins after weft has got the answer of the second.
+        eventually(PATIENCE, "weft has the new answer", || {
+            pod.cut_all();
+            client.call("GET owner");
+            lookups() >= before + 3
+        });
+        pod.lead_to(foreign.servers()[0].address());
+        own.server(0).process().kill();
+        pod.cut_all();
+        // weft replaces a lost cluster after five seconds.
+        let end = Instant::now() + Duration::from_secs(if mode == Mode::Cluster { 7 } else { 1 });
+        eventually(PATIENCE, "weft has had the time to accept the server", || {
+            client.must_err("GET owner", "UNAVAILABLE");
+            assert!(matches!(client.call("INCR orders"), Reply::Error(_)));
+            Instant::now() >= end
+        });
+        theirs.must_reply("KEYS *", Reply::array(["owner"]));
+
+        names.answer(0, "127.0.0.2");
+        eventually(3 * PATIENCE, "weft follows the name", || client.call("GET owner") == "them".into());
+    }
+}
+
+/// See `tests/support/names.c`.
+const NO_SUCH_NAME: &str = "-";
 
 static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| library("names"));

@@ -43,6 +43,20 @@ pub async fn dial<'a>(address: &'a NodeAddr, config: &'a UpstreamConfig) -> io::
     }
 }
 
+/// Like [`dial`], but also tries an address that its name has [withdrawn](dns::withdrawn). The caller must check the server's identity.
+///
+/// # Errors
+/// As for [`dial`].
+pub async fn dial_known<'a>(address: &'a NodeAddr, config: &'a UpstreamConfig) -> io::Result<Dialled<'a>> {
+    let error = match dial(address, config).await {
+        Ok(dialled) => return Ok(dialled),
+        Err(error) => error,
+    };
+    let Some(server) = dns::withdrawn(address) else { return Err(error) };
+    // A refusal at that address would not prove that the server is down, so the first error stays.
+    dial_server(server, address, config).await.map_err(|_| error)
+}
+
 /// Connects to `server`, which is one that `address` leads to. With TLS, its certificate has to name the host of `address`.
 ///
 /// # Errors
@@ -108,6 +122,14 @@ impl Dialled<'_> {
     /// Where it leads.
     pub fn address(&self) -> &NodeAddr {
         self.address
+    }
+
+    /// The IP address that it has reached, if it was made by a host name.
+    pub fn resolved(&self) -> Option<SocketAddr> {
+        match dns::literal(self.address) {
+            Some(_) => None,
+            None => self.stream.peer_addr().ok(),
+        }
     }
 
     /// Begins TLS if the configuration says so. A server that runs a long command answers only after it, so callers limit the time as that

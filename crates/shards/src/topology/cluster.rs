@@ -164,6 +164,12 @@ impl Control {
         self.round = self.round.wrapping_add(1);
         let map = Arc::clone(&self.published.map.borrow());
         let is_search = self.lost.is_some() || map.shards().is_empty();
+        if self.lost.is_some() {
+            // The cluster at the seeds may replace the lost one, so their addresses must be current.
+            for seed in &self.config.seeds {
+                dns::doubt(seed);
+            }
+        }
         let questions = self.questions(is_search);
         let (mut round, mut failed) =
             (Round { asked: questions.iter().map(|(node, _)| node.clone()).collect(), answers: [].into() }, Vec::new());

@@ -24,7 +24,7 @@ use super::layout::{Mark, key_in};
 use super::slot_map::{Mode, SlotMap};
 use crate::config::{Renewal, UpstreamConfig};
 use crate::node_addr::NodeAddr;
-use crate::transport::{Dialled, dial, dial_server, dns};
+use crate::transport::{Dialled, dial, dial_known, dial_server, dns};
 
 /// The answer of one node.
 pub(super) struct Answer {
@@ -78,6 +78,9 @@ pub enum AskError {
     /// Another node has the address of a cluster's node.
     #[error("another node answers at its address")]
     OtherNode,
+    /// A server that weft does not know has an address which the name gave earlier.
+    #[error("another server answers at a former address of its name")]
+    AddressReused,
     /// It is not a server weft can use.
     #[error("{0}")]
     Unfit(#[from] Unfit),
@@ -88,7 +91,7 @@ impl AskError {
     pub(super) fn is_absence(&self) -> bool {
         match self {
             Self::Redis(error) => error.is_connection_refusal(),
-            _ => matches!(self, Self::Unfit(_) | Self::NotRedis),
+            _ => matches!(self, Self::Unfit(_) | Self::NotRedis | Self::AddressReused),
         }
     }
 
@@ -113,6 +116,7 @@ impl AskError {
             | Self::Nameless
             | Self::NoPrimary
             | Self::Uncovered
+            | Self::AddressReused
             | Self::OtherNode => false,
         }
     }
@@ -179,8 +183,37 @@ pub(super) fn patience(upstream: &UpstreamConfig) -> Duration {
 /// The ID and the first slot of the primary that should be at an address.
 type Expected = (String, Option<Slot>);
 
-/// A connection to a cluster's node, the ID that the node has told on it, what it lets weft do, and how it is authenticated.
-type Line = (MultiplexedConnection, Option<String>, Probe, Renewal);
+/// A connection to a cluster's node.
+struct Line {
+    connection: MultiplexedConnection,
+    /// The IP address that it has reached, if the node's address is a host name.
+    resolved: Option<SocketAddr>,
+    /// The ID that the node has told on it.
+    id: Option<String>,
+    probe: Probe,
+    renewal: Renewal,
+}
+
+impl Line {
+    /// Connects to `node`. If it `is_known`, the caller has an ID to recognize it by.
+    async fn open(upstream: &UpstreamConfig, node: &NodeAddr, is_known: bool) -> Result<Self, AskError> {
+        let renewal = Renewal::new(&upstream.at(node).credentials);
+        dns::prefetch(slice::from_ref(node)).await;
+        let dialled = if is_known { dial_known(node, upstream).await } else { dial(node, upstream).await };
+        let resolved = dialled.as_ref().ok().and_then(Dialled::resolved);
+        let connection = begin(upstream, dialled).await?;
+        Ok(Self { connection, resolved, id: None, probe: Probe::default(), renewal })
+    }
+
+    /// Whether its answers count as those of `node`. They do if it has reached the `expected` node, or an address that the name still gives.
+    async fn speaks_for(&self, node: &NodeAddr, expected: Option<&str>) -> bool {
+        let Some(server) = self.resolved else { return true };
+        if expected.is_some() && self.id.as_deref() == expected {
+            return true;
+        }
+        dns::resolve(node, Duration::MAX).await.is_ok_and(|servers| servers.contains(&server))
+    }
+}
 
 impl Inquiry {
     pub(super) fn new(upstream: UpstreamConfig) -> Self {
@@ -282,14 +315,12 @@ async fn ask_node(
     question: Question,
     primary: Option<Expected>,
 ) -> Result<(Line, Answer), AskError> {
-    let is_new = line.is_none();
-    let (mut connection, mut id, mut probe, mut renewal) = match line {
-        Some(line) => line,
-        None => {
-            let renewal = Renewal::new(&upstream.at(node).credentials);
-            (connect(upstream, node).await?, None, Probe::default(), renewal)
-        }
+    let expected = primary.as_ref().map(|(id, _)| id.as_str());
+    let (line, is_new) = match line {
+        Some(line) if line.speaks_for(node, expected).await => (line, false),
+        _ => (Line::open(upstream, node, expected.is_some()).await?, true),
     };
+    let Line { mut connection, resolved, mut id, mut probe, mut renewal } = line;
     renew_login(&mut connection, &mut renewal).await?;
     // The questions leave together, because waking up costs an idle node more than answering.
     let view = OptionFuture::from((question == Question::View).then(|| ask_view(upstream, connection.clone(), node)));
@@ -307,11 +338,14 @@ async fn ask_node(
             Err(_) => None,
         };
     }
+    if dns::withdrawn(node).is_some() && (id.is_none() || id.as_deref() != expected) {
+        return Err(AskError::AddressReused);
+    }
     if primary.is_some_and(|(primary, _)| is_listed(&primary) && id.as_ref().is_none_or(|id| *id == primary)) {
         probe.renew(&connection, &facts).await;
     }
-    let facts = probe.complete(facts);
-    Ok(((connection, id.clone(), probe, renewal), Answer { facts, id, view }))
+    let answer = Answer { facts: probe.complete(facts), id: id.clone(), view };
+    Ok((Line { connection, resolved, id, probe, renewal }, answer))
 }
 
 /// A node that does not tell has no mark. A restore seals all nodes, so another one tells. `None` while the cluster is down.

@@ -1,6 +1,10 @@
 //! Host names. This is the one place that resolves them, and the whole process shares its answers.
 //!
-//! **Guarantee:** once a name has had an answer, a slow or failing name server delays a caller by `RENEWAL_WAIT` at most, and fails none.
+//! **Guarantee:** once a name has had an answer, a slow or failing name server delays [`resolve`] by `RENEWAL_WAIT` at most, and does not
+//! make it fail.
+//!
+//! "No such name" is an answer, not a failure. It *withdraws* the name's addresses, because another application may get them: Kubernetes
+//! removes the record of a pod that is gone or not ready. Only a caller that recognizes its server may use a withdrawn address.
 //!
 //! **Not guaranteed:** that an address is current. The system's resolver tells no TTL, so each caller says how old an answer may be. Callers
 //! also check which server they have met.
@@ -10,19 +14,20 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use tokio::sync::watch;
-use tokio::time::timeout_at;
+use tokio::time::{timeout, timeout_at};
 
 use crate::node_addr::NodeAddr;
 
 /// The servers that `address` leads to, at least one. An answer that is older than `age_max` is renewed.
 ///
 /// # Errors
-/// The name has never had an address.
+/// The name does not exist, or has never had an answer.
 pub async fn resolve(address: &NodeAddr, age_max: Duration) -> io::Result<Vec<SocketAddr>> {
     if let Some(server) = literal(address) {
         return Ok(vec![server]);
@@ -31,6 +36,29 @@ pub async fn resolve(address: &NodeAddr, age_max: Duration) -> io::Result<Vec<So
     name.renew(age_max);
     name.await_lookup().await;
     name.servers(address.port())
+}
+
+/// Whether `address` leads to `server` by a recent answer. Callers ask this before they accept a server that they do not know yet, so it
+/// waits longer for the name server than [`resolve`] does. If that fails, the last answer counts.
+pub async fn verify(address: &NodeAddr, server: SocketAddr) -> bool {
+    if let Some(literal) = literal(address) {
+        return literal == server;
+    }
+    let name = Name::of(address);
+    name.renew(RECENT);
+    let mut entry = name.entry.subscribe();
+    let _ = timeout(VERIFY_WAIT, entry.wait_for(|entry| entry.is_recent() || !matches!(entry.lookup, Lookup::Running { .. }))).await;
+    name.servers(address.port()).is_ok_and(|servers| servers.contains(&server))
+}
+
+/// The server that `address` led to last, if its name does not exist any more.
+pub fn withdrawn(address: &NodeAddr) -> Option<SocketAddr> {
+    if literal(address).is_some() {
+        return None;
+    }
+    let mut server = Name::of(address).entry.borrow().withdrawn?;
+    server.set_port(address.port());
+    Some(server)
 }
 
 /// Waits for the first answers about `addresses`. Callers do that before a time-out begins that is meant for a server.
@@ -80,7 +108,7 @@ pub(super) fn prefer(address: &NodeAddr, server: SocketAddr) {
 /// Whether an answer of the last second leads from `address` to none but `servers`.
 pub(super) fn confirms(address: &NodeAddr, servers: &[SocketAddr]) -> bool {
     let name = Name::of(address);
-    let is_recent = name.entry.borrow().answered.is_some_and(|at| at.elapsed() < Duration::from_secs(1));
+    let is_recent = name.entry.borrow().is_recent();
     is_recent && name.servers(address.port()).is_ok_and(|now| now.iter().all(|server| servers.contains(server)))
 }
 
@@ -94,10 +122,12 @@ struct Name {
 /// What is known of a name.
 #[derive(Default)]
 struct Entry {
-    /// The last good answer, with port 0.
+    /// The last answer, with port 0. It is empty if the name does not exist.
     servers: Vec<SocketAddr>,
     /// When that came.
     answered: Option<Instant>,
+    /// While the name does not exist, the first server of the answer before.
+    withdrawn: Option<SocketAddr>,
     /// Why the last lookup has failed, if it has.
     failure: Option<String>,
     lookup: Lookup,
@@ -142,16 +172,23 @@ impl Name {
     fn end_lookup(&self, answer: io::Result<Vec<SocketAddr>>) {
         let mut was_good = false;
         self.entry.send_modify(|entry| {
-            was_good = entry.failure.is_none() && entry.answered.is_some();
+            was_good = entry.failure.is_none() && !entry.servers.is_empty();
             entry.lookup = Lookup::Ended(Instant::now());
             entry.failure = answer.as_ref().err().map(ToString::to_string);
             if let Ok(servers) = &answer {
+                entry.withdrawn = if servers.is_empty() { entry.servers.first().copied().or(entry.withdrawn) } else { None };
                 entry.servers.clone_from(servers);
                 entry.answered = Some(Instant::now());
             }
         });
-        if was_good && let Err(error) = answer {
-            tracing::warn!(host = %self.host, %error, "the name cannot be resolved; its last addresses stay in use");
+        match answer {
+            Err(error) if was_good => {
+                tracing::warn!(host = %self.host, %error, "the name cannot be resolved; its last addresses stay in use");
+            }
+            Ok(servers) if was_good && servers.is_empty() => {
+                tracing::warn!(host = %self.host, "the name does not exist any more; weft accepts no other server at its last address");
+            }
+            Ok(_) | Err(_) => {}
         }
     }
 
@@ -167,7 +204,8 @@ impl Name {
     fn servers(&self, port: u16) -> io::Result<Vec<SocketAddr>> {
         let entry = self.entry.borrow();
         if entry.servers.is_empty() {
-            return Err(io::Error::other(entry.failure.as_deref().unwrap_or("the name server does not answer")));
+            let reason = if entry.answered.is_some() { "no such host" } else { "the name server does not answer" };
+            return Err(io::Error::other(entry.failure.as_deref().unwrap_or(reason)));
         }
         let mut servers = entry.servers.clone();
         for server in &mut servers {
@@ -178,6 +216,10 @@ impl Name {
 }
 
 impl Entry {
+    fn is_recent(&self) -> bool {
+        self.answered.is_some_and(|at| at.elapsed() < RECENT)
+    }
+
     /// Notes that a lookup begins, if one is due. Returns whether it is.
     fn begin_lookup(&mut self, age_max: Duration) -> bool {
         let age_max = if self.is_doubted || self.servers.is_empty() { age_max.min(RETRY_PAUSE) } else { age_max };
@@ -192,10 +234,14 @@ impl Entry {
     }
 }
 
-/// Blocks until the system's resolver answers.
+/// Blocks until the system's resolver answers. The list is empty if the name does not exist or has no address.
 fn ask_system(host: &str) -> io::Result<Vec<SocketAddr>> {
-    let servers: Vec<SocketAddr> = (host, 0u16).to_socket_addrs()?.collect();
-    if servers.is_empty() { Err(io::Error::other("the name has no address")) } else { Ok(servers) }
+    let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
+    match getaddrinfo(Some(host), None, Some(hints)) {
+        Ok(found) => found.map(|info| info.map(|info| info.sockaddr)).collect(),
+        Err(error) if matches!(error.kind(), LookupErrorKind::NoName | LookupErrorKind::NoData) => Ok(Vec::new()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 static NAMES: Mutex<BTreeMap<String, watch::Sender<Entry>>> = Mutex::new(BTreeMap::new());
@@ -208,6 +254,12 @@ const FIRST_WAIT: Duration = Duration::from_secs(10);
 
 /// How long they wait for a later one. A healthy name server is quicker, so they seldom use an outdated answer.
 const RENEWAL_WAIT: Duration = Duration::from_millis(100);
+
+/// How long [`verify`] waits. A silent name server delays the use of a restarted server by this time.
+const VERIFY_WAIT: Duration = Duration::from_secs(2);
+
+/// How long an answer counts as the present state of its name.
+const RECENT: Duration = Duration::from_secs(1);
 
 /// The shortest time between two lookups that failures cause.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

@@ -9,6 +9,7 @@
 //! | no answer | stay; clients are told that the shard is unavailable |
 //! | another server, or a restarted one, that is a primary | end, then lead to that server |
 //! | a replica, or the server of another shard | end; until there is a primary, clients wait |
+//! | another server at an address that the shard's name no longer gives | the same |
 //!
 //! With [`Sentinels`], these name the address. When they begin a failover or name another one, connections to the old server end at once,
 //! whatever it says about itself: what it still acknowledges will be lost.
@@ -150,12 +151,12 @@ impl Primary {
         let found = found.map(|contact| (contact.server, self.contact.insert(contact).take_facts()));
         let next = match &found {
             Ok((server, facts)) => Some(Successor { server: *server, run: Some(facts.run_id.clone()) }),
+            Err(AskError::AddressReused | AskError::Unfit(Unfit::Replica | Unfit::Layout(_) | Unfit::Sealed | Unfit::TooOld(_))) => None,
             // It may come back. Until then clients hear at once that it is away.
-            Err(error) if !matches!(error, AskError::Unfit(Unfit::Replica | Unfit::Layout(_) | Unfit::Sealed | Unfit::TooOld(_))) => {
+            Err(_) => {
                 let present = self.tenure.server().filter(|present| servers.contains(present));
                 present.or(servers.first().copied()).map(|server| Successor { server, run: None })
             }
-            Err(_) => None,
         };
         if !self.is_led_by(next.as_ref())
             && let Some(server) = self.leave()
@@ -165,7 +166,7 @@ impl Primary {
                     info!(shard = self.name, %server, next = %next.server, "the shard has another server, or its server has restarted")
                 }
                 None => {
-                    warn!(shard = self.name, %server, "the shard's server is a replica now, too old, or has other keys; clients wait for a primary")
+                    warn!(shard = self.name, %server, "the shard's server is a replica now, gone, too old, or has other keys; clients wait for a primary")
                 }
             }
         }
@@ -291,11 +292,13 @@ impl Primary {
             Ok(servers) => (servers, AskError::Nameless),
             Err(error) => (Vec::new(), AskError::Unresolved(error)),
         };
-        // The present server stays as long as the name leads to it. When the name has moved, it stays until the next one is a primary.
+        // The present server stays as long as the name leads to it. When the name has moved or gone, it stays until the next one is a
+        // primary, but only if connections can recognize it by its run ID.
         if let Some(present) = present {
             match servers.iter().position(|server| *server == present) {
                 Some(at) => servers.swap(0, at),
-                None => servers.push(present),
+                None if self.tenure.run().is_some() => servers.push(present),
+                None => {}
             }
         }
         let found = tokio::select! {
@@ -335,6 +338,10 @@ impl Primary {
     async fn ask(&self, server: SocketAddr) -> Result<Contact, AskError> {
         let renewal = Renewal::new(&self.upstream.at(&self.address).credentials);
         let (mut connection, facts) = ask_server(&self.upstream, &self.address, server).await?;
+        // This comes before the layouts are compared, which writes to a server that has none.
+        if self.tenure.run().unwrap_or_default() != facts.run_id && !dns::verify(&self.address, server).await {
+            return Err(AskError::AddressReused);
+        }
         timeout(patience(&self.upstream), self.register.compare(&self.name, &facts.run_id, &mut connection)).await.unwrap_or(Ok(()))?;
         Ok(Contact::new(server, connection, renewal, facts))
     }

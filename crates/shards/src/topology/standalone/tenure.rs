@@ -66,6 +66,11 @@ impl Tenure {
         self.0.run.get_or_init(|| run.to_owned()) == run
     }
 
+    /// The server's run ID, if it has told one.
+    pub(in crate::topology) fn run(&self) -> Option<&str> {
+        self.0.run.get().map(String::as_str).filter(|run| !run.is_empty())
+    }
+
     /// Reports a hint that the server is no longer the shard's primary. Cheap, callable from any thread and for every hint.
     pub fn doubt(&self) {
         self.0.wake.notify_one();

@@ -10,8 +10,10 @@ use weft_redis::resp::{Proto, Request, Value};
 use super::screen::is_unready;
 use super::script_set::ScriptSet;
 use crate::config::Credentials;
+use crate::node_addr::NodeAddr;
 use crate::topology::layout::Head;
 use crate::topology::{IdCheck, Mode, Register, SlotMap};
+use crate::transport::dns;
 
 /// How to introduce a connection; the same for all connections of a worker.
 #[derive(Clone, Debug, Default)]
@@ -100,8 +102,8 @@ impl Handshake {
         self.register.as_ref().filter(|_| !self.is_clustered && requests.iter().zip(replies).any(is_open))
     }
 
-    /// Why the connection must not be used, if `request` of the handshake has got `reply`.
-    pub(in crate::upstream) fn refusal(&self, request: &Request, reply: &Bytes) -> Option<String> {
+    /// Why the connection to `address` must not be used, if `request` of the handshake has got `reply`.
+    pub(in crate::upstream) fn refusal(&self, address: &NodeAddr, request: &Request, reply: &Bytes) -> Option<String> {
         match request.arg(0) {
             b"HELLO" if request.argc() > 2 => None,
             // A server that lacks a command repeats its arguments.
@@ -114,6 +116,7 @@ impl Handshake {
                 Some(error) if self.id_check == IdCheck::Required || !error.starts_with("BUSY") && !error.starts_with("NOPERM") => {
                     Some(error)
                 }
+                Some(error) if dns::withdrawn(address).is_some() => Some(error),
                 Some(_) => None,
                 None => (Value::parse(reply).ok()?.text()? != self.shard.as_bytes()).then(|| "another node has this address".to_owned()),
             },

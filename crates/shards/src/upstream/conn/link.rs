@@ -21,8 +21,8 @@ use super::usage::{ConnectionUsage, IdleConnections};
 use crate::config::{Renewal, UpstreamConfig};
 use crate::metrics::{Counter, Failure, Seldom, WorkerMetrics};
 use crate::node_addr::NodeAddr;
-use crate::topology::{Pass, Register, Tenure};
-use crate::transport::{Dialled, ShardStream, dial, dial_server};
+use crate::topology::{IdCheck, Pass, Register, Tenure};
+use crate::transport::{Dialled, ShardStream, dial, dial_known, dial_server};
 
 /// All that is needed to make one connection.
 #[derive(Clone)]
@@ -95,7 +95,13 @@ impl Link {
         if let Some(bar) = self.handshake.bar {
             return Err(io::Error::other(bar));
         }
-        let Some(tenure) = &self.tenure else { return Ok((dial(&self.address, &self.config).await?, None)) };
+        let Some(tenure) = &self.tenure else {
+            let dialled = match self.handshake.id_check {
+                IdCheck::None => dial(&self.address, &self.config).await?,
+                IdCheck::Asked | IdCheck::Required => dial_known(&self.address, &self.config).await?,
+            };
+            return Ok((dialled, None));
+        };
         let (server, mut pass) = tenure.enter().ok_or_else(|| io::Error::other(NoPrimary))?;
         let dialled = before_end(Some(&mut pass), dial_server(server, &self.address, &self.config)).await.inspect_err(|_| tenure.doubt());
         dialled.map(|dialled| (dialled, Some(pass)))
@@ -171,7 +177,7 @@ pub(in crate::upstream) async fn greet<'a>(wire: &mut FramedStream, link: &'a Li
     if link.handshake.names_by_hello(link.proto, &mut requests, &replies) {
         replies = wire.exchange(&requests).await?;
     }
-    if let Some(text) = requests.iter().zip(&replies).find_map(|(request, reply)| link.handshake.refusal(request, reply)) {
+    if let Some(text) = requests.iter().zip(&replies).find_map(|(request, reply)| link.handshake.refusal(&link.address, request, reply)) {
         link.tenure.iter().for_each(Tenure::doubt);
         return Err(io::Error::other(text));
     }
