@@ -82,6 +82,7 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
                 say(&status(&layout, fleet.config));
                 if matches!(order, Order::Check) {
                     check::strays(&fleet, file.accepts_strays).await?;
+                    check::rules(&fleet, file.accepts_strays).await?;
                     weft_shards::doctor::fatal(config, &fleet.topology).map_or(Ok(()), |finding| bail!("{finding}; {}", finding.remedy))?;
                 }
                 let silent: Vec<String> = fleet.topology.silent().iter().map(ToString::to_string).collect();
@@ -126,9 +127,10 @@ async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result
     ensure!(!layout.is_shared(), "several pools share these servers, and a reshard cannot tell their keys apart");
     ensure!(layout.reshard.is_none(), "another reshard is under way; see --status, then use --resume or --cancel");
     layout.ensure_static().map_err(|why| Lasting(why.into()))?;
-    fleet.register.ensure_moves_keys(&change.affinity).map_err(Lasting)?;
-    let planned = layout.or_rules(&fleet.register.file.affinity).planned(change).map_err(Lasting)?;
     proxies::all(fleet).await?;
+    let with_rules = fleet.register.with_accepted_rules(&layout, false).await?;
+    fleet.register.ensure_moves_keys(&change.affinity).map_err(Lasting)?;
+    let planned = with_rules.planned(change).map_err(Lasting)?;
     fleet.register.ensure_originals().await?;
     for finding in fleet.writers(false).await.unwrap_or_default() {
         say(&Finding { meaning: "what they write to a key that has moved is lost", ..finding }.in_full());

@@ -27,6 +27,7 @@ pub use facts::{Disagreement, OLDEST_VERSION, ServerFacts, Unfit, Version};
 pub use inquiry::{AskError, connect_primary, introduce, renew_login, set_name};
 pub use layout::placement::{place, share};
 pub use layout::register::Register;
+pub use layout::register::rules::{Objection, RulesVerdict};
 pub use layout::register::sides::cluster_map;
 pub use output_limit::OutputLimit;
 pub use proxy_id::ProxyId;

@@ -73,12 +73,30 @@ fn without_stored_rules(rules: &'static str) -> (Shards, Weft) {
         weft.client().must_ok(&format!("SET {key} v"));
     }
     weft.process().kill();
+    drop_stored_rules(&shards);
+    (shards, weft)
+}
+
+/// Takes the rules out of the layout, as each change by version 0.3.0 does.
+fn drop_stored_rules(shards: &Shards) {
     let strip = r#"local text, count = redis.call('GET', KEYS[1]):gsub('"rules1":%d+,', ''):gsub(',"affinity":%b[]', '')
         redis.call('SET', KEYS[1], text) return count"#;
     for server in shards.servers() {
         server.client().must_int(&["EVAL", strip, "1", "__weft:m"], 1);
     }
-    (shards, weft)
+}
+
+#[track_caller]
+fn must_store_no_rules(shards: &Shards) {
+    for server in shards.servers() {
+        assert_eq!(layout_at(server).unwrap().affinity, None);
+    }
+}
+
+#[track_caller]
+fn must_reject_file(operator: &Operator, args: &str, why: &str) {
+    let mut run = operator.begin(args);
+    assert!(run.must_exit().code() == Some(64) && run.log().contains(why), "{args}: {}", run.log());
 }
 
 const RARE: &str = "g:1 g:2 g:3 g:4 g:5 g:6";
@@ -97,6 +115,51 @@ fn an_upgrade_that_lacks_a_rule_does_not_lock_out_the_right_file() {
     let mut wrong = Weft::start(&shards);
     eventually(PATIENCE, "weft warns", || wrong.process().log().contains("where weft does not look for them"));
     Weft::setup(&shards).set("affinity", "['g:*']").start().client().must_int(&format!("EXISTS {RARE}"), 6);
+}
+
+#[test]
+fn no_command_stores_the_rules_of_a_file_that_lacks_one() {
+    let (shards, _stopped) = without_stored_rules("['g:*']");
+    let target = Shards::fixed(Flavor::Redis, 2);
+    let operator = Operator::of(&shards);
+    for args in ["reshard --affinity job:*", "reshard --weights s0=2", &to(&target)] {
+        must_reject_file(&operator, args, "may lack an `affinity` rule");
+        must_store_no_rules(&shards);
+    }
+    Weft::setup(&shards).set("affinity", "['g:*']").start().client().must_int(&format!("EXISTS {RARE}"), 6);
+}
+
+#[test]
+fn doubtful_rules_do_not_reach_a_server_that_has_lost_the_layout() {
+    let (shards, _stopped) = without_stored_rules("['g:*']");
+    let _wrong = Weft::start(&shards);
+    let server = &shards.servers()[0];
+    server.client().must_int("DEL __weft:m", 1);
+    eventually(PATIENCE, "the layout is back", || layout_at(server).is_some());
+    must_store_no_rules(&shards);
+}
+
+#[test]
+fn a_check_refuses_the_rules_that_a_start_refuses() {
+    let (shards, _stopped) = without_stored_rules("[]");
+    let edited = Operator::with(&format!("affinity: ['g:*']\ntopology: {}", shards.topology()));
+    must_reject_file(&edited, "check --shards --config proxy.yaml", "written without an `affinity` rule");
+    edited.must_run("check --shards --config proxy.yaml --accept-strays");
+    Operator::of(&shards).must_run("check --shards --config proxy.yaml");
+    must_store_no_rules(&shards);
+}
+
+#[test]
+fn a_weft_that_starts_with_other_rules_does_not_lock_out_a_running_one() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let running = Weft::setup(&shards).set("affinity", "['cart:*']").start();
+    fill(&mut running.client());
+    drop_stored_rules(&shards);
+    for rules in ["['cart:*', 'job:*']", "[]"] {
+        must_not_start(Weft::setup(&shards).set("affinity", rules).begin(), "uses it with other `affinity` rules");
+        must_store_no_rules(&shards);
+    }
+    must_be_filled(&mut running.client());
 }
 
 #[test]

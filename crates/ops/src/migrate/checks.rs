@@ -54,7 +54,8 @@ pub(super) async fn begin(fleet: &Fleet, terms: &Terms) -> Result<()> {
         fleet.register.ensure_originals().await?;
         let side = check(fleet, &layout, terms).await?;
         let runs = fleet.connect(&layout.serving(), NAME).await?.all.iter().map(run_of).collect();
-        let next = layout.or_rules(&fleet.register.file.affinity).migrating(side, fleet.register.rules, runs);
+        let with_rules = fleet.register.with_accepted_rules(&layout, terms.accepts("strays")).await?;
+        let next = with_rules.migrating(side, fleet.register.rules, runs);
         proxies::ensure_follow_rules(fleet, &next).await?;
         proxies::ensure_recent(fleet).await.map(|()| next)
     };

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use anyhow::Result;
 use weft_shards::topology::layout::{KEY, Layout, Sample};
-use weft_shards::topology::{Disagreement, connect_primary};
+use weft_shards::topology::{Disagreement, Objection, RulesVerdict, connect_primary};
 
 use crate::fleet::Fleet;
 
@@ -32,6 +32,20 @@ pub(super) async fn strays(fleet: &Fleet, are_accepted: bool) -> Result<()> {
         }
     }
     refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
+}
+
+/// Judges the affinity rules of the file as the start of a weft does, but stores nothing.
+///
+/// # Errors
+/// The [`Disagreement`] with which that weft would exit.
+pub(super) async fn rules(fleet: &Fleet, accepts_strays: bool) -> Result<()> {
+    match fleet.register.judge_rules(accepts_strays).await {
+        Ok(RulesVerdict::Accepted) => {}
+        Ok(RulesVerdict::Doubtful(Objection { reason, .. })) => warn(&format!("weft would not store the rules of this file: {reason}")),
+        Ok(RulesVerdict::Refused(Objection { reason, .. })) => return Err(reason.into()),
+        Err(error) => warn(&format!("cannot compare `affinity` with the keys of the shards: {error}")),
+    }
+    Ok(())
 }
 
 /// A sample of `shard`, and whether its server has stored a layout.

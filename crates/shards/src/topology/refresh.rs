@@ -96,8 +96,8 @@ impl Topology {
         if !unfit.is_empty() {
             return Err(UnfitShards(unfit));
         }
-        if published.silent.borrow().is_empty() {
-            register.adopt_rules(spreads).await.map_err(|refusal| UnfitShards(vec![refusal]))?;
+        if spreads && published.silent.borrow().is_empty() {
+            register.adopt_rules().await.map_err(|refusal| UnfitShards(vec![refusal]))?;
         }
         if spreads {
             follower.spread().await;

@@ -7,7 +7,7 @@
 mod copies;
 mod inquest;
 mod layout_source;
-mod rules;
+pub(in crate::topology) mod rules;
 pub(in crate::topology) mod sides;
 mod strays;
 
@@ -177,10 +177,11 @@ impl Register {
             self.ensure_original(shard, &stored, server, false).await?;
             self.provenance().read.insert(shard.to_owned());
         }
-        let (head, known) = (Head::parse(&stored), self.layout());
+        let head = Head::parse(&stored);
         if head.is_some_and(|head| head.rules.is_none() && head.member != Head::REMOVED) {
-            self.lacks_rules.store(true, Ordering::Relaxed);
+            self.note_missing_rules();
         }
+        let known = self.layout();
         if stored.is_empty() {
             if !self.vet(&known, shard, run, server).await.map_err(Unfit::Layout)? {
                 return Ok(());

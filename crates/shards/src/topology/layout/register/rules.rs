@@ -4,16 +4,16 @@
 //! |---|---|
 //! | from the file of the first weft | is refused: wefts of version 0.3 may serve beside it, and each goes by its own file |
 //! | from `--affinity` ([`Layout::rules_epoch`]) | follows the layout, whose format keeps version 0.3 away |
-//! | absent, because version 0.3 has written it | is told by the running wefts of that version, or else by a sample |
+//! | absent, because version 0.3 has written it | is judged by the running wefts, and by a sample of the keys |
 //!
-//! A weft records its rules only if nothing speaks against them, because wrong ones would lock out the wefts with the right file.
+//! Wrong rules at the shards would hide keys, and lock out the wefts with the right file. So [`Register::judge_rules`] alone decides
+//! whether the rules of a file may be added to a layout. A weft that starts, `weft check`, a reshard and a migration all ask it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::{join_all, try_join_all};
-use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -22,13 +22,33 @@ use crate::affinity::{self, Edit, Rule};
 use crate::node_addr::NodeAddr;
 use crate::topology::facts::Unfit;
 use crate::topology::inquiry::{AskError, patience};
-use crate::topology::layout::{Head, KEY, Layout, Member, Sample, key_text};
+use crate::topology::layout::{Head, KEY, Layout, Member, Sample, key_text, rules_digest};
+
+/// Whether the rules of the file may be stored at shards whose layout has none.
+#[derive(Debug)]
+pub enum RulesVerdict {
+    /// They may, or the layout does not depend on them.
+    Accepted,
+    /// They must not be stored, but a weft may serve by them.
+    Doubtful(Objection),
+    /// They must not be used.
+    Refused(Objection),
+}
+
+/// What speaks against the rules of the file.
+#[derive(Debug)]
+pub struct Objection {
+    /// The server that shows it.
+    server: NodeAddr,
+    /// The message for the operator.
+    pub reason: Disagreement,
+}
 
 /// What a shard's server shows of the file's rules.
 struct Evidence<'a> {
     member: &'a Member,
-    server: MultiplexedConnection,
-    stored: Vec<u8>,
+    /// The digest of the rules that it stores.
+    stored_rules: Option<u64>,
     /// The keys that the rules do not find.
     strays: Sample,
     /// Those of them that were written without rules.
@@ -40,20 +60,26 @@ struct Evidence<'a> {
     peers: Vec<Peer>,
 }
 
-/// A connection of a weft that stores no rules.
+/// A connection of another weft.
 struct Peer {
     address: String,
     /// The digest of its file's rules.
     rules: u64,
+    /// Whether it stops serving when the shards store other rules. Version 0.3 ignores them.
+    obeys_stored_rules: bool,
 }
 
 impl Peer {
-    /// Reads a line of CLIENT LIST; see [`Register::name`].
-    fn parse(line: &str) -> Option<Self> {
+    /// Reads a line of CLIENT LIST; see [`Register::name`]. It skips the connections of this process, whose name is `own`.
+    fn parse(line: &str, own: &str) -> Option<Self> {
         let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name));
-        let name = field("name=").filter(|name| !name.starts_with(Register::RULES_PREFIX))?;
+        let name = field("name=").filter(|name| !name.starts_with(own))?;
         let digest = name.strip_prefix("weft-")?.split_once('-').filter(|(process, _)| process.len() == 16)?.1.split('-').next()?;
-        Some(Self { address: field("addr=")?.to_owned(), rules: u64::from_str_radix(digest, 16).ok()? })
+        Some(Self {
+            address: field("addr=")?.to_owned(),
+            rules: u64::from_str_radix(digest, 16).ok()?,
+            obeys_stored_rules: name.starts_with(Register::RULES_PREFIX),
+        })
     }
 }
 
@@ -95,33 +121,97 @@ impl Register {
         }
     }
 
-    /// Samples the shards if their layout lacks rules. If the file's rules find the keys and the process `spreads`, it records them.
-    /// A shard that does not answer leaves all that to the next weft that starts.
-    pub(in crate::topology) async fn adopt_rules(&self, spreads: bool) -> Result<(), (NodeAddr, AskError)> {
-        let layout = self.layout();
-        let is_at_rest = layout.reshard.is_none() && layout.migration.is_none();
-        let is_wanted = spreads || !self.file.accepts_strays;
-        if !(is_wanted && is_at_rest && self.assumes_rules()) {
-            return Ok(());
+    /// Notes that a shard has the layout without rules. The first epoch is built from the file, whose rules must not spread with it.
+    pub(super) fn note_missing_rules(&self) {
+        if !self.lacks_rules.swap(true, Ordering::Relaxed) {
+            self.known.send_if_modified(|known| known.epoch == 1 && Arc::make_mut(known).affinity.take().is_some());
         }
+    }
+
+    /// Whether the layout lacks rules that can be judged now. The copies of a reshard would look like misplaced keys.
+    fn awaits_rules(&self) -> bool {
+        let layout = self.layout();
+        self.assumes_rules() && layout.reshard.is_none() && layout.migration.is_none()
+    }
+
+    /// Decides whether the rules of the file may be stored. If the operator `accepts_strays`, the keys do not count against them.
+    ///
+    /// # Errors
+    /// A shard cannot be sampled.
+    pub async fn judge_rules(&self, accepts_strays: bool) -> Result<RulesVerdict, AskError> {
+        if !self.awaits_rules() {
+            return Ok(RulesVerdict::Accepted);
+        }
+        let layout = self.layout();
         let limit = 3 * patience(&self.upstream);
         let asked = try_join_all(layout.members.iter().map(|member| self.evidence(&layout, member)));
-        let Ok(Ok(all)) = timeout(limit, asked).await else { return Ok(()) };
-        let is_unchanged = all.iter().flat_map(|evidence| &evidence.peers).any(|peer| peer.rules == self.rules);
-        if !self.file.accepts_strays && !is_unchanged {
-            for evidence in &all {
-                if let Some(refusal) = evidence.objection(&all) {
-                    return Err((evidence.member.address.clone(), Unfit::Layout(refusal).into()));
+        let all = timeout(limit, asked).await.map_err(|_| AskError::TimedOut(limit))??;
+        if all.iter().any(|shard| shard.stored_rules == Some(self.rules)) {
+            return Ok(RulesVerdict::Accepted);
+        }
+
+        // A weft of version 0.3 shows which rules were in use before the upgrade. A newer one may itself serve by doubtful rules.
+        let is_unchanged = all.iter().flat_map(|shard| &shard.peers).any(|peer| peer.rules == self.rules && !peer.obeys_stored_rules);
+        if !accepts_strays && !is_unchanged {
+            let used_rules: BTreeSet<usize> = all.iter().flat_map(|shard| &shard.used_rules).copied().collect();
+            if let Some(refusal) = all.iter().find_map(|shard| shard.hidden_keys(&used_rules)) {
+                return Ok(RulesVerdict::Refused(refusal));
+            }
+            // A weft whose file has lost a rule must not keep its corrected successor from starting.
+            let incomplete = digests_without(&self.file.affinity, &used_rules);
+            let may_be_right = |peer: &Peer| !peer.obeys_stored_rules || !incomplete.contains(&peer.rules);
+            if let Some(refusal) = self.dissent(&all, may_be_right) {
+                return Ok(RulesVerdict::Refused(refusal));
+            }
+            for shard in &all {
+                if let Some(finding) = shard.strays.finding() {
+                    return Ok(RulesVerdict::Doubtful(shard.objection(finding, STRAYS_REMEDY)));
                 }
             }
-            if let Some(Evidence { member, strays, .. }) = all.iter().find(|evidence| evidence.strays.finding().is_some()) {
-                warn!(shard = member.name, "{}; {STRAYS_REMEDY}", strays.finding().unwrap_or_default());
-                return Ok(());
+        }
+        // Storing the rules would lock such a weft out while it has clients.
+        Ok(self.dissent(&all, |peer| peer.obeys_stored_rules).map_or(RulesVerdict::Accepted, RulesVerdict::Doubtful))
+    }
+
+    /// Names a running weft that `counts` and has other rules than the file.
+    fn dissent(&self, all: &[Evidence<'_>], counts: impl Fn(&Peer) -> bool) -> Option<Objection> {
+        for shard in all {
+            if let Some(peer) = shard.peers.iter().find(|peer| peer.rules != self.rules && counts(peer)) {
+                let problem = format!("the weft at {} uses it with other `affinity` rules than this file has", peer.address);
+                return Some(shard.objection(problem, PEER_REMEDY));
             }
         }
-        if spreads {
-            self.known.send_modify(|known| *known = Arc::new(known.or_rules(&self.file.affinity)));
-            let _ = timeout(limit, join_all(all.into_iter().map(|evidence| self.record_rules(evidence)))).await;
+        None
+    }
+
+    /// `layout` with the rules of the file if it has none, for a command that is about to move keys by them.
+    ///
+    /// # Errors
+    /// [`judge_rules`](Self::judge_rules) does not accept them.
+    pub async fn with_accepted_rules(&self, layout: &Layout, accepts_strays: bool) -> anyhow::Result<Layout> {
+        match self.judge_rules(accepts_strays).await {
+            Ok(RulesVerdict::Accepted) => Ok(layout.or_rules(&self.file.affinity)),
+            Ok(RulesVerdict::Doubtful(objection) | RulesVerdict::Refused(objection)) => Err(objection.reason.into()),
+            Err(error) => anyhow::bail!("cannot compare `affinity` with the keys of the shards: {error}"),
+        }
+    }
+
+    /// Stores the rules of a weft that starts, if the layout has none and they are accepted.
+    pub(in crate::topology) async fn adopt_rules(&self) -> Result<(), (NodeAddr, AskError)> {
+        if !self.awaits_rules() {
+            return Ok(());
+        }
+        match self.judge_rules(self.file.accepts_strays).await {
+            Ok(RulesVerdict::Accepted) => {
+                self.known.send_modify(|known| *known = Arc::new(known.or_rules(&self.file.affinity)));
+                let layout = self.layout();
+                let stored = join_all(layout.members.iter().map(|member| self.record_rules(member)));
+                // The next weft that starts completes what fails here.
+                let _ = timeout(3 * patience(&self.upstream), stored).await;
+            }
+            Ok(RulesVerdict::Doubtful(Objection { reason, .. })) => warn!(shard = reason.shard, "{}; {}", reason.problem, reason.remedy),
+            Ok(RulesVerdict::Refused(Objection { server, reason })) => return Err((server, Unfit::Layout(reason).into())),
+            Err(error) => warn!(%error, "cannot compare `affinity` with the keys of the shards, so no rules are stored"),
         }
         Ok(())
     }
@@ -152,33 +242,47 @@ impl Register {
         }
         // Some services withhold CLIENT LIST, which leaves the sample.
         let clients = redis::cmd("CLIENT").arg("LIST").query_async::<Vec<u8>>(&mut server).await.unwrap_or_default();
-        let peers = Vec::from_iter(String::from_utf8_lossy(&clients).lines().filter_map(Peer::parse));
-        Ok(Evidence { member, server, stored: stored.unwrap_or_default(), strays, hidden, hiding_rules, used_rules, peers })
+        let peers = Vec::from_iter(String::from_utf8_lossy(&clients).lines().filter_map(|line| Peer::parse(line, self.name())));
+        let stored_rules = stored.and_then(|stored| Head::parse(&stored)?.rules);
+        Ok(Evidence { member, stored_rules, strays, hidden, hiding_rules, used_rules, peers })
     }
 
     /// Adds the file's rules to the layout that a server has, in the same epoch: no key moves.
-    async fn record_rules(&self, mut evidence: Evidence<'_>) -> Result<(), AskError> {
-        let Some(layout) = Layout::parse(&evidence.stored).filter(|layout| layout.affinity.is_none()) else { return Ok(()) };
+    async fn record_rules(&self, member: &Member) -> Result<(), AskError> {
+        let mut server = self.connect(&member.name).await?;
+        let stored: Option<Vec<u8>> = redis::cmd("GET").arg(KEY).query_async(&mut server).await?;
+        let Some(layout) = Layout::parse(&stored.unwrap_or_default()).filter(|layout| layout.affinity.is_none()) else { return Ok(()) };
         let layout = layout.or_rules(&self.file.affinity);
-        self.store_as(&evidence.member.name, evidence.member.id, layout.epoch, &layout, &mut evidence.server).await.map(drop)
+        self.store_as(&member.name, member.id, layout.epoch, &layout, &mut server).await.map(drop)
     }
 }
 
 impl Evidence<'_> {
-    /// Why the file's rules cannot be those of this shard. No peer at any of `all` shards has them.
-    fn objection(&self, all: &[Self]) -> Option<Disagreement> {
-        let refusal = |problem: String, remedy: &str| Disagreement { shard: self.member.name.clone(), problem, remedy: remedy.into() };
+    /// Whether a rule of the file would hide keys of this shard. A few are tolerated if the rule is among the `used_rules` of all shards.
+    fn hidden_keys(&self, used_rules: &BTreeSet<usize>) -> Option<Objection> {
         if self.hidden.has_many() {
-            return Some(refusal(self.hidden.finding().unwrap_or_default(), HIDDEN_REMEDY));
+            return Some(self.objection(self.hidden.finding()?, HIDDEN_REMEDY));
         }
-        for (rule, key) in &self.hiding_rules {
-            if !all.iter().any(|evidence| evidence.used_rules.contains(rule)) {
-                return Some(refusal(format!("keys of its server lie where weft does not look for them, such as {key}"), HIDDEN_REMEDY));
-            }
-        }
-        let peer = self.peers.first()?;
-        Some(refusal(format!("the weft at {} uses it with other `affinity` rules than this file has", peer.address), PEER_REMEDY))
+        let (_, key) = self.hiding_rules.iter().find(|(rule, _)| !used_rules.contains(rule))?;
+        Some(self.objection(format!("keys of its server lie where weft does not look for them, such as {key}"), HIDDEN_REMEDY))
     }
+
+    fn objection(&self, problem: String, remedy: &str) -> Objection {
+        let reason = Disagreement { shard: self.member.name.clone(), problem, remedy: remedy.into() };
+        Objection { server: self.member.address.clone(), reason }
+    }
+}
+
+/// The digests of the lists that lack some consecutive `rules`, including one of the `used` positions. Other wefts show only a digest.
+fn digests_without(rules: &[Rule], used: &BTreeSet<usize>) -> BTreeSet<u64> {
+    let mut digests = BTreeSet::new();
+    for start in 0..rules.len() {
+        let Some(first_used) = used.range(start..).next() else { break };
+        for end in first_used + 1..=rules.len() {
+            digests.insert(rules_digest(&[&rules[..start], &rules[end..]].concat()));
+        }
+    }
+    digests
 }
 
 impl Disagreement {
@@ -194,6 +298,8 @@ impl Disagreement {
 const HIDDEN_REMEDY: &str = "they were written without an `affinity` rule of this file. Take it out, and add it with \
     `weft reshard --affinity RULE`. To go on without these keys, start weft once with `--accept-strays`";
 
-const PEER_REMEDY: &str = "upgrade all wefts with `affinity` unchanged, and then change it with `weft reshard --affinity RULE`";
+const PEER_REMEDY: &str = "upgrade all wefts with `affinity` unchanged, and then change it with `weft reshard --affinity RULE`. If \
+    that weft has the wrong rules, stop it first";
 
-const STRAYS_REMEDY: &str = "if `affinity` is as the keys were written, start weft once with `--accept-strays`, which stores these rules";
+const STRAYS_REMEDY: &str = "the file may lack an `affinity` rule. If its rules are those that the keys were written by, start weft \
+    once with `--accept-strays`, which stores these rules";
