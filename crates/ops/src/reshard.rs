@@ -119,7 +119,9 @@ async fn stored_rules(config: &Config, shard: &StaticShard) -> Option<Vec<Rule>>
 fn repeats_rules(change: &Change, layout: &Layout) -> bool {
     let Change { add, remove, weights, affinity } = change;
     let goal = layout.reshard.as_ref().filter(|reshard| !reshard.is_cancelled).and_then(|reshard| reshard.affinity.as_deref());
-    add.is_empty() && remove.is_empty() && weights.is_empty() && !affinity.is_empty() && goal.is_some_and(|goal| affinity.is_met_by(goal))
+    let before = layout.affinity.as_deref().unwrap_or_default();
+    let is_met = goal.is_some_and(|goal| affinity.is_met_by(before, goal));
+    add.is_empty() && remove.is_empty() && weights.is_empty() && !affinity.is_empty() && is_met
 }
 
 async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result<()> {

@@ -255,6 +255,22 @@ fn a_killed_change_of_rules_is_cancelled_or_run_again() {
 }
 
 #[test]
+fn another_order_of_rules_does_not_pass_for_the_interrupted_change() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let weft = Weft::setup(&shards).set("affinity", "['cart:1*', 'cart:{user}:*']").start();
+    fill(&mut weft.client());
+    let change = format!("--affinity job:* {GROUP}");
+    let mut run = begin(weft.folder(), &format!("{change} --rate 5"));
+    eventually(PATIENCE, "the change begins", || layout_at(&shards.servers()[0]).is_some_and(|layout| layout.reshard.is_some()));
+    run.kill();
+    for other in ["--remove-affinity cart:1* --affinity cart:1*", "--affinity k:* --affinity job:*"] {
+        must_refuse(&weft, &format!("{other} --rate 0"), "another reshard is under way");
+    }
+    must_reshard(&weft, &format!("{change} --rate 0"));
+    must_be_grouped(&shards, &weft);
+}
+
+#[test]
 fn nothing_is_lost_when_the_command_dies_on_either_side_of_the_switch() {
     for (way, order) in [(Way::Requests, "--resume"), (Way::Replies, "--cancel")] {
         let (shards, weft) = scene();

@@ -43,7 +43,9 @@ pub(super) async fn begin(fleet: &Fleet, terms: &Terms) -> Result<()> {
         };
         ensure!(terms.to.iter().all(is_known), "a migration to other servers is under way; see --status");
         let rules = rules.unwrap_or_else(|| fleet.register.affinity());
-        ensure!(terms.affinity.is_met_by(&rules), "a migration with other `affinity` rules is under way; --cancel it first");
+        let before = if migration.is_switched { &migration.standby.affinity } else { &layout.affinity };
+        let is_met = terms.affinity.is_met_by(before.as_deref().unwrap_or(&rules), &rules);
+        ensure!(is_met, "a migration with other `affinity` rules is under way; --cancel it first");
         return Ok(());
     }
     let checked = async {

@@ -40,10 +40,16 @@ impl Edit {
         self.add.is_empty() && self.remove.is_empty()
     }
 
-    /// Whether `rules` may be its result.
-    pub fn is_met_by(&self, rules: &[Rule]) -> bool {
-        let is_removed = |rule: &Rule| !rules.contains(rule) || self.add.contains(rule);
-        self.add.iter().all(|rule| rules.contains(rule)) && self.remove.iter().all(is_removed)
+    /// Whether a change from the rules `before` to `after` does what it asks for. The order counts, because the first rule that fits wins.
+    pub fn is_met_by(&self, before: &[Rule], after: &[Rule]) -> bool {
+        let is_removed = |rule: &Rule| !after.contains(rule) || self.add.contains(rule);
+        if !self.add.iter().all(|rule| after.contains(rule)) || !self.remove.iter().all(is_removed) {
+            return false;
+        }
+        // From the first rule that it appends, the list may have only its rules, in its order.
+        let is_appended = |rule: &Rule| self.add.contains(rule) && (self.remove.contains(rule) || !before.contains(rule));
+        let mut added = self.add.iter();
+        after.iter().skip_while(|rule| !is_appended(rule)).all(|rule| added.any(|next| next == rule))
     }
 
     /// A rule that it would add in vain, because `rules` have it.
