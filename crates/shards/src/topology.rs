@@ -34,7 +34,7 @@ pub use proxy_id::ProxyId;
 pub use published::{Facts, is_cluster_down};
 pub use refresh::{Topology, UnfitShards};
 pub use replication::{Clearance, Identity, Need, Replication, Report, Roll, Server, Standing};
-pub use slot_map::numbering::Order;
+pub use slot_map::numbering::ScanOrder;
 pub use slot_map::{Hold, IdCheck, Mode, Moves, Shard, ShardId, SlotMap};
 pub use standalone::lookup::connect_shard;
 pub use standalone::sentinels::monitored;

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use super::*;
-use crate::support::Flavor;
+use crate::support::{Flavor, Mode, earlier};
 
 const KEYS: usize = 600;
 
@@ -92,12 +92,43 @@ fn scans_and_watches_do_not_notice_that_the_shards_get_another_order() {
         give(0, &nodes, &[&weft, &other]);
         let [here, in_turn, at_a_new_one] = scans;
         assert_eq!((here.must_find_all(&[&weft]), in_turn.must_find_all(&[&other, &weft])), (0, 0));
-        at_a_new_one.must_find_all(&[&Weft::start(&shards), &weft]);
+        assert_eq!(at_a_new_one.must_find_all(&[&Weft::start(&shards), &weft]), 0);
         for (mut client, own) in watchers {
             (0..3).for_each(|shard| client.must_ok(&["WATCH", &keys(&shards, shard, 2)[1]]));
             assert_eq!(exec(&mut client, &own[0]), Reply::array([Reply::ok()]));
         }
     }
+}
+
+#[test]
+fn a_scan_finds_all_keys_when_two_orders_of_the_nodes_have_the_same_short_hash() {
+    // The cursors of version 0.4.0 have the same mark for these IDs before and after the last node gets slot 0.
+    let folder = tempfile::tempdir().unwrap();
+    let files = [2, 1, 328].map(|id| {
+        let file = folder.path().join(format!("{id}.conf"));
+        std::fs::write(&file, format!("{id:040} :0@0 myself,master - 0 0 0 connected\nvars currentEpoch 0 lastVoteEpoch 0\n")).unwrap();
+        file.display().to_string()
+    });
+    let options = files.each_ref().map(|file| ["--cluster-config-file", file.as_str()]);
+    let shards = Shards::mixed(Mode::Cluster, &options.each_ref().map(|options| (Flavor::Redis, &options[..])));
+    let weft = Weft::start(&shards);
+    fill(&weft);
+    let here = Scan::begin(&weft);
+    let at_a_new_one = Scan::begin(&weft);
+    give(0, &[2, 0, 1].map(|node| &shards.servers()[node]), &[&weft]);
+    assert_eq!(here.must_find_all(&[&weft]), 0);
+    assert_eq!(at_a_new_one.must_find_all(&[&Weft::start(&shards)]), 0);
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn versions_continue_each_others_scans() {
+    let shards = Shards::cluster(Flavor::Redis, 3);
+    let weft = Weft::start(&shards);
+    let release = Weft::setup(&shards).of(earlier()).start();
+    fill(&weft);
+    assert_eq!(Scan::begin(&release).must_find_all(&[&weft, &release]), 0);
+    Scan::begin(&weft).must_find_all(&[&release, &weft]);
 }
 
 #[test]

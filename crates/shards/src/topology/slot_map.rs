@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use weft_redis::slot::{SLOT_COUNT, Slot};
 
-use self::numbering::Order;
+use self::numbering::ScanOrder;
 use super::standalone::tenure::Tenure;
 use crate::affinity::Affinity;
 use crate::node_addr::NodeAddr;
@@ -79,7 +79,7 @@ pub struct SlotMap {
     /// How connections make sure of each of `shards`.
     id_checks: Box<[IdCheck]>,
     /// Empty with static shards.
-    orders: Box<[Order]>,
+    scan_order: ScanOrder,
     /// Places the keys of the slots from this one on. The owners of those slots only carry channels.
     ring: Option<(u16, Arc<Ring>)>,
     moves: Moves,
@@ -152,7 +152,7 @@ impl SlotMap {
             ids: (0..MIXED).take(shards.len()).map(ShardId).collect(),
             positions: (0..MIXED).take(shards.len()).collect(),
             id_checks: vec![IdCheck::None; shards.len()].into(),
-            orders: Box::default(),
+            scan_order: ScanOrder::default(),
             shards: shards.into_iter().map(|(shard, _)| shard).collect(),
             owners,
             blocks,
@@ -172,7 +172,7 @@ impl SlotMap {
         self.positions = vec![UNOWNED; ids.iter().map(|id| id.index() + 1).max().unwrap_or(0)].into();
         ids.iter().zip(0..).for_each(|(id, position)| self.positions[id.index()] = position);
         self.ids = ids.into();
-        Self { orders: numbering::orders(&self, before), ..self }
+        Self { scan_order: numbering::scan_order(&self), ..self }
     }
 
     /// The same map with the check that `check_of` gives for each shard.
@@ -185,9 +185,9 @@ impl SlotMap {
         self.position(id).map_or(IdCheck::None, |position| self.id_checks[position])
     }
 
-    /// The orders in which scans may be visiting the shards of a cluster, the present one first.
-    pub fn orders(&self) -> &[Order] {
-        &self.orders
+    /// The order in which scans visit the shards of a cluster. It is empty with static shards.
+    pub fn scan_order(&self) -> &ScanOrder {
+        &self.scan_order
     }
 
     /// The same map under another epoch.

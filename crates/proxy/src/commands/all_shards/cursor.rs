@@ -1,28 +1,33 @@
 //! SCAN's cursor over several shards: one decimal number, as clients expect, that contains a shard and a position in it.
 //!
-//! The low 14 bits hold the shard's number, enough for as many shards as there are slots. The bits above hold the server's own cursor. That
-//! cursor has as many bits as the server's hash table, and 14 more in a cluster, where each slot has a table. So the remaining 50 bits
-//! suffice for tables of 2^36 keys. A cursor that does not fit is refused, not truncated. 0 begins a scan, and 0 ends it.
+//! Any weft can continue a scan, so the number is its whole state. 0 begins a scan, and 0 ends it. A cursor that does not fit is refused,
+//! not truncated. Clients in JavaScript keep 53 bits, so only very large tables use more.
 //!
-//! Static shards need only 10 of the 14 bits. The others count the switches of `weft reshard`. After a switch a scan begins again, because
-//! keys may have moved to a shard that it has passed.
+//! # Static shards
 //!
-//! # In a cluster
+//! The low 10 bits hold the shard's number, the next 4 count the switches of `weft reshard`, and the others hold the server's own cursor.
+//! After a switch a scan begins again, because keys may have moved to a shard that it has passed.
 //!
-//! A scan visits the shards in the [`Order`] that they had when it began, and its cursor carries that order's mark. So it goes on while
-//! slots move, through any weft that has seen the order. Otherwise it begins again: a primary has come or gone, or the weft is newer than
-//! the order. A scan may miss keys that move with their slots, as with any client that scans a cluster.
+//! # A cluster
 //!
-//! Clients in JavaScript keep 53 bits of a cursor, so the mark takes one of two places:
+//! A scan visits the primaries in the [order of their IDs](ScanOrder), so it goes on while slots move. It may miss the keys of those slots,
+//! as with any client that scans a cluster. It must begin again when a primary comes or goes, so all spare bits hold a checksum of the IDs.
 //!
-//! | the server's cursor | the mark |
+//! | bits | contents |
 //! |---|---|
-//! | has up to 29 bits | is in the 10 bits above it. Servers ignore these, so a weft that knows no marks can continue the scan |
-//! | has more | shares the low 13 bits with the shard's number, and bit 13 says so |
+//! | 0 to 11, 14 to 48 | the *offset*, which is `position * shards + shard`, and above it the checksum |
+//! | 12, 13 | 1 and 0, which no cursor of version 0.4 has in a cluster |
+//! | 49 to 51 | the size of the offset: 1 to 7 for 16 to 40 bits, which leaves 31 to 7 for the checksum |
+//! | 52 | differs from this bit of version 0.4's mark, so that such a weft begins the scan again |
+//! | 53 to 63 | the rest of a larger offset |
+//!
+//! # Beside version 0.4
+//!
+//! That version visits a cluster's shards in the order of their slots. Its cursor has the shard in the low 14 bits, the position above
+//! them, and a mark of that order. A scan that such a weft has begun stays in its format. Otherwise a client that alternates between the
+//! two versions would begin again for ever.
 
-use std::str;
-
-use weft_shards::topology::Order;
+use weft_shards::topology::{ScanOrder, ShardId, SlotMap};
 
 /// Where a scan continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,13 +38,24 @@ pub(super) struct Cursor {
     pub(super) position: u64,
 }
 
-impl Cursor {
-    /// Parses what a client sent. `None` if it is not a number.
-    pub(super) fn parse(text: &[u8]) -> Option<Self> {
-        let number: u64 = str::from_utf8(text).ok()?.parse().ok()?;
-        Some(Self { shard: (number & SHARD_MASK) as usize, position: number >> SHARD_BITS })
-    }
+/// How the cursors of a scan are written. `switches` is the map's count of them.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Format<'a> {
+    Static {
+        switches: u64,
+    },
+    Cluster {
+        order: &'a ScanOrder,
+        switches: u64,
+    },
+    /// That of version 0.4 in a cluster.
+    Legacy {
+        order: &'a ScanOrder,
+        switches: u64,
+    },
+}
 
+impl Cursor {
     /// Where to continue after a shard has answered `next`. There are `shards` shards.
     pub(super) fn advance(self, next: u64, shards: usize) -> Self {
         match next {
@@ -49,88 +65,183 @@ impl Cursor {
         }
     }
 
-    /// The cursor for a client, after so many `switches`.
-    pub(super) fn marked(self, switches: u64) -> Self {
-        if self == Self::default() { self } else { Self { shard: self.shard | mark(switches), ..self } }
+    fn split(number: u64) -> Self {
+        Self { shard: low_bits(number, SHARD_BITS) as usize, position: number >> SHARD_BITS }
     }
 
-    /// Where a client's cursor continues, after so many `switches`.
-    pub(super) fn under(self, switches: u64) -> Self {
-        let shard = self.shard ^ mark(switches);
-        if switches > 0 && shard >> STATIC_BITS != 0 { Self::default() } else { Self { shard, ..self } }
+    fn join(self) -> Option<u64> {
+        if self.shard >> SHARD_BITS != 0 {
+            return None;
+        }
+        Some(self.position.checked_mul(1 << SHARD_BITS)? | self.shard as u64)
+    }
+}
+
+impl<'a> Format<'a> {
+    /// The format of a scan under `map` whose client has sent `number`.
+    pub(super) fn of(map: &'a SlotMap, number: u64) -> Self {
+        let order = map.scan_order();
+        let switches = map.moves().switches;
+        if order.shards.is_empty() {
+            return Self::Static { switches };
+        }
+        let legacy = Self::Legacy { order, switches };
+        if number != 0 && legacy.decode(number).is_some() { legacy } else { Self::Cluster { order, switches } }
     }
 
-    /// The cursor for a client whose scan visits a cluster in `order`.
-    pub(super) fn marked_by(self, order: &Order) -> Self {
+    /// The shards of `map`, in the order of the scan.
+    pub(super) fn shards(self, map: &SlotMap) -> Vec<ShardId> {
         match self {
-            _ if self == Self::default() => self,
-            Self { position, .. } if position >> NARROW_BITS == 0 => {
-                Self { position: narrow_mark(order) << NARROW_BITS | position, ..self }
-            }
-            Self { shard, .. } => Self { shard: WIDE + wide_mark(order) + shard, ..self },
+            Self::Cluster { order, .. } => order.shards.to_vec(),
+            Self::Static { .. } | Self::Legacy { .. } => map.ids().collect(),
         }
     }
 
-    /// Where a client's cursor continues in a cluster, and in which of `orders`. The first is the present one.
-    pub(super) fn among(self, orders: &[Order]) -> Option<(Self, &Order)> {
-        let (present, mark) = (orders.first()?, self.position >> NARROW_BITS);
-        let unmarked = |order: &Order| match self.shard.checked_sub(WIDE) {
-            _ if mark == 0 => Some(self),
-            Some(marked) => {
-                marked.checked_sub(wide_mark(order)).filter(|shard| *shard < order.shards.len()).map(|shard| Self { shard, ..self })
+    /// Where a client's `number` continues. `None` if the scan has to begin again.
+    pub(super) fn decode(self, number: u64) -> Option<Cursor> {
+        let given = Cursor::split(number);
+        match self {
+            _ if number == 0 => Some(given),
+            Self::Static { switches: 0 } => Some(given),
+            Self::Cluster { order, switches } => {
+                let cursor = decode_cluster(number, order)?;
+                let expected = encode_cluster(cursor, order, switches)?;
+                // That bit changes when slots move.
+                (expected | GUARD == number | GUARD).then_some(cursor)
             }
-            None => (mark == narrow_mark(order)).then_some(Self { position: self.position ^ mark << NARROW_BITS, ..self }),
-        };
-        Some(orders.iter().find_map(|order| Some((unmarked(order)?, order))).unwrap_or((Self::default(), present)))
+            _ if offset_size(number).is_some() => None,
+            Self::Static { switches } => {
+                let shard = given.shard ^ static_mark(switches);
+                (shard >> STATIC_BITS == 0).then_some(Cursor { shard, ..given })
+            }
+            Self::Legacy { order, switches } => decode_legacy(given, order, switches),
+        }
     }
 
     /// The number for the client. `None` if it does not fit.
-    pub(super) fn number(self) -> Option<u64> {
-        let fits = self.position <= u64::MAX >> SHARD_BITS && self.shard as u64 <= SHARD_MASK;
-        fits.then_some(self.position << SHARD_BITS | self.shard as u64)
+    pub(super) fn encode(self, cursor: Cursor) -> Option<u64> {
+        let Cursor { shard, position } = cursor;
+        match self {
+            _ if cursor == Cursor::default() => Some(0),
+            Self::Static { switches } => Cursor { shard: shard | static_mark(switches), position }.join(),
+            Self::Cluster { order, switches } => encode_cluster(cursor, order, switches),
+            Self::Legacy { order, .. } if position >> NARROW_BITS == 0 => {
+                Cursor { shard, position: narrow_mark(order) << NARROW_BITS | position }.join()
+            }
+            Self::Legacy { order, .. } => Cursor { shard: WIDE + wide_mark(order) + shard, position }.join(),
+        }
     }
 }
 
-fn mark(switches: u64) -> usize {
-    (switches << STATIC_BITS & SHARD_MASK) as usize
+fn static_mark(switches: u64) -> usize {
+    low_bits(switches << STATIC_BITS, SHARD_BITS) as usize
 }
 
-/// Never 0, which is a cursor without a mark.
-fn narrow_mark(order: &Order) -> u64 {
-    u64::from(order.mark) % ((1 << MARK_BITS) - 1) + 1
+fn encode_cluster(cursor: Cursor, order: &ScanOrder, switches: u64) -> Option<u64> {
+    let offset = cursor.position.checked_mul(order.shards.len() as u64)?.checked_add(cursor.shard as u64)?;
+    let size = (1..SIZE_MAX).find(|size| offset >> offset_bits(*size) == 0).unwrap_or(SIZE_MAX);
+    let width = offset_bits(size);
+    // A migration that leaves the cluster and comes back may have written all keys again.
+    let checksum = low_bits(order.digest.wrapping_add(switches), PAYLOAD_BITS - width);
+    let payload = checksum << width | low_bits(offset, width);
+    let tagged = (payload >> TAG_SHIFT) << SHARD_BITS | 1 << TAG_SHIFT | low_bits(payload, TAG_SHIFT);
+    let guard = !(narrow_mark(order) << (NARROW_BITS + SHARD_BITS)) & GUARD;
+    let rest = (offset >> width).checked_mul(1 << REST_SHIFT)?;
+    Some(rest | guard | size << SIZE_SHIFT | tagged)
 }
 
-/// The first of as many numbers below [`WIDE`] as `order` has shards.
-fn wide_mark(order: &Order) -> usize {
+/// Reads the offset, without a look at the checksum.
+fn decode_cluster(number: u64, order: &ScanOrder) -> Option<Cursor> {
+    let width = offset_bits(offset_size(number)?);
+    let payload = (number >> SHARD_BITS) << TAG_SHIFT | low_bits(number, TAG_SHIFT);
+    let offset = (number >> REST_SHIFT) << width | low_bits(payload, width);
+    let shards = order.shards.len() as u64;
+    Some(Cursor { shard: offset.checked_rem(shards)? as usize, position: offset / shards })
+}
+
+/// The size of the offset, if `number` has the format of a cluster.
+fn offset_size(number: u64) -> Option<u64> {
+    let size = (number >> SIZE_SHIFT) & SIZE_MAX;
+    let is_tagged = low_bits(number, SHARD_BITS) >> TAG_SHIFT == 1;
+    (is_tagged && size != 0).then_some(size)
+}
+
+fn offset_bits(size: u64) -> u32 {
+    12 + 4 * size as u32
+}
+
+fn decode_legacy(given: Cursor, order: &ScanOrder, switches: u64) -> Option<Cursor> {
+    let mark = given.position >> NARROW_BITS;
+    if mark == 0 {
+        // After a switch, a cursor without a mark is from the static shards that the keys have migrated from.
+        return (switches == 0).then_some(given);
+    }
+    if given.shard < WIDE {
+        return (mark == narrow_mark(order)).then_some(Cursor { position: low_bits(given.position, NARROW_BITS), ..given });
+    }
+    let shard = given.shard.checked_sub(WIDE + wide_mark(order))?;
+    (shard < order.shards.len()).then_some(Cursor { shard, ..given })
+}
+
+/// The mark that version 0.4 puts above a position of up to [`NARROW_BITS`]. It has 10 bits, and is never 0.
+fn narrow_mark(order: &ScanOrder) -> u64 {
+    u64::from(order.legacy_hash) % 1023 + 1
+}
+
+/// The mark that version 0.4 adds to the shard's number, together with [`WIDE`], if the position is larger.
+fn wide_mark(order: &ScanOrder) -> usize {
     let shards = order.shards.len().clamp(1, WIDE);
-    order.mark as usize % (WIDE / shards) * shards
+    order.legacy_hash as usize % (WIDE / shards) * shards
 }
+
+fn low_bits(number: u64, count: u32) -> u64 {
+    number & ((1 << count) - 1)
+}
+
+const SHARD_BITS: u32 = 14;
+const STATIC_BITS: u32 = 10;
+
+const TAG_SHIFT: u32 = 12;
+const PAYLOAD_BITS: u32 = 47;
+const SIZE_SHIFT: u32 = 49;
+const SIZE_MAX: u64 = 7;
+const GUARD: u64 = 1 << 52;
+const REST_SHIFT: u32 = 53;
 
 const NARROW_BITS: u32 = 29;
-const MARK_BITS: u32 = 10;
 const WIDE: usize = 1 << 13;
-const STATIC_BITS: u32 = 10;
-const SHARD_BITS: u32 = 14;
-const SHARD_MASK: u64 = (1 << SHARD_BITS) - 1;
 
 #[cfg(test)]
+#[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use super::*;
 
-    fn through(cursor: Cursor) -> Option<Cursor> {
-        Cursor::parse(cursor.number()?.to_string().as_bytes())
+    fn order(digest: u64, legacy_hash: u32) -> ScanOrder {
+        ScanOrder { digest, legacy_hash, shards: (0..3).map(ShardId::new).collect() }
+    }
+
+    fn cluster(order: &ScanOrder) -> Format<'_> {
+        Format::Cluster { order, switches: 0 }
+    }
+
+    /// Cursors with positions of each width up to `bits`.
+    fn cursors(bits: u32) -> impl Iterator<Item = Cursor> {
+        (1..=bits).flat_map(|bits| (0..3).map(move |shard| Cursor { shard, position: (1 << bits) - 1 }))
     }
 
     #[test]
-    fn a_cursor_survives_its_text_form_or_is_refused() {
-        for shard in [0, 1, 2, 16383] {
-            for position in [0, 1, 5, 1 << 20, (1 << 50) - 1] {
-                let cursor = Cursor { shard, position };
-                assert_eq!(through(cursor), Some(cursor));
+    fn a_cursor_survives_each_format_or_is_refused() {
+        let order = &order(u64::MAX, 7);
+        for format in
+            [Format::Static { switches: 0 }, Format::Static { switches: 3 }, cluster(order), Format::Legacy { order, switches: 0 }]
+        {
+            for cursor in cursors(49) {
+                assert_eq!(format.decode(format.encode(cursor).unwrap()), Some(cursor), "{format:?}");
             }
-            assert_eq!(Cursor { shard, position: 1 << 50 }.number(), None);
+            assert!(cursors(38).all(|cursor| format.encode(cursor).unwrap() < 1 << 53), "{format:?}");
+            assert_eq!(format.encode(Cursor { shard: 0, position: 1 << 50 }), None, "{format:?}");
+            assert_eq!(format.encode(Cursor::default()), Some(0));
         }
-        assert_eq!(Cursor { shard: 16384, position: 0 }.number(), None);
     }
 
     #[test]
@@ -140,7 +251,7 @@ mod tests {
         loop {
             visited.push((cursor.shard, cursor.position));
             cursor = cursor.advance(if cursor.position == 0 { 7 } else { 0 }, 3);
-            if cursor.number() == Some(0) {
+            if cursor == Cursor::default() {
                 break;
             }
         }
@@ -148,21 +259,22 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_finds_its_order_or_begins_again() {
-        let orders = [7, u32::MAX].map(|mark| Order { mark, shards: (0..3).map(weft_shards::topology::ShardId::new).collect() });
-        for (shard, position) in [(0, 1), (2, 0), (1, (1 << 29) - 1), (0, 1 << 29), (2, (1 << 39) - 1)] {
-            let cursor = Cursor { shard, position };
-            let marked = cursor.marked_by(&orders[1]);
-            assert!(marked.number().is_some_and(|number| number < 1 << 53));
-            assert_eq!(marked.among(&orders), Some((cursor, &orders[1])));
-            assert_eq!(marked.among(&orders[..1]), Some((Cursor::default(), &orders[0])));
+    fn a_scan_goes_on_when_slots_move_and_begins_again_with_other_primaries() {
+        for cursor in cursors(49) {
+            let number = cluster(&order(1, 7)).encode(cursor).unwrap();
+            assert_eq!(cluster(&order(1, 700)).decode(number), Some(cursor));
+            assert_eq!(cluster(&order(2, 7)).decode(number), None);
+            assert!((1..=16).all(|switches| Format::Static { switches }.decode(number).is_none()));
         }
     }
 
     #[test]
-    fn what_is_no_number_is_no_cursor() {
-        for text in ["", "a", "-1", "1.5", "18446744073709551616"] {
-            assert_eq!(Cursor::parse(text.as_bytes()), None, "{text}");
+    fn version_0_4_does_not_take_a_new_cursor_for_its_own() {
+        for order in (0..1023).map(|hash| order(u64::MAX, hash)) {
+            for cursor in cursors(49) {
+                let number = cluster(&order).encode(cursor).unwrap();
+                assert_eq!(decode_legacy(Cursor::split(number), &order, 0), None);
+            }
         }
     }
 }

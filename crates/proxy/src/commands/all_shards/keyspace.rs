@@ -18,6 +18,8 @@
 //!
 //! **RANDOMKEY** picks a shard by its size, then a key there. It repeats that while the key is one of weft's own.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_redis::command::Survey;
@@ -27,7 +29,7 @@ use weft_shards::route;
 use weft_shards::topology::{ShardId, SlotMap};
 use weft_txn::{ExecError, Listing};
 
-use super::cursor::Cursor;
+use super::cursor::{Cursor, Format};
 use super::error;
 use crate::session::Session;
 
@@ -99,23 +101,24 @@ impl Session {
     }
 
     async fn scan(&self, request: &Request) -> Result<Bytes, ExecError> {
-        let Some(given) = Cursor::parse(request.arg(1)) else { return error(error_reply::INVALID_CURSOR) };
+        let given = str::from_utf8(request.arg(1)).ok().and_then(|text| text.parse::<u64>().ok());
+        let Some(given) = given else { return error(error_reply::INVALID_CURSOR) };
         let map = self.context.upstreams.map();
-        let (cursor, order) = match given.among(map.orders()) {
-            // A cursor without a mark is from the static shards that the keys have migrated from.
-            Some((cursor, order)) if cursor == given && map.moves().switches > 0 => (Cursor::default(), Some(order)),
-            Some((cursor, order)) => (cursor, Some(order)),
-            None => (given.under(map.moves().switches), None),
-        };
-        if order.is_some() && cursor == Cursor::default() && given != cursor {
+        let format = Format::of(&map, given);
+        let cursor = format.decode(given);
+        if cursor.is_none() && matches!(format, Format::Cluster { .. }) {
             // The weft that made the cursor may have a newer map. A client that alternates between the two begins again until they agree.
             self.context.topology.request_refresh();
         }
-        let shards: Vec<ShardId> = order.map_or_else(|| map.ids().collect(), |order| order.shards.to_vec());
+        let cursor = cursor.unwrap_or_default();
+        let shards = format.shards(&map);
         if cursor.shard >= shards.len() {
-            return Ok(self.page(Cursor::default(), &[]));
+            return Ok(self.page(0, &[]));
         }
-        let (mut next, mut pages, mut names) = (cursor, Vec::new(), Vec::new());
+        let mut next = cursor;
+        let mut pages = Vec::new();
+        let mut names = HashMap::new();
+        let mut found = 0;
         loop {
             let shard = shards[next.shard];
             let (position, page) = match self.scan_at(shard, next.position, request).await {
@@ -127,15 +130,21 @@ impl Session {
             };
             pages.push(page.reply.clone());
             room::afford(room::of_elements(&pages)).await?;
-            names.extend(users_own(&map, shard, &page.reply));
-            names.extend(self.missed_frames(&page));
+            let mut of_shard = Vec::from_iter(users_own(&map, shard, &page.reply));
+            of_shard.extend(self.missed_frames(&page));
+            found += of_shard.len();
+            names.insert(shard, of_shard);
             next = next.advance(position, shards.len());
-            if position != 0 || next == Cursor::default() || names.len() >= count(request) {
+            if position != 0 || next == Cursor::default() || found >= count(request) {
                 break;
             }
         }
-        let next = order.map_or_else(|| next.marked(map.moves().switches), |order| next.marked_by(order));
-        if next.number().is_none() { error(error_reply::CURSOR_TOO_WIDE) } else { Ok(self.page(next, &names)) }
+        // A page that covers several shards lists them in the same order as KEYS.
+        let names: Vec<Bytes> = map.ids().filter_map(|shard| names.remove(&shard)).flatten().collect();
+        match format.encode(next) {
+            Some(next) => Ok(self.page(next, &names)),
+            None => error(error_reply::CURSOR_TOO_WIDE),
+        }
     }
 
     /// The next position and the array of names that `shard` answers to the SCAN `request` at `position`.
@@ -154,11 +163,11 @@ impl Session {
     }
 
     /// SCAN's reply.
-    fn page(&self, next: Cursor, names: &[Bytes]) -> Bytes {
+    fn page(&self, next: u64, names: &[Bytes]) -> Bytes {
         let mut out = Vec::new();
         let mut writer = ReplyWriter::new(&mut out, self.client.proto());
         writer.array(2);
-        writer.bulk(next.number().unwrap_or(0).to_string().as_bytes());
+        writer.bulk(next.to_string().as_bytes());
         self.write_names(out, names)
     }
 

@@ -1,22 +1,25 @@
-//! What the shards of a cluster keep from one map to the next: their numbers, and the orders in which scans visit them.
+//! What the shards of a cluster keep from one map to the next: their numbers, and the order in which scans visit them.
 //!
 //! Watches, queued commands and running transactions hold a [`ShardId`] while the map changes. So a primary keeps its number as long as it is
 //! one, whatever slots it has. A replica that takes over gets the number of its primary. Any other new primary gets the lowest free one.
 //!
-//! Numbers belong to one process, but a client may continue a scan through any weft. So a scan goes by an [`Order`], which all wefts compute
-//! alike.
+//! Numbers belong to one process, but a client may continue a scan through any weft. So a scan goes by a [`ScanOrder`], which all wefts
+//! compute alike.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
+use crate::topology::layout::digest;
 use crate::topology::slot_map::{ShardId, SlotMap};
 
-/// The shards of a cluster in the order of their first slots, as it is or has been.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Order {
-    /// A hash of the IDs of their primaries, in this order.
-    pub mark: u32,
+/// The order in which a scan visits the shards of a cluster: by the IDs of their primaries. Moving slots does not change it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScanOrder {
+    /// A digest of these IDs, of 48 bits.
+    pub digest: u64,
     /// The shards.
     pub shards: Box<[ShardId]>,
+    /// Version 0.4 visits the shards in the order of the map. This is its hash of the IDs in that order.
+    pub legacy_hash: u32,
 }
 
 /// The numbers of the shards of `map`, which follows `before`.
@@ -30,19 +33,15 @@ pub(in crate::topology) fn numbers(map: &SlotMap, before: &SlotMap) -> Vec<Shard
     numbers.into_iter().filter_map(|number| number.or_else(|| free.next())).collect()
 }
 
-/// The order of `map`, then those of `before` if the primaries are the same. A position in a scan means nothing at another server.
-pub(in crate::topology) fn orders(map: &SlotMap, before: &SlotMap) -> Box<[Order]> {
-    // FNV-1a. It is part of cursors, so it must be the same in every build.
-    let names = map.shards().iter().flat_map(|shard| shard.name.bytes());
-    let mark = names.fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-    let order = Order { mark, shards: map.ids().collect() };
-    let is_same = map.shards().len() == before.shards().len() && map.shards().iter().all(|shard| before.shard_named(&shard.name).is_some());
-    let former = before.orders().iter().filter(|former| is_same && former.mark != mark).cloned();
-    std::iter::once(order).chain(former).take(ORDERS_MAX).collect()
+/// The scan order of `map`. Its hashes are part of cursors, so they must be the same in every build.
+pub(in crate::topology) fn scan_order(map: &SlotMap) -> ScanOrder {
+    let by_name: BTreeMap<&str, ShardId> = map.shards().iter().map(|shard| shard.name.as_str()).zip(map.ids()).collect();
+    let names: Vec<&str> = by_name.keys().copied().collect();
+    // FNV-1a.
+    let bytes = map.shards().iter().flat_map(|shard| shard.name.bytes());
+    let legacy_hash = bytes.fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    ScanOrder { digest: digest(&names.join(" ")), shards: by_name.into_values().collect(), legacy_hash }
 }
-
-/// How many orders a map remembers. A scan in an older one begins again.
-const ORDERS_MAX: usize = 32;
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
@@ -63,16 +62,19 @@ mod tests {
     #[test]
     fn a_shard_keeps_its_number_and_scans_keep_their_order() {
         let mut map = SlotMap::new(Mode::Cluster, Vec::new());
-        for (names, numbers, orders) in [
-            ("abc", &[0, 1, 2][..], 1),
-            ("bac", &[1, 0, 2], 2),
-            ("abc", &[0, 1, 2], 2),
-            ("bc", &[1, 2], 1),
-            ("bx", &[1, 2], 1),
-            ("ybx", &[0, 1, 2], 1),
+        for (names, numbers, is_same_order) in [
+            ("abc", &[0, 1, 2][..], false),
+            ("bac", &[1, 0, 2], true),
+            ("abc", &[0, 1, 2], true),
+            ("bc", &[1, 2], false),
+            ("bx", &[1, 2], false),
+            ("ybx", &[0, 1, 2], false),
         ] {
+            let before = map.scan_order().clone();
             map = next(&map, names);
-            assert_eq!((map.ids().map(ShardId::index).collect::<Vec<_>>(), map.orders().len()), (numbers.to_vec(), orders), "{names}");
+            assert_eq!(map.ids().map(ShardId::index).collect::<Vec<_>>(), numbers, "{names}");
+            assert_eq!(map.scan_order().digest == before.digest, is_same_order, "{names}");
+            assert!(!is_same_order || map.scan_order().shards == before.shards, "{names}");
             let owner = |slot| map.shard(map.owner(Slot::new(slot).unwrap()).unwrap()).unwrap().name.as_str();
             assert_eq!((0..names.len() as u16).map(|at| owner(at * 10)).collect::<String>(), names);
         }
