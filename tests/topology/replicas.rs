@@ -108,6 +108,28 @@ fn the_nearest_server_answers() {
 }
 
 #[test]
+fn a_connection_leaves_its_replica_when_another_server_has_become_nearer() {
+    let (shards, _wire, replica) = scene();
+    let to_primary = FaultProxy::start(shards.servers()[0].address());
+    let to_replica = FaultProxy::start(replica.address());
+    let port = to_replica.address().port();
+    replica.client().must_ok(&format!("CONFIG SET replica-announce-port {port}"));
+    let mut primary = shards.servers()[0].client();
+    primary.must_int("CLIENT KILL TYPE replica", 1);
+    eventually(PATIENCE, "the replica is back", || {
+        primary.call("INFO replication").text().unwrap().contains(&format!("={port},state=online"))
+    });
+    let setup = Weft::setup(&shards).through(&to_primary, &shards.servers()[0]).set("replica_lag_ms_max", 4000);
+    let weft = setup.set("read_from", "nearest").set("isolation", "relaxed").start();
+    to_primary.set_latency(Duration::from_millis(100));
+    to_replica.set_latency(Duration::from_millis(30));
+    let mut client = weft.client();
+    must_come_to(&mut client, "replica");
+    to_primary.set_latency(Duration::ZERO);
+    must_come_to(&mut client, "primary");
+}
+
+#[test]
 fn a_replica_of_a_cluster_answers_reads() {
     for flavor in [Flavor::Redis, Flavor::Valkey] {
         let shards = Shards::cluster(flavor, 1);

@@ -83,6 +83,8 @@ pub struct Pin {
     replica_set: Rc<ReplicaSet>,
     replica: Rc<Replica>,
     losses: u64,
+    /// With `read_from: nearest`, when to check next whether another server is nearer.
+    review: Cell<Option<Instant>>,
 }
 
 impl Replicas {
@@ -101,7 +103,13 @@ impl Replicas {
                 ReadFrom::Nearest => fit.min_by_key(|one| one.round_trip.get()).filter(|one| one.round_trip < replica_set.round_trip),
                 ReadFrom::Replicas | ReadFrom::Primary => fastrand::choice(fit.collect::<Vec<_>>()),
             };
-            replica.map(|replica| Pin { replica_set: Rc::clone(&replica_set), replica: Rc::clone(replica), losses: replica.conn.losses() })
+            let review = Cell::new(matches!(self.config.read_from, ReadFrom::Nearest).then(|| Instant::now() + REVIEW_INTERVAL));
+            replica.map(|replica| Pin {
+                replica_set: Rc::clone(&replica_set),
+                replica: Rc::clone(replica),
+                losses: replica.conn.losses(),
+                review,
+            })
         };
         if choose().is_none() && (replica_set.due.get() <= now || has_past && !replica_set.replicas.borrow().is_empty()) {
             let _ = timeout(PATIENCE.duration(), spawn_local(Rc::clone(&replica_set).sample(now))).await;
@@ -144,13 +152,19 @@ impl Replicas {
 }
 
 impl Pin {
-    /// The connection for a read at `key`, while the replica is recent enough.
+    /// The connection for a read at `key`, while the replica is recent enough and still a good choice.
     pub fn conn(&self, key: Key) -> Option<&Rc<SharedConn>> {
-        let Self { replica_set, replica, losses } = self;
+        let Self { replica_set, replica, losses, review } = self;
         let now = Instant::now();
         if replica_set.due.get() <= now {
             replica_set.due.set(now + replica_set.lag_max / SAMPLES_PER_LAG);
             spawn_local(Rc::clone(replica_set).sample(now));
+        }
+        if review.get().is_some_and(|due| due <= now) {
+            if replica_set.has_nearer_than(replica) {
+                return None;
+            }
+            review.set(Some(now + REVIEW_INTERVAL));
         }
         (replica_set.key == key && *losses == replica.conn.losses() && replica.as_of(replica_set.lag_max).is_some())
             .then_some(&replica.conn)
@@ -176,6 +190,13 @@ impl Pin {
 }
 
 impl ReplicaSet {
+    /// Whether the primary or a recent replica answers a third sooner than `replica`. The margin keeps jitter from moving clients.
+    fn has_nearer_than(&self, replica: &Replica) -> bool {
+        let limit = replica.round_trip.get() / 3 * 2;
+        let is_nearer = |other: &Rc<Replica>| other.round_trip.get() < limit && other.as_of(self.lag_max).is_some();
+        self.round_trip.get() < limit || self.replicas.borrow().iter().any(is_nearer)
+    }
+
     /// Asks the primary and its replicas, unless that has begun `since`.
     async fn sample(self: Rc<Self>, since: Instant) -> Option<()> {
         let mut asked = self.asked.lock().await;
@@ -285,6 +306,9 @@ const SAMPLES_MAX: usize = 1024;
 
 /// How long a read waits for the offsets before it goes to the primary.
 const PATIENCE: Threshold = Threshold::from_millis(100);
+
+/// A client leaves a replica for a nearer server at most this often, because a new choice costs two round trips.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long it takes until an address is asked again at which no replica has answered.
 const IDENTIFY_PAUSE: Duration = Duration::from_secs(5);
