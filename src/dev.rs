@@ -11,8 +11,11 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::thread;
+use std::time::Duration;
 
 use anyhow::Context as _;
+use redis::AsyncConnectionConfig;
+use redis::aio::MultiplexedConnection;
 use weft_shards::config::{Config, Endpoint, ListenConfig, Running};
 use weft_shards::topology::Mode;
 
@@ -64,7 +67,17 @@ pub fn run(options: &DevOptions) -> anyhow::Result<()> {
     }
 }
 
+/// A connection to a shard or to weft. The library's own time-outs would end it when the machine stalls for half a second.
+async fn connect(address: &str) -> anyhow::Result<MultiplexedConnection> {
+    let client = redis::Client::open(format!("redis://{address}"))?;
+    let config = AsyncConnectionConfig::new().set_connection_timeout(Some(REPLY_TIMEOUT)).set_response_timeout(Some(REPLY_TIMEOUT));
+    client.get_multiplexed_async_connection_with_config(&config).await.with_context(|| format!("no connection to {address}"))
+}
+
 fn list(shards: &Shards) -> String {
     let addresses: Vec<String> = shards.addresses().map(|address| address.to_string()).collect();
     addresses.join(", ")
 }
+
+/// Longer than weft waits for a frozen shard.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);

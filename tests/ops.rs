@@ -5,6 +5,7 @@ mod backup;
 mod copier;
 mod doctor;
 mod dumps;
+mod jobs;
 pub(crate) mod migrate;
 pub(crate) mod reshard;
 mod switch_model;

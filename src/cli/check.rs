@@ -8,7 +8,7 @@ use weft_ops::reshard::{Order, Pace};
 use weft_shards::config::{ConfigError, Running, Sidecar, TopologyConfig};
 use weft_shards::doctor::{self, Report};
 
-use super::source::{Origin, Source};
+use super::source::{Origin, Source, for_command};
 use super::{accept_strays, paths, print, warn};
 
 #[derive(Debug, Args)]
@@ -46,6 +46,9 @@ impl CheckArgs {
         if self.accept_strays {
             accept_strays(&mut config);
         }
+        if self.shards {
+            config = for_command(config);
+        }
         let running = Running::new(config, origin.file(), |_| {});
         self.check(&running, &origin).map_err(|error| origin.locate(running.current(), error))
     }
@@ -82,7 +85,7 @@ impl DoctorArgs {
     pub(super) fn run(&self) -> Result<()> {
         let origin = self.source.origin()?;
         let report = match origin.load() {
-            Ok(config) => doctor::examine(&config)?,
+            Ok(config) => doctor::examine(&for_command(config))?,
             Err(error) if error.is::<ConfigError>() => return Err(error),
             Err(error) => Report::unreachable(error.to_string()),
         };

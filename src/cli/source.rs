@@ -66,7 +66,7 @@ impl Source {
     /// Runs an operator's `command` with the configuration.
     pub(super) fn run(&self, command: impl FnOnce(&'static Config) -> Result<()>) -> Result<()> {
         let origin = self.origin_or_default_file()?;
-        let config = Running::new(origin.load()?, origin.file(), |_| {}).current();
+        let config = Running::new(for_command(origin.load()?), origin.file(), |_| {}).current();
         command(config).map_err(|error| origin.locate(config, error))
     }
 
@@ -144,11 +144,20 @@ impl Origin {
     }
 }
 
+/// `config` for an operator's command, which gives a server as long for its first reply as for any other.
+///
+/// The control plane limits its questions by `connect_timeout`. A weft that serves just asks again, but a command would fail.
+pub(super) fn for_command(mut config: Config) -> Config {
+    config.upstream.connect_timeout = config.upstream.connect_timeout.max(config.upstream.reply_timeout);
+    config
+}
+
 /// The configuration of `sidecar`, as soon as one of its servers has told whether it is in a cluster.
 ///
 /// If it `waits`, servers may start later, as for a file.
 pub(super) async fn discover(sidecar: &Sidecar, waits: bool) -> Result<Config> {
-    let upstream = sidecar.config(true)?.upstream;
+    let assumed = sidecar.config(true)?;
+    let upstream = if waits { assumed.upstream } else { for_command(assumed).upstream };
     let (is_cluster, _) =
         select_ok(sidecar.servers.iter().map(|server| Box::pin(is_in_cluster(sidecar, &upstream, server, waits)))).await?;
     Ok(sidecar.config(is_cluster)?)

@@ -4,13 +4,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{bail, ensure};
 use redis::aio::MultiplexedConnection;
 use tokio::time::{Instant, sleep};
 use weft_redis::slot::Slot;
 use weft_shards::node_addr::NodeAddr;
 use weft_shards::topology::share;
 
+use super::connect;
 use super::shards::Shards;
 
 /// An account and the shard that its key belongs to.
@@ -75,9 +76,8 @@ async fn tell(listen: SocketAddr, accounts: &[Account], teller: usize) -> anyhow
         let apart = 1 + turn / count % (count - 1);
         let (from, to) = (&accounts[turn % count].key, &accounts[(turn + apart) % count].key);
         let amount = i64::try_from(turn % 7 + 1)?;
-        let deadline = Instant::now() + PATIENCE;
         while !transfer_once(&mut weft, from, to, amount).await? {
-            ensure!(Instant::now() < deadline, "a transfer does not succeed within {PATIENCE:?}");
+            ensure!(retries < RETRIES_MAX, "EXEC has answered nil {RETRIES_MAX} times");
             retries += 1;
         }
     }
@@ -125,13 +125,10 @@ async fn must_serve(listen: SocketAddr) -> anyhow::Result<()> {
     }
 }
 
-async fn connect(address: &str) -> anyhow::Result<MultiplexedConnection> {
-    let client = redis::Client::open(format!("redis://{address}"))?;
-    client.get_multiplexed_async_connection().await.with_context(|| format!("no connection to {address}"))
-}
-
 const TELLERS: usize = 4;
 const TRANSFERS: usize = 50;
+/// Far more than the transfers of the other tellers can cause. A limit on time would depend on the load of the machine.
+const RETRIES_MAX: u64 = 10_000;
 const OPENING_BALANCE: i64 = 100;
 const PATIENCE: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(50);

@@ -203,6 +203,8 @@ impl Shards {
                 ensure!(Instant::now() < deadline, "the cluster does not form within {CLUSTER_PATIENCE:?}: {info}");
                 sleep(POLL).await;
             }
+            // The short time-out only speeds up the gossip. With it, a node that stalls for two seconds would take the cluster down.
+            redis::cmd("CONFIG").arg(&["SET", "cluster-node-timeout", "15000"]).exec_async(node).await?;
         }
         Ok(())
     }
@@ -265,8 +267,7 @@ async fn folder_of(port: u16) -> anyhow::Result<PathBuf> {
 }
 
 async fn connect(port: u16) -> anyhow::Result<MultiplexedConnection> {
-    let client = redis::Client::open((HOST, port))?;
-    Ok(client.get_multiplexed_async_connection().await?)
+    super::connect(&format!("{HOST}:{port}")).await
 }
 
 fn cluster(subcommand: &str) -> redis::Cmd {

@@ -95,7 +95,7 @@ pub async fn log_findings(config: &Config, topology: &Topology) {
 /// The shards of `config`, for a command that must not wait for them. It stores no first layout.
 pub async fn find_shards(config: &Config) -> anyhow::Result<Topology> {
     let upstream = &config.upstream;
-    let patience = upstream.reply_timeout + 4 * upstream.connect_timeout;
+    let patience = upstream.reply_timeout + 2 * upstream.connect_timeout;
     Ok(match &config.topology {
         TopologyConfig::Static(file) => {
             // The checkup reports strays.
