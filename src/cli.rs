@@ -8,6 +8,7 @@ mod migrate;
 mod passwords;
 mod paths;
 mod reshard;
+mod signals;
 mod source;
 
 use std::io::{ErrorKind, Write as _};
@@ -16,6 +17,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use tokio::signal::unix::SignalKind;
 use weft_shards::config::{
     Config, ConfigError, LogConfig, LogFormat, LogLevel, Options, Running, TopologyConfig, UPSTREAM_VARIABLE, variables,
 };
@@ -117,10 +119,22 @@ enum ModeArg {
     Cluster,
 }
 
+impl Command {
+    /// The signals that end the command, and that it does not handle itself.
+    fn fatal_signals(&self) -> Vec<SignalKind> {
+        match self {
+            Self::Dev(_) => Vec::new(),
+            Self::Advise(args) if args.from.is_none() => vec![SignalKind::terminate()],
+            _ => vec![SignalKind::terminate(), SignalKind::interrupt()],
+        }
+    }
+}
+
 impl Cli {
     /// Runs the command. A [`ConfigError`] among the causes means that nothing was started.
     pub fn run(self) -> anyhow::Result<()> {
         let Some(command) = self.command else { return self.serve() };
+        signals::exit_on(&command.fatal_signals())?;
         match command {
             Command::Advise(args) => args.run(),
             Command::Check(args) => args.run(),

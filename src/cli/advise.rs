@@ -24,7 +24,7 @@ pub(super) struct AdviseArgs {
     seconds: u64,
     /// Instead of listening, read what `redis-cli monitor` has saved. `-` is the standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["upstream", "seconds"], value_parser = paths::local())]
-    from: Option<PathBuf>,
+    pub(super) from: Option<PathBuf>,
     /// The number of shards to plan for [default: as the load needs, and at least 3]
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u16).range(1..=1024))]
     shards: Option<u16>,
