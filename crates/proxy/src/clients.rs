@@ -8,15 +8,12 @@
 //! | `registry`, `silence` | which clients are connected, and how long they may be silent |
 //! | `users` | who they may authenticate as |
 //! | `budget` | how much memory they may hold together |
-//! | `pause`, `precedence` | whose commands wait: during CLIENT PAUSE, and behind SUBSCRIBEs |
-//! | `invalidation_queue` | the invalidations for clients of other workers |
+//! | `pause` | whose commands wait during CLIENT PAUSE |
 //! | `slow_log` | their commands that took long |
 
 pub(crate) mod budget;
 pub(crate) mod filter;
-pub(crate) mod invalidation_queue;
 pub(crate) mod pause;
-pub(crate) mod precedence;
 pub(crate) mod registry;
 pub(crate) mod silence;
 pub(crate) mod slow_log;
@@ -25,7 +22,6 @@ pub(crate) mod tracking_options;
 pub(crate) mod users;
 
 pub use budget::{Budget, CommonRoom};
-pub use invalidation_queue::InvalidationQueue;
 pub use registry::{ClientRegistry, Registration};
 pub use slow_log::SlowLog;
 pub use state::{ClientState, Peer, PeerAddr};

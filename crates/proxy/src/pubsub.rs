@@ -19,6 +19,7 @@
 
 mod counted;
 pub(crate) mod hub;
+pub(crate) mod pending_subscribes;
 mod precedence;
 pub(crate) mod publish;
 mod questions;

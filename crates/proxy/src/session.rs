@@ -63,6 +63,23 @@ use weft_shards::upstream::{ConnIndex, Replicas, SharedConn, Upstreams};
 use weft_txn::watch::Watch;
 use weft_txn::{ContentionHint, Engine};
 
+use crate::clients::budget::{Claim, Kept, Running};
+use crate::clients::{Budget, ClientRegistry, ClientState, Registration, SlowLog, Users, pause};
+use crate::execute::Executor;
+use crate::monitor::Monitoring;
+use crate::order::Lane;
+use crate::pubsub::pending_subscribes::Subscribing;
+use crate::pubsub::subscriptions::Subscriptions;
+use crate::queue::{Pending, Queue};
+use crate::scripts::Scripts;
+use crate::tracking::{CacheTracking, Tracking};
+use crate::weight::Weight;
+use crate::window::{Room, Window};
+use forward::WriteRuns;
+use forward::replica_reads::ReplicaReads;
+use placement::SessionState;
+use schedule::{Pace, Schedule};
+
 pub use crate::barrier::Barrier;
 pub use crate::blocking::Blocking;
 pub use crate::commands::local::info::ServerIdentity;
@@ -82,25 +99,6 @@ pub use crate::window::IdleBuffers;
 pub use placement::{ActiveClients, MigratingClient, Placement};
 pub use schedule::Contention;
 pub use task::closing::Closing;
-
-use crate::clients::budget::{Claim, Kept, Running};
-use crate::clients::pause;
-use crate::clients::precedence::Subscribing;
-use crate::clients::{Budget, ClientRegistry, ClientState, Registration, SlowLog, Users};
-use crate::scripts::Scripts;
-
-use crate::execute::Executor;
-use crate::monitor::Monitoring;
-use crate::order::Lane;
-use crate::pubsub::subscriptions::Subscriptions;
-use crate::queue::{Pending, Queue};
-use crate::tracking::{CacheTracking, Tracking};
-use crate::weight::Weight;
-use crate::window::{Room, Window};
-use forward::WriteRuns;
-use forward::replica_reads::ReplicaReads;
-use placement::SessionState;
-use schedule::{Pace, Schedule};
 
 /// State that the sessions of a worker share.
 pub struct Context {

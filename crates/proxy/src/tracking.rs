@@ -35,6 +35,7 @@
 //! With REDIRECT, an invalidation leaves behind the replies too (`tracker/in_flight.rs`). But the application reads two connections, and
 //! must not rely on their order, as in Redis.
 
+pub(crate) mod invalidation_queue;
 mod table;
 pub(crate) mod totals;
 pub(crate) mod tracker;
@@ -53,8 +54,7 @@ use crate::clients::budget::{Budget, Kept};
 use crate::clients::tracking_options::{Kind, TrackingOptions, TrackingRequest};
 use crate::execute::keyed::sets_expiry;
 use crate::pubsub::hub::Listener;
-use crate::queue::Pending;
-use crate::queue::acts_at_once;
+use crate::queue::{Pending, acts_at_once};
 use crate::session::{Context, Mode};
 use crate::weight;
 use crate::window::Window;

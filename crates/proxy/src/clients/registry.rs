@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::clients::filter::ClientFilter;
-use crate::clients::invalidation_queue::InvalidationQueue;
 use crate::clients::pause::Pause;
-use crate::clients::precedence::Precedence;
 use crate::clients::silence::Times;
 use crate::clients::state::{ClientShared, ClientState, Peer};
+use crate::pubsub::pending_subscribes::Precedence;
+use crate::tracking::invalidation_queue::InvalidationQueue;
 
 /// The clients that are connected now.
 #[derive(Debug)]

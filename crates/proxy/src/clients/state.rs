@@ -21,9 +21,9 @@ use weft_redis::resp::Proto;
 use weft_shards::config::Endpoint;
 use weft_shards::upstream::TopicKind;
 
-use crate::clients::invalidation_queue::InvalidationQueue;
 use crate::clients::tracking_options::TrackingOptions;
 use crate::clients::users::Account;
+use crate::tracking::invalidation_queue::InvalidationQueue;
 
 mod line;
 mod peer;

@@ -1,4 +1,4 @@
-//! When a session makes others wait for its SUBSCRIBE, and when it waits for theirs; see [`crate::clients::precedence`].
+//! When a session makes others wait for its SUBSCRIBE, and when it waits for theirs; see [`crate::pubsub::pending_subscribes`].
 
 use std::sync::Arc;
 

@@ -35,10 +35,10 @@ use weft_shards::tls::TlsSession;
 use weft_txn::ContentionHint;
 
 use super::{Mode, Session};
-use crate::clients::invalidation_queue::InvalidationQueue;
 use crate::clients::{ClientState, Registration};
 use crate::commands::all_shards::Writes;
 use crate::queue::Pending;
+use crate::tracking::invalidation_queue::InvalidationQueue;
 
 /// Which worker serves each client of the process.
 pub struct Placement {

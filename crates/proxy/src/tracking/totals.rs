@@ -4,7 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::clients::Budget;
-use crate::commands::local::info::Totals;
+
+/// The size of one worker's tables of CLIENT TRACKING, or of all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// Clients that use CLIENT TRACKING.
+    pub clients: usize,
+    /// Keys that a client has read and whose changes it will be told.
+    pub keys: usize,
+    /// Pairs of such a key and a client.
+    pub items: usize,
+    /// Prefixes of CLIENT TRACKING BCAST.
+    pub prefixes: usize,
+}
 
 /// The totals of all workers.
 #[derive(Debug)]

@@ -27,12 +27,11 @@ use self::in_flight::InFlight;
 use self::own::Own;
 use self::undeclared::Undeclared;
 use super::table::Table;
-use super::totals::TrackingTotals;
-use crate::clients::invalidation_queue::{Invalidation, InvalidationQueue};
+use super::totals::{Totals, TrackingTotals};
 use crate::clients::tracking_options::{Kind, TrackingOptions};
 use crate::clients::{Budget, ClientRegistry};
-use crate::commands::local::info::Totals;
 use crate::pubsub::hub::Listener;
+use crate::tracking::invalidation_queue::{Invalidation, InvalidationQueue};
 use crate::window::{Bodies, Message};
 
 /// CLIENT TRACKING for the clients of one worker.

@@ -20,6 +20,8 @@ use weft_shards::config::Isolation;
 use weft_shards::metrics::{ProcessUsage, Snapshot};
 use weft_shards::topology::ProxyId;
 
+use crate::tracking::totals::Totals;
+
 pub use keyspace::aggregate as aggregate_keyspace;
 pub use memory::Memory;
 pub use persistence::Persistence;
@@ -65,19 +67,6 @@ pub struct Facts<'a> {
     pub now: Instant,
     /// The time of day, since 1970.
     pub unix_time: Duration,
-}
-
-/// The size of one worker's tables of CLIENT TRACKING, or of all.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
-    /// Clients that use CLIENT TRACKING.
-    pub clients: usize,
-    /// Keys that a client has read and whose changes it will be told.
-    pub keys: usize,
-    /// Pairs of such a key and a client.
-    pub items: usize,
-    /// Prefixes of CLIENT TRACKING BCAST.
-    pub prefixes: usize,
 }
 
 /// What does not change while the process runs.
