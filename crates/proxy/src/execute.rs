@@ -2,6 +2,8 @@
 
 pub(crate) mod cross_shard;
 pub(crate) mod keyed;
+mod noloop;
+mod notes;
 pub(crate) mod paused;
 pub(crate) mod script;
 

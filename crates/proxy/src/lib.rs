@@ -2,6 +2,7 @@
 
 mod barrier;
 mod blocking;
+mod catalogue;
 pub mod clients;
 pub mod commands;
 mod departed;

@@ -1,8 +1,8 @@
 //! SUBSCRIBE, PUBLISH and the like.
 //!
-//! **Subscriptions.** A worker has one connection to each shard for all subscriptions of its clients ([`hub`](crate::pubsub::hub)). A client's subscription is
+//! **Subscriptions.** A worker has one connection to each shard for all subscriptions of its clients ([`hub`]). A client's subscription is
 //! an entry there. weft confirms it to the client after the shard has confirmed it. So the client gets everything that any proxy publishes
-//! after the confirmation. Unsubscribing is confirmed the same way. Clients need not wait for it: [`precedence`] keeps later commands of
+//! after the confirmation. Unsubscribing is confirmed the same way. Clients need not wait for it: [`pending_subscribes`] keeps later commands of
 //! their host behind a SUBSCRIBE. If the shard refuses one of its names, the client gets that error and none of the subscriptions.
 //!
 //! **Counts.** The confirmation also waits until the shard counts the client, or no longer does. So PUBSUB is exact ([`questions`]).
@@ -15,31 +15,99 @@
 //! **PUBLISH** is sent after the client's earlier writes, unless the order is `none`.
 //! So a subscriber that learns of a change finds it. In a transaction
 //! it is sent after the transaction has run, and not at all if that fails. Its reply is the number of receivers, as far as weft can know
-//! it; see [`publish`](crate::pubsub::publish).
+//! it; see [`publish`].
 
 mod counted;
 pub(crate) mod hub;
 pub(crate) mod pending_subscribes;
-mod precedence;
 pub(crate) mod publish;
 mod questions;
 pub(crate) mod subscriptions;
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_redis::command::CommandSpec;
-use weft_redis::resp::{Proto, ReplyWriter, error_reply};
-use weft_shards::upstream::{ReplySink, TopicKind, needs_own_conn};
+use weft_redis::resp::{Proto, ReplyWriter};
+use weft_shards::config::Config;
+use weft_shards::upstream::{Topic, TopicKind, Upstreams};
+use weft_txn::{Engine, ExecError};
 
-use self::counted::Counted;
-use crate::order::Class;
-use crate::pubsub::hub::subscriber_counts::Excess;
-use crate::pubsub::publish::topic_of;
+use self::hub::Hub;
+use self::hub::subscriber_counts::SubscriberCounts;
+use self::pending_subscribes::{Host, PendingSubscribes, Subscribing};
+use self::publish::Unshared;
+use crate::clients::Budget;
 use crate::queue::Pending;
-use crate::session::Session;
-use crate::session::dispatch::Step;
-use crate::window::{RequestClass, Shape, Window};
+
+/// Publish/subscribe for the clients of one worker. Each client's own part is its [`Subscriptions`](subscriptions::Subscriptions).
+pub(crate) struct PubSub {
+    hub: Rc<Hub>,
+    engine: Rc<Engine>,
+    upstreams: Rc<Upstreams>,
+    /// The shards at which PUBLISH need not ask for the subscribers of other processes.
+    unshared: Unshared,
+    pending_subscribes: Arc<PendingSubscribes>,
+}
+
+impl PubSub {
+    /// All workers share `subscriber_counts` and `pending_subscribes`.
+    pub(crate) fn new(
+        engine: Rc<Engine>,
+        subscriber_counts: Arc<SubscriberCounts>,
+        pending_subscribes: Arc<PendingSubscribes>,
+        budget: &Arc<Budget>,
+        config: &Config,
+    ) -> Rc<Self> {
+        let upstreams = Rc::clone(&engine.shards.upstreams);
+        let hub = Hub::new(Rc::clone(&upstreams), engine.shards.topology.clone(), subscriber_counts, budget, config);
+        Rc::new(Self { hub, engine, upstreams, unshared: Unshared::default(), pending_subscribes })
+    }
+
+    /// Moves the subscriptions to their shards under the current topology.
+    pub(crate) fn follow_topology(&self) {
+        self.hub.follow_topology();
+    }
+
+    /// Runs PUBLISH, SPUBLISH or PUBSUB, and returns the reply.
+    pub(crate) async fn run(&self, Pending { spec, request }: Pending, proto: Proto) -> Result<Bytes, ExecError> {
+        match spec.name {
+            "publish" | "spublish" => self.publish(&[request], proto).await.remove(0),
+            "pubsub|channels" => self.channels(TopicKind::Channel, &request, proto).await,
+            "pubsub|shardchannels" => self.channels(TopicKind::Shard, &request, proto).await,
+            "pubsub|numsub" => self.subscribers(TopicKind::Channel, &request, proto).await,
+            "pubsub|shardnumsub" => self.subscribers(TopicKind::Shard, &request, proto).await,
+            "pubsub|numpat" => self.patterns(&request, proto).await,
+            _ => self.engine.shards.any_shard(&request, proto).await,
+        }
+    }
+
+    /// If `pending` changes subscriptions, makes later commands from `host` wait until the result is dropped. An UNSUBSCRIBE counts too,
+    /// because the client may have sent a SUBSCRIBE after it, which weft has not read yet.
+    pub(crate) fn begin_subscribing(&self, Pending { spec, request }: &Pending, host: Host) -> Option<Subscribing> {
+        if !is_confirmed(spec) || request.argc() > 1 + AWAITED_TOPICS_MAX {
+            return None;
+        }
+        let kind = kind_of(spec);
+        let mut topics = (1..request.argc()).map(|index| Topic { kind, name: request.arg_bytes(index) });
+        if !topics.all(|topic| self.hub.is_answered(&topic)) {
+            return None;
+        }
+        Some(self.pending_subscribes.begin(host))
+    }
+
+    /// Whether commands from `host` have to wait for a SUBSCRIBE.
+    pub(crate) fn is_subscribing(&self, host: Host) -> bool {
+        self.pending_subscribes.end(host, u64::MAX).is_some()
+    }
+
+    /// Returns when the SUBSCRIBEs that `host` has sent so far have taken effect.
+    pub(crate) fn wait_for_subscribes(&self, host: Host) -> impl Future<Output = ()> + use<> {
+        let pending = Arc::clone(&self.pending_subscribes);
+        async move { pending.over(host).await }
+    }
+}
 
 /// Whether a RESP2 client with subscriptions may send the command. It reads messages, and could not tell other replies from them.
 pub(crate) fn is_for_listeners(spec: &CommandSpec) -> bool {
@@ -65,65 +133,11 @@ fn kind_of(spec: &CommandSpec) -> TopicKind {
     }
 }
 
-impl Session {
-    /// Sends or runs a publish/subscribe command.
-    pub(crate) fn pubsub(&mut self, pending: Pending) -> Step {
-        match pending.spec.name {
-            "publish" | "spublish" => self.publish(pending),
-            _ => {
-                self.go_ahead(&pending);
-                Step::Alone(pending)
-            }
-        }
-    }
-
-    /// Runs a publish/subscribe command with nothing in flight.
-    pub(crate) async fn pubsub_alone(&mut self, Pending { spec, request }: Pending) {
-        let context = Rc::clone(&self.context);
-        let proto = self.client.proto();
-        let result = match spec.name {
-            "subscribe" | "psubscribe" | "ssubscribe" => {
-                return self.subscriptions.subscribe(&context, &mut self.client, &self.claim, kind_of(spec), &request).await;
-            }
-            "unsubscribe" | "punsubscribe" | "sunsubscribe" => {
-                return self.subscriptions.unsubscribe(&context, &mut self.client, kind_of(spec), &request).await;
-            }
-            "publish" | "spublish" => context.publish(&[request], proto).await.remove(0),
-            "pubsub|channels" => context.channels(TopicKind::Channel, &request, proto).await,
-            "pubsub|shardchannels" => context.channels(TopicKind::Shard, &request, proto).await,
-            "pubsub|numsub" => context.subscribers(TopicKind::Channel, &request, proto).await,
-            "pubsub|shardnumsub" => context.subscribers(TopicKind::Shard, &request, proto).await,
-            "pubsub|numpat" => context.patterns(&request, proto).await,
-            _ => context.engine.shards.any_shard(&request, proto).await,
-        };
-        self.deliver(result);
-    }
-
-    fn publish(&mut self, pending: Pending) -> Step {
-        if !self.may_pass(Class::MESSAGE) {
-            return self.submit_barred(pending, Class::MESSAGE);
-        }
-        let (context, request, topic) = (&self.context, &pending.request, topic_of(&pending.request));
-        let Some(place) = context.place_of(&topic) else { return self.refuse(error_reply::CLUSTERDOWN_SLOT) };
-        let is_alone = context.unshared.holds_at(place.shard) && !context.has_echoes(&topic);
-        if !is_alone || needs_own_conn([request]) || context.hub.census().is_awaited(&topic) {
-            return self.submit(pending);
-        }
-        let Some(node) = context.upstreams.primary(place.shard) else { return self.refuse(error_reply::UPSTREAM_UNAVAILABLE) };
-        let excess = context.hub.census().excess(&topic);
-        let shape = Shape::Published { excess: excess.as_ref().map_or(0, Excess::receivers) };
-        let ticket = self.window.push(shape, place, RequestClass::Message, request.clone());
-        let sink: Rc<dyn ReplySink> = match excess {
-            Some(excess) => Rc::new(Counted::new(&self.window, excess)),
-            None => Rc::<Window>::clone(&self.window),
-        };
-        node.shared(0, self.client.proto()).send(sink, ticket, 1, |out| out.extend_from_slice(request.bytes()));
-        Step::Sent
-    }
-}
-
 fn written(proto: Proto, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Bytes {
     let mut out = Vec::new();
     write(&mut ReplyWriter::new(&mut out, proto));
     out.into()
 }
+
+/// No command waits for a SUBSCRIBE of more channels. A server reads such a request in parts, so later commands overtake it there too.
+const AWAITED_TOPICS_MAX: usize = 4096;

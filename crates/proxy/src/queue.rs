@@ -158,11 +158,6 @@ impl Queue {
         "+OK\r\n".len() + "+QUEUED\r\n".len() * self.elements.len()
     }
 
-    /// The database for the next queued command.
-    pub(crate) fn db(&self) -> u32 {
-        self.db
-    }
-
     /// Notes that `shown` is to be shown to clients that monitor, once it has run.
     pub(crate) fn note(&mut self, shown: Shown) {
         self.shown.push(shown);

@@ -42,8 +42,13 @@ use self::sockets::ListeningSockets;
 use self::startup::Startup;
 use crate::blocking::waiters::WaitingRoom;
 use crate::clients::{Budget, ClientRegistry, SlowLog, Users};
+use crate::monitor::Monitors;
+use crate::pubsub::hub::subscriber_counts::SubscriberCounts;
+use crate::pubsub::pending_subscribes::PendingSubscribes;
 use crate::scripts::Scripts;
-use crate::session::{Monitors, Placement, Question, ServerIdentity, SubscriberCounts, TrackingTotals};
+use crate::session::{Placement, Question, ServerIdentity};
+use crate::tracking::invalidation_queue::InvalidationQueues;
+use crate::tracking::totals::TrackingTotals;
 
 /// State that all workers share.
 #[derive(Clone)]
@@ -59,8 +64,10 @@ pub(crate) struct Shared {
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) waiting: Arc<WaitingRoom>,
     pub(crate) census: Arc<SubscriberCounts>,
+    pub(crate) pending_subscribes: Arc<PendingSubscribes>,
     pub(crate) monitors: Arc<Monitors>,
     pub(crate) tracking: Arc<TrackingTotals>,
+    pub(crate) invalidations: Arc<InvalidationQueues>,
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) identity: Arc<ServerIdentity>,
     pub(crate) latches: Arc<Latches>,
@@ -191,6 +198,8 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
     let shared = Shared {
         placement: Arc::new(Placement::new(config.listen.spread, workers)),
         scripts: Arc::new(Scripts::new(&topology.current())),
+        pending_subscribes: Arc::new(PendingSubscribes::new(Arc::clone(&registry))),
+        invalidations: Arc::new(InvalidationQueues::new(workers, Arc::clone(&registry))),
         registry,
         users,
         waiting: Arc::default(),

@@ -53,7 +53,7 @@ use bytes::BytesMut;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tracing::Instrument as _;
-use weft_redis::command::{CommandSpec, MultiKeyClass};
+use weft_redis::command::{CommandSpec, Handling, MultiKeyClass};
 use weft_redis::resp::{Limits, ReplyWriter, error_reply};
 use weft_scripts::Computations;
 use weft_shards::config::{self, Config, Current, Isolation, MultiKey, PipelineOrder, ReadFrom};
@@ -66,12 +66,14 @@ use weft_txn::{ContentionHint, Engine};
 use crate::clients::budget::{Claim, Kept, Running};
 use crate::clients::{Budget, ClientRegistry, ClientState, Registration, SlowLog, Users, pause};
 use crate::execute::Executor;
-use crate::monitor::Monitoring;
+use crate::monitor::{Monitor, Monitoring};
 use crate::order::Lane;
+use crate::pubsub::PubSub;
 use crate::pubsub::pending_subscribes::Subscribing;
 use crate::pubsub::subscriptions::Subscriptions;
 use crate::queue::{Pending, Queue};
 use crate::scripts::Scripts;
+use crate::tracking::tracker::Tracker;
 use crate::tracking::{CacheTracking, Tracking};
 use crate::weight::Weight;
 use crate::window::{Room, Window};
@@ -89,12 +91,6 @@ pub use crate::commands::operator::console::{Operator, OperatorRefusal, Question
 pub use crate::commands::operator::sight::Sight;
 pub use crate::departed::Departed;
 pub use crate::execute::paused::Detours;
-pub use crate::monitor::{Monitors, ScriptFeed};
-pub use crate::pubsub::hub::Hub;
-pub use crate::pubsub::hub::subscriber_counts::SubscriberCounts;
-pub use crate::pubsub::publish::Unshared;
-pub use crate::tracking::totals::TrackingTotals;
-pub use crate::tracking::tracker::Tracker;
 pub use crate::window::IdleBuffers;
 pub use placement::{ActiveClients, MigratingClient, Placement};
 pub use schedule::Contention;
@@ -118,8 +114,6 @@ pub struct Context {
     pub searches_together: std::cell::Cell<Option<u64>>,
     /// Which keys pipelines should not lock.
     pub contention: Contention,
-    /// Where PUBLISH need not ask for further subscribers.
-    pub unshared: Unshared,
     /// Runs transactions.
     pub engine: Rc<Engine>,
     /// Runs commands and scripts that need the values of several participants.
@@ -134,14 +128,12 @@ pub struct Context {
     pub scripts: Arc<Scripts>,
     /// Runs blocking commands, and wakes their clients after writes.
     pub blocking: Rc<Blocking>,
-    /// The clients of all workers that are in MONITOR.
-    pub monitors: Arc<Monitors>,
-    /// What scripts call at the shards, while one of them is a client of this worker.
-    pub script_feed: RefCell<std::rc::Weak<ScriptFeed>>,
-    /// The channels that this worker's clients subscribe to.
-    pub hub: Rc<Hub>,
+    /// MONITOR.
+    pub(crate) monitor: Monitor,
+    /// Publish/subscribe.
+    pub(crate) pubsub: Rc<PubSub>,
     /// CLIENT TRACKING for this worker's clients.
-    pub tracker: Rc<Tracker>,
+    pub(crate) tracker: Rc<Tracker>,
     /// The topology's control plane.
     pub topology: Topology,
     /// Which worker serves which client.
@@ -188,7 +180,7 @@ impl Context {
     /// and replicas need not confirm transactions.
     pub(crate) fn is_undisturbed(&self) -> bool {
         let waits = !self.blocking.waiting().is_empty();
-        !waits && !self.monitors.is_any() && !self.scripts.running.is_long() && !self.config.transactions.wait.is_required()
+        !waits && !self.monitor.is_any() && !self.scripts.running.is_long() && !self.config.transactions.wait.is_required()
     }
 
     /// How to handle a command of `spec` whose keys are on several participants.
@@ -273,6 +265,22 @@ pub(crate) enum Mode {
     Multi(Box<Queue>),
 }
 
+impl Mode {
+    fn queue(&self) -> Option<&Queue> {
+        match self {
+            Self::Plain => None,
+            Self::Multi(queue) => Some(queue),
+        }
+    }
+
+    fn queue_mut(&mut self) -> Option<&mut Queue> {
+        match self {
+            Self::Plain => None,
+            Self::Multi(queue) => Some(queue),
+        }
+    }
+}
+
 /// Serves a client until it has disconnected and its requests have run, it is disconnected, or it migrates to another worker.
 ///
 /// This is not an `async fn`, because that would keep its arguments as long as it runs. An idle client costs mostly this future and the
@@ -307,7 +315,7 @@ fn begin(
     let claim = Rc::new(Claim::new(Arc::clone(&context.budget), Arc::clone(client.shared())));
     window.charge_messages_to(&claim);
     context.departed.add(&window, &claim);
-    let subscriptions = Subscriptions::new(Rc::clone(&context.hub), &client, Rc::clone(&window), &context.budget);
+    let subscriptions = Subscriptions::new(&context.pubsub, &client, Rc::clone(&window), &context.budget);
     let seen = context.active_clients.turn();
     let session = Box::new(Session {
         tracked: CacheTracking::new(Rc::clone(&context.tracker), client.id(), Rc::clone(subscriptions.listener()), &context.budget),
@@ -372,13 +380,26 @@ impl Session {
     }
 
     pub(crate) fn tracking(&mut self) -> Tracking<'_> {
-        Tracking { tracked: &self.tracked, client: &mut self.client, mode: &self.mode, window: &self.window, context: &self.context }
+        Tracking {
+            tracked: &self.tracked,
+            client: &mut self.client,
+            queue: self.mode.queue(),
+            window: &self.window,
+            scripts: &self.context.scripts,
+        }
     }
 
     /// Tells the tracker which replies have left. Returns whether it waits for further ones.
     #[inline(always)]
     pub(crate) fn tell_tracker(&self) -> bool {
         self.client.profile.tracking.is_some() && self.tracked.note_answered(&self.window)
+    }
+
+    /// If the client monitors, shows it the waiting lines.
+    pub(crate) fn drain_monitor(&self, cx: &TaskContext<'_>) {
+        if let Some(monitoring) = &self.monitoring {
+            monitoring.drain(&self.window, cx);
+        }
     }
 
     /// The limits of the decoder. They are tighter before the client has authenticated.
@@ -480,6 +501,16 @@ impl Session {
         let pause = self.context.registry.pause();
         let only_reads = self.reads_in_pause.take() == Some(pause.number());
         pause.holds(!only_reads && self.may_replicate(pending)) || is_new && self.is_behind_subscribes(pending)
+    }
+
+    /// Whether `pending`, which was just read, has to wait for SUBSCRIBEs from the client's host.
+    fn is_behind_subscribes(&mut self, pending: &Pending) -> bool {
+        if matches!(pending.spec.handling, Handling::Local | Handling::PubSub) {
+            return false;
+        }
+        // The client's own SUBSCRIBEs are done, because they run exclusively.
+        self.subscribing = None;
+        self.context.pubsub.is_subscribing(self.client.peer().addr.host())
     }
 
     /// Whether CLIENT PAUSE counts `pending` as a write. For EXEC, the queued commands decide.

@@ -52,10 +52,9 @@ use self::tracker::Tracker;
 use crate::clients::ClientState;
 use crate::clients::budget::{Budget, Kept};
 use crate::clients::tracking_options::{Kind, TrackingOptions, TrackingRequest};
-use crate::execute::keyed::sets_expiry;
 use crate::pubsub::hub::Listener;
-use crate::queue::{Pending, acts_at_once};
-use crate::session::{Context, Mode};
+use crate::queue::{Pending, Queue, acts_at_once};
+use crate::scripts::Scripts;
 use crate::weight;
 use crate::window::Window;
 
@@ -135,9 +134,10 @@ pub(crate) struct TrackedCall {
 pub(crate) struct Tracking<'a> {
     pub(crate) tracked: &'a CacheTracking,
     pub(crate) client: &'a mut ClientState,
-    pub(crate) mode: &'a Mode,
+    /// The queued commands, if the client is inside MULTI.
+    pub(crate) queue: Option<&'a Queue>,
     pub(crate) window: &'a Window,
-    pub(crate) context: &'a Context,
+    pub(crate) scripts: &'a Scripts,
 }
 
 impl Tracking<'_> {
@@ -201,7 +201,7 @@ impl Tracking<'_> {
     /// Begins to run `pending` exclusively. `None` if the client does not use CLIENT TRACKING.
     pub(crate) fn begin_turn(&mut self, pending: &Pending) -> Option<TrackedCall> {
         self.client.profile.tracking?;
-        let queued = matches!(self.mode, Mode::Multi(_)) && !acts_at_once(pending.spec.name);
+        let queued = self.queue.is_some() && !acts_at_once(pending.spec.name);
         let touched = if queued { Touched::default() } else { self.touched(pending) };
         self.resume_turn(touched)
     }
@@ -246,7 +246,7 @@ impl Tracking<'_> {
     /// CLIENT CACHING concerns one command, or one transaction.
     pub(crate) fn forget_caching(&mut self, spec: &CommandSpec) {
         if let Some(terms) = &mut self.client.profile.tracking
-            && matches!(self.mode, Mode::Plain)
+            && self.queue.is_none()
             && !spec.name.starts_with("client")
         {
             terms.caching = false;
@@ -268,8 +268,7 @@ impl Tracking<'_> {
                 tracker.begin(self.client.id(), terms, &prefixes);
                 self.client.set_tracking(Some(terms), prefixes);
                 // While a shard does not report changes, the client gets an invalidation with each value.
-                let armed = self.context.engine.shards.unless_outage(tracker.armed());
-                let _ = tokio::time::timeout(self.context.config.upstream.connect_timeout, armed).await;
+                tracker.wait_until_armed().await;
             }
         }
         true
@@ -278,8 +277,8 @@ impl Tracking<'_> {
     /// What `pending` does to keys if it runs now.
     pub(crate) fn touched(&self, pending: &Pending) -> Touched {
         let mut touched = Touched::default();
-        match self.mode {
-            Mode::Multi(queue) if pending.spec.name == "exec" => {
+        match self.queue {
+            Some(queue) if pending.spec.name == "exec" => {
                 queue.commands().for_each(|(spec, request)| self.touch(&mut touched, spec, request));
                 touched.replaced.clear();
                 touched.is_spared = touched.reads() || !touched.scripted.is_empty();
@@ -302,7 +301,7 @@ impl Tracking<'_> {
         if !spec.flags.contains(Flags::READONLY) {
             touched.scripted.extend(keys.iter().map(|key| Bytes::copy_from_slice(key)));
         }
-        let analysis = self.context.scripts.analysis_of_call(spec.name, request);
+        let analysis = self.scripts.analysis_of_call(spec.name, request);
         if let Some(analysis) = analysis.as_ref().filter(|analysis| !analysis.may_read()) {
             if let Some((spec, request)) = analysis.only_call(keys, args) {
                 touched.add(spec, &request, false);
@@ -321,7 +320,7 @@ impl Tracking<'_> {
     /// Whether CLIENT CACHING was queued after MULTI, so that it concerns a command after it.
     fn queue_says_caching(&self) -> bool {
         let is_opt_in = self.client.profile.tracking.is_some_and(|terms| terms.kind == Kind::OptIn);
-        is_opt_in && matches!(self.mode, Mode::Multi(queue) if queue.commands().any(|(spec, _)| spec.name == "client|caching"))
+        is_opt_in && self.queue.is_some_and(|queue| queue.commands().any(|(spec, _)| spec.name == "client|caching"))
     }
 }
 
@@ -370,4 +369,9 @@ fn value_behind(spec: &CommandSpec) -> Option<usize> {
         "setex" | "psetex" => Some(2),
         _ => None,
     }
+}
+
+/// Whether `command` changes only the expiry of its key.
+pub(crate) fn sets_expiry(command: &str) -> bool {
+    matches!(command, "expire" | "pexpire" | "expireat" | "pexpireat" | "getex")
 }

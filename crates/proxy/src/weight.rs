@@ -6,14 +6,11 @@
 //!
 //! The weights are estimates: the growth of a release build's peak memory for each key, at 8,000 to 200,000 keys, rounded up.
 
-use weft_redis::command::{self, Handling, Keys};
+use weft_redis::command::{self, CommandSpec, Handling, Keys};
 use weft_redis::resp::Request;
 use weft_redis::slot::SLOT_COUNT;
 use weft_shards::route::Place;
-use weft_shards::topology;
-
-use crate::queue::Pending;
-use crate::session::Context;
+use weft_shards::topology::{self, SlotMap};
 
 /// The weight of one request, or of all commands in a queue.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,50 +33,47 @@ impl Weight {
     }
 }
 
-impl Context {
-    /// What `pending` weighs, whether it runs now or `is_queued`.
-    #[cold]
-    pub(crate) fn weigh(&self, Pending { spec, request }: &Pending, is_queued: bool) -> Weight {
-        let arguments = match spec.name {
-            "subscribe" | "psubscribe" | "ssubscribe" => request.argc() * (LISTENER_BYTES + TOPIC_BYTES) + 2 * request.bytes().len(),
-            "pubsub|numsub" | "pubsub|shardnumsub" => request.argc() * LOOK_BYTES,
-            _ if matches!(spec.handling, Handling::Script | Handling::PubSub | Handling::Local) => request.argc() * COPIED_ARGUMENT_BYTES,
-            _ => request.argc() * ARGUMENT_BYTES,
-        };
-        let plain = Weight { bytes: arguments + if is_queued { QUEUED_BYTES } else { 0 }, slots: 0 };
-        let mut keys = Keys::new();
-        if spec.name.is_empty() || command::keys(spec, request, &mut keys).is_err() {
-            return plain;
-        }
-        let names = || keys.iter().map(|key| request.arg(key.index as usize));
-        let may_block = !is_queued && (spec.handling == Handling::Blocking || command::may_wait(spec, request));
-        let is_watch = spec.handling == Handling::Transaction;
-        // In a queue, other commands may have other participants.
-        let is_together = !is_queued && !may_block && !is_watch && self.are_together(names());
-        let (each, copy) = match spec.handling {
-            _ if may_block => return Weight { bytes: plain.bytes + of_blocked(keys.len(), request), slots: self.slots(keys.len()) },
-            Handling::Script if is_together => (KEY_BYTES, 0),
-            _ if is_together => (if spec.is_write() { KEY_BYTES } else { ARGUMENT_BYTES }, 0),
-            Handling::Split(_) => (KEY_BYTES, request.bytes().len()),
-            _ if is_watch || keys.len() == 1 => (KEY_BYTES, 0),
-            _ => (COMPUTED_KEY_BYTES, 0),
-        };
-        // Locks and records name each key again.
-        let named = if each > ARGUMENT_BYTES { NAME_COPIES * names().map(<[u8]>::len).sum::<usize>() } else { 0 };
-        Weight { bytes: plain.bytes + keys.len() * each + copy + named, slots: if is_together { 0 } else { self.slots(keys.len()) } }
+/// What `request` weighs, whether it runs now or `is_queued`.
+#[cold]
+pub(crate) fn of_request(map: &SlotMap, spec: &CommandSpec, request: &Request, is_queued: bool) -> Weight {
+    let arguments = match spec.name {
+        "subscribe" | "psubscribe" | "ssubscribe" => request.argc() * (LISTENER_BYTES + TOPIC_BYTES) + 2 * request.bytes().len(),
+        "pubsub|numsub" | "pubsub|shardnumsub" => request.argc() * LOOK_BYTES,
+        _ if matches!(spec.handling, Handling::Script | Handling::PubSub | Handling::Local) => request.argc() * COPIED_ARGUMENT_BYTES,
+        _ => request.argc() * ARGUMENT_BYTES,
+    };
+    let plain = Weight { bytes: arguments + if is_queued { QUEUED_BYTES } else { 0 }, slots: 0 };
+    let mut keys = Keys::new();
+    if spec.name.is_empty() || command::keys(spec, request, &mut keys).is_err() {
+        return plain;
     }
+    let names = || keys.iter().map(|key| request.arg(key.index as usize));
+    let may_block = !is_queued && (spec.handling == Handling::Blocking || command::may_wait(spec, request));
+    let is_watch = spec.handling == Handling::Transaction;
+    // In a queue, other commands may have other participants.
+    let is_together = !is_queued && !may_block && !is_watch && are_together(map, names());
+    let (each, copy) = match spec.handling {
+        _ if may_block => return Weight { bytes: plain.bytes + of_blocked(keys.len(), request), slots: slots(map, keys.len()) },
+        Handling::Script if is_together => (KEY_BYTES, 0),
+        _ if is_together => (if spec.is_write() { KEY_BYTES } else { ARGUMENT_BYTES }, 0),
+        Handling::Split(_) => (KEY_BYTES, request.bytes().len()),
+        _ if is_watch || keys.len() == 1 => (KEY_BYTES, 0),
+        _ => (COMPUTED_KEY_BYTES, 0),
+    };
+    // Locks and records name each key again.
+    let named = if each > ARGUMENT_BYTES { NAME_COPIES * names().map(<[u8]>::len).sum::<usize>() } else { 0 };
+    Weight { bytes: plain.bytes + keys.len() * each + copy + named, slots: if is_together { 0 } else { slots(map, keys.len()) } }
+}
 
-    /// Whether one participant has all keys of these `names`.
-    fn are_together<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> bool {
-        let map = self.upstreams.map();
-        let mut places = names.map(|name| Place::of(&map, 0, name));
-        places.next().is_none_or(|first| places.all(|place| place == first))
-    }
+/// Whether one participant has all keys of these `names`.
+fn are_together<'a>(map: &SlotMap, names: impl Iterator<Item = &'a [u8]>) -> bool {
+    let mut places = names.map(|name| Place::of(map, 0, name));
+    places.next().is_none_or(|first| places.all(|place| place == first))
+}
 
-    /// How many slots of a cluster so many `keys` may be in.
-    fn slots(&self, keys: usize) -> usize {
-        if self.upstreams.map().mode() == topology::Mode::Cluster { keys.min(SLOT_COUNT.into()) } else { 0 }
-    }
+/// How many slots of a cluster so many `keys` may be in.
+fn slots(map: &SlotMap, keys: usize) -> usize {
+    if map.mode() == topology::Mode::Cluster { keys.min(SLOT_COUNT.into()) } else { 0 }
 }
 
 /// What a client keeps while `request` waits for so many `keys`, including the looks at them.

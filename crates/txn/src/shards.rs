@@ -36,7 +36,8 @@ use crate::protocol::{Batch, Participant, Script, Terms, TxnIds, denial, interna
 pub struct Shards {
     /// The worker's connections.
     pub upstreams: Rc<Upstreams>,
-    pub(super) topology: Topology,
+    /// The topology's control plane.
+    pub topology: Topology,
     /// The settings for transactions.
     pub config: Current<TransactionConfig>,
     /// The worker's counters.

@@ -12,8 +12,6 @@ use crate::clients::filter::ClientFilter;
 use crate::clients::pause::Pause;
 use crate::clients::silence::Times;
 use crate::clients::state::{ClientShared, ClientState, Peer};
-use crate::pubsub::pending_subscribes::Precedence;
-use crate::tracking::invalidation_queue::InvalidationQueue;
 
 /// The clients that are connected now.
 #[derive(Debug)]
@@ -24,7 +22,6 @@ pub struct ClientRegistry {
     times: Times,
     table: Mutex<Table>,
     pause: Pause,
-    precedence: Precedence,
     /// How many [`SlowAdmission`]s exist.
     slow_admissions: AtomicUsize,
     draining: AtomicBool,
@@ -51,7 +48,6 @@ impl ClientRegistry {
             times: Times::default(),
             table: Mutex::default(),
             pause: Pause::default(),
-            precedence: Precedence::default(),
             slow_admissions: AtomicUsize::new(0),
             draining: AtomicBool::new(false),
             overdue: AtomicBool::new(false),
@@ -59,21 +55,15 @@ impl ClientRegistry {
         }
     }
 
-    /// Admits a client, unless there are too many. It is listed until the registration is dropped. `mailbox` belongs to its worker.
-    pub fn admit(
-        self: &Arc<Self>,
-        peer: Peer,
-        authenticated: bool,
-        now: Instant,
-        mailbox: &Arc<InvalidationQueue>,
-    ) -> Option<(ClientState, Registration)> {
+    /// Admits a client, unless there are too many. It is listed until the registration is dropped. `worker` will serve it.
+    pub fn admit(self: &Arc<Self>, peer: Peer, authenticated: bool, now: Instant, worker: usize) -> Option<(ClientState, Registration)> {
         let mut table = self.lock();
         if table.clients.len() - table.departed.len() >= self.clients_max() || table.clients.len() >= self.clients_possible() {
             return None;
         }
         table.last_id += 1;
         let id = table.last_id;
-        let client = ClientState::new(id, peer, authenticated, now, Arc::clone(mailbox));
+        let client = ClientState::new(id, peer, authenticated, now, worker);
         table.clients.insert(id, Arc::clone(client.shared()));
         Some((client, Registration { registry: Arc::clone(self), id }))
     }
@@ -96,9 +86,9 @@ impl ClientRegistry {
         self.lock().clients.contains_key(&id)
     }
 
-    /// Where to put invalidations for client `id`, if it is connected.
-    pub(crate) fn mailbox(&self, id: u64) -> Option<Arc<InvalidationQueue>> {
-        self.lock().clients.get(&id).map(|client| client.mailbox())
+    /// The index of the worker that serves client `id`, if it is connected.
+    pub(crate) fn worker_of(&self, id: u64) -> Option<usize> {
+        self.lock().clients.get(&id).map(|client| client.worker())
     }
 
     /// How many clients are connected.
@@ -134,11 +124,6 @@ impl ClientRegistry {
     /// The state of CLIENT PAUSE.
     pub fn pause(&self) -> &Pause {
         &self.pause
-    }
-
-    /// The SUBSCRIBEs that later commands wait for.
-    pub fn precedence(&self) -> &Precedence {
-        &self.precedence
     }
 
     /// Whether a command may have to wait for the end of a CLIENT PAUSE or for SUBSCRIBEs, or may be refused because of departed clients.
@@ -263,7 +248,7 @@ mod tests {
     fn no_more_clients_are_admitted_than_allowed_and_ids_are_never_reused() {
         let registry = Arc::new(ClientRegistry::new(2));
         let peer = Peer { addr: PeerAddr::Ip("127.0.0.1:1".parse().unwrap()), laddr: PeerAddr::Ip("127.0.0.1:2".parse().unwrap()), fd: 3 };
-        let admit = || registry.admit(peer, true, Instant::now(), &Arc::default());
+        let admit = || registry.admit(peer, true, Instant::now(), 0);
         let (first, first_place) = admit().unwrap();
         let (second, _second_place) = admit().unwrap();
         assert!(admit().is_none());
@@ -278,7 +263,7 @@ mod tests {
         let registry = Arc::new(ClientRegistry::new(1));
         let peer = Peer { addr: PeerAddr::Ip("[::1]:1".parse().unwrap()), laddr: PeerAddr::Ip("[::1]:2".parse().unwrap()), fd: 3 };
         let now = Instant::now();
-        let (mut client, _place) = registry.admit(peer, true, now, &Arc::default()).unwrap();
+        let (mut client, _place) = registry.admit(peer, true, now, 0).unwrap();
         let shows = |field: &str| String::from_utf8(registry.list(&[], now)).unwrap().contains(field);
         assert!(shows("addr=[::1]:1 ") && shows(" cmd=NULL "));
         client.begin("get", now);
@@ -291,7 +276,7 @@ mod tests {
     fn a_client_is_killed_once_and_gone_before_its_session_has_ended() {
         let registry = Arc::new(ClientRegistry::new(1));
         let peer = Peer { addr: PeerAddr::Ip("[::1]:1".parse().unwrap()), laddr: PeerAddr::Ip("[::1]:2".parse().unwrap()), fd: 3 };
-        let (_client, _place) = registry.admit(peer, true, Instant::now(), &Arc::default()).unwrap();
+        let (_client, _place) = registry.admit(peer, true, Instant::now(), 0).unwrap();
         assert_eq!([1, 0].map(|killed| (killed, false)), [(); 2].map(|()| registry.kill(&[], 7, Instant::now())));
         assert_eq!(registry.list(&[], Instant::now()), b"");
     }

@@ -9,7 +9,7 @@
 //! No clock is read here: callers pass in the time.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, TryLockError};
 use std::task::Context;
 use std::time::{Duration, Instant};
@@ -23,7 +23,6 @@ use weft_shards::upstream::TopicKind;
 
 use crate::clients::tracking_options::TrackingOptions;
 use crate::clients::users::Account;
-use crate::tracking::invalidation_queue::InvalidationQueue;
 
 mod line;
 mod peer;
@@ -60,9 +59,9 @@ pub struct ClientState {
 }
 
 impl ClientState {
-    /// The state of a connection that was just accepted. `authenticated` is true if this server needs no password. Other workers put
-    /// invalidations for this client into `mailbox`.
-    pub fn new(id: u64, peer: Peer, authenticated: bool, now: Instant, mailbox: Arc<InvalidationQueue>) -> Self {
+    /// The state of a connection that was just accepted. `authenticated` is true if this server needs no password. `worker` is the
+    /// index of the worker that serves it.
+    pub fn new(id: u64, peer: Peer, authenticated: bool, now: Instant, worker: usize) -> Self {
         let profile = Profile::new(now);
         let shared = ClientShared {
             id,
@@ -75,7 +74,7 @@ impl ClientState {
             calls: AtomicU8::new(USER_CHANGED),
             account: Mutex::default(),
             session: AtomicWaker::new(),
-            mailbox: Mutex::new(mailbox),
+            worker: AtomicUsize::new(worker),
         };
         Self {
             profile: Noted { value: profile, changed: false },
@@ -213,9 +212,9 @@ impl ClientState {
         self.shared.calls.fetch_and(!USER_CHANGED, Ordering::AcqRel) & USER_CHANGED != 0
     }
 
-    /// Notes that the client migrates to another worker, whose inbox is `mailbox`.
-    pub(crate) fn is_moved_to(&self, mailbox: &Arc<InvalidationQueue>) {
-        *self.shared.mailbox.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(mailbox);
+    /// Records that the client migrates to `worker`.
+    pub(crate) fn set_worker(&self, worker: usize) {
+        self.shared.worker.store(worker, Ordering::Release);
     }
 
     /// The part of the state that the registry shares.
@@ -400,8 +399,8 @@ pub(crate) struct ClientShared {
     created: Instant,
     labels: Mutex<Labels>,
     account: Mutex<Option<Arc<Account>>>,
-    /// The inbox of the worker that serves the client.
-    mailbox: Mutex<Arc<InvalidationQueue>>,
+    /// The index of the worker that serves the client.
+    worker: AtomicUsize,
 }
 
 /// The client was killed.
@@ -414,9 +413,9 @@ const USER_CHANGED: u8 = 1 << 1;
 const STOPPING: u8 = 1 << 2;
 
 impl ClientShared {
-    /// Where other workers put invalidations for the client.
-    pub(crate) fn mailbox(&self) -> Arc<InvalidationQueue> {
-        Arc::clone(&self.mailbox.lock().unwrap_or_else(PoisonError::into_inner))
+    /// The index of the worker that serves the client.
+    pub(crate) fn worker(&self) -> usize {
+        self.worker.load(Ordering::Acquire)
     }
 
     /// The two ends of the connection.

@@ -223,7 +223,6 @@ pub(crate) fn describe(client: &ClientState, reply: &mut ReplyWriter<'_>) {
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use std::sync::Arc;
     use std::time::Instant;
 
     use super::*;
@@ -232,7 +231,7 @@ mod tests {
     /// Parses `words` after CLIENT TRACKING, for a client that has already sent `before`. Client 7 is another one.
     fn read(before: &str, words: &str) -> Result<TrackingRequest, String> {
         let peer = Peer { addr: PeerAddr::Ip("[::1]:1".parse().unwrap()), laddr: PeerAddr::Ip("[::1]:2".parse().unwrap()), fd: 3 };
-        let mut client = ClientState::new(1, peer, true, Instant::now(), Arc::default());
+        let mut client = ClientState::new(1, peer, true, Instant::now(), 0);
         let read = |client: &ClientState, words: &str| {
             let words: Vec<&str> = ["CLIENT", "TRACKING"].into_iter().chain(words.split(' ')).collect();
             TrackingRequest::read(&Request::new(&words), client, |id| id == 7)

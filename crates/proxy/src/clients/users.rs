@@ -10,12 +10,13 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
-use std::time::Instant;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
 use bytes::Bytes;
-use weft_redis::acl::{self, DEFAULT, Log, User};
+use weft_redis::acl::{self, DEFAULT, Entry, Log, Reason, User};
 use weft_redis::resp::error_reply::acl as texts;
+use weft_scripts::sandbox::Caller;
 use weft_shards::config::{Config, Credentials, Secret};
 use weft_shards::encoding;
 
@@ -272,6 +273,23 @@ impl Users {
     /// The log of denials.
     pub(crate) fn log(&self) -> MutexGuard<'_, Log> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds an entry to ACL LOG.
+    pub(crate) fn log_denial(&self, reason: Reason, context: acl::Context, object: Bytes, user: Bytes, client: Bytes) {
+        let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.log().add(Entry { count: 1, reason, context, object, user, time, client });
+    }
+
+    /// Notes what a script of `caller` was denied: the reason and the name, as the sandbox notes them.
+    pub(crate) fn log_script_denial(&self, caller: &Caller, reason: &[u8], object: &Bytes) {
+        let reason = match reason {
+            b"database" => Reason::Database,
+            b"key" => Reason::Key,
+            b"channel" => Reason::Channel,
+            _ => Reason::Command,
+        };
+        self.log_denial(reason, acl::Context::Lua, object.clone(), caller.user.clone(), caller.client.clone());
     }
 
     /// Has `users` from now on, and the default user. Returns whether that changes anything. The sessions of users that are gone end.

@@ -16,9 +16,9 @@ use weft_txn::{Condition, ExecError, Executed, internal_keys};
 use super::Executor;
 use super::paused::{self, or_detour};
 use crate::blocking::wake::PlacedRequest;
-use crate::queue::Pending;
-use crate::queue::{Element, Queue};
+use crate::queue::{Element, Pending, Queue};
 use crate::session::Context;
+use crate::tracking::sets_expiry;
 use crate::{errors, split};
 
 /// The reply to a command.
@@ -213,8 +213,4 @@ impl Context {
             Err(error) => Err(errors::route(&error, spec)),
         }
     }
-}
-
-pub(crate) fn sets_expiry(command: &str) -> bool {
-    matches!(command, "expire" | "pexpire" | "expireat" | "pexpireat" | "getex")
 }

@@ -16,44 +16,50 @@ use weft_shards::upstream::{MonitorConn, MonitorSink, Upstreams};
 use weft_txn::chain::CLIENT_MARK;
 
 use super::{MonitorQueue, put_all};
-use crate::session::Context;
 
-/// A worker's connections that monitor the shards. Its clients in MONITOR own it together.
-#[derive(Default)]
-pub struct ScriptFeed {
-    posts: Posts,
+/// A worker's connections that monitor the shards. They are open while one of its clients is in MONITOR.
+pub(super) struct ScriptFeed {
+    upstreams: Rc<Upstreams>,
+    queues: Queues,
     conns: RefCell<Vec<Rc<MonitorConn>>>,
     /// The version of the topology whose primaries `conns` are connected to.
     version: Cell<Option<u64>>,
 }
 
-type Posts = Rc<RefCell<Vec<Arc<MonitorQueue>>>>;
+type Queues = Rc<RefCell<Vec<Arc<MonitorQueue>>>>;
 
 impl ScriptFeed {
-    /// The worker's feed, which puts its lines into `post` too from now on.
-    pub(super) fn join(context: &Context, post: &Arc<MonitorQueue>) -> Rc<Self> {
-        let feed = context.script_feed.borrow().upgrade().unwrap_or_default();
-        context.script_feed.replace(Rc::downgrade(&feed));
-        feed.posts.borrow_mut().push(Arc::clone(post));
-        feed.follow(&context.upstreams);
-        feed
+    pub(super) fn new(upstreams: Rc<Upstreams>) -> Self {
+        Self { upstreams, queues: Queues::default(), conns: RefCell::default(), version: Cell::new(None) }
     }
 
-    pub(super) fn leave(&self, post: &Arc<MonitorQueue>) {
-        self.posts.borrow_mut().retain(|other| !Arc::ptr_eq(other, post));
+    /// Puts the lines into `queue` too from now on, and waits until the shards report them.
+    pub(super) async fn join(&self, queue: &Arc<MonitorQueue>) {
+        self.queues.borrow_mut().push(Arc::clone(queue));
+        self.follow_topology();
+        // If a shard cannot be reached, the commands that its scripts call are not shown.
+        let _ = tokio::time::timeout(self.upstreams.config().connect_timeout, self.ready()).await;
+    }
+
+    pub(super) fn leave(&self, queue: &Arc<MonitorQueue>) {
+        self.queues.borrow_mut().retain(|other| !Arc::ptr_eq(other, queue));
+        if self.queues.borrow().is_empty() {
+            self.conns.take();
+            self.version.set(None);
+        }
     }
 
     /// Connects to the present primaries, if they have changed.
-    pub(super) fn follow(&self, upstreams: &Upstreams) {
-        let version = Some(upstreams.version());
+    pub(super) fn follow_topology(&self) {
+        let version = Some(self.upstreams.version());
         if self.version.replace(version) != version {
-            let calls = || Box::new(Calls { posts: Rc::clone(&self.posts), of_user: Cell::new(false) });
-            self.conns.replace(upstreams.primaries().iter().map(|node| Rc::new(node.monitor_conn(calls()))).collect());
+            let calls = || Box::new(Calls { queues: Rc::clone(&self.queues), of_user: Cell::new(false) });
+            self.conns.replace(self.upstreams.primaries().iter().map(|node| Rc::new(node.monitor_conn(calls()))).collect());
         }
     }
 
     /// Returns when each shard reports its commands, or has refused that.
-    pub(super) async fn ready(&self) {
+    async fn ready(&self) {
         let conns = self.conns.borrow().clone();
         for conn in conns {
             conn.ready().await;
@@ -63,7 +69,7 @@ impl ScriptFeed {
 
 /// Passes on the commands that users' scripts call on one shard.
 struct Calls {
-    posts: Posts,
+    queues: Queues,
     /// The last call of a script was a user's.
     of_user: Cell<bool>,
 }
@@ -72,7 +78,7 @@ impl MonitorSink for Calls {
     fn line(&self, line: &Bytes) {
         match Heard::of(line) {
             // A slice would keep the connection's whole buffer.
-            Some(Heard::Call) if self.of_user.get() => put_all(&self.posts.borrow(), Bytes::copy_from_slice(line)),
+            Some(Heard::Call) if self.of_user.get() => put_all(&self.queues.borrow(), Bytes::copy_from_slice(line)),
             Some(Heard::Call) | None => {}
             Some(Heard::Script { of_user }) => self.of_user.set(of_user),
             Some(Heard::Other) => self.of_user.set(false),

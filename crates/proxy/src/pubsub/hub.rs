@@ -42,7 +42,7 @@ use crate::weight::TOPIC_BYTES;
 use crate::window::{BODY_BYTES_MIN, Bodies, Message, Window};
 
 /// All subscriptions of one worker's clients.
-pub struct Hub {
+pub(crate) struct Hub {
     me: Weak<Self>,
     upstreams: Rc<Upstreams>,
     topology: Topology,
@@ -86,7 +86,7 @@ pub(crate) struct Listener {
 
 impl Hub {
     /// A hub without subscriptions.
-    pub fn new(
+    pub(crate) fn new(
         upstreams: Rc<Upstreams>,
         topology: Topology,
         census: Arc<SubscriberCounts>,
@@ -228,7 +228,7 @@ impl Hub {
     }
 
     /// Moves subscriptions to the shards that they belong to under the current topology.
-    pub fn follow_topology(&self) {
+    pub(crate) fn follow_topology(&self) {
         self.listen_for_notices();
         let mut disconnected = 0;
         for (topic, entry) in &mut *self.entries.borrow_mut() {

@@ -6,7 +6,7 @@
 //! commands for keys wait until the shards have confirmed the SUBSCRIBEs.
 //!
 //! Only commands from the same host wait, because other hosts cannot know yet that a SUBSCRIBE was sent. They wait for a second at most, and
-//! not at all for a shard that does not answer. PUBLISH waits for subscribers of any host; see `session::hub::subscriber_counts`.
+//! not at all for a shard that does not answer. PUBLISH waits for subscribers of any host; see `hub::subscriber_counts`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,9 +18,11 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::clients::registry::{ClientRegistry, SlowAdmission};
 
-/// The SUBSCRIBEs of all workers that are under way.
-#[derive(Debug, Default)]
-pub struct Precedence {
+/// The SUBSCRIBEs, on all workers, that the shards have not confirmed yet.
+#[derive(Debug)]
+pub(crate) struct PendingSubscribes {
+    /// Counts them, so that a session checks for them and for CLIENT PAUSE in one step.
+    registry: Arc<ClientRegistry>,
     underway: Mutex<Underway>,
     ended: Notify,
 }
@@ -38,20 +40,32 @@ pub(crate) type Host = Option<IpAddr>;
 
 /// SUBSCRIBEs of one client that are under way. Dropping this lets the commands behind them go on.
 pub(crate) struct Subscribing {
-    registry: Arc<ClientRegistry>,
+    all: Arc<PendingSubscribes>,
     number: u64,
     _admission: SlowAdmission,
 }
 
 impl Drop for Subscribing {
     fn drop(&mut self) {
-        let precedence = self.registry.precedence();
-        precedence.lock().subscribes.remove(&self.number);
-        precedence.ended.notify_waiters();
+        self.all.lock().subscribes.remove(&self.number);
+        self.all.ended.notify_waiters();
     }
 }
 
-impl Precedence {
+impl PendingSubscribes {
+    pub(crate) fn new(registry: Arc<ClientRegistry>) -> Self {
+        Self { registry, underway: Mutex::default(), ended: Notify::new() }
+    }
+
+    /// Records that a client on `host` subscribes, until the result is dropped.
+    pub(super) fn begin(self: &Arc<Self>, host: Host) -> Subscribing {
+        let mut underway = self.lock();
+        let number = underway.begun;
+        underway.begun += 1;
+        underway.subscribes.insert(number, (host, Instant::now() + WAIT_MAX));
+        Subscribing { all: Arc::clone(self), number, _admission: self.registry.slow_admission() }
+    }
+
     /// Returns when all SUBSCRIBEs that `host` has sent until now have taken effect.
     pub(crate) async fn over(&self, host: Host) {
         let begun = self.lock().begun;
@@ -74,18 +88,6 @@ impl Precedence {
     }
 }
 
-impl ClientRegistry {
-    /// Notes that a client on `host` subscribes, until the result is dropped.
-    pub(crate) fn subscribing(self: &Arc<Self>, host: Host) -> Subscribing {
-        let precedence = self.precedence();
-        let mut underway = precedence.lock();
-        let number = underway.begun;
-        underway.begun += 1;
-        underway.subscribes.insert(number, (host, Instant::now() + WAIT_MAX));
-        Subscribing { registry: Arc::clone(self), number, _admission: self.slow_admission() }
-    }
-}
-
 /// How long others wait for a SUBSCRIBE.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -97,17 +99,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_waits_for_the_earlier_subscribes_of_its_host_and_not_for_ever() {
-        let registry = Arc::new(ClientRegistry::new(1));
+        let pending = Arc::new(PendingSubscribes::new(Arc::new(ClientRegistry::new(1))));
         let (host, other) = (Some(IpAddr::from([10, 0, 0, 1])), Some(IpAddr::from([10, 0, 0, 2])));
-        let first = registry.subscribing(host);
-        let mut waits = Box::pin(registry.precedence().over(host));
+        let first = pending.begin(host);
+        let mut waits = Box::pin(pending.over(host));
         assert!(waits.as_mut().now_or_never().is_none());
-        assert!(registry.precedence().over(other).now_or_never().is_some());
+        assert!(pending.over(other).now_or_never().is_some());
         let end = Instant::now() + WAIT_MAX;
-        let _second = registry.subscribing(host);
+        let _second = pending.begin(host);
         drop(first);
         assert!(waits.now_or_never().is_some(), "the second one came later");
-        registry.precedence().over(host).await;
+        pending.over(host).await;
         assert!(Instant::now() >= end);
     }
 }

@@ -7,44 +7,66 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::command::{self, Keys};
-use weft_redis::resp::{Proto, Request, Value};
-use weft_scripts::sandbox::Caller;
-use weft_scripts::sandbox::notes::{CALL, DENIED};
+use weft_redis::resp::{Proto, Request, Value, error_reply};
 use weft_shards::route::{Place, Routed};
 use weft_shards::topology::{Mode, ShardId};
-use weft_shards::upstream::{SHARING_LEASE, Topic, TopicKind, UpstreamError, call_node};
+use weft_shards::upstream::{ReplySink, SHARING_LEASE, Topic, TopicKind, UpstreamError, call_node, needs_own_conn};
 use weft_txn::ExecError;
 use weft_txn::path::is_redirect;
 
+use super::PubSub;
+use super::counted::Counted;
 use crate::pubsub::hub::subscriber_counts::Excess;
 use crate::pubsub::hub::{echoes, home_slot};
-use crate::session::Context;
-use crate::window::add_receivers;
+use crate::window::{RequestClass, Shape, Window, add_receivers};
 
 /// Until when no other process shares a subscription at each shard.
 #[derive(Default)]
-pub struct Unshared(RefCell<BTreeMap<ShardId, Instant>>);
+pub(crate) struct Unshared(RefCell<BTreeMap<ShardId, Instant>>);
 
 impl Unshared {
-    pub(crate) fn holds_at(&self, shard: ShardId) -> bool {
+    fn holds_at(&self, shard: ShardId) -> bool {
         self.0.borrow().get(&shard).is_some_and(|until| Instant::now() < *until)
     }
 }
 
-impl Context {
+impl PubSub {
+    /// The fast path of PUBLISH and SPUBLISH: sends `request` on the shared connection, and gives it an entry in `window`.
+    ///
+    /// Returns false, with nothing sent, if the message needs [`publish`](Self::publish). An error is the text for the client.
+    pub(crate) fn try_forward(&self, request: &Request, window: &Rc<Window>, proto: Proto) -> Result<bool, &'static str> {
+        let topic = topic_of(request);
+        let place = self.place_of(&topic).ok_or(error_reply::CLUSTERDOWN_SLOT)?;
+        let is_one_request = self.unshared.holds_at(place.shard) && !self.has_echoes(&topic);
+        if !is_one_request || needs_own_conn([request]) || self.hub.census().is_awaited(&topic) {
+            return Ok(false);
+        }
+        let node = self.upstreams.primary(place.shard).ok_or(error_reply::UPSTREAM_UNAVAILABLE)?;
+        let excess = self.hub.census().excess(&topic);
+        let shape = Shape::Published { excess: excess.as_ref().map_or(0, Excess::receivers) };
+        let ticket = window.push(shape, place, RequestClass::Message, request.clone());
+        let sink: Rc<dyn ReplySink> = match excess {
+            Some(excess) => Rc::new(Counted::new(window, excess)),
+            None => Rc::<Window>::clone(window),
+        };
+        node.shared(0, proto).send(sink, ticket, 1, |out| out.extend_from_slice(request.bytes()));
+        Ok(true)
+    }
+
     /// Where messages on `topic` are published.
-    pub(crate) fn place_of(&self, topic: &Topic) -> Option<Place> {
+    fn place_of(&self, topic: &Topic) -> Option<Place> {
         let (map, slot) = (self.upstreams.map(), home_slot(topic));
         Some(Place { slot: (map.mode() == Mode::Cluster).then_some(slot), shard: map.owner(slot)?, db: 0 })
     }
 
     /// Whether a message on `topic` needs a [notice](echoes::notice) before it.
-    pub(crate) fn has_echoes(&self, topic: &Topic) -> bool {
+    fn has_echoes(&self, topic: &Topic) -> bool {
         echoes::has_echoes(self.upstreams.map().mode(), topic)
     }
 
@@ -53,7 +75,7 @@ impl Context {
         let (mut results, mut shards) = (vec![Err(ExecError::Unreachable); messages.len()], BTreeMap::<ShardId, Vec<usize>>::new());
         for (number, topic) in messages.iter().map(topic_of).enumerate() {
             // If a shard does not confirm, its subscriber gets an error, and no message.
-            let _ = tokio::time::timeout(self.config.upstream.reply_timeout, self.hub.census().all_hear(&topic)).await;
+            let _ = tokio::time::timeout(self.upstreams.config().reply_timeout, self.hub.census().all_hear(&topic)).await;
             self.place_of(&topic).into_iter().for_each(|place| shards.entry(place.shard).or_default().push(number));
         }
         let published =
@@ -131,24 +153,6 @@ impl Context {
         }
         send(message.clone()).await
     }
-
-    /// Passes on what scripts that have taken effect have published, or called on copies. A message can get lost, as for any subscriber.
-    /// What they were denied goes to the log, for `caller`.
-    pub(crate) async fn pass_on(&self, notes: Vec<[Bytes; 3]>, caller: Option<&Caller>) {
-        let mut messages = Vec::new();
-        for note in notes {
-            match &note[0][..] {
-                DENIED => caller.iter().for_each(|caller| self.log_script_denial(caller, &note[1], &note[2])),
-                CALL => self.monitors.show_call(&note[1], &note[2]),
-                _ => messages.push(Request::new(&note)),
-            }
-        }
-        for some in messages.chunks(MESSAGES_AT_ONCE) {
-            if let Some(error) = Box::pin(self.publish(some, Proto::Resp2)).await.into_iter().find_map(Result::err) {
-                tracing::warn!(%error, "a message that a script has published is lost");
-            }
-        }
-    }
 }
 
 /// The channel of `message`.
@@ -175,5 +179,3 @@ fn counts(answer: &Bytes) -> Vec<i64> {
 
 /// So many subscribers of one worker are counted beside the message. More take a script, right after it.
 const MARKERS_ASKED: usize = 16;
-
-const MESSAGES_AT_ONCE: usize = 256;

@@ -14,11 +14,10 @@ use weft_shards::topology::ShardId;
 use weft_shards::upstream::{Topic, TopicKind};
 use weft_txn::ExecError;
 
-use super::written;
+use super::{PubSub, written};
 use crate::pubsub::hub::home_slot;
-use crate::session::Context;
 
-impl Context {
+impl PubSub {
     /// The channel names that all shards know together.
     pub(super) async fn channels(&self, kind: TopicKind, request: &Request, proto: Proto) -> Result<Bytes, ExecError> {
         let replies = self.engine.shards.every_shard(request, 0, Proto::Resp2).await?;
@@ -77,7 +76,7 @@ impl Context {
                 homes.into_values().flatten().zip(found).for_each(|(index, count)| counts[index] = count);
                 return Ok(counts);
             }
-            self.topology.request_refresh();
+            self.engine.shards.topology.request_refresh();
             tokio::time::sleep(MOVE_PAUSE).await;
         }
     }

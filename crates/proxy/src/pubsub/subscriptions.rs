@@ -9,16 +9,17 @@ use bytes::Bytes;
 use weft_redis::resp::{Proto, ReplyWriter, Request, error_reply};
 use weft_shards::upstream::{Topic, TopicKind, give_way};
 
-use super::hub::{Hub, Listener};
+use super::hub::Listener;
+use super::{PubSub, kind_of};
 use crate::clients::budget::{Budget, Claim, Kept};
 use crate::clients::{ClientState, state};
-use crate::session::Context;
+use crate::queue::Pending;
 use crate::weight::LISTENER_BYTES;
 use crate::window::Window;
 
 /// One client's subscriptions. Dropping this ends them.
 pub(crate) struct Subscriptions {
-    hub: Rc<Hub>,
+    pubsub: Rc<PubSub>,
     listener: Rc<Listener>,
     topics: BTreeSet<Topic>,
     /// How many there are of each kind.
@@ -29,9 +30,9 @@ pub(crate) struct Subscriptions {
 
 impl Subscriptions {
     /// No subscriptions yet, for `client`, which is behind `window`.
-    pub(crate) fn new(hub: Rc<Hub>, client: &ClientState, window: Rc<Window>, budget: &Arc<Budget>) -> Self {
+    pub(crate) fn new(pubsub: &Rc<PubSub>, client: &ClientState, window: Rc<Window>, budget: &Arc<Budget>) -> Self {
         Self {
-            hub,
+            pubsub: Rc::clone(pubsub),
             listener: Rc::new(Listener {
                 client: Arc::clone(client.shared()),
                 window,
@@ -55,14 +56,14 @@ impl Subscriptions {
     }
 
     /// Returns when the client has all messages for which a PUBLISH has counted it. It then has to [`clear`](Self::clear).
-    pub(crate) async fn see_off_all(&self, context: &Context) {
+    pub(crate) async fn see_off_all(&self) {
         let topics: Vec<Topic> = self.topics.iter().cloned().collect();
-        self.hub.see_off(&topics, &self.listener, context.config.upstream.reply_timeout).await;
+        self.pubsub.hub.see_off(&topics, &self.listener, self.pubsub.upstreams.config().reply_timeout).await;
     }
 
     /// Ends all subscriptions.
     pub(crate) fn clear(&mut self) {
-        std::mem::take(&mut self.topics).iter().for_each(|topic| self.hub.leave(topic, &self.listener));
+        std::mem::take(&mut self.topics).iter().for_each(|topic| self.pubsub.hub.leave(topic, &self.listener));
         self.count = state::Subscriptions::default();
         self.listener.listens.set(false);
         self.kept.set(0);
@@ -72,7 +73,7 @@ impl Subscriptions {
     async fn reserve(&self, new: &[&Topic]) -> Option<usize> {
         let mut price = 0;
         for topic in new {
-            price += weight(topic) + self.hub.price(topic);
+            price += weight(topic) + self.pubsub.hub.price(topic);
             give_way().await;
         }
         self.kept.try_set(self.kept.bytes() + price).then_some(price)
@@ -85,7 +86,7 @@ impl Subscriptions {
         for topic in topics {
             if self.topics.insert(topic.clone()) {
                 // The hub counts its part of what was reserved from now on.
-                let price = self.hub.join(topic, &self.listener);
+                let price = self.pubsub.hub.join(topic, &self.listener);
                 self.kept.set(self.kept.bytes().saturating_sub(price));
                 bytes += weight(topic);
                 *self.count.of(topic.kind) += 1;
@@ -101,7 +102,7 @@ impl Subscriptions {
     /// Unsubscribes from `topic`. Returns the new numbers of subscriptions.
     fn remove(&mut self, topic: &Topic) -> state::Subscriptions {
         if self.topics.remove(topic) {
-            self.hub.leave(topic, &self.listener);
+            self.pubsub.hub.leave(topic, &self.listener);
             self.kept.set(self.kept.bytes() - weight(topic));
             *self.count.of(topic.kind) -= 1;
         }
@@ -114,16 +115,18 @@ impl Subscriptions {
         self.topics.iter().map(|topic| (&topic.name[..], topic.kind == TopicKind::Pattern))
     }
 
+    /// Runs a command that subscribes or unsubscribes, and writes its confirmations. `claim` is the client's share of the memory budget.
+    pub(crate) async fn change(&mut self, Pending { spec, request }: &Pending, client: &mut ClientState, claim: &Claim) {
+        if spec.name.ends_with("unsubscribe") {
+            self.unsubscribe(client, kind_of(spec), request).await;
+        } else {
+            self.subscribe(client, claim, kind_of(spec), request).await;
+        }
+    }
+
     /// Runs SUBSCRIBE or the like for `client`, whose memory is `claim`.
-    pub(crate) async fn subscribe(
-        &mut self,
-        context: &Context,
-        client: &mut ClientState,
-        claim: &Claim,
-        kind: TopicKind,
-        request: &Request,
-    ) {
-        let hub = Rc::clone(&context.hub);
+    async fn subscribe(&mut self, client: &mut ClientState, claim: &Claim, kind: TopicKind, request: &Request) {
+        let hub = Rc::clone(&self.pubsub.hub);
         let topics: Vec<Topic> =
             (1..request.argc()).map(|index| Topic { kind, name: Bytes::copy_from_slice(request.arg(index)) }).collect();
         if topics.iter().any(Topic::is_marker) {
@@ -139,7 +142,7 @@ impl Subscriptions {
         // The request's weight has included what is kept now.
         claim.set(claim.bytes().saturating_sub(reserved));
         let counts = self.add(&topics, reserved).await;
-        let patience = context.config.upstream.reply_timeout;
+        let patience = self.pubsub.upstreams.config().reply_timeout;
         let confirmed = async {
             hub.heard(&topics).await?;
             // PUBLISH need not wait for the count.
@@ -156,7 +159,7 @@ impl Subscriptions {
                     let _ = tokio::time::timeout(patience, hub.settled(&topics)).await;
                     refusal
                 }
-                _ => crate::errors::naming(error_reply::UPSTREAM_UNAVAILABLE, &context.upstreams.failing()),
+                _ => crate::errors::naming(error_reply::UPSTREAM_UNAVAILABLE, &self.pubsub.upstreams.failing()),
             };
             // A RESP3 client understands any message. What it caches may depend on one.
             if self.topics.is_empty() && client.proto() == Proto::Resp2 {
@@ -168,13 +171,13 @@ impl Subscriptions {
     }
 
     /// Runs UNSUBSCRIBE or the like for `client`.
-    pub(crate) async fn unsubscribe(&mut self, context: &Context, client: &mut ClientState, kind: TopicKind, request: &Request) {
+    async fn unsubscribe(&mut self, client: &mut ClientState, kind: TopicKind, request: &Request) {
         let topics: Vec<Topic> = match request.argc() {
             1 => self.of(kind).cloned().collect(),
             argc => (1..argc).map(|index| Topic { kind, name: request.arg_bytes(index) }).collect(),
         };
         if topics.iter().any(|topic| self.topics.contains(topic)) {
-            self.hub.see_off(&topics, &self.listener, context.config.upstream.reply_timeout).await;
+            self.pubsub.hub.see_off(&topics, &self.listener, self.pubsub.upstreams.config().reply_timeout).await;
         }
         let mut counts = Vec::with_capacity(topics.len());
         for topic in &topics {

@@ -37,10 +37,12 @@ use super::pulse::Pulse;
 use super::{Shared, Stop};
 use crate::clients::{ClientState, CommonRoom, Peer, Registration};
 use crate::departed::Departed;
+use crate::monitor::Monitor;
+use crate::pubsub::PubSub;
 use crate::session::{
-    self, ActiveClients, Barrier, Blocking, Closing, Context, Databases, Hub, IdleBuffers, LocalSettings, MigratingClient, Question,
-    Tracker,
+    self, ActiveClients, Barrier, Blocking, Closing, Context, Databases, IdleBuffers, LocalSettings, MigratingClient, Question,
 };
+use crate::tracking::tracker::Tracker;
 
 /// Runs worker `index` until the process stops. If it gets `questions`, it answers them.
 ///
@@ -123,19 +125,16 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         Arc::clone(&shared.latches),
     );
     let databases = databases(&shared.config.topology, &upstreams.map());
-    let output_bytes_max = shared.config.limits.client_output_bytes_max;
     Rc::new(Context {
         contention: Default::default(),
-        unshared: Default::default(),
         tracker: Tracker::new(
-            Rc::clone(&upstreams),
-            Arc::clone(&shared.registry),
+            Rc::clone(&engine),
             Arc::clone(&shared.tracking),
-            Arc::clone(shared.placement.mailbox(index)),
+            Arc::clone(&shared.invalidations),
+            index,
             &shared.budget,
-            output_bytes_max,
+            shared.config,
         ),
-        hub: Hub::new(Rc::clone(&upstreams), shared.topology.clone(), Arc::clone(&shared.census), &shared.budget, shared.config),
         blocking: Blocking::new(
             Arc::clone(&shared.waiting),
             shared.config,
@@ -145,6 +144,14 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
             Arc::clone(&shared.metrics),
             Arc::clone(&shared.counts[index]),
         ),
+        pubsub: PubSub::new(
+            Rc::clone(&engine),
+            Arc::clone(&shared.census),
+            Arc::clone(&shared.pending_subscribes),
+            &shared.budget,
+            shared.config,
+        ),
+        monitor: Monitor::new(Arc::clone(&shared.monitors), Rc::clone(&upstreams)),
         replicas: Replicas::new(Rc::clone(&upstreams), Arc::clone(shared.topology.replication()), shared.config.replicas),
         config: Current::new(shared.config),
         running: Arc::clone(&shared.running),
@@ -158,8 +165,6 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         active_clients: ActiveClients::default(),
         budget: Arc::clone(&shared.budget),
         scripts: Arc::clone(&shared.scripts),
-        monitors: Arc::clone(&shared.monitors),
-        script_feed: Default::default(),
         topology: shared.topology.clone(),
         settings: LocalSettings {
             databases: Cell::new(databases),
@@ -258,7 +263,7 @@ fn admit(index: usize, accepted: Accepted, handshakes: &Rc<Handshakes>, context:
     let peer = Peer { addr, laddr, fd: stream.as_raw_fd() };
     let authenticated = context.users.admits_anyone();
     let home = context.placement.home(index);
-    match context.registry.admit(peer, authenticated, context.engine.now(), context.placement.mailbox(home)) {
+    match context.registry.admit(peer, authenticated, context.engine.now(), home) {
         Some((mut client, registration)) => {
             client.profile.db = context.settings.default_database;
             client.cluster = endpoint.is_cluster().then_some(endpoint);
@@ -446,7 +451,7 @@ async fn follow_topology(index: usize, context: &Context) {
         let is_switching = map.moves().hold.is_some();
         context.upstreams.apply(map);
         context.replicas.follow_topology();
-        context.hub.follow_topology();
+        context.pubsub.follow_topology();
         context.tracker.follow_topology();
         // This makes all blocked clients look again, which a drain would have to wait for.
         if !is_switching {

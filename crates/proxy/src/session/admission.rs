@@ -12,8 +12,8 @@ use weft_redis::resp::{Proto, ProtocolError, ReplyWriter, Request, error_reply};
 use weft_shards::metrics::Counter;
 
 use super::{Mode, Session, connection};
-use crate::queue::Pending;
-use crate::queue::acts_at_once;
+use crate::commands::local;
+use crate::queue::{Pending, acts_at_once};
 use crate::{errors, pubsub};
 
 impl Session {
@@ -41,7 +41,7 @@ impl Session {
                 if connection::is_counted(spec) {
                     self.context.counts.count_call(spec.name);
                 }
-                if self.context.monitors.is_any() {
+                if self.context.monitor.is_any() {
                     self.show(spec, request);
                 }
                 if LevelFilter::current() == LevelFilter::TRACE {
@@ -93,6 +93,17 @@ impl Session {
             queue.weight = queue.weight.and(std::mem::take(&mut self.weight));
         }
         Poll::Ready(true)
+    }
+
+    /// Shows an admitted command to the clients that monitor.
+    #[cold]
+    fn show(&mut self, spec: &CommandSpec, request: &Request) {
+        let db = match spec.name {
+            "select" => local::selected(request, self.context.settings.databases.get()).unwrap_or(self.next_db()),
+            "reset" => 0,
+            _ => self.next_db(),
+        };
+        self.context.monitor.show_command(spec, request, db, &self.client, self.mode.queue_mut());
     }
 
     #[cold]

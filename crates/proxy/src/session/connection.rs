@@ -14,6 +14,7 @@ use super::dispatch::Step;
 use super::{Context, Session};
 use crate::commands::local::info::{self, Facts, Memory, Persistence, Sections, ShardsFacts, Statistics, aggregate_keyspace};
 use crate::commands::local::{self, Call, LocalContext, LocalOutcome};
+use crate::order::Class;
 use crate::pubsub;
 use crate::queue::Pending;
 
@@ -111,7 +112,7 @@ impl Session {
             return self.deliver(Ok(busy));
         }
         if self.ends_subscriptions(&pending) {
-            self.subscriptions.see_off_all(&self.context).await;
+            self.subscriptions.see_off_all().await;
         }
         match self.answer(&pending) {
             LocalOutcome::Replied | LocalOutcome::Close | LocalOutcome::Reset => {}
@@ -133,6 +134,44 @@ impl Session {
                 self.deliver(result);
             }
         }
+    }
+
+    /// Dispatches a publish/subscribe command.
+    pub(super) fn pubsub(&mut self, pending: Pending) -> Step {
+        if !matches!(pending.spec.name, "publish" | "spublish") {
+            if self.subscribing.is_none() {
+                self.subscribing = self.context.pubsub.begin_subscribing(&pending, self.client.peer().addr.host());
+            }
+            return Step::Alone(pending);
+        }
+        if !self.may_pass(Class::MESSAGE) {
+            return self.submit_barred(pending, Class::MESSAGE);
+        }
+        match self.context.pubsub.try_forward(&pending.request, &self.window, self.client.proto()) {
+            Ok(true) => Step::Sent,
+            Ok(false) => self.submit(pending),
+            Err(text) => self.refuse(text),
+        }
+    }
+
+    /// Runs a publish/subscribe command with nothing in flight.
+    pub(super) async fn pubsub_alone(&mut self, pending: Pending) {
+        if pubsub::is_confirmed(pending.spec) {
+            return self.subscriptions.change(&pending, &mut self.client, &self.claim).await;
+        }
+        let result = self.context.pubsub.run(pending, self.client.proto()).await;
+        self.deliver(result);
+    }
+
+    /// Runs MONITOR. As in Redis, a client that already monitors gets no reply.
+    async fn monitor(&mut self) {
+        if self.monitoring.is_some() {
+            return;
+        }
+        let context = &self.context;
+        self.monitoring = Some(Box::new(context.monitor.start(context.config.limits.client_output_bytes_max, &context.budget).await));
+        self.client.profile.monitors = true;
+        self.reply(|reply| reply.simple("OK"));
     }
 
     async fn info(&mut self, sections: Sections) {

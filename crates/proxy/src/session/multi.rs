@@ -27,12 +27,10 @@ use super::dispatch::Step;
 use super::{Context, Mode, Session};
 use crate::clients::state::Queued;
 use crate::commands::local;
-use crate::errors;
 use crate::order::Class;
-use crate::queue::Pending;
-use crate::queue::{Element, Queue};
-use crate::split;
+use crate::queue::{Element, Pending, Queue};
 use crate::window::{RequestClass, Shape, Window};
+use crate::{errors, split};
 
 impl Session {
     /// MULTI, DISCARD, EXEC, WATCH, UNWATCH.
@@ -279,7 +277,7 @@ impl Session {
         let shown = std::mem::take(&mut queue.shown);
         let carried_out = self.carry_out_queue(*queue).await;
         self.watch_kept.set(0);
-        self.show_transaction(if carried_out { &shown } else { &[] }, request);
+        self.context.monitor.show_transaction(if carried_out { &shown } else { &[] }, request, &self.client);
     }
 
     /// Runs the queued commands and answers EXEC. Returns whether the commands ran.

@@ -13,10 +13,9 @@
 
 use std::sync::Arc;
 use std::task::Context as TaskContext;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use weft_redis::acl::{self, Denial, Entry, Reason};
+use weft_redis::acl::{self, Denial, Reason};
 use weft_redis::command::{CommandSpec, sort_patterns};
 use weft_redis::resp::Request;
 use weft_redis::resp::error_reply::{self, acl as texts};
@@ -139,25 +138,6 @@ impl Session {
         };
         let context = if matches!(self.mode, Mode::Multi(_)) { acl::Context::Multi } else { acl::Context::Toplevel };
         let client = self.client.line(self.context.engine.now()).trim_ascii_end().to_vec().into();
-        self.context.log_denial(reason, context, object, account.name().clone(), client);
-    }
-}
-
-impl super::Context {
-    /// Adds an entry to ACL LOG.
-    pub(crate) fn log_denial(&self, reason: Reason, context: acl::Context, object: Bytes, user: Bytes, client: Bytes) {
-        let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.users.log().add(Entry { count: 1, reason, context, object, user, time, client });
-    }
-
-    /// Notes what a script of `caller` was denied: the reason and the name, as the sandbox notes them.
-    pub(crate) fn log_script_denial(&self, caller: &Caller, reason: &[u8], object: &Bytes) {
-        let reason = match reason {
-            b"database" => Reason::Database,
-            b"key" => Reason::Key,
-            b"channel" => Reason::Channel,
-            _ => Reason::Command,
-        };
-        self.log_denial(reason, acl::Context::Lua, object.clone(), caller.user.clone(), caller.client.clone());
+        self.context.users.log_denial(reason, context, object, account.name().clone(), client);
     }
 }

@@ -22,7 +22,7 @@
 use std::cell::Cell;
 use std::io;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
 use bytes::BytesMut;
 use tokio::net::TcpStream;
@@ -38,7 +38,6 @@ use super::{Mode, Session};
 use crate::clients::{ClientState, Registration};
 use crate::commands::all_shards::Writes;
 use crate::queue::Pending;
-use crate::tracking::invalidation_queue::InvalidationQueue;
 
 /// Which worker serves each client of the process.
 pub struct Placement {
@@ -56,7 +55,6 @@ enum Policy {
 /// What other workers know about one worker, and send to it.
 #[derive(Default)]
 struct WorkerInbox {
-    mailbox: Arc<InvalidationQueue>,
     load: AtomicU32,
     arrivals: Mutex<Vec<MigratingClient>>,
     arrived: Notify,
@@ -94,11 +92,6 @@ impl Placement {
         Self { policy, desks: (0..workers).map(|_| WorkerInbox::default()).collect() }
     }
 
-    /// Where other workers put invalidations for the clients of worker `index`.
-    pub fn mailbox(&self, index: usize) -> &Arc<InvalidationQueue> {
-        &self.desks[index].mailbox
-    }
-
     /// Which worker serves a client that `index` has accepted.
     pub fn home(&self, index: usize) -> usize {
         match self.policy {
@@ -110,7 +103,7 @@ impl Placement {
     /// Hands `migrant` over to worker `index`.
     pub fn send(&self, index: usize, migrant: MigratingClient) {
         let desk = &self.desks[index];
-        migrant.client.is_moved_to(&desk.mailbox);
+        migrant.client.set_worker(index);
         desk.arrivals.lock().unwrap_or_else(PoisonError::into_inner).push(migrant);
         desk.arrived.notify_one();
     }

@@ -11,8 +11,7 @@ use super::dispatch::Step;
 use super::schedule::{Job, Schedule};
 use super::{Mode, Session};
 use crate::order::{Class, Lane};
-use crate::queue::Element;
-use crate::queue::Pending;
+use crate::queue::{Element, Pending};
 use crate::window::{Room, Sent};
 
 impl Session {
@@ -84,7 +83,7 @@ impl Session {
             _ if pending.request.bytes().len() > REQUEST_BYTES_MAX => return None,
             Mode::Multi(queue) => {
                 conditions = self.context.conditions(queue, self.client.profile.db).ok()?;
-                let is_plain = self.watch.is_none() && !self.context.monitors.is_any();
+                let is_plain = self.watch.is_none() && !self.context.monitor.is_any();
                 let is_ready = !queue.is_aborted && queue.placement == self.context.barrier.placement();
                 if !is_plain || !is_ready || queue.bytes > REQUEST_BYTES_MAX {
                     return None;

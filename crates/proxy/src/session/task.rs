@@ -33,9 +33,8 @@ use super::schedule::again::{self, Together};
 use super::{Mode, Session};
 use crate::blocking::Blocked;
 use crate::clients::budget::FREE_BYTES;
-use crate::queue::Pending;
-use crate::queue::acts_at_once;
-use crate::weight::Weight;
+use crate::queue::{Pending, acts_at_once};
+use crate::weight::{self, Weight};
 use crate::window::{Room, Window};
 
 /// The client's socket and the input that was read from it. Output goes through the window.
@@ -349,7 +348,8 @@ impl Downstream {
 
     /// Handles a client until its next request may go on: after a CLIENT PAUSE, and after SUBSCRIBEs.
     async fn wait_out_pause(&mut self, session: &mut Session) {
-        let (registry, subscribes_over) = (Arc::clone(&session.context.registry), session.subscribes_over());
+        let registry = Arc::clone(&session.context.registry);
+        let subscribes_over = session.context.pubsub.wait_for_subscribes(session.client.peer().addr.host());
         let writes = session.stalled.as_ref().is_some_and(|pending| session.may_replicate(pending));
         let (pause, number) = (registry.pause(), registry.pause().number());
         let only_reads = session
@@ -456,7 +456,11 @@ impl Downstream {
             if is_heavy && is_new {
                 let is_queued = matches!(session.mode, Mode::Multi(_));
                 let is_weighed = !(is_queued && acts_at_once(pending.spec.name));
-                session.weight = if is_weighed { session.context.weigh(&pending, is_queued) } else { Weight::default() };
+                session.weight = if is_weighed {
+                    weight::of_request(&session.context.upstreams.map(), pending.spec, &pending.request, is_queued)
+                } else {
+                    Weight::default()
+                };
             }
             if session.context.registry.may_hold() {
                 if session.is_paused(&pending, is_new) {

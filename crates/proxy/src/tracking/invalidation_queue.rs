@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use crate::clients::ClientRegistry;
+
 /// What a client is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Invalidation {
@@ -18,9 +20,32 @@ pub(crate) enum Invalidation {
     All,
 }
 
+/// The queues of all workers.
+#[derive(Debug)]
+pub(crate) struct InvalidationQueues {
+    queues: Box<[InvalidationQueue]>,
+    /// Knows which worker serves each client.
+    registry: Arc<ClientRegistry>,
+}
+
+impl InvalidationQueues {
+    pub(crate) fn new(workers: usize, registry: Arc<ClientRegistry>) -> Self {
+        Self { queues: (0..workers).map(|_| InvalidationQueue::default()).collect(), registry }
+    }
+
+    pub(super) fn of_worker(&self, worker: usize) -> &InvalidationQueue {
+        &self.queues[worker]
+    }
+
+    /// The queue of the worker that serves client `id`. `None` if the client is not connected.
+    pub(super) fn of_client(&self, id: u64) -> Option<&InvalidationQueue> {
+        self.queues.get(self.registry.worker_of(id)?)
+    }
+}
+
 /// The invalidations that wait for the clients of one worker.
 #[derive(Debug, Default)]
-pub struct InvalidationQueue {
+pub(crate) struct InvalidationQueue {
     letters: Mutex<HashMap<u64, Vec<Invalidation>>>,
     arrived: Notify,
 }
@@ -59,13 +84,13 @@ mod tests {
 
     #[test]
     fn what_is_too_much_to_carry_becomes_all() {
-        let mailbox = InvalidationQueue::default();
+        let queue = InvalidationQueue::default();
         let news = Invalidation::Keys([Bytes::from_static(b"k")].into());
-        (0..LETTERS_MAX).for_each(|_| mailbox.put(1, news.clone()));
-        assert_eq!(mailbox.lock()[&1].len(), LETTERS_MAX);
-        mailbox.put(1, news.clone());
-        mailbox.put(2, news.clone());
-        let letters = mailbox.lock();
+        (0..LETTERS_MAX).for_each(|_| queue.put(1, news.clone()));
+        assert_eq!(queue.lock()[&1].len(), LETTERS_MAX);
+        queue.put(1, news.clone());
+        queue.put(2, news.clone());
+        let letters = queue.lock();
         assert_eq!((&letters[&1][..], &letters[&2][..]), (&[Invalidation::All][..], &[news][..]));
     }
 }

@@ -7,20 +7,20 @@ use crate::clients::Budget;
 
 /// The size of one worker's tables of CLIENT TRACKING, or of all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
+pub(crate) struct Totals {
     /// Clients that use CLIENT TRACKING.
-    pub clients: usize,
+    pub(crate) clients: usize,
     /// Keys that a client has read and whose changes it will be told.
-    pub keys: usize,
+    pub(crate) keys: usize,
     /// Pairs of such a key and a client.
-    pub items: usize,
+    pub(crate) items: usize,
     /// Prefixes of CLIENT TRACKING BCAST.
-    pub prefixes: usize,
+    pub(crate) prefixes: usize,
 }
 
 /// The totals of all workers.
 #[derive(Debug)]
-pub struct TrackingTotals {
+pub(crate) struct TrackingTotals {
     counts: [AtomicUsize; 4],
     /// The limit on keys. 0 means none.
     keys_max: AtomicUsize,
@@ -30,17 +30,17 @@ pub struct TrackingTotals {
 
 impl TrackingTotals {
     /// Empty totals, with a limit of `keys_max` keys. 0 means none.
-    pub fn new(keys_max: usize, budget: Arc<Budget>) -> Self {
+    pub(crate) fn new(keys_max: usize, budget: Arc<Budget>) -> Self {
         Self { counts: Default::default(), keys_max: AtomicUsize::new(keys_max), budget }
     }
 
     /// The limit on keys. 0 means none.
-    pub fn keys_max(&self) -> usize {
+    pub(crate) fn keys_max(&self) -> usize {
         self.keys_max.load(Ordering::Relaxed)
     }
 
     /// Changes the limit on keys.
-    pub fn set_keys_max(&self, keys_max: usize) {
+    pub(crate) fn set_keys_max(&self, keys_max: usize) {
         self.keys_max.store(keys_max, Ordering::Relaxed);
     }
 
@@ -51,7 +51,7 @@ impl TrackingTotals {
     }
 
     /// The present totals.
-    pub fn now(&self) -> Totals {
+    pub(crate) fn now(&self) -> Totals {
         let [clients, keys, items, prefixes] = self.counts.each_ref().map(|count| count.load(Ordering::Relaxed));
         Totals { clients, keys, items, prefixes }
     }

@@ -5,7 +5,7 @@
 //! after the last one has turned it off. Whenever a connection breaks, or the primaries change, every client is told that any key may have
 //! changed.
 
-mod echo;
+pub(crate) mod echo;
 mod in_flight;
 mod own;
 mod undeclared;
@@ -20,27 +20,31 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, ReplyWriter};
+use weft_shards::config::Config;
 use weft_shards::route;
 use weft_shards::upstream::{InvalidationConn, InvalidationSink, Node, Upstreams};
+use weft_txn::Engine;
 
 use self::in_flight::InFlight;
 use self::own::Own;
 use self::undeclared::Undeclared;
 use super::table::Table;
 use super::totals::{Totals, TrackingTotals};
+use crate::clients::Budget;
 use crate::clients::tracking_options::{Kind, TrackingOptions};
-use crate::clients::{Budget, ClientRegistry};
 use crate::pubsub::hub::Listener;
-use crate::tracking::invalidation_queue::{Invalidation, InvalidationQueue};
+use crate::tracking::invalidation_queue::{Invalidation, InvalidationQueues};
 use crate::window::{Bodies, Message};
 
 /// CLIENT TRACKING for the clients of one worker.
-pub struct Tracker {
+pub(crate) struct Tracker {
     me: Weak<Self>,
     upstreams: Rc<Upstreams>,
-    registry: Arc<ClientRegistry>,
+    engine: Rc<Engine>,
     totals: Arc<TrackingTotals>,
-    mailbox: Arc<InvalidationQueue>,
+    queues: Arc<InvalidationQueues>,
+    /// The index of this tracker's worker.
+    worker: usize,
     /// A client is disconnected when more than this waits for it.
     output_bytes_max: usize,
     /// The lists of keys that several clients are told, by the clients' ids.
@@ -108,22 +112,23 @@ impl Deferred {
 const DEFERRED_KEYS_MAX: usize = 65536;
 
 impl Tracker {
-    /// A tracker without clients. `mailbox` belongs to the worker.
-    pub fn new(
-        upstreams: Rc<Upstreams>,
-        registry: Arc<ClientRegistry>,
+    /// A tracker without clients. All workers share `totals` and `queues`.
+    pub(crate) fn new(
+        engine: Rc<Engine>,
         totals: Arc<TrackingTotals>,
-        mailbox: Arc<InvalidationQueue>,
+        queues: Arc<InvalidationQueues>,
+        worker: usize,
         budget: &Arc<Budget>,
-        output_bytes_max: usize,
+        config: &Config,
     ) -> Rc<Self> {
         Rc::new_cyclic(|me| Self {
             me: me.clone(),
-            upstreams,
-            registry,
+            upstreams: Rc::clone(&engine.shards.upstreams),
+            engine,
             totals,
-            mailbox,
-            output_bytes_max,
+            queues,
+            worker,
+            output_bytes_max: config.limits.client_output_bytes_max,
             bodies: Bodies::new(budget),
             feeds: RefCell::default(),
             flushes: Cell::new(0),
@@ -133,7 +138,7 @@ impl Tracker {
     }
 
     /// The totals of all workers.
-    pub fn totals(&self) -> &TrackingTotals {
+    pub(crate) fn totals(&self) -> &TrackingTotals {
         &self.totals
     }
 
@@ -194,16 +199,16 @@ impl Tracker {
         !feeds.is_empty() && feeds.iter().all(|(_, feed)| feed.is_armed())
     }
 
-    /// Ready when every change is reported.
-    pub(super) async fn armed(&self) {
-        poll_fn(|cx| {
+    /// Waits until the shards report every change. Gives up at an outage, or after the connect timeout.
+    pub(super) async fn wait_until_armed(&self) {
+        let armed = poll_fn(|cx| {
             if self.is_armed() {
                 return Poll::Ready(());
             }
             self.waiting.borrow_mut().push(cx.waker().clone());
             Poll::Pending
-        })
-        .await;
+        });
+        let _ = tokio::time::timeout(self.upstreams.config().connect_timeout, self.engine.shards.unless_outage(armed)).await;
     }
 
     /// Notes that client `id` is about to read `keys`.
@@ -313,7 +318,7 @@ impl Tracker {
     }
 
     /// Connects to the primaries of the current topology.
-    pub fn follow_topology(&self) {
+    pub(crate) fn follow_topology(&self) {
         if self.follow() {
             self.forget_all();
         }
@@ -321,16 +326,16 @@ impl Tracker {
 
     /// Closes connections that do not answer within `limit`, and all if no client needs them. Keeps the table within its limit. Call it
     /// periodically.
-    pub fn check_timeouts(&self, now: Instant, limit: Duration) {
+    pub(crate) fn check_timeouts(&self, now: Instant, limit: Duration) {
         self.follow();
         self.feeds.borrow().iter().for_each(|(_, feed)| feed.check_timeouts(now, limit));
         self.make_room();
     }
 
     /// Delivers invalidations from other workers. Never ends.
-    pub async fn deliver(&self) {
+    pub(crate) async fn deliver(&self) {
         loop {
-            for (id, letters) in self.mailbox.take().await {
+            for (id, letters) in self.queues.of_worker(self.worker).take().await {
                 let listener = self.state.borrow().listeners.get(&id).cloned();
                 match listener {
                     Some(listener) => letters.iter().for_each(|news| self.send(&listener, news, true)),
@@ -342,13 +347,13 @@ impl Tracker {
 
     /// Forwards the invalidations of a client that has migrated, or keeps them for one that is about to arrive.
     fn send_on(&self, id: u64, letters: Vec<Invalidation>) {
-        match self.registry.mailbox(id) {
-            Some(mailbox) if Arc::ptr_eq(&mailbox, &self.mailbox) => {
+        match self.queues.of_client(id) {
+            Some(queue) if std::ptr::eq(queue, self.queues.of_worker(self.worker)) => {
                 let mut state = self.state.borrow_mut();
-                state.early.retain(|id, _| self.registry.is_connected(*id));
+                state.early.retain(|id, _| self.queues.of_client(*id).is_some());
                 state.early.entry(id).or_default().extend(letters);
             }
-            Some(mailbox) => letters.into_iter().for_each(|news| mailbox.put(id, news)),
+            Some(queue) => letters.into_iter().for_each(|news| queue.put(id, news)),
             None => {}
         }
     }
@@ -429,9 +434,9 @@ impl Tracker {
         let Some(client) = state.clients.get_mut(&id) else { return };
         let Some(listener) = state.listeners.get(&id) else { return };
         let Some(other) = client.terms.redirect else { return self.send(listener, news, false) };
-        if let Some(mailbox) = self.registry.mailbox(other) {
+        if let Some(queue) = self.queues.of_client(other) {
             if !client.in_flight.keeps(other, news) {
-                mailbox.put(other, news.clone());
+                queue.put(other, news.clone());
             }
             return;
         }

@@ -9,7 +9,7 @@ const MIB: usize = 1024 * 1024;
 
 fn claim(budget: &Arc<Budget>, id: u64) -> (Claim, ClientState) {
     let addr = PeerAddr::Ip((std::net::Ipv4Addr::LOCALHOST, 1).into());
-    let client = ClientState::new(id, Peer { addr, laddr: addr, fd: 0 }, true, Instant::now(), Arc::default());
+    let client = ClientState::new(id, Peer { addr, laddr: addr, fd: 0 }, true, Instant::now(), 0);
     (Claim::new(Arc::clone(budget), Arc::clone(client.shared())), client)
 }
 

@@ -44,7 +44,7 @@ impl Connection {
         let now = Instant::now();
         let peer =
             Peer { addr: PeerAddr::Ip("127.0.0.1:50136".parse().unwrap()), laddr: PeerAddr::Ip("127.0.0.1:6380".parse().unwrap()), fd: 7 };
-        let (client, registration) = clients.admit(peer, users.admits_anyone(), now, &Arc::default()).unwrap();
+        let (client, registration) = clients.admit(peer, users.admits_anyone(), now, 0).unwrap();
         Self { clients, users, settings, client, _registration: registration, now }
     }
 

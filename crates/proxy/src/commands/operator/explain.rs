@@ -17,13 +17,12 @@ use weft_txn::{NAMED_MAX, part};
 use super::sight::Sight;
 use super::{field, field_or_null, integer_or_null};
 use crate::commands::local;
-use crate::errors;
 use crate::execute::Executor;
 use crate::execute::cross_shard::streams;
 use crate::execute::script::is_function;
-use crate::queue::Element;
-use crate::queue::Pending;
+use crate::queue::{Element, Pending};
 use crate::session::Session;
+use crate::{catalogue, errors};
 
 /// How a command would run.
 struct Explanation {
@@ -55,7 +54,7 @@ impl Session {
         }
         let request = Request::new(&Vec::from_iter(request.args_from(2)));
         if let Err(error) = command::lookup(&request) {
-            self.context.learn_all(command::question(&request, error)).await;
+            catalogue::learn_all(&self.context.engine.shards, command::question(&request, error)).await;
         }
         let spec = match command::lookup(&request) {
             Ok(spec) => spec,

@@ -26,6 +26,7 @@ use weft_shards::topology::{ShardId, SlotMap};
 use weft_txn::watch::Watch;
 use weft_txn::{ExecError, Executed};
 
+use crate::catalogue;
 use crate::commands::local;
 use crate::execute::Executor;
 use crate::execute::script::{is_function, is_loaded_by};
@@ -79,10 +80,10 @@ impl Context {
                 command.used = self.scripts.usages.used(&command.request);
                 if command.used.is_none() {
                     // A read of a module's value goes to its shard only if weft knows the command.
-                    self.learn_all(self.scripts.analysis(source.text()).questions()).await;
+                    catalogue::learn_all(&self.engine.shards, self.scripts.analysis(source.text()).questions()).await;
                 }
             }
-            command.is_monitored = self.monitors.is_any();
+            command.is_monitored = self.monitor.is_any();
             command.caller = caller.clone().filter(|_| command.is_script());
         }
         let _running = self.running(&commands);

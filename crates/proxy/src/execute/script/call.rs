@@ -15,6 +15,7 @@ use weft_txn::chain::Link;
 use weft_txn::{ExecError, part};
 
 use super::{is_function, rerouted};
+use crate::catalogue;
 use crate::clients::pause;
 use crate::execute::Executor;
 use crate::scripts::Called;
@@ -97,7 +98,7 @@ impl Script {
         }
         let text = routed.request.arg_bytes(1);
         if context.scripts.may_need_sandbox() {
-            context.learn_all(context.scripts.analysis(&text).questions()).await;
+            catalogue::learn_all(&context.engine.shards, context.scripts.analysis(&text).questions()).await;
         }
         let digest = digest_of(&text);
         let is_new = context.scripts.body(&digest).is_none();

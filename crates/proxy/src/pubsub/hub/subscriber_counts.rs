@@ -19,7 +19,7 @@ use super::home_slot;
 
 /// The subscribers of all workers.
 #[derive(Debug, Default)]
-pub struct SubscriberCounts {
+pub(crate) struct SubscriberCounts {
     counts: Mutex<Counts>,
     /// The topics of each SUBSCRIBE that a shard has not confirmed, by a number of its own.
     unconfirmed: Mutex<HashMap<u64, HashSet<Topic>>>,

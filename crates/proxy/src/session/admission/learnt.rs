@@ -11,15 +11,15 @@
 
 use std::rc::Rc;
 
-use futures::future::{join, join_all, select_ok};
-use weft_redis::acl;
+use futures::future::join;
 use weft_redis::command::{self, CommandSpec, Flags, Handling, Scope};
-use weft_redis::resp::{Proto, Request, Value, error_reply};
-use weft_redis::slot;
-use weft_shards::topology::{Mode, ShardId};
+use weft_redis::resp::{Proto, Request, error_reply};
+use weft_redis::{acl, slot};
+use weft_shards::topology::Mode;
 use weft_shards::upstream::learn_catalogue;
 use weft_txn::ExecError;
 
+use crate::catalogue;
 use crate::queue::Pending;
 use crate::session::{Context, Session};
 
@@ -41,7 +41,7 @@ impl Session {
     pub(crate) async fn learn(&mut self, request: Request) -> Option<Pending> {
         let context = Rc::clone(&self.context);
         match command::lookup(&request) {
-            Err(error) => context.learn_all(command::question(&request, error)).await,
+            Err(error) => catalogue::learn_all(&context.engine.shards, command::question(&request, error)).await,
             Ok(spec) if self.needs_catalogue(spec, &request) => _ = learn_catalogue(&context.upstreams.primaries()).await,
             // Another session has just learnt the command.
             Ok(_) => {}
@@ -81,20 +81,6 @@ impl Session {
 }
 
 impl Context {
-    /// Sends `questions` about commands to the shards. A command that none describes stays unknown.
-    pub(crate) async fn learn_all(&self, questions: impl IntoIterator<Item = Request>) {
-        let map = self.upstreams.map();
-        let learn = async |question: Request| {
-            let answers: Vec<_> = map.ids().map(|shard| Box::pin(self.description(shard, &question))).collect();
-            if !answers.is_empty()
-                && let Ok((answer, _)) = select_ok(answers).await
-            {
-                command::learn(&answer);
-            }
-        };
-        join_all(questions.into_iter().map(learn)).await;
-    }
-
     /// Whether the search module of a cluster's nodes has a coordinator. That of Redis brings a command, and that of Valkey a port.
     async fn nodes_search_together(&self) -> bool {
         let (shards, version) = (&self.engine.shards, Some(self.upstreams.version()));
@@ -102,19 +88,11 @@ impl Context {
             && let Some(&shard) = shards.by_health().first()
         {
             let (question, info) = (Request::new(&["COMMAND", "INFO", "search.clusterinfo"]), Request::new(&["INFO", "modules"]));
-            let (command, info) = join(self.description(shard, &question), shards.one_shard(shard, &info, 0, Proto::Resp2)).await;
+            let (command, info) =
+                join(catalogue::description(shards, shard, &question), shards.one_shard(shard, &info, 0, Proto::Resp2)).await;
             let has_port = info.is_ok_and(|info| memchr::memmem::find(&info, b"coordinator_server_listening_port:").is_some());
             self.searches_together.set(version.filter(|_| command.is_ok() || has_port));
         }
         self.searches_together.get() == version
-    }
-
-    /// The answer of `shard` to `question`, if it has the command.
-    async fn description(&self, shard: ShardId, question: &Request) -> Result<Value, ()> {
-        let shards = &self.engine.shards;
-        let answer = Value::parse(&shards.unless_silent(shard, shards.one_shard(shard, question, 0, Proto::Resp2)).await.map_err(drop)?)
-            .map_err(drop)?;
-        let has_row = answer.items().is_some_and(|rows| rows.iter().any(|row| row.items().is_some()));
-        if has_row { Ok(answer) } else { Err(()) }
     }
 }

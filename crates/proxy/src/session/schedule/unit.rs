@@ -171,7 +171,7 @@ impl<'a> Unit<'a> {
     async fn publish(&self) {
         let Executor { context, proto, .. } = self.executor;
         let messages = Vec::from_iter(self.jobs.iter().filter_map(|job| job.message()));
-        self.jobs.iter().zip(context.publish(&messages, *proto).await).for_each(|(job, result)| self.deliver(job, result));
+        self.jobs.iter().zip(context.pubsub.publish(&messages, *proto).await).for_each(|(job, result)| self.deliver(job, result));
     }
 
     /// Sends one chain. The jobs that it does not reach wait again.

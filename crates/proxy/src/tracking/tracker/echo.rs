@@ -23,7 +23,6 @@ use weft_shards::upstream::call;
 use weft_txn::{ExecError, Executed};
 
 use super::{Kind, State, Tracker};
-use crate::execute::Executor;
 
 /// The keys that a request may write, and whose changes its client would be told of.
 pub(crate) struct Echo {
@@ -34,12 +33,11 @@ pub(crate) struct Echo {
     is_cached: bool,
 }
 
-impl Executor {
-    /// The echo that `commands` would have, if its client wants none and one participant has all of them.
-    pub(crate) fn echo(&self, commands: &[Routed]) -> Option<Echo> {
-        let id = self.noloop_client?;
+impl Tracker {
+    /// The echo that `commands` would have for client `id`, if one participant has all of them.
+    pub(crate) fn echo(&self, id: u64, commands: &[Routed]) -> Option<Echo> {
         let place = commands.first()?.place;
-        let state = self.context.tracker.state.borrow();
+        let state = self.state.borrow();
         let deferred = state.clients.get(&id)?.deferred.as_ref()?;
         let written = BTreeSet::from_iter(commands.iter().flat_map(Routed::written).map(|(_, key)| key));
         let keys = Vec::from_iter(written.into_iter().filter(|key| state.tells(id, key)).map(Bytes::copy_from_slice));
@@ -48,39 +46,32 @@ impl Executor {
         fits.then_some(Echo { client: id, place, keys, is_cached })
     }
 
-    /// Runs one `command` at its participant, without an echo if that is wanted and possible.
-    pub(crate) async fn single_without_echo(&self, command: &Routed) -> Result<Bytes, ExecError> {
-        let commands = std::slice::from_ref(command);
-        if let Some(echo) = self.echo(commands)
-            && let Some(mut replies) = Box::pin(self.without_echo(echo, commands, false)).await?
-        {
-            return replies.pop().ok_or(ExecError::OutcomeUnknown);
-        }
-        self.context.engine.single(command.clone(), self.proto, self.context.is_strict()).await
-    }
-
     /// Runs `commands` in one step, as an EXEC if `is_exec`, without their `echo`. `None`: nothing has run, and they have to go as usual.
-    pub(crate) async fn without_echo(&self, echo: Echo, commands: &[Routed], is_exec: bool) -> Result<Option<Vec<Bytes>>, ExecError> {
-        let engine = &self.context.engine;
-        let tracker = &self.context.tracker;
-        let topology = tracker.upstreams.version();
-        let Some(question) = tracker.question(&echo) else { return Ok(None) };
+    pub(crate) async fn without_echo(
+        &self,
+        echo: Echo,
+        commands: &[Routed],
+        proto: Proto,
+        is_exec: bool,
+    ) -> Result<Option<Vec<Bytes>>, ExecError> {
+        let topology = self.upstreams.version();
+        let Some(question) = self.question(&echo) else { return Ok(None) };
         let mut first = None;
         if echo.is_cached {
-            first = Some(tracker.ask(&question).await);
+            first = Some(self.ask(&question).await);
             // Valkey may report a change one turn of its event loop later.
-            if !(tracker.catch_up(echo.place).await && tracker.catch_up(echo.place).await) {
+            if !(self.catch_up(echo.place).await && self.catch_up(echo.place).await) {
                 return Ok(None);
             }
         }
-        let untold = tracker.untold(&echo);
+        let untold = self.untold(&echo);
 
         let mut all = vec![question.clone()];
         all.extend_from_slice(commands);
         all.push(question.clone());
         let executed = match is_exec {
-            true => Box::pin(engine.exec(all, self.proto)).await,
-            false => Box::pin(engine.batch(&all, self.proto)).await.map(Executed::Replies),
+            true => Box::pin(self.engine.exec(all, proto)).await,
+            false => Box::pin(self.engine.batch(&all, proto)).await.map(Executed::Replies),
         };
         let replies = match executed {
             Ok(Executed::Replies(replies)) => replies,
@@ -90,18 +81,16 @@ impl Executor {
         let [before, own @ .., after] = &replies[..] else { return Err(ExecError::OutcomeUnknown) };
 
         // After a slot has moved, another node reports its keys.
-        if tracker.catch_up(echo.place).await && tracker.upstreams.version() == topology {
-            tracker.drop_reports(echo.client, &untold);
-            let last = tracker.ask(&question).await;
+        if self.catch_up(echo.place).await && self.upstreams.version() == topology {
+            self.drop_reports(echo.client, &untold);
+            let last = self.ask(&question).await;
             let mut changed = differing(&echo.keys, after, &last);
             changed.extend(first.iter().flat_map(|first| differing(&echo.keys, first, before)));
-            tracker.invalidate_now(echo.client, &changed);
+            self.invalidate_now(echo.client, &changed);
         }
         Ok(Some(own.to_vec()))
     }
-}
 
-impl Tracker {
     /// Whether client `id` may be told of a change to `key`.
     pub(in crate::tracking) fn may_tell(&self, id: u64, key: &[u8]) -> bool {
         let state = self.state.borrow();

@@ -81,8 +81,8 @@ impl Tracker {
         let InFlight { last_read, redirected, writes } = &mut client.in_flight;
         let due = redirected.partition_point(|waiting| waiting.end <= head);
         for Redirected { target, news, .. } in redirected.drain(..due) {
-            if let Some(mailbox) = self.registry.mailbox(target) {
-                mailbox.put(target, news);
+            if let Some(queue) = self.queues.of_client(target) {
+                queue.put(target, news);
             }
         }
         *last_read = last_read.filter(|end| *end > head);
