@@ -17,6 +17,7 @@
 //! |---|---|
 //! | an invalidation connection is lost, or a primary changes | that any key may have changed, as after FLUSHALL |
 //! | an invalidation connection is not ready | each value comes with its invalidation, so that no client caches what weft does not track |
+//! | the affinity rules change | that any key may have changed, if their scripts may have read undeclared keys |
 //! | the table is full | that some key has changed |
 //! | a key changes while a read of it waits for its turn, or for a lock | perhaps that the key has changed, once too often |
 //!

@@ -235,6 +235,27 @@ fn what_clients_have_begun_goes_on_under_the_new_rules() {
 }
 
 #[test]
+fn a_change_of_rules_invalidates_what_scripts_have_read_in_their_groups() {
+    let shards = Shards::fixed(Flavor::Redis, 3);
+    let weft = Weft::setup(&shards).set("affinity", "['g:*']").start();
+    // The keys stay on their shard, so the reshard itself causes no invalidation.
+    let [pointer, target] = ["g:pointer", "g:target"].map(|name| shards.key_on(shards.shard_of("g"), name));
+    let mut writer = weft.client();
+    writer.must_ok(&["MSET", &pointer, &target, &target, "old"]);
+    let [mut scripted, mut plain] = std::array::from_fn(|_| weft.client_resp3());
+    scripted.must_ok("CLIENT TRACKING ON");
+    scripted.must_bulk(&["EVAL", "return redis.call('GET', redis.call('GET', KEYS[1]))", "1", &pointer], "old");
+    plain.must_ok("CLIENT TRACKING ON");
+    plain.must_bulk(&["GET", &target], "old");
+
+    must_reshard(&weft, "--remove-affinity g:* --hold-ms 5000");
+
+    writer.must_ok(&["SET", &target, "new"]);
+    assert_eq!(scripted.receive(), Reply::Push(vec!["invalidate".into(), Reply::Nil]));
+    assert_eq!(plain.receive(), Reply::Push(vec!["invalidate".into(), Reply::array([target.as_str()])]));
+}
+
+#[test]
 fn a_killed_change_of_rules_is_cancelled_or_run_again() {
     let (shards, weft) = scene();
     let before = counts(&shards);

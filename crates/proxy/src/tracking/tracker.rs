@@ -317,11 +317,12 @@ impl Tracker {
         }
     }
 
-    /// Connects to the primaries of the current topology.
+    /// Connects to the primaries of the current topology, and applies its affinity rules.
     pub(crate) fn follow_topology(&self) {
         if self.follow() {
             self.forget_all();
         }
+        self.follow_affinity();
     }
 
     /// Closes connections that do not answer within `limit`, and all if no client needs them. Keeps the table within its limit. Call it

@@ -7,6 +7,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use weft_shards::affinity::Affinity;
 
 use super::{Invalidation, Own, State, Tracker};
 
@@ -14,6 +15,8 @@ use super::{Invalidation, Own, State, Tracker};
 #[derive(Default)]
 pub(super) struct Undeclared {
     groups: HashSet<Bytes>,
+    /// The rules that `groups` were derived from.
+    affinity: Affinity,
     is_anywhere: bool,
     /// How many invalidations it has got for that.
     told: usize,
@@ -31,7 +34,8 @@ impl Tracker {
         let mut state = self.state.borrow_mut();
         let Some(client) = state.clients.get_mut(&id) else { return };
         client.owed = true;
-        let undeclared = state.undeclared.entry(id).or_default();
+        let undeclared =
+            state.undeclared.entry(id).or_insert_with(|| Undeclared { affinity: map.affinity().clone(), ..Undeclared::default() });
         undeclared.is_anywhere |= map.is_one_server();
         undeclared.groups.extend(declared.iter().filter_map(|key| map.affinity().group(key)).map(Bytes::copy_from_slice));
         if undeclared.groups.len() > GROUPS_MAX || undeclared.groups.iter().any(|group| group.len() > GROUP_BYTES_MAX) {
@@ -55,6 +59,18 @@ impl Tracker {
         for id in scripting.into_keys() {
             self.remember(id, keys);
             self.remember_around(id, keys);
+        }
+    }
+
+    /// Drops the groups that were derived from earlier affinity rules, because changed keys no longer map to them. Their clients are told
+    /// that any key may have changed. That message also follows the reply of each script that was dispatched under the earlier rules.
+    pub(super) fn follow_affinity(&self) {
+        let map = self.upstreams.map();
+        let mut state = self.state.borrow_mut();
+        let outdated = state.undeclared.extract_if(|_, undeclared| undeclared.affinity != *map.affinity());
+        let clients: Vec<u64> = outdated.map(|(id, _)| id).collect();
+        for id in clients {
+            self.tell(&mut state, id, &Invalidation::All);
         }
     }
 
