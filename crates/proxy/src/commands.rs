@@ -1,5 +1,20 @@
 //! Commands without keys: those that weft answers itself, those for all shards, and the operator's `WEFT` commands.
 
 pub(crate) mod all_shards;
+pub(crate) mod info;
+pub(crate) mod learnt;
 pub mod local;
 pub(crate) mod operator;
+
+use self::all_shards::config::ConfigCommands;
+use self::info::InfoCommand;
+use self::learnt::LearntCommands;
+use self::operator::OperatorCommands;
+
+/// A worker's handlers for commands without keys. Each returns its reply, and the session writes it.
+pub(crate) struct Commands {
+    pub(crate) config: ConfigCommands,
+    pub(crate) info: InfoCommand,
+    pub(crate) learnt: LearntCommands,
+    pub(crate) operator: OperatorCommands,
+}

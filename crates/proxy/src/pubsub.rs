@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_redis::command::CommandSpec;
-use weft_redis::resp::{Proto, ReplyWriter};
+use weft_redis::resp::Proto;
 use weft_shards::config::Config;
 use weft_shards::upstream::{Topic, TopicKind, Upstreams};
 use weft_txn::{Engine, ExecError};
@@ -131,12 +131,6 @@ fn kind_of(spec: &CommandSpec) -> TopicKind {
         "ssubscribe" | "sunsubscribe" => TopicKind::Shard,
         _ => TopicKind::Channel,
     }
-}
-
-fn written(proto: Proto, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Bytes {
-    let mut out = Vec::new();
-    write(&mut ReplyWriter::new(&mut out, proto));
-    out.into()
 }
 
 /// No command waits for a SUBSCRIBE of more channels. A server reads such a request in parts, so later commands overtake it there too.

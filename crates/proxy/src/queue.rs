@@ -11,6 +11,7 @@ use weft_txn::watch::Watch;
 
 use crate::clients::budget::FREE_BYTES;
 use crate::clients::pause;
+use crate::clients::slow_log::{Words, cut};
 use crate::split;
 use crate::weight::Weight;
 
@@ -105,6 +106,13 @@ impl Queue {
     /// The commands that EXEC would run.
     pub(crate) fn commands(&self) -> impl Iterator<Item = (&'static CommandSpec, &Request)> {
         self.elements.iter().flat_map(Element::requests)
+    }
+
+    /// What the client has sent from MULTI to EXEC.
+    pub(crate) fn words(&self) -> Words {
+        let (multi, exec) = (Request::new(&["MULTI"]), Request::new(&["EXEC"]));
+        let queued: Vec<&Request> = self.commands().map(|(_, request)| request).collect();
+        Words::Transaction(cut([&multi].into_iter().chain(queued.iter().copied()).chain([&exec])))
     }
 
     /// The commands without keys that weft passes on to shards.

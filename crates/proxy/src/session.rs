@@ -56,15 +56,17 @@ use tracing::Instrument as _;
 use weft_redis::command::{CommandSpec, Handling, MultiKeyClass};
 use weft_redis::resp::{Limits, ReplyWriter, error_reply};
 use weft_scripts::Computations;
-use weft_shards::config::{self, Config, Current, Isolation, MultiKey, PipelineOrder, ReadFrom};
+use weft_shards::config::{Config, Current, Isolation, MultiKey, PipelineOrder, ReadFrom};
 use weft_shards::metrics::{Counter, Metrics, Seldom, WorkerMetrics};
 use weft_shards::topology::{OutputLimit, Topology};
 use weft_shards::upstream::{ConnIndex, Replicas, SharedConn, Upstreams};
 use weft_txn::watch::Watch;
-use weft_txn::{ContentionHint, Engine};
+use weft_txn::{ContentionHint, Engine, lock_time};
 
 use crate::clients::budget::{Claim, Kept, Running};
+use crate::clients::slow_log::{Answered, Words};
 use crate::clients::{Budget, ClientRegistry, ClientState, Registration, SlowLog, Users, pause};
+use crate::commands::Commands;
 use crate::execute::Executor;
 use crate::monitor::{Monitor, Monitoring};
 use crate::order::Lane;
@@ -87,7 +89,7 @@ pub use crate::blocking::Blocking;
 pub use crate::commands::local::info::ServerIdentity;
 pub use crate::commands::local::weft::Inquiry;
 pub use crate::commands::local::{Databases, LocalSettings};
-pub use crate::commands::operator::console::{Operator, OperatorRefusal, Question, ShardReport, answer_questions, clients};
+pub use crate::commands::operator::console::{Operator, OperatorRefusal, Question, ShardReport, clients};
 pub use crate::commands::operator::sight::Sight;
 pub use crate::departed::Departed;
 pub use crate::execute::paused::Detours;
@@ -100,8 +102,6 @@ pub use task::closing::Closing;
 pub struct Context {
     /// The configuration.
     pub config: Current<Config>,
-    /// Where `config` comes from, for WEFT RELOAD.
-    pub running: Arc<config::Running>,
     /// Connections to the shards.
     pub upstreams: Rc<Upstreams>,
     /// Connections to their replicas.
@@ -110,8 +110,6 @@ pub struct Context {
     pub barrier: Barrier,
     /// Reads that go round the connections which a paused shard holds back.
     pub detours: Detours,
-    /// The version of `upstreams` at which the nodes were found to search together.
-    pub searches_together: std::cell::Cell<Option<u64>>,
     /// Which keys pipelines should not lock.
     pub contention: Contention,
     /// Runs transactions.
@@ -149,7 +147,7 @@ pub struct Context {
     /// The clients that have left before their requests have run.
     pub departed: Departed,
     /// What the configuration says about connections.
-    pub settings: LocalSettings,
+    pub settings: Rc<LocalSettings>,
     /// Clients that gave a wrong password, for the log.
     pub refused: Seldom,
     /// Clients that speak TLS on a port without it, for the log.
@@ -158,8 +156,8 @@ pub struct Context {
     pub cut_short: Seldom,
     /// The commands that took long.
     pub slow_log: Arc<SlowLog>,
-    /// What INFO reports about the process.
-    pub identity: Arc<ServerIdentity>,
+    /// Runs the commands without keys.
+    pub(crate) commands: Commands,
     /// The counters of all workers.
     pub metrics: Arc<Metrics>,
     /// The counters of this worker.
@@ -412,6 +410,20 @@ impl Session {
     pub(crate) fn note_sent(&mut self, conn: &Rc<SharedConn>) {
         if conn.is_full(self.context.config.upstream.pending_bytes_max) {
             self.full_conn = Some(Rc::clone(conn));
+        }
+    }
+
+    /// Records the shards that `pending` may write, for WAIT.
+    fn note_write(&mut self, pending: &Pending) {
+        self.writes.note_request(pending, self.mode.queue(), self.client.profile.db, &self.context.upstreams);
+    }
+
+    /// Logs the command that began at `begun` and has its reply now, if it is slow. A large reply still has to go to the client.
+    fn note_time(&self, begun: Instant, words: impl FnOnce() -> Words) {
+        let log = &self.context.slow_log;
+        if log.is_slow(begun.elapsed()) || self.window.with_out(|out| out.has_large()) {
+            let answered = Answered::new(log, self.client.shared(), words(), begun, lock_time());
+            self.window.with_out(|out| out.note_written(answered));
         }
     }
 

@@ -31,7 +31,7 @@ use std::task::{Context, Waker};
 use bytes::Bytes;
 use tokio::net::tcp::OwnedWriteHalf;
 use weft_redis::command;
-use weft_redis::resp::Request;
+use weft_redis::resp::{Proto, ReplyWriter, Request};
 use weft_shards::metrics::{ONE_IN, WorkerMetrics, is_sampled};
 use weft_shards::route::Place;
 use weft_shards::tls::TlsSession;
@@ -39,19 +39,20 @@ use weft_shards::upstream::{LARGE_FRAME_BYTES, Upstreams};
 use weft_txn::path::{InFlight, Path, Reader};
 
 use self::early::{EarlyReplies, EarlyReply};
-pub(crate) use self::fan_out::{BODY_BYTES_MIN, Bodies, Message};
 use self::flow::Flow;
-pub(crate) use self::flow::Room;
-pub(crate) use self::frames::add_receivers;
-pub use self::idle_buffers::IdleBuffers;
 use self::output::Output;
 use self::timing::Timing;
-pub(crate) use self::traffic::RequestClass;
 use self::traffic::Traffic;
 use crate::clients::budget::{Claim, Running};
 use crate::clients::pause;
 use crate::errors;
 use crate::queue::Queue;
+
+pub(crate) use self::fan_out::{BODY_BYTES_MIN, Bodies, Message};
+pub(crate) use self::flow::Room;
+pub(crate) use self::frames::add_receivers;
+pub use self::idle_buffers::IdleBuffers;
+pub(crate) use self::traffic::RequestClass;
 
 /// What is in flight for one session, and what can be written to its client. The session and the connections share it.
 #[repr(C)]
@@ -538,6 +539,13 @@ impl Window {
         inner.entries.append(&mut behind);
         inner.advance();
     }
+}
+
+/// The bytes of the reply that `write` produces.
+pub(crate) fn written(proto: Proto, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Bytes {
+    let mut out = Vec::new();
+    write(&mut ReplyWriter::new(&mut out, proto));
+    out.into()
 }
 
 /// When more bytes of a client's requests than this are in flight, its next request has to wait.

@@ -21,7 +21,7 @@
 //! the queued commands have run.
 
 mod acknowledge;
-mod config;
+pub(crate) mod config;
 mod cursor;
 mod keyspace;
 mod persistence;
@@ -37,11 +37,12 @@ use weft_shards::route;
 use weft_shards::upstream::needs_own_conn;
 use weft_txn::ExecError;
 
-pub(crate) use acknowledge::Writes;
-
+use self::keyspace::KeyspaceCommands;
 use super::local;
 use crate::queue::Pending;
 use crate::session::{Databases, Session};
+
+pub(crate) use acknowledge::Writes;
 
 impl Session {
     /// Runs a command for all shards.
@@ -49,7 +50,8 @@ impl Session {
         if let Handling::Keyspace(survey) = spec.handling {
             // KEYS and the first page of SCAN need a map with all nodes of a cluster. Counts see to that themselves.
             let lists = survey == Survey::Names || survey == Survey::Scan && request.arg(1) == b"0";
-            let ask = || self.survey(survey, &request);
+            let keyspace = KeyspaceCommands { engine: &self.context.engine, db: self.client.profile.db, proto: self.client.proto() };
+            let ask = || keyspace.survey(survey, &request);
             let reply = if lists { self.context.engine.keyspace.between_handovers(ask).await } else { ask().await };
             return match reply {
                 Ok(reply) => self.window.reply_with([reply]),
@@ -71,8 +73,8 @@ impl Session {
         // below.
         let loaded = if matches!(spec.name, "flushall" | "flushdb") { context.loaded_scripts().await } else { Default::default() };
         let replies = match spec.name {
-            _ if spec.flags.contains(Flags::BLOCKING) => self.acknowledged(&request).await,
-            "save" => self.saved().await,
+            _ if spec.flags.contains(Flags::BLOCKING) => self.writes.wait(&context.engine.shards, &request, proto).await,
+            "save" => persistence::save(&context.engine.shards).await,
             "swapdb" => return self.deliver(self.swapped(&request).await),
             "function|stats" => context.function_stats(&request, proto).await,
             "flushdb" => context.engine.keyspace.flush(&request, Some(self.client.profile.db)).await,

@@ -5,55 +5,60 @@
 pub(crate) mod console;
 mod explain;
 pub(crate) mod sight;
-mod slow_log;
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_redis::resp::{ReplyWriter, Request, error_reply};
-use weft_shards::config::Reloaded;
+use weft_shards::config::{Reloaded, Running};
 use weft_shards::route::{self, Place};
 use weft_txn::{Decision, Engine, ExecError, KeyLock, LockMode, LockOwner, Overview, ParticipantView, Resolution, State, TxnView};
 
 use self::sight::Sight;
 use super::local::weft::Inquiry;
-use crate::session::Session;
+use crate::clients::{ClientState, Users};
+use crate::scripts::Scripts;
 
-impl Session {
-    /// Answers an operator's command.
-    pub(crate) async fn inquire(&mut self, inquiry: Inquiry, request: &Request) {
-        let (engine, sight) = (Rc::clone(&self.context.engine), Sight(self.client.account().cloned()));
+/// Runs the WEFT commands, ACL LOAD and ACL SAVE.
+pub(crate) struct OperatorCommands {
+    pub(crate) engine: Rc<Engine>,
+    pub(crate) running: Arc<Running>,
+    pub(crate) users: Arc<Users>,
+    pub(crate) scripts: Arc<Scripts>,
+}
+
+impl OperatorCommands {
+    /// Runs `request` for `client`. WEFT EXPLAIN needs an executor, so the caller answers that.
+    pub(crate) async fn run(&self, inquiry: Inquiry, request: &Request, client: &ClientState) -> Result<Bytes, ExecError> {
+        let sight = Sight::of(client);
+        let mut out = Vec::new();
+        let reply = &mut ReplyWriter::new(&mut out, client.proto());
         match inquiry {
-            Inquiry::Explain => self.explain(request, &sight).await,
             Inquiry::Reload => {
-                let running = Arc::clone(&self.context.running);
-                let reloaded = tokio::task::spawn_blocking(move || running.reload()).await;
-                self.reply(|reply| match &reloaded {
-                    Ok(Ok(reloaded)) => settings(reply, reloaded),
+                let running = Arc::clone(&self.running);
+                match tokio::task::spawn_blocking(move || running.reload()).await {
+                    Ok(Ok(reloaded)) => settings(reply, &reloaded),
                     Ok(Err(error)) => reply.error(&error_reply::not_reloaded(&error.to_string())),
                     Err(_) => reply.error(&error_reply::not_reloaded("it ended early")),
-                });
+                }
             }
             Inquiry::Scripts => {
-                let shows_keys = self.client.is_free || sight.has_keys_of_scripts();
-                self.reply(|reply| self.context.scripts.usages.write(reply, self.context.upstreams.map().mode(), shows_keys));
+                let shows_keys = client.is_free || sight.has_keys_of_scripts();
+                self.scripts.usages.write(reply, self.engine.shards.upstreams.map().mode(), shows_keys);
             }
-            Inquiry::Locks => match self.lock_owners(&request.arg_bytes(3), &sight).await {
-                Ok(owners) => self.reply(|reply| locks(reply, &owners)),
-                Err(error) => self.deliver(Err(error)),
+            Inquiry::Locks => locks(reply, &self.lock_owners(&request.arg_bytes(3), client.profile.db, &sight).await?),
+            Inquiry::LoadUsers | Inquiry::SaveUsers => match self.file_users(inquiry).await {
+                Ok(()) => reply.simple("OK"),
+                Err(text) => reply.error(&text),
             },
-            Inquiry::LoadUsers | Inquiry::SaveUsers => self.file_users(inquiry).await,
-            Inquiry::List { .. } | Inquiry::Show(_) | Inquiry::Resolve(_) => {
-                let mut out = Vec::new();
-                transactions(&engine, inquiry, &sight, &mut ReplyWriter::new(&mut out, self.client.proto())).await;
-                self.window.reply_with([out.into()]);
-            }
+            Inquiry::List { .. } | Inquiry::Show(_) | Inquiry::Resolve(_) => transactions(&self.engine, inquiry, &sight, reply).await,
+            Inquiry::Explain => reply.null(),
         }
+        Ok(out.into())
     }
 
-    async fn lock_owners(&self, key: &Bytes, sight: &Sight) -> Result<Vec<LockOwner>, ExecError> {
-        let db = self.client.profile.db;
+    async fn lock_owners(&self, key: &Bytes, db: u32, sight: &Sight) -> Result<Vec<LockOwner>, ExecError> {
         let refusal = |text: &str| ExecError::Rejected(text.to_owned());
         if !sight.has_key(key, Some(db)) {
             return Err(refusal(error_reply::acl::NOPERM_KEY));
@@ -61,13 +66,14 @@ impl Session {
         if route::is_internal(key) {
             return Err(refusal(error_reply::INTERNAL_KEY));
         }
-        let place = Place::of(&self.context.upstreams.map(), db, key).ok_or_else(|| refusal(error_reply::CLUSTERDOWN_SLOT))?;
-        self.context.engine.recovery.lock_owners(place, key).await
+        let place = Place::of(&self.engine.shards.upstreams.map(), db, key).ok_or_else(|| refusal(error_reply::CLUSTERDOWN_SLOT))?;
+        self.engine.recovery.lock_owners(place, key).await
     }
 
     /// Reads the users from their file, or writes them there.
-    async fn file_users(&mut self, inquiry: Inquiry) {
-        let (users, has_password) = (Arc::clone(&self.context.users), !self.context.config.listen.credentials.is_none());
+    async fn file_users(&self, inquiry: Inquiry) -> Result<(), String> {
+        let users = Arc::clone(&self.users);
+        let has_password = !self.running.current().listen.credentials.is_none();
         let filed = tokio::task::spawn_blocking(move || match inquiry {
             Inquiry::LoadUsers => users.load(has_password).map(drop).map_err(|problems| error_reply::acl::not_loaded(&problems)),
             _ => users.save().map_err(|error| {
@@ -75,11 +81,7 @@ impl Session {
                 error_reply::acl::NOT_SAVED.to_owned()
             }),
         });
-        let filed = filed.await.unwrap_or_else(|_| Err(error_reply::acl::NOT_SAVED.to_owned()));
-        self.reply(|reply| match &filed {
-            Ok(()) => reply.simple("OK"),
-            Err(text) => reply.error(text),
-        });
+        filed.await.unwrap_or_else(|_| Err(error_reply::acl::NOT_SAVED.to_owned()))
     }
 }
 

@@ -14,8 +14,9 @@ use weft_shards::topology::ShardId;
 use weft_shards::upstream::{Topic, TopicKind};
 use weft_txn::ExecError;
 
-use super::{PubSub, written};
+use super::PubSub;
 use crate::pubsub::hub::home_slot;
+use crate::window::written;
 
 impl PubSub {
     /// The channel names that all shards know together.

@@ -20,7 +20,7 @@ use tokio::task::coop::unconstrained;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
 use weft_scripts::Computations;
-use weft_shards::config::{Current, Endpoint, Isolation, TopologyConfig};
+use weft_shards::config::{Current, Endpoint, Isolation, Running, TopologyConfig};
 use weft_shards::metrics::{Counter, Health, Seldom};
 use weft_shards::threshold::Threshold;
 use weft_shards::topology::{Mode, SlotMap};
@@ -36,6 +36,12 @@ use super::proxy_header::Origin;
 use super::pulse::Pulse;
 use super::{Shared, Stop};
 use crate::clients::{ClientState, CommonRoom, Peer, Registration};
+use crate::commands::Commands;
+use crate::commands::all_shards::config::ConfigCommands;
+use crate::commands::info::InfoCommand;
+use crate::commands::learnt::LearntCommands;
+use crate::commands::operator::OperatorCommands;
+use crate::commands::operator::console::answer_questions;
 use crate::departed::Departed;
 use crate::monitor::Monitor;
 use crate::pubsub::PubSub;
@@ -74,11 +80,11 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
         () = lasting(|| forget(&context)) => {}
         () = lasting(|| context.engine.recovery.forget_again()) => {}
         () = lasting(|| follow_topology(index, &context)) => {}
-        () = lasting(|| follow_config(&context)) => {}
-        () = session::answer_questions(&context, questions) => {}
+        () = lasting(|| follow_config(&context, &shared.running)) => {}
+        () = answer_questions(&context.commands.operator, questions) => {}
         // One is enough for all workers.
         () = lasting(|| context.store_owed_texts()), if index == 0 => {}
-        () = lasting(|| context.follow_slow_log()), if index == 0 => {}
+        () = lasting(|| context.commands.config.follow_slow_log()), if index == 0 => {}
         () = lasting(|| context.engine.shards.tend_replicas()), if index == 0 => {}
         () = lasting(|| context.engine.recovery.sweep(&context.config.sweep)), if index == 0 => {}
         () = lasting(|| context.engine.recovery.count_doubts(&context.config.sweep, &shared.metrics)), if index == 0 => {}
@@ -125,7 +131,13 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         Arc::clone(&shared.latches),
     );
     let databases = databases(&shared.config.topology, &upstreams.map());
+    let settings = Rc::new(LocalSettings {
+        databases: Cell::new(databases),
+        default_database: shared.config.topology.default_database(),
+        cluster_announce: shared.config.listen.cluster_announce.clone(),
+    });
     Rc::new(Context {
+        commands: commands(shared, &engine, &settings),
         contention: Default::default(),
         tracker: Tracker::new(
             Rc::clone(&engine),
@@ -154,7 +166,6 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         monitor: Monitor::new(Arc::clone(&shared.monitors), Rc::clone(&upstreams)),
         replicas: Replicas::new(Rc::clone(&upstreams), Arc::clone(shared.topology.replication()), shared.config.replicas),
         config: Current::new(shared.config),
-        running: Arc::clone(&shared.running),
         upstreams,
         computations: Computations::new(Rc::clone(&engine)),
         engine,
@@ -166,18 +177,12 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         budget: Arc::clone(&shared.budget),
         scripts: Arc::clone(&shared.scripts),
         topology: shared.topology.clone(),
-        settings: LocalSettings {
-            databases: Cell::new(databases),
-            default_database: shared.config.topology.default_database(),
-            cluster_announce: shared.config.listen.cluster_announce.clone(),
-        },
+        settings,
         refused: Seldom::default(),
         misdirected: Seldom::default(),
         cut_short: Seldom::default(),
-        searches_together: None.into(),
         detours: session::Detours::default(),
         slow_log: Arc::clone(&shared.slow_log),
-        identity: Arc::clone(&shared.identity),
         metrics: Arc::clone(&shared.metrics),
         counts: Arc::clone(&shared.counts[index]),
         scratch: RefCell::new(BytesMut::new()),
@@ -185,6 +190,39 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         closing: Closing::default(),
         departed: Departed::new(&shared.registry, &shared.budget),
     })
+}
+
+/// Builds the handlers for commands without keys.
+fn commands(shared: &Shared, engine: &Rc<Engine>, settings: &Rc<LocalSettings>) -> Commands {
+    Commands {
+        config: ConfigCommands {
+            shards: Rc::clone(&engine.shards),
+            settings: Rc::clone(settings),
+            running: Arc::clone(&shared.running),
+            registry: Arc::clone(&shared.registry),
+            users: Arc::clone(&shared.users),
+            slow_log: Arc::clone(&shared.slow_log),
+            tracking: Arc::clone(&shared.tracking),
+        },
+        info: InfoCommand {
+            engine: Rc::clone(engine),
+            isolation: shared.config.isolation,
+            settings: Rc::clone(settings),
+            identity: Arc::clone(&shared.identity),
+            metrics: Arc::clone(&shared.metrics),
+            registry: Arc::clone(&shared.registry),
+            waiting: Arc::clone(&shared.waiting),
+            tracking: Arc::clone(&shared.tracking),
+            scripts: Arc::clone(&shared.scripts),
+        },
+        learnt: LearntCommands::new(Rc::clone(&engine.shards)),
+        operator: OperatorCommands {
+            engine: Rc::clone(engine),
+            running: Arc::clone(&shared.running),
+            users: Arc::clone(&shared.users),
+            scripts: Arc::clone(&shared.scripts),
+        },
+    }
 }
 
 /// The databases of the file, as far as the servers of `map` have them.
@@ -419,8 +457,8 @@ async fn forget(context: &Context) {
 }
 
 /// Takes over changed settings. The first look finds those that changed before this worker started.
-async fn follow_config(context: &Context) {
-    let mut versions = context.running.subscribe();
+async fn follow_config(context: &Context, running: &Running) {
+    let mut versions = running.subscribe();
     loop {
         let config = *versions.borrow_and_update();
         context.config.set(config);

@@ -1,7 +1,6 @@
 //! Hot path: decides whether a request runs, and answers those that do not: unknown commands, wrong arguments, lacking rights.
 
 mod departed;
-pub(crate) mod learnt;
 
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
@@ -11,8 +10,8 @@ use weft_redis::command::{self, CommandSpec, Handling, LookupError};
 use weft_redis::resp::{Proto, ProtocolError, ReplyWriter, Request, error_reply};
 use weft_shards::metrics::Counter;
 
-use super::{Mode, Session, connection};
-use crate::commands::local;
+use super::{Mode, Session};
+use crate::commands::{info, learnt, local};
 use crate::queue::{Pending, acts_at_once};
 use crate::{errors, pubsub};
 
@@ -22,7 +21,9 @@ impl Session {
     pub(crate) fn admit(&mut self, request: &Request) -> Option<&'static CommandSpec> {
         match command::lookup(request) {
             Err(error) if self.client.authenticated && command::question(request, error).is_some() => Some(&command::UNKNOWN),
-            Ok(spec) if matches!(spec.handling, Handling::Local) && self.needs_catalogue(spec, request) => Some(&command::UNKNOWN),
+            Ok(spec) if matches!(spec.handling, Handling::Local) && learnt::needs_catalogue(&self.client, spec, request) => {
+                Some(&command::UNKNOWN)
+            }
             found => self.admit_as(found, request),
         }
     }
@@ -38,7 +39,7 @@ impl Session {
                 }
                 self.client.begin(spec.name, self.context.engine.now());
                 self.context.counts.count(Counter::Commands);
-                if connection::is_counted(spec) {
+                if info::is_counted(spec) {
                     self.context.counts.count_call(spec.name);
                 }
                 if self.context.monitor.is_any() {
@@ -58,6 +59,13 @@ impl Session {
             }
         }
         None
+    }
+
+    /// Asks the shards about the command of `request`, and admits it then. If no shard knows the command, the client gets the error here.
+    pub(super) async fn learn(&mut self, request: Request) -> Option<Pending> {
+        self.context.commands.learnt.learn(&request, &self.client).await;
+        let spec = self.admit_as(command::lookup(&request), &request)?;
+        Some(Pending { spec, request })
     }
 
     /// Whether `pending` has to claim its weight. All other requests fit into what a client may hold without being counted.

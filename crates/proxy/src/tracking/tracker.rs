@@ -137,11 +137,6 @@ impl Tracker {
         })
     }
 
-    /// The totals of all workers.
-    pub(crate) fn totals(&self) -> &TrackingTotals {
-        &self.totals
-    }
-
     /// Adds client `id`, which this worker serves from now on.
     pub(super) fn connect(&self, id: u64, listener: Rc<Listener>) {
         let early = self.state.borrow_mut().early.remove(&id).unwrap_or_default();

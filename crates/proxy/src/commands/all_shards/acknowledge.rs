@@ -18,7 +18,6 @@
 //! The wait ends after 80 % of `reply_timeout_ms`, even if the client would wait longer, because leased connections are limited. As with
 //! Redis, the reply is a count for the caller to compare, not a promise.
 
-use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -29,97 +28,9 @@ use weft_redis::slot::{SLOT_COUNT, Slot};
 use weft_shards::route::{self, Located};
 use weft_shards::topology::{Mode, ShardId, SlotMap};
 use weft_shards::upstream::{ShardSet, Upstreams};
-use weft_txn::{ExecError, Participant};
+use weft_txn::{ExecError, Participant, Shards};
 
-use crate::queue::Element;
-use crate::queue::Pending;
-use crate::session::{self, Session};
-
-impl Session {
-    /// Notes the shards that `pending` may write. The fast path notes its own, so that it need not locate the keys twice.
-    #[inline(never)]
-    pub(crate) fn note_write(&mut self, pending: &Pending) {
-        let Pending { spec, request } = pending;
-        let mut shards = ShardSet::default();
-        match &self.mode {
-            session::Mode::Multi(queue) if spec.name == "exec" => {
-                for element in &queue.elements {
-                    shards.include(written_by(element));
-                }
-            }
-            session::Mode::Multi(_) => {}
-            session::Mode::Plain if spec.is_write() || spec.handling == Handling::Script => {
-                match route::locate(&self.context.upstreams.map(), self.client.profile.db, spec, request) {
-                    Ok(Located::One(place, keys)) if !keys.is_empty() => shards = ShardSet::of(place.shard),
-                    Ok(Located::Several(keys)) => keys.iter().for_each(|(_, place)| shards.include(ShardSet::of(place.shard))),
-                    _ => shards = ShardSet::ALL,
-                }
-            }
-            session::Mode::Plain => {}
-        }
-        if !shards.is_empty() {
-            self.writes.note(shards, &self.context.upstreams);
-        }
-    }
-
-    /// The shards' replies to `request`, whose last argument is the time-out in milliseconds.
-    pub(super) async fn acknowledged(&mut self, request: &Request) -> Result<Vec<Bytes>, ExecError> {
-        let timeout = request.args_from(request.argc() - 1).next().unwrap_or_default();
-        let Some(timeout) = std::str::from_utf8(timeout).ok().and_then(|text| text.parse::<u64>().ok()) else {
-            // Let a shard word the error.
-            return self.context.engine.shards.any_shard(request, self.client.proto()).await.map(|reply| vec![reply]);
-        };
-        let longest = self.context.upstreams.config().reply_timeout.as_millis() as u64 * 4 / 5;
-        let timeout = if timeout == 0 { longest } else { timeout.min(longest) }.max(1).to_string();
-        let mut words: Vec<&[u8]> = request.args_from(0).collect();
-        words.pop();
-        words.push(timeout.as_bytes());
-        let request = Request::new(&words);
-        let map = self.context.upstreams.map();
-        let wanted = Counts::wanted_by(&request);
-        self.writes.follow(&self.context.upstreams);
-        let asked = self.writes.to_ask(wanted);
-        // A shard without slots has no writes.
-        let traces = |asked: ShardSet| {
-            let shards = map.ids().filter(|shard| asked.contains(*shard));
-            Vec::from_iter(shards.filter_map(|shard| Some((shard, trace(shard, &map)?))))
-        };
-        let traces = Some(traces(asked)).filter(|found| !found.is_empty()).unwrap_or_else(|| traces(ShardSet::ALL));
-        let replies = {
-            let this = &*self;
-            let ask = async |(shard, trace)| {
-                let reply = this.acknowledged_by(shard, trace, &request).await?;
-                let kept = this.writes.may_be_had_by(this.context.upstreams.primary_since(shard));
-                Ok(if kept || reply.starts_with(b"-") { reply } else { Counts::default().reply_to(&request) })
-            };
-            join_all(traces.into_iter().map(ask)).await
-        };
-        self.writes.is_writing = false;
-        let mut replies = replies.into_iter().collect::<Result<Vec<Bytes>, ExecError>>()?;
-        if map.ids().any(|shard| self.writes.earlier.contains(shard) && !asked.contains(shard)) {
-            replies.push(self.writes.confirmed.reply_to(&request));
-        }
-        if replies.iter().all(|reply| Counts::of_reply(reply).is_some_and(|counts| counts.cover(wanted))) {
-            self.writes.confirm(wanted);
-        }
-        Ok(replies)
-    }
-
-    async fn acknowledged_by(&self, shard: ShardId, trace: Request, request: &Request) -> Result<Bytes, ExecError> {
-        let context = Rc::clone(&self.context);
-        let node = context.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
-        let requests = [trace, request.clone()];
-        let wait = context.config.transactions.lock_wait_timeout;
-        let mut leased = node.lease(0, Proto::Resp2, wait).await.map_err(|_| ExecError::Unreachable)?;
-        let replies = leased.call(&requests).await.map_err(|_| ExecError::Unreachable)?;
-        match &replies[..] {
-            [traced, reply] if traced.first() == Some(&b':') => Ok(reply.clone()),
-            // An error: the slot is moving, or this node is no primary any more.
-            [traced, _] => Ok(traced.clone()),
-            _ => Err(ExecError::Unreachable),
-        }
-    }
-}
+use crate::queue::{Element, Pending, Queue};
 
 /// What WAIT has to know about a client's writes.
 pub(crate) struct Writes {
@@ -152,6 +63,72 @@ impl Writes {
             self.is_writing = true;
             self.first = Some(upstreams.version());
         }
+    }
+
+    /// Notes the shards that `pending` may write in database `db`. Inside MULTI, `queue` has the queued commands.
+    ///
+    /// The fast path calls [`note`](Self::note) instead, so that it need not locate the keys twice.
+    #[inline(never)]
+    pub(crate) fn note_request(&mut self, pending: &Pending, queue: Option<&Queue>, db: u32, upstreams: &Upstreams) {
+        let Pending { spec, request } = pending;
+        let mut shards = ShardSet::default();
+        match queue {
+            Some(queue) if spec.name == "exec" => {
+                for element in &queue.elements {
+                    shards.include(written_by(element));
+                }
+            }
+            Some(_) => {}
+            None if spec.is_write() || spec.handling == Handling::Script => match route::locate(&upstreams.map(), db, spec, request) {
+                Ok(Located::One(place, keys)) if !keys.is_empty() => shards = ShardSet::of(place.shard),
+                Ok(Located::Several(keys)) => keys.iter().for_each(|(_, place)| shards.include(ShardSet::of(place.shard))),
+                _ => shards = ShardSet::ALL,
+            },
+            None => {}
+        }
+        if !shards.is_empty() {
+            self.note(shards, upstreams);
+        }
+    }
+
+    /// The shards' replies to `request`, whose last argument is the time-out in milliseconds.
+    pub(super) async fn wait(&mut self, shards: &Shards, request: &Request, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+        let timeout = request.args_from(request.argc() - 1).next().unwrap_or_default();
+        let Some(timeout) = std::str::from_utf8(timeout).ok().and_then(|text| text.parse::<u64>().ok()) else {
+            // Let a shard word the error.
+            return shards.any_shard(request, proto).await.map(|reply| vec![reply]);
+        };
+        let longest = shards.upstreams.config().reply_timeout.as_millis() as u64 * 4 / 5;
+        let timeout = if timeout == 0 { longest } else { timeout.min(longest) }.max(1).to_string();
+        let mut words: Vec<&[u8]> = request.args_from(0).collect();
+        words.pop();
+        words.push(timeout.as_bytes());
+        let request = Request::new(&words);
+        let map = shards.upstreams.map();
+        let wanted = Counts::wanted_by(&request);
+        self.follow(&shards.upstreams);
+        let asked = self.to_ask(wanted);
+        // A shard without slots has no writes.
+        let traces = |asked: ShardSet| {
+            let shards = map.ids().filter(|shard| asked.contains(*shard));
+            Vec::from_iter(shards.filter_map(|shard| Some((shard, trace(shard, &map)?))))
+        };
+        let traces = Some(traces(asked)).filter(|found| !found.is_empty()).unwrap_or_else(|| traces(ShardSet::ALL));
+        let ask = async |(shard, trace)| {
+            let reply = acknowledged_by(shards, shard, trace, &request).await?;
+            let kept = self.may_be_had_by(shards.upstreams.primary_since(shard));
+            Ok(if kept || reply.starts_with(b"-") { reply } else { Counts::default().reply_to(&request) })
+        };
+        let replies = join_all(traces.into_iter().map(ask)).await;
+        self.is_writing = false;
+        let mut replies = replies.into_iter().collect::<Result<Vec<Bytes>, ExecError>>()?;
+        if map.ids().any(|shard| self.earlier.contains(shard) && !asked.contains(shard)) {
+            replies.push(self.confirmed.reply_to(&request));
+        }
+        if replies.iter().all(|reply| Counts::of_reply(reply).is_some_and(|counts| counts.cover(wanted))) {
+            self.confirm(wanted);
+        }
+        Ok(replies)
     }
 
     /// Adds the shards to which the worker of `upstreams` may have rerouted the writes. None may be in flight.
@@ -227,6 +204,21 @@ impl Counts {
         self.replicas >= wanted.replicas
             && self.synced_primaries >= wanted.synced_primaries
             && self.synced_replicas >= wanted.synced_replicas
+    }
+}
+
+/// Sends the write `trace` and then `request` to `shard`, on one leased connection.
+async fn acknowledged_by(shards: &Shards, shard: ShardId, trace: Request, request: &Request) -> Result<Bytes, ExecError> {
+    let node = shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
+    let requests = [trace, request.clone()];
+    let wait = shards.config.lock_wait_timeout;
+    let mut leased = node.lease(0, Proto::Resp2, wait).await.map_err(|_| ExecError::Unreachable)?;
+    let replies = leased.call(&requests).await.map_err(|_| ExecError::Unreachable)?;
+    match &replies[..] {
+        [traced, reply] if traced.first() == Some(&b':') => Ok(reply.clone()),
+        // An error: the slot is moving, or this node is no primary any more.
+        [traced, _] => Ok(traced.clone()),
+        _ => Err(ExecError::Unreachable),
     }
 }
 

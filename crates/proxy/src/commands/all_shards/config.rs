@@ -24,31 +24,46 @@ mod merge;
 mod parameter;
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::glob;
 use weft_redis::resp::{Proto, Request, Value, error_reply};
+use weft_shards::config::Running;
 use weft_shards::route;
 use weft_shards::topology::ShardId;
-use weft_txn::ExecError;
+use weft_txn::{ExecError, Shards};
 
 use self::merge::Answer;
 use self::parameter::{Change, IMMUTABLE, Own, Setter, is_of_shards};
 use super::error;
+use crate::clients::{ClientRegistry, ClientState, SlowLog, Users};
+use crate::commands::local::LocalSettings;
 use crate::errors;
-use crate::session::{Context, Session};
+use crate::tracking::totals::TrackingTotals;
+use crate::window::written;
 
-impl Session {
+/// Runs CONFIG GET and CONFIG SET. It refers to each part of weft that has a parameter.
+pub(crate) struct ConfigCommands {
+    pub(crate) shards: Rc<Shards>,
+    pub(crate) running: Arc<Running>,
+    pub(crate) settings: Rc<LocalSettings>,
+    pub(crate) registry: Arc<ClientRegistry>,
+    pub(crate) users: Arc<Users>,
+    pub(crate) slow_log: Arc<SlowLog>,
+    pub(crate) tracking: Arc<TrackingTotals>,
+}
+
+impl ConfigCommands {
     /// `CONFIG GET pattern …`
-    pub(crate) async fn config_get(&mut self, request: &Request) {
-        let context = Rc::clone(&self.context);
-        let (own, changes) = (Own::all(&context, self.client.cluster.is_some()), context.slow_log.changes());
-        let answers = join_all(context.upstreams.map().ids().map(|shard| context.parameters_at(shard, request))).await;
+    pub(crate) async fn get(&self, request: &Request, client: &ClientState) -> Bytes {
+        let (own, changes) = (Own::all(self, client.cluster.is_some()), self.slow_log.changes());
+        let answers = join_all(self.shards.upstreams.map().ids().map(|shard| self.parameters_at(shard, request))).await;
         let of_each: Vec<Answer> = answers.into_iter().flatten().collect();
         if let Some(Answer { parameters: first, .. }) = of_each.first() {
-            context.slow_log.follow(changes, first.iter().map(|(name, value)| (&name[..], &value[..])));
+            self.slow_log.follow(changes, first.iter().map(|(name, value)| (&name[..], &value[..])));
         }
         let told = merge::merged(&of_each);
         let is_own = |name: &str| own.iter().any(|own| own.name == name);
@@ -57,30 +72,29 @@ impl Session {
         let is_asked_for = |own: &&Own| patterns.iter().any(|pattern| glob::matches(pattern, own.name.as_bytes()));
         let of_weft = own.iter().filter(is_asked_for).filter_map(|own| Some((own.name.as_bytes(), own.value.as_ref()?.as_bytes())));
         let shown: Vec<(&[u8], &[u8])> = of_shards.map(|(name, value)| (&name[..], &value[..])).chain(of_weft).collect();
-        self.reply(|writer| {
+        written(client.proto(), |writer| {
             writer.map(shown.len());
             for (name, value) in shown {
                 writer.bulk(name);
                 writer.bulk(value);
             }
-        });
+        })
     }
 
     /// `CONFIG SET parameter value …`
-    pub(crate) async fn config_set(&mut self, request: &Request) {
-        let result = match self.settings(request).await {
-            Ok(settings) => self.set(settings).await,
+    pub(crate) async fn set(&self, request: &Request, client: &ClientState) -> Result<Bytes, ExecError> {
+        match self.settings(request, client).await {
+            Ok(settings) => self.apply(settings).await,
             Err(text) => error(&text),
-        };
-        self.deliver(result);
+        }
     }
 
     /// What a CONFIG SET changes. It may name weft's own parameters, but most only with their present value.
-    async fn settings(&self, request: &Request) -> Result<Settings, String> {
+    async fn settings(&self, request: &Request, client: &ClientState) -> Result<Settings, String> {
         if request.argc() % 2 == 1 {
             return Err(error_reply::SYNTAX.to_owned());
         }
-        let own = Own::all(&self.context, self.client.cluster.is_some());
+        let own = Own::all(self, client.cluster.is_some());
         let mut settings = Settings::default();
         let mut of_weft = Vec::new();
         let mut seen = Vec::new();
@@ -114,7 +128,7 @@ impl Session {
             match own.change {
                 Change::Refused(reason) => return Err(error_reply::config_set(parameter, reason)),
                 Change::Made(check, make) => {
-                    check(&self.context, &value).map_err(|reason| error_reply::config_set(parameter, &reason))?;
+                    check(self, &value).map_err(|reason| error_reply::config_set(parameter, &reason))?;
                     settings.of_weft.push((make, value));
                 }
             }
@@ -122,22 +136,22 @@ impl Session {
         Ok(settings)
     }
 
-    async fn set(&self, settings: Settings) -> Result<Bytes, ExecError> {
+    async fn apply(&self, settings: Settings) -> Result<Bytes, ExecError> {
         let reply = self.set_everywhere(&settings.of_shards).await?;
         if !route::is_error(&reply) {
-            self.context.slow_log.set(settings.of_shards.iter().map(|[name, value]| (&name[..], &value[..])));
-            settings.of_weft.iter().for_each(|(make, value)| make(&self.context, value));
+            self.slow_log.set(settings.of_shards.iter().map(|[name, value]| (&name[..], &value[..])));
+            settings.of_weft.iter().for_each(|(make, value)| make(self, value));
         }
         Ok(reply)
     }
 
     /// Whether transactions run although their records may be evicted.
     fn bears_eviction(&self) -> bool {
-        self.context.config.transactions.allow_eviction
+        self.shards.config.allow_eviction
     }
 
     async fn is_parameter(&self, name: &str) -> bool {
-        let reply = self.context.engine.shards.any_shard(&Request::new(&["CONFIG", "GET", name]), Proto::Resp2).await.unwrap_or_default();
+        let reply = self.shards.any_shard(&Request::new(&["CONFIG", "GET", name]), Proto::Resp2).await.unwrap_or_default();
         parameters(&reply).is_some_and(|told| told.iter().any(|(told, _)| told == name.as_bytes()))
     }
 
@@ -146,40 +160,37 @@ impl Session {
         if wanted.is_empty() {
             return Ok(Bytes::from_static(b"+OK\r\n"));
         }
-        let context = &self.context;
         let get = Request::new(
             &["CONFIG", "GET"].into_iter().map(str::as_bytes).chain(wanted.iter().map(|[name, _]| &name[..])).collect::<Vec<_>>(),
         );
         let mut before = Vec::new();
-        for shard in context.upstreams.map().ids() {
-            let reply = context.engine.shards.one_shard(shard, &get, 0, Proto::Resp2).await?;
+        for shard in self.shards.upstreams.map().ids() {
+            let reply = self.shards.one_shard(shard, &get, 0, Proto::Resp2).await?;
             let Some(values) = parameters(&reply) else { return Ok(reply) };
             before.push((shard, values));
         }
         for (index, (shard, _)) in before.iter().enumerate() {
-            let answer = context.set(*shard, wanted.iter().map(|[name, value]| (name, value))).await;
+            let answer = self.set_at(*shard, wanted.iter().map(|[name, value]| (name, value))).await;
             let (told, reply) = match answer {
                 Ok(reply) if !route::is_error(&reply) => continue,
                 Ok(refusal) => (index, Ok(refusal)),
                 // It is unknown whether the command reached this shard.
-                Err(_) => (index + 1, error(&errors::naming(error_reply::NOT_EVERYWHERE, &self.context.upstreams.failing()))),
+                Err(_) => (index + 1, error(&errors::naming(error_reply::NOT_EVERYWHERE, &self.shards.upstreams.failing()))),
             };
-            let undone = context.put_back(&before[..told]).await;
-            return if undone { reply } else { error(&errors::naming(error_reply::NOT_EVERYWHERE, &self.context.upstreams.failing())) };
+            let undone = self.put_back(&before[..told]).await;
+            return if undone { reply } else { error(&errors::naming(error_reply::NOT_EVERYWHERE, &self.shards.upstreams.failing())) };
         }
-        context.topology.request_refresh();
+        self.shards.topology.request_refresh();
         Ok(Bytes::from_static(b"+OK\r\n"))
     }
-}
 
-impl Context {
     /// Has weft's slow log follow the shards' parameters, which other wefts may change as well. Does not end.
-    pub async fn follow_slow_log(&self) {
+    pub(crate) async fn follow_slow_log(&self) {
         loop {
             // INFO is not to count it as a client's.
-            self.counts.count_try("config|get");
+            self.shards.counts.count_try("config|get");
             let changes = self.slow_log.changes();
-            let reply = self.engine.shards.any_shard(&Request::new(&["CONFIG", "GET", "slowlog-*"]), Proto::Resp2).await;
+            let reply = self.shards.any_shard(&Request::new(&["CONFIG", "GET", "slowlog-*"]), Proto::Resp2).await;
             match reply.as_ref().map(parameters) {
                 Ok(Some(told)) => self.slow_log.follow(changes, told.iter().map(|(name, value)| (&name[..], &value[..]))),
                 // weft's user may not read them, so the defaults count.
@@ -192,9 +203,9 @@ impl Context {
 
     /// What `shard` answers to `request`, a CONFIG GET. `None` if it is silent, or refuses.
     async fn parameters_at(&self, shard: ShardId, request: &Request) -> Option<Answer> {
-        let shards = &self.engine.shards;
+        let shards = &self.shards;
         let reply = shards.unless_silent(shard, shards.one_shard(shard, request, 0, Proto::Resp2)).await.ok()?;
-        let since = self.topology.replication().with(&self.upstreams.map().shard(shard)?.address, |server| server.met);
+        let since = self.shards.topology.replication().with(&self.shards.upstreams.map().shard(shard)?.address, |server| server.met);
         Some(Answer { parameters: parameters(&reply)?, since })
     }
 
@@ -202,16 +213,16 @@ impl Context {
     async fn put_back(&self, before: &[(ShardId, Parameters)]) -> bool {
         let mut undone = true;
         for (shard, values) in before {
-            let answer = self.set(*shard, values.iter().map(|(name, value)| (name, value))).await;
+            let answer = self.set_at(*shard, values.iter().map(|(name, value)| (name, value))).await;
             undone &= answer.is_ok_and(|reply| !route::is_error(&reply));
         }
         undone
     }
 
-    async fn set(&self, shard: ShardId, values: impl Iterator<Item = (&Bytes, &Bytes)>) -> Result<Bytes, ExecError> {
+    async fn set_at(&self, shard: ShardId, values: impl Iterator<Item = (&Bytes, &Bytes)>) -> Result<Bytes, ExecError> {
         let words = values.flat_map(|(name, value)| [&name[..], &value[..]]);
         let words: Vec<&[u8]> = [&b"CONFIG"[..], b"SET"].into_iter().chain(words).collect();
-        self.engine.shards.one_shard(shard, &Request::new(&words), 0, Proto::Resp2).await
+        self.shards.one_shard(shard, &Request::new(&words), 0, Proto::Resp2).await
     }
 }
 

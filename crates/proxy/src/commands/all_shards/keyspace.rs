@@ -23,22 +23,29 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_redis::command::Survey;
-use weft_redis::resp::{ReplyWriter, Request, Value, elements, error_reply};
+use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
 use weft_scripts::room;
 use weft_shards::route;
 use weft_shards::topology::{ShardId, SlotMap};
-use weft_txn::{ExecError, Listing};
+use weft_txn::{Engine, ExecError, Listing};
 
 use super::cursor::{Cursor, Format};
 use super::error;
-use crate::session::Session;
+use crate::window::written;
 
-impl Session {
+/// Runs the commands about all keys for one client.
+pub(super) struct KeyspaceCommands<'a> {
+    pub(super) engine: &'a Engine,
+    pub(super) db: u32,
+    pub(super) proto: Proto,
+}
+
+impl KeyspaceCommands<'_> {
     /// The reply to a command about all keys.
     pub(super) async fn survey(&self, survey: Survey, request: &Request) -> Result<Bytes, ExecError> {
         // SCAN waits for all shards when it begins. It may miss what is written later.
         if survey == Survey::Names || survey == Survey::Scan && request.arg(1) == b"0" {
-            self.context.engine.keyspace.settle(Some(self.client.profile.db)).await?;
+            self.engine.keyspace.settle(Some(self.db)).await?;
         }
         match survey {
             Survey::Size => self.db_size().await,
@@ -50,16 +57,16 @@ impl Session {
 
     async fn db_size(&self) -> Result<Bytes, ExecError> {
         let sizes = self.sizes().await?;
-        Ok(self.write(|writer| writer.integer(sizes.iter().sum())))
+        Ok(written(self.proto, |writer| writer.integer(sizes.iter().sum())))
     }
 
     /// How many keys each shard has.
     async fn sizes(&self) -> Result<Vec<i64>, ExecError> {
-        self.context.engine.keyspace.sizes(self.client.profile.db).await
+        self.engine.keyspace.sizes(self.db).await
     }
 
     async fn names(&self, request: &Request) -> Result<Bytes, ExecError> {
-        let map = self.context.upstreams.map();
+        let map = self.engine.shards.upstreams.map();
         let listings = try_join_all(map.ids().map(|shard| self.listing_at(shard, request))).await?;
         let replies = Vec::from_iter(listings.iter().map(|listing| listing.reply.clone()));
         if let Some(error) = replies.iter().find(|reply| route::is_error(reply)) {
@@ -72,15 +79,15 @@ impl Session {
     }
 
     async fn listing_at(&self, shard: ShardId, request: &Request) -> Result<Listing, ExecError> {
-        self.context.engine.keyspace.list(shard, request, self.client.profile.db, self.client.proto()).await
+        self.engine.keyspace.list(shard, request, self.db, self.proto).await
     }
 
     fn missed_frames(&self, listing: &Listing) -> impl Iterator<Item = Bytes> {
-        listing.missed.iter().map(|key| self.write(|writer| writer.bulk(key)))
+        listing.missed.iter().map(|key| written(self.proto, |writer| writer.bulk(key)))
     }
 
     async fn random_key(&self) -> Result<Bytes, ExecError> {
-        let (engine, db, proto) = (&self.context.engine, self.client.profile.db, self.client.proto());
+        let (engine, db, proto) = (&self.engine, self.db, self.proto);
         let request = Request::new(if engine.shards.abilities().keep_to_one_slot() { &["RANDOMKEY"] } else { &["EVAL", RANDOM, "0"][..] });
         for _ in 0..RANDOM_ATTEMPTS_MAX {
             let sizes = self.sizes().await?;
@@ -88,27 +95,27 @@ impl Session {
             if total <= 0 {
                 break;
             }
-            let Some(shard) = pick(&sizes, fastrand::i64(0..total)).and_then(|at| self.context.upstreams.map().ids().nth(at)) else {
+            let Some(shard) = pick(&sizes, fastrand::i64(0..total)).and_then(|at| self.engine.shards.upstreams.map().ids().nth(at)) else {
                 continue;
             };
             let name = engine.shards.one_shard(shard, &request, db, proto).await?;
-            let is_hidden = |name: &Bytes| route::is_hidden(&self.context.upstreams.map(), shard, name);
+            let is_hidden = |name: &Bytes| route::is_hidden(&self.engine.shards.upstreams.map(), shard, name);
             if Value::parse(&name).is_ok_and(|name| !matches!(name, Value::Null) && !name.text().is_some_and(is_hidden)) {
                 return Ok(name);
             }
         }
-        Ok(self.write(|writer| writer.null()))
+        Ok(written(self.proto, |writer| writer.null()))
     }
 
     async fn scan(&self, request: &Request) -> Result<Bytes, ExecError> {
         let given = str::from_utf8(request.arg(1)).ok().and_then(|text| text.parse::<u64>().ok());
         let Some(given) = given else { return error(error_reply::INVALID_CURSOR) };
-        let map = self.context.upstreams.map();
+        let map = self.engine.shards.upstreams.map();
         let format = Format::of(&map, given);
         let cursor = format.decode(given);
         if cursor.is_none() && matches!(format, Format::Cluster { .. }) {
             // The weft that made the cursor may have a newer map. A client that alternates between the two begins again until they agree.
-            self.context.topology.request_refresh();
+            self.engine.shards.topology.request_refresh();
         }
         let cursor = cursor.unwrap_or_default();
         let shards = format.shards(&map);
@@ -165,22 +172,16 @@ impl Session {
     /// SCAN's reply.
     fn page(&self, next: u64, names: &[Bytes]) -> Bytes {
         let mut out = Vec::new();
-        let mut writer = ReplyWriter::new(&mut out, self.client.proto());
+        let mut writer = ReplyWriter::new(&mut out, self.proto);
         writer.array(2);
         writer.bulk(next.to_string().as_bytes());
         self.write_names(out, names)
     }
 
     fn write_names(&self, mut out: Vec<u8>, names: &[Bytes]) -> Bytes {
-        ReplyWriter::new(&mut out, self.client.proto()).array(names.len());
+        ReplyWriter::new(&mut out, self.proto).array(names.len());
         out.reserve_exact(names.iter().map(Bytes::len).sum());
         names.iter().for_each(|name| out.extend_from_slice(name));
-        out.into()
-    }
-
-    fn write(&self, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Bytes {
-        let mut out = Vec::new();
-        write(&mut ReplyWriter::new(&mut out, self.client.proto()));
         out.into()
     }
 }

@@ -14,33 +14,29 @@ use weft_redis::command::{CommandSpec, ResponsePolicy};
 use weft_redis::resp::{Proto, Request, Value, error_reply};
 use weft_shards::route;
 use weft_shards::topology::ShardId;
-use weft_txn::ExecError;
+use weft_txn::{ExecError, Shards};
 
-use crate::session::Session;
-
-impl Session {
-    /// The reply of each shard to SAVE.
-    pub(super) async fn saved(&self) -> Result<Vec<Bytes>, ExecError> {
-        let begun = self.context.engine.shards.every_shard(&Request::new(&["BGSAVE"]), 0, Proto::Resp2).await?;
-        if begun.iter().any(|reply| route::is_error(reply)) {
-            return Ok(begun);
-        }
-        try_join_all(self.context.upstreams.map().ids().map(|shard| self.saved_by(shard))).await
+/// The reply of each shard to SAVE.
+pub(super) async fn save(shards: &Shards) -> Result<Vec<Bytes>, ExecError> {
+    let begun = shards.every_shard(&Request::new(&["BGSAVE"]), 0, Proto::Resp2).await?;
+    if begun.iter().any(|reply| route::is_error(reply)) {
+        return Ok(begun);
     }
+    try_join_all(shards.upstreams.map().ids().map(|shard| saved_by(shards, shard))).await
+}
 
-    /// Waits until `shard` has finished its snapshot.
-    async fn saved_by(&self, shard: ShardId) -> Result<Bytes, ExecError> {
-        loop {
-            let reply = self.context.engine.shards.one_shard(shard, &Request::new(&["INFO", "persistence"]), 0, Proto::Resp2).await?;
-            let info = Value::parse(&reply).ok();
-            let info = info.as_ref().and_then(Value::text).map(|text| String::from_utf8_lossy(text)).unwrap_or_default();
-            let says = |field: &str| info.lines().any(|line| line == field);
-            if !says("rdb_bgsave_in_progress:1") {
-                let done = says("rdb_last_bgsave_status:ok");
-                return if done { Ok(Bytes::from_static(b"+OK\r\n")) } else { super::error(error_reply::SAVE_FAILED) };
-            }
-            tokio::time::sleep(PAUSE).await;
+/// Waits until `shard` has finished its snapshot.
+async fn saved_by(shards: &Shards, shard: ShardId) -> Result<Bytes, ExecError> {
+    loop {
+        let reply = shards.one_shard(shard, &Request::new(&["INFO", "persistence"]), 0, Proto::Resp2).await?;
+        let info = Value::parse(&reply).ok();
+        let info = info.as_ref().and_then(Value::text).map(|text| String::from_utf8_lossy(text)).unwrap_or_default();
+        let says = |field: &str| info.lines().any(|line| line == field);
+        if !says("rdb_bgsave_in_progress:1") {
+            let done = says("rdb_last_bgsave_status:ok");
+            return if done { Ok(Bytes::from_static(b"+OK\r\n")) } else { super::error(error_reply::SAVE_FAILED) };
         }
+        tokio::time::sleep(PAUSE).await;
     }
 }
 

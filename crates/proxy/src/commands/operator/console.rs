@@ -3,7 +3,6 @@
 //! The admin port has no connections to the shards. So a worker answers the questions that need one, with the replies that clients get.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -16,12 +15,12 @@ use weft_redis::command;
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value};
 use weft_shards::topology::{Report, ShardId};
 
+use super::OperatorCommands;
 use super::sight::Sight;
 use crate::clients::registry::ClientRegistry;
 use crate::clients::users::Users;
 use crate::commands::local::weft::Inquiry;
 use crate::commands::operator;
-use crate::session::Context;
 
 /// A question to a worker, and where the answer goes.
 #[derive(Debug)]
@@ -44,20 +43,20 @@ pub struct ShardReport {
 }
 
 /// Answers questions as long as the process runs.
-pub async fn answer_questions(context: &Rc<Context>, questions: Option<mpsc::Receiver<Question>>) {
+pub(crate) async fn answer_questions(operator: &OperatorCommands, questions: Option<mpsc::Receiver<Question>>) {
     if let Some(mut questions) = questions {
         let questions = stream::poll_fn(|cx| questions.poll_recv(cx));
-        questions.for_each_concurrent(QUESTIONS_AT_ONCE, |question| context.answer_question(question)).await;
+        questions.for_each_concurrent(QUESTIONS_AT_ONCE, |question| operator.answer_question(question)).await;
     }
     std::future::pending().await
 }
 
-impl Context {
+impl OperatorCommands {
     async fn answer_question(&self, question: Question) {
         // If the receiver is gone, nothing is left to do.
         match question {
             Question::Shards(answer) => {
-                let reports = self.upstreams.map().ids().map(|shard| timeout(REPORT_TIME_MAX, self.report(shard)));
+                let reports = self.engine.shards.upstreams.map().ids().map(|shard| timeout(REPORT_TIME_MAX, self.report(shard)));
                 let reports = join_all(reports).await.into_iter().map(|report| report.ok().flatten());
                 let _ = answer.send(reports.collect());
             }

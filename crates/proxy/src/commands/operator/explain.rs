@@ -48,7 +48,7 @@ enum Way {
 
 impl Session {
     /// Answers `request`, which is a WEFT EXPLAIN.
-    pub(super) async fn explain(&self, request: &Request, sight: &Sight) {
+    pub(crate) async fn explain(&self, request: &Request, sight: &Sight) {
         if request.argc() > ARGS_MAX || request.bytes().len() > BYTES_MAX {
             return self.reply(|reply| reply.error(error_reply::EXPLAIN_TOO_LARGE));
         }

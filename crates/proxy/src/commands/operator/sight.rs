@@ -6,6 +6,7 @@ use weft_redis::acl::Selector;
 use weft_redis::command;
 use weft_redis::resp::Request;
 
+use crate::clients::ClientState;
 use crate::clients::users::Account;
 
 /// The keys whose names a reply may have. The default is none.
@@ -13,6 +14,11 @@ use crate::clients::users::Account;
 pub struct Sight(pub(super) Option<Arc<Account>>);
 
 impl Sight {
+    /// The keys that the user of `client` may read.
+    pub(crate) fn of(client: &ClientState) -> Self {
+        Self(client.account().cloned())
+    }
+
     /// Whether the user may read `key` in database `db`. If that is not known, it takes the right to all databases.
     pub fn has_key(&self, key: &[u8], db: Option<u32>) -> bool {
         self.selectors().any(|selector| selector.reads_key(key, db))

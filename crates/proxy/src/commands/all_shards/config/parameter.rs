@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use weft_shards::config::{Config, LogLevel};
 
-use crate::session::{Context, Databases};
+use super::ConfigCommands;
+use crate::commands::local::Databases;
 
 /// One of weft's own parameters.
 pub(super) struct Own {
@@ -16,7 +17,7 @@ pub(super) struct Own {
 }
 
 /// Sets a parameter to a value that was checked.
-pub(super) type Setter = fn(&Context, &str);
+pub(super) type Setter = fn(&ConfigCommands, &str);
 
 /// What CONFIG SET does with a new value.
 #[derive(Clone, Copy)]
@@ -24,7 +25,7 @@ pub(super) enum Change {
     /// Refuses it with this error.
     Refused(&'static str),
     /// Checks it with the first function, if there is more to check than its kind, and sets it with the second one.
-    Made(fn(&Context, &str) -> Result<(), String>, Setter),
+    Made(fn(&ConfigCommands, &str) -> Result<(), String>, Setter),
 }
 
 /// Which values a parameter takes.
@@ -44,32 +45,32 @@ enum Kind {
 
 impl Own {
     /// All of weft's own parameters, for a client to which it `is_cluster` or not.
-    pub(super) fn all(context: &Context, is_cluster: bool) -> Vec<Self> {
+    pub(super) fn all(weft: &ConfigCommands, is_cluster: bool) -> Vec<Self> {
         let own = |name, value, kind, reason| Self { name, value, kind, change: Change::Refused(reason) };
         let set = |name, value, kind, set| Self { name, value: Some(value), kind, change: Change::Made(|_, _| Ok(()), set) };
-        let Config { listen, limits, .. } = &*context.config;
-        let databases = match context.settings.databases.get() {
+        let Config { listen, limits, .. } = weft.running.current();
+        let databases = match weft.settings.databases.get() {
             Databases::Cluster => 1,
             Databases::Count(count) => count,
         };
-        let level = context.running.log_level();
+        let level = weft.running.log_level();
         let level = LEVELS.iter().find(|(_, other)| *other == level).map_or("notice", |(name, _)| name);
         vec![
-            set("acllog-max-len", context.users.log().max().to_string(), ANY, |context, entries| {
-                context.users.set_log_max(number(entries));
+            set("acllog-max-len", weft.users.log().max().to_string(), ANY, |weft, entries| {
+                weft.users.set_log_max(number(entries));
             }),
             own("bind", Some(listen.hosts()), Kind::Text, "Failed to bind to specified addresses: that is listen"),
             own("client-query-buffer-limit", None, Kind::Bytes, "it is limits.bulk_bytes_max that bounds what a client sends"),
             own("cluster-enabled", Some(if is_cluster { "yes" } else { "no" }.to_owned()), Kind::Immutable, IMMUTABLE),
             own("databases", Some(databases.to_string()), Kind::Immutable, IMMUTABLE),
-            set("loglevel", level.to_owned(), Kind::Word(LEVELS), |context, wanted| {
-                LEVELS.iter().filter(|(name, _)| *name == wanted).for_each(|(_, level)| context.running.set_log_level(*level));
+            set("loglevel", level.to_owned(), Kind::Word(LEVELS), |weft, wanted| {
+                LEVELS.iter().filter(|(name, _)| *name == wanted).for_each(|(_, level)| weft.running.set_log_level(*level));
             }),
             Self {
                 name: "maxclients",
-                value: Some(context.registry.clients_max().to_string()),
+                value: Some(weft.registry.clients_max().to_string()),
                 kind: Kind::Integer(1, u32::MAX as u64),
-                change: Change::Made(may_admit, |context, clients| context.registry.set_clients_max(number(clients))),
+                change: Change::Made(may_admit, |weft, clients| weft.registry.set_clients_max(number(clients))),
             },
             own("maxmemory-clients", Some("0".to_owned()), Kind::BytesOrPercent, "weft evicts no clients"),
             own("port", Some(listen.port(false).to_string()), ANY, "Unable to listen on this port: that is listen"),
@@ -78,21 +79,21 @@ impl Own {
             own("replicaof", Some(String::new()), Kind::Immutable, IMMUTABLE),
             Self {
                 name: "requirepass",
-                value: Some(context.users.password()),
+                value: Some(weft.users.password()),
                 kind: Kind::Text,
-                change: Change::Made(may_require, |context, password| context.users.require_password(password)),
+                change: Change::Made(may_require, |weft, password| weft.users.require_password(password)),
             },
             own("slaveof", Some(String::new()), Kind::Immutable, IMMUTABLE),
-            set("tcp-keepalive", seconds(context.registry.times().keepalive()), SECONDS, |context, time| {
-                context.registry.times().set_keepalive(time_of(time));
+            set("tcp-keepalive", seconds(weft.registry.times().keepalive()), SECONDS, |weft, time| {
+                weft.registry.times().set_keepalive(time_of(time));
             }),
-            set("timeout", seconds(context.registry.times().idle_timeout()), SECONDS, |context, time| {
-                context.registry.times().set_idle_timeout(time_of(time));
+            set("timeout", seconds(weft.registry.times().idle_timeout()), SECONDS, |weft, time| {
+                weft.registry.times().set_idle_timeout(time_of(time));
             }),
             own("tls-port", Some(listen.port(true).to_string()), ANY, "Unable to listen on this port: that is listen"),
             // 0 means no limit.
-            set("tracking-table-max-keys", context.tracker.totals().keys_max().to_string(), ANY, |context, keys| {
-                context.tracker.totals().set_keys_max(number(keys));
+            set("tracking-table-max-keys", weft.tracking.keys_max().to_string(), ANY, |weft, keys| {
+                weft.tracking.set_keys_max(number(keys));
             }),
         ]
     }
@@ -137,16 +138,16 @@ impl Own {
 }
 
 /// Checks that the process has a descriptor for each of `clients`.
-fn may_admit(context: &Context, clients: &str) -> Result<(), String> {
-    match context.registry.clients_possible() {
+fn may_admit(weft: &ConfigCommands, clients: &str) -> Result<(), String> {
+    match weft.registry.clients_possible() {
         possible if number(clients) <= possible => Ok(()),
         possible => Err(format!("The operating system is not able to handle the specified number of clients, try with {possible}")),
     }
 }
 
 /// Checks that other machines still need a password.
-fn may_require(context: &Context, password: &str) -> Result<(), String> {
-    let is_closed = !password.is_empty() || context.config.listen.is_local();
+fn may_require(weft: &ConfigCommands, password: &str) -> Result<(), String> {
+    let is_closed = !password.is_empty() || weft.running.current().listen.is_local();
     if is_closed { Ok(()) } else { Err("weft serves other machines only with a password".to_owned()) }
 }
 
