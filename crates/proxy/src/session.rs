@@ -58,7 +58,7 @@ use weft_redis::resp::{Limits, ReplyWriter, error_reply};
 use weft_scripts::Computations;
 use weft_shards::config::{Config, Current, Isolation, MultiKey, PipelineOrder, ReadFrom};
 use weft_shards::metrics::{Counter, Metrics, Seldom, WorkerMetrics};
-use weft_shards::topology::{OutputLimit, Topology};
+use weft_shards::topology::Topology;
 use weft_shards::upstream::{ConnIndex, Replicas, SharedConn, Upstreams};
 use weft_txn::watch::Watch;
 use weft_txn::{ContentionHint, Engine, lock_time};
@@ -80,6 +80,7 @@ use crate::tracking::{CacheTracking, Tracking};
 use crate::weight::Weight;
 use crate::window::{Room, Window};
 use forward::WriteRuns;
+use forward::apart::AppliedLimit;
 use forward::replica_reads::ReplicaReads;
 use placement::SessionState;
 use schedule::{Pace, Schedule};
@@ -225,7 +226,7 @@ pub(crate) struct Session {
     /// Which write batcher sends the session's writes while any of them is in flight.
     pub(crate) conn_index: ConnIndex,
     /// The limit by which the requests in flight have got their connections.
-    pub(crate) output_limit: OutputLimit,
+    output_limit: AppliedLimit,
     /// The session reads no more, and ends when all replies are written.
     pub(crate) closing: bool,
     /// The client has sent more behind the request that is being dispatched.
@@ -339,7 +340,7 @@ fn begin(
         full_conn: None,
         runs: WriteRuns::default(),
         conn_index: ConnIndex::default(),
-        output_limit: OutputLimit::None,
+        output_limit: AppliedLimit::NONE,
         writes,
         closing: false,
         seen,

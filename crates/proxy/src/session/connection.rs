@@ -33,6 +33,14 @@ impl Session {
         }
     }
 
+    /// READONLY and READWRITE. `None` for other commands, and if all reads go to primaries.
+    pub(crate) fn set_read_mode(&mut self, name: &str) -> Option<Step> {
+        self.replica_reads.as_ref().filter(|_| matches!(name, "readonly" | "readwrite"))?;
+        self.client.reads_replicas = Some(name == "readonly");
+        self.reply(|reply| reply.simple("OK"));
+        Some(Step::Sent)
+    }
+
     fn ends_subscriptions(&self, pending: &Pending) -> bool {
         self.client.profile.subscriptions.any() && pubsub::ends_all(pending.spec)
     }

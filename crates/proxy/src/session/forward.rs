@@ -5,7 +5,7 @@
 //! Writes that the client pipelines to one participant go as one run. All or nothing of a run takes effect. So the order
 //! of these writes needs no waiting between them.
 
-mod apart;
+pub(super) mod apart;
 mod overtake;
 pub(crate) mod replica_reads;
 
@@ -16,13 +16,15 @@ use std::time::Instant;
 use smallvec::SmallVec;
 use weft_redis::command::{self, KeyError};
 use weft_shards::route::{self, Located, Place, RouteError, Routed};
-use weft_shards::topology::{OutputLimit, SlotMap};
-use weft_shards::upstream::{ConnIndex, ReplySink, ShardSet, SharedConn, UpstreamError, WriteBatcher, needs_own_conn, overflow};
+use weft_shards::topology::SlotMap;
+use weft_shards::upstream::{ConnIndex, ReplySink, ShardSet, SharedConn, UpstreamError, WriteBatcher, needs_own_conn};
 use weft_shards::ways::Optimization;
 use weft_txn::path::{Connections, Duty, InFlight, Path};
 use weft_txn::policy::Policy;
 use weft_txn::{gate, runs};
 
+use self::overtake::Overtaking;
+use self::replica_reads::Target;
 use super::Session;
 use super::dispatch::Step;
 use crate::errors;
@@ -95,8 +97,8 @@ impl Session {
         {
             return step;
         }
-        if (self.output_limit != OutputLimit::None || overflow::limit() != OutputLimit::None)
-            && let Some(step) = self.keep_apart(&routed)
+        if self.output_limit.needs_check()
+            && let Some(step) = self.output_limit.keep_apart(&routed, &self.window)
         {
             return step(routed.into());
         }
@@ -133,7 +135,7 @@ impl Session {
     /// The shared connection to `place`, for a `write` or a read.
     #[inline(always)]
     fn shared(&self, place: Place, write: bool) -> Option<Rc<SharedConn>> {
-        if self.output_limit != OutputLimit::None && !write && self.reads_apart(place) {
+        if self.output_limit.is_set() && !write && self.output_limit.reads_apart(place, self.context.is_strict()) {
             return self.context.upstreams.with_primary(place.shard, |node| node.reads(place.db, self.client.proto()));
         }
         self.context.upstreams.with_primary(place.shard, |node| node.shared(place.db, self.client.proto()))
@@ -246,6 +248,61 @@ impl Session {
         let tickets = members.iter().cycle().zip(commands).map(|(ticket, command)| (*ticket, runs::coding(command, proto)));
         conn.send_run(runs::script(proto), &sink, tickets, |out| runs::write(out, map.affinity(), commands, proto));
         self.note_sent(&conn);
+    }
+
+    fn may_use_replica(&self) -> bool {
+        // WATCH and invalidations are those of the primary.
+        let needs_primary = self.watch.is_some() || self.client.profile.tracking.is_some() || self.mode.queue().is_some();
+        !needs_primary && self.client.reads_replicas.unwrap_or(!self.context.is_strict())
+    }
+
+    /// Sends `routed` to a replica, or makes it wait. `None` if it is to go to the primary now.
+    #[cold]
+    fn send_to_replica(&mut self, routed: &Routed, map: &SlotMap) -> Option<Step> {
+        let may_use_replica = self.may_use_replica();
+        let reads = self.replica_reads.as_mut()?;
+        match reads.target(routed, self.client.proto(), may_use_replica, self.context.upstreams.version(), &self.window) {
+            Target::Primary => None,
+            Target::Replica(conn) => {
+                self.transmit(&conn, Path::Replica, routed.clone(), RequestClass::Read, map);
+                Some(Step::Sent)
+            }
+            Target::Wait => Some(Step::Stalled(routed.clone().into())),
+            Target::Undecided => Some(Step::Alone(routed.clone().into())),
+        }
+    }
+
+    /// Chooses a replica if `pending` waits for that, and puts it back to be dispatched. A command that blocks its connection
+    /// is answered here instead. Returns `pending` if it is to run exclusively at the primary.
+    pub(super) async fn choose_replica(&mut self, pending: Pending) -> Option<Pending> {
+        let may_use_replica = self.may_use_replica();
+        let Some(reads) = &mut self.replica_reads else { return Some(pending) };
+        if may_use_replica
+            && let Some(reply) = reads.read_blocking(&pending, &self.client, &self.context.upstreams, &self.context.replicas).await
+        {
+            self.deliver(Ok(reply));
+            self.advance_reply_mode();
+            return None;
+        }
+        if !reads.choose(&pending, &self.client, &self.context.upstreams.map(), &self.context.replicas).await {
+            return Some(pending);
+        }
+        self.stalled = Some(Box::new(pending));
+        None
+    }
+
+    /// Notes that the client does something at any of the primaries.
+    pub(crate) fn leave_replicas(&mut self) {
+        if let Some(reads) = &mut self.replica_reads {
+            reads.leave();
+        }
+    }
+
+    /// Answers the reads in flight on other connections, if it can.
+    pub(super) async fn overtake(&self) {
+        Overtaking { context: &self.context, client: &self.client, window: &self.window, claim: &self.claim, duty: self.duty() }
+            .run()
+            .await;
     }
 }
 

@@ -20,15 +20,26 @@ use weft_redis::resp::{Request, Value};
 use weft_shards::metrics::Counter;
 use weft_shards::route::{self, Place, Route, Routed};
 use weft_shards::upstream::{SharedConn, call_written, reply_room};
-use weft_txn::path::{Batcher, InFlight, Path, Verdict};
+use weft_txn::path::{Batcher, Duty, InFlight, Path, Verdict};
 use weft_txn::policy::Policy;
 
-use crate::clients::budget::Running;
-use crate::session::Session;
+use crate::clients::ClientState;
+use crate::clients::budget::{Claim, Running};
+use crate::session::Context;
+use crate::window::Window;
 
-impl Session {
+/// One attempt to answer a client's delayed reads on other connections.
+pub(super) struct Overtaking<'a> {
+    pub(super) context: &'a Context,
+    pub(super) client: &'a ClientState,
+    pub(super) window: &'a Window,
+    pub(super) claim: &'a Rc<Claim>,
+    pub(super) duty: Duty,
+}
+
+impl Overtaking<'_> {
     /// Answers the reads in flight on other connections, if it can. Otherwise they go on waiting.
-    pub(crate) async fn overtake(&self) {
+    pub(crate) async fn run(self) {
         match self.window.delayed_by() {
             0 => {
                 let (proto, has_begun) = (self.client.proto(), Cell::new(false));
@@ -55,7 +66,8 @@ impl Session {
     async fn answer_by(&self, read: impl AsyncFn(&[Routed]) -> Option<Vec<Bytes>>) -> bool {
         let is_needless = || {
             poll_fn(|cx| {
-                self.register(cx);
+                self.window.register(cx);
+                self.client.is_served_by(cx);
                 if self.window.is_settled() || self.window.is_again() || self.client.is_called() { Poll::Ready(()) } else { Poll::Pending }
             })
         };
@@ -91,7 +103,7 @@ impl Session {
         }
         let map = self.context.upstreams.map();
         let send = |read| {
-            let path = Path::choose(once(read), self.duty(), self.client.proto(), InFlight::default(), &mut Batcher(|| false))?;
+            let path = Path::choose(once(read), self.duty, self.client.proto(), InFlight::default(), &mut Batcher(|| false))?;
             Some((path.reader(), call_written(&self.bypass(read)?, path.frames(), |out| path.write(out, map.affinity(), read))))
         };
         let mut replies = Vec::new();
