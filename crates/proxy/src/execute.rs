@@ -4,7 +4,6 @@ pub(crate) mod cross_shard;
 pub(crate) mod keyed;
 mod noloop;
 mod notes;
-pub(crate) mod paused;
 pub(crate) mod script;
 
 use std::rc::Rc;

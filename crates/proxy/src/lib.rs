@@ -10,6 +10,7 @@ mod errors;
 mod execute;
 mod monitor;
 mod order;
+mod paused;
 mod pubsub;
 mod queue;
 mod scripts;

@@ -6,10 +6,11 @@
 //! weft remembers the scripts that clients load or run through this process. SCRIPT FLUSH makes it forget them. It finds scripts that
 //! clients have loaded through other proxies in a store that all proxies share (`session::all_shards::texts`).
 
-mod cache;
+mod busy;
+mod digest_map;
 mod resent;
 pub(crate) mod running;
-pub(crate) mod running_scripts;
+mod store;
 pub(crate) mod usage;
 
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -27,7 +28,7 @@ use weft_shards::topology::SlotMap;
 use weft_txn::chain::Guarded;
 use weft_txn::internal_keys;
 
-use self::cache::Cache;
+use self::digest_map::Cache;
 use self::resent::Resent;
 use self::running::Running;
 use self::usage::Usages;

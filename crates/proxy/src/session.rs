@@ -93,7 +93,7 @@ pub use crate::commands::local::{Databases, LocalSettings};
 pub use crate::commands::operator::console::{Operator, OperatorRefusal, Question, ShardReport, clients};
 pub use crate::commands::operator::sight::Sight;
 pub use crate::departed::Departed;
-pub use crate::execute::paused::Detours;
+pub use crate::paused::Detours;
 pub use crate::window::IdleBuffers;
 pub use placement::{ActiveClients, MigratingClient, Placement};
 pub use schedule::Contention;

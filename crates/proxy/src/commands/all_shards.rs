@@ -25,7 +25,6 @@ pub(crate) mod config;
 mod cursor;
 mod keyspace;
 mod persistence;
-mod texts;
 
 use std::rc::Rc;
 

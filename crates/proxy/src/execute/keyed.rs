@@ -14,8 +14,8 @@ use weft_txn::watch::Watch;
 use weft_txn::{Condition, ExecError, Executed, internal_keys};
 
 use super::Executor;
-use super::paused::{self, or_detour};
 use crate::blocking::wake::PlacedRequest;
+use crate::paused::{self, or_detour};
 use crate::queue::{Element, Pending, Queue};
 use crate::session::Context;
 use crate::tracking::sets_expiry;

@@ -35,8 +35,8 @@ use weft_txn::chain::{ChainKind, Form};
 use self::call::{Outcome, Run, Script, ScriptCall, Strayed};
 use self::chain::Chained;
 use super::Executor;
-use super::paused::{as_read_only, or_detour};
 use crate::errors;
+use crate::paused::{as_read_only, or_detour};
 use crate::session::Context;
 
 impl Executor {

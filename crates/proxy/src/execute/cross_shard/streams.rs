@@ -21,7 +21,7 @@ use weft_shards::route::{Place, Reach, Routed};
 use weft_txn::watch::expiry::without_revivals;
 use weft_txn::{ExecError, Executed, KEYS_PER_CONNECTION, combine_writes};
 
-use crate::execute::paused::{self, or_detour};
+use crate::paused::{self, or_detour};
 use crate::session::Context;
 
 impl Context {

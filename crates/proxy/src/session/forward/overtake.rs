@@ -6,7 +6,7 @@
 //!
 //! Before that, the session asks there for the size of the keys. A large read would double the shard's work, and congest the bypass too.
 //!
-//! Reads on a connection that is silent race in the same way, by a [detour](crate::execute::paused).
+//! Reads on a connection that is silent race in the same way, by a [detour](crate::paused).
 
 use std::cell::Cell;
 use std::future::poll_fn;

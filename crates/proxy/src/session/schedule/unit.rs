@@ -18,8 +18,8 @@ use crate::clients::budget::Claim;
 use crate::errors;
 use crate::execute::Executor;
 use crate::execute::keyed::Reply;
-use crate::execute::paused::or_detour;
 use crate::execute::script::chain::{Chained, Ran};
+use crate::paused::or_detour;
 use crate::queue::Queue;
 
 /// Jobs of one client in their order, while they run.

@@ -21,7 +21,7 @@ use weft_shards::threshold::Threshold;
 use weft_shards::topology::ShardId;
 use weft_txn::ExecError;
 
-use crate::execute::paused::or_detour;
+use crate::paused::or_detour;
 use crate::queue::Pending;
 use crate::session::Context;
 
