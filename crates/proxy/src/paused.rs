@@ -1,6 +1,4 @@
-//! Lets reads through while CLIENT PAUSE WRITE is in force, at weft or at a shard.
-//!
-//! At weft, a script passes if its flags say `no-writes`. Finding its text may need a shard, so the session asks while it waits.
+//! Lets reads through while CLIENT PAUSE WRITE is in force at a shard.
 //!
 //! A paused shard holds back a write and everything behind it on that connection. Reads share connections with writes, and at a static
 //! shard they follow a [check](weft_txn::gate::look) that counts as a write. The shard announces no pause. So a read that is late makes
@@ -12,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,65 +18,34 @@ use futures::future::join_all;
 use memchr::memmem;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
-use weft_redis::command::{self, CommandSpec, Flags, Handling};
+use weft_redis::command;
 use weft_redis::resp::{Proto, Request};
 use weft_shards::route::{Place, Routed, Site};
 use weft_shards::threshold::Threshold;
-use weft_shards::upstream::{Leased, Node};
+use weft_shards::upstream::{Leased, Node, Upstreams};
 use weft_txn::path::is_redirect;
 use weft_txn::protocol::snapshot::{Found, Snapshot};
-use weft_txn::{ExecError, Executed, part};
+use weft_txn::{Engine, ExecError, Executed, part};
 
 use crate::clients::pause;
-use crate::queue::Pending;
-use crate::session::{Context, Mode};
 
-/// Limits the detours of a worker, and so their connections. Paused writes may have used up all other leases.
-pub struct Detours(Semaphore);
-
-impl Default for Detours {
-    fn default() -> Self {
-        Self(Semaphore::new(DETOURS_MAX))
-    }
+/// Sends a worker's reads, and repeats them on another connection if a paused shard holds them back.
+pub(crate) struct Detours {
+    upstreams: Rc<Upstreams>,
+    engine: Rc<Engine>,
+    /// Limits the detours, and so their connections. Paused writes may have used up all other leases.
+    permits: Semaphore,
 }
 
-impl Context {
-    /// Whether all that may write in `pending` are scripts with the flag `no-writes`. For EXEC, the queued commands decide.
-    pub(crate) fn only_reads(self: &std::rc::Rc<Self>, mode: &Mode, pending: &Pending) -> impl Future<Output = bool> + use<> {
-        let suspect = |(spec, request): (_, &Request)| pause::may_replicate(spec).then(|| (spec, request.clone()));
-        let suspects: Vec<(&'static CommandSpec, Request)> = match mode {
-            Mode::Multi(queue) if pending.spec.name == "exec" => queue.commands().filter_map(suspect).collect(),
-            _ => Vec::from_iter(suspect((pending.spec, &pending.request))),
-        };
-        let context = std::rc::Rc::clone(self);
-        async move {
-            for (spec, request) in &suspects {
-                if !context.is_read_only_script(spec, request).await {
-                    return false;
-                }
-            }
-            true
-        }
-    }
-
-    /// Whether `request` calls a script or function that a server would not let write.
-    pub(crate) async fn is_read_only_script(&self, spec: &CommandSpec, request: &Request) -> bool {
-        let text = match spec.name {
-            "eval" => Some(request.arg_bytes(1)),
-            "evalsha" => self.script_text(request.arg(1)).await.ok().flatten(),
-            "fcall" => {
-                let Some(&shard) = self.engine.shards.by_health().first() else { return false };
-                self.function(shard, request.arg(1)).await.ok().flatten().map(|source| source.text().clone())
-            }
-            _ => return spec.handling == Handling::Script && spec.flags.contains(Flags::READONLY),
-        };
-        text.is_some_and(|text| pause::says_no_writes(&text))
+impl Detours {
+    pub(crate) fn new(upstreams: Rc<Upstreams>, engine: Rc<Engine>) -> Rc<Self> {
+        Rc::new(Self { upstreams, engine, permits: Semaphore::new(DETOURS_MAX) })
     }
 
     /// Carries out one command, by a detour if it only reads and its shard is paused.
     pub(crate) async fn single_command(&self, command: &Routed, proto: Proto, strict: bool) -> Result<Bytes, ExecError> {
         let usual = pin!(self.engine.single(command.clone(), proto, strict));
-        or_detour(usual, async || self.detour(std::slice::from_ref(command), proto).await?.pop().map(Ok)).await
+        or_detour(usual, async || self.read(std::slice::from_ref(command), proto).await?.pop().map(Ok)).await
     }
 
     /// The same for a transaction that neither writes nor watches.
@@ -87,21 +55,12 @@ impl Context {
         }
         // A server might have given another error in place of QUEUED, and discarded the transaction.
         let has_run = |reply: &Bytes| !reply.starts_with(b"-") || reply.starts_with(b"-WRONGTYPE ");
-        let detour = async || self.detour(&reads, proto).await.filter(|all| all.iter().all(has_run)).map(Executed::Replies).map(Ok);
+        let detour = async || self.read(&reads, proto).await.filter(|all| all.iter().all(has_run)).map(Executed::Replies).map(Ok);
         or_detour(pin!(self.engine.exec(reads.clone(), proto)), detour).await
     }
 
-    /// [Notes](Self::note_script) that `script` has run. Storing its text is a write, for which a read-only script does not wait in a pause.
-    pub(crate) async fn note_script_unless_paused(&self, script: &Routed) {
-        let is_paused = async || {
-            self.is_read_only_script(script.spec, &script.request).await.then_some(())?;
-            self.is_paused(Place::of(&self.upstreams.map(), 0, b"")?, Proto::Resp2).await.then_some(())
-        };
-        or_detour(pin!(self.note_script(script.spec.name, &script.request)), is_paused).await;
-    }
-
     /// The replies to `reads`, of one moment. `None` if no shard of theirs is paused, if one of them may write, or if anything is in the way.
-    pub(crate) async fn detour(&self, reads: &[Routed], proto: Proto) -> Option<Vec<Bytes>> {
+    pub(crate) async fn read(&self, reads: &[Routed], proto: Proto) -> Option<Vec<Bytes>> {
         let keys: usize = reads.iter().map(|read| read.keys.len()).sum();
         // A watch does not notice what consumers do to a stream.
         let is_blind = |read: &Routed| matches!(read.spec.name, "xpending" | "dump") || read.spec.name.starts_with("xinfo|");
@@ -118,7 +77,7 @@ impl Context {
         }
         let mut sites: BTreeMap<Site, Vec<usize>> = BTreeMap::new();
         reads.iter().enumerate().for_each(|(position, read)| sites.entry(read.place.site()).or_default().push(position));
-        let _turn = self.detours.0.acquire().await.ok()?;
+        let _turn = self.permits.acquire().await.ok()?;
         let mut conns = self.lease_if_paused(sites.values().map(|positions| reads[positions[0]].place), proto).await?;
         if let ([only], 0) = (reads, keys) {
             let (_, replies) = ask_primary(conns.first_mut()?, [only.request.bytes()]).await?;
@@ -150,7 +109,7 @@ impl Context {
 
     /// Whether the server of one of `places` does.
     pub(crate) async fn is_any_paused(&self, places: impl Iterator<Item = Place>, proto: Proto) -> bool {
-        let _turn = self.detours.0.acquire().await;
+        let _turn = self.permits.acquire().await;
         self.lease_if_paused(BTreeMap::from_iter(places.map(|place| (place.shard, place))).into_values(), proto).await.is_some()
     }
 

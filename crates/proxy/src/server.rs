@@ -45,7 +45,7 @@ use crate::clients::{Budget, ClientRegistry, SlowLog, Users};
 use crate::monitor::Monitors;
 use crate::pubsub::hub::subscriber_counts::SubscriberCounts;
 use crate::pubsub::pending_subscribes::PendingSubscribes;
-use crate::scripts::Scripts;
+use crate::scripts::ScriptCache;
 use crate::session::{Placement, Question, ServerIdentity};
 use crate::tracking::invalidation_queue::InvalidationQueues;
 use crate::tracking::totals::TrackingTotals;
@@ -61,7 +61,7 @@ pub(crate) struct Shared {
     pub(crate) users: Arc<Users>,
     pub(crate) placement: Arc<Placement>,
     pub(crate) budget: Arc<Budget>,
-    pub(crate) scripts: Arc<Scripts>,
+    pub(crate) scripts: Arc<ScriptCache>,
     pub(crate) waiting: Arc<WaitingRoom>,
     pub(crate) census: Arc<SubscriberCounts>,
     pub(crate) pending_subscribes: Arc<PendingSubscribes>,
@@ -197,7 +197,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
     let budget = Arc::new(Budget::new(allowance::clients_bytes_max(config.limits.clients_bytes_max), allowance::client_bytes_max()));
     let shared = Shared {
         placement: Arc::new(Placement::new(config.listen.spread, workers)),
-        scripts: Arc::new(Scripts::new(&topology.current())),
+        scripts: Arc::new(ScriptCache::new(&topology.current())),
         pending_subscribes: Arc::new(PendingSubscribes::new(Arc::clone(&registry))),
         invalidations: Arc::new(InvalidationQueues::new(workers, Arc::clone(&registry))),
         registry,

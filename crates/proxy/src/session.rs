@@ -70,6 +70,7 @@ use crate::commands::Commands;
 use crate::execute::Executor;
 use crate::monitor::{Monitor, Monitoring};
 use crate::order::Lane;
+use crate::paused::Detours;
 use crate::pubsub::PubSub;
 use crate::pubsub::pending_subscribes::Subscribing;
 use crate::pubsub::subscriptions::Subscriptions;
@@ -93,7 +94,6 @@ pub use crate::commands::local::{Databases, LocalSettings};
 pub use crate::commands::operator::console::{Operator, OperatorRefusal, Question, ShardReport, clients};
 pub use crate::commands::operator::sight::Sight;
 pub use crate::departed::Departed;
-pub use crate::paused::Detours;
 pub use crate::window::IdleBuffers;
 pub use placement::{ActiveClients, MigratingClient, Placement};
 pub use schedule::Contention;
@@ -110,7 +110,7 @@ pub struct Context {
     /// Holds commands back while keys change their shard.
     pub barrier: Barrier,
     /// Reads that go round the connections which a paused shard holds back.
-    pub detours: Detours,
+    pub(crate) detours: Rc<Detours>,
     /// Which keys pipelines should not lock.
     pub contention: Contention,
     /// Runs transactions.
@@ -123,8 +123,8 @@ pub struct Context {
     pub users: Arc<Users>,
     /// How much memory the clients of all workers together may hold.
     pub budget: Arc<Budget>,
-    /// The users' scripts, to reload them into shards that have lost them.
-    pub scripts: Arc<Scripts>,
+    /// The clients' scripts and functions.
+    pub(crate) scripts: Rc<Scripts>,
     /// Runs blocking commands, and wakes their clients after writes.
     pub blocking: Rc<Blocking>,
     /// MONITOR.
@@ -179,7 +179,7 @@ impl Context {
     /// and replicas need not confirm transactions.
     pub(crate) fn is_undisturbed(&self) -> bool {
         let waits = !self.blocking.waiting().is_empty();
-        !waits && !self.monitor.is_any() && !self.scripts.running.is_long() && !self.config.transactions.wait.is_required()
+        !waits && !self.monitor.is_any() && !self.scripts.cache.running.is_long() && !self.config.transactions.wait.is_required()
     }
 
     /// How to handle a command of `spec` whose keys are on several participants.
@@ -531,6 +531,25 @@ impl Session {
         match &self.mode {
             Mode::Multi(queue) if pending.spec.name == "exec" => queue.may_replicate(),
             _ => pause::may_replicate(pending.spec),
+        }
+    }
+
+    /// Whether `pending` may run during CLIENT PAUSE WRITE, because its only possible writers are scripts with the flag `no-writes`. For
+    /// EXEC, the queued commands decide. Finding a script's flags may need a shard.
+    fn only_reads(&self, pending: &Pending) -> impl Future<Output = bool> + use<> {
+        let writer = |(spec, request): (_, &Request)| pause::may_replicate(spec).then(|| (spec, request.clone()));
+        let writers: Vec<(&'static CommandSpec, Request)> = match &self.mode {
+            Mode::Multi(queue) if pending.spec.name == "exec" => queue.commands().filter_map(writer).collect(),
+            _ => Vec::from_iter(writer((pending.spec, &pending.request))),
+        };
+        let scripts = Rc::clone(&self.context.scripts);
+        async move {
+            for (spec, request) in &writers {
+                if !scripts.is_read_only(spec, request).await {
+                    return false;
+                }
+            }
+            true
         }
     }
 

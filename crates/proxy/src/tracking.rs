@@ -302,7 +302,7 @@ impl Tracking<'_> {
         if !spec.flags.contains(Flags::READONLY) {
             touched.scripted.extend(keys.iter().map(|key| Bytes::copy_from_slice(key)));
         }
-        let analysis = self.scripts.analysis_of_call(spec.name, request);
+        let analysis = self.scripts.cache.analysis_of_call(spec, request);
         if let Some(analysis) = analysis.as_ref().filter(|analysis| !analysis.may_read()) {
             if let Some((spec, request)) = analysis.only_call(keys, args) {
                 touched.add(spec, &request, false);

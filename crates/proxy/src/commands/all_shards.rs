@@ -30,7 +30,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use weft_redis::command::{Flags, Handling, Survey};
-use weft_redis::resp::{Proto, ReplyWriter, Request, elements, error_reply};
+use weft_redis::resp::{Proto, ReplyWriter, Request, error_reply};
 use weft_scripts::room;
 use weft_shards::route;
 use weft_shards::upstream::needs_own_conn;
@@ -68,49 +68,20 @@ impl Session {
         if matches!(spec.name, "flushall" | "flushdb" | "swapdb") {
             context.blocking.wait_for_first_reads().await;
         }
-        // These commands empty the databases, where weft stores the texts of scripts. Scripts must survive, so weft stores them again
-        // below.
-        let loaded = if matches!(spec.name, "flushall" | "flushdb") { context.loaded_scripts().await } else { Default::default() };
         let replies = match spec.name {
             _ if spec.flags.contains(Flags::BLOCKING) => self.writes.wait(&context.engine.shards, &request, proto).await,
             "save" => persistence::save(&context.engine.shards).await,
             "swapdb" => return self.deliver(self.swapped(&request).await),
-            "function|stats" => context.function_stats(&request, proto).await,
-            "flushdb" => context.engine.keyspace.flush(&request, Some(self.client.profile.db)).await,
-            "flushall" => context.engine.keyspace.flush(&request, context.settings.databases.get().all()).await,
-            "script|flush" => {
-                let flushed = context.engine.shards.every_shard(&request, 0, proto).await;
-                context.engine.shards.load_scripts().await;
-                context.forget_scripts().await;
-                flushed
+            "flushdb" => context.scripts.preserve_during(context.engine.keyspace.flush(&request, Some(self.client.profile.db))).await,
+            "flushall" => {
+                let databases = context.settings.databases.get().all();
+                context.scripts.preserve_during(context.engine.keyspace.flush(&request, databases)).await
             }
-            "script|load" | "script|exists" => context.engine.shards.answering_shards(&request, proto).await,
-            "script|kill" | "function|kill" => context.kill(spec, proto).await,
+            name if name.starts_with("script|") || name.starts_with("function|") => context.scripts.command(spec, &request, proto).await,
             _ => context.engine.shards.every_shard(&request, self.client.profile.db, proto).await,
         };
-        context.keep_loaded(loaded).await;
         match replies {
-            // A shard that lacks a script gets it when a client calls it. Where weft itself needs the text, it does not matter what the
-            // shards have.
-            Ok(replies) if spec.name == "script|exists" && !replies.iter().any(|reply| route::is_error(reply)) => {
-                let lists: Vec<Vec<Bytes>> = replies.iter().filter_map(|reply| elements(reply).ok().flatten()).collect();
-                let on_all = |index: usize| lists.iter().all(|list| list.get(index).is_some_and(|found| found.as_ref() == b":1\r\n"));
-                let mut known = Vec::with_capacity(request.argc());
-                for (index, digest) in request.args_from(2).enumerate() {
-                    known.push(match context.scripts.may_need_sandbox() {
-                        true => context.knows_script(digest).await,
-                        false => on_all(index) || context.scripts.body(digest).is_some(),
-                    });
-                }
-                self.reply(|reply| {
-                    reply.array(known.len());
-                    known.iter().for_each(|known| reply.integer(i64::from(*known)));
-                });
-            }
             Ok(replies) => {
-                if replies.iter().all(|reply| crate::execute::script::is_loaded_by(reply)) {
-                    context.note_script(spec.name, &request).await;
-                }
                 if spec.name == "config|resetstat" {
                     context.metrics.reset();
                 }

@@ -18,7 +18,7 @@ use crate::commands::local::LocalSettings;
 use crate::commands::local::info::{
     self, Facts, Memory, Persistence, Sections, ServerIdentity, ShardsFacts, Statistics, aggregate_keyspace,
 };
-use crate::scripts::Scripts;
+use crate::scripts::ScriptCache;
 use crate::tracking::totals::TrackingTotals;
 
 /// Runs INFO. It refers to each part of weft that INFO reports on.
@@ -31,7 +31,7 @@ pub(crate) struct InfoCommand {
     pub(crate) registry: Arc<ClientRegistry>,
     pub(crate) waiting: Arc<WaitingRoom>,
     pub(crate) tracking: Arc<TrackingTotals>,
-    pub(crate) scripts: Arc<Scripts>,
+    pub(crate) scripts: Arc<ScriptCache>,
 }
 
 impl InfoCommand {
@@ -59,7 +59,7 @@ impl InfoCommand {
             blocked_clients: self.waiting.blocked() + self.registry.pause().waiting(),
             blocking_keys: if sections.contains(Sections::CLIENTS) { self.waiting.keys() } else { (0, 0) },
             tracking: self.tracking.now(),
-            cached_scripts: self.scripts.len(),
+            cached_scripts: self.scripts.texts.len(),
             metrics: &self.metrics.since_reset(),
             usage: ProcessUsage::read(),
             memory: &memory,

@@ -18,14 +18,14 @@ use weft_txn::{Decision, Engine, ExecError, KeyLock, LockMode, LockOwner, Overvi
 use self::sight::Sight;
 use super::local::weft::Inquiry;
 use crate::clients::{ClientState, Users};
-use crate::scripts::Scripts;
+use crate::scripts::ScriptCache;
 
 /// Runs the WEFT commands, ACL LOAD and ACL SAVE.
 pub(crate) struct OperatorCommands {
     pub(crate) engine: Rc<Engine>,
     pub(crate) running: Arc<Running>,
     pub(crate) users: Arc<Users>,
-    pub(crate) scripts: Arc<Scripts>,
+    pub(crate) scripts: Arc<ScriptCache>,
 }
 
 impl OperatorCommands {

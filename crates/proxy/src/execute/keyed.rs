@@ -34,7 +34,10 @@ impl Executor {
     /// If its keys are at several participants, it is noted in `counts`. A job has none: it may run twice, so it counts when it is answered.
     pub(crate) async fn command(&self, Pending { spec, request }: Pending, counts: Option<&WorkerMetrics>) -> Result<Reply, ExecError> {
         let (context, db, proto) = (&self.context, self.db, self.proto);
-        if spec.handling == Handling::Script && context.lacks_text(spec, &request) && Box::pin(context.cannot_find(request.arg(1))).await {
+        if spec.handling == Handling::Script
+            && context.scripts.cache.lacks_text(spec, &request)
+            && Box::pin(context.scripts.cannot_find(request.arg(1))).await
+        {
             return Err(ExecError::Rejected(error_reply::NOSCRIPT.to_owned()));
         }
         let map = context.upstreams.map();
@@ -55,7 +58,10 @@ impl Executor {
                 Box::pin(context.blocking.writing(&mut routed, async |routed| self.single_without_echo(routed).await)).await
             }
             (Ok(Route::One(mut routed)), _) => {
-                context.blocking.writing(&mut routed, async |routed| context.single_command(routed, proto, context.is_strict()).await).await
+                context
+                    .blocking
+                    .writing(&mut routed, async |routed| context.detours.single_command(routed, proto, context.is_strict()).await)
+                    .await
             }
             (Ok(Route::Several(keys)), _) if let Some(kind) = spec.split() => {
                 return self.split(kind, PlacedRequest { spec, request: &request, keys: &keys }).await;
@@ -102,7 +108,7 @@ impl Executor {
         let detour = async || {
             // Dividing copies the request.
             (!spec.is_write() && keys.len() <= paused::KEYS_MAX).then_some(())?;
-            self.context.detour(&split::divide(kind, spec, request, keys)?.commands, proto).await.map(Ok)
+            self.context.detours.read(&split::divide(kind, spec, request, keys)?.commands, proto).await.map(Ok)
         };
         give_way_after(commands.len()).await;
         match self.context.multi_key(spec) {
@@ -144,7 +150,7 @@ impl Executor {
         let exec = async |_: &mut _| match watch {
             Some(watch) => engine.exec_watching(commands, conditions, watch, proto).await,
             None if !conditions.is_empty() => Box::pin(engine.exec_if(commands, conditions, proto)).await,
-            None if !commands.iter().any(Routed::writes) => Box::pin(context.exec_reads(commands, proto)).await,
+            None if !commands.iter().any(Routed::writes) => Box::pin(context.detours.exec_reads(commands, proto)).await,
             None => {
                 if let Some(echo) = self.echo(&commands).filter(|_| !commands.iter().all(Routed::writes))
                     && let Some(replies) = Box::pin(self.without_echo(echo, &commands, true)).await?

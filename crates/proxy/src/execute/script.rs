@@ -2,8 +2,8 @@
 //!
 //! Each call is a link of a [chain](weft_txn::chain): it goes by its digest, inside a guard that checks its locks. A script that may make
 //! up key names also gets a [`sandbox`]. A cluster needs that too: the node with the script's slot has thousands of other slots, and would
-//! let it use keys there without a check of their locks. All this needs the text, which proxies [store](crate::commands::all_shards) for each other.
-//! A function becomes a script ([`source`]), and weft asks the shard for its text with each call.
+//! let it use keys there without a check of their locks. All this needs the text, which proxies [store](crate::scripts) for each other.
+//! A function becomes a script ([`sandbox::source`]), and weft asks the shard for its text with each call.
 //!
 //! | what happens | what follows |
 //! |---|---|
@@ -23,12 +23,10 @@ use std::pin::pin;
 use std::time::Instant;
 
 use bytes::Bytes;
-use weft_redis::command::{self, CommandSpec};
-use weft_redis::resp::{Proto, Request, Value, error_reply};
-use weft_scripts::sandbox::source::{self, Source};
+use weft_redis::command;
+use weft_redis::resp::{Request, error_reply};
 use weft_scripts::sandbox::{self, Remedy};
-use weft_shards::route::{self, Place, Reach, Route, Routed};
-use weft_shards::topology::ShardId;
+use weft_shards::route::{self, Reach, Route, Routed};
 use weft_txn::ExecError;
 use weft_txn::chain::{ChainKind, Form};
 
@@ -37,7 +35,7 @@ use self::chain::Chained;
 use super::Executor;
 use crate::errors;
 use crate::paused::{as_read_only, or_detour};
-use crate::session::Context;
+use crate::scripts::{is_loaded_by, routed_to};
 
 impl Executor {
     /// Runs a script or function whose keys are at one participant.
@@ -105,11 +103,11 @@ impl Executor {
                 return None;
             }
             let reads = call.by_text().iter().map(as_read_only).collect::<Option<Vec<_>>>()?;
-            context.detour(&reads, self.proto).await.map(Ok)
+            context.detours.read(&reads, self.proto).await.map(Ok)
         };
         let replies = context.blocking.writing(&mut call.routed.clone(), async |_| or_detour(pin!(self.send(call)), detour).await).await?;
         if call.script.is_new && is_loaded_by(&replies[0]) {
-            Box::pin(context.note_script_unless_paused(&call.routed)).await;
+            Box::pin(context.scripts.share(call.routed.spec, &call.routed.request)).await;
         }
         Ok(call.read(self, &replies, begun))
     }
@@ -117,7 +115,7 @@ impl Executor {
     /// The replies to the commands of the link of `call`.
     async fn send(&self, call: &ScriptCall) -> Result<Vec<Bytes>, ExecError> {
         if let Some(echo) = self.echo(call.link.commands()).filter(|_| call.link.writes()) {
-            let _running = call.begin_running(&self.context.scripts.running);
+            let _running = call.begin_running(&self.context.scripts.cache.running);
             if let Some(replies) = Box::pin(self.without_echo(echo, &call.by_text(), false)).await? {
                 return Ok(replies);
             }
@@ -149,7 +147,7 @@ impl Executor {
     async fn introduce(&self, call: &ScriptCall) -> Result<Option<Vec<Bytes>>, ExecError> {
         let engine = &self.context.engine;
         // Other proxies rely on a single server to have the client's own text, and EVAL leaves it there.
-        if !self.context.scripts.may_need_sandbox() && call.script.sandbox.is_none() {
+        if !self.context.scripts.cache.is_sharded() && call.script.sandbox.is_none() {
             match self.pass_through(&call.link.commands()[0]).await {
                 Err(ExecError::Refused(_)) => {}
                 reply => return Ok(Some(vec![reply?])),
@@ -162,7 +160,7 @@ impl Executor {
         let is_lua = flags.starts_with(b"#!lua") && flags.ends_with(b"\n");
         let first_line = if is_lua { &b"\n"[..] } else { flags };
         words[1] = [first_line, &b"do return end; "[..], code].concat().into();
-        let trial = rerouted(call.routed.place, Request::new(&words)).ok_or(ExecError::Unreachable)?;
+        let trial = routed_to(call.routed.place, Request::new(&words)).ok_or(ExecError::Unreachable)?;
         let reply = engine.single(trial, self.proto, true).await?;
         if reply.starts_with(b"-") { Err(ExecError::Refused(reply)) } else { Ok(None) }
     }
@@ -184,16 +182,16 @@ impl Executor {
             result = self.pass_through(&Routed { keys: command::Keys::new(), reach: Reach::Keys, ..command }).await;
         }
         if result.as_ref().is_ok_and(|reply| is_found(reply)) {
-            context.scripts.usages.note(&routed.request, 1, 1, begun.elapsed());
+            context.scripts.cache.usages.note(&routed.request, 1, 1, begun.elapsed());
         }
         result
     }
 
     /// What a server gets for `routed`, a call for which weft has no text.
     fn without_text(&self, routed: &Routed) -> Routed {
-        if self.context.scripts.holds(&routed.request, self.caller.is_some()) {
+        if self.context.scripts.cache.needs_text(&routed.request, self.caller.is_some()) {
             as_unknown(routed.clone())
-        } else if routed.writes() && !self.context.scripts.may_need_sandbox() {
+        } else if routed.writes() && !self.context.scripts.cache.is_sharded() {
             Routed { reach: Reach::All, ..routed.clone() }
         } else {
             routed.clone()
@@ -203,41 +201,13 @@ impl Executor {
     /// Sends the `call` of a script like any other command.
     async fn pass_through(&self, call: &Routed) -> Result<Bytes, ExecError> {
         let context = &self.context;
-        let _running = context.scripts.running.begin(call.place.shard, !call.keys.is_empty(), None);
+        let _running = context.scripts.cache.running.begin(call.place.shard, !call.keys.is_empty(), None);
         let detour = async || {
-            context.is_read_only_script(call.spec, &call.request).await.then_some(())?;
-            context.detour(&[as_read_only(call)?], self.proto).await?.pop().map(Ok)
+            context.scripts.is_read_only(call.spec, &call.request).await.then_some(())?;
+            context.detours.read(&[as_read_only(call)?], self.proto).await?.pop().map(Ok)
         };
         or_detour(pin!(self.single_without_echo(call)), detour).await
     }
-}
-
-impl Context {
-    /// The present text of the function `name` on `shard`. Another weft may have reloaded its library.
-    pub(crate) async fn function(&self, shard: ShardId, name: &[u8]) -> Result<Option<Source>, ExecError> {
-        let library = self.scripts.library_of(name);
-        let of_all = Request::new(&["FUNCTION", "LIST", "WITHCODE"]);
-        let of_one = library.map(|library| Request::new(&[&b"FUNCTION"[..], b"LIST", b"LIBRARYNAME", &library, b"WITHCODE"]));
-        for request in of_one.into_iter().chain([of_all]) {
-            let detour =
-                async || self.detour(&[rerouted(Place { shard, slot: None, db: 0 }, request.clone())?], Proto::Resp2).await?.pop().map(Ok);
-            let reply = or_detour(pin!(self.engine.shards.one_shard(shard, &request, 0, Proto::Resp2)), detour).await?;
-            let list = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
-            if list.error().is_some() {
-                return Err(ExecError::Refused(reply));
-            }
-            if let Some((library, source)) = source::function(&list, name) {
-                self.scripts.note_library(name, library);
-                return Ok(Some(source));
-            }
-        }
-        Ok(None)
-    }
-}
-
-/// Whether `spec` calls functions.
-pub(crate) fn is_function(spec: &CommandSpec) -> bool {
-    matches!(spec.name, "fcall" | "fcall_ro")
 }
 
 /// Whether a server knows the script or function of a call that it has answered with `reply`.
@@ -245,19 +215,8 @@ fn is_found(reply: &[u8]) -> bool {
     !reply.starts_with(b"-NOSCRIPT") && !reply.starts_with(b"-ERR Function not found")
 }
 
-/// Whether a server caches the script of an EVAL that it has answered with `reply`. It does unless the script did not compile.
-pub(crate) fn is_loaded_by(reply: &[u8]) -> bool {
-    !reply.starts_with(b"-ERR Error compiling script")
-}
-
 /// `routed`, a call of a script whose text weft lacks, as the call of a script that no server has.
 fn as_unknown(routed: Routed) -> Routed {
     let words: Vec<&[u8]> = [routed.request.arg(0), sandbox::NOBODY.as_bytes()].into_iter().chain(routed.request.args_from(2)).collect();
     Routed { request: Request::new(&words), ..routed }
-}
-
-/// `request`, which names no keys, sent to `place`.
-fn rerouted(place: Place, request: Request) -> Option<Routed> {
-    let spec = command::lookup(&request).ok()?;
-    Some(Routed { spec, request, place, keys: command::Keys::new(), reach: spec.into() })
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::{SCRIPT_BYTES_MAX, SCRIPTS_BYTES_MAX, SCRIPTS_MAX};
 
 #[derive(Debug)]
-pub(super) struct Cache<T>(Mutex<Entries<T>>);
+pub(super) struct DigestMap<T>(Mutex<Entries<T>>);
 
 #[derive(Debug)]
 struct Entries<T> {
@@ -14,7 +14,7 @@ struct Entries<T> {
     bytes: usize,
 }
 
-impl<T> Cache<T> {
+impl<T> DigestMap<T> {
     pub(super) fn get(&self, digest: &[u8]) -> Option<Arc<T>> {
         self.lock().by_digest.get(digest).cloned()
     }
@@ -42,7 +42,7 @@ impl<T> Cache<T> {
     }
 }
 
-impl<T> Default for Cache<T> {
+impl<T> Default for DigestMap<T> {
     fn default() -> Self {
         Self(Mutex::new(Entries::new()))
     }

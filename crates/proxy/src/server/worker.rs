@@ -44,7 +44,9 @@ use crate::commands::operator::OperatorCommands;
 use crate::commands::operator::console::answer_questions;
 use crate::departed::Departed;
 use crate::monitor::Monitor;
+use crate::paused::Detours;
 use crate::pubsub::PubSub;
+use crate::scripts::Scripts;
 use crate::session::{
     self, ActiveClients, Barrier, Blocking, Closing, Context, Databases, IdleBuffers, LocalSettings, MigratingClient, Question,
 };
@@ -68,7 +70,7 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
     let context = context(index, &shared);
     follow_abilities(&context);
     context.barrier.follow(context.upstreams.map().moves());
-    context.scripts.follow(&context.upstreams.map());
+    context.scripts.cache.follow(&context.upstreams.map());
     check_health(index, &context, Instant::now());
     let handshakes = Rc::new(Handshakes::new(shared.config, Arc::clone(&shared.counts[index]), shared.stop.clone()));
     let mut sessions = JoinSet::new();
@@ -83,7 +85,7 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
         () = lasting(|| follow_config(&context, &shared.running)) => {}
         () = answer_questions(&context.commands.operator, questions) => {}
         // One is enough for all workers.
-        () = lasting(|| context.store_owed_texts()), if index == 0 => {}
+        () = lasting(|| context.scripts.store_pending(&context.barrier)), if index == 0 => {}
         () = lasting(|| context.commands.config.follow_slow_log()), if index == 0 => {}
         () = lasting(|| context.engine.shards.tend_replicas()), if index == 0 => {}
         () = lasting(|| context.engine.recovery.sweep(&context.config.sweep)), if index == 0 => {}
@@ -130,6 +132,8 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         Arc::clone(&shared.counts[index]),
         Arc::clone(&shared.latches),
     );
+    let detours = Detours::new(Rc::clone(&upstreams), Rc::clone(&engine));
+    let scripts = Scripts::new(Arc::clone(&shared.scripts), Rc::clone(&upstreams), Rc::clone(&engine), Rc::clone(&detours));
     let databases = databases(&shared.config.topology, &upstreams.map());
     let settings = Rc::new(LocalSettings {
         databases: Cell::new(databases),
@@ -175,13 +179,13 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         placement: Arc::clone(&shared.placement),
         active_clients: ActiveClients::default(),
         budget: Arc::clone(&shared.budget),
-        scripts: Arc::clone(&shared.scripts),
+        scripts,
         topology: shared.topology.clone(),
         settings,
         refused: Seldom::default(),
         misdirected: Seldom::default(),
         cut_short: Seldom::default(),
-        detours: session::Detours::default(),
+        detours,
         slow_log: Arc::clone(&shared.slow_log),
         metrics: Arc::clone(&shared.metrics),
         counts: Arc::clone(&shared.counts[index]),
@@ -483,7 +487,7 @@ async fn follow_topology(index: usize, context: &Context) {
         };
         context.barrier.follow(map.moves());
         if map.moves().placement != before.moves().placement {
-            context.scripts.follow(&map);
+            context.scripts.cache.follow(&map);
             context.settings.databases.set(databases(&context.config.topology, &map));
         }
         let is_switching = map.moves().hold.is_some();

@@ -113,7 +113,7 @@ impl Session {
             return self.pubsub_alone(pending).await;
         }
         if pending.spec.name == "ping"
-            && let Some(busy) = self.context.busy_anywhere().await
+            && let Some(busy) = self.context.scripts.busy_anywhere().await
         {
             return self.deliver(Ok(busy));
         }

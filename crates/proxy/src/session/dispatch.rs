@@ -77,7 +77,7 @@ impl Session {
 
     fn dispatch_by_row(&mut self, pending: Pending) -> Step {
         if matches!(self.mode, Mode::Multi(_)) && !acts_at_once(pending.spec.name) {
-            return if self.context.scripts.running.is_long() { Step::Alone(pending) } else { self.enqueue(pending) };
+            return if self.context.scripts.cache.running.is_long() { Step::Alone(pending) } else { self.enqueue(pending) };
         }
         match pending.spec.handling {
             Handling::Learnt(Scope::Keys) if self.would_block(&pending) => Step::Alone(pending),
@@ -87,7 +87,7 @@ impl Session {
             Handling::Learnt(Scope::Index | Scope::Shard) => Step::Alone(pending),
             Handling::Transaction => self.transaction(pending),
             Handling::PubSub => self.pubsub(pending),
-            Handling::Local if pending.spec.name == "ping" && self.context.scripts.running.is_long() => Step::Alone(pending),
+            Handling::Local if pending.spec.name == "ping" && self.context.scripts.cache.running.is_long() => Step::Alone(pending),
             Handling::Local if self.is_independent(&pending) => self.local(pending),
             // It may change what jobs run with, or tell of what they have done.
             Handling::Local if self.schedule.is_some() => Step::Stalled(pending),

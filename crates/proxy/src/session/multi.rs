@@ -288,7 +288,7 @@ impl Session {
             self.reply(|reply| reply.error(&error_reply::exec_abort(&text)));
             return false;
         }
-        if let Some(busy) = context.busy(queue.elements.iter().flat_map(Element::shards)).await {
+        if let Some(busy) = context.scripts.busy(queue.elements.iter().flat_map(Element::shards)).await {
             self.reply(|reply| errors::transaction(reply, &ExecError::Refused(busy), &context.upstreams));
             return false;
         }
@@ -323,7 +323,7 @@ impl Session {
         {
             watch.add_wildcard();
         }
-        let own_scripts = context.learn_own_scripts(&queue).await;
+        let own_scripts = context.scripts.preload(&queue).await;
         let executed = if let Some(broken) = broken { broken } else { self.executor().exec_queued(&queue, conditions, watch).await };
         if let Some(mut contention_hint) = contention_hint {
             contention_hint.set_broken(matches!(executed, Ok(Executed::WatchBroken)));
@@ -332,7 +332,7 @@ impl Session {
         let carried_out = matches!(executed, Ok(Executed::Replies(_)) | Err(ExecError::Unconfirmed));
         if !carried_out {
             // No server has run them.
-            own_scripts.iter().for_each(|digest| context.scripts.forget(digest));
+            context.scripts.unload(&own_scripts);
         }
         let slow = context.slow_log.is_slow(begun.elapsed()).then(|| queue.words());
         match executed {

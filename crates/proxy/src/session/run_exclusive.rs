@@ -68,7 +68,7 @@ impl Session {
 
     async fn carry_out(&mut self, pending: Pending) -> Option<Box<Blocked>> {
         if matches!(self.mode, Mode::Multi(_)) && !queue::acts_at_once(pending.spec.name) {
-            match Box::pin(self.context.busy_with(self.client.profile.db, &pending)).await {
+            match Box::pin(self.context.scripts.busy_with(self.client.profile.db, &pending)).await {
                 Some(busy) => {
                     self.flag_aborted();
                     self.deliver(Ok(busy));

@@ -352,11 +352,8 @@ impl Downstream {
         let subscribes_over = session.context.pubsub.wait_for_subscribes(session.client.peer().addr.host());
         let writes = session.stalled.as_ref().is_some_and(|pending| session.may_replicate(pending));
         let (pause, number) = (registry.pause(), registry.pause().number());
-        let only_reads = session
-            .stalled
-            .as_ref()
-            .filter(|_| pause.holds(writes) && !pause.holds(false))
-            .map(|next| session.context.only_reads(&session.mode, next));
+        let only_reads =
+            session.stalled.as_ref().filter(|_| pause.holds(writes) && !pause.holds(false)).map(|next| session.only_reads(next));
         let over = async {
             let reads_in_pause = tokio::select! {
                 biased;

@@ -19,8 +19,8 @@ use super::{field, field_or_null, integer_or_null};
 use crate::commands::local;
 use crate::execute::Executor;
 use crate::execute::cross_shard::streams;
-use crate::execute::script::is_function;
 use crate::queue::{Element, Pending};
+use crate::scripts::is_function;
 use crate::session::Session;
 use crate::{catalogue, errors};
 
@@ -126,7 +126,7 @@ fn with_keys(executor: &Executor, spec: &'static CommandSpec, request: &Request)
 fn at_one(executor: &Executor, routed: &Routed) -> Explanation {
     let context = &executor.context;
     if routed.is_script() {
-        let fetches_text = is_function(routed.spec) && context.scripts.holds(&routed.request, executor.caller.is_some());
+        let fetches_text = is_function(routed.spec) && context.scripts.cache.needs_text(&routed.request, executor.caller.is_some());
         return if executor.begins_on_copies(routed) { Way::Copies.varying() } else { Way::OneShard.taking(1 + i64::from(fetches_text)) };
     }
     let duty = if context.is_strict() { Duty::Strict } else { Duty::Relaxed };

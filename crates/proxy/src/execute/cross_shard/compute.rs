@@ -17,8 +17,7 @@ use bytes::Bytes;
 use weft_redis::command::{self, Access, CommandSpec, KeyRef, Keys};
 use weft_redis::resp::{Proto, Request, error_reply};
 use weft_scripts::sandbox::notes::Notes;
-use weft_scripts::sandbox::source::Source;
-use weft_scripts::sandbox::{self, Caller, Conduct};
+use weft_scripts::sandbox::{self, Caller};
 use weft_scripts::{CrossShardCommand, Search};
 use weft_shards::config::MultiKey;
 use weft_shards::route::{self, Place};
@@ -29,9 +28,8 @@ use weft_txn::{ExecError, Executed};
 use crate::catalogue;
 use crate::commands::local;
 use crate::execute::Executor;
-use crate::execute::script::{is_function, is_loaded_by};
-use crate::scripts::Called;
 use crate::scripts::running::Guard;
+use crate::scripts::{is_function, is_loaded_by};
 use crate::session::Context;
 
 impl Executor {
@@ -75,12 +73,13 @@ impl Context {
         caller: Option<Arc<Caller>>,
     ) -> Result<Executed, ExecError> {
         for command in &mut commands {
-            command.source = self.source(command).await?;
+            let shard = command.keys.first().map(|(_, place)| place.shard);
+            command.source = self.scripts.source(command.spec, &command.request, shard).await?;
             if let Some(source) = &command.source {
-                command.used = self.scripts.usages.used(&command.request);
+                command.used = self.scripts.cache.usages.used(&command.request);
                 if command.used.is_none() {
                     // A read of a module's value goes to its shard only if weft knows the command.
-                    catalogue::learn_all(&self.engine.shards, self.scripts.analysis(source.text()).questions()).await;
+                    catalogue::learn_all(&self.engine.shards, self.scripts.cache.analysis(source.text()).questions()).await;
                 }
             }
             command.is_monitored = self.monitor.is_any();
@@ -131,17 +130,13 @@ impl Context {
             self.count_undeclared_crossings(commands, &search, watched);
         }
         for command in commands.iter().filter(|command| command.source.is_some()) {
-            // What fails on copies may work where the keys are, so the next call begins there.
-            if let (Err(_), Some(source)) = (&computed, &command.source)
-                && let Called::SandboxedScript(sandboxed) = self.scripts.called_as(source, command.caller.is_some())
-                && sandboxed.has_just_roamed()
-            {
-                sandboxed.note(Conduct::Strayed);
+            if computed.is_err() {
+                self.scripts.cache.note_failure_on_copies(command);
             }
             for (_, place) in command.keys.iter().rev().take(command.hidden) {
                 self.upstreams.rerouted.note_target(place.shard);
             }
-            self.scripts.usages.note_computed(command, &search, begun.elapsed());
+            self.scripts.cache.usages.note_computed(command, &search, begun.elapsed());
         }
         let executed = match computed {
             Ok((Executed::Replies(replies), messages)) => {
@@ -154,8 +149,8 @@ impl Context {
         if let Ok(Executed::Replies(replies)) = &executed {
             let called = commands.iter().zip(replies).filter(|(command, reply)| command.is_script() && is_loaded_by(reply));
             for (command, _) in called {
-                self.scripts.note_run(command, self.upstreams.map().affinity());
-                self.note_script(command.spec.name, &command.request).await;
+                self.scripts.cache.note_run_on_copies(command, self.upstreams.map().affinity());
+                self.scripts.share(command.spec, &command.request).await;
             }
         }
         executed
@@ -178,20 +173,6 @@ impl Context {
         for command in commands {
             count(command.spec.name, std::slice::from_ref(command));
         }
-    }
-
-    /// The text of the script or function that `command` calls.
-    pub(crate) async fn source(&self, command: &CrossShardCommand) -> Result<Option<Source>, ExecError> {
-        Ok(match command.spec.name {
-            "eval" | "eval_ro" => Some(Source::script(command.request.arg_bytes(1))),
-            "evalsha" | "evalsha_ro" => self.script_text(command.request.arg(1)).await?.map(Source::script),
-            "fcall" | "fcall_ro" => {
-                let shards = command.keys.first().map(|(_, place)| place.shard);
-                let shard = shards.or_else(|| self.engine.shards.by_health().first().copied()).ok_or(ExecError::Unreachable)?;
-                self.function(shard, command.request.arg(1)).await?
-            }
-            _ => None,
-        })
     }
 
     /// Sets how many more undeclared keys each script among `commands` may use. One more than the limit shows that there are too many.
@@ -242,7 +223,7 @@ impl Context {
         let scripts = commands.iter().filter(|command| command.is_script());
         let function = commands.iter().find(|command| is_function(command.spec)).map(|command| &command.request);
         let shards: BTreeSet<ShardId> = scripts.flat_map(|command| command.keys.iter().map(|(_, place)| place.shard)).collect();
-        shards.into_iter().map(|shard| self.scripts.running.begin(shard, true, function)).collect()
+        shards.into_iter().map(|shard| self.scripts.cache.running.begin(shard, true, function)).collect()
     }
 
     /// The cross-shard command for `request`, sent to database `db`, whose `keys` are at the given places. Or the error to answer with.

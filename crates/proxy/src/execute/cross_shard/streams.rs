@@ -48,7 +48,7 @@ impl Context {
             MultiKey::Atomic if !spec.is_write() => {
                 let detour = async || {
                     (keys.len() <= paused::KEYS_MAX).then_some(())?;
-                    self.detour(&divide(spec, request, keys)?, proto).await.map(Ok)
+                    self.detours.read(&divide(spec, request, keys)?, proto).await.map(Ok)
                 };
                 or_detour(pin!(self.engine.snapshots.read(commands, proto)), detour).await?
             }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use weft_redis::command::{self, CommandSpec};
+use weft_redis::command;
 use weft_redis::resp::Request;
 use weft_scripts::sandbox::notes::Notes;
 use weft_scripts::sandbox::source::Source;
@@ -14,12 +14,11 @@ use weft_shards::route::{Reach, Routed};
 use weft_txn::chain::Link;
 use weft_txn::{ExecError, part};
 
-use super::{is_function, rerouted};
 use crate::catalogue;
 use crate::clients::pause;
 use crate::execute::Executor;
-use crate::scripts::Called;
 use crate::scripts::running::{Guard, Running};
+use crate::scripts::{CallMode, digest_of, is_by_text, is_function, routed_to};
 use crate::session::Context;
 
 /// The script or function that a request calls.
@@ -78,9 +77,9 @@ pub(crate) struct Strayed {
 impl Script {
     /// The script of `routed`, if this process has run or loaded it before.
     pub(super) fn known(executor: &Executor, routed: &Routed) -> Option<Self> {
-        let (digest, text) = executor.context.known_text(routed.spec, &routed.request)?;
+        let (digest, text) = executor.context.scripts.cache.known_text(routed.spec, &routed.request)?;
         if is_by_text(routed.spec) {
-            executor.context.scripts.resent.note(digest.clone());
+            executor.context.scripts.cache.resent.note(digest.clone());
         }
         Self::of(executor, routed, Source::script(text), digest)
     }
@@ -89,19 +88,19 @@ impl Script {
     pub(super) async fn find(executor: &Executor, routed: &Routed) -> Result<Option<Self>, ExecError> {
         let context = &executor.context;
         if is_function(routed.spec) {
-            let needs_text = context.scripts.holds(&routed.request, executor.caller.is_some());
+            let needs_text = context.scripts.cache.needs_text(&routed.request, executor.caller.is_some());
             return if needs_text { Self::function(executor, routed).await } else { Ok(None) };
         }
         if !is_by_text(routed.spec) {
-            context.script_text(routed.request.arg(1)).await?;
+            context.scripts.find_text(routed.request.arg(1)).await?;
             return Ok(Self::known(executor, routed));
         }
         let text = routed.request.arg_bytes(1);
-        if context.scripts.may_need_sandbox() {
-            catalogue::learn_all(&context.engine.shards, context.scripts.analysis(&text).questions()).await;
+        if context.scripts.cache.is_sharded() {
+            catalogue::learn_all(&context.engine.shards, context.scripts.cache.analysis(&text).questions()).await;
         }
         let digest = digest_of(&text);
-        let is_new = context.scripts.body(&digest).is_none();
+        let is_new = context.scripts.cache.texts.get(&digest).is_none();
         Ok(Self::of(executor, routed, Source::script(text), digest).map(|script| Self { is_new, ..script }))
     }
 
@@ -110,7 +109,7 @@ impl Script {
         if !is_function(routed.spec) {
             return Ok(None);
         }
-        let Some(source) = executor.context.function(routed.place.shard, routed.request.arg(1)).await? else { return Ok(None) };
+        let Some(source) = executor.context.scripts.function(routed.place.shard, routed.request.arg(1)).await? else { return Ok(None) };
         let digest = digest_of(source.text());
         Ok(Self::of(executor, routed, source, digest))
     }
@@ -118,20 +117,12 @@ impl Script {
     fn of(executor: &Executor, routed: &Routed, source: Source, digest: Bytes) -> Option<Self> {
         // A server refuses a request whose keys are declared wrongly.
         keys_of(&routed.request).filter(|count| *count == routed.keys.len())?;
-        let scripts = &executor.context.scripts;
-        let is_checked = executor.caller.is_some();
-        let called = match source.is_function() {
-            true => scripts.called_as(&source, is_checked),
-            false => scripts.called(routed.spec.name, &routed.request, is_checked),
+        let (sandbox, reach) = match executor.context.scripts.cache.call_mode(&source, &digest, &routed.request, executor.caller.is_some())
+        {
+            CallMode::Direct(reach) => (None, reach),
+            CallMode::Sandboxed(sandbox) => (Some(sandbox), Reach::Groups),
         };
-        let mut script = Self { source, digest, sandbox: None, reach: Reach::Groups, is_new: false };
-        match called {
-            Called::Unknown => return None,
-            Called::AsItIs => {}
-            Called::Literally => script.reach = Reach::Keys,
-            Called::SandboxedScript(sandbox) => script.sandbox = Some(sandbox),
-        }
-        Some(script)
+        Some(Self { source, digest, sandbox, reach, is_new: false })
     }
 
     /// The text that a server runs, without the guard.
@@ -155,7 +146,7 @@ impl Script {
 impl Executor {
     /// Whether the call `routed` would begin on copies, because earlier calls of its script have needed them.
     pub(crate) fn begins_on_copies(&self, routed: &Routed) -> bool {
-        let Some((digest, text)) = self.context.known_text(routed.spec, &routed.request) else { return false };
+        let Some((digest, text)) = self.context.scripts.cache.known_text(routed.spec, &routed.request) else { return false };
         Script::of(self, routed, Source::script(text), digest).is_some_and(|script| script.expects_copies(&self.context, routed))
     }
 }
@@ -192,21 +183,21 @@ impl ScriptCall {
             let setting = Setting { may_start_again, draws, ..setting };
             command.request = sandbox.request(&routed.request, routed.keys.len(), false, &setting);
             if sandbox.notes_denials() || sandbox.leaves_notes(&routed.request) && !routed.keys.is_empty() {
-                notes = rerouted(routed.place, Notes::request(&setting));
+                notes = routed_to(routed.place, Notes::request(&setting));
             }
         }
         let text = script.source.text();
-        let chained = context.scripts.chained(script.shard_digest(), script.shard_text(), text);
+        let chained = context.scripts.cache.chained(script.shard_digest(), script.shard_text(), text);
         let is_confined = hidden == 0 && proven_reach(&chained.analysis, &routed.request, context.upstreams.map().affinity()).is_some();
         context.counts.add(Counter::WayProvenCall, u64::from(is_confined && !chained.analysis.uses_only_keys()));
         let writes = routed.writes() && !pause::says_no_writes(text);
         // In front of a single server, no sandbox keeps a script from other keys.
-        if writes && !is_confined && !context.scripts.may_need_sandbox() {
+        if writes && !is_confined && !context.scripts.cache.is_sharded() {
             command.reach = Reach::All;
         }
         let publishes = may_publish(text, &routed.request);
         // Without notes its server publishes at once, which no lock can hide.
-        let is_confined = is_confined && (!publishes || notes.is_some() || context.scripts.may_need_sandbox());
+        let is_confined = is_confined && (!publishes || notes.is_some() || context.scripts.cache.is_sharded());
         let link = Link::of_script(Arc::clone(&chained.guarded), command, notes, writes);
         Ok(Self { script, routed, hidden, token, link, is_confined, publishes })
     }
@@ -240,7 +231,7 @@ impl ScriptCall {
         if let Some(sandbox) = &self.script.sandbox {
             sandbox.note(if remedy.is_some() { Conduct::Strayed } else { Conduct::Kept });
         }
-        executor.context.scripts.usages.note(&self.routed.request, u64::from(remedy.is_none()), 1, begun.elapsed());
+        executor.context.scripts.cache.usages.note(&self.routed.request, u64::from(remedy.is_none()), 1, begun.elapsed());
         let notes = replies.get(1).and_then(|notes| Notes::read(notes).ok());
         let answer = Answer { reply, messages: notes.map(|notes| notes.messages).unwrap_or_default() };
         let Some(remedy) = remedy else { return Outcome::Answered(answer) };
@@ -261,20 +252,8 @@ impl Answer {
 impl Strayed {
     /// Ends the call with the sandbox's refusal.
     pub(super) fn give_up(self, context: &Context) -> Answer {
-        context.scripts.usages.note(&self.routed.request, 1, 0, Duration::ZERO);
+        context.scripts.cache.usages.note(&self.routed.request, 1, 0, Duration::ZERO);
         self.refusal
-    }
-}
-
-impl Context {
-    /// The digest and the text of the script that `request` calls, if a server has compiled it for this process before.
-    pub(crate) fn known_text(&self, spec: &CommandSpec, request: &Request) -> Option<(Bytes, Bytes)> {
-        let digest: Bytes = match spec.name {
-            "eval" | "eval_ro" => digest_of(request.arg(1)),
-            "evalsha" | "evalsha_ro" => request.arg(1).to_ascii_lowercase().into(),
-            _ => return None,
-        };
-        self.scripts.body(&digest).map(|text| (digest, text))
     }
 }
 
@@ -286,17 +265,8 @@ pub(crate) fn may_publish(text: &[u8], call: &Request) -> bool {
     names(text) || call.args_from(3).any(|word| word.len() <= "spublish".len() && names(word))
 }
 
-/// Whether requests of `spec` bring the text of their script.
-pub(super) fn is_by_text(spec: &CommandSpec) -> bool {
-    matches!(spec.name, "eval" | "eval_ro")
-}
-
-pub(super) fn digest_of(text: &[u8]) -> Bytes {
-    sha1_smol::Sha1::from(text).digest().to_string().into()
-}
-
 /// `call` with another `verb` and another `name` of its script. It stays read-only if it is.
-pub(super) fn renamed(call: &Routed, verb: &str, name: &[u8]) -> Routed {
+fn renamed(call: &Routed, verb: &str, name: &[u8]) -> Routed {
     let verb = if call.writes() { verb.to_owned() } else { format!("{verb}_RO") };
     let request = Request::new(&Vec::from_iter([verb.as_bytes(), name].into_iter().chain(call.request.args_from(2))));
     Routed { spec: command::lookup(&request).unwrap_or(call.spec), request, ..call.clone() }

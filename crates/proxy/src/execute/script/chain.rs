@@ -7,8 +7,9 @@ use weft_redis::resp::error_reply;
 use weft_txn::ExecError;
 use weft_txn::chain::{ChainKind, ChainTerms, Form, Link, LinkResult};
 
-use super::call::{Outcome, ScriptCall, Strayed, is_by_text, renamed};
+use super::call::{Outcome, ScriptCall, Strayed};
 use crate::execute::Executor;
+use crate::scripts::is_by_text;
 
 /// A link of a chain, with what it takes to read its replies.
 pub(crate) enum Chained<'a> {
@@ -77,7 +78,7 @@ impl Executor {
     /// script that is needed for that.
     pub(super) async fn send_chain(&self, chain: &[Chained<'_>], kind: ChainKind, form: Form) -> Result<Vec<LinkResult>, ExecError> {
         let context = &self.context;
-        let running = &context.scripts.running;
+        let running = &context.scripts.cache.running;
         let links = Vec::from_iter(chain.iter().map(Chained::link));
         let first = &links[0].commands()[0];
         let shard = first.place.shard;
@@ -104,7 +105,7 @@ impl Executor {
         running.note_progress(shard);
         for call in chain[..all.len()].iter().filter_map(Chained::call) {
             if form == Form::Digest && is_by_text(call.routed.spec) {
-                context.scripts.resent.confirm(&call.script.digest, sent);
+                context.scripts.cache.resent.confirm(&call.script.digest, sent);
             }
         }
         Ok(all)
@@ -112,21 +113,7 @@ impl Executor {
 
     /// Whether `call` may bring its script to a shard that lacks it. A client may have sent SCRIPT FLUSH through another proxy.
     pub(super) async fn recall(&self, call: &ScriptCall) -> bool {
-        let context = &self.context;
         let script = &call.script;
-        if script.source.is_function() {
-            return true;
-        }
-        if context.scripts.resent.take(&script.digest) || is_by_text(call.routed.spec) {
-            // A flush has emptied the store too, so the text counts as new.
-            context.scripts.forget(&script.digest);
-            context.note_script_unless_paused(&renamed(&call.routed, "EVAL", script.source.text())).await;
-            return true;
-        }
-        let is_known = context.knows_script(&script.digest).await;
-        if !is_known {
-            context.scripts.forget(&script.digest);
-        }
-        is_known
+        script.source.is_function() || self.context.scripts.may_reload(call.routed.spec, &script.digest, script.source.text()).await
     }
 }

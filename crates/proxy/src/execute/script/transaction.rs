@@ -21,13 +21,13 @@ use weft_txn::chain::{ChainKind, Form, Link};
 use weft_txn::watch::Watch;
 use weft_txn::{Condition, ExecError, Executed, part};
 
-use super::call::{Outcome, Run, Script, ScriptCall, digest_of, is_by_text};
+use super::call::{Outcome, Run, Script, ScriptCall};
 use super::chain::Chained;
-use super::{as_unknown, is_found, is_loaded_by};
+use super::{as_unknown, is_found};
 use crate::clients::pause;
 use crate::execute::Executor;
 use crate::queue::{Element, Queue};
-use crate::session::Context;
+use crate::scripts::{is_by_text, is_loaded_by};
 
 /// A command of the transaction.
 enum Member {
@@ -196,7 +196,7 @@ impl Executor {
             let Routed { spec, request, .. } = member.routed();
             let Some(call) = member.call() else {
                 if spec.handling == Handling::Script && is_found(&own[0]) {
-                    context.scripts.usages.note(request, 1, 1, begun.elapsed());
+                    context.scripts.cache.usages.note(request, 1, 1, begun.elapsed());
                 }
                 read.push(own[0].clone());
                 continue;
@@ -206,7 +206,7 @@ impl Executor {
                 Outcome::Strayed(strayed) => strayed.give_up(context),
             };
             if call.script.is_new && is_loaded_by(&answer.reply) {
-                context.note_script(spec.name, request).await;
+                context.scripts.share(spec, request).await;
             }
             read.push(answer.reply);
             messages.extend(answer.messages);
@@ -231,47 +231,6 @@ fn with_texts(members: &[Member]) -> Vec<Routed> {
         }
     }
     commands
-}
-
-impl Context {
-    /// Learns the scripts that the transaction `queue` brings by EVAL or SCRIPT LOAD before it calls them by digest. Returns the digests of
-    /// those that weft did not know.
-    ///
-    /// A server caches such a script while it runs the transaction. Here other shards may have to run it, so all of them get it before.
-    pub(crate) async fn learn_own_scripts(&self, queue: &Queue) -> Vec<Bytes> {
-        if !queue.commands().any(|(spec, _)| spec.handling == Handling::Script) {
-            return Vec::new();
-        }
-        let commands: Vec<_> = queue.commands().collect();
-        let (mut called, mut learnt, mut loads) = (Vec::new(), Vec::new(), Vec::new());
-        // From the end: a call before the script's text answers NOSCRIPT.
-        for (spec, request) in commands.into_iter().rev() {
-            let text = match spec.name {
-                "evalsha" | "evalsha_ro" => {
-                    called.push(request.arg(1).to_ascii_lowercase());
-                    continue;
-                }
-                "eval" | "eval_ro" if !called.is_empty() => request.arg(1),
-                "script|load" if !called.is_empty() => request.arg(2),
-                _ => continue,
-            };
-            let digest = digest_of(text);
-            if called.iter().any(|called| *called == digest[..])
-                && let Some(digest) = self.scripts.note(spec.name, request)
-            {
-                learnt.push(digest);
-                loads.push(Request::new(&[&b"SCRIPT"[..], b"LOAD", text]));
-            }
-        }
-        // A shard that is left out gets a script with its call.
-        let loaded = join_all(loads.iter().map(|load| self.engine.shards.answering_shards(load, Proto::Resp2))).await;
-        for (digest, replies) in learnt.iter().zip(loaded) {
-            if !replies.iter().flatten().all(|reply| is_loaded_by(reply)) {
-                self.scripts.forget(digest);
-            }
-        }
-        learnt
-    }
 }
 
 /// A shorter text costs a shard less than the probes of a chain.

@@ -45,8 +45,8 @@ impl Overtaking<'_> {
                 let (proto, has_begun) = (self.client.proto(), Cell::new(false));
                 let detour = async |reads: &[Routed]| {
                     // A shard that is merely slow may be about to send a large reply, which the end of the claim would leave uncounted.
-                    self.context.is_paused(reads.first()?.place, proto).await.then(|| has_begun.set(true))?;
-                    reply_room::within(self.claim.begin(Running::Read), Box::pin(self.context.detour(reads, proto))).await
+                    self.context.detours.is_paused(reads.first()?.place, proto).await.then(|| has_begun.set(true))?;
+                    reply_room::within(self.claim.begin(Running::Read), Box::pin(self.context.detours.read(reads, proto))).await
                 };
                 self.answer_by(detour).await;
                 if has_begun.get() {

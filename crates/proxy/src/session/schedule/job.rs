@@ -24,9 +24,9 @@ use crate::errors;
 use crate::execute::Executor;
 use crate::execute::script::call::{ScriptCall, may_publish};
 use crate::execute::script::chain::Chained;
-use crate::execute::script::is_function;
 use crate::order::Class;
 use crate::queue::Element;
+use crate::scripts::is_function;
 use crate::session::Context;
 use crate::split;
 use crate::window::Window;
@@ -326,7 +326,7 @@ fn scripts_publish(context: &Context, elements: &[Element]) -> Option<bool> {
             // Only its shard knows its present text.
             publishes = true;
         } else if spec.handling == Handling::Script {
-            let (_, text) = context.known_text(spec, request)?;
+            let (_, text) = context.scripts.cache.known_text(spec, request)?;
             publishes |= may_publish(&text, request);
         }
     }

@@ -51,7 +51,7 @@ impl<'a> Unit<'a> {
         }
         let is_paused = async || {
             let places = self.jobs.iter().flat_map(|job| job.places()).copied();
-            self.executor.context.is_any_paused(places, self.executor.proto).await.then(|| set_apart(self.jobs))
+            self.executor.context.detours.is_any_paused(places, self.executor.proto).await.then(|| set_apart(self.jobs))
         };
         tokio::select! {
             biased;

@@ -1,0 +1,232 @@
+//! What all workers know about scripts without asking a shard, and the choice whether a call needs the sandbox.
+
+use std::collections::HashSet;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use bytes::Bytes;
+use memchr::memmem;
+use weft_redis::command::CommandSpec;
+use weft_redis::command::script::Analysis;
+use weft_redis::resp::Request;
+use weft_scripts::CrossShardCommand;
+use weft_scripts::sandbox::source::Source;
+use weft_scripts::sandbox::{Conduct, Sandbox, SandboxedScript, keys_of, proven_reach};
+use weft_shards::affinity::Affinity;
+use weft_shards::route::Reach;
+use weft_shards::topology::SlotMap;
+use weft_txn::chain::Guarded;
+use weft_txn::internal_keys;
+
+use super::digest_map::DigestMap;
+use super::functions::Libraries;
+use super::resent::Resent;
+use super::running::Running;
+use super::texts::Texts;
+use super::usage::Usages;
+use super::{digest_of, is_by_digest, is_by_text};
+
+/// The scripts that the clients of this process have used.
+#[derive(Debug)]
+pub(crate) struct ScriptCache {
+    pub(crate) texts: Texts,
+    pub(crate) running: Running,
+    pub(crate) usages: Usages,
+    pub(crate) resent: Resent,
+    pub(super) libraries: Libraries,
+    analyses: DigestMap<Analysis>,
+    /// Scripts inside the sandbox, without and with a check of their caller's ACL.
+    sandboxed: [DigestMap<SandboxedScript>; 2],
+    /// Scripts inside a lock check, by the digest of the text that it wraps.
+    chained: DigestMap<ChainedScript>,
+    /// Confines a script to its keys and their groups. `None` in front of a single server, which has all keys.
+    sharded_sandbox: RwLock<Option<Sandbox>>,
+    /// Only hides weft's internal keys.
+    single_server_sandbox: Sandbox,
+}
+
+/// A script that is ready to be called in a chain.
+#[derive(Debug)]
+pub(crate) struct ChainedScript {
+    pub(crate) guarded: Arc<Guarded>,
+    pub(crate) analysis: Arc<Analysis>,
+}
+
+/// How a shard runs one call of a script.
+pub(crate) enum CallMode {
+    /// Without a sandbox. The reach says which locks the call has to respect.
+    Direct(Reach),
+    /// Inside the sandbox.
+    Sandboxed(Arc<SandboxedScript>),
+}
+
+impl ScriptCache {
+    /// An empty cache for the shards of `map`.
+    pub(crate) fn new(map: &SlotMap) -> Self {
+        Self {
+            texts: Texts::default(),
+            running: Running::default(),
+            usages: Usages::default(),
+            resent: Resent::default(),
+            libraries: Libraries::default(),
+            analyses: DigestMap::default(),
+            sandboxed: Default::default(),
+            chained: DigestMap::default(),
+            sharded_sandbox: RwLock::new(sharded_sandbox_for(map)),
+            single_server_sandbox: Sandbox::alone(),
+        }
+    }
+
+    /// Adapts the sandbox to a new `map`, and drops the scripts that were built with the former one.
+    pub(crate) fn follow(&self, map: &SlotMap) {
+        let wanted = sharded_sandbox_for(map);
+        let mut sandbox = self.sharded_sandbox.write().unwrap_or_else(PoisonError::into_inner);
+        if *sandbox != wanted {
+            *sandbox = wanted;
+            self.clear_sandboxed();
+        }
+    }
+
+    /// Whether keys may be on several servers. A cluster of one node counts, because it may grow at any moment.
+    pub(crate) fn is_sharded(&self) -> bool {
+        self.sharded_sandbox.read().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
+    /// The digest and the text of the script that `request` calls, if a server has compiled it for this process before.
+    pub(crate) fn known_text(&self, spec: &CommandSpec, request: &Request) -> Option<(Bytes, Bytes)> {
+        let digest = if is_by_text(spec) {
+            digest_of(request.arg(1))
+        } else if is_by_digest(spec) {
+            request.arg(1).to_ascii_lowercase().into()
+        } else {
+            return None;
+        };
+        let text = self.texts.get(&digest)?;
+        Some((digest, text))
+    }
+
+    /// Whether `request` is an EVALSHA of a script that this process does not know.
+    pub(crate) fn lacks_text(&self, spec: &CommandSpec, request: &Request) -> bool {
+        is_by_digest(spec) && self.texts.get(request.arg(1)).is_none()
+    }
+
+    /// Whether weft needs the text to run the call `request`. A single server runs an unrestricted user's call by name, and any server
+    /// rejects a call with a wrong number of keys.
+    pub(crate) fn needs_text(&self, request: &Request, checks_acl: bool) -> bool {
+        (self.is_sharded() || checks_acl) && keys_of(request).is_some()
+    }
+
+    /// Chooses how to run `request`, a call of `source`, whose text has this `digest`. `checks_acl` is set for a restricted user.
+    pub(crate) fn call_mode(&self, source: &Source, digest: &[u8], request: &Request, checks_acl: bool) -> CallMode {
+        let sandbox = self.sharded_sandbox();
+        let analysis = self.analysis_by(digest, source.text());
+        let direct = match &sandbox {
+            None if source.is_function() && !checks_acl => Some(Reach::Groups),
+            _ if source.is_function() => None,
+            _ if checks_acl && analysis.may_call() => None,
+            // The sandbox collects the messages, so that weft can publish them where the subscribers are.
+            Some(_) if analysis.may_publish() => None,
+            Some(sandbox) => proven_reach(&analysis, request, sandbox.affinity()),
+            None if analysis.may_look_around() || memmem::find(request.bytes(), internal_keys::PREFIX).is_some() => None,
+            None => Some(Reach::Groups),
+        };
+        match direct {
+            Some(reach) => CallMode::Direct(reach),
+            None => CallMode::Sandboxed(self.sandboxed(sandbox.as_ref(), source, digest, checks_acl)),
+        }
+    }
+
+    /// The analysis of the script `text`.
+    pub(crate) fn analysis(&self, text: &[u8]) -> Arc<Analysis> {
+        self.analysis_by(&digest_of(text), text)
+    }
+
+    /// The analysis of the script that `request` calls. `None` for a function, or if this process lacks the text.
+    pub(crate) fn analysis_of_call(&self, spec: &CommandSpec, request: &Request) -> Option<Arc<Analysis>> {
+        if is_by_text(spec) {
+            return Some(self.analysis(request.arg(1)));
+        }
+        let (digest, text) = self.known_text(spec, request)?;
+        Some(self.analysis_by(&digest, &text))
+    }
+
+    /// Wraps `text`, which has this `digest`, in the lock check of a chain. `text` is the client's script `source`, or its sandboxed form.
+    pub(crate) fn chained(&self, digest: &[u8], text: &[u8], source: &[u8]) -> Arc<ChainedScript> {
+        if let Some(chained) = self.chained.get(digest) {
+            return chained;
+        }
+        let chained = ChainedScript { guarded: Arc::new(Guarded::new(text)), analysis: self.analysis(source) };
+        self.chained.insert(digest, text.len(), chained)
+    }
+
+    /// Records whether `command`, which ran on copies, needed more than the groups of its keys. That decides where its next call starts.
+    pub(crate) fn note_run_on_copies(&self, command: &CrossShardCommand, affinity: &Affinity) {
+        let Some(sandboxed) = self.sandboxed_script_of(command) else { return };
+        let groups = Vec::from_iter(command.keys.iter().map(|(key, _)| affinity.group(command.request.arg(key.index as usize))));
+        let (declared, undeclared) = groups.split_at(groups.len() - command.hidden);
+        let declared: HashSet<_> = declared.iter().flatten().collect();
+        let is_in_groups = undeclared.iter().all(|group| group.is_some_and(|group| declared.contains(&group)));
+        sandboxed.note(if is_in_groups && command.views.is_empty() { Conduct::Kept } else { Conduct::Roamed });
+    }
+
+    /// Records that `command` failed on copies. It may work on the keys themselves, so its next call starts there.
+    pub(crate) fn note_failure_on_copies(&self, command: &CrossShardCommand) {
+        if let Some(sandboxed) = self.sandboxed_script_of(command)
+            && sandboxed.has_just_roamed()
+        {
+            sandboxed.note(Conduct::Strayed);
+        }
+    }
+
+    /// Forgets all scripts, for SCRIPT FLUSH.
+    pub(super) fn clear(&self) {
+        self.texts.clear();
+        self.analyses.clear();
+        self.chained.clear();
+        self.clear_sandboxed();
+    }
+
+    fn clear_sandboxed(&self) {
+        for scripts in &self.sandboxed {
+            scripts.clear();
+        }
+    }
+
+    fn sharded_sandbox(&self) -> Option<Sandbox> {
+        self.sharded_sandbox.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn analysis_by(&self, digest: &[u8], text: &[u8]) -> Arc<Analysis> {
+        match self.analyses.get(digest) {
+            Some(analysis) if !analysis.is_outdated() => analysis,
+            _ => self.analyses.insert(digest, text.len(), Analysis::of(text)),
+        }
+    }
+
+    /// The sandboxed form of the script of `command`. `None` if no call of that script needs one.
+    fn sandboxed_script_of(&self, command: &CrossShardCommand) -> Option<Arc<SandboxedScript>> {
+        let source = command.source.as_ref()?;
+        let checks_acl = command.caller.is_some();
+        let sandbox = self.sharded_sandbox();
+        if sandbox.is_none() && !checks_acl {
+            return None;
+        }
+        let digest = digest_of(source.text());
+        let analysis = self.analysis_by(&digest, source.text());
+        let is_needed = source.is_function() || !analysis.uses_only_keys() || analysis.may_publish() || checks_acl && analysis.may_call();
+        is_needed.then(|| self.sandboxed(sandbox.as_ref(), source, &digest, checks_acl))
+    }
+
+    fn sandboxed(&self, sharded: Option<&Sandbox>, source: &Source, digest: &[u8], checks_acl: bool) -> Arc<SandboxedScript> {
+        let scripts = &self.sandboxed[usize::from(checks_acl)];
+        if let Some(script) = scripts.get(digest) {
+            return script;
+        }
+        let sandbox = sharded.unwrap_or(&self.single_server_sandbox);
+        let script = sandbox.hold(source, self.analysis_by(digest, source.text()), checks_acl);
+        scripts.insert(digest, script.text().len() + source.text().len(), script)
+    }
+}
+
+fn sharded_sandbox_for(map: &SlotMap) -> Option<Sandbox> {
+    if map.is_one_server() { None } else { Some(Sandbox::new(map.affinity(), map.mode())) }
+}
