@@ -1,7 +1,7 @@
 //! What all workers know about scripts without asking a shard, and the choice whether a call needs the sandbox.
 
 use std::collections::HashSet;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use memchr::memmem;
@@ -88,7 +88,7 @@ impl ScriptCache {
 
     /// Whether keys may be on several servers. A cluster of one node counts, because it may grow at any moment.
     pub(crate) fn is_sharded(&self) -> bool {
-        self.sharded_sandbox.read().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.sharded_sandbox().is_some()
     }
 
     /// The digest and the text of the script that `request` calls, if a server has compiled it for this process before.
@@ -117,9 +117,9 @@ impl ScriptCache {
 
     /// Chooses how to run `request`, a call of `source`, whose text has this `digest`. `checks_acl` is set for a restricted user.
     pub(crate) fn call_mode(&self, source: &Source, digest: &[u8], request: &Request, checks_acl: bool) -> CallMode {
-        let sandbox = self.sharded_sandbox();
         let analysis = self.analysis_by(digest, source.text());
-        let direct = match &sandbox {
+        let sandbox = self.sharded_sandbox();
+        let direct = match &*sandbox {
             None if source.is_function() && !checks_acl => Some(Reach::Groups),
             _ if source.is_function() => None,
             _ if checks_acl && analysis.may_call() => None,
@@ -191,8 +191,9 @@ impl ScriptCache {
         }
     }
 
-    fn sharded_sandbox(&self) -> Option<Sandbox> {
-        self.sharded_sandbox.read().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Callers hold the guard until they have cached a sandboxed script. Otherwise it could outlive the rules that it was built for.
+    fn sharded_sandbox(&self) -> RwLockReadGuard<'_, Option<Sandbox>> {
+        self.sharded_sandbox.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn analysis_by(&self, digest: &[u8], text: &[u8]) -> Arc<Analysis> {
