@@ -247,3 +247,51 @@ fn evalsha_finds_the_script_of_an_eval_before_it_after_a_flush_through_another_w
         client.must_err(&format!("EVALSHA {digest} 1 {x}"), "NOSCRIPT ");
     }
 }
+
+#[test]
+fn every_kind_of_eval_after_a_flush_makes_its_script_known_to_other_wefts() {
+    for (mode, count) in [(Mode::Static, 3), (Mode::Cluster, 3), (Mode::Static, 1)] {
+        let shards = Shards::start(mode, Flavor::Redis, count);
+        let wefts = [Weft::start(&shards), Weft::start(&shards)];
+        let [mut client, mut other] = wefts.each_ref().map(Weft::client);
+        let x = shards.key_on(count - 1, "x");
+        let y = shards.key_on(0, "y");
+        let mut number = 0;
+        for keys in ["0".to_owned(), format!("1 {x}"), format!("2 {x} {y}")] {
+            for form in ["CALL", "CALL; CALL", "MULTI; CALL; EXEC", "MULTI; CALL; INCR n; EXEC", "WATCH w; MULTI; CALL; EXEC"] {
+                number += 1;
+                let script = format!("return(KEYS[1]and(redis.call('INCR',KEYS[1]))or(1))and({number})");
+                let requests = form.replace("CALL", &format!("EVAL {script} {keys}"));
+                let mut run = || {
+                    client.send_raw(Vec::from_iter(requests.split("; ").flat_map(encode)));
+                    for _ in requests.split("; ") {
+                        assert!(!matches!(client.receive(), Reply::Error(_)), "{requests}");
+                    }
+                };
+                run();
+                run();
+                other.must_ok("SCRIPT FLUSH");
+                run();
+                let reply = other.call(&format!("EVALSHA {} {keys}", sha1_smol::Sha1::from(&script).digest()));
+                assert_eq!(reply, Reply::Integer(number), "{count} shards, {mode:?}: {requests}");
+            }
+        }
+    }
+}
+
+#[test]
+fn script_exists_reports_exactly_the_scripts_that_evalsha_can_run() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    for rejected in ["#!lua flags=nonsense\nreturn 1", "#!lua nonsense\nreturn 1", "#!js\nreturn 1"] {
+        client.must_err(&["SCRIPT", "LOAD", rejected], "ERR ");
+        client.must_err(&["EVAL", rejected, "1", "k"], "ERR ");
+        client.must_reply(&format!("SCRIPT EXISTS {}", sha1_smol::Sha1::from(rejected).digest()), Reply::array([0]));
+    }
+    let too_long_to_cache = format!("return 7 --{}", "x".repeat(1024 * 1024));
+    let digest = client.call(&["SCRIPT", "LOAD", &too_long_to_cache]).text().unwrap();
+    client.must_err("SCRIPT FLUSH NONSENSE", "ERR ");
+    client.must_reply(&format!("SCRIPT EXISTS {digest}"), Reply::array([1]));
+    client.must_int(&format!("EVALSHA {digest} 1 k"), 7);
+}

@@ -92,9 +92,18 @@ pub(crate) fn is_function(spec: &CommandSpec) -> bool {
     matches!(spec.name, "fcall" | "fcall_ro")
 }
 
-/// Whether a server has cached the script of an EVAL that it answered with `reply`. It has, unless the script did not compile.
+/// Whether a server has cached the script of an EVAL that it answered with `reply`. It has, unless it rejected the code or the `#!` line.
 pub(crate) fn is_loaded_by(reply: &[u8]) -> bool {
-    !reply.starts_with(b"-ERR Error compiling script")
+    const REJECTIONS: [&[u8]; 6] = [
+        b"Error compiling script",
+        b"Invalid script shebang",
+        b"Invalid engine in script shebang",
+        b"Unexpected engine in script shebang",
+        b"Unexpected flag in script shebang",
+        b"Unknown lua shebang option",
+    ];
+    let Some(error) = reply.strip_prefix(b"-ERR ") else { return true };
+    !REJECTIONS.iter().any(|rejection| error.starts_with(rejection))
 }
 
 /// The SHA-1 of `text` in lower-case hexadecimal, which is how Redis names a script.

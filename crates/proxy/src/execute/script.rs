@@ -117,6 +117,7 @@ impl Executor {
         if let Some(echo) = self.echo(call.link.commands()).filter(|_| call.link.writes()) {
             let _running = call.begin_running(&self.context.scripts.cache.running);
             if let Some(replies) = Box::pin(self.without_echo(echo, &call.by_text(), false)).await? {
+                Box::pin(self.keep_shared(call)).await;
                 return Ok(replies);
             }
         }

@@ -58,7 +58,8 @@ impl Scripts {
     /// A shard that does not answer is skipped. It gets the script with the first call.
     async fn script_load(&self, request: &Request, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
         let replies = self.engine.shards.answering_shards(request, proto).await?;
-        if replies.iter().all(|reply| is_loaded_by(reply)) {
+        let is_accepted = replies.iter().any(|reply| !route::is_error(reply));
+        if is_accepted && replies.iter().all(|reply| is_loaded_by(reply)) {
             let text = request.arg(2);
             let digest = digest_of(text);
             self.cache.texts.insert(&digest, text);
@@ -89,15 +90,19 @@ impl Scripts {
     }
 
     async fn script_flush(&self, request: &Request, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
-        let flushed = self.engine.shards.every_shard(request, 0, proto).await;
-        // The shards have dropped the scripts of the commit protocol too.
-        self.engine.shards.load_scripts().await;
+        let is_mode = |word: &[u8]| word.eq_ignore_ascii_case(b"SYNC") || word.eq_ignore_ascii_case(b"ASYNC");
+        if request.argc() > 3 || !request.args_from(2).all(is_mode) {
+            // The server words the syntax error.
+            return Ok(vec![self.engine.shards.any_shard(request, proto).await?]);
+        }
+        // The store goes first. Another proxy stores a text again as soon as a shard lacks it, and that write must not be deleted.
         if let Err(error) = self.clear_store().await {
             tracing::warn!(%error, "other proxies will still know the scripts of clients");
         }
-        if flushed.is_ok() {
-            self.cache.clear();
-        }
+        let flushed = self.engine.shards.every_shard(request, 0, proto).await;
+        self.cache.clear();
+        // The shards have dropped the scripts of the commit protocol too.
+        self.engine.shards.load_scripts().await;
         flushed
     }
 

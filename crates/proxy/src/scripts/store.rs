@@ -3,19 +3,27 @@
 //! The store is two internal hashes from digest to text, one for SCRIPT LOAD and one for EVAL. A proxy reads it when it gets an EVALSHA for
 //! a script that it does not know. As in Redis, scripts survive FLUSHALL, and only 500 of those from EVAL are kept.
 //!
+//! Nothing tells a proxy of a SCRIPT FLUSH through another one, yet its next EVAL must store the text again. A call that weft sends by
+//! digest notices the flush, because its shard answers NOSCRIPT ([`Scripts::may_reload`]). Every other EVAL checks the store
+//! ([`Scripts::find_unshared`]).
+//!
 //! In front of a single server no proxy reads the store, because that server runs any script by its digest. Loaded scripts are still
 //! written there, for backups and for shards that may be added later.
 //!
 //! No call waits for the store while its shard is known to be down. New texts stay pending, and a background task writes them later. An
 //! EVALSHA outside MULTI whose text only the store has gets NOSCRIPT, to which clients respond by sending the text.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
 use weft_redis::command::{CommandSpec, Flags};
 use weft_redis::resp::{Proto, Request, Value};
 use weft_shards::route::Place;
+use weft_shards::threshold::Threshold;
 use weft_txn::{ExecError, internal_keys, part};
 
 use super::texts::Origin;
@@ -23,6 +31,14 @@ use super::{Scripts, digest_of, is_by_text, routed_to};
 use crate::barrier::Barrier;
 use crate::clients::pause;
 use crate::paused::or_detour;
+
+/// A script that this process knows, and that the store lacks or may lack.
+pub(crate) struct Unshared {
+    spec: &'static CommandSpec,
+    digest: Bytes,
+    /// The store did not answer in time, so the write is left to the background task.
+    is_store_slow: bool,
+}
 
 impl Scripts {
     /// The text with this digest, which may be in upper or lower case. `None` if neither this process nor the store has it.
@@ -54,8 +70,31 @@ impl Scripts {
         let digest = digest_of(text);
         if self.cache.texts.insert(&digest, text) {
             self.store_evaluated(spec, &digest, text).await;
-        } else {
-            self.cache.resent.note(digest);
+        }
+    }
+
+    /// Returns the known scripts of the EVALs among `calls` that the store has lost. Once the calls have run, the caller passes them to
+    /// [`share_again`](Self::share_again). It may run the calls meanwhile, so that the check adds no round trip.
+    pub(crate) async fn find_unshared<'a>(&self, calls: impl Iterator<Item = (&'static CommandSpec, &'a Request)>) -> Vec<Unshared> {
+        let mut evals = BTreeMap::new();
+        for (spec, request) in calls {
+            let is_stored = is_by_text(spec) && request.arg(1).len() <= EVAL_BYTES_MAX && self.cache.is_sharded();
+            if is_stored && let Some((digest, _)) = self.cache.known_text(spec, request) {
+                evals.insert(digest, spec);
+            }
+        }
+        let checks = evals.into_iter().map(|(digest, spec)| self.check_shared(spec, digest));
+        join_all(checks).await.into_iter().flatten().collect()
+    }
+
+    /// Writes `scripts` to the store again.
+    pub(crate) async fn share_again(&self, scripts: Vec<Unshared>) {
+        for script in scripts {
+            if script.is_store_slow {
+                self.cache.texts.mark_pending(&script.digest, Origin::Eval);
+            } else if let Some(text) = self.cache.texts.get(&script.digest) {
+                Box::pin(self.store_evaluated(script.spec, &script.digest, &text)).await;
+            }
         }
     }
 
@@ -65,7 +104,11 @@ impl Scripts {
         if self.cache.resent.take(digest) || is_by_text(spec) {
             // If a flush is the cause, it has emptied the store too.
             self.cache.texts.insert(digest, text);
-            self.store_evaluated(spec, digest, text).await;
+            if self.cache.is_sharded() {
+                self.store_evaluated(spec, digest, text).await;
+            } else {
+                self.reload_at_single_server(digest, text).await;
+            }
             return true;
         }
         if !self.cache.is_sharded() || self.exists(digest).await {
@@ -87,7 +130,7 @@ impl Scripts {
     /// Retries the writes to the store that have failed or were cancelled. It never returns, and one worker runs it for all.
     pub(crate) async fn store_pending(&self, barrier: &Barrier) {
         loop {
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            sleep(RETRY_INTERVAL).await;
             while let Some((digest, text, origin)) = self.cache.texts.next_pending() {
                 let _running = barrier.enter().await;
                 if self.write_text(&digest, &text, origin).await.is_err() {
@@ -136,6 +179,40 @@ impl Scripts {
             (is_read_only && self.detours.is_paused(place, Proto::Resp2).await).then_some(())
         };
         or_detour(pin!(self.store(digest, text, Origin::Eval)), stop_waiting).await;
+    }
+
+    async fn check_shared(&self, spec: &'static CommandSpec, digest: Bytes) -> Option<Unshared> {
+        if self.cache.texts.is_pending(&digest) {
+            return None;
+        }
+        let sent = Instant::now();
+        let check = async { self.call_store(&[b"HEXISTS", &self.store_key(Origin::Eval)?, &digest]).await };
+        let reply = timeout(CHECK_TIMEOUT.duration(), self.unless_store_is_down(check)).await;
+        if matches!(reply, Ok(Ok(Value::Integer(1)))) {
+            self.cache.resent.confirm(&digest, sent);
+            return None;
+        }
+        Some(Unshared { spec, digest, is_store_slow: !matches!(reply, Ok(Ok(_))) })
+    }
+
+    /// Gives a single server the client's own text back. Other proxies call that, while this one calls a text with a lock check around it.
+    async fn reload_at_single_server(&self, digest: &[u8], text: &[u8]) -> Option<()> {
+        // Without its sandbox, such a script would see weft's internal keys.
+        if self.cache.analysis(text).may_look_around() {
+            return None;
+        }
+        let exists = self.call_store(&[b"SCRIPT", b"EXISTS", digest]).await.ok()?;
+        if !matches!(exists.items()?, [Value::Integer(0)]) {
+            return None;
+        }
+        // Redis never evicts a loaded script, so this must not undo an eviction. A small cache shows that there was none.
+        let info = self.call_store(&[b"INFO", b"memory"]).await.ok()?;
+        let info = String::from_utf8_lossy(info.text()?);
+        let cached: usize = info.lines().find_map(|line| line.strip_prefix("number_of_cached_scripts:"))?.parse().ok()?;
+        if cached < SERVER_EVAL_SCRIPTS_MAX {
+            self.call_store(&[b"SCRIPT", b"LOAD", text]).await.ok()?;
+        }
+        Some(())
     }
 
     async fn read_text(&self, digest: &[u8]) -> Result<Option<Bytes>, ExecError> {
@@ -217,6 +294,12 @@ const INSERT_AND_EVICT: &[u8] = b"redis.call('HSET', KEYS[1], ARGV[1], ARGV[2])\
 
 /// A longer script from EVAL is known only to the proxy that ran it.
 const EVAL_BYTES_MAX: usize = 64 * 1024;
+
+/// Redis evicts scripts from EVAL beyond this number.
+const SERVER_EVAL_SCRIPTS_MAX: usize = 500;
+
+/// How long the EVAL of a known script waits to learn whether the store has it. Its keys may all be on healthy shards.
+const CHECK_TIMEOUT: Threshold = Threshold::from_millis(100);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 

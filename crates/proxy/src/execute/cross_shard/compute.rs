@@ -29,7 +29,7 @@ use crate::catalogue;
 use crate::commands::local;
 use crate::execute::Executor;
 use crate::scripts::running::Guard;
-use crate::scripts::{is_function, is_loaded_by};
+use crate::scripts::{is_by_text, is_function, is_loaded_by};
 use crate::session::Context;
 
 impl Executor {
@@ -85,10 +85,19 @@ impl Context {
             command.is_monitored = self.monitor.is_any();
             command.caller = caller.clone().filter(|_| command.is_script());
         }
-        let _running = self.running(&commands);
-        self.blocking
-            .writing(&mut commands, async |commands| self.compute_finding_keys(search, commands, watch, proto, caller.as_deref()).await)
-            .await
+        let running = self.running(&commands);
+        let evals = commands.iter().filter(|command| is_by_text(command.spec));
+        let evals = Vec::from_iter(evals.map(|command| (command.spec, command.request.clone())));
+        let run = async |commands: &mut Vec<_>| self.compute_finding_keys(search, commands, watch, proto, caller.as_deref()).await;
+        let (executed, unshared) = tokio::join!(
+            self.blocking.writing(&mut commands, run),
+            self.scripts.find_unshared(evals.iter().map(|(spec, request)| (*spec, request))),
+        );
+        drop(running);
+        if matches!(executed, Ok(Executed::Replies(_))) {
+            self.scripts.share_again(unshared).await;
+        }
+        executed
     }
 
     /// Runs `commands` again and again, until their scripts have all keys that they use.

@@ -92,8 +92,9 @@ impl Script {
             return if needs_text { Self::function(executor, routed).await } else { Ok(None) };
         }
         if !is_by_text(routed.spec) {
-            context.scripts.find_text(routed.request.arg(1)).await?;
-            return Ok(Self::known(executor, routed));
+            let Some(text) = context.scripts.find_text(routed.request.arg(1)).await? else { return Ok(None) };
+            let digest = digest_of(&text);
+            return Ok(Self::of(executor, routed, Source::script(text), digest));
         }
         let text = routed.request.arg_bytes(1);
         if context.scripts.cache.is_sharded() {

@@ -104,11 +104,20 @@ impl Executor {
         }
         running.note_progress(shard);
         for call in chain[..all.len()].iter().filter_map(Chained::call) {
-            if form == Form::Digest && is_by_text(call.routed.spec) {
+            if form == Form::Bare {
+                Box::pin(self.keep_shared(call)).await;
+            } else if form == Form::Digest && is_by_text(call.routed.spec) {
                 context.scripts.cache.resent.confirm(&call.script.digest, sent);
             }
         }
         Ok(all)
+    }
+
+    /// Stores the script of `call` again if a flush has removed it. The call went with its text, so its shard could not report that.
+    pub(super) async fn keep_shared(&self, call: &ScriptCall) {
+        let scripts = &self.context.scripts;
+        let unshared = scripts.find_unshared(std::iter::once((call.routed.spec, &call.routed.request))).await;
+        scripts.share_again(unshared).await;
     }
 
     /// Whether `call` may bring its script to a shard that lacks it. A client may have sent SCRIPT FLUSH through another proxy.

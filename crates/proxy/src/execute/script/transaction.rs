@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use weft_redis::command::Handling;
+use weft_redis::command::{CommandSpec, Handling};
 use weft_redis::resp::{Proto, Request};
 use weft_scripts::Search;
 use weft_shards::metrics::Counter;
@@ -120,6 +120,8 @@ impl Executor {
             if let Some(echo) = self.echo(&commands)
                 && let Some(replies) = Box::pin(self.without_echo(echo, &commands, true)).await?
             {
+                let unshared = context.scripts.find_unshared(requests(members)).await;
+                context.scripts.share_again(unshared).await;
                 return Ok(Executed::Replies(replies));
             }
         }
@@ -141,10 +143,17 @@ impl Executor {
         }
         self.drop_flushed(members).await;
         let commands = with_texts(members);
-        match watch {
-            Some(watch) => Box::pin(context.engine.exec_watching(commands, conditions, watch, self.proto)).await,
-            None => Box::pin(context.engine.exec_if(commands, conditions, self.proto)).await,
+        let exec = async {
+            match watch {
+                Some(watch) => Box::pin(context.engine.exec_watching(commands, conditions, watch, self.proto)).await,
+                None => Box::pin(context.engine.exec_if(commands, conditions, self.proto)).await,
+            }
+        };
+        let (executed, unshared) = tokio::join!(exec, context.scripts.find_unshared(requests(members)));
+        if matches!(executed, Ok(Executed::Replies(_))) {
+            context.scripts.share_again(unshared).await;
         }
+        executed
     }
 
     /// Whether `members` can be one chain, and cost their shard less that way.
@@ -214,6 +223,11 @@ impl Executor {
         context.pass_on(messages, self.caller.as_deref()).await;
         Ok(read)
     }
+}
+
+/// The commands as the client has sent them.
+fn requests(members: &[Member]) -> impl Iterator<Item = (&'static CommandSpec, &Request)> {
+    members.iter().map(Member::routed).map(|command| (command.spec, &command.request))
 }
 
 /// The commands for the shards. A participant runs its commands in one MULTI, so it needs a text only once.
