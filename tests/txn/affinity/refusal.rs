@@ -5,12 +5,15 @@ use super::{Reply, eval, must_refuse};
 use crate::support::{Client, Flavor, Mode, Shards, Weft};
 
 /// The ways in which a script can catch weft's refusal of the key in ARGV[1], before it writes to KEYS[1].
-const CATCHES: [&str; 12] = [
+const CATCHES: [&str; 15] = [
     "read = redis.pcall('GET', ARGV[1])",
     "_, read = pcall(redis.call, 'GET', ARGV[1])",
     "_, read = pcall(redis.pcall, 'GET', ARGV[1])",
     "_, read = pcall(pcall, redis.call, 'GET', ARGV[1]) read = redis.call('GET', ARGV[1])",
     "_, read = xpcall(function() return redis.call('GET', ARGV[1]) end, function() return 'handled' end)",
+    "_, read = xpcall(error, function() return redis.call('GET', ARGV[1]) end)",
+    "_, read = _G.xpcall(error, function() return redis.pcall('GET', ARGV[1]) end)",
+    "_, read = xpcall(function() return redis.call('GET', ARGV[1]) end, function() return redis.call('GET', KEYS[1]) end)",
     "_, read = _G.pcall(_G.redis.call, 'GET', ARGV[1])",
     "_, read = coroutine.resume(coroutine.create(function(...) return redis.call(...) end), 'GET', ARGV[1])",
     "_, read = pcall(coroutine.wrap(function(key) return redis.call('GET', key) end), ARGV[1])",
@@ -88,6 +91,7 @@ fn other_errors_are_caught_as_ever() {
         "select(2, pcall(redis.call, 'LPUSH', key, 1))",
         "select(2, xpcall(function() return redis.call('LPUSH', key, 1) end, function(e) return e.err end))",
         "select(2, coroutine.resume(coroutine.create(function() return redis.call('LPUSH', key, 1) end))).err",
+        "xpcall(error, function() redis.call('LPUSH', key, 1) end) or redis.pcall('LPUSH', key, 1).err",
         "select(2, pcall(error, {err = 'WRONGTYPE'}))",
     ] {
         let script =

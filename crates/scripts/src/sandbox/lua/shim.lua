@@ -90,7 +90,21 @@ local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatabl
   local function catching(catch)
     return function(...) return through(catch(...)) end
   end
-  local own_pcall, own_xpcall = catching(pcall), catching(xpcall)
+  local own_pcall = catching(pcall)
+  -- If the handler of xpcall raises an error, Lua calls it again until the C stack overflows. So the handler does not get a refusal, which
+  -- each of its commands would raise again. An overflow from another error may kill the coroutine of `call`, which is then replaced.
+  local function own_xpcall(...)
+    local body, on_error = ...
+    if type(on_error) ~= 'function' then return through(xpcall(...)) end
+    local function ended(has_returned, ...)
+      if not has_returned then arm() end
+      return through(has_returned, ...)
+    end
+    return ended(xpcall(body, function(problem)
+      if refused then return problem end
+      return on_error(problem)
+    end))
+  end
 
   local function protected_call(...) return through(attempt(nil, ...)) end
   local calls = setmetatable({ call = setmetatable(call, calling), pcall = protected_call, setresp = function(...)
