@@ -26,10 +26,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use weft_redis::command::script::Unproven;
 use weft_redis::command::{self, CommandSpec, Flags, Handling};
 use weft_redis::resp::Request;
+use weft_scripts::sandbox::proven_reach;
 use weft_scripts::sandbox::source::Source;
-use weft_shards::route::{Place, Routed};
+use weft_shards::route::{Place, Reach, Routed};
 use weft_shards::topology::ShardId;
 use weft_shards::upstream::Upstreams;
 use weft_txn::{Engine, ExecError};
@@ -65,6 +67,22 @@ impl Scripts {
         }
         let shard = shard.or_else(|| self.engine.shards.by_health().first().copied());
         self.function(shard.ok_or(ExecError::Unreachable)?, request.arg(1)).await
+    }
+
+    /// Whether the call `request` provably keeps to its keys and their groups, and if not, why.
+    pub(crate) fn proof(&self, spec: &CommandSpec, request: &Request) -> Result<Reach, Unproven> {
+        if is_function(spec) {
+            return Err(Unproven::Function);
+        }
+        let analysis = self.cache.analysis_of_call(spec, request).ok_or(Unproven::NoText)?;
+        proven_reach(&analysis, request, self.upstreams.map().affinity())
+    }
+
+    /// Records for WEFT SCRIPTS why the call `request` has no proof, if it has none.
+    pub(crate) fn note_proof(&self, spec: &CommandSpec, request: &Request) {
+        if let Err(reason) = self.proof(spec, request) {
+            self.cache.usages.note_unproven(request, reason);
+        }
     }
 
     /// Whether `request` calls a script or function that a server would not allow to write.

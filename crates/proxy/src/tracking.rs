@@ -309,7 +309,7 @@ impl Tracking<'_> {
             }
             return;
         }
-        match analysis.and_then(|analysis| analysis.names(keys, args)) {
+        match analysis.and_then(|analysis| analysis.names(keys, args).ok()) {
             Some(names) if names.iter().all(|name| !name.is_prefix) => {
                 touched.read.extend(names.into_iter().map(|name| Bytes::from(name.text)));
             }

@@ -244,7 +244,7 @@ impl SandboxedScript {
         let first_key = call.args_from(ARGUMENTS).take(keys).next();
         let stem = first_key.and_then(|key| proof::stem(key, &self.affinity)).unwrap_or_default();
         // To the proof, hidden keys would be among KEYS. Without keys, the shim refuses to publish.
-        let is_proven = setting.hidden == 0 && keys > 0 && proven_reach(&self.analysis, call, &self.affinity).is_some();
+        let is_proven = setting.hidden == 0 && keys > 0 && proven_reach(&self.analysis, call, &self.affinity).is_ok();
         let letters = ["w", publishes, roams, if self.is_checked { "l" } else { "" }, if is_proven { "k" } else { "" }];
         let for_shim = setting.argument(&letters.concat(), stem.len());
         let mut words: Vec<&[u8]> = vec![verb, name, call.arg(2)];

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use fastrand::Rng;
-use weft_redis::command::script::Analysis;
+use weft_redis::command::script::{Analysis, Unproven};
 use weft_redis::resp::Request;
 use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{Sandbox, Setting, Token, proven_reach};
@@ -13,7 +13,7 @@ use weft_shards::topology;
 use weft_txn::Participant;
 
 use super::{RULES, eval};
-use crate::support::{Flavor, Reply, Server, Shards, Weft};
+use crate::support::{Flavor, Mode, Reply, Server, Shards, Weft};
 
 /// What each `$` and letter may become: first the harmless forms, then those that may lead elsewhere. `|` separates them.
 const GRAMMAR: [(char, &str, &str); 6] = [
@@ -33,9 +33,11 @@ const GRAMMAR: [(char, &str, &str); 6] = [
     // A call of a command.
     (
         'C',
-        "$F('GET', $N)|$F('set', $N, 'x')|$F('DEL', $N, $N)|$F('MSET', $N, 'x', $N, 'y')|$F('EXISTS', unpack($L))|$F('RENAME', $N, $N)",
+        "$F('GET', $N)|$F('set', $N, 'x')|$F('DEL', $N, $N)|$F('MSET', $N, 'x', $N, 'y')|$F('EXISTS', unpack($L))|$F('RENAME', $N, $N)|\
+         $F(ARGV[3], $N)|$F(ARGV[3], $N, $N)",
         "$F('ZUNION', 2, $N, $N)|$F('ZUNION', #KEYS, $N, $N)|$F(ARGV[9] and 'GET' or 'DEL', $N, $N)|$F('SORT', $N, 'STORE', $N)|\
-         $F('BITOP', 'OR', $N, $N)|$F('OBJECT', 'ENCODING', $N)|$F'DBSIZE'|$F('G' .. 'ET', $N)|$F('MSET', $N, unpack($L))",
+         $F('BITOP', 'OR', $N, $N)|$F('OBJECT', 'ENCODING', $N)|$F'DBSIZE'|$F('G' .. 'ET', $N)|$F('MSET', $N, unpack($L))|\
+         $F(ARGV[3], unpack($L))|$F(ARGV[3], 1, $N)|$F('M' .. ARGV[3], $N, $N)|$F(($L)[3], $N, $N)|$F(ARGV[#ARGV], $N)|$F(ARGV[9] or ARGV[3], $N)",
     ),
     // A name.
     (
@@ -69,6 +71,7 @@ fn the_sandbox_objects_to_no_generated_call_that_is_proven() {
     const SCRIPT: &str = "local a, b, t, list, run = KEYS[1], KEYS[2], { 'x' }, KEYS, redis.pcall \
                           local function same(x) return x end local function f(x) run('GET', x) end $S $C return 1";
     const WORDS: [&str; 8] = ["{t}", "{t}a", "{t}b", "user:7", "user:7:", "user:7:a", "user:{t}", "plain"];
+    const COMMANDS: [&str; 10] = ["GET", "set", "Del", "LPUSH", "RENAME", "publish", "ZUNION", "KEYS", "SELECT", "MOVE"];
     let seed = std::env::var("WEFT_FUZZ_SEED").map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
     eprintln!("WEFT_FUZZ_SEED={seed} repeats this");
     let mut rng = Rng::with_seed(seed);
@@ -80,11 +83,12 @@ fn the_sandbox_objects_to_no_generated_call_that_is_proven() {
     let setting = Setting::new(Token::random(), 0, 0, &Participant::Shard { name: "a".into(), db: 0 });
     let mut completed = 0;
     let mut refused = 0;
-    for round in 0..1500 {
+    for round in 0..2000 {
         let text = expand(SCRIPT, 0, &mut rng);
         let words = [(); 4].map(|()| WORDS[rng.usize(..WORDS.len())]);
-        let call = Request::new(&[&["EVAL", &text, "2"][..], &words].concat());
-        let reach = proven_reach(&Analysis::of(text.as_bytes()), &call, &affinity);
+        let command = COMMANDS[rng.usize(..COMMANDS.len())];
+        let call = Request::new(&[&["EVAL", &text, "2"][..], &words, &[command]].concat());
+        let reach = proven_reach(&Analysis::of(text.as_bytes()), &call, &affinity).ok();
         // A few unproven calls show that the sandbox does object.
         if reach.is_none() && round % 10 > 0 {
             continue;
@@ -94,7 +98,7 @@ fn the_sandbox_objects_to_no_generated_call_that_is_proven() {
         client.send_raw(script.request(&call, 2, true, &setting).bytes());
         let reply = client.receive_frame().into();
         let refusal = setting.token.refusal(&reply);
-        assert!(reach.is_none() || refusal.is_none(), "{text:?} with {words:?}: {refusal:?}");
+        assert!(reach.is_none() || refusal.is_none(), "{text:?} with {words:?} and {command}: {refusal:?}");
         assert!(!reply.starts_with(b"-ERR Error compiling"), "{text:?}: {reply:?}");
         completed += usize::from(reach.is_some() && reply == ":1\r\n");
         refused += usize::from(refusal.is_some());
@@ -141,5 +145,60 @@ fn no_later_request_overtakes_a_script_that_leaves_its_group() {
         let replies = [(); 15].map(|()| client.receive());
         assert_eq!(replies[13], "yes".into(), "{script}");
         client.must_bulk(&format!("GET {other}"), "no");
+    }
+}
+
+#[test]
+fn a_command_from_the_arguments_is_proven_for_each_call() {
+    const CALL: &str = "redis.call(ARGV[1], KEYS[1], ARGV[2])";
+    for (script, args, expected) in [
+        (CALL, "lpush other", Ok(Reach::Keys)),
+        (CALL, "PUBLISH other", Ok(Reach::Keys)),
+        (CALL, "RENAME {q}b", Ok(Reach::Groups)),
+        (CALL, "RENAME other", Err(Unproven::ForeignKey)),
+        (CALL, "MOVE 1", Err(Unproven::Command("move"))),
+        (CALL, "FLUSHALL", Err(Unproven::Command("flushall"))),
+        (CALL, "nonsense", Err(Unproven::UnknownCommand)),
+        (CALL, "object|freq", Err(Unproven::UnknownCommand)),
+        (CALL, "get\0", Err(Unproven::UnknownCommand)),
+        ("redis.call(ARGV[2] or 'GET', KEYS[1])", "FLUSHALL", Ok(Reach::Keys)),
+        ("local function add(push) redis.call(push, KEYS[1], 1) end add(ARGV[1] .. 'PUSH')", "R", Ok(Reach::Keys)),
+        ("redis.call(ARGV[1], KEYS[1], redis.call('GET', KEYS[1]))", "RPUSH", Ok(Reach::Keys)),
+        ("redis.call(ARGV[1], KEYS[1], redis.call('GET', KEYS[1]))", "DEL", Err(Unproven::ComputedKey)),
+        ("redis.call('PUB' .. ARGV[1], KEYS[1], 1)", "LISH", Err(Unproven::ComputedCommand)),
+        ("redis.call(ARGV[1] .. #KEYS, KEYS[1])", "GET", Err(Unproven::ComputedCommand)),
+        ("redis.call(ARGV[#ARGV], KEYS[1])", "GET", Err(Unproven::ComputedCommand)),
+        ("table.remove(ARGV, 1) redis.call(ARGV[1], KEYS[1])", "GET KEYS", Err(Unproven::ComputedCommand)),
+    ] {
+        let call = Request::new(&Vec::from_iter(["EVAL", script, "1", "{q}a"].into_iter().chain(args.split(' '))));
+        assert_eq!(proven_reach(&Analysis::of(script.as_bytes()), &call, &Affinity::default()), expected, "{script} with {args}");
+    }
+}
+
+#[test]
+fn a_script_with_a_command_from_its_arguments_gets_the_sandbox_only_when_it_needs_it() {
+    const SCRIPT: &str = "redis.call(ARGV[1], KEYS[1], ARGV[2]) return type(redis.call)";
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        let [other, key] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        let listed = || weft.client().call("WEFT SCRIPTS").items().unwrap()[0].items().unwrap()[16..].to_vec();
+        let mut subscriber = weft.client();
+        subscriber.call(&["SUBSCRIBE", &key]);
+
+        // Inside the sandbox, `redis.call` is a table.
+        assert_eq!(eval(&mut client, SCRIPT, &[&key], &["RPUSH", &other]), "function".into());
+        assert_eq!(eval(&mut client, SCRIPT, &[&key], &["PUBLISH", "free"]), "table".into());
+        assert_eq!(subscriber.receive(), Reply::array(["message", &key, "free"]));
+        let proven = ["proven".into(), Reply::Integer(1), "unproven-reason".into(), Reply::Nil];
+        assert_eq!(listed(), proven);
+
+        assert_eq!(eval(&mut client, SCRIPT, &[&key], &["RENAME", &other]), "table".into());
+        client.must_int(&["LLEN", &other], 1);
+        let reason = Unproven::ForeignKey.to_string();
+        let unproven = ["proven".into(), Reply::Integer(0), "unproven-reason".into(), reason.as_str().into()];
+        assert_eq!(listed(), unproven);
+        assert_eq!(eval(&mut client, SCRIPT, &[&key], &["LPUSH", &other]), "function".into());
     }
 }

@@ -184,6 +184,7 @@ impl Executor {
         }
         if result.as_ref().is_ok_and(|reply| is_found(reply)) {
             context.scripts.cache.usages.note(&routed.request, 1, 1, begun.elapsed());
+            context.scripts.note_proof(routed.spec, &routed.request);
         }
         result
     }

@@ -124,9 +124,9 @@ impl ScriptCache {
             _ if source.is_function() => None,
             _ if checks_acl && analysis.may_call() => None,
             // The sandbox collects the messages, so that weft can publish them where the subscribers are.
-            Some(_) if analysis.may_publish() => None,
-            Some(sandbox) => proven_reach(&analysis, request, sandbox.affinity()),
-            None if analysis.may_look_around() || memmem::find(request.bytes(), internal_keys::PREFIX).is_some() => None,
+            Some(_) if analysis.may_publish(Some(request)) => None,
+            Some(sandbox) => proven_reach(&analysis, request, sandbox.affinity()).ok(),
+            None if analysis.may_look_around(Some(request)) || memmem::find(request.bytes(), internal_keys::PREFIX).is_some() => None,
             None => Some(Reach::Groups),
         };
         match direct {
@@ -213,7 +213,8 @@ impl ScriptCache {
         }
         let digest = digest_of(source.text());
         let analysis = self.analysis_by(&digest, source.text());
-        let is_needed = source.is_function() || !analysis.uses_only_keys() || analysis.may_publish() || checks_acl && analysis.may_call();
+        let is_needed =
+            source.is_function() || !analysis.uses_only_keys() || analysis.may_publish(None) || checks_acl && analysis.may_call();
         is_needed.then(|| self.sandboxed(sandbox.as_ref(), source, &digest, checks_acl))
     }
 

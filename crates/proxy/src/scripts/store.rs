@@ -198,7 +198,7 @@ impl Scripts {
     /// Gives a single server the client's own text back. Other proxies call that, while this one calls a text with a lock check around it.
     async fn reload_at_single_server(&self, digest: &[u8], text: &[u8]) -> Option<()> {
         // Without its sandbox, such a script would see weft's internal keys.
-        if self.cache.analysis(text).may_look_around() {
+        if self.cache.analysis(text).may_look_around(None) {
             return None;
         }
         let exists = self.call_store(&[b"SCRIPT", b"EXISTS", digest]).await.ok()?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use weft_advise::ScriptCalls;
+use weft_redis::command::script::Unproven;
 use weft_redis::resp::{ReplyWriter, Request};
 use weft_scripts::{CrossShardCommand, Search};
 use weft_shards::topology::Mode;
@@ -27,6 +28,8 @@ pub(crate) struct Usage {
     used: Option<u64>,
     /// Two keys that lay apart in the last spanning call, cut.
     apart: Option<[Bytes; 2]>,
+    /// Why the latest unproven call had no proof. `None` if all calls had one.
+    unproven: Option<Unproven>,
     /// The latest spanning calls. A reader analyses them without the lock.
     latest: Arc<ScriptCalls>,
 }
@@ -35,6 +38,11 @@ impl Usages {
     /// Notes so many `calls` and `runs` of the script of `request` where its keys are. A call that goes on elsewhere counts there.
     pub(crate) fn note(&self, request: &Request, calls: u64, runs: u64, time: Duration) {
         self.update(request, |usage| (usage.calls, usage.runs, usage.time) = (usage.calls + calls, usage.runs + runs, usage.time + time));
+    }
+
+    /// Notes that the call `request` has no proof.
+    pub(super) fn note_unproven(&self, request: &Request, reason: Unproven) {
+        self.update(request, |usage| usage.unproven = Some(reason));
     }
 
     /// Notes a call that `search` has computed on copies.
@@ -75,9 +83,9 @@ impl Usages {
     pub(crate) fn write(&self, reply: &mut ReplyWriter<'_>, mode: Mode, shows_keys: bool) {
         let scripts = self.costliest();
         reply.array(scripts.len());
-        for (name, Usage { calls, spanning, runs, time, apart, latest, .. }) in scripts {
+        for (name, Usage { calls, spanning, runs, time, apart, latest, unproven, .. }) in scripts {
             let apart = apart.as_ref().filter(|_| shows_keys);
-            reply.map(8);
+            reply.map(10);
             reply.bulk(b"script");
             reply.bulk(name.as_bytes());
             for (field, number) in [("calls", calls), ("spanning-calls", spanning), ("runs", runs), ("time-us", time.as_micros() as u64)] {
@@ -99,6 +107,7 @@ impl Usages {
                     None => reply.null(),
                 }
             }
+            write_proof(reply, unproven);
         }
     }
 
@@ -115,6 +124,17 @@ impl Usages {
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Usage>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Writes the two fields of a map that say whether a script is proven, and if not, why.
+pub(crate) fn write_proof(reply: &mut ReplyWriter<'_>, unproven: Option<Unproven>) {
+    reply.bulk(b"proven");
+    reply.integer(i64::from(unproven.is_none()));
+    reply.bulk(b"unproven-reason");
+    match unproven {
+        Some(reason) => reply.bulk(reason.to_string().as_bytes()),
+        None => reply.null(),
     }
 }
 

@@ -3,39 +3,52 @@
 //! **Guarantee:** the analysis is sound. No run of a script calls a command or uses a key that its [`Analysis`] rules out. A script that
 //! weft cannot parse, follow or bound may do anything, which costs time and never correctness.
 //!
-//! `lexer` and `tree` parse the text, and `flow` finds what the words of each call may be. This file looks those calls up in the command
-//! table. The name of a key comes out as a template over KEYS and ARGV, which weft fills in for each call.
+//! `lexer` and `tree` parse the text, and `flow` finds what the words of each call may be. `keys` looks those calls up in the command
+//! table. The name of a key or of a command comes out as a template over KEYS and ARGV, which weft fills in for each call.
 
 mod flow;
+mod keys;
 mod lexer;
 mod mentions;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod unproven;
 mod value;
 
 use self::flow::Tuple;
+use self::keys::{Name, Words, name_of};
 pub use self::lexer::{Token, is_complete, tokens};
 pub use self::mentions::Mentions;
 use self::tree::{Node, Tree};
-use self::value::{List, Piece, Template, Value, Values};
-use super::lua::rule;
-use super::{BeginSearch, CommandSpec, FindKeys, Flags, KeySpec, LookupError, lookup, named, question};
+pub use self::unproven::Unproven;
+use self::value::{List, Piece, Value};
+use super::{CommandSpec, Flags, LookupError, lookup, named, question};
 use crate::resp::Request;
 
 /// What a script may do.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Analysis {
     /// The known commands that it calls by name.
     commands: Vec<&'static CommandSpec>,
     /// Some names that it calls, and that weft did not know.
     unknown: Vec<Vec<u8>>,
-    /// It may call commands that its text does not name.
+    /// The calls whose command is known only once KEYS and ARGV are.
+    dynamic_calls: Vec<DynamicCall>,
+    /// It may call commands that neither its text nor its arguments name.
     computes_commands: bool,
-    /// The keys that it may use beside KEYS. `None` if it may use any, or calls a command that concerns more than its keys.
-    names: Option<Vec<Template<Vec<u8>>>>,
+    /// The keys that `commands` may use beside KEYS, or the first reason why no call of the script can be proven.
+    names: Result<Vec<Name>, Unproven>,
     /// The words of its command, if it does nothing but return the reply to that.
     only_call: Option<Vec<Piece<Vec<u8>>>>,
+}
+
+/// A call like `redis.call(ARGV[1], KEYS[1])`.
+#[derive(Debug)]
+struct DynamicCall {
+    /// The pieces of the command's name. Each is a constant, or an element of KEYS or ARGV at a fixed index.
+    command: Vec<Piece<Vec<u8>>>,
+    words: Words,
 }
 
 /// A key that one call of a script may use.
@@ -56,18 +69,27 @@ impl Analysis {
     /// Analyses the script `source`.
     pub fn of(source: &[u8]) -> Self {
         let (_, code) = split(source);
-        let mut analysis = Self { computes_commands: true, ..Self::default() };
+        let mut analysis = Self {
+            commands: Vec::new(),
+            unknown: Vec::new(),
+            dynamic_calls: Vec::new(),
+            computes_commands: true,
+            names: Err(Unproven::Syntax),
+            only_call: None,
+        };
         let Some(tree) = Tree::parse(code) else { return analysis };
         analysis.unknown = unknown_commands(&tree);
-        let Some(calls) = flow::calls(&tree) else { return analysis };
+        let Some(calls) = flow::calls(&tree) else { return Self { names: Err(Unproven::Flow), ..analysis } };
         analysis.computes_commands = false;
         let checks: usize = calls.iter().map(|words| words.at(0).all().len() * words.size()).sum();
-        analysis.names = (checks <= CHECKS_MAX).then(Vec::new);
+        analysis.names = if checks <= CHECKS_MAX { Ok(Vec::new()) } else { Err(Unproven::Limit) };
         analysis.only_call = only_call(&tree, &calls);
         for words in &calls {
             for command in words.at(0).all() {
-                if analysis.add_call(command, words).is_none() {
-                    analysis.names = None;
+                if let Err(reason) = analysis.add_call(command, words)
+                    && analysis.names.is_ok()
+                {
+                    analysis.names = Err(reason);
                 }
             }
         }
@@ -76,50 +98,46 @@ impl Analysis {
 
     /// Whether it uses no other keys than KEYS, whatever its arguments.
     pub fn uses_only_keys(&self) -> bool {
-        self.names.as_ref().is_some_and(Vec::is_empty)
+        self.dynamic_calls.is_empty() && self.names.as_ref().is_ok_and(Vec::is_empty)
     }
 
-    /// The keys that a call with these KEYS and ARGV may use beside its KEYS. `None` if it may use any.
-    pub fn names(&self, keys: &[&[u8]], args: &[&[u8]]) -> Option<Vec<KeyName>> {
+    /// The keys that a call with these KEYS and ARGV may use beside its KEYS.
+    ///
+    /// # Errors
+    /// The call may use any key, or a command that concerns more than its keys.
+    pub fn names(&self, keys: &[&[u8]], args: &[&[u8]]) -> Result<Vec<KeyName>, Unproven> {
         let mut names = Vec::new();
-        for Template { pieces, is_prefix } in self.names.as_ref()? {
-            // Without one of the pieces, the script fails before it has that name.
-            let Some(ends) = pieces[1..].iter().map(|piece| word(piece, keys, args)).collect::<Option<Vec<_>>>() else { continue };
-            let first = word(&pieces[0], keys, args);
-            let starts = match pieces[0] {
-                Piece::Any(List::Keys) => keys,
-                Piece::Any(List::Arguments) => args,
-                _ => first.as_slice(),
-            };
-            for start in starts {
-                if names.len() == NAMES_MAX || ends.iter().chain([start]).any(|piece| piece.len() > PIECE_BYTES_MAX) {
-                    return None;
-                }
-                names.push(KeyName { text: [start, &ends.concat()[..]].concat(), is_prefix: *is_prefix });
+        for name in self.names.as_ref().map_err(|reason| *reason)? {
+            fill_in(name, keys, args, &mut names)?;
+        }
+        for call in &self.dynamic_calls {
+            let Some(spec) = call.resolve(keys, args)? else { continue };
+            for name in call.words.keys(spec)? {
+                fill_in(name, keys, args, &mut names)?;
             }
         }
-        Some(names)
+        Ok(names)
     }
 
     /// Whether it may call any command.
     pub fn may_call(&self) -> bool {
-        self.names.is_none() || !self.commands.is_empty()
+        !self.uses_only_keys() || !self.commands.is_empty()
     }
 
     /// Whether it may call a command that only reads.
     pub fn may_read(&self) -> bool {
         let reads = |spec: &&CommandSpec| spec.flags.contains(Flags::READONLY) || !spec.subcommands.is_empty();
-        self.computes_commands || !self.unknown.is_empty() || self.commands.iter().any(reads)
+        self.computes_commands || !self.dynamic_calls.is_empty() || !self.unknown.is_empty() || self.commands.iter().any(reads)
     }
 
-    /// Whether it may find keys that it has not named.
-    pub fn may_look_around(&self) -> bool {
-        self.may_call_one_of(&["keys", "scan", "randomkey", "dbsize", "sort", "sort_ro"])
+    /// Whether `call`, an EVAL or EVALSHA of the script, may find keys that it has not named. `None` stands for any call.
+    pub fn may_look_around(&self, call: Option<&Request>) -> bool {
+        self.may_call_one_of(&["keys", "scan", "randomkey", "dbsize", "sort", "sort_ro"], call)
     }
 
-    /// Whether it may publish a message.
-    pub fn may_publish(&self) -> bool {
-        self.may_call_one_of(&["publish", "spublish"])
+    /// Whether `call` may publish a message. `None` stands for any call.
+    pub fn may_publish(&self, call: Option<&Request>) -> bool {
+        self.may_call_one_of(PUBLISHING, call)
     }
 
     /// The command that a call with these KEYS and ARGV amounts to, if the script is like `return redis.call('SET', KEYS[1], ARGV[1])`.
@@ -139,71 +157,103 @@ impl Analysis {
         self.unknown.iter().any(|name| named(name).is_some())
     }
 
-    fn may_call_one_of(&self, names: &[&str]) -> bool {
-        self.computes_commands || self.commands.iter().any(|spec| names.contains(&spec.name))
+    fn may_call_one_of(&self, names: &[&str], call: Option<&Request>) -> bool {
+        if self.computes_commands || self.commands.iter().any(|spec| names.contains(&spec.name)) {
+            return true;
+        }
+        if self.dynamic_calls.is_empty() {
+            return false;
+        }
+        let Some(call) = call.filter(|call| call.argc() > 2) else { return true };
+        let words = Vec::from_iter(call.args_from(3));
+        let key_count = str::from_utf8(call.arg(2)).ok().and_then(|count| count.parse().ok());
+        let Some((keys, args)) = key_count.and_then(|count| words.split_at_checked(count)) else { return true };
+        self.dynamic_calls.iter().any(|dynamic| match dynamic.resolve(keys, args) {
+            Ok(spec) => spec.is_some_and(|spec| names.contains(&spec.name)),
+            Err(_) => true,
+        })
     }
 
-    /// Adds a call of `command`. `None` if its keys are not known.
-    fn add_call(&mut self, command: &Value<'_>, words: &Tuple<'_>) -> Option<()> {
+    /// Adds a call of `command`.
+    fn add_call(&mut self, command: &Value<'_>, words: &Tuple<'_>) -> Result<(), Unproven> {
         let Some(name) = command.constant() else {
-            self.computes_commands = true;
-            return None;
+            let added = self.add_dynamic_call(command, words);
+            self.computes_commands |= added.is_err();
+            return added;
         };
         let Some(spec) = named(name) else {
             add_unknown(&mut self.unknown, name);
-            return None;
+            return Err(Unproven::UnknownCommand);
         };
         if self.commands.iter().all(|other| other.name != spec.name) {
             self.commands.push(spec);
         }
-        // The sandbox goes by the same rules. In those, a capital stands for keys in options.
-        match rule(spec).as_str() {
-            "-" | "M" => Some(()),
-            rule if rule.ends_with(|last: char| last.is_ascii_digit()) => {
-                spec.keys.iter().try_for_each(|range| self.add_keys(range, words))
+        let Ok(names) = &mut self.names else { return Ok(()) };
+        for name in Words::of(words).keys(spec)? {
+            if !names.contains(name) {
+                names.push(name.clone());
             }
-            _ => None,
+            if names.len() > TEMPLATES_MAX {
+                return Err(Unproven::Limit);
+            }
         }
+        Ok(())
     }
 
-    fn add_keys(&mut self, range: &KeySpec, words: &Tuple<'_>) -> Option<()> {
-        let BeginSearch::Index(begin) = range.begin else { return None };
-        let begin = usize::from(begin);
-        let (first, past, step) = match range.find {
-            // A range that counts from the end may reach any word.
-            FindKeys::Range { last_key, step, .. } => (begin, usize::try_from(last_key).map_or(usize::MAX, |last| begin + last + 1), step),
-            FindKeys::KeyNum { index, first, step } => {
-                let first = begin + usize::from(first);
-                match words.at(begin + usize::from(index)).all() {
-                    [Value::Integer(count)] if step == 1 => (first, first.saturating_add(*count as usize), step),
-                    _ => (first, usize::MAX, step),
-                }
-            }
-            FindKeys::Unknown => return None,
-        };
-        for key in words.leading.iter().take(past).skip(first).step_by(usize::from(step).max(1)) {
-            self.add_key(key)?;
+    fn add_dynamic_call(&mut self, command: &Value<'_>, words: &Tuple<'_>) -> Result<(), Unproven> {
+        let name = name_of(command).ok_or(Unproven::ComputedCommand)?;
+        if name.is_prefix || name.pieces.iter().any(|piece| matches!(piece, Piece::Any(_))) {
+            return Err(Unproven::ComputedCommand);
         }
-        if past > words.leading.len() {
-            self.add_key(&words.rest)?;
+        if self.dynamic_calls.len() == DYNAMIC_CALLS_MAX || words.size().max(words.leading.len()) > DYNAMIC_VALUES_MAX {
+            return Err(Unproven::Limit);
         }
-        Some(())
+        self.dynamic_calls.push(DynamicCall { command: name.pieces, words: Words::of(words) });
+        Ok(())
     }
+}
 
-    fn add_key(&mut self, key: &Values<'_>) -> Option<()> {
-        let names = self.names.as_mut()?;
-        for value in key.all() {
-            if matches!(value.piece(), Some(Piece::Element(List::Keys, _) | Piece::Any(List::Keys))) {
-                continue;
+impl DynamicCall {
+    /// Its command, with these KEYS and ARGV. `None` if a piece of the name is nil, so that the script cannot make the call.
+    fn resolve(&self, keys: &[&[u8]], args: &[&[u8]]) -> Result<Option<&'static CommandSpec>, Unproven> {
+        let mut name = Vec::new();
+        for piece in &self.command {
+            let Some(text) = word(piece, keys, args) else { return Ok(None) };
+            if text.len() > PIECE_BYTES_MAX {
+                return Err(Unproven::UnknownCommand);
             }
-            let Value::String(Template { pieces, is_prefix }) = value else { return None };
-            let name = Template { pieces: pieces.iter().map(Piece::owned).collect(), is_prefix: *is_prefix };
-            if !names.contains(&name) {
-                names.push(name);
-            }
+            name.extend_from_slice(text);
         }
-        (names.len() <= TEMPLATES_MAX).then_some(())
+        let spec = named(&name).ok_or(Unproven::UnknownCommand)?;
+        // The table also finds names that a server does not take as a first word, such as `object|freq`.
+        if name.contains(&b'|') || !name.eq_ignore_ascii_case(spec.name.as_bytes()) {
+            return Err(Unproven::UnknownCommand);
+        }
+        // The sandbox prepares for messages only if the text or one argument spells the command out. Otherwise it refuses the call.
+        if self.command.len() > 1 && PUBLISHING.contains(&spec.name) {
+            return Err(Unproven::ComputedCommand);
+        }
+        Ok(Some(spec))
     }
+}
+
+/// Adds the keys that `name` stands for, in a call with these KEYS and ARGV, to `names`.
+fn fill_in(name: &Name, keys: &[&[u8]], args: &[&[u8]], names: &mut Vec<KeyName>) -> Result<(), Unproven> {
+    // Without one of the pieces, the script fails before it has that name.
+    let Some(ends) = name.pieces[1..].iter().map(|piece| word(piece, keys, args)).collect::<Option<Vec<_>>>() else { return Ok(()) };
+    let first = word(&name.pieces[0], keys, args);
+    let starts = match name.pieces[0] {
+        Piece::Any(List::Keys) => keys,
+        Piece::Any(List::Arguments) => args,
+        _ => first.as_slice(),
+    };
+    for start in starts {
+        if names.len() == NAMES_MAX || ends.iter().chain([start]).any(|piece| piece.len() > PIECE_BYTES_MAX) {
+            return Err(Unproven::Limit);
+        }
+        names.push(KeyName { text: [start, &ends.concat()[..]].concat(), is_prefix: name.is_prefix });
+    }
+    Ok(())
 }
 
 /// What `piece` stands for in a call with these KEYS and ARGV.
@@ -247,6 +297,8 @@ fn add_unknown(unknown: &mut Vec<Vec<u8>>, name: &[u8]) {
     }
 }
 
+const PUBLISHING: &[&str] = &["publish", "spublish"];
+
 /// Scripts call few commands. One that calls many which no server knows fails anyway.
 const UNKNOWN_MAX: usize = 16;
 
@@ -255,5 +307,7 @@ const CHECKS_MAX: usize = 32 * 1024;
 
 /// These bound what the check of one call costs.
 const TEMPLATES_MAX: usize = 64;
+const DYNAMIC_CALLS_MAX: usize = 32;
+const DYNAMIC_VALUES_MAX: usize = 32;
 const NAMES_MAX: usize = 1024;
 const PIECE_BYTES_MAX: usize = 1024;

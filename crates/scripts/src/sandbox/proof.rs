@@ -1,23 +1,26 @@
 //! Whether one call of a script provably keeps to its keys and their groups, so that the sandbox could refuse it nothing.
 
 use foldhash::HashSet;
-use weft_redis::command::script::{Analysis, KeyName};
+use weft_redis::command::script::{Analysis, KeyName, Unproven};
 use weft_redis::resp::Request;
 use weft_shards::affinity::Affinity;
 use weft_shards::route::{INTERNAL_PREFIX, Reach, is_internal};
 use weft_shards::ways::Optimization;
 use weft_txn::protocol::lua_text::{ARGUMENTS, keys_of};
 
-/// How far `call` reaches at most, by the `analysis` of its script. `None` if it may use other keys than those of its groups.
-pub fn proven_reach(analysis: &Analysis, call: &Request, affinity: &Affinity) -> Option<Reach> {
+/// How far `call` reaches at most, by the `analysis` of its script.
+///
+/// # Errors
+/// The call may use other keys than those of its groups.
+pub fn proven_reach(analysis: &Analysis, call: &Request, affinity: &Affinity) -> Result<Reach, Unproven> {
     if analysis.uses_only_keys() {
-        return Some(Reach::Keys);
+        return Ok(Reach::Keys);
     }
     if !Optimization::Proofs.is_allowed() {
-        return None;
+        return Err(Unproven::Disabled);
     }
     let words = Vec::from_iter(call.args_from(ARGUMENTS));
-    let (keys, args) = words.split_at_checked(keys_of(call)?)?;
+    let (keys, args) = keys_of(call).and_then(|count| words.split_at_checked(count)).ok_or(Unproven::KeyCount)?;
     let names = analysis.names(keys, args)?;
     let declared: HashSet<&[u8]> = keys.iter().copied().collect();
     let groups: HashSet<&[u8]> = keys.iter().filter_map(|key| affinity.group(key)).collect();
@@ -26,13 +29,13 @@ pub fn proven_reach(analysis: &Analysis, call: &Request, affinity: &Affinity) ->
         if !is_prefix && declared.contains(&text[..]) {
             continue;
         }
-        let decisive = if *is_prefix { stem(text, affinity)? } else { text };
-        if is_internal(decisive) || !groups.contains(affinity.group(decisive)?) {
-            return None;
+        let decisive = if *is_prefix { stem(text, affinity).ok_or(Unproven::ForeignKey)? } else { text };
+        if is_internal(decisive) || !affinity.group(decisive).is_some_and(|group| groups.contains(group)) {
+            return Err(Unproven::ForeignKey);
         }
         reach = Reach::Groups;
     }
-    Some(reach)
+    Ok(reach)
 }
 
 /// The [stem](Affinity::stem) of `key`, unless one of weft's own keys may begin with it.

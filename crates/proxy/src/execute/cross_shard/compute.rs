@@ -81,6 +81,9 @@ impl Context {
                     // A read of a module's value goes to its shard only if weft knows the command.
                     catalogue::learn_all(&self.engine.shards, self.scripts.cache.analysis(source.text()).questions()).await;
                 }
+                if command.hidden == 0 {
+                    self.scripts.note_proof(command.spec, &command.request);
+                }
             }
             command.is_monitored = self.monitor.is_any();
             command.caller = caller.clone().filter(|_| command.is_script());

@@ -189,7 +189,7 @@ impl ScriptCall {
         }
         let text = script.source.text();
         let chained = context.scripts.cache.chained(script.shard_digest(), script.shard_text(), text);
-        let is_confined = hidden == 0 && proven_reach(&chained.analysis, &routed.request, context.upstreams.map().affinity()).is_some();
+        let is_confined = hidden == 0 && proven_reach(&chained.analysis, &routed.request, context.upstreams.map().affinity()).is_ok();
         context.counts.add(Counter::WayProvenCall, u64::from(is_confined && !chained.analysis.uses_only_keys()));
         let writes = routed.writes() && !pause::says_no_writes(text);
         // In front of a single server, no sandbox keeps a script from other keys.
@@ -233,6 +233,9 @@ impl ScriptCall {
             sandbox.note(if remedy.is_some() { Conduct::Strayed } else { Conduct::Kept });
         }
         executor.context.scripts.cache.usages.note(&self.routed.request, u64::from(remedy.is_none()), 1, begun.elapsed());
+        if !self.is_confined && self.hidden == 0 {
+            executor.context.scripts.note_proof(self.routed.spec, &self.routed.request);
+        }
         let notes = replies.get(1).and_then(|notes| Notes::read(notes).ok());
         let answer = Answer { reply, messages: notes.map(|notes| notes.messages).unwrap_or_default() };
         let Some(remedy) = remedy else { return Outcome::Answered(answer) };

@@ -206,6 +206,7 @@ impl Executor {
             let Some(call) = member.call() else {
                 if spec.handling == Handling::Script && is_found(&own[0]) {
                     context.scripts.cache.usages.note(request, 1, 1, begun.elapsed());
+                    context.scripts.note_proof(spec, request);
                 }
                 read.push(own[0].clone());
                 continue;

@@ -4,7 +4,7 @@ use super::*;
 
 /// The names that `source` may use beside the KEYS `k1 k2`, with the ARGV `a1 a2`. An asterisk follows a prefix.
 fn names(source: &str) -> Option<String> {
-    let names = Analysis::of(source.as_bytes()).names(&[b"k1", b"k2"], &[b"a1", b"a2"])?;
+    let names = Analysis::of(source.as_bytes()).names(&[b"k1", b"k2"], &[b"a1", b"a2"]).ok()?;
     let shown = names.iter().map(|name| format!("{}{}", name.text.escape_ascii(), if name.is_prefix { "*" } else { "" }));
     Some(Vec::from_iter(shown).join(" "))
 }
@@ -91,7 +91,7 @@ fn the_commands_tell_whether_a_script_may_read_or_look_around() {
         ("_G['red' .. 'is'].call('set', KEYS[1], 1)", true, true),
     ] {
         let analysis = Analysis::of(source.as_bytes());
-        assert_eq!((analysis.may_read(), analysis.may_look_around()), (may_read, may_look_around), "{source}");
+        assert_eq!((analysis.may_read(), analysis.may_look_around(None)), (may_read, may_look_around), "{source}");
     }
 }
 
