@@ -50,6 +50,26 @@ fn healthy_shards_pass_and_get_no_write() {
 }
 
 #[test]
+fn a_shard_with_another_version_of_a_function_is_named() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let load = |shard: usize, version: i64| {
+            let library = format!("#!lua name=shop\nredis.register_function('price', function() return {version} end)");
+            shards.servers()[shard].client().must_bulk(&["FUNCTION", "LOAD", "REPLACE", &library], "shop");
+        };
+        let report = || String::from_utf8(run(&shards, &["doctor"]).stdout).unwrap();
+        let address = shards.servers()[0].address();
+        load(1, 2);
+        load(2, 2);
+        assert!(report().contains(&format!("warning: {address}: it lacks the function library `shop`")), "{}", report());
+        load(0, 1);
+        assert!(report().contains(&format!("warning: {address}: its function library `shop` differs")), "{}", report());
+        load(0, 2);
+        assert!(!report().contains("function library"), "{}", report());
+    }
+}
+
+#[test]
 fn an_address_is_enough() {
     let mut shards = Shards::cluster(Flavor::Redis, 2);
     let url = format!("redis://{}", shards.servers()[0].address());

@@ -9,6 +9,7 @@ mod commits;
 mod described;
 mod differences;
 mod finding;
+mod functions;
 mod writers;
 
 use std::collections::BTreeSet;
@@ -19,6 +20,7 @@ use tokio::time::timeout;
 use weft_redis::slot::SLOT_COUNT;
 
 pub use self::finding::{Finding, Report, Severity};
+pub use self::functions::log_function_differences;
 pub use self::writers::{writers, writers_at};
 use crate::config::{Config, StaticConfig, TopologyConfig};
 use crate::topology::{Mode, ServerFacts, ServerKind, SlotMap, Topology, introduce};
@@ -34,6 +36,7 @@ pub fn examine(config: &Config) -> std::io::Result<Report> {
                 let (report, map, facts) = (report(config, &topology).await, topology.current(), topology.facts());
                 let asked = join_all(map.shards().iter().map(|shard| commits::of(config, shard, facts.get(&shard.address)))).await;
                 let unsaved = join_all(map.shards().iter().map(|shard| backups::of(config, &topology, shard))).await;
+                let report = report.with(functions::of(config, &topology).await);
                 report.with(Vec::from_iter(asked.into_iter().flatten().chain(unsaved.into_iter().flatten())))
             }
             Err(problem) => Report::unreachable(problem.to_string()),

@@ -119,3 +119,53 @@ fn must_kill_functions(mode: Mode) {
     }
     client.must_err("FUNCTION KILL", "NOTBUSY");
 }
+
+fn library(name: &str, version: i64) -> String {
+    format!("#!lua name={name}\nredis.register_function('{name}', function() return {version} end)")
+}
+
+#[test]
+fn a_library_counts_as_loaded_only_if_all_shards_have_the_same_code() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        let mut shard = shards.servers()[1].client();
+        client.must_bulk(&["FUNCTION", "LOAD", &library("same", 1)], "same");
+        client.must_bulk(&["FUNCTION", "LOAD", &library("price", 2)], "price");
+        shard.must_bulk(&["FUNCTION", "LOAD", "REPLACE", &library("price", 1)], "price");
+        for hello in ["HELLO 3", "HELLO 2"] {
+            client.call(hello);
+            shard.call(hello);
+            for list in ["FUNCTION LIST", "FUNCTION LIST withcode"] {
+                client.must_reply(list, shard.call(&format!("{list} LIBRARYNAME same")));
+            }
+            for list in ["FUNCTION LIST LIBRARYNAME", "FUNCTION LIST LIBRARYNAME withcode", "FUNCTION LIST WITHCODE WITHCODE"] {
+                client.must_reply(list, shard.call(list));
+            }
+        }
+        client.must_err(&["FUNCTION", "LOAD", &library("price", 2)], "ERR Library 'price' differs between shards");
+
+        shard.must_ok("FUNCTION DELETE price");
+        client.must_reply("FUNCTION LIST LIBRARYNAME price", Reply::Array(vec![]));
+        client.must_err(&["FUNCTION", "LOAD", &library("price", 2)], "ERR Library 'price' already exists");
+        assert_eq!(client.call("FUNCTION LIST").items().unwrap().len(), 2);
+        client.must_int(&format!("FCALL price 1 {}", shards.key_on(1, "k")), 2);
+    }
+}
+
+#[test]
+fn a_shard_that_misses_a_load_is_logged_and_its_library_is_not_listed() {
+    let mut shards = Shards::fixed(Flavor::Redis, 3);
+    let mut weft = Weft::start(&shards);
+    let mut client = weft.client();
+    client.must_bulk(&["FUNCTION", "LOAD", &library("price", 1)], "price");
+    shards.server(1).process().kill();
+    assert_eq!(client.call("FUNCTION LIST").items().unwrap().len(), 1);
+    client.must_err(&["FUNCTION", "LOAD", "REPLACE", &library("price", 2)], "UNAVAILABLE ");
+    client.must_err("FUNCTION LIST", "UNAVAILABLE ");
+    shards.server(1).restart();
+    eventually(PATIENCE, "the library is left out", || client.call("FUNCTION LIST") == Reply::Array(vec![]));
+    let line = format!("{}: it lacks the function library `price`", shards.servers()[1].address());
+    eventually(PATIENCE, "the log names the shard", || weft.process().log().contains(&line));
+}

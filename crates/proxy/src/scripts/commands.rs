@@ -20,6 +20,10 @@ impl Scripts {
             "script|flush" => self.script_flush(request, proto).await,
             "script|kill" | "function|kill" => self.kill(spec, request, proto).await,
             "function|stats" => self.function_stats(request, proto).await,
+            "function|list" => self.function_list(request, proto).await,
+            "function|load" | "function|restore" | "function|delete" | "function|flush" => {
+                self.change_libraries(spec, request, proto).await
+            }
             _ => self.engine.shards.every_shard(request, 0, proto).await,
         }
     }

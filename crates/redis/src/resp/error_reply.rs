@@ -326,6 +326,11 @@ pub const BUSY_FUNCTION: &str = "BUSY Redis is busy running a script. You can on
 pub const SCRIPT_KILLED: &[u8] = b"Script killed by user";
 /// The end of a server's error for a function that registers another function.
 pub const REGISTERED_LATE: &str = ".register_function can only be called on FUNCTION LOAD command";
+
+/// FUNCTION LOAD without REPLACE, for a library of which the shards have different versions.
+pub fn library_differs(name: &str) -> String {
+    format!("ERR Library '{name}' differs between shards; load it with REPLACE")
+}
 /// A client names a key of weft's own.
 pub const INTERNAL_KEY: &str = "ERR keys that begin with '__weft:' are reserved for weft";
 /// A client subscribes to a channel by which weft counts subscribers.

@@ -25,6 +25,8 @@ pub struct ServerFacts {
     pub cluster_enabled: bool,
     /// Whether the server is a primary, which accepts writes from clients.
     pub primary: bool,
+    /// How many function libraries it has.
+    pub libraries: u64,
     /// What it lets weft do, if it is a primary.
     pub probed: Probed,
     /// Whether the probe has found it loading its data.
@@ -51,6 +53,7 @@ impl ServerFacts {
     /// Reads the text of `INFO`; `None` if it has no version.
     pub fn from_info(info: &str) -> Option<Self> {
         let [mut version, mut valkey_version, mut run_id, mut policy, mut cluster_enabled, mut role, mut connections] = [""; 7];
+        let mut libraries = "";
         for (name, value) in info.lines().filter_map(|line| line.split_once(':')) {
             let field = match name {
                 "redis_version" => &mut version,
@@ -58,6 +61,7 @@ impl ServerFacts {
                 "run_id" => &mut run_id,
                 "maxmemory_policy" => &mut policy,
                 "cluster_enabled" => &mut cluster_enabled,
+                "number_of_libraries" => &mut libraries,
                 "role" => &mut role,
                 "total_connections_received" => &mut connections,
                 _ => continue,
@@ -71,6 +75,7 @@ impl ServerFacts {
             maxmemory_policy: policy.to_owned(),
             cluster_enabled: cluster_enabled == "1",
             primary: role != "slave",
+            libraries: libraries.parse().unwrap_or(0),
             probed: Probed::default(),
             is_loading: false,
             mark: Mark::None,
