@@ -16,6 +16,19 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No weft reports metrics"
+      # These two report the problems of the console and `weft doctor`, except for those that have a more specific rule below.
+      - alert: WeftFatalProblem
+        expr: weft_problem{severity="fatal",problem!~"unreachable|uncovered_slots"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.summary }}; the console of {{ $labels.instance }} has the remedy"
+      - alert: WeftProblem
+        expr: weft_problem{severity="warning",kind="incident",problem!~"torn|unvouched|in_doubt|unprotected|assertion|many_clients|certificate_.*"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.summary }}; the console of {{ $labels.instance }} has the remedy"
       - alert: WeftShardDown
         expr: weft_upstream_up == 0
         for: 1m

@@ -61,7 +61,7 @@ const LAYERS: &[(&str, &str)] = &[
         "crates/shards/src/",
         "calendar encoding affinity node_addr ring metrics ways threshold tls config transport topology route plan upstream doctor",
     ),
-    ("crates/ops/src/", "job listen copier fleet reshard declare_lost migrate backup"),
+    ("crates/ops/src/", "job listen copier fleet diagnose reshard declare_lost migrate backup"),
     (
         "crates/shards/src/topology/",
         "proxy_id rights output_limit standalone::tenure slot_map layout cluster::discovery replication::report facts inquiry replication \
@@ -81,9 +81,9 @@ const LAYERS: &[(&str, &str)] = &[
 /// The only file with methods of the engine. Otherwise modules could call each other through it, in a circle.
 const ENGINE: &str = "crates/txn/src/engine.rs";
 
-/// How connections are opened, and where: to shards only by `transport`, in tests, and to the servers that `weft dev` has started itself.
+/// How connections are opened, and where: to shards only by `transport`, to weft's admin port, to the servers of `weft dev`, and in tests.
 const CONNECTS: &[&str] = &["TcpStream::connect", "TcpSocket::", "Client::open"];
-const MAY_CONNECT: &[&str] = &["crates/shards/src/transport.rs", "src/dev/", "tests/", "benches/"];
+const MAY_CONNECT: &[&str] = &["crates/shards/src/transport.rs", "crates/ops/src/diagnose.rs", "src/dev/", "tests/", "benches/"];
 
 /// How host names are resolved.
 const LOOKUPS: &[&str] = &["dns_lookup", "lookup_host", "to_socket_addrs"];

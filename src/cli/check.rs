@@ -85,7 +85,7 @@ impl DoctorArgs {
     pub(super) fn run(&self) -> Result<()> {
         let origin = self.source.origin()?;
         let report = match origin.load() {
-            Ok(config) => doctor::examine(&for_command(config))?,
+            Ok(config) => weft_ops::diagnose::run(Box::leak(Box::new(for_command(config))))?,
             Err(error) if error.is::<ConfigError>() => return Err(error),
             Err(error) => Report::unreachable(error.to_string()),
         };

@@ -1,9 +1,10 @@
-//! The reference pages that the program itself writes: every flag, and every metric.
+//! The reference pages that the program itself writes: every flag, problem and metric.
 
 use std::collections::BTreeSet;
 
 use clap::{Arg, Command, CommandFactory as _};
 use weft::cli::Cli;
+use weft_shards::doctor::problems::{self, Problem};
 
 use super::{must_show, read};
 use crate::server::admin::Administered;
@@ -35,6 +36,15 @@ fn flag(flag: &Arg) -> String {
         help.extend(flag.get_default_values().iter().map(|value| format!(" [default: {}]", value.to_string_lossy())));
     }
     format!("| `{}` | {} |\n", words.join(" ").replace('|', "\\|"), help.replace('|', "\\|"))
+}
+
+#[test]
+fn it_has_every_problem() {
+    let mut table = "| Name | Check | Severity | Kind | Problem | Remedy |\n|---|---|---|---|---|---|\n".to_owned();
+    for Problem { name, check, severity, kind, summary, remedy, .. } in problems::ALL {
+        table += &format!("| `{name}` | `{check}` | {} | {} | {summary} | {remedy} |\n", severity.label(), kind.label());
+    }
+    must_show("problems", &table);
 }
 
 #[test]
@@ -84,4 +94,4 @@ fn metric(text: &str) -> String {
 }
 
 /// The labels with a few values, all of which weft always reports.
-const ENUMERATED: [&str; 6] = ["direction", "event", "kind", "outcome", "reason", "state"];
+const ENUMERATED: [&str; 7] = ["direction", "event", "kind", "outcome", "reason", "severity", "state"];

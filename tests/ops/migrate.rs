@@ -174,8 +174,16 @@ fn a_write_that_bypasses_weft_is_reported_and_an_expiry_is_not() {
     eventually(PATIENCE, "it is told", || scene.mover.log().contains(&format!("`k:1`, from {}", past.local_address())));
     let counted = "Writes past weft, where clients did not work: 1";
     eventually(PATIENCE, "the console shows it", || administered.answer_to("GET /console.json", "Host: localhost\r\n").2.contains(counted));
+    administered.must_report(&["migration_bypassed"]);
     assert!(scene.operator.must_run(BACK).contains(counted));
     must_be_filled(&mut scene.weft.client());
+}
+
+#[test]
+fn a_migration_whose_mover_has_died_is_a_problem() {
+    let mut scene = Scene::start(Mode::Static);
+    scene.mover.kill();
+    Administered::with(Weft::setup(&scene.source)).must_report(&["migration_stopped"]);
 }
 
 #[test]

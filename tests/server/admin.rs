@@ -12,6 +12,7 @@ mod browser;
 mod console;
 mod crossing;
 mod probes;
+mod problems;
 mod shards;
 
 /// A weft with an admin port.
@@ -171,11 +172,12 @@ fn the_alert_rules_are_about_metrics_that_there_are() {
 
 #[test]
 fn the_dashboard_shows_metrics_that_there_are() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
     let administered = Administered::start(&shards);
     let mut client = administered.weft.client();
+    client.must_int(&["DEL", &shards.key_on(0, "k"), &shards.key_on(1, "k")], 0);
     // One of them is timed.
-    (0..32).for_each(|_| drop(client.call("GET k")));
+    (0..64).for_each(|_| drop(client.call("GET k")));
     let (_, metrics) = administered.answer("GET /metrics");
     let dashboard = std::fs::read_to_string(in_tests("../deploy/grafana-dashboard.json")).unwrap();
     let dashboard: serde_json::Value = serde_json::from_str(&dashboard).unwrap();
@@ -184,6 +186,11 @@ fn the_dashboard_shows_metrics_that_there_are() {
         assert_told(target["expr"].as_str().expect("an expression"), &metrics);
     }
     assert!(panels.len() > 10);
+    let manual = std::fs::read_to_string(in_tests("../docs/operate/monitoring.md")).unwrap();
+    let listed = manual.lines().filter(|line| line.starts_with("- ")).flat_map(|line| line.split('`'));
+    for name in listed.filter(|word| word.starts_with("weft_")) {
+        assert!(dashboard.to_string().contains(name), "the manual calls {name} important");
+    }
 }
 
 /// `metrics` has each metric that `expression` names.

@@ -139,6 +139,7 @@ fn the_doctor_names_an_endpoint_and_passes_it() {
         let url = format!("redis://{}", imitation.endpoint.address);
         let output = Command::new(binary()).args(["doctor", "--upstream", &url]).output().unwrap();
         assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains("keeps to one slot"), "{output:?}");
+        Administered::with(imitation.weft()).must_report(&["endpoint"]);
     });
 }
 

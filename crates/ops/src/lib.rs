@@ -3,6 +3,7 @@
 pub mod backup;
 mod copier;
 mod declare_lost;
+pub mod diagnose;
 mod fleet;
 mod job;
 mod listen;

@@ -238,6 +238,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         () = sample(&shared.metrics) => Stop::Gently,
         () = weft_shards::doctor::log_findings(config, &shared.topology) => Stop::Gently,
         () = weft_shards::doctor::log_function_differences(config, &shared.topology) => Stop::Gently,
+        () = admin.follow_problems(&shared) => Stop::Gently,
         () = follow_config(&shared) => Stop::Gently,
     };
     tracing::info!(clients = shared.registry.connected(), %proxy_id, "stopping");

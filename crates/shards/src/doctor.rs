@@ -1,7 +1,12 @@
-//! `weft doctor`: what stands between the shards and weft's guarantees. It writes no key.
+//! The checks that find the [`problems`] of the shards. They write no key.
 //!
-//! `described` and `differences` judge what the control plane knows anyway, so a weft that serves logs the same. `checkup`, `commits` and
-//! `backups` ask each primary for more.
+//! `weft doctor` and a serving weft run the same checks, in three groups by their cost:
+//!
+//! | group | cost |
+//! |---|---|
+//! | [`observed`] | none: it judges what the control plane knows anyway |
+//! | [`commits()`] | a connection and a few commands at each primary |
+//! | [`thorough`] | it lists the clients of each primary, and samples its keys |
 
 mod backups;
 mod checkup;
@@ -10,20 +15,24 @@ mod described;
 mod differences;
 mod finding;
 mod functions;
+pub mod problems;
+mod transactions;
 mod writers;
 
 use std::collections::BTreeSet;
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, anyhow};
 use futures::future::{join_all, select_ok};
 use tokio::time::timeout;
 use weft_redis::slot::SLOT_COUNT;
 
-pub use self::finding::{Finding, Report, Severity};
+pub use self::finding::{Finding, Report, Severity, merged};
 pub use self::functions::log_function_differences;
+pub use self::transactions::{Losses, of_transactions};
 pub use self::writers::{writers, writers_at};
 use crate::config::{Config, StaticConfig, TopologyConfig};
-use crate::topology::{Mode, ServerFacts, ServerKind, SlotMap, Topology, introduce};
+use crate::topology::{Mode, ServerFacts, ServerKind, Topology, introduce};
 
 /// Asks the shards of `config`.
 ///
@@ -32,28 +41,58 @@ use crate::topology::{Mode, ServerFacts, ServerKind, SlotMap, Topology, introduc
 pub fn examine(config: &Config) -> std::io::Result<Report> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         match find_shards(config).await {
-            Ok(topology) => {
-                let (report, map, facts) = (report(config, &topology).await, topology.current(), topology.facts());
-                let asked = join_all(map.shards().iter().map(|shard| commits::of(config, shard, facts.get(&shard.address)))).await;
-                let unsaved = join_all(map.shards().iter().map(|shard| backups::of(config, &topology, shard))).await;
-                let report = report.with(functions::of(config, &topology).await);
-                report.with(Vec::from_iter(asked.into_iter().flatten().chain(unsaved.into_iter().flatten())))
-            }
+            Ok(topology) => full_report(config, &topology).await,
             Err(problem) => Report::unreachable(problem.to_string()),
         }
     }))
 }
 
-/// Asks the shards of `topology`.
+/// Runs all three groups of checks.
+pub async fn full_report(config: &Config, topology: &Topology) -> Report {
+    let mut findings = thorough(config, topology).await;
+    findings.extend(commits(config, topology).await);
+    findings.extend(observed(config, topology));
+    Report::new(topology.current().shards().len(), versions(topology), findings)
+}
+
+/// Runs the checks that matter before keys move to or from the shards of `topology`.
 pub async fn report(config: &Config, topology: &Topology) -> Report {
-    let (map, facts) = (topology.current(), topology.facts());
-    let asked = join_all(map.shards().iter().map(|shard| checkup::of(config, topology, shard))).await;
-    let versions = BTreeSet::from_iter(facts.values().map(version));
-    let findings = known(config, topology).into_iter().chain(asked.into_iter().flatten()).chain(uncovered(&map)).chain(mixed(&versions));
-    Report::new(map.shards().len(), versions, findings)
+    let mut findings = known(config, topology);
+    findings.extend(checkups(config, topology).await);
+    findings.extend(of_all_shards(topology));
+    Report::new(topology.current().shards().len(), versions(topology), findings)
 }
 
 /// The findings that need no question to the shards.
+pub fn observed(config: &Config, topology: &Topology) -> Vec<Finding> {
+    let mut findings = known(config, topology);
+    findings.extend(of_all_shards(topology));
+    findings.extend(of_migration(topology));
+    findings
+}
+
+/// Asks each primary whether it would commit a transaction now.
+pub async fn commits(config: &Config, topology: &Topology) -> Vec<Finding> {
+    let map = topology.current();
+    let facts = topology.facts();
+    join_all(map.shards().iter().map(|shard| commits::of(config, shard, facts.get(&shard.address)))).await.concat()
+}
+
+/// Runs the checks that cost a primary most.
+pub async fn thorough(config: &Config, topology: &Topology) -> Vec<Finding> {
+    let map = topology.current();
+    let mut findings = checkups(config, topology).await;
+    findings.extend(join_all(map.shards().iter().map(|shard| backups::of(config, topology, shard))).await.into_iter().flatten());
+    findings.extend(functions::of(config, topology).await);
+    findings
+}
+
+async fn checkups(config: &Config, topology: &Topology) -> Vec<Finding> {
+    let map = topology.current();
+    join_all(map.shards().iter().map(|shard| checkup::of(config, topology, shard))).await.concat()
+}
+
+/// The findings in what each primary has reported about itself.
 fn known(config: &Config, topology: &Topology) -> Vec<Finding> {
     let (map, mut findings) = (topology.current(), Vec::new());
     for (address, facts) in &*topology.facts() {
@@ -65,6 +104,7 @@ fn known(config: &Config, topology: &Topology) -> Vec<Finding> {
         }
     }
     findings.extend(differences::of(&topology.facts()));
+    findings.retain(|finding| !(config.has_temporary_shards && ["replicas", "persistence"].contains(&finding.check)));
     findings
 }
 
@@ -77,8 +117,7 @@ pub fn fatal(config: &Config, topology: &Topology) -> Option<Finding> {
 pub async fn log_findings(config: &Config, topology: &Topology) {
     let (mut changes, mut logged) = (topology.subscribe_to_facts(), Vec::<Finding>::new());
     loop {
-        let mut findings = known(config, topology);
-        findings.retain(|finding| !(config.has_temporary_shards && ["replicas", "persistence"].contains(&finding.check)));
+        let findings = known(config, topology);
         // The figures in a problem change all the time.
         let is_news =
             |new: &&Finding| !logged.iter().any(|old| (old.check, old.severity, &old.servers) == (new.check, new.severity, &new.servers));
@@ -117,21 +156,36 @@ pub async fn find_shards(config: &Config) -> anyhow::Result<Topology> {
     }?)
 }
 
+fn versions(topology: &Topology) -> BTreeSet<String> {
+    topology.facts().values().map(version).collect()
+}
+
 fn version(facts: &ServerFacts) -> String {
     facts.valkey_version.map_or_else(|| format!("Redis {}", facts.version), |version| format!("Valkey {version}"))
 }
 
-fn uncovered(map: &SlotMap) -> Option<Finding> {
-    let missing = usize::from(SLOT_COUNT).checked_sub(map.covered()).filter(|missing| *missing > 0 && map.mode() == Mode::Cluster)?;
-    Some(Severity::Fatal.of(
-        "slots",
-        format!("{missing} slots have no node"),
-        "their keys get CLUSTERDOWN",
-        "see `redis-cli --cluster check`",
-    ))
+fn of_all_shards(topology: &Topology) -> Vec<Finding> {
+    let map = topology.current();
+    let mut findings = Vec::new();
+    let missing = usize::from(SLOT_COUNT).saturating_sub(map.covered());
+    if missing > 0 && map.mode() == Mode::Cluster {
+        findings.push(problems::UNCOVERED_SLOTS.found(format!("{missing} slots have no node")));
+    }
+    if versions(topology).len() > 1 {
+        findings.push(problems::VERSIONS.found("the shards have different versions"));
+    }
+    findings
 }
 
-fn mixed(versions: &BTreeSet<String>) -> Option<Finding> {
-    let meaning = "a newer command fails at the older ones, and values may move between them as commands, which is slower than DUMP";
-    (versions.len() > 1).then(|| Severity::Warning.of("versions", "the shards have different versions", meaning, "finish the upgrade"))
+fn of_migration(topology: &Topology) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let Some(layout) = topology.register().map(|register| register.layout()) else { return findings };
+    let Some(migration) = &layout.migration else { return findings };
+    if !migration.is_heard(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64) {
+        findings.push(problems::MIGRATION_STOPPED.found("`weft migrate` no longer reports progress"));
+    }
+    if migration.bypassed > 0 {
+        findings.push(problems::MIGRATION_BYPASSED.found(format!("writes past weft during the migration: {}", migration.bypassed)));
+    }
+    findings
 }

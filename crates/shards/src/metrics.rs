@@ -391,6 +391,8 @@ counters! {
     LaneWaits = "weft_lane_waits_total";
     /// A command waited for a lock until its time-out.
     LockTimeouts = "weft_lock_timeouts_total";
+    /// A command took locks only to keep its place in the order of a pipeline.
+    LockedForOrder = "weft_pipeline_locked_commands_total";
     /// A transaction has locked at a shard in doubt before the others.
     DoubtedFirst = "weft_doubted_first_total";
     /// A request was shed: by an overloaded queue, or at the end of its session.
@@ -545,7 +547,7 @@ impl Counter {
     }
 
     /// The code, if this counts error replies.
-    fn error_code(self) -> Option<&'static str> {
+    pub fn error_code(self) -> Option<&'static str> {
         self.labels().strip_prefix("code=\"")?.strip_suffix('"')
     }
 }

@@ -121,8 +121,8 @@ pub use protocol::{
     TxnId, TxnIds, Unmet, abort, commit, condition, fence, fits_script, forget, gate, guarded, internal_keys, lock, parse_participants,
     part, participants_text, path, prepare, reapply, runs, unlock,
 };
-pub use recovery::Recovery;
 pub use recovery::{Decision, Found, LockOwner, Overview, ParticipantView, Resolution, Scope, Stranded, TxnView};
+pub use recovery::{Recovery, TORN_AGE};
 pub use shards::Shards;
 pub use shards::durable::{TRACE, trace};
 pub use shards::ground::sizes;

@@ -15,6 +15,7 @@
 //! | [`owners`] | an operator asks who locks a key |
 //! | [`scan`] | the sweeper and the overview look through the keys of a shard |
 
+mod audit;
 mod doubt;
 mod effects;
 mod forget;
@@ -40,6 +41,7 @@ use crate::shards::Shards;
 pub use loss::Stranded;
 pub use overview::{Decision, Found, Overview, ParticipantView, Resolution, Scope, TxnView};
 pub use owners::LockOwner;
+pub use sweeper::TORN_AGE;
 
 /// A worker's part in finishing transactions.
 pub struct Recovery {

@@ -113,6 +113,8 @@ fn slots_without_a_node_are_told() {
     let alert = Alert::quiet("WeftSlotsUncovered", &admin);
     shards.servers()[0].client().must_ok("CLUSTER DELSLOTS 7");
     alert.must_fire(&admin);
+    shards.servers()[0].client().must_ok("CONFIG SET cluster-require-full-coverage yes");
+    admin.must_report(&["uncovered_slots", "cluster_down"]);
 }
 
 #[test]
@@ -124,6 +126,7 @@ fn a_failed_assertion_and_many_clients_are_told() {
     let mut clients: Vec<_> = (0..19).map(|_| admin.weft.client()).collect();
     clients[0].send(&format!("MSET {} 1 {} 1", shards.key_on(0, "k"), shards.key_on(1, "k")));
     alerts.iter().for_each(|alert| alert.must_fire(&admin));
+    admin.must_report(&["assertion", "many_clients"]);
 }
 
 #[test]
@@ -141,8 +144,13 @@ fn a_certificate_that_ends_soon_and_a_damaged_one_are_told() {
     std::fs::write(&key, pair.serialize_pem()).unwrap();
     std::fs::write(&certificate, params.self_signed(&pair).unwrap().pem()).unwrap();
     expires.must_fire(&admin);
+    admin.must_report(&["certificate_expires"]);
     std::fs::write(&certificate, "damaged").unwrap();
     unusable.must_fire(&admin);
+    // The doctor would refuse a configuration with the damaged file.
+    let without_tls = format!("topology: {}\nadmin: {}", shards.topology(), admin.address);
+    std::fs::write(admin.weft.folder().join("proxy.yaml"), without_tls).unwrap();
+    admin.must_report(&["certificate_unusable"]);
 }
 
 #[test]
@@ -157,6 +165,7 @@ fn an_unprotected_shard_and_what_its_failover_tears_are_told() {
     servers.primary().kill();
     servers.fail_over();
     torn.must_fire(&admin);
+    admin.must_report(&["torn", "unprotected"]);
 }
 
 /// These expressions are about several wefts, so Prometheus's own tool evaluates them.

@@ -267,3 +267,16 @@ fn a_weft_has_one_name_everywhere() {
         assert_eq!(expected.len(), 16);
     }
 }
+
+#[test]
+fn it_shows_the_memory_of_a_client_that_does_not_read() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let administered = Administered::start(&shards);
+    let memory = || administered.overview("")["clients"][0]["tot-mem"].as_str().unwrap().parse::<usize>().unwrap();
+    let mut client = administered.weft.client();
+    client.must_int(&format!("SETRANGE k {} x", 32 << 20), (32 << 20) + 1);
+    client.send("GET k");
+    eventually(PATIENCE, "the reply is counted", || memory() > 1 << 20);
+    assert!(matches!(client.receive(), Reply::Bulk(_)));
+    eventually(PATIENCE, "it is no longer counted", || memory() < 1 << 20);
+}

@@ -26,3 +26,26 @@ tests:
     promql_expr_test:
       - {expr: 'DEAD_SHARDS', eval_time: 0m, exp_samples: [{labels: '{}', value: 0}]}
       - {expr: 'DEAD_SHARDS', eval_time: 1m, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: 'DEAD_SHARDS', eval_time: 10m, exp_samples: []}
+  - interval: 1m
+    input_series:
+      - {series: 'weft_problem{instance="one",problem="memory_full",severity="fatal",kind="incident",summary="Full"}', values: 0 1 1 0x9}
+      - {series: 'weft_problem{instance="one",problem="memory_low",severity="warning",kind="incident",summary="Low"}', values: 1x12}
+      - {series: 'weft_problem{instance="one",problem="errors",severity="warning",kind="incident"}', values: 0 1 1 1 0x8}
+      - {series: 'weft_problem{instance="one",problem="no_aof",severity="warning",kind="setup"}', values: 1x12}
+      - {series: 'weft_problem{instance="one",problem="unreachable",severity="fatal",kind="incident"}', values: 1x12}
+      - {series: 'weft_problem{instance="one",problem="torn",severity="warning",kind="incident"}', values: 1x12}
+    alert_rule_test:
+      - {alertname: WeftFatalProblem, eval_time: 1m, exp_alerts: []}
+      - alertname: WeftFatalProblem
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {instance: one, problem: memory_full, severity: critical, kind: incident, summary: Full}
+            exp_annotations: {summary: Full; the console of one has the remedy}
+      - {alertname: WeftFatalProblem, eval_time: 3m, exp_alerts: []}
+      - {alertname: WeftProblem, eval_time: 3m, exp_alerts: []}
+      - alertname: WeftProblem
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: one, problem: memory_low, severity: warning, kind: incident, summary: Low}
+            exp_annotations: {summary: Low; the console of one has the remedy}

@@ -69,6 +69,7 @@ impl ClientState {
             introduced: OnceLock::new(),
             created: now,
             profile: Mutex::new(profile),
+            buffered: AtomicUsize::new(0),
             labels: Mutex::default(),
             // The session first looks up the client's user.
             calls: AtomicU8::new(USER_CHANGED),
@@ -392,6 +393,8 @@ pub(crate) struct ClientShared {
     /// The task of the client's session.
     session: AtomicWaker,
     profile: Mutex<Profile>,
+    /// The bytes of requests and replies that its session held when it last ran.
+    buffered: AtomicUsize,
     pub(crate) id: u64,
     peer: Peer,
     /// What a load balancer has said about the connection.

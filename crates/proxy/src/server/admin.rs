@@ -10,9 +10,11 @@
 //! It speaks HTTP. Only the console's data names keys and clients, and only the console can change something; [`guard`] says for whom. The
 //! port is served on the control plane's thread, so it answers before there are workers, while they are busy, and while weft drains.
 
+mod checks;
 mod console;
 mod exposition;
 mod guard;
+mod status;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -48,6 +50,7 @@ pub(super) struct AdminPort {
     stage: watch::Sender<Stage>,
     is_replaced: watch::Sender<bool>,
     task: Option<JoinHandle<()>>,
+    console: Arc<Console>,
 }
 
 /// Where the process is in its life.
@@ -63,7 +66,12 @@ pub(super) enum Stage {
 impl AdminPort {
     /// A port that is not open yet, of a process that waits for `awaited`.
     pub(super) fn new(awaited: String) -> Self {
-        Self { stage: watch::Sender::new(Stage::Starting(awaited)), is_replaced: watch::Sender::new(false), task: None }
+        Self {
+            stage: watch::Sender::new(Stage::Starting(awaited)),
+            is_replaced: watch::Sender::new(false),
+            task: None,
+            console: Arc::default(),
+        }
     }
 
     /// Listens on `address`, unless there is none or the port is open already.
@@ -75,13 +83,21 @@ impl AdminPort {
         let failed = || format!("cannot listen on {address} (`admin`)");
         let socket = sockets.ip(address, 1, false).with_context(failed)?.swap_remove(0);
         let listener = TcpListener::from_std(socket.into()).with_context(failed)?;
-        self.task = Some(tokio::spawn(serve(listener, self.stage.subscribe(), self.is_replaced.subscribe())));
+        self.task = Some(tokio::spawn(serve(listener, Arc::clone(&self.console), self.stage.subscribe(), self.is_replaced.subscribe())));
         Ok(())
     }
 
     /// Answers by `stage` from now on, also on open connections.
     pub(super) fn enter(&self, stage: Stage) {
         self.stage.send_replace(stage);
+    }
+
+    /// Looks for problems, if the port is open to report them. It never returns.
+    pub(super) async fn follow_problems(&self, shared: &Shared) {
+        if self.task.is_some() {
+            self.console.status.follow(shared).await;
+        }
+        std::future::pending().await
     }
 
     /// Leaves new connections to the weft that has taken over. The task ends when it has answered those that it has.
@@ -92,8 +108,8 @@ impl AdminPort {
 }
 
 /// Answers requests until it is dropped, or another weft has taken over. Then it returns when the connections that it has are answered.
-async fn serve(listener: TcpListener, stage: watch::Receiver<Stage>, mut is_replaced: watch::Receiver<bool>) {
-    let (mut connections, console) = (JoinSet::new(), Arc::new(Console::default()));
+async fn serve(listener: TcpListener, console: Arc<Console>, stage: watch::Receiver<Stage>, mut is_replaced: watch::Receiver<bool>) {
+    let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             _ = is_replaced.changed() => break,
@@ -148,7 +164,7 @@ async fn answer(stage: &Stage, console: &Arc<Console>, caller: Caller<'_>, metho
             probe(Err("stopping: clients are served until `shutdown_delay_ms` has passed".to_owned()))
         }
         (_, Stage::Serving(shared) | Stage::Stopping(shared)) => match path {
-            "/metrics" => (StatusCode::OK, exposition::CONTENT_TYPE, exposition::text(shared)),
+            "/metrics" => (StatusCode::OK, exposition::CONTENT_TYPE, exposition::text(shared, &console.status)),
             "/livez" | "/healthz" => probe(liveness(shared)),
             "/readyz" => probe(readiness(shared)),
             _ => match console::file(path) {

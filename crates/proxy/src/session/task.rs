@@ -211,6 +211,7 @@ impl Downstream {
             session.poll_schedule(cx);
         }
         let present = self.input.len() + session.buffered();
+        session.client.shared().set_buffered(present);
         match &polled {
             Poll::Pending => {
                 if let Mode::Multi(queue) = &mut session.mode {

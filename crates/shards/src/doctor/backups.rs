@@ -1,7 +1,6 @@
 //! Whether `weft backup` can work at a primary.
 
-use super::Finding;
-use super::Severity::Warning;
+use super::{Finding, problems};
 use crate::config::Config;
 use crate::topology::{ServerKind, Shard, Topology, introduce};
 
@@ -18,6 +17,5 @@ pub(super) async fn of(config: &Config, topology: &Topology, shard: &Shard) -> O
         let is_refused = matches!(error.code()?, "ERR" | "NOPERM") && !error.to_string().contains("timeout");
         is_refused.then_some("it refuses CLIENT PAUSE")?
     };
-    let remedy = "allow CLIENT PAUSE and UNPAUSE where you can; otherwise use the servers' own snapshots, which `weft restore` reads";
-    Some(Warning.of("backup", problem, "`weft backup` is not possible", remedy).at(&shard.address))
+    Some(problems::NO_BACKUP.found(problem).at(&shard.address))
 }

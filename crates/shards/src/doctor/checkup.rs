@@ -1,17 +1,16 @@
-//! The questions to one primary that cost too much for each weft to ask.
+//! The questions to one primary that cost too much to be asked often.
 
 use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
 
-use super::Finding;
-use super::Severity::{Fatal, Warning};
 use super::writers::other_writers;
+use super::{Finding, problems};
 use crate::config::Config;
 use crate::topology::{AskError, Shard, Topology, introduce};
 
 /// The findings at `shard`.
 pub(super) async fn of(config: &Config, topology: &Topology, shard: &Shard) -> Vec<Finding> {
-    let findings = ask(config, topology, shard).await.unwrap_or_else(|error| vec![Finding::unreachable(error.to_string())]);
+    let findings = ask(config, topology, shard).await.unwrap_or_else(|error| vec![problems::UNREACHABLE.found(error.to_string())]);
     findings.into_iter().map(|finding| finding.at(&shard.address)).collect()
 }
 
@@ -20,8 +19,7 @@ async fn ask(config: &Config, topology: &Topology, shard: &Shard) -> Result<Vec<
     facts.check(mode)?;
     let mut findings = Vec::new();
     let mut note = |what: &str, asked: RedisResult<Vec<Finding>>| {
-        let unasked =
-            |error| Warning.of("unasked", format!("cannot check {what}: {error}"), "a fault there goes unseen", "check it by hand");
+        let unasked = |error| problems::UNASKED.found(format!("cannot check {what}: {error}"));
         findings.extend(asked.unwrap_or_else(|error| vec![unasked(error)]));
     };
     note("other clients", other_writers(&mut server, facts.cluster_enabled).await.map(Vec::from_iter));
@@ -33,6 +31,6 @@ async fn strays(server: &mut MultiplexedConnection, topology: &Topology, shard: 
     // A reshard has copies at other shards.
     let Some(register) = topology.register().filter(|register| register.layout().reshard.is_none()) else { return Ok(None) };
     let sample = register.sample(&register.layout(), &shard.name, server).await?;
-    let severity = if sample.has_many() { Fatal } else { Warning };
-    Ok(sample.finding().map(|problem| severity.of("strays", problem, "clients do not find these keys", "see `weft check --shards`")))
+    let problem = if sample.has_many() { problems::MANY_STRAYS } else { problems::STRAYS };
+    Ok(sample.finding().map(|detail| problem.found(detail)))
 }

@@ -9,8 +9,7 @@ use futures::future::join_all;
 use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
 
-use super::Finding;
-use super::Severity::{Fatal, Warning};
+use super::{Finding, problems};
 use crate::config::{Config, WaitConfig, WaitFsync};
 use crate::topology::{ServerFacts, Shard, Version, introduce};
 
@@ -20,7 +19,8 @@ pub(super) async fn of(config: &Config, shard: &Shard, facts: Option<&ServerFact
     server.set_response_timeout(config.upstream.reply_timeout);
     let (wait, names) = (config.transactions.wait, ["io-threads", "repl-disable-tcp-nodelay", "appendfsync", "no-appendfsync-on-rewrite"]);
     let settings = Settings(redis::cmd("CONFIG").arg("GET").arg(&names).query_async(&mut server).await.unwrap_or_default());
-    let mut findings = Vec::from_iter(settings.slow_replicas(wait, facts).chain(settings.slow_file(wait)));
+    let mut findings = settings.slow_replicas(wait, facts);
+    findings.extend(settings.slow_file(wait));
     if facts.cluster_enabled {
         findings.extend(cluster_down(&mut server).await);
         findings.extend(replicas_without_file(config, shard).await);
@@ -35,23 +35,22 @@ pub(super) async fn of(config: &Config, shard: &Shard, facts: Option<&ServerFact
 /// A server judges a script by its flags, before it runs. This one has those of a prepare.
 async fn refused_writes(server: &mut MultiplexedConnection) -> Option<Finding> {
     let error = redis::cmd("EVAL").arg("#!lua\nreturn 1").arg(0).exec_async(server).await.err()?;
-    let (cause, remedy) = match error.code() {
-        Some("OOM") => ("its memory is full (OOM)", "delete keys, raise maxmemory, or add shards"),
-        Some("NOREPLICAS") => ("too few replicas are in step (NOREPLICAS)", "mend the replicas, or lower min-replicas-to-write"),
-        Some("MISCONF") => ("it cannot save (MISCONF)", "see its log and its disk"),
-        Some("READONLY") => ("it has become a replica (READONLY)", "ask again after the failover"),
-        Some("LOADING") => ("it loads its data (LOADING)", "ask again when it has ended"),
-        _ if error.is_timeout() => ("they get no answer", "end a pause by CLIENT UNPAUSE, or a failover by FAILOVER ABORT"),
+    let (problem, cause) = match error.code() {
+        Some("OOM") => (problems::MEMORY_FULL, "its memory is full (OOM)"),
+        Some("NOREPLICAS") => (problems::MIN_REPLICAS, "too few replicas are in step (NOREPLICAS)"),
+        Some("MISCONF") => (problems::CANNOT_SAVE, "it cannot save (MISCONF)"),
+        Some("READONLY") => (problems::WRITES_PAUSED, "it has become a replica (READONLY)"),
+        Some("LOADING") => (problems::WRITES_PAUSED, "it loads its data (LOADING)"),
+        _ if error.is_timeout() => (problems::WRITES_PAUSED, "they get no answer"),
         // The probe reports a server that runs no scripts.
         _ => return None,
     };
-    Some(Fatal.of("writes", format!("it takes no writes: {cause}"), "writes and transactions with its keys are refused", remedy))
+    Some(problem.found(format!("it takes no writes: {cause}")))
 }
 
 async fn cluster_down(server: &mut MultiplexedConnection) -> Option<Finding> {
     let info: String = redis::cmd("CLUSTER").arg("INFO").query_async(server).await.ok()?;
-    let (problem, remedy) = ("it says that the cluster is down", "see `redis-cli --cluster check`");
-    info.contains("cluster_state:fail").then(|| Fatal.of("slots", problem, "its keys get CLUSTERDOWN", remedy))
+    info.contains("cluster_state:fail").then(|| problems::CLUSTER_DOWN.found("it says that the cluster is down"))
 }
 
 async fn unconfirmed(server: &mut MultiplexedConnection, wait: WaitConfig, facts: &ServerFacts) -> Option<Finding> {
@@ -66,7 +65,7 @@ async fn unconfirmed(server: &mut MultiplexedConnection, wait: WaitConfig, facts
         Ok(count) if count >= required || facts.probed.replicas.is_some_and(|listed| listed < required.into()) => return None,
         Ok(count) => format!("{count} replicas confirm in time, and `transactions.wait_replicas` is {required}"),
     };
-    Some(Fatal.of("wait", problem, REFUSED, WAIT_REMEDY))
+    Some(problems::UNCONFIRMED.found(problem))
 }
 
 /// How many replicas confirm in the way that `wait` requires.
@@ -92,7 +91,7 @@ async fn replicas_without_file(config: &Config, shard: &Shard) -> Option<Finding
     };
     let lacking = join_all(shard.replicas.iter().map(lacks_file)).await.into_iter().flatten().count();
     let problem = format!("{lacking} of its replicas have no append-only file, and `transactions.wait_fsync` is all");
-    (lacking > 0 && shard.replicas.len() - lacking < required.into()).then(|| Fatal.of("wait", problem, REFUSED, WAIT_REMEDY))
+    (lacking > 0 && shard.replicas.len() - lacking < required.into()).then(|| problems::UNCONFIRMED.found(problem))
 }
 
 /// Settings of a server by their names. Empty if it refuses CONFIG.
@@ -103,36 +102,31 @@ impl Settings {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    fn slow_replicas(&self, wait: WaitConfig, facts: &ServerFacts) -> impl Iterator<Item = Finding> {
+    fn slow_replicas(&self, wait: WaitConfig, facts: &ServerFacts) -> Vec<Finding> {
         let waits = wait.replicas != Some(0) && facts.probed.replicas > Some(0);
         let has_threads = facts.version >= THREADED_REPLICATION && !facts.is_valkey() && !["", "1"].contains(&self.get("io-threads"));
-        let meaning = "each wait for its replicas, and so each transaction over shards, may take tens of milliseconds";
-        let threads = has_threads.then_some(("io-threads is above 1", "time SET and WAIT there; if they are slow, set `io-threads 1`"));
-        let nagle = (self.get("repl-disable-tcp-nodelay") == "yes")
-            .then_some(("repl-disable-tcp-nodelay is yes", "set it to no, and let the replicas connect again"));
-        threads.into_iter().chain(nagle).filter(move |_| waits).map(move |(problem, remedy)| Warning.of("wait", problem, meaning, remedy))
+        let mut findings = Vec::new();
+        if waits && has_threads {
+            findings.push(problems::IO_THREADS.found("io-threads is above 1"));
+        }
+        if waits && self.get("repl-disable-tcp-nodelay") == "yes" {
+            findings.push(problems::TCP_DELAY.found("repl-disable-tcp-nodelay is yes"));
+        }
+        findings
     }
 
     fn slow_file(&self, wait: WaitConfig) -> Option<Finding> {
-        let (severity, cause, meaning) = match self.get("appendfsync") {
+        let (problem, cause) = match self.get("appendfsync") {
             _ if wait.fsync == WaitFsync::None => return None,
-            "no" => (Fatal, "appendfsync is no", REFUSED),
-            "everysec" if wait.timeout < Duration::from_secs(1) => {
-                (Fatal, "appendfsync is everysec", "waits end before it syncs, and transactions fail")
-            }
-            _ if self.get("no-appendfsync-on-rewrite") == "yes" => {
-                (Warning, "no-appendfsync-on-rewrite is yes", "transactions fail during a rewrite")
-            }
-            "everysec" => (Warning, "appendfsync is everysec", "each transaction takes up to a second"),
+            "no" => (problems::NO_FSYNC, "appendfsync is no"),
+            "everysec" if wait.timeout < Duration::from_secs(1) => (problems::NO_FSYNC, "appendfsync is everysec"),
+            _ if self.get("no-appendfsync-on-rewrite") == "yes" => (problems::FSYNC_ON_REWRITE, "no-appendfsync-on-rewrite is yes"),
+            "everysec" => (problems::SLOW_FSYNC, "appendfsync is everysec"),
             _ => return None,
         };
-        let remedy = "set `appendfsync always` and `no-appendfsync-on-rewrite no`";
-        Some(severity.of("wait", format!("{cause}, and `transactions.wait_fsync` is set"), meaning, remedy))
+        Some(problem.found(format!("{cause}, and `transactions.wait_fsync` is set")))
     }
 }
-
-const REFUSED: &str = "transactions are refused";
-const WAIT_REMEDY: &str = "mend the replicas, grant +wait +waitaof, or wait for less; wait_fsync needs Redis 7.2 and `appendonly yes`";
 
 /// From this version on, Redis serves replicas in its I/O threads (redis/redis#14335).
 const THREADED_REPLICATION: Version = Version { major: 8, minor: 6, patch: 0 };

@@ -4,8 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Finding;
-use super::Severity::Warning;
+use super::{Finding, problems};
 use crate::topology::Facts;
 
 /// The findings among the servers that have these `facts`. What all of them lack is no difference.
@@ -27,7 +26,5 @@ pub(super) fn of(facts: &Facts) -> Vec<Finding> {
 
 fn finding<'a>(what: &str, names: impl Iterator<Item = &'a str>) -> Option<Finding> {
     let names = Vec::from_iter(names).join(", ");
-    let meaning = "such a command fails for its keys alone, and is left out of a transaction whose slot moves there before the commit";
-    let remedy = "give all servers the same version, modules, `rename-command` and rights";
-    (!names.is_empty()).then(|| Warning.of("commands", format!("it {what} that other shards have: {names}"), meaning, remedy))
+    (!names.is_empty()).then(|| problems::COMMANDS.found(format!("it {what} that other shards have: {names}")))
 }

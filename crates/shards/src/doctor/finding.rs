@@ -5,6 +5,7 @@ use std::fmt::{self, Display, Formatter};
 
 use serde::Serialize;
 
+use super::problems::UNREACHABLE;
 use crate::node_addr::NodeAddr;
 
 /// How much a finding matters.
@@ -24,6 +25,8 @@ pub struct Finding {
     pub severity: Severity,
     /// The name of the check, for programs.
     pub check: &'static str,
+    /// The name of its [`Problem`](super::problems::Problem). A check of `weft migrate` has its own name here.
+    pub name: &'static str,
     /// Where it is so. Empty if it is about all together.
     pub servers: Vec<NodeAddr>,
     /// What was seen.
@@ -35,30 +38,39 @@ pub struct Finding {
 }
 
 impl Severity {
-    /// A finding of this severity by `check`.
+    /// Its name in reports and metrics.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Fatal => "fatal",
+            Self::Warning => "warning",
+        }
+    }
+
+    /// A finding outside the list of problems, for the checks before a migration.
     pub fn of(self, check: &'static str, problem: impl AsRef<str>, meaning: &'static str, remedy: &'static str) -> Finding {
         // A server's words must not control the terminal.
-        Finding { severity: self, check, servers: Vec::new(), problem: problem.as_ref().replace(char::is_control, " "), meaning, remedy }
+        Finding {
+            severity: self,
+            check,
+            name: check,
+            servers: Vec::new(),
+            problem: problem.as_ref().replace(char::is_control, " "),
+            meaning,
+            remedy,
+        }
     }
 }
 
 impl Finding {
-    pub(super) fn unreachable(problem: String) -> Self {
-        Severity::Fatal.of(
-            "access",
-            problem,
-            "weft cannot serve the keys there",
-            "check the address, TLS and `tls_server_name`, the user and the password",
-        )
-    }
-
     /// Its lines in a report.
     pub fn in_full(&self) -> String {
-        let severity = if self.severity == Severity::Fatal { "fatal" } else { "warning" };
+        let severity = self.severity.label();
         format!("{severity}: {self}\n  meaning: {}\n  remedy:  {}\n", self.meaning, self.remedy)
     }
 
-    pub(super) fn at(self, server: &NodeAddr) -> Self {
+    /// The same finding at `server`.
+    #[must_use]
+    pub fn at(self, server: &NodeAddr) -> Self {
         Self { servers: vec![server.clone()], ..self }
     }
 }
@@ -85,10 +97,12 @@ pub struct Report {
 impl Report {
     /// The report on shards that could not be found.
     pub fn unreachable(problem: String) -> Self {
-        Self::new(0, BTreeSet::new(), [Finding::unreachable(problem)])
+        Self::new(0, BTreeSet::new(), [UNREACHABLE.found(problem)])
     }
 
-    pub(super) fn with(self, more: Vec<Finding>) -> Self {
+    /// The same report with `more` findings.
+    #[must_use]
+    pub fn with(self, more: Vec<Finding>) -> Self {
         Self::new(self.shards, self.versions, self.findings.into_iter().chain(more))
     }
 
@@ -99,7 +113,7 @@ impl Report {
 }
 
 /// `all` with the fatal ones first. Servers with the same problem share one.
-pub(super) fn merged(all: impl IntoIterator<Item = Finding>) -> Vec<Finding> {
+pub fn merged(all: impl IntoIterator<Item = Finding>) -> Vec<Finding> {
     let mut findings: Vec<Finding> = Vec::new();
     for finding in all {
         match findings.iter_mut().find(|other| other.problem == finding.problem) {

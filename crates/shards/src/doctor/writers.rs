@@ -13,8 +13,7 @@ use redis::{RedisResult, Value};
 use tokio::time::{Instant, sleep};
 use weft_redis::command::{self, CommandSpec};
 
-use super::Finding;
-use super::Severity::Warning;
+use super::{Finding, problems};
 use crate::config::UpstreamConfig;
 use crate::topology::{AskError, NodeAddr, introduce};
 
@@ -99,8 +98,7 @@ pub(super) async fn other_writers(server: &mut MultiplexedConnection, is_cluster
 
 fn finding(writers: &BTreeSet<String>) -> Option<Finding> {
     let problem = format!("clients write past weft, such as {}", Vec::from_iter(writers.iter().take(5).cloned()).join(", "));
-    let (meaning, remedy) = ("they ignore the locks of transactions", "point them at weft; it can listen for cluster clients too");
-    (!writers.is_empty()).then(|| Warning.of("writers", problem, meaning, remedy))
+    (!writers.is_empty()).then(|| problems::WRITERS.found(problem))
 }
 
 async fn list(server: &mut MultiplexedConnection) -> RedisResult<String> {

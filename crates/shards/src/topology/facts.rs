@@ -21,6 +21,8 @@ pub struct ServerFacts {
     pub run_id: String,
     /// `noeviction`, `allkeys-lru`, `volatile-ttl` …; empty if the server does not report it.
     pub maxmemory_policy: String,
+    /// Whether it uses more than nine tenths of its `maxmemory`.
+    pub is_nearly_full: bool,
     /// Whether the server is a node of a Redis Cluster.
     pub cluster_enabled: bool,
     /// Whether the server is a primary, which accepts writes from clients.
@@ -54,11 +56,15 @@ impl ServerFacts {
     pub fn from_info(info: &str) -> Option<Self> {
         let [mut version, mut valkey_version, mut run_id, mut policy, mut cluster_enabled, mut role, mut connections] = [""; 7];
         let mut libraries = "";
+        let mut used_memory = "";
+        let mut maxmemory = "";
         for (name, value) in info.lines().filter_map(|line| line.split_once(':')) {
             let field = match name {
                 "redis_version" => &mut version,
                 "valkey_version" => &mut valkey_version,
                 "run_id" => &mut run_id,
+                "used_memory" => &mut used_memory,
+                "maxmemory" => &mut maxmemory,
                 "maxmemory_policy" => &mut policy,
                 "cluster_enabled" => &mut cluster_enabled,
                 "number_of_libraries" => &mut libraries,
@@ -73,6 +79,7 @@ impl ServerFacts {
             valkey_version: valkey_version.parse().ok(),
             run_id: run_id.to_owned(),
             maxmemory_policy: policy.to_owned(),
+            is_nearly_full: maxmemory.parse::<u64>().is_ok_and(|max| max > 0 && used_memory.parse().ok() > Some(max / 10 * 9)),
             cluster_enabled: cluster_enabled == "1",
             primary: role != "slave",
             libraries: libraries.parse().unwrap_or(0),

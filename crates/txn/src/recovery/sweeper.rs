@@ -341,7 +341,7 @@ impl Recovery {
 }
 
 /// The transactions among the `members` of a list.
-fn tids(members: &Value) -> impl Iterator<Item = TxnId> {
+pub(super) fn tids(members: &Value) -> impl Iterator<Item = TxnId> {
     members
         .items()
         .unwrap_or_default()
@@ -359,4 +359,4 @@ const PAGE_PAUSE: Duration = Duration::from_millis(100);
 const REPAIR_TIME: Duration = Duration::from_secs(8);
 
 /// How long a torn transaction stays listed.
-const TORN_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
+pub const TORN_AGE: Duration = Duration::from_secs(7 * 24 * 3600);

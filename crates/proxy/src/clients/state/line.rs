@@ -4,6 +4,7 @@
 
 use std::io::Write;
 use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -20,13 +21,14 @@ pub(super) fn write(out: &mut Vec<u8>, client: &ClientShared, profile: &Profile,
     let multi = profile.queued.map_or(-1, |queued| i64::from(queued.commands));
     let multi_bytes = profile.queued.map_or(0, |queued| queued.bytes);
     let (input, output) = (profile.buffered_input, profile.buffered_output);
+    let memory = client.buffered.load(Ordering::Relaxed).max(input + multi_bytes + output);
 
     put(out, format_args!("id={} addr={} laddr={} fd={} name=", client.id, peer.addr, peer.laddr, peer.fd));
     out.extend_from_slice(&labels.name);
     put(out, format_args!(" age={age} idle={idle} flags={} db={}", flags(profile), profile.db));
     put(out, format_args!(" sub={} psub={} ssub={}", subscriptions.channels, subscriptions.patterns, subscriptions.shard_channels));
     put(out, format_args!(" multi={multi} qbuf={input} qbuf-free=0 argv-mem=0 multi-mem={multi_bytes} rbs=0 rbp=0"));
-    put(out, format_args!(" obl={output} oll=0 omem=0 tot-mem={} events=r", input + multi_bytes + output));
+    put(out, format_args!(" obl={output} oll=0 omem=0 tot-mem={memory} events=r"));
     put(out, format_args!(" cmd={} user=", profile.command.unwrap_or("NULL")));
     out.extend_from_slice(&client.user());
     put(out, format_args!(" redir={}", tracking_options::redirection(profile.tracking.as_ref())));
@@ -38,6 +40,12 @@ pub(super) fn write(out: &mut Vec<u8>, client: &ClientShared, profile: &Profile,
 }
 
 impl ClientShared {
+    /// Publishes how many `bytes` the session holds, as `tot-mem`.
+    #[inline(always)]
+    pub(crate) fn set_buffered(&self, bytes: usize) {
+        self.buffered.store(bytes, Ordering::Relaxed);
+    }
+
     /// The name that the client has given itself.
     pub(crate) fn name(&self) -> Bytes {
         self.label(Label::Name)

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use weft_redis::acl::{self, Entry, Reason};
 use weft_redis::command;
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value};
+use weft_shards::doctor::Losses;
 use weft_shards::topology::{Report, ShardId};
 
 use super::OperatorCommands;
@@ -27,6 +28,8 @@ use crate::commands::operator;
 pub enum Question {
     /// What the shards say about themselves, in their order. `None` for one that does not answer soon.
     Shards(oneshot::Sender<Vec<Option<ShardReport>>>),
+    /// The losses that are noted at the shards.
+    Losses(oneshot::Sender<Losses>),
     /// The reply to a WEFT TXN, in RESP3.
     Transactions(Inquiry, Sight, oneshot::Sender<Bytes>),
 }
@@ -59,6 +62,9 @@ impl OperatorCommands {
                 let reports = self.engine.shards.upstreams.map().ids().map(|shard| timeout(REPORT_TIME_MAX, self.report(shard)));
                 let reports = join_all(reports).await.into_iter().map(|report| report.ok().flatten());
                 let _ = answer.send(reports.collect());
+            }
+            Question::Losses(answer) => {
+                let _ = answer.send(self.engine.recovery.losses().await);
             }
             Question::Transactions(inquiry, sight, answer) => {
                 let mut out = Vec::new();

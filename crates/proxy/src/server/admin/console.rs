@@ -26,6 +26,7 @@ use weft_shards::topology::{Mode, ShardId};
 use weft_txn::Scope;
 
 use super::guard::{Caller, Refusal};
+use super::status::Status;
 use super::{exposition, readiness};
 use crate::server::Shared;
 use crate::session::{self, Inquiry, OperatorRefusal, Question, ShardReport, Sight};
@@ -46,7 +47,10 @@ pub(super) const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src
 
 /// What the requests for the console share.
 #[derive(Default)]
-pub(super) struct Console(Mutex<Look>);
+pub(super) struct Console {
+    look: Mutex<Look>,
+    pub(super) status: Status,
+}
 
 /// The last look for transactions.
 #[derive(Default)]
@@ -90,6 +94,7 @@ impl Console {
     }
 
     async fn overview(self: &Arc<Self>, shared: &Shared, caller: Caller<'_>, sight: &Sight) -> Json {
+        self.status.checks.note_view();
         let ((), shards) = tokio::join!(self.look_for_transactions(shared), shards(shared));
         let (identity, snapshot, readiness) = (&shared.identity, shared.metrics.snapshot(), readiness(shared));
         let counters = Counter::ALL.iter().map(|counter| (exposition::name(counter.metric(), counter.labels()), json!(snapshot[*counter])));
@@ -113,6 +118,7 @@ impl Console {
             "uptime_ms": millis(identity.started.elapsed()),
             "ready": readiness.is_ok(),
             "readiness": readiness.unwrap_or_else(|reason| reason),
+            "problems": self.problems(shared),
             "logged_in": caller.is_logged_in(),
             "may_resolve": may_resolve.is_ok(),
             "needs_login": may_resolve == Err(OperatorRefusal::NoPasswordSet) && !caller.is_logged_in(),
@@ -128,6 +134,18 @@ impl Console {
             }).collect::<Vec<_>>(),
             "hot_keys": { "noted": hot.noted, "keys": keys.collect::<Vec<_>>(), "restricted": !sight.has_all_keys() },
         })
+    }
+
+    /// The findings as `weft doctor --json` prints them, each with the summary and the kind of its problem.
+    fn problems(&self, shared: &Shared) -> Vec<Json> {
+        let mut entries = Vec::new();
+        for (problem, finding) in self.status.findings(shared) {
+            let mut entry = json!(finding);
+            entry["summary"] = problem.summary.into();
+            entry["kind"] = problem.kind.label().into();
+            entries.push(entry);
+        }
+        entries
     }
 
     /// Lists the transactions, if it is time for that. Waits only for a short time. The list comes with a later answer then.
@@ -153,7 +171,7 @@ impl Console {
     }
 
     fn look(&self) -> MutexGuard<'_, Look> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.look.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -7,10 +7,12 @@ use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use weft_shards::config::Config;
+use weft_shards::doctor;
 use weft_shards::metrics::{Counter, FAILED_ASSERTIONS, Failure, Health, Latency, ProcessUsage, Snapshot, Timed};
 use weft_shards::tls::Validity;
 use weft_shards::topology::Shard;
 
+use super::status::Status;
 use crate::scripts::usage::Usage;
 use crate::server::Shared;
 
@@ -18,7 +20,7 @@ use crate::server::Shared;
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// All metrics of the process.
-pub(super) fn text(shared: &Shared) -> String {
+pub(super) fn text(shared: &Shared, status: &Status) -> String {
     let mut out = String::new();
     let snapshot = shared.metrics.snapshot();
     let mut last = "";
@@ -31,6 +33,7 @@ pub(super) fn text(shared: &Shared) -> String {
     }
     head(&mut out, "weft_assertions_failed_total", "counter", "Bugs in weft that have ended a transaction or a connection.");
     sample(&mut out, "weft_assertions_failed_total", "", FAILED_ASSERTIONS.load(Ordering::Relaxed));
+    problems(&mut out, shared, status);
     cross_shard_calls(&mut out, shared);
     [Timed::Command, Timed::Phase, Timed::LockWait].into_iter().for_each(|timed| latencies(&mut out, shared, timed));
     let (map, silent) = (shared.topology.current(), shared.topology.silent());
@@ -96,6 +99,19 @@ pub(super) fn process_gauges(shared: &Shared, snapshot: &Snapshot) -> impl Itera
         ("process_open_fds", "Open file descriptors.", std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count) as f64),
     ];
     gauges.into_iter()
+}
+
+fn problems(out: &mut String, shared: &Shared, status: &Status) {
+    let findings = status.findings(shared);
+    head(out, "weft_problem", "gauge", "Whether this weft finds the problem now. The console and weft doctor have details and remedies.");
+    for problem in doctor::problems::ALL {
+        let found = findings.iter().find(|(found, _)| found.name == problem.name);
+        // Some problems are less severe in front of a single server.
+        let severity = found.map_or(problem.severity, |(_, finding)| finding.severity).label();
+        let kind = problem.kind.label();
+        let labels = format!("problem=\"{}\",severity=\"{severity}\",kind=\"{kind}\",summary=\"{}\"", problem.name, problem.summary);
+        sample(out, "weft_problem", &labels, u8::from(found.is_some()));
+    }
 }
 
 fn cross_shard_calls(out: &mut String, shared: &Shared) {
@@ -177,13 +193,17 @@ fn scripts(out: &mut String, shared: &Shared) {
     }
 }
 
-/// The certificates that weft has, by the side that sees them.
-fn certificates(out: &mut String, config: &Config) {
-    let server = config.listen.tls.as_ref().map(|tls| ("side=\"clients\"", tls.validity(), tls.is_broken()));
+/// Each side with TLS: its name, the validity of weft's certificate there, and whether its new files are unusable.
+pub(super) fn tls_sides(config: &Config) -> Vec<(&'static str, Option<Validity>, bool)> {
+    let server = config.listen.tls.as_ref().map(|tls| ("clients", tls.validity(), tls.is_broken()));
     let all = config.upstream.all_tls();
     let first_to_end = all.iter().filter_map(|(_, tls)| tls.validity()).min_by_key(|validity| validity.end);
-    let client = (!all.is_empty()).then(|| ("side=\"shards\"", first_to_end, all.iter().any(|(_, tls)| tls.is_broken())));
-    let sides: Vec<_> = server.into_iter().chain(client).collect();
+    let client = (!all.is_empty()).then(|| ("shards", first_to_end, all.iter().any(|(_, tls)| tls.is_broken())));
+    server.into_iter().chain(client).collect()
+}
+
+fn certificates(out: &mut String, config: &Config) {
+    let sides = tls_sides(config);
     let end = |validity: Option<Validity>| Some(validity?.end.duration_since(UNIX_EPOCH).ok()?.as_secs());
     let ends = sides.iter().filter_map(|(side, validity, _)| Some((*side, end(*validity)?)));
     gauges(out, "weft_tls_certificate_expiry_timestamp_seconds", "When weft's certificate expires, in seconds since 1970.", ends);
@@ -191,12 +211,12 @@ fn certificates(out: &mut String, config: &Config) {
     gauges(out, "weft_tls_files_broken", help, sides.iter().map(|(side, _, is_broken)| (*side, u64::from(*is_broken))));
 }
 
-/// A metric of which there may be no samples. Then it has no head either.
+/// A gauge for each side with TLS. Without samples, it has no head either.
 fn gauges<'a>(out: &mut String, name: &str, help: &str, samples: impl Iterator<Item = (&'a str, u64)>) {
     let mut samples = samples.peekable();
     if samples.peek().is_some() {
         head(out, name, "gauge", help);
-        samples.for_each(|(labels, value)| sample(out, name, labels, value));
+        samples.for_each(|(side, value)| sample(out, name, &format!("side=\"{side}\""), value));
     }
 }
 
@@ -249,6 +269,7 @@ fn help(metric: &str) -> &'static str {
         "weft_ways_total" => "How often each way to prepare, commit or watch was taken, and each optimization.",
         "weft_lock_waits_total" => "Waits for a lock. A command counts again each time that it finds the key still locked.",
         "weft_lane_waits_total" => "Transactions that waited for a group commit with others on the same shards.",
+        "weft_pipeline_locked_commands_total" => "Commands that took locks at the shards only because of pipeline_order.",
         "weft_doubted_first_total" => "Transactions that locked on one shard first because its replies were late.",
         "weft_requests_shed_total" => "Requests that were read and not run: in an overload, or of a killed or blocked client.",
         "weft_lock_timeouts_total" => "Commands that timed out waiting for a lock.",

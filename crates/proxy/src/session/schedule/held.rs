@@ -143,6 +143,7 @@ impl Group<'_> {
             context.contention.note_wait(Instant::now());
         }
         context.counts.count(Counter::WayHeldPipeline);
+        context.counts.add(Counter::LockedForOrder, self.layout.chained_commands);
         Some(holds)
     }
 

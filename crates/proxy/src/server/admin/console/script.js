@@ -63,7 +63,7 @@ function fail(error) {
   }
   failedSince ??= new Date();
   const reason = error.status ? error.message : `no answer since ${failedSince.toLocaleTimeString()}`;
-  status('bad', error.status ? 'weft refuses to answer' : 'weft does not answer', [reason]);
+  status('bad', error.status ? 'weft refuses to answer' : 'weft does not answer', [[reason]]);
   document.body.toggleAttribute('data-stale', true);
 }
 
@@ -203,7 +203,7 @@ function show(sample) {
   byId('figures').hidden = false;
   write(byId('instance'), `${plain(sample.host)} · ${sample.address} · ID ${sample.proxy_id} · version ${sample.version} · up ${duration(sample.uptime_ms)}`);
   const transactions = listed(sample);
-  judge(sample, transactions);
+  showProblems(sample);
   showRates(sample);
   showMigration(sample);
   showShards(sample);
@@ -214,49 +214,41 @@ function show(sample) {
   showClients(sample);
 }
 
-function status(level, headline, problems) {
+function status(level, headline, problems, setup = []) {
   byId('status').dataset.level = level;
   write(byId('sign'), { good: '✓', warn: '!', bad: '✕' }[level] ?? '');
   write(byId('headline'), headline);
-  const list = byId('problems');
-  if ([...list.children].map(item => item.textContent).join('\n') !== problems.join('\n')) {
-    list.replaceChildren(...problems.map(problem => make('li', '', problem)));
-  }
+  listProblems(byId('problems'), problems);
+  byId('setup').hidden = !setup.length;
+  write(byId('setup-title'), `${count(setup.length, 'warning')} about the setup`);
+  listProblems(byId('setup-problems'), setup);
   document.title = { good: 'weft', waiting: 'weft' }[level] ?? `${{ warn: '!', bad: '✕' }[level]} ${headline} – weft`;
   write(byId('asof'), '');
 }
 
-/** Says what matters first. */
-function judge(sample, transactions) {
-  const [bad, warn] = [[], []];
-  const down = sample.shards.filter(shard => !shard.up);
-  down.forEach(shard => bad.push(`${plain(shard.name)} at ${shard.address} does not answer. It has ${slotsOf(shard)}`));
-  sample.shards.filter(shard => shard.up && ILLNESSES[shard.health]).forEach(shard => bad.push(`${plain(shard.name)} at ${shard.address} ${ILLNESSES[shard.health]}`));
-  const covered = sample.metrics.weft_slots_covered;
-  if (covered < SLOTS) bad.push(`${count(SLOTS - covered, 'slot has', 'slots have')} no shard`);
-  if (!sample.ready && down.length < sample.shards.length) bad.push(sample.readiness.split('\n')[0]);
-  const inDoubt = countInDoubt(sample, transactions);
-  if (inDoubt) warn.push(`${count(inDoubt, 'transaction is', 'transactions are')} in doubt, with keys locked`);
-  sample.shards.filter(shard => shard.up && shard.unprotected).forEach(shard => warn.push(`${plain(shard.name)} is unprotected: no replica is in sync`));
-  sample.shards.filter(shard => shard.up && shard.latency_us === null).forEach(shard => warn.push(`${plain(shard.name)} at ${shard.address} answers late`));
-  sample.shards.filter(isFull).forEach(shard => warn.push(`${plain(shard.name)} has used ${Math.round(shard.used_memory / shard.maxmemory * 100)} % of its memory`));
-  const { weft_client_connections: clients, weft_client_connections_max: most } = sample.metrics;
-  if (clients >= most * .9) warn.push(`${number(clients)} of ${number(most)} possible clients are connected`);
-  if (sample.migration && !sample.migration.running) warn.push('The migration has stopped');
-  if (sample.migration?.bypassed) warn.push('Clients have written past weft during the migration');
-  const failing = errors(sample).filter(([code]) => GRAVE.includes(code));
-  if (failing.length) warn.push(`Clients get ${failing.map(([code]) => code).join(', ')}`);
-
-  const good = `${count(sample.shards.length, 'shard answers', 'shards answer')}`;
-  if (down.length) status('bad', `${down.length} of ${count(sample.shards.length, 'shard')} ${down.length === 1 ? 'is' : 'are'} down`, [...bad, ...warn]);
-  else if (bad.length) status('bad', 'Some keys cannot be served', [...bad, ...warn]);
-  else if (warn.length) status('warn', warn[0], warn.slice(1));
-  else status('good', `All is well: ${good}`, []);
+/** Each of `problems` is a line, and its explanation. */
+function listProblems(list, problems) {
+  if (list.textContent === problems.flat().join('')) return;
+  list.replaceChildren(...problems.map(([line, explanation]) => {
+    const item = make('li', '', line);
+    if (explanation) item.append(make('small', '', explanation));
+    return item;
+  }));
 }
 
-/** Errors that are not the fault of the client that gets them. */
-const GRAVE = ['CLUSTERDOWN', 'OOM', 'READONLY', 'LOADING', 'BUSY', 'MISCONF', 'NOREPLICAS', 'UNAVAILABLE', 'UNKNOWN', 'LOCKWAIT', 'TXNREFUSED',
-  'TXNLOST', 'TXNPENDING', 'TXNTORN', 'TXNUNCONFIRMED', 'TXNUNKNOWN'];
+function describe({ servers, problem, meaning, remedy }) {
+  const where = servers.length ? `${servers.join(', ')}: ` : '';
+  return [`${where}${problem}`, `Meaning: ${meaning}. Remedy: ${remedy}.`].map(text => plain(text).replaceAll('`', ''));
+}
+
+/** weft sends its problems with the most urgent first. The page adds none of its own, so that it agrees with the alerts. */
+function showProblems({ problems, shards }) {
+  const mayBeDeliberate = ({ kind, severity }) => kind === 'setup' && severity === 'warning';
+  const urgent = problems.filter(problem => !mayBeDeliberate(problem));
+  const setup = problems.filter(mayBeDeliberate).map(describe);
+  if (urgent.length) status(urgent[0].severity === 'fatal' ? 'bad' : 'warn', urgent[0].summary, urgent.map(describe), setup);
+  else status('good', `All is well: ${count(shards.length, 'shard answers', 'shards answer')}`, [], setup);
+}
 
 /** Codes of error replies with how many there were lately, the most frequent first. */
 function errors(sample) {
@@ -276,7 +268,7 @@ function showRates(sample) {
   tile('Transactions', now('weft_txn_total'), '/s', history('weft_txn_total'));
   tile('Latency, p99', within(.99, durations(recent(), sample)), '', samples.slice(1).map((later, index) => {
     const { count, buckets } = durations(samples[index], later);
-    return count ? 1 + buckets.findIndex(([, done]) => done >= count * .99) : 0;
+    return count ? 1 + buckets.filter(([, done]) => done < count * .99).length : 0;
   }));
   const { weft_client_connections: clients } = sample.metrics;
   tile('Clients', number(clients), '', samples.slice(1).map(sample => sample.metrics.weft_client_connections));
@@ -321,6 +313,9 @@ function showMigration({ migration }) {
 }
 
 function showShards(sample) {
+  const ordering = sample.problems.find(problem => problem.name === 'pipeline_order');
+  byId('shards-note').hidden = !ordering;
+  write(byId('shards-note'), ordering ? describe(ordering).join('. ') : '');
   rows(byId('shards'), sample.shards, shard => shard.name, shard => {
     const replicas = shard.replicas.length ? `, replicas ${shard.replicas.join(', ')}` : '';
     const state = !shard.up ? { text: 'down', tone: 'bad' } : shard.latency_us === null ? { text: 'late', tone: 'warn' } : { text: duration(shard.latency_us / 1000) };
@@ -361,10 +356,7 @@ function showTransactions(sample, transactions) {
   const figures = `${count(countInDoubt(sample, transactions), 'transaction')} in doubt, ${number(underWay.length)} under way for more than a second.`;
   const oldest = sample.metrics.weft_txn_in_doubt_oldest_seconds;
   const age = oldest ? ` The oldest in doubt began ${duration(oldest * 1000)} ago.` : '';
-  const tears = sample.metrics.weft_txn_torn_total;
-  const torn = tears ? ` This weft has found ${count(tears, 'torn transaction')}; WEFT TXN LIST TORN has the keys.` : '';
-  const unvouched = sample.metrics.weft_txn_unvouched_spans_total ? ' A shard may have lost parts of transactions; WEFT TXN LIST TORN says from when.' : '';
-  write(byId('transactions-note'), looked ? `${figures}${age}${all}${torn}${unvouched}` : 'Asking the shards …');
+  write(byId('transactions-note'), looked ? `${figures}${age}${all}` : 'Asking the shards …');
   rows(table, [...inDoubt, ...underWay], transaction => transaction.tid, transaction => {
     const lease = transaction['lease-left-ms'];
     const state = isInDoubt(transaction) ? 'in doubt' : `under way, lease for ${duration(lease)}`;
@@ -503,7 +495,7 @@ function showClients(sample) {
     { text: client.cmd === 'NULL' ? '–' : client.cmd.toUpperCase().replace('|', ' '), small: doing(client) },
     client.idle === '0' ? 'active' : duration(client.idle * 1000),
     duration(client.age * 1000),
-    bytes(+client['tot-mem']),
+    +client['tot-mem'] ? bytes(+client['tot-mem']) : '–',
   ]);
 }
 

@@ -18,6 +18,8 @@ pub(super) struct Layout<'a> {
     /// The jobs of the transaction.
     pub(super) staged: Vec<Portion>,
     pub(super) shards: BTreeMap<ShardId, ShardChains<'a>>,
+    /// How many of the client's commands are in the chains, with MULTI and EXEC.
+    pub(super) chained_commands: u64,
 }
 
 /// The chains of one shard, which share a hold.
@@ -51,6 +53,7 @@ impl<'a> Layout<'a> {
                 layout.staged.push(Portion { job: number, positions: (0..job.commands().count()).collect() });
                 continue;
             }
+            layout.chained_commands += if job.is_exec { job.commands().count() as u64 + 2 } else { 1 };
             let component = contents.contains(Contents::SCRIPT).then(|| components.root(number));
             for (place, part) in part::divide(job.commands().cloned().collect()) {
                 let (positions, commands) = part.commands.into_iter().unzip();

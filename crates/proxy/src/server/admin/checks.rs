@@ -1,0 +1,164 @@
+//! Runs the checks of `weft doctor` in a serving weft, and keeps their last results.
+//!
+//! The checks open connections, and a shard may have thousands of wefts. So a weft runs them often only while it has a reason:
+//!
+//! | checks | while the console is open | after a symptom or a fatal finding | otherwise |
+//! |---|---|---|---|
+//! | whether the shards can commit | every 5 s | every 30 s | hourly |
+//! | the thorough ones, and the notes of torn transactions | every minute | every 5 minutes | hourly |
+
+use std::time::{Duration, Instant};
+
+use tokio::sync::{oneshot, watch};
+use tokio::time::{sleep, timeout};
+use weft_shards::doctor::problems::UNREACHABLE;
+use weft_shards::doctor::{self, Finding, Losses, Severity};
+use weft_shards::metrics::Counter;
+
+use crate::server::Shared;
+use crate::session::Question;
+
+/// The last results of the checks.
+#[derive(Default)]
+pub(super) struct Checks {
+    commits: watch::Sender<Vec<Finding>>,
+    thorough: watch::Sender<Vec<Finding>>,
+    losses: watch::Sender<Losses>,
+    /// When a console last asked for its data.
+    viewed: watch::Sender<Option<Instant>>,
+}
+
+impl Checks {
+    /// Runs each check whenever it is due. It never returns.
+    pub(super) async fn run(&self, shared: &Shared) {
+        tokio::join!(self.check_commits(shared), self.check_thoroughly(shared));
+    }
+
+    /// Notes that a console is open.
+    pub(super) fn note_view(&self) {
+        self.viewed.send_replace(Some(Instant::now()));
+    }
+
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        [self.commits.borrow().as_slice(), self.thorough.borrow().as_slice()].concat()
+    }
+
+    pub(super) fn losses(&self) -> Losses {
+        *self.losses.borrow()
+    }
+
+    async fn check_commits(&self, shared: &Shared) {
+        let mut schedule = Schedule::new(Duration::from_secs(5), Duration::from_secs(30));
+        let mut checked = Symptoms::default();
+        loop {
+            sleep(POLL).await;
+            let symptoms = Symptoms::of(shared);
+            let is_troubled = symptoms != checked || has_fatal(&self.commits.borrow());
+            if is_moving_keys(shared) {
+                self.commits.send_replace(Vec::new());
+            } else if schedule.is_due(self.is_viewed(), is_troubled) {
+                self.commits.send_replace(doctor::commits(shared.running.current(), &shared.topology).await);
+                checked = symptoms;
+                schedule.note_run();
+            }
+        }
+    }
+
+    async fn check_thoroughly(&self, shared: &Shared) {
+        let mut schedule = Schedule::new(Duration::from_secs(60), Duration::from_secs(300));
+        loop {
+            sleep(POLL).await;
+            let is_troubled = has_fatal(&self.thorough.borrow());
+            if is_moving_keys(shared) {
+                self.thorough.send_replace(Vec::new());
+            } else if schedule.is_due(self.is_viewed(), is_troubled) {
+                if let Some(losses) = ask_for_losses(shared).await {
+                    self.losses.send_replace(losses);
+                }
+                let mut findings = doctor::thorough(shared.running.current(), &shared.topology).await;
+                // The control plane notices much sooner when a shard is back.
+                findings.retain(|finding| finding.name != UNREACHABLE.name);
+                self.thorough.send_replace(findings);
+                schedule.note_run();
+            }
+        }
+    }
+
+    fn is_viewed(&self) -> bool {
+        self.viewed.borrow().is_some_and(|at| at.elapsed() < VIEW_LASTS)
+    }
+}
+
+/// When one group of checks runs next.
+struct Schedule {
+    pause_if_viewed: Duration,
+    pause_if_troubled: Duration,
+    last_run: Option<Instant>,
+    routine_run: Instant,
+}
+
+impl Schedule {
+    fn new(pause_if_viewed: Duration, pause_if_troubled: Duration) -> Self {
+        Self { pause_if_viewed, pause_if_troubled, last_run: None, routine_run: next_routine_run() }
+    }
+
+    fn is_due(&self, is_viewed: bool, is_troubled: bool) -> bool {
+        let pause = self.last_run.map_or(Duration::MAX, |at| at.elapsed());
+        (is_viewed && pause >= self.pause_if_viewed)
+            || (is_troubled && pause >= self.pause_if_troubled)
+            || Instant::now() >= self.routine_run
+    }
+
+    fn note_run(&mut self) {
+        self.last_run = Some(Instant::now());
+        self.routine_run = next_routine_run();
+    }
+}
+
+/// The time is random, so that wefts which started together do not ask together.
+fn next_routine_run() -> Instant {
+    Instant::now() + ROUTINE_PAUSE.mul_f64(0.5 + fastrand::f64() / 2.0)
+}
+
+/// Figures that change when a shard may have begun to refuse writes.
+#[derive(Default, PartialEq, Eq)]
+struct Symptoms {
+    refusals: [u64; REFUSALS.len()],
+    nearly_full_shards: usize,
+}
+
+impl Symptoms {
+    fn of(shared: &Shared) -> Self {
+        let snapshot = shared.metrics.snapshot();
+        let nearly_full_shards = shared.topology.facts().values().filter(|facts| facts.is_nearly_full).count();
+        Self { refusals: REFUSALS.map(|counter| snapshot[counter]), nearly_full_shards }
+    }
+}
+
+fn has_fatal(findings: &[Finding]) -> bool {
+    findings.iter().any(|finding| finding.severity == Severity::Fatal)
+}
+
+/// Whether a reshard or a migration is under way. It could mistake the connection of a check for a client that writes past weft.
+fn is_moving_keys(shared: &Shared) -> bool {
+    let Some(register) = shared.topology.register() else { return false };
+    let layout = register.layout();
+    layout.reshard.is_some() || layout.migration.is_some()
+}
+
+async fn ask_for_losses(shared: &Shared) -> Option<Losses> {
+    let (answer, answered) = oneshot::channel();
+    shared.questions.try_send(Question::Losses(answer)).ok()?;
+    timeout(ANSWER_TIME_MAX, answered).await.ok()?.ok()
+}
+
+/// The errors with which a shard that answers refuses writes.
+const REFUSALS: [Counter; 4] = [Counter::ErrorOom, Counter::ErrorMisconf, Counter::ErrorNoReplicas, Counter::TwoPhaseRefused];
+
+const POLL: Duration = Duration::from_secs(1);
+const ROUTINE_PAUSE: Duration = Duration::from_secs(3600);
+
+/// An open console asks every two seconds.
+const VIEW_LASTS: Duration = Duration::from_secs(5);
+
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(30);

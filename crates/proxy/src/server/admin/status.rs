@@ -1,0 +1,238 @@
+//! The [`problems`] that a serving weft has now. The console's headline and the metric `weft_problem` show this one list.
+//!
+//! Most findings follow from the state of the process, and are computed for each request. The others come from [`Checks`].
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use weft_shards::doctor::problems::{self, Problem};
+use weft_shards::doctor::{self, Finding, Losses, Severity};
+use weft_shards::metrics::{Counter, FAILED_ASSERTIONS, Health, Snapshot};
+use weft_txn::TORN_AGE;
+
+use super::checks::Checks;
+use super::{exposition, readiness};
+use crate::server::Shared;
+
+/// What a weft remembers to judge its state.
+#[derive(Default)]
+pub(super) struct Status {
+    pub(super) checks: Checks,
+    history: Mutex<History>,
+}
+
+impl Status {
+    /// Keeps the history and the results of the checks up to date. It never returns.
+    pub(super) async fn follow(&self, shared: &Shared) {
+        let record = async {
+            loop {
+                tokio::time::sleep(SNAPSHOT_INTERVAL).await;
+                self.history().push(shared.metrics.snapshot());
+            }
+        };
+        tokio::join!(record, self.checks.run(shared));
+    }
+
+    /// All findings with their problems, the most urgent first.
+    pub(super) fn findings(&self, shared: &Shared) -> Vec<(&'static Problem, Finding)> {
+        let mut findings = doctor::observed(shared.running.current(), &shared.topology);
+        findings.extend(self.checks.findings());
+        findings.extend(of_shards(shared));
+        findings.extend(of_process(shared));
+        findings.extend(self.history().findings(&shared.metrics.snapshot(), self.checks.losses()));
+        if findings.iter().all(|finding| finding.severity != Severity::Fatal)
+            && let Err(reason) = readiness(shared)
+        {
+            findings.push(problems::NOT_READY.found(reason));
+        }
+        let mut findings = doctor::merged(findings);
+        let mut sorted = Vec::new();
+        for problem in problems::ALL {
+            sorted.extend(findings.extract_if(.., |finding| finding.name == problem.name).map(|finding| (problem, finding)));
+        }
+        sorted.sort_by_key(|(_, finding)| finding.severity);
+        sorted
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What the control plane and the workers have noticed about each shard.
+fn of_shards(shared: &Shared) -> Vec<Finding> {
+    let silent = shared.topology.silent();
+    let mut findings = Vec::new();
+    for shard in shared.topology.current().shards() {
+        let mut report = |problem: &Problem, state: &str| {
+            findings.push(problem.found(format!("shard {} {state}", shard.name)).at(&shard.address));
+        };
+        if silent.contains(&shard.address) {
+            report(&problems::UNREACHABLE, "does not answer");
+            continue;
+        }
+        match shared.metrics.health(&shard.name) {
+            Health::Healthy => {}
+            Health::Unable => report(&problems::UNHEALTHY, "is unable to commit"),
+            Health::Refused => report(&problems::UNHEALTHY, "refuses connections"),
+            Health::Silent => report(&problems::UNHEALTHY, "is silent"),
+        }
+        if shared.topology.replication().is_unprotected(&shard.address) {
+            report(&problems::UNPROTECTED, "has no replica in sync");
+        }
+    }
+    findings
+}
+
+fn of_process(shared: &Shared) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let clients = shared.registry.connected();
+    let clients_max = shared.registry.clients_max();
+    if clients as f64 > 0.9 * clients_max as f64 {
+        findings.push(problems::MANY_CLIENTS.found(format!("{clients} of {clients_max} possible clients are connected")));
+    }
+    for (side, validity, is_broken) in exposition::tls_sides(shared.config) {
+        if validity.is_some_and(|validity| validity.end < SystemTime::now() + CERTIFICATE_NOTICE) {
+            findings.push(problems::CERTIFICATE_EXPIRES.found(format!("the certificate for {side} has less than a week left")));
+        }
+        if is_broken {
+            findings.push(problems::CERTIFICATE_UNUSABLE.found(format!("the TLS files for {side} have changed, and do not load")));
+        }
+    }
+    findings
+}
+
+/// The recent past of the counters. It turns an event into a problem that lasts for a while.
+#[derive(Default)]
+struct History {
+    /// The oldest first.
+    snapshots: VecDeque<Snapshot>,
+    /// The counters of a minute ago. `None` during the first minute.
+    baseline: Option<Snapshot>,
+    torn: Burst,
+    unvouched: Burst,
+    assertions: Burst,
+}
+
+impl History {
+    fn push(&mut self, snapshot: Snapshot) {
+        self.note_events(&snapshot);
+        self.snapshots.push_back(snapshot);
+        if self.snapshots.len() > SNAPSHOTS_MAX {
+            self.baseline = self.snapshots.pop_front();
+        }
+    }
+
+    fn note_events(&mut self, snapshot: &Snapshot) {
+        let now = Instant::now();
+        self.torn.update(snapshot[Counter::Torn], TORN_AGE, now);
+        self.unvouched.update(snapshot[Counter::Unvouched], TORN_AGE, now);
+        self.assertions.update(FAILED_ASSERTIONS.load(Ordering::Relaxed), ASSERTION_AGE, now);
+    }
+
+    /// The findings in the counters. The losses that were `noted` at the shards include those that other wefts have counted.
+    fn findings(&mut self, snapshot: &Snapshot, noted: Losses) -> Vec<Finding> {
+        self.note_events(snapshot);
+        let losses = Losses { torn: noted.torn.max(self.torn.count), has_unvouched: noted.has_unvouched || self.unvouched.count > 0 };
+        let mut findings = doctor::of_transactions(losses, snapshot.doubts.count);
+        if self.assertions.count > 0 {
+            findings.push(problems::ASSERTION.found("an assertion has failed within the last ten minutes"));
+        }
+        let increase = |counter: Counter| snapshot[counter].saturating_sub(self.baseline.as_ref().map_or(0, |before| before[counter]));
+        let codes = Vec::from_iter(SERVER_ERRORS.into_iter().filter(|counter| increase(*counter) > 0).filter_map(Counter::error_code));
+        if !codes.is_empty() {
+            findings.push(problems::ERRORS.found(format!("clients get {}", codes.join(", "))));
+        }
+        let locked = increase(Counter::LockedForOrder);
+        let percent = 100 * locked / increase(Counter::Commands).max(locked).max(1);
+        if locked >= LOCKED_COMMANDS_MIN && percent >= LOCKED_PERCENT_MIN {
+            let detail = format!("{percent} % of the last minute's commands took locks only because of `pipeline_order`");
+            findings.push(problems::PIPELINE_ORDER.found(detail));
+        }
+        findings
+    }
+}
+
+/// The increase of a counter since it last stood still for a given time.
+#[derive(Default)]
+struct Burst {
+    count: u64,
+    total: u64,
+    increased: Option<Instant>,
+}
+
+impl Burst {
+    fn update(&mut self, total: u64, lasts: Duration, now: Instant) {
+        if total > self.total {
+            self.count += total - self.total;
+            self.total = total;
+            self.increased = Some(now);
+        } else if self.increased.is_some_and(|at| now - at >= lasts) {
+            self.count = 0;
+        }
+    }
+}
+
+/// Errors that are not the fault of the client that gets them.
+const SERVER_ERRORS: [Counter; 16] = [
+    Counter::ErrorClusterDown,
+    Counter::ErrorOom,
+    Counter::ErrorReadOnly,
+    Counter::ErrorLoading,
+    Counter::ErrorBusy,
+    Counter::ErrorMisconf,
+    Counter::ErrorNoReplicas,
+    Counter::ErrorUnavailable,
+    Counter::ErrorUnknown,
+    Counter::ErrorLockWait,
+    Counter::ErrorTxnRefused,
+    Counter::ErrorTxnLost,
+    Counter::ErrorTxnPending,
+    Counter::ErrorTxnTorn,
+    Counter::ErrorTxnUnconfirmed,
+    Counter::ErrorTxnUnknown,
+];
+
+/// Together these make a minute.
+const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(5);
+const SNAPSHOTS_MAX: usize = 11;
+
+const ASSERTION_AGE: Duration = Duration::from_secs(600);
+const CERTIFICATE_NOTICE: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// Locking and unlocking take several commands at a shard. So from this share on, they are a large part of its work.
+const LOCKED_PERCENT_MIN: u64 = 20;
+
+/// Fewer commands in a minute are no load.
+const LOCKED_COMMANDS_MIN: u64 = 1000;
+
+#[cfg(test)]
+mod tests {
+    use weft_shards::metrics::Metrics;
+
+    use super::*;
+
+    #[test]
+    fn errors_are_a_problem_for_a_minute() {
+        let metrics = Metrics::default();
+        let mut history = History::default();
+        metrics.worker().count(Counter::ErrorOom);
+        for step in 0..20 {
+            let findings = history.findings(&metrics.snapshot(), Losses::default());
+            assert_eq!(findings.iter().any(|finding| finding.name == "errors"), step < 12, "{step}");
+            history.push(metrics.snapshot());
+        }
+    }
+
+    #[test]
+    fn a_burst_ends_when_its_counter_stands_still() {
+        let start = Instant::now();
+        let mut burst = Burst::default();
+        for (second, total, expected) in [(0, 0, 0), (1, 2, 2), (9, 3, 3), (18, 3, 3), (19, 3, 0), (20, 4, 1)] {
+            burst.update(total, Duration::from_secs(10), start + Duration::from_secs(second));
+            assert_eq!(burst.count, expected, "{second}");
+        }
+    }
+}

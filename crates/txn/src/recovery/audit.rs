@@ -1,0 +1,79 @@
+//! Counts the notes of torn transactions at the shards, for `weft doctor` and the console. It writes nothing.
+//!
+//! It reads the ledgers instead of scanning the keys, so its cost does not grow with the data.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use futures::{StreamExt as _, stream};
+use weft_shards::doctor::Losses;
+use weft_shards::topology::ShardId;
+
+use super::Recovery;
+use super::scan::FoundKey;
+use super::sweeper::tids;
+use crate::protocol::tear::Span;
+use crate::protocol::{Participant, TxnId, internal_keys};
+
+impl Recovery {
+    /// The losses that are noted at the shards. The result lacks those that a shard does not report in time.
+    pub async fn losses(&self) -> Losses {
+        let audit = Audit { recovery: self, torn: RefCell::default(), has_unvouched: Cell::new(false) };
+        let shards = self.shards.upstreams.map().ids().map(|shard| self.unless_silent(shard, audit.read_shard(shard)));
+        let _ = tokio::time::timeout(AUDIT_TIME_MAX, join_all(shards)).await;
+        Losses { torn: audit.torn.take().len() as u64, has_unvouched: audit.has_unvouched.get() }
+    }
+}
+
+/// What one pass over the shards has found so far.
+struct Audit<'a> {
+    recovery: &'a Recovery,
+    /// A transaction has a note at each participant that has lost its part.
+    torn: RefCell<HashSet<TxnId>>,
+    has_unvouched: Cell<bool>,
+}
+
+impl Audit<'_> {
+    async fn read_shard(&self, shard: ShardId) -> Option<()> {
+        let Some(mut ledgers) = self.recovery.lists(shard).await else {
+            // The server has refused the script that lists the ledgers.
+            for (at, tid) in self.recovery.records(shard).await? {
+                self.read_record(tid, &at).await;
+            }
+            return Some(());
+        };
+        ledgers.retain(|list| list.key == internal_keys::ledger(&list.at));
+        stream::iter(ledgers).map(|ledger| self.read_ledger(ledger)).buffer_unordered(LEDGERS_AT_ONCE).count().await;
+        Some(())
+    }
+
+    async fn read_ledger(&self, ledger: FoundKey) -> Option<()> {
+        let mut cursor = Bytes::from_static(b"0");
+        loop {
+            let page = self.recovery.ask(&ledger.at, &[&b"SSCAN"[..], &ledger.key, &cursor, b"COUNT", b"100"]).await?;
+            let [next, members] = page.items()? else { return None };
+            join_all(tids(members).map(|tid| self.read_record(tid, &ledger.at))).await;
+            cursor = next.text()?.clone();
+            if cursor.as_ref() == b"0" {
+                return Some(());
+            }
+        }
+    }
+
+    async fn read_record(&self, tid: TxnId, at: &Participant) {
+        let Some(record) = self.recovery.inspect(tid, at).await else { return };
+        if Span::noted_in(&record).is_some() {
+            self.has_unvouched.set(true);
+        } else if record.is_torn() {
+            self.torn.borrow_mut().insert(tid);
+        }
+    }
+}
+
+const AUDIT_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// A node of a cluster has a ledger for each slot.
+const LEDGERS_AT_ONCE: usize = 16;
