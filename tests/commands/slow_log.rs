@@ -126,6 +126,26 @@ fn a_command_says_what_it_waited_for() {
 }
 
 #[test]
+fn an_entry_names_the_shard_that_was_slow() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let [one, other] = [0, 1].map(|index| shards.key_on(index, "k"));
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    client.must_ok("CONFIG SET slowlog-log-slower-than 0");
+    client.must_ok(&format!("MSET {one} 1 {other} 1"));
+    let transaction = format!("MULTI;INCR {one};INCR {other};EXEC");
+    for (slow, commands) in [(1, format!("GET {other}")), (0, format!("MGET {one} {other}")), (1, transaction), (0, "DBSIZE".to_owned())] {
+        let mut direct = shards.servers()[slow].client();
+        direct.must_ok("CLIENT PAUSE 1500");
+        for command in commands.split(';') {
+            client.call(command);
+        }
+        let (_, args) = entries(&mut client).remove(0);
+        assert!(args.last().unwrap().starts_with(&format!("... (shard s{slow}) (")), "{args:?}");
+    }
+}
+
+#[test]
 fn the_shards_parameters_count_from_the_start() {
     let shards = Shards::fixed_with(Flavor::Redis, 1, &["--slowlog-log-slower-than", "0", "--slowlog-max-len", "3"]);
     let weft = Weft::start(&shards);

@@ -11,6 +11,7 @@ mod alerts;
 mod browser;
 mod console;
 mod crossing;
+mod hot_keys;
 mod probes;
 mod problems;
 mod shards;

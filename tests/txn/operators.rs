@@ -32,7 +32,7 @@ pub(crate) fn leave(shards: &Shards, keys: &[String; 2], failpoint: &str) {
 
 /// The value of `name` in a map, which RESP2 flattens.
 #[track_caller]
-pub(super) fn field(reply: &Reply, name: &str) -> Reply {
+pub(crate) fn field(reply: &Reply, name: &str) -> Reply {
     let found = match reply {
         Reply::Map(pairs) => pairs.iter().find(|(key, _)| key.text().as_deref() == Some(name)).map(|(_, value)| value.clone()),
         Reply::Array(flat) => flat.chunks(2).find(|pair| pair[0].text().as_deref() == Some(name)).map(|pair| pair[1].clone()),

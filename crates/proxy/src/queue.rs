@@ -111,8 +111,8 @@ impl Queue {
     /// What the client has sent from MULTI to EXEC.
     pub(crate) fn words(&self) -> Words {
         let (multi, exec) = (Request::new(&["MULTI"]), Request::new(&["EXEC"]));
-        let queued: Vec<&Request> = self.commands().map(|(_, request)| request).collect();
-        Words::Transaction(cut([&multi].into_iter().chain(queued.iter().copied()).chain([&exec])))
+        let queued = Vec::from_iter(self.commands().map(|(_, request)| request.clone()));
+        Words::Transaction { args: cut([&multi].into_iter().chain(&queued).chain([&exec])), queued }
     }
 
     /// The commands without keys that weft passes on to shards.

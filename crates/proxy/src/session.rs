@@ -423,7 +423,7 @@ impl Session {
     fn note_time(&self, begun: Instant, words: impl FnOnce() -> Words) {
         let log = &self.context.slow_log;
         if log.is_slow(begun.elapsed()) || self.window.with_out(|out| out.has_large()) {
-            let answered = Answered::new(log, self.client.shared(), words(), begun, lock_time());
+            let answered = Answered::new(log, self.client.shared(), words(), begun, lock_time()).with_shards(&self.context.upstreams);
             self.window.with_out(|out| out.note_written(answered));
         }
     }

@@ -259,8 +259,7 @@ impl Window {
         inner.traffic.count(place, class).add();
         let number = inner.base + inner.entries.len() as u64;
         if is_sampled(number) {
-            let Inner { timing, counts, .. } = &mut *inner;
-            timing.begin(number, &sent, counts);
+            inner.timing.begin(number, &sent);
         }
         let is_muted = inner.mutes;
         inner.entries.push_back(Entry { state, class, is_muted, place: Some(place), sent: Some(sent) });

@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`doctor`] | finds what is wrong with the shards |
+//! | [`sampler`] | finds the keys and shards of a request for the metrics and the slow log |
 //! | [`upstream`] | a worker's connections to the shards |
 //! | [`route`] | finds the participants that have a request's keys, and merges their replies |
 //! | [`topology`] | which shard has which slot, learnt from a cluster or configured |
@@ -25,6 +26,7 @@ pub mod metrics;
 pub mod node_addr;
 pub mod ring;
 pub mod route;
+pub mod sampler;
 pub mod threshold;
 pub mod tls;
 pub mod topology;

@@ -22,8 +22,8 @@ use std::time::{Duration, Instant};
 pub use calls::Joined;
 use calls::{Calls, Tally};
 pub use doubts::Doubts;
-pub use hot_keys::HotKeySample;
-use hot_keys::{HotKeys, Readings};
+use hot_keys::{History, Sketches};
+pub use hot_keys::{HotKey, HotKeys, Ranking, SampledKey};
 pub use latency::{Latency, ONE_IN, Timed, is_sampled};
 pub use process::ProcessUsage;
 pub use seldom::Seldom;
@@ -38,7 +38,7 @@ pub struct Metrics {
     gauge: Mutex<Gauge>,
     /// The counters at the last reset. INFO shows the difference.
     reset: Mutex<Option<Snapshot>>,
-    hot_keys: Mutex<Readings>,
+    hot_keys: Mutex<History>,
     doubts: Mutex<Doubts>,
     /// The shards that are not healthy: the worker that has found so, the shard's name, and its state.
     ill: Mutex<Vec<(usize, String, Health)>>,
@@ -129,12 +129,7 @@ impl Metrics {
     pub fn sample(&self, now: Instant) {
         let snapshot = self.snapshot();
         lock(&self.gauge).sample(now, &snapshot);
-        lock(&self.hot_keys).check(lock(&self.workers).iter().map(|worker| &worker.hot_keys), now);
-    }
-
-    /// The keys that clients use most. They are noted from the first call on, until there was none for a while.
-    pub fn hot_keys(&self, now: Instant) -> HotKeySample {
-        lock(&self.hot_keys).read(lock(&self.workers).iter().map(|worker| &worker.hot_keys), now)
+        self.rotate_hot_keys(now);
     }
 }
 
@@ -151,7 +146,9 @@ pub struct WorkerMetrics {
     cross_shard_calls: Mutex<Tally>,
     /// How long commands took, by their names.
     latencies: [Mutex<Vec<(&'static str, Latency)>>; 3],
-    hot_keys: HotKeys,
+    /// The number of the next command whose keys are sampled.
+    next_sample: AtomicU64,
+    hot_keys: Mutex<Sketches>,
     shards: Mutex<BTreeMap<String, ShardMetrics>>,
 }
 
@@ -203,14 +200,17 @@ impl WorkerMetrics {
         latencies[index].1.add(took, timed.weight());
     }
 
-    /// Whether [`note_key`](Self::note_key) is to be called for the requests that are timed.
-    pub fn notes_keys(&self) -> bool {
-        self.hot_keys.is_wanted()
-    }
-
-    /// Notes that a request uses `key`. Only one request in [`ONE_IN`] may be noted.
-    pub fn note_key(&self, key: &[u8]) {
-        self.hot_keys.note(key);
+    /// Counts a client's command. Returns true for one in [`ONE_IN`], which the caller passes to the sampler.
+    #[inline(always)]
+    pub fn count_command(&self) -> bool {
+        let number = self.get(Counter::Commands);
+        self.cells[Counter::Commands as usize].store(number + 1, Ordering::Relaxed);
+        if number < self.next_sample.load(Ordering::Relaxed) {
+            return false;
+        }
+        let block = number / ONE_IN + 1;
+        self.next_sample.store(block * ONE_IN + latency::sampled_offset(block), Ordering::Relaxed);
+        true
     }
 
     /// Counts commands that were sent to a shard as MSETs.
@@ -234,7 +234,8 @@ impl Default for WorkerMetrics {
             calls: Mutex::default(),
             cross_shard_calls: Mutex::default(),
             latencies: Default::default(),
-            hot_keys: HotKeys::default(),
+            next_sample: AtomicU64::new(0),
+            hot_keys: Mutex::default(),
             shards: Mutex::default(),
         }
     }

@@ -54,6 +54,7 @@ use crate::protocol::{Condition, eviction};
 use crate::shards::Shards;
 use crate::shards::health::Need;
 use crate::state::Order;
+use crate::wait::key_timer::KeyTimer;
 use crate::wait::latch::{LatchGuard, LatchRequest, Want};
 use crate::wait::lock_time::add_lock_time;
 use crate::wait::permits::{Permit, Permits};
@@ -120,7 +121,7 @@ impl Groups {
                 if joins && let Some(result) = self.exec_together(key, &parts, wanted.clone(), deadline).await {
                     return result;
                 }
-                Box::pin(self.waits.turn(parts.keys(), Need::Votes, &wanted, &mut deadline)).await?
+                Box::pin(self.waits.turn(parts.keys(), Need::Votes, &wanted, &*parts, &mut deadline)).await?
             }
         };
         Attempts::new(&self.waits, &parts, proto, latched.into(), deadline).run().await
@@ -201,6 +202,8 @@ struct GroupMember {
     wanted: LatchRequest,
     deadline: Instant,
     tell: oneshot::Sender<ClientOutcome>,
+    /// Runs until the group has its latch.
+    timer: Option<KeyTimer>,
 }
 
 /// What a member is told: nothing when it has to go on without the group.
@@ -212,7 +215,11 @@ impl Groups {
         let (tell, mut told) = oneshot::channel();
         let joined = Instant::now();
         let queue = self.waits.latches.number_of(&key);
-        let group = self.join(key, GroupMember { parts: Rc::clone(parts), wanted, deadline, tell });
+        let timer = match key.awaited {
+            Awaited::Latch(taken) => Some(self.waits.time_latch(&**parts, taken)),
+            Awaited::Permit => None,
+        };
+        let group = self.join(key, GroupMember { parts: Rc::clone(parts), wanted, deadline, tell, timer });
         let result = match overload::queue(queue, deadline, &mut told).await {
             Err(unserved) if group.started.get().is_none() => {
                 add_lock_time(joined.elapsed());
@@ -268,6 +275,9 @@ impl Groups {
         }
         group.started.set(Some(Instant::now()));
         let mut members = group.members.take();
+        for member in &mut members {
+            member.timer = None;
+        }
         // Their clients have given up.
         members.retain(|member| !member.tell.is_closed());
         let is_large = Policy::is_large(members.len());

@@ -121,7 +121,7 @@ impl Hold {
             refusal = waits.shards.admit(places.clone(), Need::Votes, &mut deadline).await.err();
         }
         loop {
-            let mut latched = Some(waits.turn(places.clone(), Need::Replies, &wanted, &mut deadline).await?);
+            let mut latched = Some(waits.turn(places.clone(), Need::Replies, &wanted, &batches[..], &mut deadline).await?);
             give_way_after(count).await;
             let terms = waits.shards.terms(Proto::Resp2);
             let mut hold = Self {

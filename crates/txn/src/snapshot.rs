@@ -108,7 +108,7 @@ impl Snapshots {
         }
         let shares: Vec<Share<'_>> = shares.into_values().flatten().collect();
         let latch = async |need, deadline: &mut Instant| {
-            Box::pin(self.waits.turn(parts.keys(), need, &self.waits.latches.wanted(&parts), deadline)).await
+            Box::pin(self.waits.turn(parts.keys(), need, &self.waits.latches.wanted(&parts), &parts, deadline)).await
         };
         give_way_after(count).await;
         for tries in 0..tries_without_locks {

@@ -16,10 +16,12 @@
 //! | [`convoy`] | lets queued commands of one participant pass together |
 //! | [`turnstile`] | lets a request pass transactions whose locks overlap without a gap |
 //! | [`lock_time`] | adds up how long a command has waited |
+//! | [`key_timer`] | adds up how long requests have waited for each key |
 
 mod admission;
 mod convoy;
 mod driver;
+pub(super) mod key_timer;
 pub(super) mod latch;
 pub(super) mod lock_time;
 pub(super) mod permits;
@@ -37,6 +39,7 @@ use weft_shards::metrics::Counter;
 pub(super) use self::admission::{Admission, EarlyRelease};
 use self::convoy::Position;
 pub(super) use self::driver::Wait;
+use self::key_timer::LatchedKeys;
 use self::latch::{LatchGuard, LatchRequest, Latches};
 use self::shard_keys::{Conflicts, ShardKeys};
 pub(super) use self::waiter::{GiveUp, Poll, Stake};
@@ -57,21 +60,24 @@ pub(super) struct Waits {
 }
 
 impl Waits {
-    /// Waits for `wanted` until `deadline`, when the shards of `places` can meet the `need`; see [`Shards::admit`].
+    /// Waits until `deadline` for the latches `wanted` of `keys`, when the shards of `places` meet the `need`; see [`Shards::admit`].
     pub(super) async fn turn(
         &self,
         places: impl Places<'_>,
         need: Need,
         wanted: &LatchRequest,
+        keys: &(impl LatchedKeys + ?Sized),
         deadline: &mut Instant,
     ) -> Result<LatchGuard, ExecError> {
         loop {
             self.shards.admit(places.clone(), need, deadline).await?;
-            if let Ok(latched) = self.latches.try_take(wanted) {
-                return Ok(latched);
-            }
+            let taken = match self.latches.try_take(wanted) {
+                Ok(latched) => return Ok(latched),
+                Err(taken) => taken,
+            };
             // Boxed, so that free latches cost no room for the timers.
             let queued = Box::pin(async {
+                let _timer = self.time_latch(keys, taken);
                 tokio::select! {
                     biased;
                     latched = self.latches.take_by(wanted, *deadline) => latched.map(Some),
@@ -92,6 +98,7 @@ impl Waits {
 
     /// Returns when `batch`, which has just met a lock, should be sent again. That lock is `locked`, if the answer has named it.
     pub(super) async fn until_retry(&self, wait: &mut Wait, batch: &Batch, locked: Option<Locked>) -> Result<(), GiveUp> {
+        let _timer = self.time_batch(batch);
         let keys = ShardKeys { waits: self, batch, conflicts: Conflicts::All };
         // Boxed, so that a request that meets no lock reserves no room for this.
         Box::pin(wait.until_retry(&keys, locked)).await
@@ -99,6 +106,7 @@ impl Waits {
 
     /// Waits until the [stuck](GiveUp::Stuck) `owner` no longer blocks `batch`. The caller has no latch and no lock.
     pub(super) async fn await_resolution(&self, batch: &Batch, owner: TxnId, deadline: Instant) -> Result<(), ExecError> {
+        let _timer = self.time_batch(batch);
         let keys = ShardKeys { waits: self, batch, conflicts: Conflicts::All };
         Box::pin(driver::await_resolution(&keys, owner, deadline)).await.map_err(|reason| self.unserved(reason))
     }

@@ -65,6 +65,8 @@ def operate():
     must_show("#shards", "primary")
     must_show("#clients", "<b>name</b>")
     must_show("#keys", "<i>hot</i>")
+    must_show("#keys", "shard ")
+    must_show("#setup", "about the setup")
     must_show("#commands", "MGET")
     must_show("#commands", " calls")
     must_show("#transactions", "to be committed")

@@ -61,8 +61,6 @@ fn it_shows_shards_clients_keys_and_the_counters_of_metrics() {
         let administered = Administered::start(&shards);
         let mut client = administered.weft.client();
         client.must_ok("CLIENT SETNAME <b>name</b>");
-        administered.overview("");
-        // Keys are noted from now on.
         (0..640).for_each(|_| drop(client.call("GET <i>hot</i>")));
         let data = administered.overview("");
         let commands = data["metrics"]["weft_commands_total"].as_u64();
@@ -216,8 +214,6 @@ fn a_user_sees_the_names_of_the_keys_that_it_may_read() {
     let mut client = administered.weft.client();
     let tid = client.call("WEFT TXN LIST").items().unwrap()[3].items().unwrap()[0].items().unwrap()[1].text().unwrap();
     for get in ["GET cart:hot", "GET wage:hot"] {
-        // Keys are noted only for a while after each look.
-        administered.overview("");
         (0..1000).for_each(|_| client.send(get));
         (0..1000).for_each(|_| assert_eq!(client.receive(), Reply::Nil));
     }

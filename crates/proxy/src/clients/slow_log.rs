@@ -2,6 +2,7 @@
 //!
 //! A command's time runs from its dispatch until the client's socket has taken the reply. A last argument of weft's own says what took most of
 //! it: `... (11200 us for a lock)`. Redis's clients read it as it is, because Redis adds such an argument where it cuts a long command.
+//! A wait for a shard names it: `... (shard b) (11200 us for a shard)`.
 //!
 //! | command | how its time is known |
 //! |---|---|
@@ -21,6 +22,8 @@ use bytes::Bytes;
 use weft_redis::command::{Flags, is_plain_set};
 use weft_redis::resp::{ReplyWriter, Request};
 use weft_shards::route::Routed;
+use weft_shards::sampler::awaited_shards;
+use weft_shards::upstream::Upstreams;
 
 use crate::clients::state::ClientShared;
 
@@ -163,8 +166,12 @@ impl SlowLog {
 #[derive(Clone, Debug)]
 pub(crate) enum Words {
     Command(Request),
-    /// MULTI, the queued commands and EXEC, already cut.
-    Transaction(Vec<Bytes>),
+    Transaction {
+        /// MULTI, the queued commands and EXEC, already cut.
+        args: Vec<Bytes>,
+        /// The queued commands, until their shards are known.
+        queued: Vec<Request>,
+    },
 }
 
 /// A command that was answered. It is logged, if it was slow, when this is dropped: as soon as the client has taken the reply.
@@ -176,12 +183,28 @@ pub(crate) struct Answered {
     begun: Instant,
     answered: Instant,
     for_locks: Duration,
+    /// The names of the shards that it has waited for.
+    shards: Vec<String>,
 }
 
 impl Answered {
     /// A command of `client` that began at `begun` and is answered now. It has waited `for_locks`.
     pub(crate) fn new(log: &Arc<SlowLog>, client: &Arc<ClientShared>, words: Words, begun: Instant, for_locks: Duration) -> Self {
-        Self { log: Arc::clone(log), client: Arc::clone(client), words, begun, answered: Instant::now(), for_locks }
+        Self { log: Arc::clone(log), client: Arc::clone(client), words, begun, answered: Instant::now(), for_locks, shards: Vec::new() }
+    }
+
+    /// Finds out which shards the command has waited for.
+    pub(crate) fn with_shards(mut self, upstreams: &Upstreams) -> Self {
+        // An entry reports the longest of three waits, so it never reports one below a third of the limit.
+        let may_be_reported = self.log.is_slow(3 * (self.answered - self.begun));
+        let requests = match &mut self.words {
+            Words::Command(request) => std::slice::from_ref(request),
+            Words::Transaction { queued, .. } => &std::mem::take(queued),
+        };
+        if may_be_reported {
+            self.shards = awaited_shards(requests, self.begun, upstreams);
+        }
+        self
     }
 }
 
@@ -194,13 +217,22 @@ impl Drop for Answered {
         let until_answer = self.answered.saturating_duration_since(self.begun);
         // Several waits may have been at the same time.
         let for_locks = self.for_locks.min(until_answer);
-        let waits = [(for_locks, "a lock"), (until_answer - for_locks, "a shard"), (took.saturating_sub(until_answer), "the client")];
-        let longest = waits.into_iter().rev().max_by_key(|(time, _)| *time);
+        let shards = match &self.shards[..] {
+            [shard] => format!("(shard {shard}) "),
+            shards if (2..=SHARDS_MAX).contains(&shards.len()) => format!("(shards {}) ", shards.join(", ")),
+            _ => String::new(),
+        };
+        let waits = [
+            (for_locks, "a lock", ""),
+            (until_answer - for_locks, "a shard", &shards),
+            (took.saturating_sub(until_answer), "the client", ""),
+        ];
+        let longest = waits.into_iter().rev().max_by_key(|(time, ..)| *time);
         let mut args = match &self.words {
             Words::Command(request) => cut(std::iter::once(request)),
-            Words::Transaction(args) => args.clone(),
+            Words::Transaction { args, .. } => args.clone(),
         };
-        args.extend(longest.map(|(time, what)| Bytes::from(format!("... ({} us for {what})", micros(time)))));
+        args.extend(longest.map(|(time, what, names)| Bytes::from(format!("... {names}({} us for {what})", micros(time)))));
         self.log.add(took, args, &self.client);
     }
 }
@@ -240,6 +272,9 @@ const SLOWER_THAN: i64 = 10_000;
 
 /// An entry has about 4 KiB at most. A shard may be configured to keep more than this process has memory for.
 const ENTRIES_MAX: usize = 16 * 1024;
+
+/// A longer list of shards would not help to find the slow one.
+const SHARDS_MAX: usize = 4;
 
 /// Redis's SLOWLOG_ENTRY_MAX_ARGC.
 const ARGS_MAX: usize = 32;

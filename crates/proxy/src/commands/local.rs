@@ -204,6 +204,7 @@ pub fn answer(name: &str, call: Call<'_>) -> LocalOutcome {
         "command|getkeys" | "command|getkeysandflags" => command_info::keys(call),
         "weft|explain" => LocalOutcome::Inquiry(weft::Inquiry::Explain),
         "weft|help" => weft::help(call),
+        "weft|hotkeys" => weft::hot_keys(call),
         "weft|reload" => LocalOutcome::Inquiry(weft::Inquiry::Reload),
         "weft|scripts" => LocalOutcome::Inquiry(weft::Inquiry::Scripts),
         "weft|txn" => weft::transactions(call),

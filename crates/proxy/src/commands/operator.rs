@@ -1,9 +1,10 @@
-//! The replies to WEFT EXPLAIN, WEFT RELOAD, WEFT SCRIPTS and WEFT TXN, for people and scripts. They are maps like those of CLUSTER SHARDS.
+//! The replies to the subcommands of WEFT, for people and scripts. They are maps like those of CLUSTER SHARDS.
 //!
 //! They show names of settings and commands, and of the keys in the user's [`sight`], but never values.
 
 pub(crate) mod console;
 mod explain;
+pub(crate) mod hot_keys;
 pub(crate) mod sight;
 
 use std::rc::Rc;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use weft_redis::resp::{ReplyWriter, Request, error_reply};
 use weft_shards::config::{Reloaded, Running};
+use weft_shards::metrics::Metrics;
 use weft_shards::route::{self, Place};
 use weft_txn::{Decision, Engine, ExecError, KeyLock, LockMode, LockOwner, Overview, ParticipantView, Resolution, State, TxnView};
 
@@ -26,6 +28,7 @@ pub(crate) struct OperatorCommands {
     pub(crate) running: Arc<Running>,
     pub(crate) users: Arc<Users>,
     pub(crate) scripts: Arc<ScriptCache>,
+    pub(crate) metrics: Arc<Metrics>,
 }
 
 impl OperatorCommands {
@@ -35,6 +38,7 @@ impl OperatorCommands {
         let mut out = Vec::new();
         let reply = &mut ReplyWriter::new(&mut out, client.proto());
         match inquiry {
+            Inquiry::HotKeys(count) => return Ok(hot_keys::reply(&self.metrics, sight, count, client.proto()).await),
             Inquiry::Reload => {
                 let running = Arc::clone(&self.running);
                 match tokio::task::spawn_blocking(move || running.reload()).await {
@@ -98,7 +102,13 @@ pub(crate) async fn transactions(engine: &Engine, inquiry: Inquiry, sight: &Sigh
         },
         Inquiry::Resolve(tid) => reply.simple(outcome(engine.recovery.resolve_on_request(tid).await)),
         // Only a session answers these.
-        Inquiry::Explain | Inquiry::Locks | Inquiry::Reload | Inquiry::Scripts | Inquiry::LoadUsers | Inquiry::SaveUsers => reply.null(),
+        Inquiry::Explain
+        | Inquiry::HotKeys(_)
+        | Inquiry::Locks
+        | Inquiry::Reload
+        | Inquiry::Scripts
+        | Inquiry::LoadUsers
+        | Inquiry::SaveUsers => reply.null(),
     }
 }
 

@@ -221,6 +221,7 @@ fn commands(shared: &Shared, engine: &Rc<Engine>, settings: &Rc<LocalSettings>) 
         },
         learnt: LearntCommands::new(Rc::clone(&engine.shards)),
         operator: OperatorCommands {
+            metrics: Arc::clone(&shared.metrics),
             engine: Rc::clone(engine),
             running: Arc::clone(&shared.running),
             users: Arc::clone(&shared.users),

@@ -8,7 +8,7 @@ use std::time::Instant;
 use tracing::level_filters::LevelFilter;
 use weft_redis::command::{self, CommandSpec, Handling, LookupError};
 use weft_redis::resp::{Proto, ProtocolError, ReplyWriter, Request, error_reply};
-use weft_shards::metrics::Counter;
+use weft_shards::sampler;
 
 use super::{Mode, Session};
 use crate::commands::{info, learnt, local};
@@ -38,7 +38,9 @@ impl Session {
                     return None;
                 }
                 self.client.begin(spec.name, self.context.engine.now());
-                self.context.counts.count(Counter::Commands);
+                if self.context.counts.count_command() {
+                    sampler::sample(spec, request, &self.context.upstreams, &self.context.counts);
+                }
                 if info::is_counted(spec) {
                     self.context.counts.count_call(spec.name);
                 }

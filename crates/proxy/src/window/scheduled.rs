@@ -16,7 +16,7 @@ impl Window {
         self.time(number, Instant::now());
         let inner = &mut *self.inner.borrow_mut();
         if is_sampled(number) {
-            inner.timing.begin(number, &sent, &inner.counts);
+            inner.timing.begin(number, &sent);
         }
         let is_muted = inner.mutes;
         inner.entries.push_back(Entry { state: State::Scheduled, class: RequestClass::Read, is_muted, place: None, sent: Some(sent) });

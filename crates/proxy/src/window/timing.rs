@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
-use weft_redis::command::{self, CommandSpec, Keys};
-use weft_redis::resp::Request;
+use weft_redis::command;
 use weft_shards::metrics::{Timed, WorkerMetrics, is_sampled};
 
 use super::output::PIECE_BYTES_MIN;
@@ -32,14 +31,9 @@ pub(super) struct Timing {
 impl Timing {
     /// The request `sent` begins, at the entry `number`.
     #[cold]
-    pub(super) fn begin(&mut self, number: u64, sent: &Sent, counts: &WorkerMetrics) {
+    pub(super) fn begin(&mut self, number: u64, sent: &Sent) {
         let name = match sent {
-            Sent::Command(request) => command::lookup(request).map_or("", |spec| {
-                if counts.notes_keys() {
-                    note_keys(spec, request, counts);
-                }
-                spec.name
-            }),
+            Sent::Command(request) => command::lookup(request).map_or("", |spec| spec.name),
             Sent::Transaction(_) => "exec",
         };
         self.sampled.push((number, name, Instant::now()));
@@ -56,17 +50,6 @@ impl Timing {
         self.watched.remove(index).map(|(_, begun)| begun)
     }
 }
-
-/// Notes the keys of a request for the console.
-fn note_keys(spec: &'static CommandSpec, request: &Request, counts: &WorkerMetrics) {
-    let mut keys = Keys::new();
-    // Where the keys cannot be told, those that were found count.
-    let _ = command::keys(spec, request, &mut keys);
-    keys.iter().take(KEYS_MAX).for_each(|key| counts.note_key(request.arg(key.index as usize)));
-}
-
-/// How many keys of one request are noted.
-const KEYS_MAX: usize = 16;
 
 impl Window {
     /// Notes slow requests in `log` as those of `client`.
@@ -108,7 +91,8 @@ impl Inner {
             // It ran again, and the session has timed that.
             None => return,
         };
-        let answered = Answered::new(log, client, words, begun, Duration::ZERO);
+        let Some(upstreams) = self.upstreams.upgrade() else { return };
+        let answered = Answered::new(log, client, words, begun, Duration::ZERO).with_shards(&upstreams);
         self.timing.answered = Some(answered).filter(|_| is_large);
     }
 

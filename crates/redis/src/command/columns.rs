@@ -255,7 +255,7 @@ pub(super) const HANDLING: &[(Handling, &[&str])] = &[
     (Handling::AnyShard, &["acl", "acl|help", "module", "module|help", "module|list"]),
     (Handling::Local, &["config|get", "config|set", "role", "acl|whoami", "acl|users", "acl|list"]),
     (Handling::Local, &["client|caching", "client|getredir", "client|tracking", "client|trackinginfo"]),
-    (Handling::Local, &["monitor", "weft", "weft|explain", "weft|help", "weft|reload", "weft|scripts", "weft|txn"]),
+    (Handling::Local, &["monitor", "weft", "weft|explain", "weft|help", "weft|hotkeys", "weft|reload", "weft|scripts", "weft|txn"]),
     (DIAGNOSIS, &["script|debug", "script|show", "latency|doctor", "latency|graph", "latency|histogram", "latency|history"]),
     (DIAGNOSIS, &["latency|latest", "memory|doctor", "memory|malloc-stats", "memory|stats"]),
     (CONFIGURATION, &["config|rewrite"]),

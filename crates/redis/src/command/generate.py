@@ -30,7 +30,7 @@ SYNONYMS = {"skip_commandlog": "skip_slowlog"}
 RESTRICTIONS = {"no_multi"}
 
 # Name, arity, flags and subcommands.
-OWN = ("weft", -2, "", [("weft|explain", -3, "admin loading no_multi noscript stale", []), ("weft|help", 2, "loading stale", []), ("weft|reload", 2, "admin loading no_multi noscript stale", []), ("weft|scripts", 2, "admin loading no_multi noscript stale", []), ("weft|txn", -3, "admin loading no_multi noscript stale", [])])
+OWN = ("weft", -2, "", [("weft|explain", -3, "admin loading no_multi noscript stale", []), ("weft|help", 2, "loading stale", []), ("weft|hotkeys", -2, "admin loading no_multi noscript stale", []), ("weft|reload", 2, "admin loading no_multi noscript stale", []), ("weft|scripts", 2, "admin loading no_multi noscript stale", []), ("weft|txn", -3, "admin loading no_multi noscript stale", [])])
 
 
 def main():

@@ -369,6 +369,7 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     container("weft", -2, NONE, NONE, &[], NO_TIPS, &[
         row("weft|explain", -3, ADMIN | LOADING | NO_MULTI | NOSCRIPT | STALE, NONE, &[], NO_TIPS),
         row("weft|help", 2, LOADING | STALE, NONE, &[], NO_TIPS),
+        row("weft|hotkeys", -2, ADMIN | LOADING | NO_MULTI | NOSCRIPT | STALE, NONE, &[], NO_TIPS),
         row("weft|reload", 2, ADMIN | LOADING | NO_MULTI | NOSCRIPT | STALE, NONE, &[], NO_TIPS),
         row("weft|scripts", 2, ADMIN | LOADING | NO_MULTI | NOSCRIPT | STALE, NONE, &[], NO_TIPS),
         row("weft|txn", -3, ADMIN | LOADING | NO_MULTI | NOSCRIPT | STALE, NONE, &[], NO_TIPS),

@@ -1,187 +1,261 @@
-//! Which keys clients use most, from a sample and in bounded memory.
+//! The keys and groups with the most requests in the last minute, and the keys with the longest waits for locks.
 //!
-//! Only while the console asks: then one request in [`ONE_IN`](super::ONE_IN) is noted, among those that are timed anyway. Otherwise a timed
-//! request costs one load more.
-//!
-//! The sample is a *Space-Saving* sketch: of a bounded number of keys, the rarest gives way to a new one, which takes over its count as a
-//! possible error. So a key that makes more than one in [`KEYS_MAX`] of the sample is never missed. What the error could explain is not
-//! reported. Counts are halved regularly, so that the past fades.
+//! Each worker counts in [sketches](sketch) of a fixed size. Every five seconds the control plane moves their top entries into a common
+//! history. A report adds up that history and the current sketches. Memory is bounded, because long names are cut too.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+mod patterns;
+mod sketch;
+
+use std::cmp::Reverse;
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// The sample of one worker.
-#[derive(Debug, Default)]
-pub(super) struct HotKeys {
-    is_wanted: AtomicBool,
-    sketch: Mutex<Sketch>,
+use self::sketch::Sketch;
+use super::{Metrics, ONE_IN, WorkerMetrics, lock};
+
+/// What a list ranks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ranking {
+    /// Keys by their sampled requests.
+    Keys,
+    /// Groups by their sampled requests.
+    Groups,
+    /// Keys by the microseconds that requests have waited for their locks.
+    LockWaits,
+}
+
+/// A key, a group or a pattern in a list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HotKey {
+    /// Its name, which may be [cut](Self::may_be_cut).
+    pub name: Vec<u8>,
+    /// The name of its shard. For a pattern, that of its latest key.
+    pub shard: String,
+    /// A lower bound of what the [`Ranking`] counts.
+    pub weight: u64,
+    /// Whether it stands for a series of keys, with `*` in place of the numbers that change.
+    pub is_pattern: bool,
+    samples: u64,
+    first_seen: Instant,
+    last_seen: Instant,
+}
+
+impl HotKey {
+    /// Whether `name` may be only the beginning of the real name.
+    pub fn may_be_cut(&self) -> bool {
+        self.name.len() >= NAME_BYTES_MAX
+    }
+
+    fn absorb(&mut self, other: &Self) {
+        self.weight += other.weight;
+        self.samples += other.samples;
+        self.first_seen = self.first_seen.min(other.first_seen);
+        if other.last_seen > self.last_seen {
+            self.last_seen = other.last_seen;
+            self.shard.clone_from(&other.shard);
+        }
+    }
+}
+
+/// The counts of all workers during a period.
+#[derive(Clone, Debug, Default)]
+pub struct HotKeys {
+    /// How many requests were sampled.
+    pub samples: u64,
+    /// One list for each [`Ranking`].
+    lists: [Vec<HotKey>; 3],
 }
 
 impl HotKeys {
-    /// Whether keys are to be noted.
-    pub(super) fn is_wanted(&self) -> bool {
-        self.is_wanted.load(Ordering::Relaxed)
+    /// The first `count` entries of `ranking`. Only keys that are `visible` count, also towards a pattern.
+    pub fn top(&self, ranking: Ranking, count: usize, visible: impl Fn(&HotKey) -> bool) -> Vec<HotKey> {
+        let mut keys = patterns::fold(self.lists[ranking as usize].iter().filter(|key| visible(key)).cloned().collect());
+        keys.retain(|key| ranking == Ranking::LockWaits || key.samples >= SAMPLES_MIN);
+        keys.sort_by_key(|key| Reverse(key.weight));
+        keys.truncate(count);
+        keys
     }
 
-    /// Begins or ends sampling. The end frees the memory.
-    pub(super) fn want(&self, is_wanted: bool) {
-        if self.is_wanted.swap(is_wanted, Ordering::Relaxed) && !is_wanted {
-            *self.sketch() = Sketch::default();
+    fn add_worker(&mut self, worker: &Sketches) {
+        self.samples += worker.samples;
+        for (list, sketch) in self.lists.iter_mut().zip(&worker.sketches) {
+            list.extend(sketch.keys().cloned());
         }
     }
 
-    /// Notes a request for `key`.
-    pub(super) fn note(&self, key: &[u8]) {
-        self.sketch().note(&key[..key.len().min(KEY_BYTES_MAX)]);
-    }
-
-    fn sketch(&self) -> MutexGuard<'_, Sketch> {
-        self.sketch.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The keys that were used most of late.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HotKeySample {
-    /// How many uses of keys the sample has.
-    pub noted: u64,
-    /// Keys with their uses in it, the most used first. A long key is cut off after `KEY_BYTES_MAX` bytes.
-    pub keys: Vec<(Box<[u8]>, u64)>,
-}
-
-impl HotKeySample {
-    /// Whether `key` may be only the beginning of a name.
-    pub fn may_be_cut(key: &[u8]) -> bool {
-        key.len() >= KEY_BYTES_MAX
+    /// Joins the entries with the same name, and keeps the heaviest `count` of each list.
+    fn compact(&mut self, count: usize) {
+        for list in &mut self.lists {
+            list.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+            list.dedup_by(|key, kept| {
+                let is_same = key.name == kept.name;
+                if is_same {
+                    kept.absorb(key);
+                }
+                is_same
+            });
+            list.sort_by_key(|key| Reverse(key.weight));
+            list.truncate(count);
+            list.shrink_to_fit();
+        }
     }
 }
 
-/// When the samples of all workers were read and halved last.
+/// The counts of one worker in the current period.
 #[derive(Debug, Default)]
-pub(super) struct Readings {
-    read: Option<Instant>,
-    halved: Option<Instant>,
+pub(super) struct Sketches {
+    samples: u64,
+    /// One for each [`Ranking`].
+    sketches: [Sketch; 3],
 }
 
-impl Readings {
-    /// The sum over `workers`, which sample from now on.
-    pub(super) fn read<'a>(&mut self, workers: impl Iterator<Item = &'a HotKeys>, now: Instant) -> HotKeySample {
-        self.read = Some(now);
-        let halves = now.saturating_duration_since(*self.halved.get_or_insert(now)) >= HALF_LIFE;
-        if halves {
-            self.halved = Some(now);
-        }
-        let (mut noted, mut sums) = (0, BTreeMap::<Box<[u8]>, u64>::new());
-        for worker in workers {
-            worker.want(true);
-            let mut sketch = worker.sketch();
-            noted += sketch.noted;
-            sketch.keys.iter().for_each(|entry| *sums.entry(entry.key.clone()).or_default() += entry.count - entry.error);
-            if halves {
-                sketch.halve();
+/// The past periods, the oldest first.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    periods: VecDeque<HotKeys>,
+    current_since: Option<Instant>,
+}
+
+/// A key of a sampled request.
+#[derive(Clone, Copy, Debug)]
+pub struct SampledKey<'a> {
+    /// The key.
+    pub name: &'a [u8],
+    /// Its hash tag, or what an affinity rule has matched.
+    pub group: Option<&'a [u8]>,
+    /// The name of its shard.
+    pub shard: &'a str,
+}
+
+impl WorkerMetrics {
+    /// Notes the `keys` of a sampled request. The request counts once for each of its keys, groups and shards.
+    pub fn note_sample(&self, keys: &[SampledKey<'_>], now: Instant) {
+        let mut counts = lock(&self.hot_keys);
+        counts.samples += 1;
+        for (index, key) in keys.iter().enumerate() {
+            let earlier = &keys[..index];
+            if earlier.iter().all(|other| other.shard != key.shard) {
+                self.add_shard_requests(key.shard, ONE_IN);
+            }
+            if earlier.iter().all(|other| other.name != key.name) {
+                counts.sketches[Ranking::Keys as usize].add(key.name, key.shard, 1, now);
+            }
+            if let Some(group) = key.group
+                && earlier.iter().all(|other| other.group != key.group)
+            {
+                counts.sketches[Ranking::Groups as usize].add(group, key.shard, 1, now);
             }
         }
-        let mut keys: Vec<_> = sums.into_iter().filter(|(_, count)| *count >= COUNT_MIN).collect();
-        keys.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-        HotKeySample { noted, keys }
     }
 
-    /// Ends sampling if the console has not asked for a while.
-    pub(super) fn check<'a>(&mut self, workers: impl Iterator<Item = &'a HotKeys>, now: Instant) {
-        if self.read.is_some_and(|read| now.saturating_duration_since(read) >= INTEREST) {
-            *self = Self::default();
-            workers.for_each(|worker| worker.want(false));
+    /// Notes that a request has waited for the lock of `key` from `begun` until `now`.
+    pub fn note_lock_wait(&self, key: &[u8], shard: &str, begun: Instant, now: Instant) {
+        lock(&self.hot_keys).sketches[Ranking::LockWaits as usize].add(key, shard, (now - begun).as_micros() as u64, now);
+    }
+}
+
+impl Metrics {
+    /// The counts of the last minute.
+    pub fn hot_keys(&self) -> HotKeys {
+        let history = lock(&self.hot_keys);
+        let mut sum = HotKeys::default();
+        for period in &history.periods {
+            sum.samples += period.samples;
+            for (list, more) in sum.lists.iter_mut().zip(&period.lists) {
+                list.extend_from_slice(more);
+            }
         }
+        for worker in lock(&self.workers).iter() {
+            sum.add_worker(&lock(&worker.hot_keys));
+        }
+        sum.compact(PERIODS * KEYS_PER_PERIOD);
+        sum
     }
-}
 
-#[derive(Debug, Default)]
-struct Sketch {
-    noted: u64,
-    keys: Vec<Entry>,
-}
-
-#[derive(Debug)]
-struct Entry {
-    key: Box<[u8]>,
-    count: u64,
-    /// How many of `count` may have been uses of other keys.
-    error: u64,
-}
-
-impl Sketch {
-    fn note(&mut self, key: &[u8]) {
-        self.noted += 1;
-        if let Some(entry) = self.keys.iter_mut().find(|entry| *entry.key == *key) {
-            entry.count += 1;
+    /// Ends the current period if it is over.
+    pub(super) fn rotate_hot_keys(&self, now: Instant) {
+        let mut history = lock(&self.hot_keys);
+        if now - *history.current_since.get_or_insert(now) < PERIOD {
             return;
         }
-        let mut new = Entry { key: key.into(), count: 1, error: 0 };
-        if self.keys.len() < KEYS_MAX {
-            return self.keys.push(new);
+        let mut period = HotKeys::default();
+        for worker in lock(&self.workers).iter() {
+            let mut counts = lock(&worker.hot_keys);
+            period.add_worker(&counts);
+            counts.samples = 0;
+            for sketch in &mut counts.sketches {
+                sketch.clear();
+            }
         }
-        if let Some(rarest) = self.keys.iter_mut().min_by_key(|entry| entry.count) {
-            (new.count, new.error) = (rarest.count + 1, rarest.count);
-            *rarest = new;
+        period.compact(KEYS_PER_PERIOD);
+        history.current_since = Some(now);
+        history.periods.push_back(period);
+        if history.periods.len() == PERIODS {
+            history.periods.pop_front();
         }
-    }
-
-    fn halve(&mut self) {
-        self.noted /= 2;
-        self.keys.iter_mut().for_each(|entry| (entry.count, entry.error) = (entry.count / 2, entry.error / 2));
-        self.keys.retain(|entry| entry.count > 0);
     }
 }
 
-/// How many keys a worker counts.
-const KEYS_MAX: usize = 128;
+const PERIOD: Duration = Duration::from_secs(5);
 
-/// How much of a key is kept.
-const KEY_BYTES_MAX: usize = 256;
+/// With the current one, they make a minute.
+const PERIODS: usize = 12;
 
-/// A key that was noted less often is chance.
-const COUNT_MIN: u64 = 3;
+const KEYS_PER_PERIOD: usize = 100;
+const NAME_BYTES_MAX: usize = 256;
 
-/// After so long the past counts half.
-const HALF_LIFE: Duration = Duration::from_secs(10);
-
-/// How long keys are noted after the last reading.
-const INTEREST: Duration = Duration::from_secs(30);
+/// A key with fewer samples may have got them by chance.
+const SAMPLES_MIN: u64 = 3;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_hot_key_is_found_among_very_many_others_in_bounded_memory() {
-        let (worker, mut readings, now) = (HotKeys::default(), Readings::default(), Instant::now());
-        assert_eq!(readings.read([&worker].into_iter(), now), HotKeySample::default());
-        for other in 0..10_000 {
-            worker.note(format!("other:{other}").as_bytes());
-            if other % 10 == 0 {
-                worker.note(b"hot");
-            }
+    /// The list after two workers have sampled the key `key_at(millisecond)` for `seconds`.
+    fn top_after(seconds: u64, key_at: impl Fn(u64) -> String) -> Vec<(String, u64)> {
+        let metrics = Metrics::default();
+        let workers = [metrics.worker(), metrics.worker()];
+        let start = Instant::now();
+        for ms in 0..seconds * 1000 {
+            let now = start + Duration::from_millis(ms);
+            metrics.rotate_hot_keys(now);
+            workers[usize::from(ms % 3 == 0)].note_sample(&[SampledKey { name: key_at(ms).as_bytes(), group: None, shard: "a" }], now);
         }
-        assert_eq!(worker.sketch().keys.len(), KEYS_MAX);
-        let sample = readings.read([&worker].into_iter(), now + HALF_LIFE);
-        assert_eq!((sample.noted, sample.keys.len(), &*sample.keys[0].0), (11_000, 1, &b"hot"[..]));
-        assert!((900..=1000).contains(&sample.keys[0].1), "{sample:?}");
-        let later = readings.read([&worker].into_iter(), now + HALF_LIFE);
-        assert_eq!((later.noted, later.keys[0].1), (5_500, sample.keys[0].1 / 2));
+        let top = metrics.hot_keys().top(Ranking::Keys, 10, |_| true);
+        top.iter().map(|key| (key.name.escape_ascii().to_string(), key.weight)).collect()
     }
 
     #[test]
-    fn keys_are_noted_only_while_the_console_asks() {
-        let (worker, mut readings, now) = (HotKeys::default(), Readings::default(), Instant::now());
-        let workers = || [&worker].into_iter();
-        assert!(!worker.is_wanted());
-        readings.read(workers(), now);
-        (0..5).for_each(|_| worker.note(&[b'k'; 1000]));
-        readings.check(workers(), now + INTEREST / 2);
-        assert!(worker.is_wanted() && worker.sketch().keys[0].key.len() == KEY_BYTES_MAX);
-        readings.check(workers(), now + INTEREST);
-        assert!(!worker.is_wanted() && worker.sketch().keys.is_empty());
+    fn a_hot_key_is_found_among_very_many_others() {
+        let top = top_after(20, |ms| format!("user:{}", if ms % 10 == 0 { 0 } else { ms }));
+        assert!(matches!(&top[..], [(name, 1900..=2000)] if name == "user:0"), "{top:?}");
+    }
+
+    #[test]
+    fn a_key_is_forgotten_after_a_minute() {
+        let key_at = |ms| if ms < 5000 { "old" } else { "new" }.to_owned();
+        assert_eq!(top_after(60, key_at), [("new".to_owned(), 55_000), ("old".to_owned(), 5000)]);
+        assert_eq!(top_after(61, key_at), [("new".to_owned(), 56_000)]);
+    }
+
+    #[test]
+    fn a_key_that_changes_with_the_time_is_one_pattern() {
+        assert_eq!(top_after(20, |ms| format!("v2:hits:{}", 990 + ms / 1000)), [("v2:hits:*".to_owned(), 20_000)]);
+        let clock = |ms| format!("2030-01-01T08:{:02}:{:02}", (50 + ms / 1000) / 60, (50 + ms / 1000) % 60);
+        assert_eq!(top_after(20, clock), [("2030-01-01T08:*:*".to_owned(), 20_000)]);
+        let per_user = top_after(20, |ms| format!("rate:{}:{}", ms / 1000, [1, 1, 1, 1, 2, 2, 2, 3][ms as usize % 8]));
+        assert_eq!(per_user, [("rate:*:1".to_owned(), 10_000), ("rate:*:2".to_owned(), 7500), ("rate:*:3".to_owned(), 2500)]);
+    }
+
+    #[test]
+    fn keys_that_are_used_side_by_side_or_only_once_are_no_pattern() {
+        assert_eq!(top_after(10, |ms| format!("user:{}", ms % 5)).len(), 5);
+        assert_eq!(top_after(10, |ms| format!("user:{ms}")), []);
+    }
+
+    #[test]
+    fn a_long_name_is_cut() {
+        assert_eq!(top_after(1, |_| "k".repeat(1000)), [("k".repeat(NAME_BYTES_MAX), 1000)]);
+        assert_eq!(top_after(1, |ms| format!("{}{ms}", "k".repeat(1000))).len(), 1);
     }
 }

@@ -13,7 +13,13 @@ pub const ONE_IN: u64 = 32;
 /// place follows the multiples of the square root of 2, which have no period.
 #[inline(always)]
 pub fn is_sampled(number: u64) -> bool {
-    number % ONE_IN == (number / ONE_IN + 1).wrapping_mul(0x6A09_E667_F3BC_C908) >> (u64::BITS - ONE_IN.ilog2())
+    number % ONE_IN == sampled_offset(number / ONE_IN)
+}
+
+/// Which of the numbers in `block` [is sampled](is_sampled).
+#[inline(always)]
+pub(super) fn sampled_offset(block: u64) -> u64 {
+    (block + 1).wrapping_mul(0x6A09_E667_F3BC_C908) >> (u64::BITS - ONE_IN.ilog2())
 }
 
 /// The upper bounds of the buckets. One more bucket has no bound.

@@ -1,4 +1,4 @@
-//! Round trips, failures and health by shard. Only the shards of the present map have an entry, so the labels are bounded.
+//! Requests, round trips, failures and health by shard. Only the shards of the present map have an entry, so the labels are bounded.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,6 +8,8 @@ use super::{Latency, Metrics, WorkerMetrics, lock};
 /// What the connections to one shard's primary have met.
 #[derive(Debug, Default)]
 pub struct ShardMetrics {
+    /// The clients' commands with a key at the shard, estimated from a sample.
+    pub requests: u64,
     /// The round trips that were timed.
     pub latency: Latency,
     /// The count of each [`Failure`].
@@ -84,6 +86,7 @@ impl Metrics {
         for worker in lock(&self.workers).iter() {
             for (name, shard) in lock(&worker.shards).iter() {
                 let sum = sums.entry(name.clone()).or_default();
+                sum.requests += shard.requests;
                 sum.latency.merge(&shard.latency);
                 sum.failures.iter_mut().zip(shard.failures).for_each(|(sum, more)| *sum += more);
             }
@@ -97,6 +100,12 @@ impl WorkerMetrics {
     pub fn set_shards<'a>(&self, names: impl Iterator<Item = &'a str>) {
         let mut shards = lock(&self.shards);
         *shards = names.map(|name| (name.to_owned(), shards.remove(name).unwrap_or_default())).collect();
+    }
+
+    pub(super) fn add_shard_requests(&self, shard: &str, count: u64) {
+        if let Some(shard) = lock(&self.shards).get_mut(shard) {
+            shard.requests += count;
+        }
     }
 
     /// Notes how long a round trip to `shard` took.

@@ -10,6 +10,7 @@ pub(super) mod pulse;
 pub(super) mod screen;
 pub(super) mod script_set;
 pub(super) mod server_run;
+mod slow_replies;
 pub(super) mod usage;
 
 use std::time::Duration;

@@ -126,7 +126,7 @@ impl<'a> Attempts<'a> {
             self.waits.await_resolution(batch, *owner, self.deadline).await?;
         }
         let wanted = self.waits.latches.wanted(self.parts);
-        let latched = self.waits.turn(self.parts.keys(), Need::Votes, &wanted, &mut self.deadline).await?;
+        let latched = self.waits.turn(self.parts.keys(), Need::Votes, &wanted, self.parts, &mut self.deadline).await?;
         *self = Self::new(self.waits, self.parts, self.proto, latched.into(), self.deadline);
         Ok(())
     }

@@ -37,7 +37,7 @@ use crate::watching::protection::Protection;
 pub(super) async fn exec(waits: &Rc<Waits>, parts: &Parts, watch: &mut Watch, proto: Proto) -> Result<Option<Executed>, ExecError> {
     waits.shards.refuse_unfit(parts.keys(), || parts.values().any(|part| part.writes()))?;
     let mut deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
-    let turn = waits.turn(parts.keys(), Need::Votes, &waits.latches.wanted(parts), &mut deadline).await?.into();
+    let turn = waits.turn(parts.keys(), Need::Votes, &waits.latches.wanted(parts), parts, &mut deadline).await?.into();
     // Only a hold can lock at a shard in doubt first.
     if waits.shards.doubted(parts.keys()).is_some() {
         return Ok(None);

@@ -72,6 +72,7 @@ impl Position {
         waits.shards.counts.count(Counter::LockWaits);
         let wanted = waits.latches.wanted_at(&place, &batch.keys);
         let may_follow = convoys < CONVOYS_MAX && Optimization::Convoys.is_allowed();
+        let _timer = waits.time_batch(batch);
         let taken = waits.latches.take_or_follow(&wanted, deadline, may_follow).await;
         let (latched, grant) = taken.map_err(|unserved| waits.unserved(unserved))?;
         *self = match grant {

@@ -193,7 +193,7 @@ impl Latches {
         LatchGuard { latches: Arc::clone(self), owned: SmallVec::new() }
     }
 
-    fn number(&self, place: &Place, key: &[u8]) -> u64 {
+    pub(super) fn number(&self, place: &Place, key: &[u8]) -> u64 {
         self.numbers.hash_one((place, key))
     }
 

@@ -136,6 +136,7 @@ impl Watches {
             Ok(latched) => latched,
             Err(_) => {
                 self.shards.counts.count(Counter::LockWaits);
+                let _timer = self.waits.time_keys(keys.iter().flat_map(|(place, names)| names.iter().map(|name| (*place, name.clone()))));
                 let (latches, limit) = (&self.waits.latches, self.shards.config.lock_wait_timeout);
                 match contention_hint.broken && contention_hint.had_turn {
                     true => timeout(limit, latches.take_ahead(&wanted)).await.ok()?,

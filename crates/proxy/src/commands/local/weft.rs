@@ -14,6 +14,8 @@ use super::{Call, LocalOutcome, integer};
 pub enum Inquiry {
     /// `WEFT EXPLAIN command [arg …]`
     Explain,
+    /// `WEFT HOTKEYS [COUNT count]`
+    HotKeys(usize),
     /// `WEFT RELOAD`
     Reload,
     /// `WEFT SCRIPTS`
@@ -42,6 +44,19 @@ pub enum Inquiry {
 /// `WEFT HELP`
 pub(super) fn help(mut call: Call<'_>) -> LocalOutcome {
     write_help(&mut call, HELP)
+}
+
+/// `WEFT HOTKEYS [COUNT count]`
+pub(super) fn hot_keys(mut call: Call<'_>) -> LocalOutcome {
+    let count = match call.request.argc() {
+        2 => Ok(HOT_KEYS_COUNT),
+        4 if call.arg(2).eq_ignore_ascii_case(b"count") => integer(call.arg(3)).ok_or(error_reply::NOT_AN_INTEGER).and_then(checked_count),
+        _ => Err(error_reply::SYNTAX),
+    };
+    match count {
+        Ok(count) => LocalOutcome::Inquiry(Inquiry::HotKeys(count)),
+        Err(text) => call.error(text),
+    }
 }
 
 /// `WEFT TXN …`
@@ -85,7 +100,7 @@ fn list(call: &Call<'_>) -> Result<Inquiry, String> {
         let number = options.next().ok_or(error_reply::SYNTAX)?;
         let number = integer(number).ok_or(error_reply::NOT_AN_INTEGER)?;
         if option.eq_ignore_ascii_case(b"count") {
-            count = usize::try_from(number).ok().filter(|count| (1..=LIST_COUNT_MAX).contains(count)).ok_or(error_reply::LIST_COUNT)?;
+            count = checked_count(number)?;
         } else if option.eq_ignore_ascii_case(b"minage") {
             least_age = Duration::from_millis(u64::try_from(number).map_err(|_| error_reply::NOT_AN_INTEGER)?);
         } else {
@@ -93,6 +108,10 @@ fn list(call: &Call<'_>) -> Result<Inquiry, String> {
         }
     }
     Ok(Inquiry::List { scope, count, least_age })
+}
+
+fn checked_count(number: i64) -> Result<usize, &'static str> {
+    usize::try_from(number).ok().filter(|count| (1..=LIST_COUNT_MAX).contains(count)).ok_or(error_reply::LIST_COUNT)
 }
 
 fn tid(call: &Call<'_>) -> Result<TxnId, String> {
@@ -104,6 +123,9 @@ const SUBCOMMANDS: &[(&str, i64)] = &[("help", 3), ("list", -3), ("locks", 4), (
 
 /// How many transactions are listed unless COUNT says otherwise.
 const LIST_COUNT: usize = 100;
+
+/// The same for each list of WEFT HOTKEYS.
+const HOT_KEYS_COUNT: usize = 10;
 
 /// The maximum for COUNT. weft asks all participants of each transaction.
 const LIST_COUNT_MAX: usize = 10_000;
@@ -120,6 +142,9 @@ const HELP: &[&str] = &[
     "EXPLAIN <command> [<arg> ...]",
     "    Return how <command> would run, without running it: its way, its round trips to the",
     "    shards, and the group, slot and shard of each key.",
+    "HOTKEYS [COUNT <count>]",
+    "    Return the keys and groups with the most requests here in the last minute, and the",
+    "    keys with the longest waits for locks. At most <count> of each, by default 10.",
     "RELOAD",
     "    Read the configuration file again. Return the settings that are `changed`, and those",
     "    that are `kept` as they were until weft starts again.",

@@ -20,7 +20,7 @@ use serde_json::{Map, Value as Json, json};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use weft_redis::resp::{Proto, ReplyWriter, Value};
-use weft_shards::metrics::{Counter, HotKeySample, Timed};
+use weft_shards::metrics::{Counter, ONE_IN, Timed};
 use weft_shards::threshold::Threshold;
 use weft_shards::topology::{Mode, ShardId};
 use weft_txn::Scope;
@@ -28,6 +28,7 @@ use weft_txn::Scope;
 use super::guard::{Caller, Refusal};
 use super::status::Status;
 use super::{exposition, readiness};
+use crate::commands::operator;
 use crate::server::Shared;
 use crate::session::{self, Inquiry, OperatorRefusal, Question, ShardReport, Sight};
 
@@ -95,7 +96,7 @@ impl Console {
 
     async fn overview(self: &Arc<Self>, shared: &Shared, caller: Caller<'_>, sight: &Sight) -> Json {
         self.status.checks.note_view();
-        let ((), shards) = tokio::join!(self.look_for_transactions(shared), shards(shared));
+        let ((), shards, hot_keys) = tokio::join!(self.look_for_transactions(shared), shards(shared), hot_keys(shared, sight));
         let (identity, snapshot, readiness) = (&shared.identity, shared.metrics.snapshot(), readiness(shared));
         let counters = Counter::ALL.iter().map(|counter| (exposition::name(counter.metric(), counter.labels()), json!(snapshot[*counter])));
         let gauges = exposition::process_gauges(shared, &snapshot).map(|(name, _, value)| (name.to_owned(), json!(value)));
@@ -103,10 +104,6 @@ impl Console {
             let buckets: Vec<_> = latency.buckets().map(|(bound, count)| json!([bound.as_secs_f64(), count])).collect();
             (command.to_owned(), json!({ "count": latency.count(), "buckets": buckets }))
         });
-        let hot = shared.metrics.hot_keys(Instant::now());
-        let keys =
-            hot.keys.iter().filter(|(key, _)| if HotKeySample::may_be_cut(key) { sight.has_all_keys() } else { sight.has_key(key, None) });
-        let keys = keys.take(KEYS_SHOWN).map(|(key, count)| json!({ "key": text(key), "count": count }));
         let transactions = self.look().last.as_ref().map(|(at, _, list)| json!({ "looked_ms_ago": millis(at.elapsed()), "list": list }));
         let may_resolve = caller.has_rights(shared, &[&["WEFT", "TXN", "RESOLVE", "0"]], true).map(drop);
         json!({
@@ -132,7 +129,7 @@ impl Console {
             "clients": session::clients(&shared.registry, CLIENTS_SHOWN).into_iter().map(|fields| {
                 fields.into_iter().map(|(name, value)| (name, value.into())).collect::<Map<_, _>>()
             }).collect::<Vec<_>>(),
-            "hot_keys": { "noted": hot.noted, "keys": keys.collect::<Vec<_>>(), "restricted": !sight.has_all_keys() },
+            "hot_keys": hot_keys,
         })
     }
 
@@ -196,6 +193,18 @@ fn migration(shared: &Shared) -> Option<Json> {
     }))
 }
 
+/// The reply to WEFT HOTKEYS. `noted` and `count` give its requests as numbers of samples.
+async fn hot_keys(shared: &Shared, sight: &Sight) -> Option<Json> {
+    let reply = operator::hot_keys::reply(&shared.metrics, sight.clone(), KEYS_SHOWN, Proto::Resp3).await;
+    let mut lists = of_reply(&Value::parse(&reply).ok()?);
+    lists["noted"] = (lists["requests"].as_u64()? / ONE_IN).into();
+    lists["restricted"] = (!sight.has_all_keys()).into();
+    for key in lists["keys"].as_array_mut()? {
+        key["count"] = (key["requests"].as_u64()? / ONE_IN).into();
+    }
+    Some(lists)
+}
+
 /// The reply to WEFT SCRIPTS. `None` if `caller` may not run that.
 fn scripts(shared: &Shared, caller: Caller<'_>) -> Option<Json> {
     let (sight, mut out) = (caller.has_rights(shared, &[&["WEFT", "SCRIPTS"]], false).ok()?, Vec::new());
@@ -215,6 +224,7 @@ async fn shards(shared: &Shared) -> Vec<Json> {
         Err(_) => Vec::new(),
     };
     let (map, silent) = (shared.topology.current(), shared.topology.silent());
+    let counted = shared.metrics.shards();
     let shard = |id: ShardId| {
         let (shard, report) = (map.shard(id)?, reports.get(map.position(id)?).and_then(Option::as_ref));
         let figure = |name: &str| report.and_then(|report: &ShardReport| report.info.get(name)?.parse::<u64>().ok());
@@ -230,6 +240,7 @@ async fn shards(shared: &Shared) -> Vec<Json> {
             "slots": map.ranges(id).iter().map(|range| [*range.start(), *range.end()]).collect::<Vec<_>>(),
             "up": !silent.contains(&shard.address),
             "health": shared.metrics.health(&shard.name).label(),
+            "requests": counted.get(&shard.name).map_or(0, |counted| counted.requests),
             "latency_us": report.map(|report| u64::try_from(report.latency.as_micros()).unwrap_or(u64::MAX)),
             "used_memory": figure("used_memory"),
             "maxmemory": figure("maxmemory"),

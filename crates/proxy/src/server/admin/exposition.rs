@@ -151,9 +151,13 @@ fn latencies(out: &mut String, shared: &Shared, timed: Timed) {
     }
 }
 
-/// The failures and round trips of each shard.
+/// The requests, failures and round trips of each shard.
 fn shards(out: &mut String, shared: &Shared) {
     let shards = Vec::from_iter(shared.metrics.shards().into_iter().map(|(name, shard)| (format!("shard=\"{}\"", escaped(&name)), shard)));
+    head(out, "weft_shard_requests_total", "counter", "Commands with a key at the shard. One in 32 is sampled, and counts for 32.");
+    for (label, shard) in &shards {
+        sample(out, "weft_shard_requests_total", label, shard.requests);
+    }
     head(out, "weft_shard_errors_total", "counter", "Connections to the shard that could not be obtained, or broke with a reply pending.");
     for (label, shard) in &shards {
         for (failure, kind) in Failure::ALL {

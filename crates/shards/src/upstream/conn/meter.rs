@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::breaker::Breaker;
+use super::slow_replies::SlowReplies;
 use crate::metrics::{Failure, WorkerMetrics};
 
 /// A node and its connections share it.
@@ -17,6 +18,7 @@ pub(in crate::upstream) struct Meter {
     pub(in crate::upstream) wants_sample: Cell<bool>,
     failed: Cell<Option<Instant>>,
     pub(in crate::upstream) breaker: Breaker,
+    pub(in crate::upstream) slow_replies: SlowReplies,
 }
 
 impl Meter {
@@ -27,6 +29,7 @@ impl Meter {
             wants_sample: Cell::new(false),
             failed: Cell::new(None),
             breaker: Breaker::default(),
+            slow_replies: SlowReplies::default(),
         })
     }
 

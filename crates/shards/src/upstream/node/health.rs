@@ -12,6 +12,11 @@ use crate::upstream::error::UpstreamError;
 use crate::upstream::pipeline::call::call;
 
 impl Node {
+    /// The longest time after `since` that one call of this worker has waited for the node.
+    pub(crate) fn longest_wait_since(&self, since: Instant) -> Duration {
+        self.meter.slow_replies.longest_since(since)
+    }
+
     /// The state that operators see.
     pub fn health(&self) -> Health {
         self.meter.breaker.health()

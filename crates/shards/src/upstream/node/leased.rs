@@ -268,6 +268,7 @@ impl LeasedConn {
         if !std::mem::replace(&mut self.clean, false) || !self.renew(start) {
             return Err(UpstreamError::NotSent);
         }
+        let _timer = node.meter.slow_replies.time(start);
         let is_timed = node.meter.wants_sample.take();
         let moved = Rc::clone(&self.wire.moved);
         let (mut seen, mut since) = (moved.get(), start);

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
@@ -157,6 +158,7 @@ impl Call {
 
     /// The `count` frames, or `None` if the gate was closed.
     async fn answered(&self, count: usize) -> Result<Option<Vec<Bytes>>, UpstreamError> {
+        let _timer = self.conn.meter.slow_replies.time(Instant::now());
         poll_fn(|cx| {
             let mut state = self.state.borrow_mut();
             if let Some(error) = state.failure {

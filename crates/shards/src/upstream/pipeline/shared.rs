@@ -89,7 +89,7 @@ pub struct SharedConn {
     /// How long one reply may take to arrive before later requests wait for it: a tenth of the time-out.
     overdue: Duration,
     counts: Arc<WorkerMetrics>,
-    meter: Rc<Meter>,
+    pub(super) meter: Rc<Meter>,
     /// The round trip that is timed: when its requests left, and the stream offset of their end.
     timed: Cell<Option<(Instant, u64)>>,
     state: RefCell<State>,

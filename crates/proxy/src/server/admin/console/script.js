@@ -316,6 +316,9 @@ function showShards(sample) {
   const ordering = sample.problems.find(problem => problem.name === 'pipeline_order');
   byId('shards-note').hidden = !ordering;
   write(byId('shards-note'), ordering ? describe(ordering).join('. ') : '');
+  const earlier = recent() === sample ? [] : recent().shards;
+  const requests = shard => Math.max(0, shard.requests - (earlier.find(other => other.name === shard.name)?.requests ?? 0));
+  const total = sample.shards.reduce((sum, shard) => sum + requests(shard), 0);
   rows(byId('shards'), sample.shards, shard => shard.name, shard => {
     const replicas = shard.replicas.length ? `, replicas ${shard.replicas.join(', ')}` : '';
     const state = !shard.up ? { text: 'down', tone: 'bad' } : shard.latency_us === null ? { text: 'late', tone: 'warn' } : { text: duration(shard.latency_us / 1000) };
@@ -328,6 +331,7 @@ function showShards(sample) {
       shard.used_memory === null ? '–' : {
         text: bytes(shard.used_memory), small: limit, tone: isFull(shard) ? 'warn' : '', parts: shard.maxmemory ? [[0, Math.min(1, shard.used_memory / shard.maxmemory)]] : null,
       },
+      total ? { text: percent(requests(shard) / total), parts: [[0, requests(shard) / total]] } : '–',
       shard.instantaneous_ops_per_sec === null ? '–' : `${number(shard.instantaneous_ops_per_sec)} /s`,
       state,
     ];
@@ -460,17 +464,21 @@ function showCommands(sample) {
   ]);
 }
 
-function showKeys(sample) {
-  const { noted, keys, restricted } = sample.hot_keys;
-  const whose = restricted ? ' Only keys that you may read are shown.' : '';
-  byId('keys').hidden = !keys.length;
-  write(byId('keys-note'), keys.length
-    ? `From one request in 32, sampled only while this page is open.${whose}`
-    : `No key stands out${noted ? ` among ${count(noted, 'sampled request')}` : ' yet'}.${whose}`);
-  rows(byId('keys'), keys, key => key.key, ({ key, count }) => [
-    { text: plain(key), name: true },
-    { text: `${+(count / noted * 100).toPrecision(2)} %`, parts: [[0, count / noted]] },
-  ]);
+const percent = share => `${+(share * 100).toPrecision(2)} %`;
+
+function showKeys({ hot_keys: hot }) {
+  const whose = hot.restricted ? ' Only keys that you may read are shown.' : '';
+  const source = hot.keys.length ? 'In the last minute, sampled from one request in 32.' : `No key stands out among the ${count(hot.noted, 'sample')} of the last minute.`;
+  write(byId('keys-note'), source + whose);
+  const share = entry => ({ text: percent(entry.share), parts: [[0, +entry.share]] });
+  const wait = entry => duration(entry['wait-us'] / 1000);
+  for (const [list, figure] of [['keys', share], ['groups', share], ['lock-waits', wait]]) {
+    byId(list).hidden = !hot[list].length;
+    rows(byId(list), hot[list], entry => hot[list].indexOf(entry), entry => [
+      { text: plain(entry.key ?? entry.group), name: true, small: `${entry.pattern ? 'changes with the time, last on ' : ''}shard ${plain(entry.shard)}` },
+      figure(entry),
+    ]);
+  }
 }
 
 function showScripts(sample) {

@@ -1,0 +1,61 @@
+//! The reply to WEFT HOTKEYS, which the console shows too.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use weft_redis::resp::{Proto, ReplyWriter};
+use weft_shards::metrics::{HotKey, Metrics, ONE_IN, Ranking};
+
+use super::sight::Sight;
+
+/// The first `count` entries of each list, as far as they are in `sight`. Another thread builds them, because that may take milliseconds.
+pub(crate) async fn reply(metrics: &Arc<Metrics>, sight: Sight, count: usize, proto: Proto) -> Bytes {
+    let metrics = Arc::clone(metrics);
+    let built = tokio::task::spawn_blocking(move || {
+        let mut out = Vec::new();
+        write(&mut ReplyWriter::new(&mut out, proto), &metrics, &sight, count);
+        out
+    });
+    built.await.map_or(Bytes::from_static(b"-ERR the hot keys could not be listed\r\n"), Bytes::from)
+}
+
+fn write(reply: &mut ReplyWriter<'_>, metrics: &Metrics, sight: &Sight, count: usize) {
+    let hot = metrics.hot_keys();
+    let sees_all = sight.has_all_keys();
+    reply.map(5);
+    integer(reply, "requests", hot.samples * ONE_IN);
+    integer(reply, "restricted", u64::from(!sees_all));
+    for (title, noun, ranking) in
+        [("keys", "key", Ranking::Keys), ("groups", "group", Ranking::Groups), ("lock-waits", "key", Ranking::LockWaits)]
+    {
+        // A group or a cut name is only a part of a key, so the user's key patterns cannot be matched against it.
+        let is_visible = |key: &HotKey| sees_all || (ranking != Ranking::Groups && !key.may_be_cut() && sight.has_key(&key.name, None));
+        let keys = hot.top(ranking, count, is_visible);
+        reply.bulk(title.as_bytes());
+        reply.array(keys.len());
+        for key in keys {
+            reply.map(if ranking == Ranking::LockWaits { 4 } else { 5 });
+            text(reply, noun, &key.name);
+            integer(reply, "pattern", u64::from(key.is_pattern));
+            text(reply, "shard", key.shard.as_bytes());
+            if ranking == Ranking::LockWaits {
+                integer(reply, "wait-us", key.weight);
+            } else {
+                // A request counts twice for a pattern if it has two of its keys.
+                let samples = key.weight.min(hot.samples);
+                integer(reply, "requests", samples * ONE_IN);
+                text(reply, "share", format!("{:.4}", samples as f64 / hot.samples as f64).as_bytes());
+            }
+        }
+    }
+}
+
+fn integer(reply: &mut ReplyWriter<'_>, name: &str, value: u64) {
+    reply.bulk(name.as_bytes());
+    reply.integer(value.try_into().unwrap_or(i64::MAX));
+}
+
+fn text(reply: &mut ReplyWriter<'_>, name: &str, value: &[u8]) {
+    reply.bulk(name.as_bytes());
+    reply.bulk(value);
+}
