@@ -13,7 +13,7 @@ use crate::ops::backup::values;
 use crate::ops::copier::WAYS;
 use crate::ops::reshard::{FILLED, fill, must_be_filled, scan_on, while_counting};
 use crate::server::admin::Administered;
-use crate::support::{Flavor, Mode, Operator, PATIENCE, Process, Reply, Shards, Weft, eventually};
+use crate::support::{Clock, Flavor, Mode, Operator, PATIENCE, Process, Reply, Shards, Weft, binary, eventually};
 
 /// A machine that runs many tests needs a long hold.
 pub(crate) const SWITCH: &str = "migrate --switch --hold-ms 5000";
@@ -181,9 +181,16 @@ fn a_write_that_bypasses_weft_is_reported_and_an_expiry_is_not() {
 
 #[test]
 fn a_migration_whose_mover_has_died_is_a_problem() {
-    let mut scene = Scene::start(Mode::Static);
-    scene.mover.kill();
-    Administered::with(Weft::setup(&scene.source)).must_report(&["migration_stopped"]);
+    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::Redis, 1));
+    let operator = Operator::of(&source);
+    // With this clock, the mover's last report is over a minute old at once.
+    let clock = Clock::ahead_by(-100);
+    let mut command = std::process::Command::new(binary());
+    command.current_dir(operator.path("")).args(to(&target).split(' ')).envs(clock.environment());
+    let mut mover = Process::start("weft migrate", command, operator.path("mover.log").into());
+    eventually(5 * PATIENCE, FOLLOWS, || mover.log().contains(FOLLOWS));
+    mover.kill();
+    Administered::with(Weft::setup(&source)).must_report(&["migration_stopped"]);
 }
 
 #[test]

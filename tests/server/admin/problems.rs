@@ -142,9 +142,12 @@ fn keys_on_the_wrong_shard() {
     for number in 0..100 {
         direct.must_ok(&["SET", &shards.key_on(0, &format!("own{number}:")), "v"]);
     }
-    direct.must_ok(&["SET", &shards.key_on(1, "stray"), "v"]);
+    direct.must_ok(&["SET", &shards.key_on(1, "secret"), "v"]);
     shards.servers()[1].client().must_nil(&["EVAL", "for n = 1, 1000 do redis.call('SET', n, n) end", "0"]);
     admin.must_report(&["strays", "many_strays"]);
+    assert!(admin.overview("").to_string().contains("secret"));
+    admin.weft.client().must_ok("ACL SETUSER default resetkeys ~own*");
+    assert!(!admin.overview("").to_string().contains("secret"));
 }
 
 #[test]

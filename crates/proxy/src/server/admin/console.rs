@@ -20,6 +20,7 @@ use serde_json::{Map, Value as Json, json};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use weft_redis::resp::{Proto, ReplyWriter, Value};
+use weft_shards::doctor::problems::STRAYS;
 use weft_shards::metrics::{Counter, ONE_IN, Timed};
 use weft_shards::threshold::Threshold;
 use weft_shards::topology::{Mode, ShardId};
@@ -115,7 +116,7 @@ impl Console {
             "uptime_ms": millis(identity.started.elapsed()),
             "ready": readiness.is_ok(),
             "readiness": readiness.unwrap_or_else(|reason| reason),
-            "problems": self.problems(shared),
+            "problems": self.problems(shared, sight),
             "logged_in": caller.is_logged_in(),
             "may_resolve": may_resolve.is_ok(),
             "needs_login": may_resolve == Err(OperatorRefusal::NoPasswordSet) && !caller.is_logged_in(),
@@ -134,12 +135,16 @@ impl Console {
     }
 
     /// The findings as `weft doctor --json` prints them, each with the summary and the kind of its problem.
-    fn problems(&self, shared: &Shared) -> Vec<Json> {
+    fn problems(&self, shared: &Shared, sight: &Sight) -> Vec<Json> {
         let mut entries = Vec::new();
         for (problem, finding) in self.status.findings(shared) {
             let mut entry = json!(finding);
             entry["summary"] = problem.summary.into();
             entry["kind"] = problem.kind.label().into();
+            // This check names a key as an example.
+            if problem.check == STRAYS.check && !sight.has_all_keys() {
+                entry["problem"] = problem.summary.into();
+            }
             entries.push(entry);
         }
         entries
