@@ -15,7 +15,7 @@ impl Administered {
     /// Waits until all three report the problems with these `names`, and compares what they say.
     #[track_caller]
     pub(crate) fn must_report(&self, names: &[&str]) {
-        eventually(2 * PATIENCE, &format!("the console, the metrics and the doctor agree on {names:?}"), || {
+        eventually(4 * PATIENCE, &format!("the console, the metrics and the doctor agree on {names:?}"), || {
             let console = self.overview("")["problems"].take();
             if !names.iter().all(|name| entry(&console, name).is_some()) {
                 return false;
@@ -126,6 +126,15 @@ fn missing_rights() {
     shards.servers()[1].client().must_ok("ACL SETUSER default -@scripting");
     shards.servers()[2].client().must_ok("ACL SETUSER default -smove -dump -client|list -client|pause");
     Administered::start(&shards).must_report(&["no_scripts", "essential_rights", "optional_rights", "unasked", "no_backup"]);
+}
+
+#[test]
+fn a_library_at_only_one_shard() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    shards.servers()[0].client().must_bulk(&["FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('f', function() end)"], "lib");
+    let admin = Administered::start(&shards);
+    eventually(PATIENCE, "the metrics show it", || admin.has_problem("functions"));
+    admin.must_report(&["functions"]);
 }
 
 #[test]

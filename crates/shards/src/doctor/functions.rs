@@ -10,8 +10,7 @@ use futures::future::join_all;
 use sha1_smol::{Digest, Sha1};
 use tokio::time::{sleep, timeout};
 
-use super::Finding;
-use super::Severity::Warning;
+use super::{Finding, problems};
 use crate::config::Config;
 use crate::node_addr::NodeAddr;
 use crate::topology::{Facts, Topology, introduce};
@@ -75,8 +74,6 @@ async fn read(config: &Config, address: &NodeAddr) -> Option<(NodeAddr, Librarie
 
 /// One finding for each library and each shard that does not have its most common version.
 fn compare(shards: &[(NodeAddr, Libraries)]) -> Vec<Finding> {
-    let meaning = "FCALL fails or runs other code for the keys there, and FUNCTION LIST leaves the library out";
-    let remedy = "send FUNCTION LOAD REPLACE with the right version through weft, or FUNCTION DELETE";
     let mut findings = Vec::new();
     for name in BTreeSet::from_iter(shards.iter().flat_map(|(_, libraries)| libraries.keys())) {
         let versions = Vec::from_iter(shards.iter().filter_map(|(_, libraries)| libraries.get(name)));
@@ -87,7 +84,7 @@ fn compare(shards: &[(NodeAddr, Libraries)]) -> Vec<Finding> {
                 Some(_) => format!("its function library `{name}` differs from that of other shards"),
                 None => format!("it lacks the function library `{name}`, which other shards have"),
             };
-            findings.push(Warning.of("functions", problem, meaning, remedy).at(address));
+            findings.push(problems::FUNCTIONS.found(problem).at(address));
         }
     }
     findings

@@ -154,7 +154,7 @@ problems! {
         "their keys stay locked until they are resolved",
         "see WEFT TXN LIST PREPARED; bring back an unreachable shard, or run WEFT TXN RESOLVE";
     ERRORS = "errors", "proxy", Warning, Incident,
-        "Requests fail because of the shards",
+        "Valid requests fail",
         "clients have got these errors within the last minute",
         "look the error up in docs/operate/troubleshooting.md";
     MEMORY_LOW = "memory_low", "memory", Warning, Incident,
@@ -165,6 +165,10 @@ problems! {
         "No replica of a shard is in sync",
         "a failover may tear transactions",
         "see INFO replication at its primary";
+    FUNCTIONS = "functions", "functions", Warning, Incident,
+        "The shards have different function libraries",
+        "FCALL fails or runs other code for the keys there, and FUNCTION LIST leaves the library out",
+        "send FUNCTION LOAD REPLACE with the right version through weft, or FUNCTION DELETE";
     CLOCK_DRIFT = "clock_drift", "clock", Warning, Incident,
         "The clock of a shard is two seconds off",
         "a key that moves between shards may expire early or late",
@@ -195,7 +199,7 @@ problems! {
         "please report the error from weft's log";
     PIPELINE_ORDER = "pipeline_order", "proxy", Warning, Setup,
         "Keeping the order of pipelines loads the shards",
-        "the locks cost the shards more commands than the requests themselves",
+        "locking and unlocking add several commands at the shards to each of them",
         "if clients await a reply wherever order matters, set `pipeline_order` to none; see docs/use/pipelines.md";
     NO_REPLICA = "no_replica", "replicas", Warning, Setup,
         "A shard has no replica",

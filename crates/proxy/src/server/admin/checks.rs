@@ -2,7 +2,7 @@
 //!
 //! The checks open connections, and a shard may have thousands of wefts. So a weft runs them often only while it has a reason:
 //!
-//! | checks | while the console is open | after a symptom or a fatal finding | otherwise |
+//! | checks | while the console is open | after a symptom or during an alert | otherwise |
 //! |---|---|---|---|
 //! | whether the shards can commit | every 5 s | every 30 s | hourly |
 //! | the thorough ones, and the notes of torn transactions | every minute | every 5 minutes | hourly |
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
-use weft_shards::doctor::problems::UNREACHABLE;
+use weft_shards::doctor::problems::{self, Kind, UNREACHABLE};
 use weft_shards::doctor::{self, Finding, Losses, Severity};
 use weft_shards::metrics::Counter;
 
@@ -53,7 +53,7 @@ impl Checks {
         loop {
             sleep(POLL).await;
             let symptoms = Symptoms::of(shared);
-            let is_troubled = symptoms != checked || has_fatal(&self.commits.borrow());
+            let is_troubled = symptoms != checked || has_alert(&self.commits.borrow());
             if is_moving_keys(shared) {
                 self.commits.send_replace(Vec::new());
             } else if schedule.is_due(self.is_viewed(), is_troubled) {
@@ -68,7 +68,7 @@ impl Checks {
         let mut schedule = Schedule::new(Duration::from_secs(60), Duration::from_secs(300));
         loop {
             sleep(POLL).await;
-            let is_troubled = has_fatal(&self.thorough.borrow());
+            let is_troubled = has_alert(&self.thorough.borrow()) || library_counts_differ(shared);
             if is_moving_keys(shared) {
                 self.thorough.send_replace(Vec::new());
             } else if schedule.is_due(self.is_viewed(), is_troubled) {
@@ -135,8 +135,17 @@ impl Symptoms {
     }
 }
 
-fn has_fatal(findings: &[Finding]) -> bool {
-    findings.iter().any(|finding| finding.severity == Severity::Fatal)
+/// Whether one of `findings` raises an alert, which should end soon after its cause.
+fn has_alert(findings: &[Finding]) -> bool {
+    let is_incident =
+        |finding: &Finding| problems::ALL.iter().any(|problem| problem.name == finding.name && problem.kind == Kind::Incident);
+    findings.iter().any(|finding| finding.severity == Severity::Fatal || is_incident(finding))
+}
+
+fn library_counts_differ(shared: &Shared) -> bool {
+    let facts = shared.topology.facts();
+    let counts = facts.values().map(|server| server.libraries);
+    counts.clone().min() != counts.max()
 }
 
 /// Whether a reshard or a migration is under way. It could mistake the connection of a check for a client that writes past weft.
