@@ -35,6 +35,8 @@ const PURE: &[&str] = &[
     "crates/shards/src/topology/layout/sample.rs",
     "crates/shards/src/topology/layout/stored.rs",
     "crates/shards/src/topology/cluster/discovery.rs",
+    "crates/shards/src/plan.rs",
+    "crates/shards/src/plan/",
     "crates/shards/src/route.rs",
     "crates/shards/src/route/",
     "crates/shards/src/upstream/pipeline/free_slots.rs",

@@ -1,5 +1,7 @@
 //! WEFT EXPLAIN, compared with what happens when the command runs.
 
+mod random;
+
 use super::operators::field;
 use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft};
 

@@ -1,9 +1,13 @@
 //! What the analysis keeps of one command, one script's call or one whole transaction: names and counts, but no value.
 
 use std::borrow::Cow;
+use std::sync::LazyLock;
 
 use weft_redis::command::{self, Access, CommandSpec, Handling, KeyRef, Keys};
 use weft_redis::resp::Request;
+use weft_shards::config::{MultiKey, MultiKeys};
+use weft_shards::plan::{Pending, Plan, Planner, Way};
+use weft_shards::topology::{Mode, NodeAddr, Shard, SlotMap, share};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Call {
@@ -22,10 +26,12 @@ pub(super) struct Call {
     pub(super) pipeline_position: u16,
     pub(super) is_transaction: bool,
     pub(super) is_watched: bool,
+    /// `multi_key: split` applies to it.
+    pub(super) is_splittable: bool,
     pub(super) sets_expiry: bool,
 }
 
-/// The ways through weft whose costs differ. A transaction has the last kind of any of its commands.
+/// Plans with the same price. A transaction has the last kind of any of its commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     /// weft answers it.
@@ -40,7 +46,7 @@ pub(super) enum Kind {
     Blocking,
     /// It writes each of its keys by itself.
     Write,
-    /// It needs the values of all its keys in one place.
+    /// It locks and reads its keys before it commits: the ways `lock-first` and `copies`, which have one measured price.
     Computed,
 }
 
@@ -59,7 +65,11 @@ impl Call {
     pub(super) fn add(&mut self, spec: &'static CommandSpec, request: &Request, db: u32) {
         let keys = keys_of(spec, request);
         let is_script = spec.handling == Handling::Script;
-        self.add_command(Kind::of(spec, keys.len()), if is_script { script_name(spec, request).into() } else { spec.name.into() });
+        let plan_with = |setting| plan(spec, request, db, self.is_transaction, setting);
+        let kind = plan_with(MultiKey::Atomic).map_or(Kind::Local, |plan| Kind::of(&plan, spec));
+        self.is_splittable =
+            keys.len() > 1 && kind != Kind::Watch && plan_with(MultiKey::Split).is_some_and(|plan| plan.way() == Way::Split);
+        self.add_command(kind, if is_script { script_name(spec, request).into() } else { spec.name.into() });
         self.scripts += usize::from(is_script);
         self.sets_expiry |= match spec.name {
             "set" => request.argc() > 4,
@@ -72,7 +82,7 @@ impl Call {
     }
 
     pub(super) fn add_command(&mut self, kind: Kind, name: Cow<'static, str>) {
-        self.kind = self.kind.max(if self.is_transaction && kind == Kind::Blocking { Kind::Write } else { kind });
+        self.kind = self.kind.max(kind);
         self.commands += 1;
         if self.names.len() < NAMES_MAX && !self.names.contains(&name) {
             self.names.push(name);
@@ -99,11 +109,6 @@ impl Call {
         self.keys.iter().any(|key| !key.is_declared)
     }
 
-    /// Whether `multi_key: split` applies to it.
-    pub(super) fn is_splittable(&self) -> bool {
-        !self.is_transaction && matches!(self.kind, Kind::Read | Kind::Write) && self.names != ["msetnx"]
-    }
-
     /// About how much memory it takes.
     pub(super) fn bytes(&self) -> usize {
         let keys: usize = self.keys.iter().map(|key| size_of::<Key>() + key.name.len()).sum();
@@ -112,20 +117,46 @@ impl Call {
 }
 
 impl Kind {
-    fn of(spec: &CommandSpec, keys: usize) -> Self {
-        match spec.handling {
-            Handling::Transaction if keys > 0 => Self::Watch,
-            Handling::Transaction | Handling::Local | Handling::Disabled(_) | Handling::Later(_) | Handling::Refused(_) => Self::Local,
-            Handling::Everywhere | Handling::Keyspace(_) if spec.name != "scan" => Self::Everywhere,
-            Handling::PubSub if spec.name == "publish" => Self::Publish,
-            Handling::Script | Handling::Move => Self::Computed,
-            Handling::Blocking if matches!(spec.name, "blmove" | "brpoplpush") => Self::Computed,
-            Handling::Blocking => Self::Blocking,
-            Handling::Keyed if keys > 1 && !spec.name.starts_with("xread") => Self::Computed,
+    /// The price class of `plan`, whose command is `spec`.
+    fn of(plan: &Plan, spec: &CommandSpec) -> Self {
+        match plan.way() {
+            _ if matches!(plan, Plan::Watch(_)) => Self::Watch,
+            Way::LockFirst | Way::Copies => Self::Computed,
+            // A script runs on copies if its later lines show that it has left its participant.
+            Way::OneShard if spec.handling == Handling::Script => Self::Computed,
+            Way::Blocking => Self::Blocking,
+            // One call of SCAN asks one shard.
+            Way::AllShards if spec.name != "scan" => Self::Everywhere,
+            Way::Proxy if spec.name == "publish" => Self::Publish,
+            Way::Proxy if spec.handling != Handling::PubSub => Self::Local,
             _ if spec.is_write() => Self::Write,
             _ => Self::Read,
         }
     }
+}
+
+/// The proxy's plan for a request before any rule has joined its keys, with this `setting` for `multi_key`. `None` if weft would refuse it.
+///
+/// In a cluster each slot is a participant, so the plan does not depend on the number of shards.
+fn plan(spec: &'static CommandSpec, request: &Request, db: u32, is_queued: bool, setting: MultiKey) -> Option<Plan> {
+    static MAP: LazyLock<Option<SlotMap>> = LazyLock::new(|| even_map(Mode::Cluster, 1));
+    let planner =
+        Planner { map: MAP.as_ref()?, multi_key: &MultiKeys::all(setting), databases: u16::MAX, db, is_queued, is_cluster_client: false };
+    match planner.plan(Pending { spec, request: request.clone() }).ok()? {
+        // A pop uses one of its keys. These use all, so they cost what their non-blocking forms do.
+        Plan::Blocking(pending) if matches!(spec.name, "blmove" | "brpoplpush" | "xread" | "xreadgroup") => planner.by_keys(pending).ok(),
+        plan => Some(plan),
+    }
+}
+
+/// A map of `count` shards with even shares of the slots.
+pub(super) fn even_map(mode: Mode, count: u16) -> Option<SlotMap> {
+    let mut shards = Vec::new();
+    for index in 0..count {
+        let shard = Shard { name: index.to_string(), address: NodeAddr::new("shard", index + 1)?, replicas: Vec::new() };
+        shards.push((shard, Vec::from_iter(share(index.into(), count.into()))));
+    }
+    Some(SlotMap::new(mode, shards))
 }
 
 impl Key {

@@ -114,7 +114,7 @@ impl Costs {
     fn crossing(&self, call: &Call, span: &Span) -> Cpu {
         let keys = call.key_count as f64;
         let plain = self.plain(call);
-        if call.kind == Kind::Computed {
+        if call.kind == Kind::Computed && !span.is_split {
             // Participants and copied keys are taken to share a tier's cost equally. A key that is not used is only locked.
             let unused = call.keys.iter().filter(|key| !key.is_used).count() as f64;
             let Cpu { sidecars, tier } = self.script.sharded;

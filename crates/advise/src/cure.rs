@@ -127,7 +127,7 @@ enum Fit {
 /// Whether all keys that a split would concern are only set, read and dropped, and either expire or are mostly read.
 fn looks_like_cache(workload: &Workload<'_>, forecast: &Forecast<'_>) -> bool {
     let pattern = |key: &usize| workload.patterns[*key].text.as_str();
-    let split = workload.calls.iter().filter(|sampled| sampled.call.is_splittable() && !forecast.is_in_one_unit(sampled));
+    let split = workload.calls.iter().filter(|sampled| sampled.call.is_splittable && !forecast.is_in_one_unit(sampled));
     let concerned = HashSet::from_iter(split.flat_map(|sampled| &sampled.keys).map(pattern));
     let mut reads = 0.0;
     let mut lasting_writes = 0.0;

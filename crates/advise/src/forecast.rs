@@ -4,9 +4,9 @@ use foldhash::HashMap;
 use weft_redis::slot::hash_tag;
 use weft_shards::affinity::{Affinity, Rule};
 use weft_shards::route::{Place, are_several};
-use weft_shards::topology::{Mode, NodeAddr, Shard, SlotMap, share};
+use weft_shards::topology::{Mode, SlotMap};
 
-use crate::call::Kind;
+use crate::call::{Kind, even_map};
 use crate::cost::{Costs, Cpu, Span};
 use crate::workload::{Sampled, Workload};
 
@@ -60,12 +60,7 @@ pub(super) struct Unit<'a> {
 impl Target {
     /// So many shards with even shares of the slots. `None` if there are no measurements.
     pub(super) fn new(mode: Mode, count: u16) -> Option<Self> {
-        let mut shards = Vec::new();
-        for index in 0..count.max(1) {
-            let shard = Shard { name: index.to_string(), address: NodeAddr::new("shard", index + 1)?, replicas: Vec::new() };
-            shards.push((shard, Vec::from_iter(share(index.into(), count.max(1).into()))));
-        }
-        Some(Self { map: SlotMap::new(mode, shards), costs: Costs::of(mode)? })
+        Some(Self { map: even_map(mode, count.max(1))?, costs: Costs::of(mode)? })
     }
 }
 
@@ -128,7 +123,7 @@ impl<'a> Forecast<'a> {
             shards: shards.len() as f64,
             all_shards: self.shards.len() as f64,
             leaves_groups: !target.map.is_one_server() && keys().any(|(key, number)| !key.is_declared && !is_covered(*number)),
-            is_split: plan.splits && call.is_splittable(),
+            is_split: plan.splits && call.is_splittable,
         };
         let total = Total {
             requests: weight,

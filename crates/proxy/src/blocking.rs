@@ -41,6 +41,7 @@ use tokio::time::Instant;
 use weft_redis::resp::Proto;
 use weft_shards::config::{Config, Current};
 use weft_shards::metrics::{Metrics, WorkerMetrics};
+use weft_shards::plan::Pending;
 use weft_shards::route::{self, Route};
 use weft_shards::topology::{Topology, Version};
 use weft_shards::upstream::Upstreams;
@@ -51,8 +52,6 @@ use self::attempt::Attempt;
 pub(crate) use self::blocked::Blocked;
 use self::store::Store;
 use self::waiters::WaitingRoom;
-use self::wake::PlacedRequest;
-use crate::queue::Pending;
 
 /// Runs the blocking commands of one worker's clients.
 pub struct Blocking {
@@ -73,7 +72,7 @@ pub(crate) trait CrossShardRunner {
     ///
     /// It must not use [`Blocking::writing`], which would wait for the very client that makes the attempt. Nor must it count the command
     /// as a cross-shard one: [`Blocking::register`] does that once for all attempts.
-    fn run_attempt<'a>(&'a self, command: PlacedRequest<'a>) -> LocalBoxFuture<'a, Result<Bytes, ExecError>>;
+    fn run_attempt(&self, command: Pending) -> LocalBoxFuture<'_, Result<Bytes, ExecError>>;
 }
 
 impl Blocking {

@@ -1,9 +1,8 @@
 //! The one place where an error becomes bytes for the client, and where errors are counted.
 
-use weft_redis::command::{CommandSpec, KeyError, LookupError};
+use weft_redis::command::{KeyError, LookupError};
 use weft_redis::resp::{ProtocolError, ReplyWriter, Request, error_reply};
 use weft_shards::metrics::WorkerMetrics;
-use weft_shards::route::RouteError;
 use weft_shards::upstream::{UpstreamError, Upstreams};
 use weft_txn::ExecError;
 
@@ -85,19 +84,8 @@ fn server_error(frame: &[u8], upstreams: &Upstreams) -> String {
     String::from_utf8_lossy(frame.strip_prefix(b"-").unwrap_or(frame)).trim_end().to_owned()
 }
 
-/// The error text for a request that cannot be routed.
-pub(crate) fn route(error: &RouteError, spec: &CommandSpec) -> String {
-    match error {
-        RouteError::Unowned => error_reply::CLUSTERDOWN_SLOT.to_owned(),
-        RouteError::Internal => error_reply::INTERNAL_KEY.to_owned(),
-        RouteError::Keys(KeyError::Pattern | KeyError::Get) => error_reply::not_supported(&format!("{} BY and GET", spec.name)),
-        RouteError::Keys(KeyError::OtherDatabase) => error_reply::not_supported(&format!("{} to another database", spec.name)),
-        RouteError::Keys(KeyError::NotAnInteger | KeyError::OutOfRange | KeyError::Syntax) => error_reply::SYNTAX.to_owned(),
-    }
-}
-
 /// Whether any shard would refuse the arguments before it reads data. Then a shard answers, because it has the exact text.
-pub(crate) fn is_the_shards_to_tell(error: KeyError) -> bool {
+pub(crate) fn is_malformed(error: KeyError) -> bool {
     matches!(error, KeyError::NotAnInteger | KeyError::OutOfRange | KeyError::Syntax)
 }
 

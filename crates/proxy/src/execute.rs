@@ -1,9 +1,17 @@
-//! What a request needs of its client while it runs. It borrows nothing from the session, so many can run at once.
+//! Executes the [plans](weft_shards::plan) of requests with keys. An [`Executor`] borrows nothing from its session, so many requests of
+//! one client can run at once.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `run` | [`Executor::run`], which starts each plan |
+//! | `script` | scripts and functions whose keys are at one participant |
+//! | `cross_shard` | commands and scripts that need the values of several participants |
+//! | `noloop`, `notes` | writes that must not invalidate their own client's cache; what a script has published |
 
 pub(crate) mod cross_shard;
-pub(crate) mod keyed;
 mod noloop;
 mod notes;
+mod run;
 pub(crate) mod script;
 
 use std::rc::Rc;
@@ -12,19 +20,31 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
-use weft_redis::command::Handling;
 use weft_redis::resp::Proto;
+use weft_scripts::Computations;
 use weft_scripts::sandbox::Caller;
-use weft_txn::ExecError;
+use weft_shards::config::{Config, Current, Isolation};
+use weft_shards::metrics::WorkerMetrics;
+use weft_shards::plan::{Pending, Plan, Planner};
+use weft_shards::topology::SlotMap;
+use weft_shards::upstream::Upstreams;
+use weft_txn::{Engine, ExecError};
 
-use crate::blocking::CrossShardRunner;
-use crate::blocking::wake::PlacedRequest;
-use crate::session::Context;
+pub(crate) use self::run::{Preconditions, Work};
+use crate::blocking::{Blocking, CrossShardRunner};
+use crate::clients::Users;
+use crate::monitor::Monitor;
+use crate::paused::Detours;
+use crate::pubsub::PubSub;
+use crate::scripts::Scripts;
+use crate::tracking::tracker::Tracker;
 
 /// Runs commands with keys for one client, and returns their replies.
 pub(crate) struct Executor {
-    pub(crate) context: Rc<Context>,
+    pub(crate) services: Rc<Services>,
     pub(crate) db: u32,
+    /// How many databases the shards have.
+    pub(crate) databases: u16,
     pub(crate) proto: Proto,
     /// The rights to which scripts are held. `None` if the client may do everything.
     pub(crate) caller: Option<Arc<Caller>>,
@@ -34,12 +54,56 @@ pub(crate) struct Executor {
     pub(crate) begun: Instant,
 }
 
+/// The parts of a worker that running a request needs.
+pub(crate) struct Services {
+    pub(crate) config: Current<Config>,
+    pub(crate) upstreams: Rc<Upstreams>,
+    pub(crate) counts: Arc<WorkerMetrics>,
+    /// The commit protocol.
+    pub(crate) engine: Rc<Engine>,
+    /// Runs commands on copies of their keys.
+    pub(crate) computations: Computations,
+    /// Reads from shards that have paused their writes.
+    pub(crate) detours: Rc<Detours>,
+    /// The texts of scripts and functions.
+    pub(crate) scripts: Rc<Scripts>,
+    /// The clients that a write may wake.
+    pub(crate) blocking: Rc<Blocking>,
+    /// Learns which keys a script has used.
+    pub(crate) tracker: Rc<Tracker>,
+    /// Delivers what a script has published.
+    pub(crate) pubsub: Rc<PubSub>,
+    /// Shows what a script has called.
+    pub(crate) monitor: Monitor,
+    /// Logs what a script was denied.
+    pub(crate) users: Arc<Users>,
+}
+
+impl Services {
+    /// Whether plain commands respect locks.
+    pub(crate) fn is_strict(&self) -> bool {
+        self.config.isolation == Isolation::Strict
+    }
+}
+
+impl Executor {
+    /// The planner for its client's commands with keys, outside a transaction.
+    pub(crate) fn planner<'a>(&'a self, map: &'a SlotMap) -> Planner<'a> {
+        let multi_key = &self.services.config.transactions.multi_key;
+        Planner { map, multi_key, databases: self.databases, db: self.db, is_queued: false, is_cluster_client: false }
+    }
+}
+
 impl CrossShardRunner for Executor {
-    fn run_attempt<'a>(&'a self, command: PlacedRequest<'a>) -> LocalBoxFuture<'a, Result<Bytes, ExecError>> {
-        let PlacedRequest { spec, request, keys } = command;
-        match spec.handling {
-            Handling::Move => Box::pin(self.context.transfer(request, keys, self.proto)),
-            _ => Box::pin(self.context.read_streams(spec, request, keys, self.proto)),
-        }
+    /// Unlike [`Executor::run`], this does not wait for blocked clients, because its own client is one of them.
+    fn run_attempt(&self, command: Pending) -> LocalBoxFuture<'_, Result<Bytes, ExecError>> {
+        let plan = self.planner(&self.services.upstreams.map()).by_keys(command);
+        Box::pin(async move {
+            match plan.map_err(|refusal| ExecError::Rejected(refusal.text))? {
+                Plan::Move(command) => self.services.transfer(&command, self.proto).await,
+                Plan::Streams(way, command) => self.services.read_streams(way, &command, self.proto).await,
+                _ => unreachable!("any other attempt pops from one key"),
+            }
+        })
     }
 }

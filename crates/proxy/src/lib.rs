@@ -15,7 +15,6 @@ mod pubsub;
 mod queue;
 mod scripts;
 pub mod session;
-mod split;
 mod tracking;
 mod weight;
 mod window;

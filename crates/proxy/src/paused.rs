@@ -25,7 +25,7 @@ use weft_shards::threshold::Threshold;
 use weft_shards::upstream::{Leased, Node, Upstreams};
 use weft_txn::path::is_redirect;
 use weft_txn::protocol::snapshot::{Found, Snapshot};
-use weft_txn::{Engine, ExecError, Executed, part};
+use weft_txn::{Engine, ExecError, part};
 
 use crate::clients::pause;
 
@@ -46,17 +46,6 @@ impl Detours {
     pub(crate) async fn single_command(&self, command: &Routed, proto: Proto, strict: bool) -> Result<Bytes, ExecError> {
         let usual = pin!(self.engine.single(command.clone(), proto, strict));
         or_detour(usual, async || self.read(std::slice::from_ref(command), proto).await?.pop().map(Ok)).await
-    }
-
-    /// The same for a transaction that neither writes nor watches.
-    pub(crate) async fn exec_reads(&self, reads: Vec<Routed>, proto: Proto) -> Result<Executed, ExecError> {
-        if reads.len() > KEYS_MAX {
-            return self.engine.exec(reads, proto).await;
-        }
-        // A server might have given another error in place of QUEUED, and discarded the transaction.
-        let has_run = |reply: &Bytes| !reply.starts_with(b"-") || reply.starts_with(b"-WRONGTYPE ");
-        let detour = async || self.read(&reads, proto).await.filter(|all| all.iter().all(has_run)).map(Executed::Replies).map(Ok);
-        or_detour(pin!(self.engine.exec(reads.clone(), proto)), detour).await
     }
 
     /// The replies to `reads`, of one moment. `None` if no shard of theirs is paused, if one of them may write, or if anything is in the way.

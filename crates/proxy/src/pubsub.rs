@@ -31,6 +31,7 @@ use bytes::Bytes;
 use weft_redis::command::CommandSpec;
 use weft_redis::resp::Proto;
 use weft_shards::config::Config;
+use weft_shards::plan::Pending;
 use weft_shards::upstream::{Topic, TopicKind, Upstreams};
 use weft_txn::{Engine, ExecError};
 
@@ -39,7 +40,6 @@ use self::hub::subscriber_counts::SubscriberCounts;
 use self::pending_subscribes::{Host, PendingSubscribes, Subscribing};
 use self::publish::Unshared;
 use crate::clients::Budget;
-use crate::queue::Pending;
 
 /// Publish/subscribe for the clients of one worker. Each client's own part is its [`Subscriptions`](subscriptions::Subscriptions).
 pub(crate) struct PubSub {

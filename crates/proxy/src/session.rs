@@ -55,9 +55,9 @@ use tokio::net::TcpStream;
 use tracing::Instrument as _;
 use weft_redis::command::{CommandSpec, Handling, MultiKeyClass};
 use weft_redis::resp::{Limits, ReplyWriter, error_reply};
-use weft_scripts::Computations;
-use weft_shards::config::{Config, Current, Isolation, MultiKey, PipelineOrder, ReadFrom};
+use weft_shards::config::{Config, Current, Isolation, PipelineOrder, ReadFrom};
 use weft_shards::metrics::{Counter, Metrics, Seldom, WorkerMetrics};
+use weft_shards::plan::Pending;
 use weft_shards::topology::Topology;
 use weft_shards::upstream::{ConnIndex, Replicas, SharedConn, Upstreams};
 use weft_txn::watch::Watch;
@@ -67,14 +67,14 @@ use crate::clients::budget::{Claim, Kept, Running};
 use crate::clients::slow_log::{Answered, Words};
 use crate::clients::{Budget, ClientRegistry, ClientState, Registration, SlowLog, Users, pause};
 use crate::commands::Commands;
-use crate::execute::Executor;
+use crate::execute::{Executor, Services};
 use crate::monitor::{Monitor, Monitoring};
 use crate::order::Lane;
 use crate::paused::Detours;
 use crate::pubsub::PubSub;
 use crate::pubsub::pending_subscribes::Subscribing;
 use crate::pubsub::subscriptions::Subscriptions;
-use crate::queue::{Pending, Queue};
+use crate::queue::Queue;
 use crate::scripts::Scripts;
 use crate::tracking::tracker::Tracker;
 use crate::tracking::{CacheTracking, Tracking};
@@ -112,11 +112,11 @@ pub struct Context {
     /// Reads that go round the connections which a paused shard holds back.
     pub(crate) detours: Rc<Detours>,
     /// Which keys pipelines should not lock.
-    pub contention: Contention,
+    pub contention: Rc<Contention>,
     /// Runs transactions.
     pub engine: Rc<Engine>,
-    /// Runs commands and scripts that need the values of several participants.
-    pub computations: Computations,
+    /// What executors need.
+    pub(crate) services: Rc<Services>,
     /// The clients of all workers.
     pub registry: Arc<ClientRegistry>,
     /// The users that clients may be.
@@ -180,18 +180,6 @@ impl Context {
     pub(crate) fn is_undisturbed(&self) -> bool {
         let waits = !self.blocking.waiting().is_empty();
         !waits && !self.monitor.is_any() && !self.scripts.cache.running.is_long() && !self.config.transactions.wait.is_required()
-    }
-
-    /// How to handle a command of `spec` whose keys are on several participants.
-    pub(crate) fn multi_key(&self, spec: &CommandSpec) -> MultiKey {
-        let by_class = &self.config.transactions.multi_key;
-        match spec.multi_key_class() {
-            MultiKeyClass::Reads => by_class.reads,
-            MultiKeyClass::Writes => by_class.writes,
-            MultiKeyClass::Deletes => by_class.deletes,
-            MultiKeyClass::Computed => by_class.computed,
-            MultiKeyClass::Scripts => by_class.scripts,
-        }
     }
 }
 
@@ -369,7 +357,8 @@ impl Session {
     /// What runs a request for the client as it is now.
     pub(crate) fn executor(&self) -> Executor {
         Executor {
-            context: Rc::clone(&self.context),
+            services: Rc::clone(&self.context.services),
+            databases: self.context.settings.databases.get().count(),
             db: self.client.profile.db,
             proto: self.client.proto(),
             caller: self.caller(),

@@ -48,13 +48,14 @@ use bytes::Bytes;
 use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, Keys};
 use weft_redis::resp::Request;
 use weft_scripts::sandbox::keys_of;
+use weft_shards::plan::Pending;
 
 use self::tracker::Tracker;
 use crate::clients::ClientState;
 use crate::clients::budget::{Budget, Kept};
 use crate::clients::tracking_options::{Kind, TrackingOptions, TrackingRequest};
 use crate::pubsub::hub::Listener;
-use crate::queue::{Pending, Queue, acts_at_once};
+use crate::queue::{Queue, acts_at_once};
 use crate::scripts::Scripts;
 use crate::weight;
 use crate::window::Window;

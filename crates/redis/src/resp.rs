@@ -36,7 +36,7 @@ pub use encode::{Proto, Reply as ReplyWriter};
 pub use error::{ProtocolError, ReplyError};
 pub use frame::{EXEC, Frame, FrameWriter, MULTI, Pieces, to_owned_frame};
 pub use limits::Limits;
-pub use line::{head_len, write_head};
+pub use line::{head_len, integer as parse_integer, write_head};
 pub use reply::{Value, elements};
 pub use request::Request;
 pub use scanner::{NESTING_MAX, ReplyScanner};

@@ -3,7 +3,7 @@
 //!
 //! No server has all the keys, so one of them gets copies of the others. Existing mechanisms make that atomic and isolated:
 //!
-//! - **A read-only computation** takes its copies as one snapshot ([`Snapshots::try_read`]) and computes on them.
+//! - **A read-only computation** takes its copies as one snapshot ([`weft_txn::Snapshots::try_read`]) and computes on them.
 //! - **A computation that writes** first [holds](weft_txn::hold) all its keys. Then it fetches the copies and computes. It applies the result
 //!   as a transaction under these locks. So the copies are the keys' values at the transaction's place in the order. A WATCH of the keys
 //!   would not do: XREADGROUP, XACK, XCLAIM, XAUTOCLAIM, XGROUP and XSETID change a stream, and no watch notices it.
@@ -52,6 +52,7 @@ use tokio::time::Instant;
 use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
 use weft_redis::resp::{Proto, Request, Value, error_reply};
 use weft_shards::metrics::Counter;
+use weft_shards::plan::Placed;
 use weft_shards::route::{Place, Reach, Routed};
 use weft_shards::upstream::{give_way_after, reply_room};
 use weft_txn::ExecStart;
@@ -168,6 +169,12 @@ impl CrossShardCommand {
     pub fn hello(request: &Request, spec: &'static CommandSpec) -> Self {
         // Without credentials: those on this connection are weft's.
         Self::new(spec, Request::new(&[b"HELLO", request.arg(1)]), 0, Vec::new())
+    }
+}
+
+impl From<Placed> for CrossShardCommand {
+    fn from(placed: Placed) -> Self {
+        Self::new(placed.spec, placed.request, placed.db, placed.keys)
     }
 }
 

@@ -15,12 +15,11 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use weft_redis::command::{self, Arranged, CommandSpec, Keys, Known, Lookup, Sort};
+use weft_redis::command::{self, Arranged, Known, Lookup, Sort};
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value, error_reply};
-use weft_redis::slot::Slot;
 use weft_shards::metrics::Counter;
-use weft_shards::route::{self, Place, Reach, Route, RouteError, Routed};
-use weft_shards::topology::Mode;
+use weft_shards::plan::{Placed, Way};
+use weft_shards::route::{self, Place, Route, RouteError, Routed};
 use weft_shards::upstream::{give_way_after, reply_room};
 use weft_txn::{ExecError, Executed};
 
@@ -39,19 +38,18 @@ pub(super) struct Reads {
 }
 
 impl Computations {
-    /// Carries out `request`, a SORT or SORT_RO sent to database `db`, wherever its keys are.
+    /// Runs a SORT or SORT_RO with patterns, in the `way` of its plan.
     ///
     /// # Errors
     /// See [`ExecError`].
-    pub async fn sort(&self, spec: &'static CommandSpec, request: &Request, db: u32, proto: Proto) -> Result<Bytes, ExecError> {
+    pub async fn sort(&self, way: Way, command: &Placed, proto: Proto) -> Result<Bytes, ExecError> {
+        let Placed { spec, ref request, db, ref keys } = *command;
         let sort = Sort::parse(spec, request).map_err(|text| ExecError::Rejected(text.to_owned()))?;
-        match self.route_sort(&sort, spec, request, db)? {
-            Some(command) => {
-                if let Some(reply) = self.engine.single_if_unlocked(command, proto).await? {
-                    return Ok(reply);
-                }
+        if let (Way::OneShard, Some((_, place))) = (way, keys.first()) {
+            let routed = Routed::new(spec, request.clone(), *place, keys.iter().map(|(key, _)| *key).collect());
+            if let Some(reply) = self.engine.single_if_unlocked(routed, proto).await? {
+                return Ok(reply);
             }
-            None => self.shards.counts.count_cross_shard(spec.name),
         }
         let start = Instant::now();
         let mut wanted = BTreeSet::new();
@@ -79,32 +77,6 @@ impl Computations {
         }
         self.shards.counts.count(Counter::LockTimeouts);
         Err(ExecError::LockWait)
-    }
-
-    /// `request`, which is `sort`, as a command for the static shard that is known to have all of its keys. `None` if there is none.
-    ///
-    /// # Errors
-    /// A key is one of weft's own, or has no shard.
-    pub fn route_sort(&self, sort: &Sort, spec: &'static CommandSpec, request: &Request, db: u32) -> Result<Option<Routed>, ExecError> {
-        let map = self.shards.upstreams.map();
-        let mut keys = Keys::new();
-        // The error says that the patterns add further keys.
-        let _ = command::keys(spec, request, &mut keys);
-        let names = || keys.iter().map(|key| request.arg(key.index as usize));
-        if names().any(route::is_internal) {
-            return Err(ExecError::Rejected(error_reply::INTERNAL_KEY.to_owned()));
-        }
-        let Some(place) = Place::of(&map, db, request.arg(1)) else { return Err(unowned()) };
-        let here = |slot: Slot| map.owner(slot) == Some(place.shard);
-        let together = || {
-            // With affinity rules, a pattern's keys may belong to groups that the pattern does not show.
-            let told = map.is_by_slots() && sort.patterns().all(|pattern| pattern.slot().is_some_and(here));
-            told && names().all(|name| here(map.affinity().slot(name)))
-        };
-        if map.mode() == Mode::Cluster || !(map.ids().count() == 1 || together()) {
-            return Ok(None);
-        }
-        Ok(Some(Routed { spec, request: request.clone(), place, keys, reach: Reach::Keys }))
     }
 
     async fn sort_reading(&self, sort: &Sort, mut reads: Reads, wanted: &mut Lookups, proto: Proto) -> Round<Bytes> {

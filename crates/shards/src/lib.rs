@@ -5,6 +5,7 @@
 //! | [`doctor`] | finds what is wrong with the shards |
 //! | [`sampler`] | finds the keys and shards of a request for the metrics and the slow log |
 //! | [`upstream`] | a worker's connections to the shards |
+//! | [`plan`] | decides how a request runs |
 //! | [`route`] | finds the participants that have a request's keys, and merges their replies |
 //! | [`topology`] | which shard has which slot, learnt from a cluster or configured |
 //! | [`transport`] | resolves names, and opens connections |
@@ -24,6 +25,7 @@ pub mod doctor;
 pub mod encoding;
 pub mod metrics;
 pub mod node_addr;
+pub mod plan;
 pub mod ring;
 pub mod route;
 pub mod sampler;

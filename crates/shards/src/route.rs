@@ -7,7 +7,7 @@ use std::hash::{Hash, Hasher};
 
 use smallvec::SmallVec;
 use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, KeyError, KeyRef, Keys};
-use weft_redis::resp::Request;
+use weft_redis::resp::{Request, error_reply};
 use weft_redis::slot::Slot;
 
 pub use merge::{is_error, merge};
@@ -160,6 +160,19 @@ pub enum RouteError {
     Internal,
 }
 
+impl RouteError {
+    /// The error for the client, whose command is `spec`.
+    pub fn text(self, spec: &CommandSpec) -> String {
+        match self {
+            Self::Unowned => error_reply::CLUSTERDOWN_SLOT.to_owned(),
+            Self::Internal => error_reply::INTERNAL_KEY.to_owned(),
+            Self::Keys(KeyError::Pattern | KeyError::Get) => error_reply::not_supported(&format!("{} BY and GET", spec.name)),
+            Self::Keys(KeyError::OtherDatabase) => error_reply::not_supported(&format!("{} to another database", spec.name)),
+            Self::Keys(KeyError::NotAnInteger | KeyError::OutOfRange | KeyError::Syntax) => error_reply::SYNTAX.to_owned(),
+        }
+    }
+}
+
 /// The result of routing.
 #[derive(Clone, Debug)]
 pub enum Route {
@@ -176,6 +189,16 @@ pub enum Located {
     One(Place, Keys),
     /// In several.
     Several(PlacedKeys),
+}
+
+impl Located {
+    /// Each key with its place.
+    pub fn into_keys(self) -> Vec<(KeyRef, Place)> {
+        match self {
+            Self::One(place, keys) => keys.iter().map(|key| (*key, place)).collect(),
+            Self::Several(keys) => keys.into_vec(),
+        }
+    }
 }
 
 /// Keys, and the place of each.
@@ -228,7 +251,7 @@ fn locate_all(map: &SlotMap, db: u32, request: &Request, keys: Keys) -> Result<L
 }
 
 #[inline(always)]
-fn place_of(map: &SlotMap, db: u32, request: &Request, key: &KeyRef) -> Result<Place, RouteError> {
+pub(crate) fn place_of(map: &SlotMap, db: u32, request: &Request, key: &KeyRef) -> Result<Place, RouteError> {
     let name = request.arg(key.index as usize);
     if is_internal(name) { Err(RouteError::Internal) } else { Place::of(map, db, name).ok_or(RouteError::Unowned) }
 }

@@ -11,6 +11,7 @@ use tokio::task::yield_now;
 use weft_redis::resp::{Limits, Proto};
 use weft_shards::config::{Config, TransactionConfig};
 use weft_shards::metrics::WorkerMetrics;
+use weft_shards::plan::Way;
 use weft_shards::route::{Place, Routed};
 use weft_shards::topology::Topology;
 use weft_shards::upstream::{Upstreams, call_written};
@@ -176,19 +177,22 @@ impl Engine {
         chain::advance(&self.waits, links, terms).await
     }
 
-    /// Carries out EXEC: `commands` on all their participants or on none.
+    /// Carries out EXEC: `commands` on all their participants or on none, in the [atomic](Way::atomic) `way` of their plan.
     ///
     /// # Errors
     /// See [`ExecError`].
-    pub async fn exec(&self, commands: Vec<Routed>, proto: Proto) -> Result<Executed, ExecError> {
-        let same = commands.windows(2).all(|pair| pair[0].place == pair[1].place);
-        if !same && commands.len() > COMMANDS_AT_ONCE {
+    pub async fn exec(&self, way: Way, commands: Vec<Routed>, proto: Proto) -> Result<Executed, ExecError> {
+        if way != Way::OneShard && commands.len() > COMMANDS_AT_ONCE {
             yield_now().await;
         }
         // Boxed, so that a transaction over shards reserves no room for the other kinds.
-        match () {
-            () if same => single::counted(&self.waits, Box::pin(single::exec(&self.waits, &commands, proto)).await),
-            () if !commands.iter().any(Routed::writes) => {
+        match way {
+            Way::OneShard => {
+                assert!(commands.windows(2).all(|pair| pair[0].place == pair[1].place), "one participant has all keys");
+                single::counted(&self.waits, Box::pin(single::exec(&self.waits, &commands, proto)).await)
+            }
+            Way::Snapshot => {
+                assert!(!commands.iter().any(Routed::writes), "a snapshot only reads");
                 let tests: Vec<_> = commands.iter().map(denial::test_for).collect();
                 let replies = Box::pin(self.snapshots.read(commands, proto)).await?;
                 match replies.iter().zip(tests).find(|(reply, is_denial)| is_denial(reply)) {
@@ -196,7 +200,8 @@ impl Engine {
                     None => Ok(Executed::Replies(replies)),
                 }
             }
-            () => self.groups.exec(divide(commands).into(), proto).await,
+            Way::TwoPhase => self.groups.exec(divide(commands).into(), proto).await,
+            _ => unreachable!("no other way commits commands as they are"),
         }
     }
 
@@ -241,15 +246,15 @@ impl Engine {
     ///
     /// # Errors
     /// See [`ExecError`].
-    pub async fn exec_if(&self, commands: Vec<Routed>, conditions: Vec<Condition>, proto: Proto) -> Result<Executed, ExecError> {
+    pub async fn exec_if(&self, way: Way, commands: Vec<Routed>, conditions: Vec<Condition>, proto: Proto) -> Result<Executed, ExecError> {
         if conditions.is_empty() {
-            return self.exec(commands, proto).await;
+            return self.exec(way, commands, proto).await;
         }
         let begun = tokio::time::Instant::now();
         if !commands.iter().any(|command| command.writes() || command.is_script()) {
             // Reads may run whatever the conditions say, and in the same snapshot.
             let reads = condition::probes(&conditions).chain(commands.iter().cloned()).collect();
-            let mut probed = match Box::pin(self.exec(reads, proto)).await? {
+            let mut probed = match Box::pin(self.exec(way, reads, proto)).await? {
                 Executed::Replies(replies) => replies,
                 executed => return Ok(executed),
             };
@@ -271,22 +276,5 @@ impl Engine {
         }
         let deadline = begun + self.shards.config.lock_wait_timeout;
         Box::pin(exec::exec_holding(&self.waits, Rc::unwrap_or_clone(parts), Watch::default(), proto, deadline)).await
-    }
-
-    /// Carries out `commands` if none of the keys `absent`, each with its place, exists; `None` if one does.
-    ///
-    /// # Errors
-    /// See [`ExecError`].
-    pub async fn exec_if_absent(
-        &self,
-        commands: Vec<Routed>,
-        absent: Vec<(Place, Bytes)>,
-        proto: Proto,
-    ) -> Result<Option<Vec<Bytes>>, ExecError> {
-        match self.exec_if(commands, absent.into_iter().map(|(place, key)| Condition::absent(place, key)).collect(), proto).await {
-            Ok(Executed::Replies(replies)) => Ok(Some(replies)),
-            Ok(Executed::WatchBroken) | Err(ExecError::Unmet(_)) => Ok(None),
-            Err(error) => Err(error),
-        }
     }
 }

@@ -297,7 +297,7 @@ const OPTIMISTIC_TRIES: u32 = 2;
 
 /// How many keys one connection watches while there are others. The cost in a Redis 7.0 grows with their square. At this number it equals
 /// the cost of a further connection, a tenth of a millisecond.
-pub const KEYS_PER_CONNECTION: usize = 128;
+pub const KEYS_PER_CONNECTION: usize = weft_shards::plan::PART_KEYS_MAX;
 
 /// With more keys for each connection, locks are cheaper.
 const KEYS_PER_CONNECTION_MAX: usize = 1024;

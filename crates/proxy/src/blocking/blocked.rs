@@ -6,12 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::resp::Proto;
+use weft_shards::plan::Pending;
 
 use super::alarm::Alarm;
 use super::form::Form;
 use super::waiters::{Family, Ticket};
 use crate::clients::budget::{Budget, Kept};
-use crate::queue::Pending;
 use crate::tracking::Touched;
 use crate::weight;
 

@@ -14,13 +14,13 @@ use futures::future::join_all;
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request, error_reply};
 use weft_shards::config::Isolation;
+use weft_shards::plan::{Pending, Way};
 use weft_shards::route::{self, Place, Route, RouteError, Routed};
 use weft_shards::upstream::{Node, write_node};
-use weft_txn::ExecError;
 use weft_txn::protocol::gate;
+use weft_txn::{Condition, ExecError, Executed};
 
 use super::form::is_nothing;
-use super::wake::PlacedRequest;
 use super::{Blocking, CrossShardRunner};
 use crate::errors;
 use crate::weight::LOOKS_AT_ONCE;
@@ -41,8 +41,8 @@ impl<'a> Store<'a> {
     pub(super) async fn run(self, request: &Request, proto: Proto, runner: &dyn CrossShardRunner) -> Result<Bytes, ExecError> {
         let spec = command::lookup(request).map_err(|_| ExecError::Unreachable)?;
         let route = route::route(&self.blocking.upstreams.map(), self.db, spec, request);
-        if let Ok(Route::Several(keys)) = route {
-            return runner.run_attempt(PlacedRequest { spec, request, keys: &keys }).await;
+        if let Ok(Route::Several(_)) = route {
+            return runner.run_attempt(Pending { spec, request: request.clone() }).await;
         }
         let reply = self.run_at_one(request, proto, self.is_strict()).await?;
         self.blocking.counts.count_try(spec.name);
@@ -55,10 +55,15 @@ impl<'a> Store<'a> {
         let routed = self.route_to_one(pop)?;
         let mut conditions = Vec::with_capacity(absent.len());
         for key in absent {
-            conditions.push((self.place(key).ok_or(ExecError::Unreachable)?, key.clone()));
+            conditions.push(Condition::absent(self.place(key).ok_or(ExecError::Unreachable)?, key.clone()));
         }
-        let replies = if engine.shards.may_lock(conditions.iter().map(|(place, _)| place).chain([&routed.place])) {
-            engine.exec_if_absent(vec![routed.clone()], conditions, proto).await?
+        let replies = if engine.shards.may_lock(conditions.iter().map(|condition| &condition.place).chain([&routed.place])) {
+            let way = Way::atomic(conditions.iter().any(|condition| condition.place != routed.place), true);
+            match engine.exec_if(way, vec![routed.clone()], conditions, proto).await {
+                Ok(Executed::Replies(replies)) => Some(replies),
+                Ok(Executed::WatchBroken) | Err(ExecError::Unmet(_)) => None,
+                Err(error) => return Err(error),
+            }
         } else {
             Some(engine.batch(std::slice::from_ref(&routed), proto).await?)
         };
@@ -130,10 +135,10 @@ impl<'a> Store<'a> {
         match route::route(&map, self.db, spec, request) {
             Ok(Route::One(routed)) => Ok(routed),
             Ok(Route::Several(_)) => Err(ExecError::Rejected(error_reply::several_shards(spec.name))),
-            Err(RouteError::Keys(error)) if errors::is_the_shards_to_tell(error) => {
+            Err(RouteError::Keys(error)) if errors::is_malformed(error) => {
                 route::anywhere(&map, spec, request.clone()).ok_or(ExecError::Unreachable)
             }
-            Err(error) => Err(ExecError::Rejected(errors::route(&error, spec))),
+            Err(error) => Err(ExecError::Rejected(error.text(spec))),
         }
     }
 

@@ -8,11 +8,11 @@ use tokio::sync::oneshot;
 use weft_redis::command::{Access, Categories, CommandSpec, KeyRef};
 use weft_redis::resp::Request;
 use weft_scripts::CrossShardCommand;
+use weft_shards::plan::Plan;
 use weft_shards::route::{Place, Routed};
 
 use super::waiters::{Underway, WakeToken};
 use super::{Blocking, SERVING_MAX};
-use crate::queue::Queue;
 
 /// What a write may do to a key that clients wait for.
 #[derive(Clone, Copy)]
@@ -31,13 +31,6 @@ impl Effect {
             Self::Brings => spec.own_categories.intersects(WAITED_FOR) && !OF_CONSUMERS.contains(&spec.name),
         }
     }
-}
-
-/// A request, and the places of its keys.
-pub(crate) struct PlacedRequest<'a> {
-    pub(crate) spec: &'static CommandSpec,
-    pub(crate) request: &'a Request,
-    pub(crate) keys: &'a [(KeyRef, Place)],
 }
 
 /// Commands that may write keys.
@@ -137,9 +130,11 @@ async fn wait_for(attempts: oneshot::Receiver<()>) {
     let _ = tokio::time::timeout(SERVING_MAX, attempts).await;
 }
 
-impl Writer for &Queue {
+impl Writer for &[&Plan] {
     fn affected(&self, effect: Effect) -> impl Iterator<Item = (u32, Bytes)> {
-        self.routed().flat_map(move |command| command.affected(effect))
+        let at_one = self.iter().filter_map(|plan| plan.routed()).flat_map(move |command| command.affected(effect));
+        let at_several = self.iter().filter_map(|plan| plan.placed()).filter(move |command| effect.is_possible(command.spec));
+        at_one.chain(at_several.flat_map(|command| written(&command.request, &command.keys)))
     }
 }
 
@@ -148,12 +143,6 @@ impl Writer for Routed {
         let may = effect.is_possible(self.spec);
         let written = self.keys.iter().filter(move |key| may && key.access == Access::Write);
         written.map(|key| (self.place.db, self.request.arg_bytes(key.index as usize)))
-    }
-}
-
-impl Writer for PlacedRequest<'_> {
-    fn affected(&self, effect: Effect) -> impl Iterator<Item = (u32, Bytes)> {
-        written(self.request, if effect.is_possible(self.spec) { self.keys } else { &[] })
     }
 }
 

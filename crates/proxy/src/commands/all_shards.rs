@@ -32,13 +32,13 @@ use bytes::Bytes;
 use weft_redis::command::{Flags, Handling, Survey};
 use weft_redis::resp::{Proto, ReplyWriter, Request, error_reply};
 use weft_scripts::room;
+use weft_shards::plan::Pending;
 use weft_shards::route;
 use weft_shards::upstream::needs_own_conn;
 use weft_txn::ExecError;
 
 use self::keyspace::KeyspaceCommands;
 use super::local;
-use crate::queue::Pending;
 use crate::session::{Databases, Session};
 
 pub(crate) use acknowledge::Writes;
@@ -98,7 +98,9 @@ impl Session {
     async fn swapped(&self, request: &Request) -> Result<Bytes, ExecError> {
         let databases = self.context.settings.databases.get();
         let count = if let Databases::Count(count) = databases { count } else { 1 };
-        if count > 1 && request.args_from(1).any(|index| local::database(index, databases) == Err(error_reply::DB_INDEX)) {
+        if count > 1
+            && request.args_from(1).any(|index| weft_shards::plan::database_index(index, databases.count()) == Err(error_reply::DB_INDEX))
+        {
             return error(error_reply::DB_INDEX);
         }
         self.context.engine.keyspace.swap_databases(request, count, self.client.proto()).await

@@ -17,13 +17,13 @@ use futures::future::join;
 use weft_redis::command::{self, CommandSpec, Flags, Handling, Scope};
 use weft_redis::resp::{Proto, Request, error_reply};
 use weft_redis::{acl, slot};
+use weft_shards::plan::Pending;
 use weft_shards::topology::Mode;
 use weft_shards::upstream::learn_catalogue;
 use weft_txn::{ExecError, Shards};
 
 use crate::catalogue;
 use crate::clients::ClientState;
-use crate::queue::Pending;
 
 /// Learns commands from the shards, and runs those that name no keys.
 pub(crate) struct LearntCommands {

@@ -25,6 +25,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use weft_redis::command::{CommandSpec, Flags};
+use weft_redis::resp::parse_integer as integer;
 use weft_redis::resp::{Proto, ReplyWriter, Request};
 use weft_shards::node_addr::NodeAddr;
 
@@ -91,6 +92,15 @@ pub enum Databases {
 }
 
 impl Databases {
+    /// How many there are.
+    #[inline]
+    pub(crate) fn count(self) -> u16 {
+        match self {
+            Self::Cluster => 1,
+            Self::Count(count) => count,
+        }
+    }
+
     /// All of them, as the engine takes them: `None`, unless that would send SELECT to a server that has no use for it.
     pub fn all(self) -> Option<u32> {
         (self == Self::Cluster).then_some(0)
@@ -218,13 +228,6 @@ pub fn needs_auth(client: &ClientState, spec: &CommandSpec) -> bool {
     !client.authenticated && !spec.flags.contains(Flags::NO_AUTH)
 }
 
-/// The database that `arg` names, or the error to answer with. A cluster has one database.
-pub fn database(arg: &[u8], databases: Databases) -> Result<u32, &'static str> {
-    connection::database(arg, databases).map_err(|error| {
-        if error == weft_redis::resp::error_reply::SELECT_IN_CLUSTER { weft_redis::resp::error_reply::DB_INDEX } else { error }
-    })
-}
-
 /// The database that `request`, a SELECT, asks for. `None` if it does not exist.
 pub fn selected(request: &Request, databases: Databases) -> Option<u32> {
     connection::database(request.arg(1), databases).ok()
@@ -233,10 +236,4 @@ pub fn selected(request: &Request, databases: Databases) -> Option<u32> {
 /// The protocol version that `request`, a HELLO, will set.
 pub fn greeted(request: &Request, users: &Users) -> Option<Proto> {
     auth::greeted(request, users)
-}
-
-/// `arg` as an integer by Redis's rules: without a plus sign, leading zeros or spaces.
-fn integer(arg: &[u8]) -> Option<i64> {
-    let value: i64 = std::str::from_utf8(arg).ok()?.parse().ok()?;
-    (itoa::Buffer::new().format(value).as_bytes() == arg).then_some(value)
 }

@@ -3,7 +3,7 @@
 //! They show names of settings and commands, and of the keys in the user's [`sight`], but never values.
 
 pub(crate) mod console;
-mod explain;
+pub(crate) mod explain;
 pub(crate) mod hot_keys;
 pub(crate) mod sight;
 

@@ -10,12 +10,12 @@ use crate::tracking::tracker::echo::Echo;
 impl Executor {
     /// The invalidations that `commands` would cause for their own client, if it wants none and the tracker can suppress them.
     pub(crate) fn echo(&self, commands: &[Routed]) -> Option<Echo> {
-        self.context.tracker.echo(self.noloop_client?, commands)
+        self.services.tracker.echo(self.noloop_client?, commands)
     }
 
     /// Runs `commands` in one step, as an EXEC if `is_exec`, and suppresses their `echo`. `None` means that nothing has run.
     pub(crate) async fn without_echo(&self, echo: Echo, commands: &[Routed], is_exec: bool) -> Result<Option<Vec<Bytes>>, ExecError> {
-        self.context.tracker.without_echo(echo, commands, self.proto, is_exec).await
+        self.services.tracker.without_echo(echo, commands, self.proto, is_exec).await
     }
 
     /// Runs one `command` at its participant, without an echo if that is wanted and possible.
@@ -26,6 +26,6 @@ impl Executor {
         {
             return replies.pop().ok_or(ExecError::OutcomeUnknown);
         }
-        self.context.engine.single(command.clone(), self.proto, self.context.is_strict()).await
+        self.services.engine.single(command.clone(), self.proto, self.services.is_strict()).await
     }
 }

@@ -5,9 +5,9 @@ use weft_redis::resp::{Proto, Request};
 use weft_scripts::sandbox::Caller;
 use weft_scripts::sandbox::notes::{CALL, DENIED};
 
-use crate::session::Context;
+use crate::execute::Services;
 
-impl Context {
+impl Services {
     /// Passes on what scripts that have taken effect have published, or called on copies. A message can get lost, as for any subscriber.
     /// What they were denied goes to the log, for `caller`.
     pub(crate) async fn pass_on(&self, notes: Vec<[Bytes; 3]>, caller: Option<&Caller>) {

@@ -25,6 +25,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use weft_redis::command;
 use weft_redis::resp::{Request, error_reply};
+use weft_scripts::CrossShardCommand;
 use weft_scripts::sandbox::{self, Remedy};
 use weft_shards::route::{self, Reach, Route, Routed};
 use weft_txn::ExecError;
@@ -33,7 +34,6 @@ use weft_txn::chain::{ChainKind, Form};
 use self::call::{Outcome, Run, Script, ScriptCall, Strayed};
 use self::chain::Chained;
 use super::Executor;
-use crate::errors;
 use crate::paused::{as_read_only, or_detour};
 use crate::scripts::{is_loaded_by, routed_to};
 
@@ -41,21 +41,21 @@ impl Executor {
     /// Runs a script or function whose keys are at one participant.
     pub(crate) async fn script(&self, mut routed: Routed) -> Result<Bytes, ExecError> {
         if routed.keys.is_empty() {
-            routed.place = Box::pin(self.context.engine.shards.place_without_keys(routed.place)).await;
+            routed.place = Box::pin(self.services.engine.shards.place_without_keys(routed.place)).await;
         }
         let script = match Script::known(self, &routed) {
             Some(script) => Some(script),
             None => Box::pin(Script::find(self, &routed)).await?,
         };
         match script {
-            Some(script) if script.expects_copies(&self.context, &routed) => Box::pin(self.compute(Ok(routed.into()))).await,
+            Some(script) if script.expects_copies(&self.services, &routed) => Box::pin(self.compute(routed.into())).await,
             Some(script) => self.call(script, routed).await,
             None => Box::pin(self.call_without_text(routed)).await,
         }
     }
 
     async fn call(&self, script: Script, routed: Routed) -> Result<Bytes, ExecError> {
-        match self.run(&ScriptCall::of(self, script, routed, Run::first())?).await? {
+        match self.run_once(&ScriptCall::of(self, script, routed, Run::first())?).await? {
             Outcome::Answered(answer) => Ok(answer.deliver(self).await),
             Outcome::Strayed(strayed) => Box::pin(self.run_again(strayed)).await,
         }
@@ -63,23 +63,23 @@ impl Executor {
 
     /// Runs a script that has `strayed` again, with what it turns out to need.
     pub(crate) async fn run_again(&self, mut strayed: Box<Strayed>) -> Result<Bytes, ExecError> {
-        let context = &self.context;
-        let limit = context.undeclared_keys_max();
+        let services = &self.services;
+        let limit = services.undeclared_keys_max();
         loop {
             let more = match &strayed.remedy {
                 Remedy::Key(key) if strayed.run.hidden < limit && !route::is_internal(key) => vec![key.clone()],
                 Remedy::Copies if limit > 0 => Vec::new(),
-                _ => return Ok(strayed.give_up(context).deliver(self).await),
+                _ => return Ok(strayed.give_up(services).deliver(self).await),
             };
             let Strayed { script, routed, mut run, .. } = *strayed;
             run.hidden += more.len();
-            context.tracker.remember_given(&more);
+            services.tracker.remember_given(&more);
             let request = sandbox::with_hidden(&routed.request, routed.keys.len(), &more);
-            let map = context.upstreams.map();
+            let map = services.upstreams.map();
             let keys = match route::route(&map, self.db, routed.spec, &request) {
                 // Its further keys will be of the same group.
                 Ok(Route::One(next)) if more.iter().any(|key| map.affinity().group(key).is_some()) => {
-                    match self.run(&ScriptCall::of(self, script, next, run)?).await? {
+                    match self.run_once(&ScriptCall::of(self, script, next, run)?).await? {
                         Outcome::Answered(answer) => return Ok(answer.deliver(self).await),
                         Outcome::Strayed(again) => strayed = again,
                     }
@@ -87,35 +87,36 @@ impl Executor {
                 }
                 Ok(Route::One(next)) => next.keys.iter().map(|key| (*key, next.place)).collect(),
                 Ok(Route::Several(keys)) => keys,
-                Err(error) => return Err(ExecError::Rejected(errors::route(&error, routed.spec))),
+                Err(error) => return Err(ExecError::Rejected(error.text(routed.spec))),
             };
-            let spread = context.spread(routed.spec, &request, self.db, &keys);
-            return self.compute(spread.map(|spread| spread.hiding(run.hidden).repeating(&run.draws))).await;
+            let command = CrossShardCommand::new(routed.spec, request, self.db, keys.into_vec());
+            return self.compute(command.hiding(run.hidden).repeating(&run.draws)).await;
         }
     }
 
     /// One run of `call`. If it only reads, a paused shard does not hold it back.
-    async fn run(&self, call: &ScriptCall) -> Result<Outcome, ExecError> {
-        let context = &self.context;
+    async fn run_once(&self, call: &ScriptCall) -> Result<Outcome, ExecError> {
+        let services = &self.services;
         let begun = Instant::now();
         let detour = async || {
-            if call.link.writes() {
-                return None;
-            }
             let reads = call.by_text().iter().map(as_read_only).collect::<Option<Vec<_>>>()?;
-            context.detours.read(&reads, self.proto).await.map(Ok)
+            services.detours.read(&reads, self.proto).await.map(Ok)
         };
-        let replies = context.blocking.writing(&mut call.routed.clone(), async |_| or_detour(pin!(self.send(call)), detour).await).await?;
+        let replies = if call.link.writes() {
+            services.blocking.writing(&mut call.routed.clone(), async |_| self.send_call(call).await).await?
+        } else {
+            or_detour(pin!(self.send_call(call)), detour).await?
+        };
         if call.script.is_new && is_loaded_by(&replies[0]) {
-            Box::pin(context.scripts.share(call.routed.spec, &call.routed.request)).await;
+            Box::pin(services.scripts.share(call.routed.spec, &call.routed.request)).await;
         }
         Ok(call.read(self, &replies, begun))
     }
 
     /// The replies to the commands of the link of `call`.
-    async fn send(&self, call: &ScriptCall) -> Result<Vec<Bytes>, ExecError> {
+    async fn send_call(&self, call: &ScriptCall) -> Result<Vec<Bytes>, ExecError> {
         if let Some(echo) = self.echo(call.link.commands()).filter(|_| call.link.writes()) {
-            let _running = call.begin_running(&self.context.scripts.cache.running);
+            let _running = call.begin_running(&self.services.scripts.cache.running);
             if let Some(replies) = Box::pin(self.without_echo(echo, &call.by_text(), false)).await? {
                 Box::pin(self.keep_shared(call)).await;
                 return Ok(replies);
@@ -127,7 +128,7 @@ impl Executor {
             return Ok(replies);
         }
         let chain = [Chained::Script(call)];
-        let form = if call.routed.keys.is_empty() && self.context.engine.shards.abilities().keep_to_one_slot() {
+        let form = if call.routed.keys.is_empty() && self.services.engine.shards.abilities().keep_to_one_slot() {
             // A service's endpoint finds the server of a MULTI by its keys.
             Form::Bare
         } else if call.script.is_new {
@@ -146,9 +147,9 @@ impl Executor {
     ///
     /// SCRIPT LOAD would keep each generated text in the server's memory for ever.
     async fn introduce(&self, call: &ScriptCall) -> Result<Option<Vec<Bytes>>, ExecError> {
-        let engine = &self.context.engine;
+        let engine = &self.services.engine;
         // Other proxies rely on a single server to have the client's own text, and EVAL leaves it there.
-        if !self.context.scripts.cache.is_sharded() && call.script.sandbox.is_none() {
+        if !self.services.scripts.cache.is_sharded() && call.script.sandbox.is_none() {
             match self.pass_through(&call.link.commands()[0]).await {
                 Err(ExecError::Refused(_)) => {}
                 reply => return Ok(Some(vec![reply?])),
@@ -168,10 +169,10 @@ impl Executor {
 
     /// Leaves `routed` to the server, which answers that it knows no such script unless it is the only one.
     async fn call_without_text(&self, routed: Routed) -> Result<Bytes, ExecError> {
-        let context = &self.context;
+        let services = &self.services;
         let begun = Instant::now();
         let mut command = self.without_text(&routed);
-        let mut result = context.blocking.writing(&mut command, async |command| self.pass_through(command).await).await;
+        let mut result = services.blocking.writing(&mut command, async |command| self.pass_through(command).await).await;
         // Outside MULTI a full server decides script by script, but only a guard can check locks there.
         if matches!(&result, Err(ExecError::Refused(error)) if error.starts_with(b"-OOM ")) {
             if !routed.keys.is_empty() {
@@ -183,17 +184,17 @@ impl Executor {
             result = self.pass_through(&Routed { keys: command::Keys::new(), reach: Reach::Keys, ..command }).await;
         }
         if result.as_ref().is_ok_and(|reply| is_found(reply)) {
-            context.scripts.cache.usages.note(&routed.request, 1, 1, begun.elapsed());
-            context.scripts.note_proof(routed.spec, &routed.request);
+            services.scripts.cache.usages.note(&routed.request, 1, 1, begun.elapsed());
+            services.scripts.note_proof(routed.spec, &routed.request);
         }
         result
     }
 
     /// What a server gets for `routed`, a call for which weft has no text.
     fn without_text(&self, routed: &Routed) -> Routed {
-        if self.context.scripts.cache.needs_text(&routed.request, self.caller.is_some()) {
+        if self.services.scripts.cache.needs_text(&routed.request, self.caller.is_some()) {
             as_unknown(routed.clone())
-        } else if routed.writes() && !self.context.scripts.cache.is_sharded() {
+        } else if routed.writes() && !self.services.scripts.cache.is_sharded() {
             Routed { reach: Reach::All, ..routed.clone() }
         } else {
             routed.clone()
@@ -202,11 +203,11 @@ impl Executor {
 
     /// Sends the `call` of a script like any other command.
     async fn pass_through(&self, call: &Routed) -> Result<Bytes, ExecError> {
-        let context = &self.context;
-        let _running = context.scripts.cache.running.begin(call.place.shard, !call.keys.is_empty(), None);
+        let services = &self.services;
+        let _running = services.scripts.cache.running.begin(call.place.shard, !call.keys.is_empty(), None);
         let detour = async || {
-            context.scripts.is_read_only(call.spec, &call.request).await.then_some(())?;
-            context.detours.read(&[as_read_only(call)?], self.proto).await?.pop().map(Ok)
+            services.scripts.is_read_only(call.spec, &call.request).await.then_some(())?;
+            services.detours.read(&[as_read_only(call)?], self.proto).await?.pop().map(Ok)
         };
         or_detour(pin!(self.single_without_echo(call)), detour).await
     }

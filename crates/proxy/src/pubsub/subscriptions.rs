@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, ReplyWriter, Request, error_reply};
+use weft_shards::plan::Pending;
 use weft_shards::upstream::{Topic, TopicKind, give_way};
 
 use super::hub::Listener;
 use super::{PubSub, kind_of};
 use crate::clients::budget::{Budget, Claim, Kept};
 use crate::clients::{ClientState, state};
-use crate::queue::Pending;
 use crate::weight::LISTENER_BYTES;
 use crate::window::Window;
 

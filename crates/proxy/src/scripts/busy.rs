@@ -15,13 +15,13 @@
 use bytes::Bytes;
 use weft_redis::command::Flags;
 use weft_redis::resp::{Proto, Request};
+use weft_shards::plan::Pending;
 use weft_shards::route::{self, Place, Route};
 use weft_shards::threshold::Threshold;
 use weft_shards::topology::ShardId;
 
 use super::Scripts;
 use crate::paused::or_detour;
-use crate::queue::Pending;
 
 impl Scripts {
     /// A shard's `BUSY` error, if a script on any shard is overdue. It is the reply to PING then.

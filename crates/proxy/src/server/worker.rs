@@ -43,6 +43,7 @@ use crate::commands::learnt::LearntCommands;
 use crate::commands::operator::OperatorCommands;
 use crate::commands::operator::console::answer_questions;
 use crate::departed::Departed;
+use crate::execute::Services;
 use crate::monitor::Monitor;
 use crate::paused::Detours;
 use crate::pubsub::PubSub;
@@ -111,6 +112,48 @@ fn note_end(ended: Result<(), JoinError>) {
     }
 }
 
+/// Builds the features of this worker.
+fn services(index: usize, shared: &Shared, engine: &Rc<Engine>) -> Rc<Services> {
+    let upstreams = &engine.shards.upstreams;
+    let detours = Detours::new(Rc::clone(upstreams), Rc::clone(engine));
+    let scripts = Scripts::new(Arc::clone(&shared.scripts), Rc::clone(upstreams), Rc::clone(engine), Rc::clone(&detours));
+    Rc::new(Services {
+        config: Current::new(shared.config),
+        upstreams: Rc::clone(upstreams),
+        counts: Arc::clone(&shared.counts[index]),
+        engine: Rc::clone(engine),
+        computations: Computations::new(Rc::clone(engine)),
+        detours,
+        scripts,
+        tracker: Tracker::new(
+            Rc::clone(engine),
+            Arc::clone(&shared.tracking),
+            Arc::clone(&shared.invalidations),
+            index,
+            &shared.budget,
+            shared.config,
+        ),
+        blocking: Blocking::new(
+            Arc::clone(&shared.waiting),
+            shared.config,
+            Rc::clone(engine),
+            Rc::clone(upstreams),
+            shared.topology.clone(),
+            Arc::clone(&shared.metrics),
+            Arc::clone(&shared.counts[index]),
+        ),
+        pubsub: PubSub::new(
+            Rc::clone(engine),
+            Arc::clone(&shared.census),
+            Arc::clone(&shared.pending_subscribes),
+            &shared.budget,
+            shared.config,
+        ),
+        monitor: Monitor::new(Arc::clone(&shared.monitors), Rc::clone(upstreams)),
+        users: Arc::clone(&shared.users),
+    })
+}
+
 /// Builds the state that the sessions of this worker share.
 fn context(index: usize, shared: &Shared) -> Rc<Context> {
     let upstream = &shared.config.upstream;
@@ -132,8 +175,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         Arc::clone(&shared.counts[index]),
         Arc::clone(&shared.latches),
     );
-    let detours = Detours::new(Rc::clone(&upstreams), Rc::clone(&engine));
-    let scripts = Scripts::new(Arc::clone(&shared.scripts), Rc::clone(&upstreams), Rc::clone(&engine), Rc::clone(&detours));
+    let services = services(index, shared, &engine);
     let databases = databases(&shared.config.topology, &upstreams.map());
     let settings = Rc::new(LocalSettings {
         databases: Cell::new(databases),
@@ -143,35 +185,13 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
     Rc::new(Context {
         commands: commands(shared, &engine, &settings),
         contention: Default::default(),
-        tracker: Tracker::new(
-            Rc::clone(&engine),
-            Arc::clone(&shared.tracking),
-            Arc::clone(&shared.invalidations),
-            index,
-            &shared.budget,
-            shared.config,
-        ),
-        blocking: Blocking::new(
-            Arc::clone(&shared.waiting),
-            shared.config,
-            Rc::clone(&engine),
-            Rc::clone(&upstreams),
-            shared.topology.clone(),
-            Arc::clone(&shared.metrics),
-            Arc::clone(&shared.counts[index]),
-        ),
-        pubsub: PubSub::new(
-            Rc::clone(&engine),
-            Arc::clone(&shared.census),
-            Arc::clone(&shared.pending_subscribes),
-            &shared.budget,
-            shared.config,
-        ),
-        monitor: Monitor::new(Arc::clone(&shared.monitors), Rc::clone(&upstreams)),
+        tracker: Rc::clone(&services.tracker),
+        blocking: Rc::clone(&services.blocking),
+        pubsub: Rc::clone(&services.pubsub),
+        monitor: services.monitor.clone(),
         replicas: Replicas::new(Rc::clone(&upstreams), Arc::clone(shared.topology.replication()), shared.config.replicas),
         config: Current::new(shared.config),
         upstreams,
-        computations: Computations::new(Rc::clone(&engine)),
         engine,
         barrier: Barrier::default(),
         registry: Arc::clone(&shared.registry),
@@ -179,13 +199,14 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         placement: Arc::clone(&shared.placement),
         active_clients: ActiveClients::default(),
         budget: Arc::clone(&shared.budget),
-        scripts,
+        scripts: Rc::clone(&services.scripts),
         topology: shared.topology.clone(),
         settings,
         refused: Seldom::default(),
         misdirected: Seldom::default(),
         cut_short: Seldom::default(),
-        detours,
+        detours: Rc::clone(&services.detours),
+        services,
         slow_log: Arc::clone(&shared.slow_log),
         metrics: Arc::clone(&shared.metrics),
         counts: Arc::clone(&shared.counts[index]),
@@ -467,6 +488,7 @@ async fn follow_config(context: &Context, running: &Running) {
     loop {
         let config = *versions.borrow_and_update();
         context.config.set(config);
+        context.services.config.set(config);
         context.blocking.configure(config);
         context.engine.configure(&config.transactions);
         if versions.changed().await.is_err() {

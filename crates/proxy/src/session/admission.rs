@@ -8,11 +8,12 @@ use std::time::Instant;
 use tracing::level_filters::LevelFilter;
 use weft_redis::command::{self, CommandSpec, Handling, LookupError};
 use weft_redis::resp::{Proto, ProtocolError, ReplyWriter, Request, error_reply};
+use weft_shards::plan::Pending;
 use weft_shards::sampler;
 
 use super::{Mode, Session};
 use crate::commands::{info, learnt, local};
-use crate::queue::{Pending, acts_at_once};
+use crate::queue::acts_at_once;
 use crate::{errors, pubsub};
 
 impl Session {

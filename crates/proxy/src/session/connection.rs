@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use weft_redis::command::Handling;
 use weft_redis::resp::error_reply;
+use weft_shards::plan::{Pending, Plan};
 use weft_txn::ContentionHint;
 
 use super::Session;
@@ -11,10 +12,9 @@ use super::dispatch::Step;
 use crate::commands::info::unix_time;
 use crate::commands::local::weft::Inquiry;
 use crate::commands::local::{self, Call, LocalContext, LocalOutcome};
-use crate::commands::operator::sight::Sight;
+use crate::commands::operator::explain::explain;
 use crate::order::Class;
 use crate::pubsub;
-use crate::queue::Pending;
 
 impl Session {
     /// Answers a command about the connection, if no shard has to be asked.
@@ -134,7 +134,7 @@ impl Session {
                 false => drop(self.refuse(error_reply::TOO_MUCH_KEPT)),
             },
             LocalOutcome::Monitor => self.monitor().await,
-            LocalOutcome::Inquiry(Inquiry::Explain) => self.explain(&pending.request, &Sight::of(&self.client)).await,
+            LocalOutcome::Inquiry(Inquiry::Explain) => self.deliver(Ok(explain(&self.executor(), &self.client, &pending.request).await)),
             LocalOutcome::Inquiry(inquiry) => self.deliver(commands.operator.run(inquiry, &pending.request, &self.client).await),
             LocalOutcome::NotLocal => {
                 let engine = Rc::clone(&self.context.engine);
@@ -151,7 +151,10 @@ impl Session {
     pub(super) async fn learnt_alone(&mut self, pending: Pending) {
         match self.context.commands.learnt.run(&pending, self.client.profile.db, self.client.proto()).await {
             Some(result) => self.deliver(result),
-            None => self.keyed_alone(pending).await,
+            None => {
+                let plan = self.planner(&self.context.upstreams.map()).by_keys(pending);
+                self.execute(plan).await;
+            }
         }
     }
 
@@ -164,11 +167,11 @@ impl Session {
             return Step::Alone(pending);
         }
         if !self.may_pass(Class::MESSAGE) {
-            return self.submit_barred(pending, Class::MESSAGE);
+            return self.submit_barred(Plan::Proxy(pending), Class::MESSAGE);
         }
         match self.context.pubsub.try_forward(&pending.request, &self.window, self.client.proto()) {
             Ok(true) => Step::Sent,
-            Ok(false) => self.submit(pending),
+            Ok(false) => self.submit(Plan::Proxy(pending)),
             Err(text) => self.refuse(text),
         }
     }

@@ -1,13 +1,14 @@
-//! Hot path: chooses the path of a command by its row.
+//! Hot path: plans each request, and hands it to the fast path, to the scheduler, or back to the task to run exclusively.
 
-use weft_redis::command::{Handling, Scope, blocks_connection};
-use weft_redis::resp::{Request, error_reply};
+use weft_redis::command::Handling;
+use weft_redis::resp::Request;
+use weft_shards::plan::{Pending, Plan, Planner, Refusal, is_cluster_command};
+use weft_shards::topology::SlotMap;
 
 use super::{Mode, Session};
 use crate::clients::state::ReplyMode;
 use crate::clients::tracking_options::TrackingOptions;
-use crate::commands::local::{self, cluster};
-use crate::queue::Pending;
+use crate::commands::local;
 use crate::queue::acts_at_once;
 
 /// What became of a request.
@@ -28,7 +29,7 @@ impl Session {
             return Step::Alone(pending);
         }
         let step = match self.client.profile.tracking {
-            None => self.dispatch_by_row(pending),
+            None => self.plan_and_start(pending),
             Some(terms) => self.dispatch_tracked(pending, terms),
         };
         if matches!(step, Step::Sent) {
@@ -57,7 +58,7 @@ impl Session {
     fn dispatch_tracked(&mut self, pending: Pending, terms: TrackingOptions) -> Step {
         // The keys of queued commands are noted at EXEC.
         if matches!(self.mode, Mode::Multi(_)) && !acts_at_once(pending.spec.name) {
-            return self.dispatch_by_row(pending);
+            return self.plan_and_start(pending);
         }
         let touched = self.tracking().touched(&pending);
         if terms.noloop && self.tracking().has_echo(&touched, terms) {
@@ -67,7 +68,7 @@ impl Session {
             return Step::Stalled(pending);
         }
         let spec = pending.spec;
-        let step = self.dispatch_by_row(pending);
+        let step = self.plan_and_start(pending);
         if matches!(step, Step::Sent) {
             self.tracking().note_sent(&touched, terms);
             self.tracking().forget_caching(spec);
@@ -75,35 +76,70 @@ impl Session {
         step
     }
 
-    fn dispatch_by_row(&mut self, pending: Pending) -> Step {
+    fn plan_and_start(&mut self, pending: Pending) -> Step {
         if matches!(self.mode, Mode::Multi(_)) && !acts_at_once(pending.spec.name) {
             return if self.context.scripts.cache.running.is_long() { Step::Alone(pending) } else { self.enqueue(pending) };
         }
-        match pending.spec.handling {
-            Handling::Learnt(Scope::Keys) if self.would_block(&pending) => Step::Alone(pending),
-            Handling::Keyed | Handling::Move | Handling::Split(_) | Handling::Learnt(Scope::Keys) => self.forward(pending),
-            Handling::Script => self.submit(pending),
-            Handling::Blocking | Handling::AnyShard | Handling::Everywhere | Handling::Keyspace(_) => Step::Alone(pending),
-            Handling::Learnt(Scope::Index | Scope::Shard) => Step::Alone(pending),
-            Handling::Transaction => self.transaction(pending),
-            Handling::PubSub => self.pubsub(pending),
-            Handling::Local if pending.spec.name == "ping" && self.context.scripts.cache.running.is_long() => Step::Alone(pending),
-            Handling::Local if self.is_independent(&pending) => self.local(pending),
-            // It may change what jobs run with, or tell of what they have done.
-            Handling::Local if self.schedule.is_some() => Step::Stalled(pending),
-            // Requests in flight may have to be sent again, in the same database and with the same protocol version.
-            Handling::Local if changes_the_connection(pending.spec.name) && !self.window.is_settled() => Step::Stalled(pending),
-            Handling::Local => self.local(pending),
-            Handling::Later(_) => self.refuse(&error_reply::not_supported(pending.spec.name)),
-            Handling::Disabled(_) if cluster::answers(&self.client, pending.spec.name) => self.local(pending),
-            Handling::Disabled(text) => self.set_read_mode(pending.spec.name).unwrap_or_else(|| self.refuse(text)),
-            Handling::Refused(reason) => self.refuse(&error_reply::refused(pending.spec.name, reason)),
+        if matches!(pending.spec.handling, Handling::Transaction) {
+            return self.transaction(pending);
+        }
+        let map = self.context.upstreams.map();
+        match self.planner(&map).plan(pending) {
+            Ok(Plan::OneShard(command)) if !command.is_script() => self.forward(command, &map),
+            Ok(plan) => self.start(plan),
+            Err(refusal) => self.answer_refusal(*refusal),
         }
     }
 
-    /// Whether `pending` would block a shared connection. In strict isolation a write runs inside MULTI, where nothing blocks.
-    fn would_block(&self, pending: &Pending) -> bool {
-        blocks_connection(pending.spec, &pending.request) && !(pending.spec.is_write() && self.context.is_strict())
+    /// The planner for the client's next request, outside a transaction.
+    #[inline(always)]
+    pub(super) fn planner<'a>(&'a self, map: &'a SlotMap) -> Planner<'a> {
+        Planner {
+            map,
+            multi_key: &self.context.config.transactions.multi_key,
+            databases: self.context.settings.databases.get().count(),
+            db: self.client.profile.db,
+            is_queued: false,
+            is_cluster_client: self.client.cluster.is_some(),
+        }
+    }
+
+    /// Starts a plan that is not for the fast path.
+    #[inline(never)]
+    fn start(&mut self, plan: Plan) -> Step {
+        match plan {
+            Plan::OneShard(_) | Plan::Parts(..) | Plan::Streams(..) | Plan::Move(_) | Plan::Copies(_) => self.submit(plan),
+            Plan::Proxy(pending) => self.start_in_proxy(pending),
+            // The scheduler orders requests by their keys, and the other plans do not name all that they use.
+            _ => Step::Alone(plan.into()),
+        }
+    }
+
+    fn start_in_proxy(&mut self, pending: Pending) -> Step {
+        if pending.spec.handling == Handling::PubSub {
+            return self.pubsub(pending);
+        }
+        if pending.spec.name == "ping" && self.context.scripts.cache.running.is_long() {
+            return Step::Alone(pending);
+        }
+        // The command may change what jobs run with, or tell of what they have done. And requests in flight may have to be sent again, in
+        // the same database and with the same protocol version.
+        let must_wait = self.schedule.is_some() || changes_the_connection(pending.spec.name) && !self.window.is_settled();
+        if must_wait && !self.is_independent(&pending) { Step::Stalled(pending) } else { self.local(pending) }
+    }
+
+    #[cold]
+    fn answer_refusal(&mut self, refusal: Refusal) -> Step {
+        let spec = refusal.pending.spec;
+        // NOSCRIPT takes precedence, and finding the script may need a shard.
+        if spec.handling == Handling::Script {
+            return Step::Alone(refusal.pending);
+        }
+        if let Some(step) = self.set_read_mode(spec.name) {
+            return step;
+        }
+        self.deliver_refusal(&refusal);
+        Step::Sent
     }
 
     /// Whether the local command `pending` neither affects earlier requests nor depends on them.
@@ -111,7 +147,7 @@ impl Session {
         match pending.spec.name {
             "ping" | "echo" | "client|caching" | "client|reply" | "client|id" | "client|getname" => true,
             "select" => self.keeps_database(&pending.request),
-            _ => false,
+            name => is_cluster_command(name),
         }
     }
 

@@ -14,8 +14,9 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use smallvec::SmallVec;
-use weft_redis::command::{self, KeyError};
-use weft_shards::route::{self, Located, Place, RouteError, Routed};
+use weft_redis::command::{self, Handling};
+use weft_shards::plan::{Pending, Plan};
+use weft_shards::route::{Place, Routed};
 use weft_shards::topology::SlotMap;
 use weft_shards::upstream::{ConnIndex, ReplySink, ShardSet, SharedConn, UpstreamError, WriteBatcher, needs_own_conn};
 use weft_shards::ways::Optimization;
@@ -29,7 +30,6 @@ use super::Session;
 use super::dispatch::Step;
 use crate::errors;
 use crate::order::Class;
-use crate::queue::Pending;
 use crate::window::{RequestClass, Shape, Window};
 
 /// Writes that were dispatched since the session's task woke up. They are sent before it pauses, as one run for each participant.
@@ -54,40 +54,25 @@ const SPARE_RUNS_MAX: usize = 1024;
 const RUN_COMMANDS_MAX: usize = 256;
 
 impl Session {
-    /// Sends a command to the participant that has all its keys.
-    pub(crate) fn forward(&mut self, pending: Pending) -> Step {
-        let Pending { spec, mut request } = pending;
-        if command::may_wait(spec, &request) {
-            return Step::Alone(Pending { spec, request });
-        }
-        let map = self.context.upstreams.map();
-        let (place, keys) = match route::locate(&map, self.client.profile.db, spec, &request) {
-            Ok(Located::One(place, keys)) => (place, keys),
-            Ok(Located::Several(_)) => return self.submit(Pending { spec, request }),
-            Err(RouteError::Keys(error)) if errors::is_the_shards_to_tell(error) => match route::anywhere(&map, spec, request) {
-                Some(routed) => {
-                    request = routed.request;
-                    (routed.place, routed.keys)
-                }
-                None => return self.refuse(weft_redis::resp::error_reply::CLUSTERDOWN_SLOT),
-            },
-            Err(RouteError::Keys(KeyError::OtherDatabase | KeyError::Pattern | KeyError::Get)) => {
-                return Step::Alone(Pending { spec, request });
-            }
-            Err(error) => return self.refuse(&errors::route(&error, spec)),
-        };
-        self.send(Routed::new(spec, request, place, keys), &map)
+    /// Whether `routed` would block a shared connection. Only a command that weft has learnt from the shards gets here if it can.
+    fn would_block(&self, Routed { spec, request, .. }: &Routed) -> bool {
+        // In strict isolation a write runs inside MULTI, where nothing blocks.
+        command::may_wait(spec, request) || command::blocks_connection(spec, request) && !(spec.is_write() && self.context.is_strict())
     }
 
+    /// Sends a command to the participant that has all of its keys.
     #[inline(always)]
-    fn send(&mut self, routed: Routed, map: &SlotMap) -> Step {
+    pub(super) fn forward(&mut self, routed: Routed, map: &SlotMap) -> Step {
+        if matches!(routed.spec.handling, Handling::Learnt(_)) && self.would_block(&routed) {
+            return Step::Alone(routed.into());
+        }
         let (place, write) = (routed.place, routed.writes());
         if write {
             self.writes.note(ShardSet::of(place.shard), &self.context.upstreams);
         }
         let class = Class::of(routed.spec, write);
         if !self.may_pass(class) {
-            return self.submit_barred(routed.into(), class);
+            return self.submit_barred(Plan::OneShard(routed), class);
         }
         if write && !self.context.blocking.lets_pass(&routed) || needs_own_conn([&routed.request]) {
             return Step::Alone(routed.into());
@@ -114,7 +99,7 @@ impl Session {
                 self.send_batched(&batcher, routed, if write { RequestClass::Batched } else { RequestClass::BatchedRead })
             }
             (Some(Path::Scripted), ..) => self.join_run(routed, write, in_flight.writes),
-            (Some(Path::Native | Path::Batched), ..) => self.submit(routed.into()),
+            (Some(Path::Native | Path::Batched), ..) => self.submit(Plan::OneShard(routed)),
             (Some(path), _, conn) => {
                 let read = if path.is_tracked() { RequestClass::TrackedRead } else { RequestClass::Read };
                 // In a cluster, choosing has looked up only the connection for tracked reads.
@@ -382,10 +367,4 @@ fn pick_batcher(batcher: impl Fn(ConnIndex) -> Rc<WriteBatcher>) -> (ConnIndex, 
     let at = |index| if index == ConnIndex::default() { Rc::clone(&first) } else { batcher(index) };
     let other = Policy::other_batcher(|index| at(index).waiting(), |index| at(index).flying());
     other.map(|index| (index, at(index))).filter(|(_, other)| other.is_ready()).unwrap_or((ConnIndex::default(), first))
-}
-
-impl From<Routed> for Pending {
-    fn from(routed: Routed) -> Self {
-        Self { spec: routed.spec, request: routed.request }
-    }
 }

@@ -13,24 +13,28 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use weft_redis::command::{self, CommandSpec, Flags, Handling, Scope};
+use smallvec::SmallVec;
+use weft_redis::command::{self, Flags, Handling, Scope};
 use weft_redis::resp::{Request, error_reply};
 use weft_redis::slot::Slot;
 use weft_shards::metrics::Counter;
-use weft_shards::route::{Place, Routed};
+use weft_shards::plan::{Pending, Plan, Planner, Way};
+use weft_shards::route::{self, Place, Routed};
 use weft_shards::topology::ShardId;
 use weft_shards::upstream::{ReplySink, ShardSet, WriteBatcher, overflow};
 use weft_txn::path::{Batcher, Duty, InFlight, Path};
+use weft_txn::watch::Watch;
 use weft_txn::{ExecError, Executed};
 
 use super::dispatch::Step;
 use super::{Context, Mode, Session};
 use crate::clients::state::Queued;
 use crate::commands::local;
+use crate::errors;
+use crate::execute::{Preconditions, Work};
 use crate::order::Class;
-use crate::queue::{Element, Pending, Queue};
+use crate::queue::Queue;
 use crate::window::{RequestClass, Shape, Window};
-use crate::{errors, split};
 
 impl Session {
     /// MULTI, DISCARD, EXEC, WATCH, UNWATCH.
@@ -51,7 +55,7 @@ impl Session {
             }
             "exec" if !self.client.is_free && self.deny_queued() => Step::Alone(pending),
             "exec" if pending.request.argc() == 1 && self.exec_at_once() => Step::Sent,
-            "exec" => self.submit(pending),
+            "exec" => self.submit(Plan::Proxy(pending)),
             _ => Step::Alone(pending),
         }
     }
@@ -66,23 +70,22 @@ impl Session {
     fn deny_queued(&mut self) -> bool {
         let Mode::Multi(queue) = &self.mode else { return false };
         let mut db = self.client.profile.db;
-        let denied = queue.elements.iter().enumerate().filter_map(|(index, element)| {
-            if let Element::Local(Pending { spec, request, .. }) = element
-                && spec.name == "select"
-            {
+        let mut denials = Vec::new();
+        for (index, plan) in queue.plans.iter().enumerate() {
+            let Some((spec, request)) = plan.request() else { continue };
+            if spec.name == "select" {
                 db = local::selected(request, self.context.settings.databases.get()).unwrap_or(db);
             }
-            let denied = |(spec, request)| {
-                self.denied_since(spec, request, db).or_else(|| self.denied_patterns(spec, request, db).map(str::to_owned))
-            };
-            let text = element.requests().find_map(denied)?;
-            Some((index, text))
-        });
-        let denied: Vec<(usize, String)> = denied.collect();
+            if let Some(text) = self.denied_since(spec, request, db).or_else(|| self.denied_patterns(spec, request, db).map(str::to_owned))
+            {
+                denials.push((index, text));
+            }
+        }
         let Mode::Multi(queue) = &mut self.mode else { return false };
-        let any = !denied.is_empty();
-        denied.into_iter().for_each(|(index, text)| queue.elements[index] = Element::Wrong(text));
-        any
+        for (index, text) in &denials {
+            queue.plans[*index] = Plan::error(text);
+        }
+        !denials.is_empty()
     }
 
     /// Sends the queue as one write, if one participant has all keys and no other client is concerned. Returns whether it did.
@@ -130,7 +133,7 @@ impl Session {
     }
 
     fn exec_batched(&mut self, place: Place, batcher: &WriteBatcher, queue: Box<Queue>) {
-        let (commands, sink): (_, Rc<dyn ReplySink>) = (queue.elements.len() as u32, Rc::<Window>::clone(&self.window));
+        let (commands, sink): (_, Rc<dyn ReplySink>) = (queue.plans.len() as u32, Rc::<Window>::clone(&self.window));
         let ticket = self.window.next();
         if queue.singles().all(|command| command::is_plain_set(command.spec, &command.request)) {
             batcher
@@ -180,11 +183,11 @@ impl Session {
 
     /// Queues `pending`, or answers why not.
     pub(crate) fn enqueue(&mut self, pending: Pending) -> Step {
-        match self.element(pending) {
-            Ok(element) => {
+        match self.admit_to_queue(pending) {
+            Ok(plan) => {
                 let Mode::Multi(queue) = &mut self.mode else { return Step::Sent };
-                queue.elements.push(element);
-                self.client.profile.queued = Some(Queued { commands: queue.elements.len() as u32, bytes: queue.bytes });
+                queue.plans.push(plan);
+                self.client.profile.queued = Some(Queued { commands: queue.plans.len() as u32, bytes: queue.bytes });
                 self.reply(|reply| reply.simple("QUEUED"));
                 Step::Sent
             }
@@ -195,13 +198,14 @@ impl Session {
         }
     }
 
-    fn element(&mut self, pending: Pending) -> Result<Element, String> {
+    /// Checks that the transaction can take `pending`, and plans it.
+    fn admit_to_queue(&mut self, pending: Pending) -> Result<Plan, String> {
         let denied_patterns = self.denied_patterns(pending.spec, &pending.request, self.next_db());
         let Mode::Multi(queue) = &mut self.mode else { return Err(error_reply::EXEC_WITHOUT_MULTI.to_owned()) };
         let Pending { spec, request } = &pending;
-        let (limits, settings) = (&self.context.config.transactions, &self.context.settings);
+        let limits = &self.context.config.transactions;
         queue.bytes += request.bytes().len();
-        if queue.elements.len() >= limits.queue_commands_max {
+        if queue.plans.len() >= limits.queue_commands_max {
             return Err(error_reply::queue_limit("queue_commands_max", limits.queue_commands_max));
         }
         if queue.bytes > limits.queue_bytes_max {
@@ -211,60 +215,64 @@ impl Session {
             return Err(error_reply::NOT_IN_TRANSACTION.to_owned());
         }
         if let Some(text) = denied_patterns {
-            return Ok(Element::Wrong(text.to_owned()));
+            return Ok(Plan::error(text));
         }
-        match spec.handling {
-            Handling::Everywhere if spec.flags.contains(Flags::BLOCKING) => return Err(error_reply::NOT_IN_TRANSACTION.to_owned()),
-            // By itself it is as atomic as outside of a transaction.
-            Handling::Everywhere if is_flush(spec) && self.watch.is_none() && !queue.names_keys() => {
-                queue.flush = Some(spec.name);
-                return Ok(Element::Local(pending));
-            }
-            Handling::Everywhere if is_flush(spec) => return Err(error_reply::flush_beside_others(spec.name)),
-            Handling::Everywhere if spec.is_write() => return Err(error_reply::everywhere_in_multi(spec.name)),
-            Handling::Local | Handling::PubSub | Handling::AnyShard | Handling::Everywhere | Handling::Keyspace(_) => {
-                if spec.name == "select" {
-                    queue.db = local::selected(request, settings.databases.get()).unwrap_or(queue.db);
-                }
-                if spec.name == "hello"
-                    && let Some(proto) = local::greeted(request, &self.context.users).filter(|proto| *proto != queue.proto)
-                {
-                    queue.proto = proto;
-                    return Ok(Element::Greeting(pending));
-                }
-                return Ok(match spec.name {
-                    "monitor" => Element::Wrong(error_reply::MONITOR_IN_TRANSACTION.to_owned()),
-                    "ssubscribe" => Element::Wrong(error_reply::SSUBSCRIBE_IN_TRANSACTION.to_owned()),
-                    _ => Element::Local(pending),
-                });
-            }
-            Handling::Learnt(Scope::Index | Scope::Shard) if spec.is_write() => {
-                return Err(error_reply::learnt_without_keys(spec.name));
-            }
-            Handling::Learnt(Scope::Index | Scope::Shard) => return Ok(Element::Local(pending)),
-            Handling::Learnt(Scope::Keys) if spec.flags.contains(Flags::NOSCRIPT) => return Err(error_reply::learnt_in_multi(spec.name)),
-            // UNWATCH comes too late to change anything.
-            Handling::Transaction => return Ok(Element::ok()),
-            Handling::Disabled(_) if local::cluster::answers(&self.client, spec.name) => return Ok(Element::Local(pending)),
-            Handling::Disabled(text) => return Err(text.to_owned()),
-            Handling::Refused(reason) => return Err(error_reply::refused(spec.name, reason)),
-            Handling::Later(_) => return Err(error_reply::not_supported(spec.name)),
-            // Commands that wait outside a transaction do not wait inside one.
-            Handling::Keyed | Handling::Split(_) | Handling::Move | Handling::Blocking | Handling::Script | Handling::Learnt(_) => {}
+        if matches!(spec.handling, Handling::Learnt(Scope::Keys)) && spec.flags.contains(Flags::NOSCRIPT) {
+            return Err(error_reply::learnt_in_multi(spec.name));
         }
-        if let Some(flush) = queue.flush {
+        let Queue { db, flush, .. } = **queue;
+        let plan = self.plan_queued(pending, db)?;
+        if plan.db().is_none() {
+            return self.admit_keyless(plan);
+        }
+        if let Some(flush) = flush {
             return Err(error_reply::flush_beside_others(flush));
         }
-        let db = queue.db;
-        self.context.routed_element(pending, db)
+        // Dividing each command now keeps a large EXEC from holding up the worker.
+        plan.commands();
+        Ok(plan)
     }
 
-    /// Routes the commands of `queue` again if keys have changed their shard since MULTI.
-    fn reroute(&self, queue: &mut Queue) -> Result<(), String> {
+    #[inline(always)]
+    fn plan_queued(&self, pending: Pending, db: u32) -> Result<Plan, String> {
+        let map = self.context.upstreams.map();
+        Planner { db, is_queued: true, ..self.planner(&map) }.plan(pending).map_err(|refusal| refusal.text)
+    }
+
+    /// Checks that a command without keys can be part of the transaction, and notes what it changes for the commands after it.
+    fn admit_keyless(&mut self, plan: Plan) -> Result<Plan, String> {
+        let (Mode::Multi(queue), Some((spec, request))) = (&mut self.mode, plan.request()) else { return Ok(plan) };
+        match spec.name {
+            // By itself a flush is as atomic as outside of a transaction.
+            "flushall" | "flushdb" if self.watch.is_none() && !queue.names_keys() => queue.flush = Some(spec.name),
+            "flushall" | "flushdb" => return Err(error_reply::flush_beside_others(spec.name)),
+            "select" => queue.db = local::selected(request, self.context.settings.databases.get()).unwrap_or(queue.db),
+            "hello" => {
+                if let Some(proto) = local::greeted(request, &self.context.users).filter(|proto| *proto != queue.proto) {
+                    queue.proto = proto;
+                    return Ok(Plan::Hello(plan.into()));
+                }
+            }
+            // UNWATCH comes too late to change anything.
+            "unwatch" => return Ok(Plan::Reply(Bytes::from_static(b"+OK\r\n"))),
+            "monitor" => return Ok(Plan::error(error_reply::MONITOR_IN_TRANSACTION)),
+            "ssubscribe" => return Ok(Plan::error(error_reply::SSUBSCRIBE_IN_TRANSACTION)),
+            name => match spec.handling {
+                Handling::Everywhere if spec.flags.contains(Flags::BLOCKING) => return Err(error_reply::NOT_IN_TRANSACTION.to_owned()),
+                Handling::Everywhere if spec.is_write() => return Err(error_reply::everywhere_in_multi(name)),
+                Handling::Learnt(_) if spec.is_write() => return Err(error_reply::learnt_without_keys(name)),
+                _ => {}
+            },
+        }
+        Ok(plan)
+    }
+
+    /// Plans the commands of `queue` again if keys have changed their shard since MULTI.
+    fn replan(&self, queue: &mut Queue) -> Result<(), String> {
         if queue.placement != self.context.barrier.placement() {
-            for element in &mut queue.elements {
-                let Some((pending, db)) = element.unrouted() else { continue };
-                *element = self.context.routed_element(pending, db)?;
+            for plan in &mut queue.plans {
+                let Some(((spec, request), db)) = plan.request().zip(plan.db()) else { continue };
+                *plan = self.plan_queued(Pending { spec, request: request.clone() }, db)?;
             }
         }
         Ok(())
@@ -284,11 +292,11 @@ impl Session {
     pub(crate) async fn carry_out_queue(&mut self, mut queue: Queue) -> bool {
         let (begun, mut watch) = (Instant::now(), self.watch.take());
         let context = Rc::clone(&self.context);
-        if let Err(text) = self.reroute(&mut queue) {
+        if let Err(text) = self.replan(&mut queue) {
             self.reply(|reply| reply.error(&error_reply::exec_abort(&text)));
             return false;
         }
-        if let Some(busy) = context.scripts.busy(queue.elements.iter().flat_map(Element::shards)).await {
+        if let Some(busy) = context.scripts.busy(queue.plans.iter().flat_map(Plan::places).map(|place| place.shard)).await {
             self.reply(|reply| errors::transaction(reply, &ExecError::Refused(busy), &context.upstreams));
             return false;
         }
@@ -296,14 +304,18 @@ impl Session {
             self.reply(|reply| reply.error(error_reply::EXECABORT));
             return false;
         }
-        let conditions = match context.conditions(&queue, self.client.profile.db) {
+        let conditions = match queue.conditions(self.client.profile.db, &context.upstreams.map(), &context.config.transactions) {
             Ok(conditions) => conditions,
             Err(text) => {
                 self.reply(|reply| reply.error(&error_reply::exec_abort(&text)));
                 return false;
             }
         };
-        if queue.crosses_shards(&conditions, watch.as_ref()) {
+        let watched = || watch.iter().flat_map(Watch::places).map(|(place, _)| place);
+        let checked = || conditions.iter().map(|condition| &condition.place).chain(watched());
+        let way = Way::of_transaction(&queue.plans, checked());
+        // A command without keys has a place too, but does not count as crossing shards.
+        if way != Way::OneShard && route::are_several(queue.plans.iter().flat_map(Plan::keys).map(|(place, _)| place).chain(checked())) {
             context.counts.count_cross_shard("exec");
         }
         if queue.keyless().next().is_some()
@@ -317,14 +329,19 @@ impl Session {
             None => None,
         };
         let contention_hint =
-            watch.as_ref().map(|watch| context.engine.watches.contention_hint(watch, queue.elements.iter().flat_map(Element::written)));
+            watch.as_ref().map(|watch| context.engine.watches.contention_hint(watch, queue.plans.iter().flat_map(Plan::written)));
         if let Some(watch) = &mut watch
             && context.upstreams.map().is_one_server()
         {
             watch.add_wildcard();
         }
         let own_scripts = context.scripts.preload(&queue).await;
-        let executed = if let Some(broken) = broken { broken } else { self.executor().exec_queued(&queue, conditions, watch).await };
+        let executed = if let Some(broken) = broken {
+            broken
+        } else {
+            let plans = SmallVec::<[&Plan; 8]>::from_iter(&queue.plans);
+            self.executor().run(Work { way, plans: &plans, is_scheduled: false }, Some(&mut Preconditions { conditions, watch })).await
+        };
         if let Some(mut contention_hint) = contention_hint {
             contention_hint.set_broken(matches!(executed, Ok(Executed::WatchBroken)));
             self.contention_hint = contention_hint;
@@ -351,32 +368,26 @@ impl Session {
         carried_out
     }
 
-    /// Writes EXEC's array. `replies` are those of the shards' commands, in the order in which the elements contain them.
+    /// Writes EXEC's array. `replies` are those of the shards' commands, in the order of the plans.
     async fn exec_replies(&mut self, queue: Queue, replies: Vec<Bytes>) {
         let mut replies = replies.into_iter();
         // Messages that arrive meanwhile go after the array.
         let _messages = self.window.withhold();
-        self.reply(|reply| reply.array(queue.elements.len()));
-        for element in queue.elements {
-            match element {
-                Element::Local(pending) => {
-                    // No command that may wait is queued as local.
-                    Box::pin(self.carry_out_now(pending)).await;
+        self.reply(|reply| reply.array(queue.plans.len()));
+        for plan in queue.plans {
+            match plan {
+                Plan::Reply(reply) => self.window.reply_with([reply]),
+                Plan::Parts(_, parts) => {
+                    let own = Vec::from_iter(replies.by_ref().take(parts.commands().len()));
+                    self.window.reply_in_pieces(parts.merge(&own, self.client.proto()));
                 }
-                Element::Greeting(pending) => {
+                Plan::Proxy(_) | Plan::AnyShard(_) | Plan::AllShards(_) => _ = Box::pin(self.run_exclusively(Ok(plan))).await,
+                Plan::Hello(_) => {
                     // Drop the server's reply, which describes the server.
                     let _ = replies.next();
-                    Box::pin(self.carry_out_now(pending)).await;
+                    Box::pin(self.run_exclusively(Ok(plan))).await;
                 }
-                Element::Answered(reply) => self.window.reply_with([reply]),
-                Element::Wrong(text) => self.reply(|reply| reply.error(&text)),
-                Element::Single(_) | Element::CrossShardCommand(_) => {
-                    self.window.reply_with(replies.next());
-                }
-                Element::Split(plan) => {
-                    let parts: Vec<Bytes> = replies.by_ref().take(plan.commands.len()).collect();
-                    self.window.reply_in_pieces(split::merge(&plan, &parts, self.client.proto()));
-                }
+                _ => self.window.reply_with(replies.next()),
             }
         }
     }
@@ -397,8 +408,4 @@ impl Context {
         }
         try_join_all(asked.iter().map(|(shard, commands)| self.engine.shards.vet(*shard, commands))).await.map(drop)
     }
-}
-
-fn is_flush(spec: &CommandSpec) -> bool {
-    matches!(spec.name, "flushall" | "flushdb")
 }

@@ -31,13 +31,13 @@ use tokio::sync::Notify;
 use weft_redis::resp::RequestDecoder;
 use weft_shards::config::Spread;
 use weft_shards::metrics::Counter;
+use weft_shards::plan::Pending;
 use weft_shards::tls::TlsSession;
 use weft_txn::ContentionHint;
 
 use super::{Mode, Session};
 use crate::clients::{ClientState, Registration};
 use crate::commands::all_shards::Writes;
-use crate::queue::Pending;
 
 /// Which worker serves each client of the process.
 pub struct Placement {

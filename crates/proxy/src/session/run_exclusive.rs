@@ -6,19 +6,18 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use weft_redis::command::{self, Handling, KeyRef, Scope};
+use weft_redis::command::{self, CommandSpec, Handling, KeyRef};
 use weft_redis::resp::{Request, error_reply};
 use weft_shards::metrics::{ONE_IN, Timed};
-use weft_shards::route::{self, Place, Route};
+use weft_shards::plan::{Pending, Placed, Plan, Refusal};
+use weft_shards::route::Place;
 use weft_txn::watch::Watch;
-use weft_txn::{ExecError, lock_time};
+use weft_txn::{ExecError, Executed, lock_time};
 
 use super::{Mode, Session};
 use crate::blocking::Blocked;
 use crate::clients::slow_log::Words;
-use crate::commands::local::cluster;
-use crate::execute::keyed::Reply;
-use crate::queue::Pending;
+use crate::execute::Work;
 use crate::tracking::TrackedCall;
 use crate::weight;
 use crate::window::Sent;
@@ -77,36 +76,37 @@ impl Session {
             }
             return None;
         }
-        self.carry_out_now(pending).await
+        if pending.spec.name == "exec" {
+            self.exec(&pending.request).await;
+            return None;
+        }
+        let plan = self.planner(&self.context.upstreams.map()).plan(pending);
+        self.run_exclusively(plan).await
     }
 
-    /// Everything except transactions is boxed. Otherwise each future would be as large as the largest of them.
-    pub(crate) async fn carry_out_now(&mut self, pending: Pending) -> Option<Box<Blocked>> {
-        match pending.spec.handling {
-            Handling::Blocking => return Box::pin(self.block(pending)).await.map(Box::new),
-            Handling::Keyed if command::may_wait(pending.spec, &pending.request) => {
-                return Box::pin(self.block(pending)).await.map(Box::new);
-            }
-            Handling::Transaction if pending.spec.name == "exec" => self.exec(&pending.request).await,
-            Handling::Transaction => self.watch(pending).await,
-            Handling::PubSub if pubsub::is_confirmed(pending.spec) => {
+    /// Hands a plan to the module that runs it. Most futures are boxed, because otherwise this one would be as large as the largest.
+    pub(super) async fn run_exclusively(&mut self, plan: Result<Plan, Box<Refusal>>) -> Option<Box<Blocked>> {
+        match plan {
+            Ok(Plan::Blocking(pending)) => return Box::pin(self.block(pending)).await.map(Box::new),
+            Ok(Plan::Watch(watch)) => self.watch(watch).await,
+            Ok(Plan::Proxy(pending)) if pending.spec.handling == Handling::PubSub && pubsub::is_confirmed(pending.spec) => {
                 // As in Redis, a client that has turned replies off still gets the confirmations of its subscriptions.
                 let was_muted = self.window.set_muted(false);
                 Box::pin(self.alone_local(pending)).await;
                 self.window.set_muted(was_muted);
             }
-            Handling::Local | Handling::PubSub | Handling::AnyShard => Box::pin(self.alone_local(pending)).await,
-            Handling::Everywhere | Handling::Keyspace(_) => Box::pin(self.everywhere(pending)).await,
-            Handling::Learnt(Scope::Index | Scope::Shard) => Box::pin(self.learnt_alone(pending)).await,
-            Handling::Disabled(_) if cluster::answers(&self.client, pending.spec.name) => Box::pin(self.alone_local(pending)).await,
-            Handling::Disabled(text) => self.reply(|reply| reply.error(text)),
-            Handling::Refused(reason) => self.reply(|reply| reply.error(&error_reply::refused(pending.spec.name, reason))),
-            Handling::Script if self.client.profile.subscriptions.any() => {
-                // As in Redis since 7.2, what a script publishes to its own client follows its reply.
-                let _messages = self.window.withhold();
-                Box::pin(self.keyed_alone(pending)).await;
+            Ok(Plan::Proxy(pending) | Plan::Hello(pending) | Plan::AnyShard(pending)) => Box::pin(self.alone_local(pending)).await,
+            Ok(Plan::AllShards(pending)) if matches!(pending.spec.handling, Handling::Learnt(_)) => {
+                Box::pin(self.learnt_alone(pending)).await
             }
-            _ => Box::pin(self.keyed_alone(pending)).await,
+            Ok(Plan::AllShards(pending)) => Box::pin(self.everywhere(pending)).await,
+            plan => {
+                // As in Redis since 7.2, what a script publishes to its own client follows its reply.
+                let may_hear_itself = self.client.profile.subscriptions.any() && script_call(&plan).is_some();
+                let _messages = may_hear_itself.then(|| self.window.withhold());
+                // With the allocation first, the large future is built in place.
+                Box::into_pin(Box::write(Box::new_uninit(), self.execute(plan))).await;
+            }
         }
         None
     }
@@ -139,7 +139,10 @@ impl Session {
         let name = pending.spec.name;
         match pending.spec.handling {
             Handling::PubSub => self.pubsub_alone(pending).await,
-            _ => self.keyed_alone(pending).await,
+            _ => {
+                let plan = self.planner(&self.context.upstreams.map()).by_keys(pending);
+                self.execute(plan).await;
+            }
         }
         self.note_lock_time(name);
     }
@@ -152,13 +155,39 @@ impl Session {
         }
     }
 
-    /// Runs a command with keys.
-    pub(crate) async fn keyed_alone(&mut self, pending: Pending) {
-        match self.executor().command(pending, Some(&*self.context.counts)).await {
-            Ok(Reply::Whole(reply)) => self.deliver(Ok(reply)),
-            Ok(Reply::Pieces(pieces)) => self.window.reply_in_pieces(pieces),
-            Err(error) => self.deliver(Err(error)),
+    /// Lets the executor run a command with keys, and appends its reply.
+    pub(super) async fn execute(&self, plan: Result<Plan, Box<Refusal>>) {
+        let context = &self.context;
+        if let Some((spec, request)) = script_call(&plan)
+            && context.scripts.cache.lacks_text(spec, request)
+            && Box::pin(context.scripts.cannot_find(request.arg(1))).await
+        {
+            return self.reply(|reply| reply.error(error_reply::NOSCRIPT));
         }
+        let plan = match &plan {
+            Ok(plan) => plan,
+            Err(refusal) => return self.deliver_refusal(refusal),
+        };
+        if let Some((spec, _)) = plan.request().filter(|_| plan.crosses_shards()) {
+            context.counts.count_cross_shard(spec.name);
+        }
+        let executed = self.executor().run(Work { way: plan.way(), plans: &[plan], is_scheduled: false }, None).await;
+        match (executed, plan) {
+            (Ok(Executed::Replies(replies)), Plan::Parts(_, parts)) => {
+                self.window.reply_in_pieces(parts.merge(&replies, self.client.proto()))
+            }
+            (Ok(Executed::Replies(replies)), _) => self.window.reply_with(replies),
+            // Nothing is watched.
+            (Ok(Executed::WatchBroken), _) => self.deliver(Err(ExecError::Unreachable)),
+            (Err(error), _) => self.deliver(Err(error)),
+        }
+    }
+
+    pub(super) fn deliver_refusal(&self, refusal: &Refusal) {
+        if refusal.crosses_shards {
+            self.context.counts.count_cross_shard(refusal.pending.spec.name);
+        }
+        self.reply(|reply| reply.error(&refusal.text));
     }
 
     pub(crate) fn deliver(&self, result: Result<Bytes, ExecError>) {
@@ -208,14 +237,10 @@ impl Session {
 
     /// WATCH. The session sends nothing else until every participant has answered. If the client disconnects while it waits in the keys'
     /// queue, that is noticed at its turn.
-    async fn watch(&mut self, Pending { spec, mut request }: Pending) {
+    async fn watch(&mut self, Placed { spec, mut request, keys, .. }: Placed) {
         let context = Rc::clone(&self.context);
         request.detach();
-        let keys = match route::route(&context.upstreams.map(), self.client.profile.db, spec, &request) {
-            Ok(Route::One(routed)) => vec![(routed.place, routed.keys.iter().map(|key| request.arg_bytes(key.index as usize)).collect())],
-            Ok(Route::Several(keys)) => by_place(&request, &keys),
-            Err(error) => return self.reply(|reply| reply.error(&errors::route(&error, spec))),
-        };
+        let keys = by_place(&request, &keys);
         if keys.len() > 1 {
             context.counts.count_cross_shard(spec.name);
         }
@@ -238,6 +263,15 @@ impl Session {
         }
         self.client.profile.watched_keys = now_watched as u32;
     }
+}
+
+/// The request of `plan`, if it calls a script or a function.
+fn script_call(plan: &Result<Plan, Box<Refusal>>) -> Option<(&'static CommandSpec, &Request)> {
+    let (spec, request) = match plan {
+        Ok(plan) => plan.request()?,
+        Err(refusal) => (refusal.pending.spec, &refusal.pending.request),
+    };
+    matches!(spec.handling, Handling::Script).then_some((spec, request))
 }
 
 /// The keys of a request, grouped by place.

@@ -4,12 +4,15 @@
 //! once, so the order of replies is not this module's concern. Jobs begin when the fast path has nothing in flight.
 //!
 //! **Guarantee:** a request fails, waits for a shard, or is applied only for its own reasons, or to keep its order. Only writes across
-//! participants share a commit, and with it their fate.
+//! participants share a commit, so these succeed or fail together.
+//!
+//! A *unit* is a list of jobs that go to their shards in the same request. A *round* is a set of units that begin together, or one *group*
+//! of jobs that lock their keys first.
 //!
 //! | module | job |
 //! |---|---|
 //! | `pace` | how many jobs may be in flight |
-//! | `plan`, `profile`, `components` | choose the next round by the [rule](crate::order) |
+//! | `planned`, `profile`, `round`, `components` | choose the next round by the [rule](crate::order) |
 //! | `unit`, `held` | run a round: without locks, or under them |
 //! | `again` | runs requests of the fast path that have met a lock |
 //! | `contention` | which keys are better left unlocked |
@@ -23,13 +26,14 @@ mod contention;
 mod held;
 mod job;
 mod pace;
-mod round;
+mod planned;
 mod profile;
+mod round;
 mod share;
 mod unit;
 
 use std::rc::Rc;
-use std::task::{Context as TaskContext, Poll};
+use std::task::{Context, Poll};
 use std::time::Instant;
 
 use futures::StreamExt as _;
@@ -43,14 +47,13 @@ pub use self::contention::Contention;
 pub(crate) use self::job::Job;
 use self::job::Stage;
 pub(crate) use self::pace::Pace;
-use self::round::{Planner, Round, Waiting};
-use self::profile::Span;
+use self::profile::UnitKind;
+use self::round::{Round, RoundPolicy, Waiting};
 use self::unit::Unit;
 use crate::barrier::Running;
 use crate::clients::budget::Claim;
-use crate::execute::Executor;
+use crate::execute::{Executor, Services};
 use crate::order::Class;
-use crate::session::Context;
 use crate::window::Window;
 
 /// The unfinished jobs of a connection.
@@ -64,7 +67,7 @@ pub(crate) struct Schedule {
     rounds: Vec<FuturesUnordered<LocalBoxFuture<'static, u64>>>,
     units_begun: u64,
     weight: usize,
-    /// A job has come or a unit has ended since the last plan.
+    /// A job has come or a unit has ended since the last round was chosen.
     has_changed: bool,
 }
 
@@ -105,7 +108,7 @@ impl Schedule {
     }
 
     /// Lets the rounds go on. Returns whether a new one might begin.
-    pub(crate) fn poll_rounds(&mut self, cx: &mut TaskContext<'_>) -> bool {
+    pub(crate) fn poll_rounds(&mut self, cx: &mut Context<'_>) -> bool {
         let mut ended = Vec::new();
         for round in &mut self.rounds {
             while let Poll::Ready(Some(unit)) = round.poll_next_unpin(cx) {
@@ -132,17 +135,17 @@ impl Schedule {
     }
 
     /// Begins the next round, if there is one, or hands the first job to the window to run exclusively.
-    pub(crate) fn begin_round(&mut self, executor: Executor, running: Running) {
-        let context = &executor.context;
-        if self.rounds.is_empty() && self.jobs.first().is_some_and(|entry| is_apart(context, &entry.job)) {
+    pub(crate) fn begin_round(&mut self, executor: Executor, contention: &Rc<Contention>, placement: u64, running: Running) {
+        let services = &executor.services;
+        if self.rounds.is_empty() && self.jobs.first().is_some_and(|entry| is_exclusive(placement, &entry.job)) {
             let job = self.jobs.remove(0).job;
             self.weight -= job.weight;
             return self.window.run_again(job.ticket);
         }
         let now = Instant::now();
-        let planner =
-            Planner { order: context.config.pipeline_order, is_strict: context.is_strict(), group_max: context.contention.group_max(now) };
-        let round = planner.next(&self.candidates(context), |number| may_lock(context, &self.jobs[number].job, now));
+        let policy =
+            RoundPolicy { order: services.config.pipeline_order, is_strict: services.is_strict(), group_max: contention.group_max(now) };
+        let round = policy.next(&self.candidates(placement), |number| may_lock(services, contention, &self.jobs[number].job, now));
         let is_held = matches!(round, Round::Held(_));
         let units = match round {
             Round::Free(units) => units,
@@ -152,13 +155,20 @@ impl Schedule {
             self.has_changed = false;
             return;
         }
-        let runner = Rc::new(Runner { executor, claim: Rc::clone(&self.claim), pace: Rc::clone(&self.pace), is_held, _running: running });
+        let runner = Rc::new(Runner {
+            executor,
+            contention: Rc::clone(contention),
+            claim: Rc::clone(&self.claim),
+            pace: Rc::clone(&self.pace),
+            is_held,
+            _running: running,
+        });
         let round = units.iter().map(|numbers| self.begin_unit(numbers, Rc::clone(&runner))).collect();
         self.rounds.push(round);
     }
 
     /// The first jobs, as many as may be in flight together.
-    fn candidates(&self, context: &Context) -> Vec<Waiting<'_>> {
+    fn candidates(&self, placement: u64) -> Vec<Waiting<'_>> {
         // Replies pile up behind a first job that waits.
         let count_max = if self.window.buffered() > pace::REPLY_BYTES_MAX { 1 } else { JOBS_MAX };
         let mut candidates = Vec::new();
@@ -169,10 +179,10 @@ impl Schedule {
             keys += job.profile.keys.len();
             // Reads that travel without a write can be dropped and repeated.
             only_reads &= job.is_plain_read();
-            if !only_reads && let Some(kind) = job.kind {
+            if !only_reads && let Some(kind) = job.pace_key {
                 load += self.pace.load(kind);
             }
-            if keys > KEYS_MAX || load > pace::CAPACITY || is_apart(context, job) {
+            if keys > KEYS_MAX || load > pace::CAPACITY || is_exclusive(placement, job) {
                 break;
             }
             candidates.push(Waiting { number, profile: &job.profile, is_running: unit.is_some(), unit_max: job.unit_max.get() });
@@ -203,6 +213,7 @@ struct Runner {
     executor: Executor,
     claim: Rc<Claim>,
     pace: Rc<Pace>,
+    contention: Rc<Contention>,
     is_held: bool,
     _running: Running,
 }
@@ -211,37 +222,37 @@ impl Runner {
     async fn run(&self, jobs: &[Rc<Job>]) {
         let begun = Instant::now();
         if self.is_held {
-            Box::pin(held::run(&self.executor, jobs, &self.claim)).await;
+            Box::pin(held::run(&self.executor, jobs, &self.claim, &self.contention)).await;
         } else {
             let unit = Unit::new(&self.executor, jobs, &self.claim);
             unit.supervise(unit.run()).await;
             if unit.has_unmet.get() {
-                Box::pin(held::sort_out(&unit)).await;
+                Box::pin(held::run_met_conditions(&unit, &self.contention)).await;
             }
         }
         let samples = jobs.iter().filter_map(|job| job.sample()).collect();
-        self.pace.note(samples, begun.elapsed(), self.executor.context.config.upstream.reply_timeout);
+        self.pace.note(samples, begun.elapsed(), self.executor.services.config.upstream.reply_timeout);
     }
 }
 
-/// Whether `job` has to run exclusively.
-fn is_apart(context: &Context, job: &Job) -> bool {
-    job.stage.get() == Stage::Apart || job.placement != context.barrier.placement()
+/// Whether `job` has to run exclusively. It does if keys have moved since it was planned.
+fn is_exclusive(placement: u64, job: &Job) -> bool {
+    job.stage.get() == Stage::Exclusive || job.placement != placement
 }
 
 /// Whether `job` may join a group: no other job should wait for its shards, or other clients for its keys.
-fn may_lock(context: &Context, job: &Job, now: Instant) -> bool {
+fn may_lock(services: &Services, contention: &Contention, job: &Job, now: Instant) -> bool {
     if !Optimization::HeldPipelines.is_allowed() {
         return false;
     }
-    let shards = &context.engine.shards;
-    let locks_anyway = matches!(job.profile.span, Span::Transaction(_));
+    let shards = &services.engine.shards;
+    let locks_anyway = matches!(job.profile.unit_kind, UnitKind::TwoPhase(_));
     job.places().all(|place| shards.is_well(place.shard))
         && (!shards.abilities().evicts || job.is_plain_read() || shards.may_lock(job.places()))
-        && (locks_anyway || !job.profile.keys.iter().any(|key| context.contention.is_popular(*key, now)))
+        && (locks_anyway || !job.profile.keys.iter().any(|key| contention.is_popular(*key, now)))
 }
 
-/// How far a plan looks. That also limits the locks of a connection, and the time for which it keeps the worker and the shards.
+/// How many jobs a round is chosen from. That also limits the locks of a connection, and the time for which it keeps the worker and the shards.
 const JOBS_MAX: usize = 192;
 const KEYS_MAX: usize = 1024;
 

@@ -3,15 +3,14 @@
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use weft_redis::command::Handling;
 use weft_redis::resp::ReplyWriter;
 use weft_shards::config::PipelineOrder;
+use weft_shards::plan::{Pending, Plan};
 
 use super::dispatch::Step;
 use super::schedule::{Job, Schedule};
 use super::{Mode, Session};
 use crate::order::{Class, Lane};
-use crate::queue::{Element, Pending};
 use crate::window::{Room, Sent};
 
 impl Session {
@@ -39,7 +38,7 @@ impl Session {
 
     /// Like [`submit`](Self::submit), for a request of `class` that may not [pass](Self::may_pass).
     #[cold]
-    pub(crate) fn submit_barred(&mut self, pending: Pending, class: Class) -> Step {
+    pub(crate) fn submit_barred(&mut self, plan: Plan, class: Class) -> Step {
         // Otherwise a busy connection would never get back to the fast path.
         let unordered = match self.order {
             PipelineOrder::None => [Class::ATOMIC.complement(); 3],
@@ -48,15 +47,17 @@ impl Session {
         };
         let drains =
             |schedule: &Schedule| schedule.is_running() && unordered.iter().any(|set| set.contains(class) && schedule.has_only(*set));
-        if self.schedule.as_deref().is_some_and(drains) { Step::Stalled(pending) } else { self.submit(pending) }
+        if self.schedule.as_deref().is_some_and(drains) { Step::Stalled(plan.into()) } else { self.submit(plan) }
     }
 
-    /// Makes a job of `pending`, which has keys or is a message or EXEC. With nothing before or behind it, it runs exclusively instead.
-    pub(crate) fn submit(&mut self, pending: Pending) -> Step {
+    /// Makes a job of `plan`, which has keys or is a message or an EXEC. With nothing before or behind it, it runs exclusively instead.
+    pub(crate) fn submit(&mut self, plan: Plan) -> Step {
         let jobs = self.schedule.as_ref().map_or(0, |schedule| schedule.len());
-        if self.is_idle() && !self.is_followed || !self.window.has_room_for_replies(jobs) {
-            return Step::Alone(pending);
-        }
+        let needs_job = (!self.is_idle() || self.is_followed) && self.window.has_room_for_replies(jobs);
+        let Some((spec, request)) = plan.request().filter(|(_, request)| needs_job && request.bytes().len() <= REQUEST_BYTES_MAX) else {
+            return Step::Alone(plan.into());
+        };
+        let pending = Pending { spec, request: request.clone() };
         if let Mode::Multi(queue) = &mut self.mode {
             queue.close(&pending.request);
         }
@@ -66,7 +67,7 @@ impl Session {
                 && self.schedule.as_ref().is_none_or(|schedule| schedule.weight() < WEIGHT_MAX)
                 && self.claim.grow(self.buffered() + job.weight)
         };
-        let Some(job) = self.job(&pending).filter(fits) else { return Step::Alone(pending) };
+        let Some(job) = self.job(plan).filter(fits) else { return Step::Alone(pending) };
         self.note_write(&pending);
         let sent = self.leave_multi().map_or(Sent::Command(pending.request), Sent::Transaction);
         self.window.push_scheduled(sent);
@@ -77,28 +78,24 @@ impl Session {
         Step::Sent
     }
 
-    fn job(&self, pending: &Pending) -> Option<Job> {
-        let mut conditions = Vec::new();
-        let elements = match &self.mode {
-            _ if pending.request.bytes().len() > REQUEST_BYTES_MAX => return None,
-            Mode::Multi(queue) => {
-                conditions = self.context.conditions(queue, self.client.profile.db).ok()?;
-                let is_plain = self.watch.is_none() && !self.context.monitor.is_any();
-                let is_ready = !queue.is_aborted && queue.placement == self.context.barrier.placement();
-                if !is_plain || !is_ready || queue.bytes > REQUEST_BYTES_MAX {
-                    return None;
-                }
-                Vec::from_iter(queue.elements.iter().map(|element| self.answer_ahead(element).unwrap_or_else(|| element.clone())))
-            }
-            Mode::Plain if pending.spec.handling == Handling::PubSub => vec![Element::Local(pending.clone())],
-            Mode::Plain => vec![self.context.routed_element(pending.clone(), self.client.profile.db).ok()?],
-        };
-        Job::new(&self.executor(), &self.window, elements, conditions, matches!(self.mode, Mode::Multi(_)))
+    /// The job for `plan`, or inside MULTI for the queued plans. `None` if the request has to run exclusively.
+    fn job(&self, plan: Plan) -> Option<Job> {
+        let context = &self.context;
+        let placement = context.barrier.placement();
+        let Mode::Multi(queue) = &self.mode else { return Job::new(&self.executor(), &self.window, vec![plan], None, placement) };
+        let is_plain = self.watch.is_none() && !context.monitor.is_any();
+        let is_ready = !queue.is_aborted && queue.placement == placement;
+        if !is_plain || !is_ready || queue.bytes > REQUEST_BYTES_MAX {
+            return None;
+        }
+        let conditions = queue.conditions(self.client.profile.db, &context.upstreams.map(), &context.config.transactions).ok()?;
+        let plans = queue.plans.iter().map(|plan| self.answer_ahead(plan).unwrap_or_else(|| plan.clone())).collect();
+        Job::new(&self.executor(), &self.window, plans, Some(conditions), placement)
     }
 
     /// Answers a queued command that needs neither a shard nor the session at EXEC, so that its transaction can be a job.
-    fn answer_ahead(&self, element: &Element) -> Option<Element> {
-        let Element::Local(Pending { spec, request }) = element else { return None };
+    fn answer_ahead(&self, plan: &Plan) -> Option<Plan> {
+        let Plan::Proxy(Pending { spec, request }) = plan else { return None };
         let mut out = Vec::new();
         let mut reply = ReplyWriter::new(&mut out, self.client.proto());
         match (spec.name, request.argc()) {
@@ -107,7 +104,7 @@ impl Session {
             ("ping" | "echo", 2) => reply.bulk(request.arg(1)),
             _ => return None,
         }
-        Some(Element::Answered(out.into()))
+        Some(Plan::Reply(out.into()))
     }
 
     /// Whether nothing is in flight or scheduled.
@@ -129,7 +126,7 @@ impl Session {
             && !self.client.is_killed()
             && let Poll::Ready(running) = self.context.barrier.poll_enter(cx)
         {
-            schedule.begin_round(self.executor(), running);
+            schedule.begin_round(self.executor(), &self.context.contention, self.context.barrier.placement(), running);
         }
         if schedule.len() < before {
             cx.waker().wake_by_ref();
@@ -138,7 +135,7 @@ impl Session {
     }
 }
 
-/// Routing a larger request twice would cost more than a job could save.
+/// A larger request fills its round trips by itself.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
 /// While the jobs of a connection weigh more, its next request waits.

@@ -22,6 +22,7 @@ use futures::future::OptionFuture;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 use weft_redis::resp::RequestDecoder;
+use weft_shards::plan::Pending;
 use weft_shards::tls::TlsSession;
 use weft_shards::upstream::overload::on_behalf_of;
 use weft_shards::upstream::reply_room;
@@ -33,7 +34,7 @@ use super::schedule::again::{self, Together};
 use super::{Mode, Session};
 use crate::blocking::Blocked;
 use crate::clients::budget::FREE_BYTES;
-use crate::queue::{Pending, acts_at_once};
+use crate::queue::acts_at_once;
 use crate::weight::{self, Weight};
 use crate::window::{Room, Window};
 
@@ -183,7 +184,7 @@ async fn run_again(session: &mut Session, count: usize) -> usize {
     // A large reply needs all the room of its client.
     if count > 1 && client.expected() == 0 {
         let executor = session.executor();
-        let together = Box::pin(again::together(&executor, &client, &session.claim, count));
+        let together = Box::pin(again::together(&executor, &client, &session.claim, count, session.context.barrier.placement()));
         match on_behalf_of(Rc::<Window>::clone(&client), with_lock_time(together)).await {
             Together::Answered => return more,
             Together::Failed => return 1,

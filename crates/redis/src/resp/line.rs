@@ -31,7 +31,7 @@ fn long_length(bytes: &[u8]) -> Option<(u64, usize)> {
 }
 
 /// A whole text as an integer, by the rules of `string2ll`: no `+`, no leading zero, no `-0`, no space.
-pub(super) fn integer(text: &[u8]) -> Option<i64> {
+pub fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let canonical = match digits {
         [b'0'] => digits.len() == text.len(),

@@ -25,12 +25,13 @@ use futures::future::join_all;
 use weft_redis::command::Handling;
 use weft_redis::resp::{Proto, Request, Value};
 use weft_redis::slot::{SLOT_COUNT, Slot};
+use weft_shards::plan::{Pending, Plan};
 use weft_shards::route::{self, Located};
 use weft_shards::topology::{Mode, ShardId, SlotMap};
 use weft_shards::upstream::{ShardSet, Upstreams};
 use weft_txn::{ExecError, Participant, Shards};
 
-use crate::queue::{Element, Pending, Queue};
+use crate::queue::Queue;
 
 /// What WAIT has to know about a client's writes.
 pub(crate) struct Writes {
@@ -74,8 +75,8 @@ impl Writes {
         let mut shards = ShardSet::default();
         match queue {
             Some(queue) if spec.name == "exec" => {
-                for element in &queue.elements {
-                    shards.include(written_by(element));
+                for plan in &queue.plans {
+                    shards.include(written_by(plan));
                 }
             }
             Some(_) => {}
@@ -223,13 +224,15 @@ async fn acknowledged_by(shards: &Shards, shard: ShardId, trace: Request, reques
 }
 
 /// The shards that a queued command may write.
-fn written_by(element: &Element) -> ShardSet {
+fn written_by(plan: &Plan) -> ShardSet {
     let mut shards = ShardSet::default();
-    match element {
-        Element::Local(pending) if pending.spec.is_write() => shards = ShardSet::ALL,
-        Element::CrossShardCommand(command) => command.written().for_each(|(place, _)| shards.include(ShardSet::of(place.shard))),
+    match plan {
+        Plan::AllShards(pending) if pending.spec.is_write() => shards = ShardSet::ALL,
+        Plan::Copies(command) | Plan::Sort(_, command) => {
+            command.written().for_each(|(place, _)| shards.include(ShardSet::of(place.shard)))
+        }
         _ => {
-            for command in element.commands() {
+            for command in plan.commands() {
                 if command.keys.is_empty() {
                     shards = ShardSet::ALL;
                 } else if command.writes() {

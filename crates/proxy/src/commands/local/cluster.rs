@@ -9,7 +9,7 @@ use crate::clients::state::{ClientState, PeerAddr};
 
 /// Whether `name` is a command of clusters, and `client` sees one.
 pub fn answers(client: &ClientState, name: &str) -> bool {
-    client.cluster.is_some() && (name.starts_with("cluster") || matches!(name, "asking" | "readonly" | "readwrite"))
+    client.cluster.is_some() && weft_shards::plan::is_cluster_command(name)
 }
 
 /// What HELLO and INFO call the server.

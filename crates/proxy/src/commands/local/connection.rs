@@ -2,7 +2,7 @@
 
 use weft_redis::resp::{Proto, error_reply};
 
-use super::{Call, Databases, LocalOutcome, integer};
+use super::{Call, Databases, LocalOutcome};
 
 /// `PING [message]`. A RESP2 client with subscriptions reads only messages, so the reply has the form of one.
 pub(super) fn ping(mut call: Call<'_>) -> LocalOutcome {
@@ -47,14 +47,10 @@ pub(super) fn select(mut call: Call<'_>) -> LocalOutcome {
 
 /// In a cluster, the error is Redis Cluster's own. It explains why there is no second database, which "out of range" would not.
 pub(super) fn database(index: &[u8], databases: Databases) -> Result<u32, &'static str> {
-    let index = integer(index).ok_or(error_reply::NOT_AN_INTEGER)?;
-    let index = i32::try_from(index).map_err(|_| error_reply::NOT_A_32_BIT_INTEGER)?;
-    let count = match databases {
-        Databases::Cluster if index == 0 => return Ok(0),
-        Databases::Cluster => return Err(error_reply::SELECT_IN_CLUSTER),
-        Databases::Count(count) => u32::from(count),
-    };
-    u32::try_from(index).ok().filter(|&index| index < count).ok_or(error_reply::DB_INDEX)
+    match weft_shards::plan::database_index(index, databases.count()) {
+        Err(error_reply::DB_INDEX) if databases == Databases::Cluster => Err(error_reply::SELECT_IN_CLUSTER),
+        index => index,
+    }
 }
 
 /// `TIME`: weft's clock. It costs no round trip, and the shards' clocks differ anyway.

@@ -1,14 +1,14 @@
-//! WEFT EXPLAIN: where the keys of a command are, and how it would run. Nothing runs.
+//! WEFT EXPLAIN: shows the plan of a command, and counts its round trips. Nothing runs.
 //!
-//! The command is routed as if it were queued, so places and refusals are those of a real call. Round trips are those that the client waits
-//! for when nothing is locked, values are small, and no replica has to confirm. `tests/txn/explain.rs` compares them with counted ones.
+//! Round trips are those that the client waits for when nothing is locked, values are small, and no replica has to confirm.
+//! `tests/txn/explain.rs` compares them with counted ones.
 
 use std::collections::BTreeSet;
 
-use weft_redis::command::{self, CommandSpec, Handling, KeyError, KeyRef, Scope, Sort, SplitKind};
+use bytes::Bytes;
+use weft_redis::command::{self, KeyRef};
 use weft_redis::resp::{ReplyWriter, Request, error_reply};
-use weft_scripts::CrossShardCommand;
-use weft_shards::config::MultiKey;
+use weft_shards::plan::{Pending, Placed, Plan, Planner, Way};
 use weft_shards::route::{self, Located, Place, RouteError, Routed};
 use weft_shards::topology::SlotMap;
 use weft_txn::path::{Batcher, Duty, InFlight, Path};
@@ -16,12 +16,10 @@ use weft_txn::{NAMED_MAX, part};
 
 use super::sight::Sight;
 use super::{field, field_or_null, integer_or_null};
-use crate::commands::local;
+use crate::clients::ClientState;
 use crate::execute::Executor;
 use crate::execute::cross_shard::streams;
-use crate::queue::{Element, Pending};
 use crate::scripts::is_function;
-use crate::session::Session;
 use crate::{catalogue, errors};
 
 /// How a command would run.
@@ -32,153 +30,96 @@ struct Explanation {
     keys: Vec<(KeyRef, Place)>,
 }
 
-/// The ways of `docs/reference/commands.md`.
-#[derive(Clone, Copy)]
-enum Way {
-    OneShard,
-    Split,
-    Snapshot,
-    TwoPhase,
-    LockFirst,
-    Copies,
-    Blocking,
-    AllShards,
-    Proxy,
+/// The reply to `request`, which is a WEFT EXPLAIN of `client`.
+pub(crate) async fn explain(executor: &Executor, client: &ClientState, request: &Request) -> Bytes {
+    let mut out = Vec::new();
+    let mut reply = ReplyWriter::new(&mut out, executor.proto);
+    if request.argc() > ARGS_MAX || request.bytes().len() > BYTES_MAX {
+        reply.error(error_reply::EXPLAIN_TOO_LARGE);
+        return out.into();
+    }
+    let request = Request::new(&Vec::from_iter(request.args_from(2)));
+    if let Err(error) = command::lookup(&request) {
+        catalogue::learn_all(&executor.services.engine.shards, command::question(&request, error)).await;
+    }
+    let map = executor.services.upstreams.map();
+    let planner = Planner { is_cluster_client: client.cluster.is_some(), ..executor.planner(&map) };
+    let sight = Sight::of(client);
+    let is_visible = |(key, place): &(KeyRef, Place)| sight.has_key(request.arg(key.index as usize), Some(place.db));
+    match command::lookup(&request).map(|spec| explanation(executor, planner, Pending { spec, request: request.clone() })) {
+        Ok(Ok(explanation)) if explanation.keys.iter().all(is_visible) => explanation.write(&mut reply, &request, &map),
+        Ok(Ok(_)) => reply.error(error_reply::acl::NOPERM_KEY),
+        Ok(Err(text)) => reply.error(&text),
+        Err(error) => errors::lookup(&mut reply, &error, &request),
+    }
+    out.into()
 }
 
-impl Session {
-    /// Answers `request`, which is a WEFT EXPLAIN.
-    pub(crate) async fn explain(&self, request: &Request, sight: &Sight) {
-        if request.argc() > ARGS_MAX || request.bytes().len() > BYTES_MAX {
-            return self.reply(|reply| reply.error(error_reply::EXPLAIN_TOO_LARGE));
-        }
-        let request = Request::new(&Vec::from_iter(request.args_from(2)));
-        if let Err(error) = command::lookup(&request) {
-            catalogue::learn_all(&self.context.engine.shards, command::question(&request, error)).await;
-        }
-        let spec = match command::lookup(&request) {
-            Ok(spec) => spec,
-            Err(error) => return self.reply(|reply| errors::lookup(reply, &error, &request)),
-        };
-        let is_visible = |(key, place): &(KeyRef, Place)| sight.has_key(request.arg(key.index as usize), Some(place.db));
-        let explained = self.explanation(spec, &request);
-        self.reply(|reply| match &explained {
-            Ok(explanation) if explanation.keys.iter().all(is_visible) => explanation.write(reply, &request, &self.context.upstreams.map()),
-            Ok(_) => reply.error(error_reply::acl::NOPERM_KEY),
-            Err(text) => reply.error(text),
-        });
+fn explanation(executor: &Executor, planner: Planner<'_>, pending: Pending) -> Result<Explanation, String> {
+    if matches!(pending.spec.name, "multi" | "exec" | "discard" | "unwatch") {
+        return Err(error_reply::EXPLAIN_TRANSACTION.to_owned());
     }
-
-    fn explanation(&self, spec: &'static CommandSpec, request: &Request) -> Result<Explanation, String> {
-        match spec.handling {
-            Handling::Keyed
-            | Handling::Split(_)
-            | Handling::Move
-            | Handling::Blocking
-            | Handling::Script
-            | Handling::Learnt(Scope::Keys) => with_keys(&self.executor(), spec, request),
-            Handling::Transaction if spec.name == "watch" => with_keys(&self.executor(), spec, request),
-            Handling::Transaction => Err(error_reply::EXPLAIN_TRANSACTION.to_owned()),
-            Handling::AnyShard => Ok(Way::OneShard.taking(1)),
-            Handling::Everywhere | Handling::Keyspace(_) | Handling::Learnt(Scope::Index | Scope::Shard) => Ok(Way::AllShards.varying()),
-            Handling::Local | Handling::PubSub => Ok(Way::Proxy.varying()),
-            Handling::Disabled(_) if local::cluster::answers(&self.client, spec.name) => Ok(Way::Proxy.varying()),
-            Handling::Disabled(text) => Err(text.to_owned()),
-            Handling::Later(_) => Err(error_reply::not_supported(spec.name)),
-            Handling::Refused(reason) => Err(error_reply::refused(spec.name, reason)),
-        }
-    }
-}
-
-fn with_keys(executor: &Executor, spec: &'static CommandSpec, request: &Request) -> Result<Explanation, String> {
-    let context = &executor.context;
-    let keys: Vec<(KeyRef, Place)> = match route::locate(&context.upstreams.map(), executor.db, spec, request) {
-        Ok(Located::One(place, keys)) => keys.iter().map(|key| (*key, place)).collect(),
-        Ok(Located::Several(keys)) => keys.to_vec(),
-        Err(RouteError::Keys(KeyError::OtherDatabase)) => context.spread_over_databases(spec, request, executor.db)?.keys,
-        Err(RouteError::Keys(KeyError::Pattern | KeyError::Get)) => return sort_with_patterns(executor, spec, request),
-        Err(RouteError::Keys(_)) => return Err(error_reply::INVALID_ARGUMENTS.to_owned()),
-        Err(error) => return Err(errors::route(&error, spec)),
-    };
-    let participants = participants(&keys);
-    let explanation = if spec.name == "watch" {
-        let way = if participants > 1 { Way::Split } else { Way::OneShard };
-        way.taking(1)
-    } else if matches!(spec.handling, Handling::Blocking | Handling::Keyed) && command::may_wait(spec, request) {
-        Way::Blocking.varying()
-    } else {
-        match context.routed_element(Pending { spec, request: request.clone() }, executor.db)? {
-            Element::Single(routed) => at_one(executor, &routed),
-            Element::Split(plan) => in_parts(executor, spec, &plan.commands, participants)?,
-            Element::CrossShardCommand(_) if matches!(spec.name, "xread" | "xreadgroup") && command::reads_each_stream_alone(request) => {
-                let parts = streams::divide(spec, request, &keys).ok_or(error_reply::SYNTAX)?;
-                in_parts(executor, spec, &parts, participants)?
+    let plan = planner.plan(pending).map_err(|refusal| refusal.text)?;
+    let keys = match &plan {
+        Plan::OneShard(routed) => Located::One(routed.place, routed.keys.clone()).into_keys(),
+        // These plans have no keys. A blocking command is routed anew at each attempt.
+        Plan::Blocking(Pending { spec, request }) | Plan::Malformed(Pending { spec, request }) => {
+            match route::locate(planner.map, planner.db, spec, request) {
+                Ok(located) => located.into_keys(),
+                Err(RouteError::Keys(_)) => return Err(error_reply::INVALID_ARGUMENTS.to_owned()),
+                Err(error) => return Err(error.text(spec)),
             }
-            Element::CrossShardCommand(command) => as_whole(executor, &command, participants),
-            Element::Wrong(text) => return Err(text),
-            _ => Way::Proxy.varying(),
         }
+        _ => plan.placed().map(|placed| placed.keys.clone()).unwrap_or_default(),
     };
-    Ok(Explanation { keys, ..explanation })
-}
-
-/// A command whose keys are at one participant.
-fn at_one(executor: &Executor, routed: &Routed) -> Explanation {
-    let context = &executor.context;
-    if routed.is_script() {
-        let fetches_text = is_function(routed.spec) && context.scripts.cache.needs_text(&routed.request, executor.caller.is_some());
-        return if executor.begins_on_copies(routed) { Way::Copies.varying() } else { Way::OneShard.taking(1 + i64::from(fetches_text)) };
+    if plan.routed().is_some_and(|routed| routed.is_script() && executor.begins_on_copies(routed)) {
+        return Ok(Explanation { way: Way::Copies, round_trips: None, keys });
     }
-    let duty = if context.is_strict() { Duty::Strict } else { Duty::Relaxed };
-    Way::OneShard.taking(one_phase(executor, routed, duty))
+    Ok(Explanation { way: plan.way(), round_trips: round_trips(executor, &plan, participants(&keys)), keys })
 }
 
-/// A command like MGET or MSET, of which each participant runs some `parts`.
-fn in_parts(executor: &Executor, spec: &CommandSpec, parts: &[Routed], participants: usize) -> Result<Explanation, String> {
-    let explanation = match executor.context.multi_key(spec) {
-        MultiKey::Reject => return Err(error_reply::CROSSSLOT.to_owned()),
-        MultiKey::Split => Way::Split.taking(parts.iter().map(|one| one_phase(executor, one, Duty::Strict)).max().unwrap_or(1)),
-        MultiKey::Atomic if !spec.is_write() => Way::Snapshot.taking(SNAPSHOT),
-        MultiKey::Atomic => {
-            // A native commit first watches the record.
-            let is_native = !parts.iter().all(|one| part::reply_survives_lua(one, executor.proto));
-            let write = commit(participants) + i64::from(is_native);
-            if spec.name == "xreadgroup" { Way::LockFirst.taking(LOCKED_READ + write) } else { Way::TwoPhase.taking(write) }
+fn round_trips(executor: &Executor, plan: &Plan, participants: usize) -> Option<i64> {
+    let services = &executor.services;
+    Some(match plan {
+        Plan::OneShard(call) if call.is_script() => {
+            let fetches_text = is_function(call.spec) && services.scripts.cache.needs_text(&call.request, executor.caller.is_some());
+            1 + i64::from(fetches_text)
         }
-    };
-    Ok(explanation)
+        Plan::OneShard(routed) => one_phase(executor, routed, if services.is_strict() { Duty::Strict } else { Duty::Relaxed }),
+        Plan::Parts(way, parts) => of_parts(executor, *way, parts.commands(), participants),
+        Plan::Copies(command) | Plan::Streams(Way::Copies, command) => on_copies(command),
+        Plan::Streams(way, command) => {
+            of_parts(executor, *way, &streams::divide(command.spec, &command.request, &command.keys)?, participants)
+        }
+        Plan::Move(command) => {
+            // It locks only when it has seen an element. For that it checks the source's lock, then that of its group, and then reads.
+            let source = command.request.arg(1);
+            let has_group = services.upstreams.map().affinity().group(source).is_some_and(|group| group != source);
+            2 + i64::from(has_group) + LOCKED_READ + commit(participants)
+        }
+        Plan::Sort(Way::OneShard, _) | Plan::Watch(_) | Plan::AnyShard(_) | Plan::Malformed(_) => 1,
+        Plan::Sort(..) | Plan::Blocking(_) | Plan::AllShards(_) | Plan::Proxy(_) | Plan::Hello(_) | Plan::Reply(_) => return None,
+    })
 }
 
-/// Any other command over several participants.
-fn as_whole(executor: &Executor, command: &CrossShardCommand, participants: usize) -> Explanation {
-    let spec = command.spec;
-    if spec.split() == Some(SplitKind::PairsIfAbsent) {
-        return Way::TwoPhase.taking(commit(participants));
+/// The round trips of a command of which each participant runs some `parts`.
+fn of_parts(executor: &Executor, way: Way, parts: &[Routed], participants: usize) -> i64 {
+    // A commit outside Lua first watches the record.
+    let is_native = !parts.iter().all(|part| part::reply_survives_lua(part, executor.proto));
+    let write = commit(participants) + i64::from(is_native);
+    match way {
+        Way::Split => parts.iter().map(|part| one_phase(executor, part, Duty::Strict)).max().unwrap_or(1),
+        Way::Snapshot => SNAPSHOT,
+        Way::LockFirst => LOCKED_READ + write,
+        _ => write,
     }
-    if spec.handling == Handling::Move {
-        // It locks only when it has seen an element. That look checks the source's lock, then that of its group, and then reads.
-        let source = command.request.arg(1);
-        let has_group = executor.context.upstreams.map().affinity().group(source).is_some_and(|group| group != source);
-        let look = 2 + i64::from(has_group);
-        return Way::LockFirst.taking(look + LOCKED_READ + commit(participants));
-    }
+}
+
+fn on_copies(command: &Placed) -> i64 {
     // The text of a function comes from a shard.
-    let run = 1 + i64::from(is_function(spec));
+    let run = 1 + i64::from(is_function(command.spec));
     let written = BTreeSet::from_iter(command.written().map(|(place, _)| *place));
-    Way::Copies.taking(if command.writes() { LOCKED_READ + run + commit(written.len()) } else { SNAPSHOT + run })
-}
-
-/// The elements decide which further keys it reads.
-fn sort_with_patterns(executor: &Executor, spec: &'static CommandSpec, request: &Request) -> Result<Explanation, String> {
-    let context = &executor.context;
-    let keys = context.spread_sort(spec, request, executor.db)?.keys;
-    let sort = Sort::parse(spec, request).map_err(str::to_owned)?;
-    let explanation = match context.computations.route_sort(&sort, spec, request, executor.db) {
-        Ok(Some(_)) => Way::OneShard.taking(1),
-        _ if sort.destination().is_some() => Way::LockFirst.varying(),
-        _ => Way::Snapshot.varying(),
-    };
-    Ok(Explanation { keys, ..explanation })
+    if command.writes() { LOCKED_READ + run + commit(written.len()) } else { SNAPSHOT + run }
 }
 
 fn participants(keys: &[(KeyRef, Place)]) -> usize {
@@ -215,30 +156,6 @@ impl Explanation {
             reply.bulk(b"slot");
             integer_or_null(reply, map.locate(name).map(|(slot, _)| slot.index() as i64));
             field_or_null(reply, "shard", map.shard(place.shard).map(|shard| shard.name.as_bytes()));
-        }
-    }
-}
-
-impl Way {
-    fn taking(self, round_trips: i64) -> Explanation {
-        Explanation { way: self, round_trips: Some(round_trips), keys: Vec::new() }
-    }
-
-    fn varying(self) -> Explanation {
-        Explanation { way: self, round_trips: None, keys: Vec::new() }
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::OneShard => "one-shard",
-            Self::Split => "split",
-            Self::Snapshot => "snapshot",
-            Self::TwoPhase => "two-phase",
-            Self::LockFirst => "lock-first",
-            Self::Copies => "copies",
-            Self::Blocking => "blocking",
-            Self::AllShards => "all-shards",
-            Self::Proxy => "proxy",
         }
     }
 }

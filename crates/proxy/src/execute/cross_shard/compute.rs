@@ -1,70 +1,44 @@
-//! Cross-shard commands: finds their keys, and runs them.
+//! Runs commands and scripts on copies of their keys. [`weft_scripts`] computes the result. This module finds the texts of the scripts, and
+//! gives them the undeclared keys that they turn out to need.
 //!
-//! [`weft_scripts`] computes their results. This module decides which commands need that:
-//!
-//! - commands that have keys on several participants and are not split among them;
-//! - COPY .. DB and MOVE, which have keys in two databases;
-//! - SORT with patterns, which reads keys that its arguments do not name.
-//!
-//! Scripts are among them if weft has their text. An EVALSHA whose script weft does not have gets a server's answer to an unknown script.
-//! The text of a function comes from a shard.
+//! An EVALSHA whose script weft does not have gets a server's answer to an unknown script. The text of a function comes from a shard.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use weft_redis::command::{self, Access, CommandSpec, KeyRef, Keys};
-use weft_redis::resp::{Proto, Request, error_reply};
+use weft_redis::command::{self, Keys};
+use weft_redis::resp::{Proto, error_reply};
 use weft_scripts::sandbox::notes::Notes;
 use weft_scripts::sandbox::{self, Caller};
 use weft_scripts::{CrossShardCommand, Search};
 use weft_shards::config::MultiKey;
 use weft_shards::route::{self, Place};
-use weft_shards::topology::{ShardId, SlotMap};
+use weft_shards::topology::ShardId;
 use weft_txn::watch::Watch;
 use weft_txn::{ExecError, Executed};
 
 use crate::catalogue;
-use crate::commands::local;
-use crate::execute::Executor;
+use crate::execute::{Executor, Services};
 use crate::scripts::running::Guard;
 use crate::scripts::{is_by_text, is_function, is_loaded_by};
-use crate::session::Context;
 
 impl Executor {
-    /// Runs a command, or answers why it cannot run.
-    pub(crate) async fn compute(&self, spread: Result<CrossShardCommand, String>) -> Result<Bytes, ExecError> {
-        match self.context.compute(vec![spread.map_err(ExecError::Rejected)?], &mut None, self.proto, self.caller.clone()).await? {
+    /// Runs one `command` on copies.
+    pub(crate) async fn compute(&self, command: CrossShardCommand) -> Result<Bytes, ExecError> {
+        match self.services.compute(Search::default(), vec![command], &mut None, self.proto, self.caller.clone()).await? {
             Executed::Replies(mut replies) => replies.pop().ok_or(ExecError::Unreachable),
             // Nothing is watched.
             Executed::WatchBroken => Err(ExecError::LockWait),
         }
     }
-
-    /// Runs a SORT whose patterns may match keys on any shard.
-    pub(crate) async fn sort(&self, spec: &'static CommandSpec, request: &Request) -> Result<Bytes, ExecError> {
-        let Self { context, db, proto, .. } = self;
-        let mut sort = context.spread_sort(spec, request, *db).map_err(ExecError::Rejected)?;
-        context.blocking.writing(&mut sort, async |_| context.computations.sort(spec, request, *db, *proto).await).await
-    }
 }
 
-impl Context {
+impl Services {
     /// Runs `commands` as one transaction, and wakes the clients that wait for the keys that they write. Scripts are held to the rights of
     /// `caller`.
     pub(crate) async fn compute(
-        &self,
-        commands: Vec<CrossShardCommand>,
-        watch: &mut Option<Watch>,
-        proto: Proto,
-        caller: Option<Arc<Caller>>,
-    ) -> Result<Executed, ExecError> {
-        self.compute_from(Search::default(), commands, watch, proto, caller).await
-    }
-
-    /// Like [`compute`](Self::compute), with what `search` has already.
-    pub(crate) async fn compute_from(
         &self,
         search: Search,
         mut commands: Vec<CrossShardCommand>,
@@ -237,88 +211,6 @@ impl Context {
         let shards: BTreeSet<ShardId> = scripts.flat_map(|command| command.keys.iter().map(|(_, place)| place.shard)).collect();
         shards.into_iter().map(|shard| self.scripts.cache.running.begin(shard, true, function)).collect()
     }
-
-    /// The cross-shard command for `request`, sent to database `db`, whose `keys` are at the given places. Or the error to answer with.
-    pub(crate) fn spread(
-        &self,
-        spec: &'static CommandSpec,
-        request: &Request,
-        db: u32,
-        keys: &[(KeyRef, Place)],
-    ) -> Result<CrossShardCommand, String> {
-        if spec.needs_one_shard() {
-            return Err(error_reply::learnt_over_shards(spec.name));
-        }
-        if self.multi_key(spec) == MultiKey::Reject {
-            return Err(error_reply::CROSSSLOT.to_owned());
-        }
-        Ok(CrossShardCommand::new(spec, request.clone(), db, keys.to_vec()))
-    }
-
-    /// The same for a SORT with patterns.
-    pub(crate) fn spread_sort(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Result<CrossShardCommand, String> {
-        let map = self.upstreams.map();
-        let mut keys = Keys::new();
-        // Ignore the error. It says that there are other keys, which are not known yet.
-        let _ = command::keys(spec, request, &mut keys);
-        let keys = keys.into_iter().map(|key| Ok((key, place(&map, request.arg(key.index as usize), db)?)));
-        let keys = keys.collect::<Result<Vec<_>, String>>()?;
-        self.spread(spec, request, db, &keys)
-    }
-
-    /// The same for a COPY or MOVE sent to database `db` that names another database.
-    pub(crate) fn spread_over_databases(
-        &self,
-        spec: &'static CommandSpec,
-        request: &Request,
-        db: u32,
-    ) -> Result<CrossShardCommand, String> {
-        let other = self.other_database(spec, request)?;
-        if spec.name == "move" && other == db {
-            return Err(error_reply::SAME_OBJECT.to_owned());
-        }
-        let map = self.upstreams.map();
-        let mut keys = Keys::new();
-        // Ignore the error. It says that there is another database, which is known here.
-        let _ = command::keys(spec, request, &mut keys);
-        let destination = keys.last().copied().map(|key| (KeyRef { access: Access::Write, ..key }, other));
-        let source = keys.first().copied().map(|key| (key, db));
-        let keys = source.into_iter().chain(destination);
-        let keys =
-            keys.map(|(key, db)| Ok((key, place(&map, request.arg(key.index as usize), db)?))).collect::<Result<Vec<_>, String>>()?;
-        self.spread(spec, request, db, &keys)
-    }
-
-    /// The database that a COPY or MOVE names. If there are several, the last one counts. Errors come in the order in which a server finds
-    /// them.
-    fn other_database(&self, spec: &CommandSpec, request: &Request) -> Result<u32, String> {
-        let database = |index: usize| local::database(request.arg(index), self.settings.databases.get()).map_err(str::to_owned);
-        if spec.name == "move" {
-            return database(2);
-        }
-        let (mut found, mut index) = (0, 3);
-        while index < request.argc() {
-            let word = request.arg(index);
-            match () {
-                () if word.eq_ignore_ascii_case(b"REPLACE") => {}
-                () if word.eq_ignore_ascii_case(b"DB") && index + 1 < request.argc() => {
-                    index += 1;
-                    found = database(index)?;
-                }
-                () => return Err(error_reply::SYNTAX.to_owned()),
-            }
-            index += 1;
-        }
-        Ok(found)
-    }
-}
-
-/// The place of the client's key `name` in database `db`, or the error to answer with.
-fn place(map: &SlotMap, name: &[u8], db: u32) -> Result<Place, String> {
-    if route::is_internal(name) {
-        return Err(error_reply::INTERNAL_KEY.to_owned());
-    }
-    Place::of(map, db, name).ok_or_else(|| error_reply::CLUSTERDOWN_SLOT.to_owned())
 }
 
 /// Most scripts have found their keys after so many runs. The others get stand-ins.

@@ -16,43 +16,37 @@ use tokio::time::Instant;
 use weft_redis::command::{self, Access, CommandSpec, KeyRef, Keys};
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
 use weft_scripts::Search;
-use weft_shards::config::MultiKey;
+use weft_shards::plan::{Placed, Way};
 use weft_shards::route::{Place, Reach, Routed};
 use weft_txn::watch::expiry::without_revivals;
 use weft_txn::{ExecError, Executed, KEYS_PER_CONNECTION, combine_writes};
 
+use crate::execute::Services;
 use crate::paused::{self, or_detour};
-use crate::session::Context;
 
-impl Context {
-    /// Reads the streams `keys` of `request`, which are at the given places.
-    pub(crate) async fn read_streams(
-        &self,
-        spec: &'static CommandSpec,
-        request: &Request,
-        keys: &[(KeyRef, Place)],
-        proto: Proto,
-    ) -> Result<Bytes, ExecError> {
-        let commands = divide(spec, request, keys).ok_or_else(|| ExecError::Rejected(error_reply::SYNTAX.to_owned()))?;
-        if !command::reads_each_stream_alone(request) {
-            let whole = self.spread(spec, request, keys[0].1.db, keys).map_err(ExecError::Rejected)?;
-            return match Box::pin(self.computations.compute(vec![whole], &mut Search::default(), &mut None, proto)).await? {
+impl Services {
+    /// Runs an XREAD or XREADGROUP in the `way` of its plan.
+    pub(crate) async fn read_streams(&self, way: Way, command: &Placed, proto: Proto) -> Result<Bytes, ExecError> {
+        if way == Way::Copies {
+            return match Box::pin(self.computations.compute(vec![command.clone().into()], &mut Search::default(), &mut None, proto)).await?
+            {
                 (Executed::Replies(mut replies), _) => replies.pop().ok_or(ExecError::Unreachable),
                 (Executed::WatchBroken, _) => Err(ExecError::LockWait),
             };
         }
-        let replies = match self.multi_key(spec) {
-            MultiKey::Reject => return Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned())),
-            MultiKey::Split if spec.is_write() => delivered(self.engine.scatter_each(commands, proto).await)?,
-            MultiKey::Split => self.engine.scatter(commands, proto).await?,
-            MultiKey::Atomic if !spec.is_write() => {
+        let Placed { spec, ref request, ref keys, .. } = *command;
+        let commands = divide(spec, request, keys).ok_or_else(|| ExecError::Rejected(error_reply::SYNTAX.to_owned()))?;
+        let replies = match way {
+            Way::Split if spec.is_write() => delivered(self.engine.scatter_each(commands, proto).await)?,
+            Way::Split => self.engine.scatter(commands, proto).await?,
+            Way::Snapshot => {
                 let detour = async || {
                     (keys.len() <= paused::KEYS_MAX).then_some(())?;
                     self.detours.read(&divide(spec, request, keys)?, proto).await.map(Ok)
                 };
                 or_detour(pin!(self.engine.snapshots.read(commands, proto)), detour).await?
             }
-            MultiKey::Atomic => return self.deliver_streams(spec, request, keys, commands, proto).await,
+            _ => return self.deliver_streams(spec, request, keys, commands, proto).await,
         };
         Ok(merge(request, keys, &replies, proto))
     }

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::command::{self, KeyRef, Keys};
 use weft_redis::resp::{Proto, Request, Value, error_reply};
-use weft_shards::config::MultiKey;
+use weft_shards::plan::Placed;
 use weft_shards::route::{Place, Reach, Routed};
 use weft_txn::{ExecError, Executed};
 
-use crate::session::Context;
+use crate::execute::Services;
 
 /// What to move, from where to where.
 struct Transfer {
@@ -22,14 +22,10 @@ struct Transfer {
     add: &'static str,
 }
 
-impl Context {
-    /// Moves an element according to `request` (LMOVE or RPOPLPUSH), whose `keys` are at different places. Returns the reply as a whole
-    /// frame.
-    pub(crate) async fn transfer(&self, request: &Request, keys: &[(KeyRef, Place)], proto: Proto) -> Result<Bytes, ExecError> {
-        if self.config.transactions.multi_key.computed == MultiKey::Reject {
-            return Err(ExecError::Rejected(error_reply::CROSSSLOT.to_owned()));
-        }
-        let transfer = Transfer::of(request, keys).ok_or_else(|| ExecError::Rejected(error_reply::SYNTAX.to_owned()))?;
+impl Services {
+    /// Runs an LMOVE or RPOPLPUSH whose keys are at different places.
+    pub(crate) async fn transfer(&self, command: &Placed, proto: Proto) -> Result<Bytes, ExecError> {
+        let transfer = Transfer::of(&command.request, &command.keys).ok_or_else(|| ExecError::Rejected(error_reply::SYNTAX.to_owned()))?;
         let start = Instant::now();
         while start.elapsed() < self.config.transactions.lock_wait_timeout {
             if let Some(reply) = self.try_transfer(&transfer, proto).await? {

@@ -16,10 +16,9 @@ use weft_txn::{ExecError, part};
 
 use crate::catalogue;
 use crate::clients::pause;
-use crate::execute::Executor;
+use crate::execute::{Executor, Services};
 use crate::scripts::running::{Guard, Running};
 use crate::scripts::{CallMode, digest_of, is_by_text, is_function, routed_to};
-use crate::session::Context;
 
 /// The script or function that a request calls.
 #[derive(Clone)]
@@ -77,31 +76,31 @@ pub(crate) struct Strayed {
 impl Script {
     /// The script of `routed`, if this process has run or loaded it before.
     pub(super) fn known(executor: &Executor, routed: &Routed) -> Option<Self> {
-        let (digest, text) = executor.context.scripts.cache.known_text(routed.spec, &routed.request)?;
+        let (digest, text) = executor.services.scripts.cache.known_text(routed.spec, &routed.request)?;
         if is_by_text(routed.spec) {
-            executor.context.scripts.cache.resent.note(digest.clone());
+            executor.services.scripts.cache.resent.note(digest.clone());
         }
         Self::of(executor, routed, Source::script(text), digest)
     }
 
     /// The script of `routed`, for which weft may have to ask a shard. `None` if it has no text, or needs none.
     pub(super) async fn find(executor: &Executor, routed: &Routed) -> Result<Option<Self>, ExecError> {
-        let context = &executor.context;
+        let services = &executor.services;
         if is_function(routed.spec) {
-            let needs_text = context.scripts.cache.needs_text(&routed.request, executor.caller.is_some());
+            let needs_text = services.scripts.cache.needs_text(&routed.request, executor.caller.is_some());
             return if needs_text { Self::function(executor, routed).await } else { Ok(None) };
         }
         if !is_by_text(routed.spec) {
-            let Some(text) = context.scripts.find_text(routed.request.arg(1)).await? else { return Ok(None) };
+            let Some(text) = services.scripts.find_text(routed.request.arg(1)).await? else { return Ok(None) };
             let digest = digest_of(&text);
             return Ok(Self::of(executor, routed, Source::script(text), digest));
         }
         let text = routed.request.arg_bytes(1);
-        if context.scripts.cache.is_sharded() {
-            catalogue::learn_all(&context.engine.shards, context.scripts.cache.analysis(&text).questions()).await;
+        if services.scripts.cache.is_sharded() {
+            catalogue::learn_all(&services.engine.shards, services.scripts.cache.analysis(&text).questions()).await;
         }
         let digest = digest_of(&text);
-        let is_new = context.scripts.cache.texts.get(&digest).is_none();
+        let is_new = services.scripts.cache.texts.get(&digest).is_none();
         Ok(Self::of(executor, routed, Source::script(text), digest).map(|script| Self { is_new, ..script }))
     }
 
@@ -110,7 +109,7 @@ impl Script {
         if !is_function(routed.spec) {
             return Ok(None);
         }
-        let Some(source) = executor.context.scripts.function(routed.place.shard, routed.request.arg(1)).await? else { return Ok(None) };
+        let Some(source) = executor.services.scripts.function(routed.place.shard, routed.request.arg(1)).await? else { return Ok(None) };
         let digest = digest_of(source.text());
         Ok(Self::of(executor, routed, source, digest))
     }
@@ -118,7 +117,7 @@ impl Script {
     fn of(executor: &Executor, routed: &Routed, source: Source, digest: Bytes) -> Option<Self> {
         // A server refuses a request whose keys are declared wrongly.
         keys_of(&routed.request).filter(|count| *count == routed.keys.len())?;
-        let (sandbox, reach) = match executor.context.scripts.cache.call_mode(&source, &digest, &routed.request, executor.caller.is_some())
+        let (sandbox, reach) = match executor.services.scripts.cache.call_mode(&source, &digest, &routed.request, executor.caller.is_some())
         {
             CallMode::Direct(reach) => (None, reach),
             CallMode::Sandboxed(sandbox) => (Some(sandbox), Reach::Groups),
@@ -137,8 +136,8 @@ impl Script {
     }
 
     /// Whether the call `routed` should begin on copies. Keys with a group may give it all that it needs, whatever other calls did.
-    pub(super) fn expects_copies(&self, context: &Context, routed: &Routed) -> bool {
-        let has_no_group = |key| context.upstreams.map().affinity().group(key).is_none();
+    pub(super) fn expects_copies(&self, services: &Services, routed: &Routed) -> bool {
+        let has_no_group = |key| services.upstreams.map().affinity().group(key).is_none();
         let has_just_roamed = self.sandbox.as_ref().is_some_and(|sandbox| sandbox.has_just_roamed());
         has_just_roamed && !routed.keys.is_empty() && routed.key_names().all(has_no_group)
     }
@@ -147,8 +146,8 @@ impl Script {
 impl Executor {
     /// Whether the call `routed` would begin on copies, because earlier calls of its script have needed them.
     pub(crate) fn begins_on_copies(&self, routed: &Routed) -> bool {
-        let Some((digest, text)) = self.context.scripts.cache.known_text(routed.spec, &routed.request) else { return false };
-        Script::of(self, routed, Source::script(text), digest).is_some_and(|script| script.expects_copies(&self.context, routed))
+        let Some((digest, text)) = self.services.scripts.cache.known_text(routed.spec, &routed.request) else { return false };
+        Script::of(self, routed, Source::script(text), digest).is_some_and(|script| script.expects_copies(&self.services, routed))
     }
 }
 
@@ -166,20 +165,20 @@ impl ScriptCall {
     /// A call that can share a chain with other requests. `None` if it has no keys, needs copies, or has a text that this process does not know.
     pub(crate) fn new(executor: &Executor, routed: &Routed) -> Option<Self> {
         let script = Script::known(executor, routed)?;
-        if routed.keys.is_empty() || script.expects_copies(&executor.context, routed) {
+        if routed.keys.is_empty() || script.expects_copies(&executor.services, routed) {
             return None;
         }
         Self::of(executor, script, routed.clone(), Run::first()).ok()
     }
 
     pub(super) fn of(executor: &Executor, script: Script, routed: Routed, run: Run) -> Result<Self, ExecError> {
-        let context = &executor.context;
+        let services = &executor.services;
         let Run { hidden, draws, may_start_again } = run;
         let token = Token::random();
         let mut command = Routed { reach: script.reach, ..routed.clone() };
         let mut notes = None;
         if let Some(sandbox) = &script.sandbox {
-            let participant = part::participant(&context.upstreams.map(), routed.place).ok_or(ExecError::Unreachable)?;
+            let participant = part::participant(&services.upstreams.map(), routed.place).ok_or(ExecError::Unreachable)?;
             let setting = Setting::new(token, hidden, routed.place.db, &participant).of(executor.caller.clone());
             let setting = Setting { may_start_again, draws, ..setting };
             command.request = sandbox.request(&routed.request, routed.keys.len(), false, &setting);
@@ -188,17 +187,17 @@ impl ScriptCall {
             }
         }
         let text = script.source.text();
-        let chained = context.scripts.cache.chained(script.shard_digest(), script.shard_text(), text);
-        let is_confined = hidden == 0 && proven_reach(&chained.analysis, &routed.request, context.upstreams.map().affinity()).is_ok();
-        context.counts.add(Counter::WayProvenCall, u64::from(is_confined && !chained.analysis.uses_only_keys()));
+        let chained = services.scripts.cache.chained(script.shard_digest(), script.shard_text(), text);
+        let is_confined = hidden == 0 && proven_reach(&chained.analysis, &routed.request, services.upstreams.map().affinity()).is_ok();
+        services.counts.add(Counter::WayProvenCall, u64::from(is_confined && !chained.analysis.uses_only_keys()));
         let writes = routed.writes() && !pause::says_no_writes(text);
         // In front of a single server, no sandbox keeps a script from other keys.
-        if writes && !is_confined && !context.scripts.cache.is_sharded() {
+        if writes && !is_confined && !services.scripts.cache.is_sharded() {
             command.reach = Reach::All;
         }
         let publishes = may_publish(text, &routed.request);
         // Without notes its server publishes at once, which no lock can hide.
-        let is_confined = is_confined && (!publishes || notes.is_some() || context.scripts.cache.is_sharded());
+        let is_confined = is_confined && (!publishes || notes.is_some() || services.scripts.cache.is_sharded());
         let link = Link::of_script(Arc::clone(&chained.guarded), command, notes, writes);
         Ok(Self { script, routed, hidden, token, link, is_confined, publishes })
     }
@@ -232,9 +231,9 @@ impl ScriptCall {
         if let Some(sandbox) = &self.script.sandbox {
             sandbox.note(if remedy.is_some() { Conduct::Strayed } else { Conduct::Kept });
         }
-        executor.context.scripts.cache.usages.note(&self.routed.request, u64::from(remedy.is_none()), 1, begun.elapsed());
+        executor.services.scripts.cache.usages.note(&self.routed.request, u64::from(remedy.is_none()), 1, begun.elapsed());
         if !self.is_confined && self.hidden == 0 {
-            executor.context.scripts.note_proof(self.routed.spec, &self.routed.request);
+            executor.services.scripts.note_proof(self.routed.spec, &self.routed.request);
         }
         let notes = replies.get(1).and_then(|notes| Notes::read(notes).ok());
         let answer = Answer { reply, messages: notes.map(|notes| notes.messages).unwrap_or_default() };
@@ -248,15 +247,15 @@ impl ScriptCall {
 impl Answer {
     /// Publishes the messages, and returns the reply.
     pub(super) async fn deliver(self, executor: &Executor) -> Bytes {
-        executor.context.pass_on(self.messages, executor.caller.as_deref()).await;
+        executor.services.pass_on(self.messages, executor.caller.as_deref()).await;
         self.reply
     }
 }
 
 impl Strayed {
     /// Ends the call with the sandbox's refusal.
-    pub(super) fn give_up(self, context: &Context) -> Answer {
-        context.scripts.cache.usages.note(&self.routed.request, 1, 0, Duration::ZERO);
+    pub(super) fn give_up(self, services: &Services) -> Answer {
+        services.scripts.cache.usages.note(&self.routed.request, 1, 0, Duration::ZERO);
         self.refusal
     }
 }

@@ -77,8 +77,8 @@ impl Executor {
     /// Sends `chain` until its first link has run. Returns the shard's replies for each link that has, or none if a client has flushed a
     /// script that is needed for that.
     pub(super) async fn send_chain(&self, chain: &[Chained<'_>], kind: ChainKind, form: Form) -> Result<Vec<LinkResult>, ExecError> {
-        let context = &self.context;
-        let running = &context.scripts.cache.running;
+        let services = &self.services;
+        let running = &services.scripts.cache.running;
         let links = Vec::from_iter(chain.iter().map(Chained::link));
         let first = &links[0].commands()[0];
         let shard = first.place.shard;
@@ -87,7 +87,7 @@ impl Executor {
         let terms = ChainTerms { kind, proto: self.proto, form, needs_own_conn };
         let _running = chain.iter().find_map(Chained::call).map(|call| call.begin_running(running));
         let sent = Instant::now();
-        let mut all = context.engine.advance(&links, terms).await?;
+        let mut all = services.engine.advance(&links, terms).await?;
         if all.is_empty() {
             let needed = if kind == ChainKind::Transaction { chain } else { &chain[..1] };
             let mut recalled = Vec::new();
@@ -97,7 +97,7 @@ impl Executor {
                 }
                 recalled.push(&call.script.digest);
             }
-            all = Box::pin(context.engine.advance(&links, ChainTerms { form: Form::Reload, ..terms })).await?;
+            all = Box::pin(services.engine.advance(&links, ChainTerms { form: Form::Reload, ..terms })).await?;
         }
         if all.is_empty() {
             return Err(ExecError::OutcomeUnknown);
@@ -107,7 +107,7 @@ impl Executor {
             if form == Form::Bare {
                 Box::pin(self.keep_shared(call)).await;
             } else if form == Form::Digest && is_by_text(call.routed.spec) {
-                context.scripts.cache.resent.confirm(&call.script.digest, sent);
+                services.scripts.cache.resent.confirm(&call.script.digest, sent);
             }
         }
         Ok(all)
@@ -115,7 +115,7 @@ impl Executor {
 
     /// Stores the script of `call` again if a flush has removed it. The call went with its text, so its shard could not report that.
     pub(super) async fn keep_shared(&self, call: &ScriptCall) {
-        let scripts = &self.context.scripts;
+        let scripts = &self.services.scripts;
         let unshared = scripts.find_unshared(std::iter::once((call.routed.spec, &call.routed.request))).await;
         scripts.share_again(unshared).await;
     }
@@ -123,6 +123,6 @@ impl Executor {
     /// Whether `call` may bring its script to a shard that lacks it. A client may have sent SCRIPT FLUSH through another proxy.
     pub(super) async fn recall(&self, call: &ScriptCall) -> bool {
         let script = &call.script;
-        script.source.is_function() || self.context.scripts.may_reload(call.routed.spec, &script.digest, script.source.text()).await
+        script.source.is_function() || self.services.scripts.may_reload(call.routed.spec, &script.digest, script.source.text()).await
     }
 }

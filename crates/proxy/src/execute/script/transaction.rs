@@ -14,9 +14,9 @@ use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::command::{CommandSpec, Handling};
 use weft_redis::resp::{Proto, Request};
-use weft_scripts::Search;
 use weft_shards::metrics::Counter;
-use weft_shards::route::{Reach, Routed};
+use weft_shards::plan::{Plan, Way};
+use weft_shards::route::{self, Reach, Routed};
 use weft_txn::chain::{ChainKind, Form, Link};
 use weft_txn::watch::Watch;
 use weft_txn::{Condition, ExecError, Executed, part};
@@ -25,8 +25,7 @@ use super::call::{Outcome, Run, Script, ScriptCall};
 use super::chain::Chained;
 use super::{as_unknown, is_found};
 use crate::clients::pause;
-use crate::execute::Executor;
-use crate::queue::{Element, Queue};
+use crate::execute::{Executor, Preconditions};
 use crate::scripts::{is_by_text, is_loaded_by};
 
 /// A command of the transaction.
@@ -60,31 +59,26 @@ impl Member {
 }
 
 impl Executor {
-    /// Runs the commands of `queue` that need shards.
-    pub(crate) async fn exec_with_scripts(
-        &self,
-        queue: &Queue,
-        conditions: Vec<Condition>,
-        mut watch: Option<Watch>,
-    ) -> Result<Executed, ExecError> {
-        let context = &self.context;
+    /// Runs a transaction whose `plans` each have one participant, or parts.
+    pub(crate) async fn exec_with_scripts(&self, mut plans: &[&Plan], preconditions: &mut Preconditions) -> Result<Executed, ExecError> {
+        let services = &self.services;
         let mut members = Vec::new();
-        for command in queue.elements.iter().flat_map(Element::commands) {
+        for command in plans.iter().flat_map(|plan| plan.commands()) {
             members.push(self.member(command).await?);
         }
         if members.iter().filter_map(Member::call).any(|call| self.may_stray(call)) {
-            let commands = queue.elements.iter().flat_map(Element::spread).collect();
-            let is_watching = watch.is_some();
-            let search = Search::on(conditions.clone());
-            match Box::pin(context.compute_from(search, commands, &mut watch, self.proto, self.caller.clone())).await {
+            let is_watching = preconditions.watch.is_some();
+            match Box::pin(self.exec_on_copies(plans, preconditions)).await {
                 // Nothing was applied: the values are too large, or the shards refuse locks. Running the commands where the keys are may
                 // work, unless the computation has used the watch up.
-                Err(ExecError::Rejected(_)) if watch.is_some() == is_watching => {}
+                Err(ExecError::Rejected(_)) if preconditions.watch.is_some() == is_watching => {}
                 executed => return executed,
             }
         }
         let begun = Instant::now();
-        match context.blocking.writing(&mut &*queue, async |_| self.exec_members(&mut members, conditions, watch).await).await? {
+        let conditions = std::mem::take(&mut preconditions.conditions);
+        let watch = preconditions.watch.take();
+        match services.blocking.writing(&mut plans, async |_| self.exec_members(&mut members, conditions, watch).await).await? {
             Executed::Replies(replies) => Ok(Executed::Replies(self.read_members(&members, &replies, begun).await?)),
             Executed::WatchBroken => Ok(Executed::WatchBroken),
         }
@@ -106,22 +100,22 @@ impl Executor {
 
     /// Whether `call` may need keys of other places.
     fn may_stray(&self, call: &ScriptCall) -> bool {
-        let map = self.context.upstreams.map();
+        let map = self.services.upstreams.map();
         let is_grouped = !call.routed.keys.is_empty() && call.routed.key_names().all(|key| map.affinity().group(key).is_some());
         !map.is_one_server() && call.script.sandbox.as_ref().is_some_and(|sandbox| !(sandbox.is_trusted() && is_grouped))
     }
 
     /// Runs `members` where their keys are. The replies are those of the shards.
     async fn exec_members(&self, members: &mut [Member], conditions: Vec<Condition>, watch: Option<Watch>) -> Result<Executed, ExecError> {
-        let context = &self.context;
+        let services = &self.services;
         let is_unconditional = watch.is_none() && conditions.is_empty();
         if is_unconditional && self.noloop_client.is_some() {
             let commands = with_texts(members);
             if let Some(echo) = self.echo(&commands)
                 && let Some(replies) = Box::pin(self.without_echo(echo, &commands, true)).await?
             {
-                let unshared = context.scripts.find_unshared(requests(members)).await;
-                context.scripts.share_again(unshared).await;
+                let unshared = services.scripts.find_unshared(requests(members)).await;
+                services.scripts.share_again(unshared).await;
                 return Ok(Executed::Replies(replies));
             }
         }
@@ -129,14 +123,14 @@ impl Executor {
             let chain = Vec::from_iter(members.iter().map(Member::chained));
             match self.send_chain(&chain, ChainKind::Transaction, Form::Digest).await {
                 Ok(replies) if !replies.is_empty() => {
-                    context.counts.count(Counter::OnePhaseCommitted);
+                    services.counts.count(Counter::OnePhaseCommitted);
                     return Ok(Executed::Replies(replies.into_iter().flatten().flatten().collect()));
                 }
                 // Nothing has run, and the server decides about the commands as the client has sent them.
                 Ok(_) | Err(ExecError::Refused(_)) => {}
                 Err(error) => {
                     let is_unknown = error == ExecError::OutcomeUnknown;
-                    context.counts.count(if is_unknown { Counter::OnePhaseUnknown } else { Counter::OnePhaseRefused });
+                    services.counts.count(if is_unknown { Counter::OnePhaseUnknown } else { Counter::OnePhaseRefused });
                     return Err(error);
                 }
             }
@@ -145,13 +139,18 @@ impl Executor {
         let commands = with_texts(members);
         let exec = async {
             match watch {
-                Some(watch) => Box::pin(context.engine.exec_watching(commands, conditions, watch, self.proto)).await,
-                None => Box::pin(context.engine.exec_if(commands, conditions, self.proto)).await,
+                Some(watch) => Box::pin(services.engine.exec_watching(commands, conditions, watch, self.proto)).await,
+                None => {
+                    // The sandbox may have added a command that writes, so the way follows from what the shards get.
+                    let places = commands.iter().map(|command| &command.place).chain(conditions.iter().map(|condition| &condition.place));
+                    let way = Way::atomic(route::are_several(places), commands.iter().any(Routed::writes));
+                    Box::pin(services.engine.exec_if(way, commands, conditions, self.proto)).await
+                }
             }
         };
-        let (executed, unshared) = tokio::join!(exec, context.scripts.find_unshared(requests(members)));
+        let (executed, unshared) = tokio::join!(exec, services.scripts.find_unshared(requests(members)));
         if matches!(executed, Ok(Executed::Replies(_))) {
-            context.scripts.share_again(unshared).await;
+            services.scripts.share_again(unshared).await;
         }
         executed
     }
@@ -171,7 +170,7 @@ impl Executor {
         let place = members[0].routed().place;
         let is_there = |command: &Routed| command.place == place && !command.keys.is_empty();
         members.iter().all(|member| is_there(member.routed()) && can_link(member))
-            && !self.context.config.transactions.wait.is_required()
+            && !self.services.config.transactions.wait.is_required()
             && (!needs_probes || calls().any(|call| call.script.shard_text().len() > SHORT_TEXT_BYTES))
     }
 
@@ -182,7 +181,7 @@ impl Executor {
         let distinct = BTreeMap::from_iter(calls.map(|call| (&call.script.digest, call)));
         let asked = distinct.into_values().map(async |call| {
             let exists = Request::new(&[&b"SCRIPT"[..], b"EXISTS", call.script.shard_digest()]);
-            let found = self.context.engine.shards.one_shard(call.routed.place.shard, &exists, 0, Proto::Resp2).await;
+            let found = self.services.engine.shards.one_shard(call.routed.place.shard, &exists, 0, Proto::Resp2).await;
             let is_flushed = found.is_ok_and(|found| found == "*1\r\n:0\r\n") && !self.recall(call).await;
             is_flushed.then(|| call.script.digest.clone())
         });
@@ -196,7 +195,7 @@ impl Executor {
 
     /// The client's replies, from the `replies` of the shards. Publishes the scripts' messages.
     async fn read_members(&self, members: &[Member], mut replies: &[Bytes], begun: Instant) -> Result<Vec<Bytes>, ExecError> {
-        let context = &self.context;
+        let services = &self.services;
         let mut read = Vec::with_capacity(members.len());
         let mut messages = Vec::new();
         for member in members {
@@ -205,23 +204,23 @@ impl Executor {
             let Routed { spec, request, .. } = member.routed();
             let Some(call) = member.call() else {
                 if spec.handling == Handling::Script && is_found(&own[0]) {
-                    context.scripts.cache.usages.note(request, 1, 1, begun.elapsed());
-                    context.scripts.note_proof(spec, request);
+                    services.scripts.cache.usages.note(request, 1, 1, begun.elapsed());
+                    services.scripts.note_proof(spec, request);
                 }
                 read.push(own[0].clone());
                 continue;
             };
             let answer = match call.read(self, own, begun) {
                 Outcome::Answered(answer) => answer,
-                Outcome::Strayed(strayed) => strayed.give_up(context),
+                Outcome::Strayed(strayed) => strayed.give_up(services),
             };
             if call.script.is_new && is_loaded_by(&answer.reply) {
-                context.scripts.share(spec, request).await;
+                services.scripts.share(spec, request).await;
             }
             read.push(answer.reply);
             messages.extend(answer.messages);
         }
-        context.pass_on(messages, self.caller.as_deref()).await;
+        services.pass_on(messages, self.caller.as_deref()).await;
         Ok(read)
     }
 }

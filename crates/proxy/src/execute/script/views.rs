@@ -10,9 +10,9 @@ use weft_shards::route;
 use weft_shards::topology::{ShardId, SlotMap};
 use weft_txn::{ExecError, sizes};
 
-use crate::session::Context;
+use crate::execute::Services;
 
-impl Context {
+impl Services {
     /// The answer to the question `name` about database `db`. The shim puts a command, a type and a pattern into `name`.
     pub(crate) async fn view(&self, db: u32, name: &[u8]) -> Result<Vec<Bytes>, ExecError> {
         let words: Vec<&[u8]> = name.splitn(3, |byte| *byte == b' ').collect();

@@ -3,12 +3,12 @@
 use weft_redis::command::{self, Handling, Keys};
 use weft_redis::resp::error_reply;
 use weft_shards::metrics::Counter;
+use weft_shards::plan::Pending;
 use weft_shards::topology::ShardId;
 
 use crate::errors;
 use crate::pubsub::hub::home_slot;
 use crate::pubsub::publish::topic_of;
-use crate::queue::Pending;
 use crate::session::Session;
 
 impl Session {

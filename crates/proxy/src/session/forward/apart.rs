@@ -1,10 +1,10 @@
 //! A session's part in keeping large replies apart from writes, at servers with an output limit. See [`overflow`].
 
+use weft_shards::plan::Pending;
 use weft_shards::route::{Place, Routed};
 use weft_shards::topology::OutputLimit;
 use weft_shards::upstream::overflow;
 
-use crate::queue::Pending;
 use crate::session::dispatch::Step;
 use crate::window::Window;
 

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use weft_redis::command::{Handling, Scope, blocks_connection};
 use weft_redis::resp::Proto;
+use weft_shards::plan::Pending;
 use weft_shards::route::{self, Located, Route, Routed};
 use weft_shards::topology::{ShardId, SlotMap};
 use weft_shards::upstream::{Pin, Replicas, SharedConn, Upstreams};
 
 use crate::clients::ClientState;
-use crate::queue::Pending;
 use crate::window::Window;
 
 /// Where one client reads.

@@ -6,14 +6,14 @@ use std::rc::Rc;
 
 use weft_redis::command;
 use weft_shards::metrics::Counter;
+use weft_shards::plan::Pending;
 use weft_shards::ways::Optimization;
 
 use super::job::{Job, Stage};
-use super::profile::Span;
+use super::profile::UnitKind;
 use super::unit::Unit;
 use crate::clients::budget::Claim;
 use crate::execute::Executor;
-use crate::queue::Pending;
 use crate::window::Window;
 
 /// What became of the first request that is to be sent again.
@@ -28,21 +28,21 @@ pub(crate) enum Together {
 }
 
 /// Tries the first request of `window`, and at most `count` in all of its participant.
-pub(crate) async fn together(executor: &Executor, window: &Rc<Window>, claim: &Rc<Claim>, count: usize) -> Together {
+pub(crate) async fn together(executor: &Executor, window: &Rc<Window>, claim: &Rc<Claim>, count: usize, placement: u64) -> Together {
     if !Optimization::RepeatsTogether.is_allowed() {
         return Together::Alone;
     }
     let job = |(ticket, request)| {
         let pending = Pending { spec: command::lookup(&request).ok()?, request };
-        let element = executor.context.routed_element(pending, executor.db).ok()?;
-        let mut job = Job::new(executor, window, vec![element], Vec::new(), false)?;
+        let plan = executor.planner(&executor.services.upstreams.map()).by_keys(pending).ok()?;
+        let mut job = Job::new(executor, window, vec![plan], None, placement)?;
         job.ticket = ticket;
         job.stage.set(Stage::Running);
-        (matches!(job.profile.span, Span::Chained(_)) && job.call.is_none()).then(|| Rc::new(job))
+        (matches!(job.profile.unit_kind, UnitKind::Chained(_)) && job.call.is_none()).then(|| Rc::new(job))
     };
     let mut jobs = Vec::from_iter(window.repeats(count).into_iter().map_while(job));
     // Keys may have moved since they were sent.
-    jobs.truncate(jobs.iter().take_while(|job| job.profile.span == jobs[0].profile.span).count());
+    jobs.truncate(jobs.iter().take_while(|job| job.profile.unit_kind == jobs[0].profile.unit_kind).count());
     if jobs.len() < 2 {
         return Together::Alone;
     }
@@ -54,6 +54,6 @@ pub(crate) async fn together(executor: &Executor, window: &Rc<Window>, claim: &R
     if !jobs[0].is_answered() {
         return Together::Failed;
     }
-    executor.context.counts.count(Counter::WayRepeatedTogether);
+    executor.services.counts.count(Counter::WayRepeatedTogether);
     Together::Answered
 }

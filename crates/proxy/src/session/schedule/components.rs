@@ -4,7 +4,7 @@
 
 use foldhash::HashMap;
 
-use super::profile::{Profile, Span};
+use super::profile::{Profile, UnitKind};
 
 /// The components of the requests so far, which are numbered in their order.
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl Components {
     pub(super) fn add(&mut self, profile: &Profile) -> Contents {
         let number = self.nodes.len();
         let mut contents = Contents::empty();
-        contents.set(Contents::TRANSACTION, matches!(profile.span, Span::Transaction(_)));
+        contents.set(Contents::TRANSACTION, matches!(profile.unit_kind, UnitKind::TwoPhase(_)));
         contents.set(Contents::SCRIPT, profile.is_script);
         contents.set(Contents::READ, !profile.writes);
         self.nodes.push(Node { parent: number, contents });

@@ -1,6 +1,7 @@
 //! Runs a group of jobs in their order, over several participants, by two-phase locking (protocol §7).
 //!
-//! 1. The group holds all of its keys. No other client can then see in which order its jobs run, so only those with a common key need one.
+//! 1. The group locks all of its keys. No other client can then see in which order its jobs run, so only jobs with a common key still have
+//!    to run in order.
 //! 2. Its writes across participants commit as one transaction, with the writes that share their keys. That goes first, because a refusal
 //!    releases its locks. Nothing of the group has run then, and the jobs go on separately.
 //! 3. Each shard runs the other jobs as chains, and releases their keys by itself. They write no record, and need no other shard.
@@ -26,55 +27,58 @@ use weft_txn::{ExecError, Executed, TxnId, condition, lock_time, part};
 
 use self::layout::{Chain, Layout, ShardChains};
 use self::results::{Portion, Results};
-use super::job::{Job, Stage, key_id};
-use super::profile::Span;
-use super::unit::{Unit, set_apart};
+use super::contention::Contention;
+use super::job::{Job, Stage};
+use super::planned::key_id;
+use super::profile::UnitKind;
+use super::unit::{Unit, mark_exclusive};
 use crate::clients::budget::Claim;
 use crate::execute::Executor;
 use crate::execute::script::chain::Chained;
 
 /// Runs the jobs of a group. Those that it leaves unanswered have changed nothing.
-pub(super) async fn run(executor: &Executor, jobs: &[Rc<Job>], claim: &Rc<Claim>) {
+pub(super) async fn run(executor: &Executor, jobs: &[Rc<Job>], claim: &Rc<Claim>, contention: &Rc<Contention>) {
     let begun = Instant::now();
     let mut is_late = false;
-    // Reads of one moment are in any order, and mostly need no locks.
+    // If all reads see one snapshot, their order does not matter. A snapshot usually needs no locks.
     if jobs.iter().all(|job| job.is_plain_read()) {
         let unit = Unit::new(executor, jobs, claim);
         is_late = timeout(SNAPSHOT_PATIENCE.duration(), unit.supervise(Box::pin(unit.try_snapshot()))).await.is_err();
     }
     if jobs[0].stage.get() == Stage::Running && !is_late {
         let unit = Unit::new(executor, jobs, claim);
-        attempt(&unit, Conditions::Assumed).await;
+        attempt(&unit, contention, Conditions::Assumed).await;
         if unit.has_unmet.get() {
-            Box::pin(sort_out(&unit)).await;
+            Box::pin(run_met_conditions(&unit, contention)).await;
         }
     }
     if jobs[0].stage.get() == Stage::Running {
-        // The obstacle may be another job's.
+        // The group may have failed because of a later job's key or shard, so the first job runs alone next.
         jobs[0].unit_max.set(Some(1));
-        executor.context.contention.note_failure(jobs.len(), begun.elapsed(), Instant::now());
+        contention.note_failure(jobs.len(), begun.elapsed(), Instant::now());
     }
 }
 
 /// Runs the jobs whose conditions hold, after a transaction of `unit` has found that some do not.
-pub(super) async fn sort_out(unit: &Unit<'_>) {
-    attempt(unit, Conditions::ReadFirst).await;
-    set_apart(unit.jobs);
+pub(super) async fn run_met_conditions(unit: &Unit<'_>, contention: &Rc<Contention>) {
+    attempt(unit, contention, Conditions::ReadFirst).await;
+    mark_exclusive(unit.jobs);
 }
 
-async fn attempt(unit: &Unit<'_>, conditions: Conditions) {
+async fn attempt(unit: &Unit<'_>, contention: &Rc<Contention>, conditions: Conditions) {
     let Unit { executor, jobs, .. } = *unit;
-    let context = &executor.context;
-    if !context.engine.shards.may_lock(jobs.iter().flat_map(|job| job.places())) {
+    let services = &executor.services;
+    if !services.engine.shards.may_lock(jobs.iter().flat_map(|job| job.places())) {
         return;
     }
-    let group = Group { executor, jobs, layout: Layout::of(jobs, &context.upstreams.map()), results: Results::new(jobs), conditions };
+    let group =
+        Group { executor, contention, jobs, layout: Layout::of(jobs, &services.upstreams.map()), results: Results::new(jobs), conditions };
     let work = async {
         // Blocked clients are served only after the release, because they need the same keys.
-        match context.blocking.writing(&mut { jobs }, async |_| group.run().await).await {
+        match services.blocking.writing(&mut { jobs }, async |_| group.run().await).await {
             Ok(()) | Err(ExecError::LockWait) => {}
             Err(ExecError::Unmet(_) | ExecError::Late) => unit.has_unmet.set(true),
-            Err(_) => set_apart(jobs),
+            Err(_) => mark_exclusive(jobs),
         }
         group.results.close();
     };
@@ -88,6 +92,7 @@ async fn attempt(unit: &Unit<'_>, conditions: Conditions) {
 struct Group<'a> {
     executor: &'a Executor,
     jobs: &'a [Rc<Job>],
+    contention: &'a Rc<Contention>,
     layout: Layout<'a>,
     results: Results<'a>,
     conditions: Conditions,
@@ -96,14 +101,14 @@ struct Group<'a> {
 /// How the transaction treats the conditions of its jobs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Conditions {
-    /// They mostly hold, so only prepare checks them.
+    /// The conditions are usually met, so only the prepare checks them.
     Assumed,
-    /// It leaves out the jobs whose conditions are unmet.
+    /// The group reads the conditions under its locks, and leaves out the jobs whose conditions are unmet.
     ReadFirst,
 }
 
 impl Group<'_> {
-    /// After an error, no job has run.
+    /// Takes the locks, commits the transaction, and runs the chains. After an error, no job has run.
     async fn run(&self) -> Result<(), ExecError> {
         let begun = Instant::now();
         let mut holds = self.hold().await.ok_or(ExecError::LockWait)?;
@@ -113,7 +118,7 @@ impl Group<'_> {
             return Ok(());
         };
         let mut commit = Box::pin(self.commit(transaction));
-        match timeout(self.executor.context.config.transactions.lease, &mut commit).await {
+        match timeout(self.executor.services.config.transactions.lease, &mut commit).await {
             Ok(Ok(())) => self.run_shards(holds, patience).await,
             Ok(Err(refusal)) => {
                 join_all(holds.into_iter().map(|hold| release(hold, patience))).await;
@@ -128,40 +133,42 @@ impl Group<'_> {
 
     /// Takes a hold for each shard with chains, and a last one for the transaction.
     async fn hold(&self) -> Option<Vec<Hold>> {
-        let context = &self.executor.context;
+        let services = &self.executor.services;
         let mut sets = Vec::from_iter(self.layout.shards.values().map(ShardChains::parts));
         if !self.layout.staged.is_empty() {
             sets.push(self.parts(&Vec::from_iter(&self.layout.staged)));
         }
         self.find_popular_keys();
-        let Some(holds) = context.engine.hold_each(&sets).await else {
-            // The locks that it has got are released first, or the next round would meet them.
+        let Some(holds) = services.engine.hold_each(&sets).await else {
+            // Other tasks release the locks that the group has taken. They run first, or the next round would meet those locks.
             yield_now().await;
             return None;
         };
         if !lock_time().is_zero() {
-            context.contention.note_wait(Instant::now());
+            self.contention.note_wait(Instant::now());
         }
-        context.counts.count(Counter::WayHeldPipeline);
-        context.counts.add(Counter::LockedForOrder, self.layout.chained_commands);
+        services.counts.count(Counter::WayHeldPipeline);
+        services.counts.add(Counter::LockedForOrder, self.layout.chained_commands);
         Some(holds)
     }
 
-    /// Notes which keys others have locked. The questions travel ahead of the group's own locks.
+    /// Asks the shards which of the keys other clients have locked, so that later groups leave those out. These requests are sent before
+    /// the group takes its own locks.
     fn find_popular_keys(&self) {
-        let context = Rc::clone(&self.executor.context);
-        if !context.contention.is_recent(Instant::now()) {
+        let services = &self.executor.services;
+        let contention = Rc::clone(self.contention);
+        if !contention.is_recent(Instant::now()) {
             return;
         }
-        let map = context.upstreams.map();
+        let map = services.upstreams.map();
         let ask =
-            |command: &Routed| (Vec::from_iter(command.key_names().map(|name| key_id(&map, name))), context.engine.is_locked(command));
+            |command: &Routed| (Vec::from_iter(command.key_names().map(|name| key_id(&map, name))), services.engine.is_locked(command));
         let asked = Vec::from_iter(self.jobs.iter().flat_map(|job| job.commands()).map(ask));
         // The group must not keep its locks for the answer of a silent shard.
         spawn_local(async move {
             for (keys, is_locked) in asked {
                 if is_locked.await {
-                    context.contention.note_locked(&keys, Instant::now());
+                    contention.note_locked(&keys, Instant::now());
                 }
             }
         });
@@ -212,8 +219,8 @@ impl Group<'_> {
             self.results.note(portion, Ok(replies.by_ref().take(portion.positions.len()).collect()));
         }
         // The coordinator has counted one of them.
-        let transactions = staged.iter().filter(|portion| matches!(self.jobs[portion.job].profile.span, Span::Transaction(_)));
-        self.executor.context.counts.add(Counter::TwoPhaseCommitted, transactions.skip(1).count() as u64);
+        let transactions = staged.iter().filter(|portion| matches!(self.jobs[portion.job].profile.unit_kind, UnitKind::TwoPhase(_)));
+        self.executor.services.counts.add(Counter::TwoPhaseCommitted, transactions.skip(1).count() as u64);
         Ok(())
     }
 
@@ -232,8 +239,8 @@ impl Group<'_> {
         while next < chain.links.len() {
             let rest = &chain.links[next..];
             let count = if form == Form::Bare { 1 } else { chain::reach(rest.iter().map(Chained::link)) };
-            let flight = self.executor.advance(&rest[..count], ChainKind::Held(holder), form);
-            match self.results.in_turn(chain.portions[next].job, Box::pin(flight)).await {
+            let round_trip = self.executor.advance(&rest[..count], ChainKind::Held(holder), form);
+            match self.results.in_turn(chain.portions[next].job, Box::pin(round_trip)).await {
                 Ok(ran) => {
                     for (result, messages) in ran.results.into_iter().zip(ran.messages) {
                         self.results.note_messages(&chain.portions[next], messages);
@@ -259,7 +266,7 @@ impl Group<'_> {
     }
 }
 
-/// The next round waits for a release, but not for a shard that has failed since its last reply.
+/// Releases `hold`, and waits at most `patience` for that. The shard may have failed, and must not hold up the next round.
 async fn release(hold: Hold, patience: Duration) {
     drop(timeout(patience, spawn_local(hold.release())).await);
 }

@@ -9,39 +9,36 @@ use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 use weft_redis::command::{Handling, returns_data};
 use weft_redis::resp::{Proto, ReplyWriter, Request};
-use weft_shards::config::MultiKey;
 use weft_shards::metrics::Counter;
+use weft_shards::plan::{Plan, Way};
 use weft_shards::route::{self, Place, Routed};
-use weft_shards::topology::SlotMap;
 use weft_shards::upstream::Upstreams;
-use weft_txn::chain::{self, Link};
-use weft_txn::{Condition, ExecError, part};
+use weft_txn::chain::Link;
+use weft_txn::{Condition, ExecError};
 
 use super::pace::Sample;
-use super::profile::{Profile, Span};
+use super::planned::Planned;
+use super::profile::{Profile, UnitKind};
 use crate::blocking::wake::{Effect, Writer};
 use crate::errors;
-use crate::execute::Executor;
-use crate::execute::script::call::{ScriptCall, may_publish};
+use crate::execute::script::call::ScriptCall;
 use crate::execute::script::chain::Chained;
+use crate::execute::{Executor, Services};
 use crate::order::Class;
-use crate::queue::Element;
-use crate::scripts::is_function;
-use crate::session::Context;
-use crate::split;
 use crate::window::Window;
 
 /// A command, or the commands of an EXEC.
 pub(crate) struct Job {
-    pub(super) elements: Vec<Element>,
+    pub(super) way: Way,
+    pub(super) plans: Vec<Plan>,
     pub(super) conditions: Vec<Condition>,
     pub(super) is_exec: bool,
     /// Set for a script of one participant.
     pub(super) call: Option<ScriptCall>,
     pub(super) profile: Profile,
-    /// Its kind for the [pace](super::pace), unless its reply is certainly small.
-    pub(super) kind: Option<u64>,
-    /// Limits its units, after one has met an obstacle.
+    /// The key under which the [pace](super::pace) records it, unless its reply is certainly small.
+    pub(super) pace_key: Option<u64>,
+    /// The most jobs that a unit with it may have. Set after a larger unit has met a lock.
     pub(super) unit_max: Cell<Option<usize>>,
     pub(super) stage: Cell<Stage>,
     /// The [placement](weft_shards::topology::Moves::placement) by which it was routed.
@@ -60,72 +57,48 @@ pub(super) enum Stage {
     Waiting,
     /// A round has it. If that ends without it, nothing was applied, and it waits again.
     Running,
-    /// Nothing was applied, and it has to run exclusively, where it gets its own verdict and all the memory that its client may have.
-    Apart,
+    /// Nothing was applied, and it has to run exclusively, where it gets its own error and all the memory that its client may have.
+    Exclusive,
     Answered {
         reply_bytes: usize,
     },
 }
 
 impl Job {
-    /// The job for the next entry of `window`. `None` if the request is large, or has to run exclusively for another reason.
+    /// The job for the next entry of `window`. It has one plan, or the `plans` and the `conditions` of an EXEC. Returns `None` if the request
+    /// has to run exclusively.
     pub(crate) fn new(
         executor: &Executor,
         window: &Rc<Window>,
-        elements: Vec<Element>,
-        conditions: Vec<Condition>,
-        is_exec: bool,
+        plans: Vec<Plan>,
+        conditions: Option<Vec<Condition>>,
+        placement: u64,
     ) -> Option<Self> {
-        let (context, map) = (&executor.context, executor.context.upstreams.map());
-        let requests = || elements.iter().flat_map(Element::requests);
-        let checked = || conditions.iter().map(|condition| &condition.key[..]);
-        let names = elements.iter().flat_map(Element::keys).map(|(_, name)| name).chain(checked());
-        let mut keys: SmallVec<[u64; 4]> = names.take(KEYS_MAX + 1).map(|name| key_id(&map, name)).collect();
-        let (count, bytes) = (keys.len(), requests().map(|(_, request)| request.bytes().len()).sum::<usize>());
-        (count <= KEYS_MAX && bytes <= BYTES_MAX).then_some(())?;
-        keys.dedup();
-        let call = match &elements[..] {
-            [Element::Single(script)] if script.is_script() && !is_exec => ScriptCall::new(executor, script),
+        let is_exec = conditions.is_some();
+        let conditions = conditions.unwrap_or_default();
+        let key_count = plans.iter().flat_map(Plan::keys).count() + conditions.len();
+        let bytes: usize = plans.iter().filter_map(Plan::request).map(|(_, request)| request.bytes().len()).sum();
+        if key_count > KEYS_MAX || bytes > BYTES_MAX {
+            return None;
+        }
+        let way = if is_exec { Way::of_transaction(&plans, conditions.iter().map(|condition| &condition.place)) } else { plans[0].way() };
+        let call = match &plans[..] {
+            [Plan::OneShard(script)] if script.is_script() && !is_exec => ScriptCall::new(executor, script),
             _ => None,
         };
-        let span = if call.is_none() && elements.iter().any(needs_own_steps) {
-            elements.iter().all(|element| names_its_keys(element, is_exec)).then_some(Span::Solo)?
-        } else {
-            span(executor, &elements, &conditions, is_exec)?
-        };
-        let writes = match &call {
-            Some(call) => call.link.writes(),
-            None => span == Span::Published || elements.iter().any(Element::writes),
-        };
-        let class = match &elements[..] {
-            [Element::Local(_)] => Class::MESSAGE,
-            [Element::Single(plain)] if !plain.is_script() && !is_exec => Class::of(plain.spec, writes),
-            _ => Class::ATOMIC,
-        };
-        let publishes = match &call {
-            Some(call) => call.publishes,
-            None if span == Span::Solo => scripts_publish(context, &elements)?,
-            None => span == Span::Published,
-        };
-        let used = match call {
-            Some(_) => keys.clone(),
-            None => elements.iter().flat_map(Element::keys).map(|(_, name)| name_id(name)).collect(),
-        };
-        let checked = checked().flat_map(|name| [name_id(name), key_id(&map, name)]).collect();
-        let is_confined = call.as_ref().is_none_or(|call| call.is_confined);
-        let profile = Profile { class, span, keys, used, checked, writes, is_script: call.is_some(), publishes, is_confined };
-        let kind = if span == Span::Published { None } else { kind(&elements) };
+        let profile = Planned { way, plans: &plans, conditions: &conditions, is_exec, call: call.as_ref() }.profile(executor)?;
         Some(Self {
-            elements,
+            pace_key: if profile.is_message() { None } else { pace_key(&plans) },
+            way,
+            plans,
             conditions,
             is_exec,
             call,
             profile,
-            kind,
             unit_max: Cell::new(None),
             stage: Cell::new(Stage::Waiting),
-            placement: context.barrier.placement(),
-            weight: bytes + (count + 1) * KEY_BYTES,
+            placement,
+            weight: bytes + (key_count + 1) * KEY_BYTES,
             ticket: window.next(),
             window: Rc::clone(window),
             proto: executor.proto,
@@ -139,7 +112,7 @@ impl Job {
 
     /// Whether a snapshot can answer it.
     pub(super) fn is_plain_read(&self) -> bool {
-        !self.profile.writes && self.call.is_none() && self.profile.span != Span::Solo && self.conditions.is_empty()
+        !self.profile.writes && self.call.is_none() && self.profile.unit_kind != UnitKind::Solo && self.conditions.is_empty()
     }
 
     /// The link for its `commands` at one participant.
@@ -157,17 +130,17 @@ impl Job {
     /// What the pace can learn from it.
     pub(super) fn sample(&self) -> Option<Sample> {
         let Stage::Answered { reply_bytes } = self.stage.get() else { return None };
-        Some(Sample { kind: self.kind?, reply_bytes })
+        Some(Sample { kind: self.pace_key?, reply_bytes })
     }
 
     /// Its commands for participants.
     pub(super) fn commands(&self) -> impl Iterator<Item = &Routed> + Clone {
-        self.elements.iter().flat_map(Element::commands)
+        self.plans.iter().flat_map(Plan::commands)
     }
 
     /// The places of its keys.
     pub(super) fn places(&self) -> impl Iterator<Item = &Place> {
-        self.elements.iter().flat_map(Element::keys).map(|(place, _)| place).chain(self.conditions.iter().map(|condition| &condition.place))
+        self.plans.iter().flat_map(Plan::places).chain(self.conditions.iter().map(|condition| &condition.place))
     }
 
     /// The name of its command, if its keys are at several participants.
@@ -175,27 +148,27 @@ impl Job {
         if self.profile.class != Class::ATOMIC || !route::are_several(self.places()) {
             return None;
         }
-        let (spec, _) = self.elements.first()?.requests().next()?;
+        let (spec, _) = self.plans.first()?.request()?;
         Some(if self.is_exec { "exec" } else { spec.name })
     }
 
     /// The request, if it is a message.
     pub(super) fn message(&self) -> Option<Request> {
-        if let [Element::Local(message)] = &self.elements[..] { Some(message.request.clone()) } else { None }
+        if let [Plan::Proxy(message)] = &self.plans[..] { Some(message.request.clone()) } else { None }
     }
 
     /// Answers it with as many of `replies` as it has commands.
     pub(super) fn answer(&self, replies: &mut impl Iterator<Item = Bytes>) {
-        let mut pieces = Vec::with_capacity(self.elements.len() + 1);
+        let mut pieces = Vec::with_capacity(self.plans.len() + 1);
         if self.is_exec {
-            pieces.push(self.written(|reply| reply.array(self.elements.len())));
+            pieces.push(self.written(|reply| reply.array(self.plans.len())));
         }
-        for element in &self.elements {
-            match element {
-                Element::Split(plan) => {
-                    pieces.extend(split::merge(plan, &Vec::from_iter(replies.by_ref().take(plan.commands.len())), self.proto));
+        for plan in &self.plans {
+            match plan {
+                Plan::Parts(_, parts) => {
+                    pieces.extend(parts.merge(&Vec::from_iter(replies.by_ref().take(parts.commands().len())), self.proto))
                 }
-                Element::Answered(reply) => pieces.push(reply.clone()),
+                Plan::Reply(reply) => pieces.push(reply.clone()),
                 _ => pieces.extend(replies.next()),
             }
         }
@@ -203,9 +176,9 @@ impl Job {
     }
 
     /// Answers it after it has run among others, where the engine counts no transaction of one participant.
-    pub(super) fn conclude(&self, result: Result<Vec<Bytes>, ExecError>, context: &Context) {
-        if self.is_exec && self.profile.span.place().is_some() {
-            context.counts.count(match &result {
+    pub(super) fn conclude(&self, result: Result<Vec<Bytes>, ExecError>, services: &Services) {
+        if self.is_exec && self.profile.unit_kind.place().is_some() {
+            services.counts.count(match &result {
                 Ok(_) => Counter::OnePhaseCommitted,
                 Err(error) if error.may_be_applied() => Counter::OnePhaseUnknown,
                 Err(_) => Counter::OnePhaseRefused,
@@ -213,7 +186,7 @@ impl Job {
         }
         match result {
             Ok(replies) => self.answer(&mut replies.into_iter()),
-            Err(error) => self.fail(&error, &context.upstreams),
+            Err(error) => self.fail(&error, &services.upstreams),
         }
     }
 
@@ -245,19 +218,10 @@ impl Writer for &[Rc<Job>] {
     }
 }
 
-/// The number by which a [`Profile`] knows the key `name`. Keys with the same one only keep their order unnecessarily.
-pub(super) fn key_id(map: &SlotMap, name: &[u8]) -> u64 {
-    name_id(map.affinity().group(name).unwrap_or(name))
-}
-
-fn name_id(name: &[u8]) -> u64 {
-    FixedState::default().hash_one(name)
-}
-
-/// A hash of the script of `elements`, or of the names of their commands that return stored data.
-fn kind(elements: &[Element]) -> Option<u64> {
+/// A hash of the script of `plans`, or of the names of their commands that return stored data.
+fn pace_key(plans: &[Plan]) -> Option<u64> {
     let mut names = SmallVec::<[&[u8]; 4]>::new();
-    for (spec, request) in elements.iter().flat_map(Element::requests) {
+    for (spec, request) in plans.iter().filter_map(Plan::request) {
         if spec.handling == Handling::Script {
             names.push(request.arg(1));
         } else if returns_data(spec, request) && !names.contains(&spec.name.as_bytes()) {
@@ -265,72 +229,6 @@ fn kind(elements: &[Element]) -> Option<u64> {
         }
     }
     (!names.is_empty()).then(|| FixedState::default().hash_one(&names[..]))
-}
-
-/// Where and how `elements` run. `None` if only a session can run them.
-fn span(executor: &Executor, elements: &[Element], conditions: &[Condition], is_exec: bool) -> Option<Span> {
-    let (context, commands) = (&executor.context, || elements.iter().flat_map(Element::commands));
-    let places = || elements.iter().flat_map(Element::keys).map(|(place, _)| *place).chain(conditions.iter().map(|one| one.place));
-    let shards = places().fold(0, |bits: u64, place| bits | 1 << (place.shard.index() % 64));
-    match elements {
-        _ if is_exec => {}
-        [Element::Local(_)] => return Some(Span::Published),
-        [Element::Single(script)] if script.is_script() => {
-            return Some(if context.blocking.serves(script) { Span::Serving(script.place) } else { Span::Chained(script.place) });
-        }
-        [Element::Split(plan)] => match context.multi_key(plan.commands.first()?.spec) {
-            MultiKey::Reject => return None,
-            MultiKey::Split => {
-                let fits = |one: &Routed| !context.blocking.serves(one) && (!one.writes() || part::reply_survives_lua(one, executor.proto));
-                return commands().all(fits).then_some(Span::Scattered);
-            }
-            MultiKey::Atomic => {}
-        },
-        _ => {}
-    }
-    // As at one server, blocked clients are served before the next command runs.
-    let is_plain = |command: &Routed| !command.keys.is_empty() && !context.blocking.serves(command);
-    let fits = |element: &Element| matches!(element, Element::Single(_) | Element::Split(_) | Element::Answered(_));
-    (elements.iter().all(fits) && commands().all(is_plain)).then_some(())?;
-    let (place, writes) = (commands().next()?.place, commands().any(Routed::writes));
-    let needs_replicas = is_exec && context.config.transactions.wait.is_required();
-    Some(match (places().all(|other| other == place), writes) {
-        (true, _) if writes && needs_replicas || !chain::can_carry(commands(), conditions, executor.proto) => Span::Native(place),
-        (true, _) => Span::Chained(place),
-        (false, true) => Span::Transaction(shards),
-        (false, false) => Span::Snapshot(shards),
-    })
-}
-
-/// Whether `element` is more than plain commands for participants.
-fn needs_own_steps(element: &Element) -> bool {
-    matches!(element, Element::CrossShardCommand(_)) || element.commands().iter().any(Routed::is_script)
-}
-
-/// Whether the plan can tell by the keys of `element` which requests must keep their order with it.
-fn names_its_keys(element: &Element, is_exec: bool) -> bool {
-    match element {
-        Element::Single(command) => !command.keys.is_empty(),
-        // Only a queued SORT can get here with patterns.
-        Element::CrossShardCommand(command) => !(is_exec && matches!(command.spec.name, "sort" | "sort_ro")),
-        Element::Split(_) | Element::Answered(_) => true,
-        Element::Local(_) | Element::Greeting(_) | Element::Wrong(_) => false,
-    }
-}
-
-/// Whether a script among `elements` may publish. `None` if a text is new: later requests may call it by its digest.
-fn scripts_publish(context: &Context, elements: &[Element]) -> Option<bool> {
-    let mut publishes = false;
-    for (spec, request) in elements.iter().flat_map(Element::requests) {
-        if is_function(spec) {
-            // Only its shard knows its present text.
-            publishes = true;
-        } else if spec.handling == Handling::Script {
-            let (_, text) = context.scripts.cache.known_text(spec, request)?;
-            publishes |= may_publish(&text, request);
-        }
-    }
-    Some(publishes)
 }
 
 /// A larger request fills its round trips by itself.

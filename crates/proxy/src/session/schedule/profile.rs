@@ -1,4 +1,4 @@
-//! What the plan knows of a request (pure).
+//! What the scheduler knows of a request when it chooses a round (pure).
 
 use smallvec::SmallVec;
 use weft_shards::route::Place;
@@ -7,7 +7,7 @@ use crate::order::Class;
 
 pub(super) struct Profile {
     pub(super) class: Class,
-    pub(super) span: Span,
+    pub(super) unit_kind: UnitKind,
     /// A hash of each key, or of its group if it has one.
     pub(super) keys: SmallVec<[u64; 4]>,
     /// A hash of each key of its commands, or of each group that a script may use.
@@ -23,25 +23,26 @@ pub(super) struct Profile {
     pub(super) is_confined: bool,
 }
 
-/// Where and how a request runs. Requests of an equal span can travel together, and no shard can fail for one that the others do not need.
+/// The way of a request's plan, with its destination. Only requests of an equal kind form a unit, so no request depends on a shard that it
+/// does not need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Span {
-    /// At one participant, where it can be a link of a chain.
+pub(super) enum UnitKind {
+    /// At one participant, where it can be a link of a [chain](weft_txn::chain).
     Chained(Place),
-    /// The same for a script that serves blocked clients, before any plain command can take what it brings them.
-    Serving(Place),
-    /// At one participant, where no chain can carry it.
+    /// The same for a script that wakes blocked clients. They must be served before a plain command can take what the script has added.
+    Waking(Place),
+    /// At one participant, outside a chain: its replies would change in Lua, or replicas must confirm it.
     Native(Place),
     /// A snapshot of the shards with these bits.
     Snapshot(u64),
-    /// A transaction over them.
-    Transaction(u64),
+    /// A two-phase commit over them.
+    TwoPhase(u64),
+    /// Independent parts at several participants.
+    Split,
     /// In steps that it shares with no other request, such as a computation on copies.
     Solo,
-    /// At several participants, which need not act at one moment.
-    Scattered,
-    /// A message.
-    Published,
+    /// PUBLISH or SPUBLISH.
+    Message,
 }
 
 /// What a request may have to wait for. Each includes the ones before it.
@@ -56,15 +57,15 @@ pub(super) enum Demand {
 
 impl Profile {
     pub(super) fn demand(&self) -> Demand {
-        match self.span {
-            Span::Transaction(_) => Demand::Commit,
+        match self.unit_kind {
+            UnitKind::TwoPhase(_) => Demand::Commit,
             _ if self.writes => Demand::Write,
             _ => Demand::Read,
         }
     }
 
     pub(super) fn is_message(&self) -> bool {
-        self.span == Span::Published
+        self.unit_kind == UnitKind::Message
     }
 
     pub(super) fn has_conditions(&self) -> bool {
@@ -78,15 +79,15 @@ impl Profile {
     }
 }
 
-impl Span {
+impl UnitKind {
     pub(super) fn place(self) -> Option<Place> {
-        if let Self::Chained(place) | Self::Serving(place) | Self::Native(place) = self { Some(place) } else { None }
+        if let Self::Chained(place) | Self::Waking(place) | Self::Native(place) = self { Some(place) } else { None }
     }
 
     pub(super) fn round_trips(self) -> usize {
         match self {
-            Self::Chained(_) | Self::Serving(_) | Self::Scattered | Self::Published => 1,
-            Self::Native(_) | Self::Snapshot(_) | Self::Transaction(_) => 2,
+            Self::Chained(_) | Self::Waking(_) | Self::Split | Self::Message => 1,
+            Self::Native(_) | Self::Snapshot(_) | Self::TwoPhase(_) => 2,
             Self::Solo => 5,
         }
     }

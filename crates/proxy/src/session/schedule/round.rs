@@ -1,14 +1,15 @@
 //! Chooses which of a connection's waiting requests run next, and how they keep their order (pure).
 //!
-//! Order is free where requests wait for each other, or travel together. Locks are taken only where that would cost more round trips.
+//! Two requests keep their order if the later one waits for the reply to the earlier one, or if both go to their shard in one unit. Where
+//! that would take more than three round trips, a group of requests locks its keys instead, and then runs at all shards at once.
 //!
-//! Running together must only save time. So no request joins a first one of a lower [demand](Profile::demand), which would then wait for
-//! what it does not need. The requests behind the first have to wait for that one anyway.
+//! Running together must never delay the first request. So a write does not join a read, and a commit does not join a plain write: the
+//! first request would then wait for a paused shard or for votes that it does not need (see [`Profile::demand`]).
 
 use weft_shards::config::PipelineOrder;
 
 use super::components::{Components, Contents};
-use super::profile::{Profile, Span};
+use super::profile::{Profile, UnitKind};
 
 /// An unfinished request.
 #[derive(Clone, Copy)]
@@ -17,22 +18,22 @@ pub(super) struct Waiting<'a> {
     pub(super) number: usize,
     pub(super) profile: &'a Profile,
     pub(super) is_running: bool,
-    /// Set if it has met an obstacle together with others: how large a unit with it may be now. It joins no group.
+    /// The most requests that a unit with it may have, after a larger unit has met a lock. If this is set, it joins no group.
     pub(super) unit_max: Option<usize>,
 }
 
 /// Requests that begin together.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Round {
-    /// *Units* that may pass each other. The requests of one unit have one span, and keep their order by travelling together.
+    /// *Units* that may pass each other. The requests of one unit have one kind, and keep their order by being sent together.
     Free(Vec<Vec<usize>>),
     /// A group that holds all of its keys before any request runs.
     Held(Vec<usize>),
 }
 
-/// The settings that a plan follows.
+/// The settings by which rounds are chosen.
 #[derive(Clone, Copy)]
-pub(super) struct Planner {
+pub(super) struct RoundPolicy {
     pub(super) order: PipelineOrder,
     /// Plain commands respect locks, so locks can keep an order.
     pub(super) is_strict: bool,
@@ -48,8 +49,8 @@ enum Predecessors {
     Elsewhere,
 }
 
-impl Planner {
-    /// The next round of `requests`. `may_lock` says by its number whether a request's keys may be locked for order's sake.
+impl RoundPolicy {
+    /// The next round of `requests`. `may_lock` says by its number whether a request's keys may be locked to keep the order.
     pub(super) fn next(self, requests: &[Waiting<'_>], may_lock: impl Fn(usize) -> bool) -> Round {
         let mut units = self.units(requests);
         let locks_keep_order = self.is_strict && self.order != PipelineOrder::None;
@@ -98,7 +99,7 @@ impl Planner {
         while !rest.is_empty() && round_trips <= HELD_ROUND_TRIPS {
             let round = self.units(&rest).concat();
             let begun = rest.extract_if(.., |request| round.contains(&request.number));
-            round_trips += begun.map(|request| request.profile.span.round_trips()).fold(1, usize::max);
+            round_trips += begun.map(|request| request.profile.unit_kind.round_trips()).fold(1, usize::max);
         }
         round_trips > HELD_ROUND_TRIPS
     }
@@ -112,8 +113,8 @@ impl Planner {
             let chosen = match self.predecessors(request.profile, requests, &unit_of) {
                 _ if request.is_running => None,
                 // At one participant, units share a connection anyway.
-                Predecessors::None if request.profile.span.place().is_some() => Some(new),
-                // One request over shards costs about as much as many.
+                Predecessors::None if request.profile.unit_kind.place().is_some() => Some(new),
+                // A snapshot or a commit costs about the same for many requests as for one, so they share it.
                 Predecessors::None => Some(units.iter().rposition(|unit| self.may_join(request, unit)).unwrap_or(new)),
                 Predecessors::InUnit(index) if self.may_join(request, &units[index]) => Some(index),
                 Predecessors::InUnit(_) | Predecessors::Elsewhere => None,
@@ -149,16 +150,16 @@ impl Planner {
         let is_ordered = self.order != PipelineOrder::None;
         earlier.class.followers(self.order).contains(later.class)
             || earlier.publishes && later.publishes
-            || is_ordered && earlier.span.place().is_some() && earlier.span.place() == later.span.place()
+            || is_ordered && earlier.unit_kind.place().is_some() && earlier.unit_kind.place() == later.unit_kind.place()
             || earlier.keys.iter().any(|key| later.keys.contains(key))
     }
 
     fn may_join(self, request: &Waiting<'_>, unit: &[Waiting<'_>]) -> bool {
         let first = &unit[0];
         let profile = request.profile;
-        // A chain judges each condition in its turn.
-        let is_chain = matches!(profile.span, Span::Chained(_));
-        profile.span == first.profile.span
+        // A chain checks each condition after the commands before it. Any other unit checks all conditions first.
+        let is_chain = matches!(profile.unit_kind, UnitKind::Chained(_));
+        profile.unit_kind == first.profile.unit_kind
             && profile.demand() <= first.profile.demand()
             && unit.len() < self.unit_max(first).min(self.unit_max(request))
             && (is_chain || !depends_on_any(profile, unit))
@@ -166,25 +167,25 @@ impl Planner {
 
     /// How many requests a unit with `request` may have.
     fn unit_max(self, request: &Waiting<'_>) -> usize {
-        let by_span = match request.profile.span {
-            Span::Native(_) | Span::Snapshot(_) if request.profile.has_conditions() => 1,
-            Span::Chained(_) | Span::Serving(_) | Span::Native(_) | Span::Published => usize::MAX,
-            Span::Snapshot(_) | Span::Transaction(_) if self.is_strict => self.group_max,
-            Span::Snapshot(_) | Span::Transaction(_) | Span::Solo | Span::Scattered => 1,
+        let by_kind = match request.profile.unit_kind {
+            UnitKind::Native(_) | UnitKind::Snapshot(_) if request.profile.has_conditions() => 1,
+            UnitKind::Chained(_) | UnitKind::Waking(_) | UnitKind::Native(_) | UnitKind::Message => usize::MAX,
+            UnitKind::Snapshot(_) | UnitKind::TwoPhase(_) if self.is_strict => self.group_max,
+            UnitKind::Snapshot(_) | UnitKind::TwoPhase(_) | UnitKind::Solo | UnitKind::Split => 1,
         };
-        by_span.min(request.unit_max.unwrap_or(usize::MAX))
+        by_kind.min(request.unit_max.unwrap_or(usize::MAX))
     }
 }
 
 /// Whether a group has a way to run a request in a component with these `contents`: in its transaction, or in chains.
 fn can_run_held(profile: &Profile, contents: Contents) -> bool {
-    match profile.span {
-        Span::Serving(_) | Span::Solo | Span::Published => false,
+    match profile.unit_kind {
+        UnitKind::Waking(_) | UnitKind::Solo | UnitKind::Message => false,
         // Records would keep the values of a read, which has nothing to recover. A script could hold up the commit.
         _ if contents.contains(Contents::TRANSACTION) => !contents.intersects(Contents::READ | Contents::SCRIPT),
-        Span::Chained(_) | Span::Scattered => true,
-        Span::Snapshot(_) => !profile.has_conditions(),
-        Span::Native(_) | Span::Transaction(_) => false,
+        UnitKind::Chained(_) | UnitKind::Split => true,
+        UnitKind::Snapshot(_) => !profile.has_conditions(),
+        UnitKind::Native(_) | UnitKind::TwoPhase(_) => false,
     }
 }
 
@@ -211,18 +212,18 @@ mod tests {
     fn plan(order: PipelineOrder, words: &str, may_lock: impl Fn(usize) -> bool) -> Round {
         let profile = |word: &str| {
             let [kind, shard, key] = [0, 1, 2].map(|at| word.as_bytes()[at]);
-            let chained = Span::Chained(Place { slot: None, shard: ShardId::new(shard.into()), db: 0 });
-            let (class, span) = match kind {
+            let chained = UnitKind::Chained(Place { slot: None, shard: ShardId::new(shard.into()), db: 0 });
+            let (class, unit_kind) = match kind {
                 b'R' => (Class::READ, chained),
                 b'W' => (Class::WRITE, chained),
                 b'P' => (Class::PUSH, chained),
                 b'S' => (Class::ATOMIC, chained),
-                b'T' => (Class::ATOMIC, Span::Transaction(shard.into())),
-                _ => (Class::MESSAGE, Span::Published),
+                b'T' => (Class::ATOMIC, UnitKind::TwoPhase(shard.into())),
+                _ => (Class::MESSAGE, UnitKind::Message),
             };
             Profile {
                 class,
-                span,
+                unit_kind,
                 keys: (kind != b'M').then_some(u64::from(key)).into_iter().collect(),
                 used: smallvec::SmallVec::new(),
                 checked: Vec::new(),
@@ -234,7 +235,7 @@ mod tests {
         };
         let profiles = Vec::from_iter(words.split(' ').map(profile));
         let requests = profiles.iter().enumerate().map(|(number, profile)| Waiting { number, profile, is_running: false, unit_max: None });
-        Planner { order, is_strict: true, group_max: 64 }.next(&Vec::from_iter(requests), may_lock)
+        RoundPolicy { order, is_strict: true, group_max: 64 }.next(&Vec::from_iter(requests), may_lock)
     }
 
     fn free(units: &[&[usize]]) -> Round {

@@ -1,4 +1,7 @@
-//! Runs jobs that travel together, and decides whose fate an error is.
+//! Runs a *unit*: jobs of one client that go to their shards in the same request.
+//!
+//! A job must not fail because of another job in its unit. So after an error that has applied nothing, the jobs run again in smaller units
+//! or exclusively, where each gets its own result.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -12,15 +15,13 @@ use weft_txn::chain::{self, ChainKind, Form};
 use weft_txn::{ExecError, Executed};
 
 use super::job::{Job, Stage};
-use super::profile::Span;
+use super::profile::UnitKind;
 use super::share::Share;
 use crate::clients::budget::Claim;
 use crate::errors;
-use crate::execute::Executor;
-use crate::execute::keyed::Reply;
 use crate::execute::script::chain::{Chained, Ran};
+use crate::execute::{Executor, Preconditions, Work};
 use crate::paused::or_detour;
-use crate::queue::Queue;
 
 /// Jobs of one client in their order, while they run.
 pub(super) struct Unit<'a> {
@@ -32,7 +33,7 @@ pub(super) struct Unit<'a> {
 }
 
 impl<'a> Unit<'a> {
-    /// Reads get less memory, because they can be dropped half way.
+    /// A unit that only reads gets less memory, because the scheduler can cancel it and run its jobs again.
     pub(super) fn new(executor: &'a Executor, jobs: &'a [Rc<Job>], claim: &Rc<Claim>) -> Self {
         let reads_max = jobs.iter().all(|job| !job.profile.writes).then_some(READ_BYTES_MAX * jobs.len());
         Self { executor, jobs, share: Share::new(claim, reads_max), has_unmet: Cell::new(false) }
@@ -51,32 +52,30 @@ impl<'a> Unit<'a> {
         }
         let is_paused = async || {
             let places = self.jobs.iter().flat_map(|job| job.places()).copied();
-            self.executor.context.detours.is_any_paused(places, self.executor.proto).await.then(|| set_apart(self.jobs))
+            self.executor.services.detours.is_any_paused(places, self.executor.proto).await.then(|| mark_exclusive(self.jobs))
         };
         tokio::select! {
             biased;
-            () = self.share.refusal.notified() => set_apart(self.jobs),
+            () = self.share.refusal.notified() => mark_exclusive(self.jobs),
             () = or_detour(work, is_paused) => {}
         }
     }
 
-    /// Runs jobs of one span.
+    /// Runs the jobs, which all have the same [`UnitKind`].
     pub(super) async fn run(&self) {
-        let context = &self.executor.context;
+        let services = &self.executor.services;
         let is_shared = self.jobs.len() > 1;
         let needs_replicas =
-            context.config.transactions.wait.is_required() && self.jobs.iter().any(|job| job.is_exec && job.profile.writes);
-        match self.jobs[0].profile.span {
-            Span::Published => Box::pin(self.publish()).await,
-            Span::Solo => self.conclude(Box::pin(self.solo()).await),
+            services.config.transactions.wait.is_required() && self.jobs.iter().any(|job| job.is_exec && job.profile.writes);
+        match self.jobs[0].profile.unit_kind {
+            UnitKind::Message => Box::pin(self.publish()).await,
             _ if self.jobs.iter().any(|job| job.call.is_some()) => Box::pin(self.chain()).await,
-            Span::Chained(_) if is_shared && self.needs_chain() => Box::pin(self.chain()).await,
-            // Together, each job would wait for the locks of all.
-            Span::Chained(_) | Span::Native(_) if is_shared && !needs_replicas && self.is_well() => self.try_once().await,
-            span => {
-                let replies = context.blocking.writing(&mut { self.jobs }, async |_| self.commands(span).await).await;
-                self.conclude(replies);
+            UnitKind::Chained(_) if is_shared && self.needs_chain() => Box::pin(self.chain()).await,
+            // The unit does not wait for a lock, because then each job would wait for the keys of the others.
+            UnitKind::Chained(_) | UnitKind::Native(_) if is_shared && !needs_replicas && self.has_healthy_shards() => {
+                self.try_once().await
             }
+            _ => self.conclude(self.execute().await),
         }
     }
 
@@ -91,18 +90,18 @@ impl<'a> Unit<'a> {
 
     /// Runs plain commands of one participant, unless they would have to wait. Then they go on in smaller units.
     pub(super) async fn try_once(&self) {
-        let Executor { context, proto, .. } = self.executor;
+        let Executor { services, proto, .. } = self.executor;
         let commands = Vec::from_iter(self.jobs.iter().flat_map(|job| job.commands()).cloned());
-        match context.blocking.writing(&mut { self.jobs }, async |_| Box::pin(context.engine.try_batch(&commands, *proto)).await).await {
-            Ok(replies) if self.may_hide_refusal(&replies) => set_apart(self.jobs),
+        match services.blocking.writing(&mut { self.jobs }, async |_| Box::pin(services.engine.try_batch(&commands, *proto)).await).await {
+            Ok(replies) if self.may_hide_refusal(&replies) => mark_exclusive(self.jobs),
             Ok(replies) => {
                 let mut replies = replies.into_iter();
                 for job in self.jobs {
-                    job.conclude(Ok(replies.by_ref().take(job.commands().count()).collect()), context);
+                    job.conclude(Ok(replies.by_ref().take(job.commands().count()).collect()), services);
                 }
             }
             // All need this shard, so they wait for it together.
-            Err(ExecError::LockWait) if !self.is_well() => {}
+            Err(ExecError::LockWait) if !self.has_healthy_shards() => {}
             Err(ExecError::LockWait) => {
                 for job in self.jobs {
                     job.unit_max.set(Some(self.jobs.len().div_ceil(4)));
@@ -115,85 +114,68 @@ impl<'a> Unit<'a> {
     /// Runs reads as one snapshot, unless that would need locks.
     pub(super) async fn try_snapshot(&self) {
         let reads = Vec::from_iter(self.jobs.iter().flat_map(|job| job.commands()).cloned());
-        match self.executor.context.engine.snapshots.try_read(reads, self.executor.proto).await.transpose() {
+        match self.executor.services.engine.snapshots.try_read(reads, self.executor.proto).await.transpose() {
             Some(Ok(replies)) if self.may_hide_refusal(&replies) => {}
             Some(replies) => self.conclude(replies),
             None => {}
         }
     }
 
-    /// Reads may run without MULTI. With it, a server might have refused to queue one that has failed, and discarded its transaction.
+    /// Whether an error among `replies` might have been an EXECABORT. A unit sends the reads of a transaction without MULTI, so the server
+    /// has had no chance to refuse one of them when it was queued.
     fn may_hide_refusal(&self, replies: &[Bytes]) -> bool {
         self.share.is_for_reads() && self.jobs.iter().any(|job| job.is_exec) && replies.iter().any(|reply| reply.starts_with(b"-"))
     }
 
-    /// Whether the shards of its span are healthy.
-    fn is_well(&self) -> bool {
-        self.jobs[0].places().all(|place| self.executor.context.engine.shards.is_well(place.shard))
+    /// Whether the shards of its jobs are healthy.
+    fn has_healthy_shards(&self) -> bool {
+        self.jobs[0].places().all(|place| self.executor.services.engine.shards.is_well(place.shard))
     }
 
-    async fn commands(&self, span: Span) -> Result<Vec<Bytes>, ExecError> {
-        let Executor { context, proto, .. } = self.executor;
-        let (engine, proto) = (&context.engine, *proto);
-        let mut commands = Vec::from_iter(self.jobs.iter().flat_map(|job| job.commands()).cloned());
+    /// Lets the executor run the plans of all jobs as one.
+    async fn execute(&self) -> Result<Vec<Bytes>, ExecError> {
+        let plans = Vec::from_iter(self.jobs.iter().flat_map(|job| &job.plans));
+        let work = Work { way: self.jobs[0].way, plans: &plans, is_scheduled: true };
         let has_exec = self.jobs.iter().any(|job| job.is_exec);
-        match span {
-            _ if has_exec || matches!(span, Span::Transaction(_)) => {
-                let conditions = self.jobs.iter().flat_map(|job| &job.conditions).cloned().collect();
-                let replies = replies_of(Box::pin(engine.exec_if(commands, conditions, proto)).await)?;
-                self.jobs.iter().filter_map(|job| counter(job)).skip(1).for_each(|counter| context.counts.count(counter));
-                Ok(replies)
-            }
-            Span::Snapshot(_) => Box::pin(engine.snapshots.read_with_others(commands, proto)).await,
-            Span::Scattered => Box::pin(engine.scatter(commands, proto)).await,
-            _ if commands.len() > 1 => Box::pin(engine.batch(&commands, proto)).await,
-            _ if context.is_strict() => Box::pin(engine.scatter(commands, proto)).await,
-            _ => Box::pin(engine.single(commands.remove(0), proto, false)).await.map(|reply| vec![reply]),
+        let conditions = self.jobs.iter().flat_map(|job| &job.conditions).cloned().collect();
+        let mut preconditions = Preconditions { conditions, watch: None };
+        // With the allocation first, the large future is built in place.
+        let run = Box::write(Box::new_uninit(), self.executor.run(work, has_exec.then_some(&mut preconditions)));
+        // Nothing is watched, so there are always replies.
+        let Executed::Replies(replies) = Box::into_pin(run).await? else { return Err(ExecError::LockWait) };
+        // The engine has counted one transaction.
+        for counter in self.jobs.iter().filter_map(|job| counter(job)).skip(1) {
+            self.executor.services.counts.count(counter);
         }
-    }
-
-    /// Runs its only job like a request with nothing else in flight.
-    async fn solo(&self) -> Result<Vec<Bytes>, ExecError> {
-        let executor = self.executor;
-        let job = &self.jobs[0];
-        if job.is_exec {
-            let mut queue = Queue::new(executor.db, executor.proto, job.placement);
-            queue.elements.clone_from(&job.elements);
-            return replies_of(Box::pin(executor.exec_queued(&queue, job.conditions.clone(), None)).await);
-        }
-        let (pending, _) = job.elements[0].unrouted().ok_or(ExecError::Unreachable)?;
-        match Box::pin(executor.command(pending, None)).await? {
-            Reply::Whole(reply) => Ok(vec![reply]),
-            Reply::Pieces(pieces) => Ok(vec![pieces.concat().into()]),
-        }
+        Ok(replies)
     }
 
     async fn publish(&self) {
-        let Executor { context, proto, .. } = self.executor;
+        let Executor { services, proto, .. } = self.executor;
         let messages = Vec::from_iter(self.jobs.iter().filter_map(|job| job.message()));
-        self.jobs.iter().zip(context.pubsub.publish(&messages, *proto).await).for_each(|(job, result)| self.deliver(job, result));
+        self.jobs.iter().zip(services.pubsub.publish(&messages, *proto).await).for_each(|(job, result)| self.deliver(job, result));
     }
 
     /// Sends one chain. The jobs that it does not reach wait again.
     async fn chain(&self) {
-        let Executor { context, caller, .. } = self.executor;
+        let Executor { services, caller, .. } = self.executor;
         let mut chained = Vec::from_iter(self.jobs.iter().map(|job| job.link_of(job.commands().cloned().collect())));
         chained.truncate(chain::reach(chained.iter().map(Chained::link)));
         let mut sent = &self.jobs[..chained.len()];
-        let Ran { results, messages, strayed } = match context
+        let Ran { results, messages, strayed } = match services
             .blocking
             .writing(&mut sent, async |_| self.executor.advance(&chained, ChainKind::Pipeline, Form::Digest).await)
             .await
         {
             Ok(ran) => ran,
             // No chain runs on a full server, but the script alone may.
-            Err(ExecError::Refused(_)) => return set_apart(sent),
+            Err(ExecError::Refused(_)) => return mark_exclusive(sent),
             Err(error) => return self.fail(sent, &error),
         };
-        context.pass_on(messages.concat(), caller.as_deref()).await;
+        services.pass_on(messages.concat(), caller.as_deref()).await;
         let next = sent.get(results.len());
         for (job, result) in sent.iter().zip(results) {
-            job.conclude(result.map_err(ExecError::Unmet), context);
+            job.conclude(result.map_err(ExecError::Unmet), services);
         }
         if let Some((job, strayed)) = next.zip(strayed) {
             self.deliver(job, Box::pin(self.executor.run_again(strayed)).await);
@@ -203,7 +185,7 @@ impl<'a> Unit<'a> {
     fn deliver(&self, job: &Job, result: Result<Bytes, ExecError>) {
         match result {
             Ok(reply) => job.answer(&mut [reply].into_iter()),
-            Err(error) => job.fail(&error, &self.executor.context.upstreams),
+            Err(error) => job.fail(&error, &self.executor.services.upstreams),
         }
     }
 
@@ -219,47 +201,40 @@ impl<'a> Unit<'a> {
         }
     }
 
-    /// Answers those of `jobs` whose own fate `error` is. The others have changed nothing, and run again.
+    /// Answers with `error` each of `jobs` that may have been applied, or that would fail by itself too. The others run again.
     fn fail(&self, jobs: &[Rc<Job>], error: &ExecError) {
-        let context = &self.executor.context;
+        let services = &self.executor.services;
         let is_outage = matches!(error, ExecError::Unreachable) || matches!(error, ExecError::Refused(text) if errors::is_unsent(text));
-        let is_ill = |job: &Job| is_outage && job.places().any(|place| !context.engine.shards.is_well(place.shard));
-        let is_final = error.may_be_applied() || jobs.len() == 1 && (!self.share.was_refused() || jobs[0].profile.span == Span::Scattered);
+        let needs_failed_shard = |job: &Job| is_outage && job.places().any(|place| !services.engine.shards.is_well(place.shard));
+        let is_final =
+            error.may_be_applied() || jobs.len() == 1 && (!self.share.was_refused() || jobs[0].profile.unit_kind == UnitKind::Split);
         let last_write = jobs.iter().rposition(|job| job.profile.writes);
         for (number, job) in jobs.iter().enumerate() {
             if error.may_be_applied() && last_write.is_some() && !job.profile.writes {
                 // A read goes again, unless it could then see a later write.
                 if Some(number) < last_write {
-                    job.fail(&ExecError::Unreachable, &context.upstreams);
+                    job.fail(&ExecError::Unreachable, &services.upstreams);
                 }
-            } else if is_final || is_ill(job) {
-                job.fail(error, &context.upstreams);
+            } else if is_final || needs_failed_shard(job) {
+                job.fail(error, &services.upstreams);
             } else {
-                job.stage.set(Stage::Apart);
+                job.stage.set(Stage::Exclusive);
             }
         }
     }
 }
 
 /// Leaves those of `jobs` that are not answered to run exclusively.
-pub(super) fn set_apart(jobs: &[Rc<Job>]) {
-    jobs.iter().filter(|job| job.stage.get() == Stage::Running).for_each(|job| job.stage.set(Stage::Apart));
+pub(super) fn mark_exclusive(jobs: &[Rc<Job>]) {
+    jobs.iter().filter(|job| job.stage.get() == Stage::Running).for_each(|job| job.stage.set(Stage::Exclusive));
 }
 
 /// The counter of committed transactions that `job` would raise if it ran alone.
 fn counter(job: &Job) -> Option<Counter> {
-    match job.profile.span {
-        Span::Transaction(_) => Some(Counter::TwoPhaseCommitted),
-        Span::Chained(_) | Span::Native(_) if job.is_exec => Some(Counter::OnePhaseCommitted),
+    match job.profile.unit_kind {
+        UnitKind::TwoPhase(_) => Some(Counter::TwoPhaseCommitted),
+        UnitKind::Chained(_) | UnitKind::Native(_) if job.is_exec => Some(Counter::OnePhaseCommitted),
         _ => None,
-    }
-}
-
-fn replies_of(executed: Result<Executed, ExecError>) -> Result<Vec<Bytes>, ExecError> {
-    match executed? {
-        Executed::Replies(replies) => Ok(replies),
-        // Nothing is watched.
-        Executed::WatchBroken => Err(ExecError::LockWait),
     }
 }
 

@@ -22,9 +22,9 @@ use std::time::Duration;
 use rustix::net::{RecvFlags, recv};
 use weft_redis::command::{self, Handling};
 use weft_shards::metrics::Counter;
+use weft_shards::plan::Pending;
 
 use super::Downstream;
-use crate::queue::Pending;
 use crate::session::{Mode, Session};
 
 impl Downstream {

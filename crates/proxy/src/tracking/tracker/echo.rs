@@ -17,6 +17,7 @@ use bytes::Bytes;
 use tokio::time::timeout;
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request, elements};
+use weft_shards::plan::Way;
 use weft_shards::route::{self, Place, Route, Routed};
 use weft_shards::threshold::Threshold;
 use weft_shards::upstream::call;
@@ -70,7 +71,7 @@ impl Tracker {
         all.extend_from_slice(commands);
         all.push(question.clone());
         let executed = match is_exec {
-            true => Box::pin(self.engine.exec(all, proto)).await,
+            true => Box::pin(self.engine.exec(Way::OneShard, all, proto)).await,
             false => Box::pin(self.engine.batch(&all, proto)).await.map(Executed::Replies),
         };
         let replies = match executed {

@@ -140,13 +140,13 @@ impl<'a> Results<'a> {
             is_last_turn = self.is_closed.get();
             let mut complete = self.take_complete(next);
             let messages = complete.iter_mut().flat_map(|gathered| take(&mut gathered.messages)).collect();
-            executor.context.pass_on(messages, executor.caller.as_deref()).await;
+            executor.services.pass_on(messages, executor.caller.as_deref()).await;
             for gathered in complete {
                 let bytes: usize = gathered.replies.iter().map(Bytes::len).sum();
                 self.early_bytes.update(|early| early - bytes);
                 share.hand_over(bytes);
                 let result = gathered.into_result();
-                self.jobs[next].conclude(result, &executor.context);
+                self.jobs[next].conclude(result, &executor.services);
                 next += 1;
             }
         }

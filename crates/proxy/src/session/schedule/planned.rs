@@ -1,0 +1,146 @@
+//! Derives from the plans of a request with which other requests it may share a round trip, and which ones it has to follow.
+
+use std::hash::BuildHasher as _;
+
+use foldhash::fast::FixedState;
+use smallvec::SmallVec;
+use weft_redis::command::Handling;
+use weft_shards::plan::{Plan, Way};
+use weft_shards::route::Routed;
+use weft_shards::topology::SlotMap;
+use weft_txn::{Condition, chain, part};
+
+use super::profile::{Profile, UnitKind};
+use crate::execute::script::call::{ScriptCall, may_publish};
+use crate::execute::{Executor, Services};
+use crate::order::Class;
+use crate::scripts::is_function;
+
+/// A request that is to become a job.
+pub(super) struct Planned<'a> {
+    pub(super) way: Way,
+    pub(super) plans: &'a [Plan],
+    pub(super) conditions: &'a [Condition],
+    pub(super) is_exec: bool,
+    /// Set for a script that can be part of a chain.
+    pub(super) call: Option<&'a ScriptCall>,
+}
+
+impl Planned<'_> {
+    /// `None` if the request has to run exclusively.
+    pub(super) fn profile(&self, executor: &Executor) -> Option<Profile> {
+        let unit_kind = self.unit_kind(executor)?;
+        let map = executor.services.upstreams.map();
+        let used = || self.plans.iter().flat_map(Plan::keys).map(|(_, name)| name);
+        let checked = || self.conditions.iter().map(|condition| &condition.key[..]);
+        let mut keys: SmallVec<[u64; 4]> = used().chain(checked()).map(|name| key_id(&map, name)).collect();
+        keys.dedup();
+        let writes = match self.call {
+            Some(call) => call.link.writes(),
+            None => unit_kind == UnitKind::Message || self.plans.iter().any(Plan::writes),
+        };
+        let publishes = match self.call {
+            Some(call) => call.publishes,
+            None if unit_kind == UnitKind::Solo => scripts_publish(&executor.services, self.plans)?,
+            None => unit_kind == UnitKind::Message,
+        };
+        let class = match self.plans {
+            [Plan::Proxy(_)] => Class::MESSAGE,
+            [Plan::OneShard(command)] if !command.is_script() && !self.is_exec => Class::of(command.spec, writes),
+            _ => Class::ATOMIC,
+        };
+        Some(Profile {
+            class,
+            unit_kind,
+            used: if self.call.is_some() { keys.clone() } else { used().map(name_id).collect() },
+            checked: checked().flat_map(|name| [name_id(name), key_id(&map, name)]).collect(),
+            keys,
+            writes,
+            is_script: self.call.is_some(),
+            publishes,
+            is_confined: self.call.is_none_or(|call| call.is_confined),
+        })
+    }
+
+    fn unit_kind(&self, executor: &Executor) -> Option<UnitKind> {
+        if self.way == Way::Proxy {
+            return Some(UnitKind::Message);
+        }
+        if !self.plans.iter().all(can_be_scheduled) {
+            return None;
+        }
+        if self.call.is_none() && self.plans.iter().any(needs_own_steps) {
+            return Some(UnitKind::Solo);
+        }
+        let services = &executor.services;
+        let commands = || self.plans.iter().flat_map(Plan::commands);
+        let place = commands().next()?.place;
+        // As in Redis, blocked clients are served before the next command runs.
+        if commands().any(|command| services.blocking.serves(command)) {
+            return self.call.map(|_| UnitKind::Waking(place));
+        }
+        match self.way {
+            Way::OneShard if self.call.is_some() => Some(UnitKind::Chained(place)),
+            Way::OneShard => {
+                let needs_replicas = self.is_exec && services.config.transactions.wait.is_required() && commands().any(Routed::writes);
+                let fits_chain = !needs_replicas && chain::can_carry(commands(), self.conditions, executor.proto);
+                Some(if fits_chain { UnitKind::Chained(place) } else { UnitKind::Native(place) })
+            }
+            Way::Split => {
+                commands().all(|part| !part.writes() || part::reply_survives_lua(part, executor.proto)).then_some(UnitKind::Split)
+            }
+            Way::Snapshot => Some(UnitKind::Snapshot(self.shard_bits())),
+            Way::TwoPhase => Some(UnitKind::TwoPhase(self.shard_bits())),
+            Way::LockFirst | Way::Copies | Way::Blocking | Way::AllShards | Way::Proxy => None,
+        }
+    }
+
+    fn shard_bits(&self) -> u64 {
+        let places = self.plans.iter().flat_map(Plan::places).chain(self.conditions.iter().map(|condition| &condition.place));
+        places.fold(0, |bits, place| bits | 1 << (place.shard.index() % 64))
+    }
+}
+
+/// Whether `plan` runs without the session, and its keys tell which requests must keep their order with it.
+fn can_be_scheduled(plan: &Plan) -> bool {
+    match plan {
+        Plan::OneShard(command) => !command.keys.is_empty(),
+        Plan::Parts(..) | Plan::Streams(..) | Plan::Move(_) | Plan::Copies(_) => true,
+        // Only the session counts the errors inside the reply to an EXEC.
+        Plan::Reply(reply) => !reply.starts_with(b"-"),
+        _ => false,
+    }
+}
+
+/// Whether `plan` is more than plain commands for participants.
+fn needs_own_steps(plan: &Plan) -> bool {
+    match plan {
+        Plan::OneShard(command) => command.is_script(),
+        Plan::Parts(_, parts) => parts.needs_absent_keys(),
+        _ => plan.placed().is_some(),
+    }
+}
+
+/// Whether a script among `plans` may publish. `None` if a text is new: later requests may call it by its digest.
+fn scripts_publish(services: &Services, plans: &[Plan]) -> Option<bool> {
+    let mut publishes = false;
+    for (spec, request) in plans.iter().filter_map(Plan::request) {
+        if is_function(spec) {
+            // Only its shard knows its present text.
+            publishes = true;
+        } else if spec.handling == Handling::Script {
+            let (_, text) = services.scripts.cache.known_text(spec, request)?;
+            publishes |= may_publish(&text, request);
+        }
+    }
+    Some(publishes)
+}
+
+/// The number by which a [`Profile`] knows the key `name`. Keys with the same one only keep their order unnecessarily.
+pub(super) fn key_id(map: &SlotMap, name: &[u8]) -> u64 {
+    name_id(map.affinity().group(name).unwrap_or(name))
+}
+
+fn name_id(name: &[u8]) -> u64 {
+    FixedState::default().hash_one(name)
+}
