@@ -133,6 +133,7 @@ pub(in crate::upstream) async fn connect_listener(link: &Link) -> io::Result<Con
 }
 
 async fn open(link: &Link) -> io::Result<(Connected, Unasked<'_>)> {
+    let _timer = link.meter.slow_replies.time(Instant::now());
     let scope = Scope::Handshake { db: link.db, proto: link.proto };
     let attempt = link.backoff.begin(scope).await?;
     let connected = introduce(link).await;
