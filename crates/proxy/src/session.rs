@@ -54,7 +54,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tracing::Instrument as _;
 use weft_redis::command::{CommandSpec, Handling, MultiKeyClass};
-use weft_redis::resp::{Limits, ReplyWriter, error_reply};
+use weft_redis::resp::{Limits, ReplyWriter, Request, error_reply};
 use weft_shards::config::{Config, Current, Isolation, PipelineOrder, ReadFrom};
 use weft_shards::metrics::{Counter, Metrics, Seldom, WorkerMetrics};
 use weft_shards::plan::Pending;
