@@ -109,3 +109,27 @@ fn locks_and_records_are_the_last_to_go_by_frequency() {
         must_be_frequent("t");
     }
 }
+
+#[test]
+fn msetex_fills_a_cache_without_reading_the_values_that_it_replaces() {
+    for (mode, flavor) in [(Mode::Static, Flavor::Redis8), (Mode::Cluster, Flavor::Valkey)] {
+        let shards = caches(mode, flavor, "allkeys-lru");
+        let weft = setup(&shards).start();
+        let [a, b] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        let mut client = weft.client();
+        for (value, expiry, expires) in [("1", "", -1), ("2", "exat 9000000000", 9_000_000_000), ("3", "KEEPTTL", 9_000_000_000)] {
+            client.must_int(&format!("MSETEX 3 {a} replaced {b} {value} {a} {value} {expiry}"), 1);
+            for key in [&a, &b] {
+                client.must_bulk(&["GET", key], value);
+                client.must_int(&["EXPIRETIME", key], expires);
+            }
+        }
+        send_transaction(&mut client, [format!("DEL {a}"), format!("MSETEX 2 {a} 4 {b} 4 EX 1000")]);
+        assert_eq!(client.receive(), Reply::array([1, 1]));
+        assert!(shards.servers().iter().all(|server| server.calls("dump") == 0));
+
+        client.must_err(&format!("MSETEX 2 {a} 5 {b} 5 EX 0"), "ERR invalid expire time");
+        client.must_err(&format!("MSETEX 2 {a} 5 {b} 5 XX"), "TXNREFUSED");
+        client.must_reply(&["MGET", &a, &b], Reply::array(["4", "4"]));
+    }
+}

@@ -52,6 +52,11 @@ pub enum SplitKind {
     Pairs,
     /// MSETNX: pairs, written only if no key exists; 1 or 0.
     PairsIfAbsent,
+    /// MSETEX without a condition: the number of pairs, the pairs, and an expiry for all of them; 1.
+    PairsWithExpiry {
+        /// The number of words of the expiry.
+        words: u8,
+    },
     /// DEL, UNLINK, EXISTS, TOUCH: keys; the sum of the counts.
     Count,
     /// JSON.MGET: keys, and a path for all of them; values in the order of the keys.
@@ -61,11 +66,17 @@ pub enum SplitKind {
 }
 
 impl SplitKind {
+    /// Whether the number of keys precedes them.
+    pub fn has_key_count(self) -> bool {
+        matches!(self, Self::PairsWithExpiry { .. })
+    }
+
     /// How many words each key has with its own arguments, and how many follow the last key's.
     pub fn words(self) -> (usize, usize) {
         match self {
             Self::Values | Self::Count => (1, 0),
             Self::Pairs | Self::PairsIfAbsent => (2, 0),
+            Self::PairsWithExpiry { words } => (2, words.into()),
             Self::ValuesAtPath => (1, 1),
             Self::Samples => (3, 0),
         }

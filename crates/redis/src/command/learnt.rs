@@ -14,6 +14,7 @@ use super::keys::{self, KeyRule};
 use super::lookup::{LookupError, named};
 use super::row::{counted, one, range};
 use super::spec::{BeginSearch, Categories, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, Output, RequestPolicy, ResponsePolicy, Tips};
+use super::special::split_msetex;
 use crate::resp::{Request, Value};
 
 /// The row of a command that weft has not asked a shard about yet. It has no name.
@@ -66,11 +67,12 @@ pub fn blocks_connection(spec: &CommandSpec, request: &Request) -> bool {
 }
 
 impl CommandSpec {
-    /// How it is split if its keys are on several participants. Without a way, it is computed on copies. So is JSON.MSET, which writes no
-    /// key if one of its paths is wrong.
-    pub fn split(&self) -> Option<SplitKind> {
+    /// How `request` is split if its keys are on several participants. Without a way, it is computed on copies. So is JSON.MSET, which
+    /// writes no key if one of its paths is wrong.
+    pub fn split(&self, request: &Request) -> Option<SplitKind> {
         match (self.handling, self.name) {
             (Handling::Split(kind), _) => Some(kind),
+            (_, "msetex") => split_msetex(request),
             (_, "json.mget") => Some(SplitKind::ValuesAtPath),
             (_, "ts.madd") => Some(SplitKind::Samples),
             _ => None,

@@ -3,6 +3,7 @@
 //! Where it matters this follows the commands' own parsers rather than the key specs. A spec searches for a word anywhere. A value that
 //! looks like the word then hides the real key. A server survives that, but a proxy would lock the wrong key.
 
+use super::columns::SplitKind;
 use super::keys::{Access, KeyError, KeyRef, KeyRule, Keys};
 use super::row::{self, IN_DANGEROUS, IN_KEYSPACE, NO_TIPS, OW, UPDATE, WRITE};
 use super::spec::{CommandSpec, Flags};
@@ -67,6 +68,24 @@ pub fn waits_for_servers(spec: &CommandSpec) -> bool {
 pub fn is_mset(spec: &CommandSpec, request: &Request) -> bool {
     is_plain_set(spec, request) || (spec.name == "mset" && !request.argc().is_multiple_of(2))
 }
+
+/// How to split `MSETEX count pairs [options]`. `None` unless the only option is an expiry that all servers treat alike: NX and XX concern
+/// all keys together.
+pub(super) fn split_msetex(request: &Request) -> Option<SplitKind> {
+    let number = |index| std::str::from_utf8(request.arg(index)).ok()?.parse::<u64>().ok();
+    let options = usize::try_from(number(1)?).ok()?.checked_add(1)?.checked_mul(2)?;
+    let words = u8::try_from(request.argc().checked_sub(options)?).ok()?;
+    let is_expiry = match words {
+        0 => true,
+        1 => is(request, options, "KEEPTTL"),
+        2 => ["EX", "PX", "EXAT", "PXAT"].iter().any(|unit| is(request, options, unit)) && number(options + 1)? <= EXPIRY_MAX,
+        _ => false,
+    };
+    is_expiry.then_some(SplitKind::PairsWithExpiry { words })
+}
+
+/// Whether a much larger expiry overflows depends on the clock, so one server could refuse it and another accept it.
+const EXPIRY_MAX: u64 = 1 << 52;
 
 /// `BITFIELD key [GET type offset | OVERFLOW how | SET .. | INCRBY ..]*`
 pub(super) fn bitfield(request: &Request, keys: &mut Keys) -> Result<(), KeyError> {

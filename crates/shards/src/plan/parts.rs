@@ -54,6 +54,7 @@ impl Parts {
         match self.kind {
             SplitKind::Pairs => writer.simple("OK"),
             SplitKind::PairsIfAbsent => writer.integer((!replies.is_empty()).into()),
+            SplitKind::PairsWithExpiry { .. } => writer.integer(1),
             SplitKind::Count => writer.integer(replies.iter().filter_map(integer).sum()),
             SplitKind::Values | SplitKind::ValuesAtPath | SplitKind::Samples => {
                 let Some(part_of_key) = self.part_of_key.get() else { unreachable!("the parts have replies, so they were made") };
@@ -83,10 +84,17 @@ impl Parts {
 
         let mut commands = Vec::with_capacity(shares.len());
         let mut part_of_key = vec![0; keys.len()];
+        let mut key_counts = Vec::new();
+        if self.kind.has_key_count() {
+            key_counts.extend(shares.iter().map(|share| share.len().to_string()));
+        }
         let mut args: Vec<&[u8]> = vec![if self.needs_absent_keys() { b"MSET" } else { request.arg(0) }];
         for share in shares {
             let mut refs = Keys::with_capacity(share.len());
             args.truncate(1);
+            if let Some(count) = key_counts.get(commands.len()) {
+                args.push(count.as_bytes());
+            }
             for &at in share {
                 let (key, _) = keys[at];
                 refs.push(KeyRef { index: args.len() as u32, ..key });

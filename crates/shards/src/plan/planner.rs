@@ -82,7 +82,7 @@ impl Planner<'_> {
     fn across_shards(self, command: Placed) -> Result<Plan, Box<Refusal>> {
         let spec = command.spec;
         // Inside a transaction, MSETNX must see what the earlier commands have written.
-        if let Some(kind) = spec.split().filter(|kind| !self.is_queued || *kind != SplitKind::PairsIfAbsent) {
+        if let Some(kind) = spec.split(&command.request).filter(|kind| !self.is_queued || *kind != SplitKind::PairsIfAbsent) {
             return self.in_parts(kind, command);
         }
         let is_stream_read = !self.is_queued && matches!(spec.name, "xread" | "xreadgroup");
@@ -104,7 +104,7 @@ impl Planner<'_> {
     fn in_parts(self, kind: SplitKind, command: Placed) -> Result<Plan, Box<Refusal>> {
         let spec = command.spec;
         let (words_per_key, shared_words) = kind.words();
-        if command.request.argc() != 1 + words_per_key * command.keys.len() + shared_words {
+        if command.request.argc() != 1 + usize::from(kind.has_key_count()) + words_per_key * command.keys.len() + shared_words {
             return self.wrong_arguments(Refusal::across_shards(command, error_reply::wrong_arity(spec.name)));
         }
         // A transaction is atomic whatever the configuration says about single commands.

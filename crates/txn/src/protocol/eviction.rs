@@ -19,6 +19,8 @@ fn overwrites(command: &Routed) -> bool {
         |option: &[u8]| ["EX", "PX", "EXAT", "PXAT", "KEEPTTL"].iter().any(|name| option.eq_ignore_ascii_case(name.as_bytes()));
     match command.spec.name {
         "del" | "unlink" | "mset" | "setex" | "psetex" | "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" => true,
+        // Only an MSETEX without a condition can be split.
+        "msetex" => command.spec.split(&command.request).is_some(),
         "set" => command.request.args_from(3).all(|word| is_about_expiry(word) || !word.first().is_some_and(u8::is_ascii_alphabetic)),
         _ => command.keys.is_empty() && !command.writes(),
     }
