@@ -200,5 +200,12 @@ fn a_script_with_a_command_from_its_arguments_gets_the_sandbox_only_when_it_need
         let unproven = ["proven".into(), Reply::Integer(0), "unproven-reason".into(), reason.as_str().into()];
         assert_eq!(listed(), unproven);
         assert_eq!(eval(&mut client, SCRIPT, &[&key], &["LPUSH", &other]), "function".into());
+
+        let second = Weft::start(&shards);
+        let digest = sha1_smol::Sha1::from(SCRIPT).digest();
+        for (command, expected) in [("LPUSH", proven), ("RENAME", unproven)] {
+            let explained = second.client().call(&format!("WEFT EXPLAIN EVALSHA {digest} 1 {key} {command} {other}"));
+            assert_eq!(explained.items().unwrap()[8..], expected);
+        }
     }
 }

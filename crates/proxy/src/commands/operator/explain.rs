@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use weft_redis::command::{self, KeyRef};
+use weft_redis::command::script::Unproven;
+use weft_redis::command::{self, Handling, KeyRef};
 use weft_redis::resp::{ReplyWriter, Request, error_reply};
 use weft_shards::plan::{Pending, Placed, Plan, Planner, Way};
-use weft_shards::route::{self, Located, Place, RouteError, Routed};
+use weft_shards::route::{self, Located, Place, Reach, RouteError, Routed};
 use weft_shards::topology::SlotMap;
 use weft_txn::path::{Batcher, Duty, InFlight, Path};
 use weft_txn::{NAMED_MAX, part};
@@ -19,7 +20,8 @@ use super::{field, field_or_null, integer_or_null};
 use crate::clients::ClientState;
 use crate::execute::Executor;
 use crate::execute::cross_shard::streams;
-use crate::scripts::is_function;
+use crate::scripts::usage::write_proof;
+use crate::scripts::{Scripts, is_function};
 use crate::{catalogue, errors};
 
 /// How a command would run.
@@ -42,17 +44,27 @@ pub(crate) async fn explain(executor: &Executor, client: &ClientState, request: 
     if let Err(error) = command::lookup(&request) {
         catalogue::learn_all(&executor.services.engine.shards, command::question(&request, error)).await;
     }
+    let proof = proof(&executor.services.scripts, &request).await;
     let map = executor.services.upstreams.map();
     let planner = Planner { is_cluster_client: client.cluster.is_some(), ..executor.planner(&map) };
     let sight = Sight::of(client);
     let is_visible = |(key, place): &(KeyRef, Place)| sight.has_key(request.arg(key.index as usize), Some(place.db));
     match command::lookup(&request).map(|spec| explanation(executor, planner, Pending { spec, request: request.clone() })) {
-        Ok(Ok(explanation)) if explanation.keys.iter().all(is_visible) => explanation.write(&mut reply, &request, &map),
+        Ok(Ok(explanation)) if explanation.keys.iter().all(is_visible) => explanation.write(&mut reply, &request, &map, proof),
         Ok(Ok(_)) => reply.error(error_reply::acl::NOPERM_KEY),
         Ok(Err(text)) => reply.error(&text),
         Err(error) => errors::lookup(&mut reply, &error, &request),
     }
     out.into()
+}
+
+/// The proof of `request`, or why it has none. `None` unless it calls a script or function.
+async fn proof(scripts: &Scripts, request: &Request) -> Option<Result<Reach, Unproven>> {
+    let spec = command::lookup(request).ok().filter(|spec| spec.handling == Handling::Script)?;
+    if scripts.cache.lacks_text(spec, request) && scripts.cannot_find(request.arg(1)).await {
+        return Some(Err(Unproven::NoText));
+    }
+    Some(scripts.proof(spec, request))
 }
 
 fn explanation(executor: &Executor, planner: Planner<'_>, pending: Pending) -> Result<Explanation, String> {
@@ -138,8 +150,8 @@ fn commit(participants: usize) -> i64 {
 }
 
 impl Explanation {
-    fn write(&self, reply: &mut ReplyWriter<'_>, request: &Request, map: &SlotMap) {
-        reply.map(4);
+    fn write(&self, reply: &mut ReplyWriter<'_>, request: &Request, map: &SlotMap, proof: Option<Result<Reach, Unproven>>) {
+        reply.map(if proof.is_some() { 6 } else { 4 });
         field(reply, "way", self.way.name());
         reply.bulk(b"round-trips");
         integer_or_null(reply, self.round_trips);
@@ -156,6 +168,9 @@ impl Explanation {
             reply.bulk(b"slot");
             integer_or_null(reply, map.locate(name).map(|(slot, _)| slot.index() as i64));
             field_or_null(reply, "shard", map.shard(place.shard).map(|shard| shard.name.as_bytes()));
+        }
+        if let Some(proof) = proof {
+            write_proof(reply, proof.err());
         }
     }
 }
