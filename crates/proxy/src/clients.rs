@@ -21,8 +21,18 @@ pub(crate) mod state;
 pub(crate) mod tracking_options;
 pub(crate) mod users;
 
-pub use budget::{Budget, CommonRoom};
-pub use registry::{ClientRegistry, Registration};
-pub use slow_log::SlowLog;
-pub use state::{ClientState, Peer, PeerAddr};
-pub use users::Users;
+use std::sync::Arc;
+
+pub(crate) use budget::{Budget, CommonRoom};
+pub(crate) use registry::{ClientRegistry, Registration};
+pub(crate) use slow_log::SlowLog;
+pub(crate) use state::{ClientState, Peer, PeerAddr};
+pub(crate) use users::Users;
+
+/// What the clients of all workers share.
+pub(crate) struct Clients {
+    pub(crate) registry: Arc<ClientRegistry>,
+    pub(crate) users: Arc<Users>,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) slow_log: Arc<SlowLog>,
+}

@@ -1,10 +1,37 @@
-//! weft's client side: listeners, sessions, and the execution of requests.
+//! weft's client side. It accepts Redis clients, runs their requests on the shards, and writes the replies in order.
+//!
+//! [`server`] starts the worker threads. A worker serves each of its clients in one task, called a session.
+//! `docs/internals/architecture.md` follows three requests through the code.
+//!
+//! A module imports only those below it in this table, which `tests/tidy.rs` checks.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`server`] | listeners, workers, signals and the admin port |
+//! | `session` | one client: its socket, its MULTI and the order of its requests |
+//! | `commands` | runs commands without keys, such as CLIENT, INFO, CONFIG, SCAN and WEFT |
+//! | `execute` | runs the plan of a request with keys |
+//! | `blocking` | BLPOP and the other commands that wait for a key |
+//! | `tracking` | CLIENT TRACKING: tells clients which cached keys have changed |
+//! | `scripts` | the texts of scripts and functions; SCRIPT and FUNCTION |
+//! | `monitor` | MONITOR |
+//! | `pubsub` | SUBSCRIBE, PUBLISH and PUBSUB |
+//! | `paused` | lets reads through while a shard has paused its writes |
+//! | `departed` | limits the memory of clients that closed with requests outstanding |
+//! | `barrier` | holds commands back while keys move to another shard |
+//! | `window` | a client's requests in flight; puts their replies in order |
+//! | `queue` | the commands between MULTI and EXEC |
+//! | `weight` | estimates the memory that a request needs |
+//! | `order` | which requests of one client may overtake each other |
+//! | `catalogue` | asks the shards about commands that weft does not know |
+//! | `errors` | turns errors into replies |
+//! | `clients` | what all workers share: the list of clients, users, the memory budget and the slow log |
 
 mod barrier;
 mod blocking;
 mod catalogue;
-pub mod clients;
-pub mod commands;
+mod clients;
+mod commands;
 mod departed;
 mod errors;
 mod execute;
@@ -14,7 +41,7 @@ mod paused;
 mod pubsub;
 mod queue;
 mod scripts;
-pub mod session;
+mod session;
 mod tracking;
 mod weight;
 mod window;

@@ -42,11 +42,13 @@ use self::sockets::ListeningSockets;
 use self::startup::Startup;
 use crate::blocking::waiters::WaitingRoom;
 use crate::clients::{Budget, ClientRegistry, SlowLog, Users};
+use crate::commands::local::info::ServerIdentity;
+use crate::commands::operator::console::Question;
 use crate::monitor::Monitors;
 use crate::pubsub::hub::subscriber_counts::SubscriberCounts;
 use crate::pubsub::pending_subscribes::PendingSubscribes;
 use crate::scripts::ScriptCache;
-use crate::session::{Placement, Question, ServerIdentity};
+use crate::session::Placement;
 use crate::tracking::invalidation_queue::InvalidationQueues;
 use crate::tracking::totals::TrackingTotals;
 

@@ -27,89 +27,100 @@ mod keyspace;
 mod persistence;
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_redis::command::{Flags, Handling, Survey};
-use weft_redis::resp::{Proto, ReplyWriter, Request, error_reply};
+use weft_redis::resp::{Proto, Request, error_reply};
 use weft_scripts::room;
+use weft_shards::metrics::Metrics;
 use weft_shards::plan::Pending;
 use weft_shards::route;
 use weft_shards::upstream::needs_own_conn;
-use weft_txn::ExecError;
+use weft_txn::{Engine, ExecError};
 
 use self::keyspace::KeyspaceCommands;
-use super::local;
-use crate::session::{Databases, Session};
+use super::local::{Databases, LocalSettings};
+use crate::blocking::Blocking;
+use crate::clients::ClientState;
+use crate::errors;
+use crate::scripts::Scripts;
+use crate::window::written;
 
 pub(crate) use acknowledge::Writes;
 
-impl Session {
-    /// Runs a command for all shards.
-    pub(crate) async fn everywhere(&mut self, Pending { spec, request }: Pending) {
+/// Runs the commands that go to all shards.
+pub(crate) struct AllShardsCommands {
+    pub(crate) engine: Rc<Engine>,
+    pub(crate) settings: Rc<LocalSettings>,
+    pub(crate) scripts: Rc<Scripts>,
+    pub(crate) blocking: Rc<Blocking>,
+    /// CONFIG RESETSTAT resets them.
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+impl AllShardsCommands {
+    /// Runs a command for `client`, and returns the reply. WAIT waits for the client's `writes`.
+    pub(crate) async fn run(
+        &self,
+        Pending { spec, request }: &Pending,
+        client: &ClientState,
+        writes: &mut Writes,
+    ) -> Result<Bytes, ExecError> {
+        let Engine { shards, keyspace, .. } = &*self.engine;
+        let db = client.profile.db;
+        let proto = client.proto();
         if let Handling::Keyspace(survey) = spec.handling {
-            // KEYS and the first page of SCAN need a map with all nodes of a cluster. Counts see to that themselves.
+            // KEYS and the first page of SCAN need a map with all nodes of a cluster. The commands that count check that themselves.
             let lists = survey == Survey::Names || survey == Survey::Scan && request.arg(1) == b"0";
-            let keyspace = KeyspaceCommands { engine: &self.context.engine, db: self.client.profile.db, proto: self.client.proto() };
-            let ask = || keyspace.survey(survey, &request);
-            let reply = if lists { self.context.engine.keyspace.between_handovers(ask).await } else { ask().await };
-            return match reply {
-                Ok(reply) => self.window.reply_with([reply]),
-                Err(error) => self.deliver(Err(error)),
-            };
+            let commands = KeyspaceCommands { engine: &self.engine, db, proto };
+            let ask = || commands.survey(survey, request);
+            return if lists { keyspace.between_handovers(ask).await } else { ask().await };
         }
-        let context = Rc::clone(&self.context);
         // The shared connection to each shard copies the request.
-        if !needs_own_conn([&request])
-            && let Err(error) = room::afford(request.bytes().len() * context.upstreams.map().shards().len()).await
-        {
-            return self.deliver(Err(error));
+        if !needs_own_conn([request]) {
+            room::afford(request.bytes().len() * shards.upstreams.map().shards().len()).await?;
         }
-        let proto = self.client.proto();
         if matches!(spec.name, "flushall" | "flushdb" | "swapdb") {
-            context.blocking.wait_for_first_reads().await;
+            self.blocking.wait_for_first_reads().await;
         }
         let replies = match spec.name {
-            _ if spec.flags.contains(Flags::BLOCKING) => self.writes.wait(&context.engine.shards, &request, proto).await,
-            "save" => persistence::save(&context.engine.shards).await,
-            "swapdb" => return self.deliver(self.swapped(&request).await),
-            "flushdb" => context.scripts.preserve_during(context.engine.keyspace.flush(&request, Some(self.client.profile.db))).await,
-            "flushall" => {
-                let databases = context.settings.databases.get().all();
-                context.scripts.preserve_during(context.engine.keyspace.flush(&request, databases)).await
-            }
-            name if name.starts_with("script|") || name.starts_with("function|") => context.scripts.command(spec, &request, proto).await,
-            _ => context.engine.shards.every_shard(&request, self.client.profile.db, proto).await,
+            _ if spec.flags.contains(Flags::BLOCKING) => writes.wait(shards, request, proto).await,
+            "save" => persistence::save(shards).await,
+            "swapdb" => return self.swap_databases(request, proto).await,
+            "flushdb" => self.scripts.preserve_during(keyspace.flush(request, Some(db))).await,
+            "flushall" => self.scripts.preserve_during(keyspace.flush(request, self.settings.databases.get().all())).await,
+            name if name.starts_with("script|") || name.starts_with("function|") => self.scripts.command(spec, request, proto).await,
+            _ => shards.every_shard(request, db, proto).await,
         };
         match replies {
             Ok(replies) => {
                 if spec.name == "config|resetstat" {
-                    context.metrics.reset();
+                    self.metrics.reset();
                 }
-                self.window.reply(|out| route::merge(persistence::response_policy(spec), &replies, out, proto));
+                let mut out = Vec::new();
+                route::merge(persistence::response_policy(spec), &replies, &mut out, proto);
+                Ok(out.into())
             }
-            Err(error @ (ExecError::Refused(_) | ExecError::Rejected(_) | ExecError::LockWait)) => self.deliver(Err(error)),
-            Err(_) => self.reply(|reply| reply.error(&crate::errors::naming(error_reply::NOT_EVERYWHERE, &context.upstreams.failing()))),
+            Err(error @ (ExecError::Refused(_) | ExecError::Rejected(_) | ExecError::LockWait)) => Err(error),
+            Err(_) => error(&errors::naming(error_reply::NOT_EVERYWHERE, &shards.upstreams.failing())),
         }
     }
-}
 
-impl Session {
     /// The reply to SWAPDB. If an argument is not a number, the server says so itself.
-    async fn swapped(&self, request: &Request) -> Result<Bytes, ExecError> {
-        let databases = self.context.settings.databases.get();
+    async fn swap_databases(&self, request: &Request, proto: Proto) -> Result<Bytes, ExecError> {
+        let databases = self.settings.databases.get();
         let count = if let Databases::Count(count) = databases { count } else { 1 };
         if count > 1
             && request.args_from(1).any(|index| weft_shards::plan::database_index(index, databases.count()) == Err(error_reply::DB_INDEX))
         {
             return error(error_reply::DB_INDEX);
         }
-        self.context.engine.keyspace.swap_databases(request, count, self.client.proto()).await
+        self.engine.keyspace.swap_databases(request, count, proto).await
     }
 }
 
 /// A reply that consists of one error of weft's own.
 fn error(text: &str) -> Result<Bytes, ExecError> {
-    let mut out = Vec::new();
-    ReplyWriter::new(&mut out, Proto::Resp2).error(text);
-    Ok(out.into())
+    Ok(written(Proto::Resp2, |reply| reply.error(text)))
 }

@@ -2,7 +2,7 @@
 
 mod drain;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::os::fd::AsRawFd;
 use std::pin::pin;
 use std::rc::Rc;
@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use bytes::BytesMut;
 use cpu_time::ThreadTime;
 use futures::FutureExt as _;
 use tokio::net::TcpStream;
@@ -21,7 +20,7 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
 use weft_scripts::Computations;
 use weft_shards::config::{Current, Endpoint, Isolation, Running, TopologyConfig};
-use weft_shards::metrics::{Counter, Health, Seldom};
+use weft_shards::metrics::{Counter, Health, Metrics, Seldom};
 use weft_shards::threshold::Threshold;
 use weft_shards::topology::{Mode, SlotMap};
 use weft_shards::transport::keep_alive;
@@ -35,22 +34,23 @@ use super::listener::{Accepted, Listeners, Sockets};
 use super::proxy_header::Origin;
 use super::pulse::Pulse;
 use super::{Shared, Stop};
-use crate::clients::{ClientState, CommonRoom, Peer, Registration};
+use crate::barrier::Barrier;
+use crate::blocking::Blocking;
+use crate::clients::{ClientState, Clients, CommonRoom, Peer, Registration};
 use crate::commands::Commands;
+use crate::commands::all_shards::AllShardsCommands;
 use crate::commands::all_shards::config::ConfigCommands;
 use crate::commands::info::InfoCommand;
 use crate::commands::learnt::LearntCommands;
+use crate::commands::local::{Databases, LocalSettings};
 use crate::commands::operator::OperatorCommands;
-use crate::commands::operator::console::answer_questions;
-use crate::departed::Departed;
+use crate::commands::operator::console::{Question, answer_questions};
 use crate::execute::Services;
 use crate::monitor::Monitor;
 use crate::paused::Detours;
 use crate::pubsub::PubSub;
 use crate::scripts::Scripts;
-use crate::session::{
-    self, ActiveClients, Barrier, Blocking, Closing, Context, Databases, IdleBuffers, LocalSettings, MigratingClient, Question,
-};
+use crate::session::{self, ActiveClients, ClientSockets, Context, MigratingClient, Warnings};
 use crate::tracking::tracker::Tracker;
 
 /// Runs worker `index` until the process stops. If it gets `questions`, it answers them.
@@ -71,22 +71,22 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
     let context = context(index, &shared);
     follow_abilities(&context);
     context.barrier.follow(context.upstreams.map().moves());
-    context.scripts.cache.follow(&context.upstreams.map());
-    check_health(index, &context, Instant::now());
+    context.services.scripts.cache.follow(&context.upstreams.map());
+    check_health(index, &context, &shared.metrics, Instant::now());
     let handshakes = Rc::new(Handshakes::new(shared.config, Arc::clone(&shared.counts[index]), shared.stop.clone()));
     let mut sessions = JoinSet::new();
     let mut aborted = 0;
     tokio::select! {
         count = admit_all(index, listeners, &handshakes, &context, &mut sessions, &mut stop) => aborted = count,
-        () = lasting(|| context.tracker.deliver()) => {}
-        () = lasting(|| housekeeping(index, &context, &shared.pulses[index])) => {}
+        () = lasting(|| context.services.tracker.deliver()) => {}
+        () = lasting(|| housekeeping(index, &context, &shared.metrics, &shared.pulses[index])) => {}
         () = lasting(|| forget(&context)) => {}
         () = lasting(|| context.engine.recovery.forget_again()) => {}
         () = lasting(|| follow_topology(index, &context)) => {}
         () = lasting(|| follow_config(&context, &shared.running)) => {}
         () = answer_questions(&context.commands.operator, questions) => {}
         // One is enough for all workers.
-        () = lasting(|| context.scripts.store_pending(&context.barrier)), if index == 0 => {}
+        () = lasting(|| context.services.scripts.store_pending(&context.barrier)), if index == 0 => {}
         () = lasting(|| context.commands.config.follow_slow_log()), if index == 0 => {}
         () = lasting(|| context.engine.shards.tend_replicas()), if index == 0 => {}
         () = lasting(|| context.engine.recovery.sweep(&context.config.sweep)), if index == 0 => {}
@@ -182,44 +182,44 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
         default_database: shared.config.topology.default_database(),
         cluster_announce: shared.config.listen.cluster_announce.clone(),
     });
-    Rc::new(Context {
-        commands: commands(shared, &engine, &settings),
-        contention: Default::default(),
-        tracker: Rc::clone(&services.tracker),
-        blocking: Rc::clone(&services.blocking),
-        pubsub: Rc::clone(&services.pubsub),
-        monitor: services.monitor.clone(),
-        replicas: Replicas::new(Rc::clone(&upstreams), Arc::clone(shared.topology.replication()), shared.config.replicas),
-        config: Current::new(shared.config),
-        upstreams,
-        engine,
-        barrier: Barrier::default(),
+    let clients = Clients {
         registry: Arc::clone(&shared.registry),
         users: Arc::clone(&shared.users),
+        budget: Arc::clone(&shared.budget),
+        slow_log: Arc::clone(&shared.slow_log),
+    };
+    Rc::new(Context {
+        config: Current::new(shared.config),
+        replicas: Replicas::new(Rc::clone(&upstreams), Arc::clone(shared.topology.replication()), shared.config.replicas),
+        upstreams,
+        engine,
+        counts: Arc::clone(&shared.counts[index]),
+        blocking: Rc::clone(&services.blocking),
+        monitor: services.monitor.clone(),
+        commands: commands(shared, &services, &settings),
+        services,
+        barrier: Barrier::default(),
+        contention: Rc::default(),
+        sockets: ClientSockets::new(&clients),
+        clients,
         placement: Arc::clone(&shared.placement),
         active_clients: ActiveClients::default(),
-        budget: Arc::clone(&shared.budget),
-        scripts: Rc::clone(&services.scripts),
-        topology: shared.topology.clone(),
-        settings,
-        refused: Seldom::default(),
-        misdirected: Seldom::default(),
-        cut_short: Seldom::default(),
-        detours: Rc::clone(&services.detours),
-        services,
-        slow_log: Arc::clone(&shared.slow_log),
-        metrics: Arc::clone(&shared.metrics),
-        counts: Arc::clone(&shared.counts[index]),
-        scratch: RefCell::new(BytesMut::new()),
-        resting: IdleBuffers::default(),
-        closing: Closing::default(),
-        departed: Departed::new(&shared.registry, &shared.budget),
+        warnings: Warnings::default(),
     })
 }
 
 /// Builds the handlers for commands without keys.
-fn commands(shared: &Shared, engine: &Rc<Engine>, settings: &Rc<LocalSettings>) -> Commands {
+fn commands(shared: &Shared, services: &Services, settings: &Rc<LocalSettings>) -> Commands {
+    let engine = &services.engine;
     Commands {
+        settings: Rc::clone(settings),
+        all_shards: AllShardsCommands {
+            engine: Rc::clone(engine),
+            settings: Rc::clone(settings),
+            scripts: Rc::clone(&services.scripts),
+            blocking: Rc::clone(&services.blocking),
+            metrics: Arc::clone(&shared.metrics),
+        },
         config: ConfigCommands {
             shards: Rc::clone(&engine.shards),
             settings: Rc::clone(settings),
@@ -281,7 +281,7 @@ async fn admit_all(
     tokio::select! {
         aborted = drain::drain(index, context, sessions, &stops) => aborted,
         _ = stop.wait_for(|stop| *stop == Stop::Now) => {
-            tracing::warn!(clients = context.registry.connected(), "stopping at once: requests that have not begun are dropped");
+            tracing::warn!(clients = context.clients.registry.connected(), "stopping at once: requests that have not begun are dropped");
             0
         }
     }
@@ -321,15 +321,15 @@ fn admit(index: usize, accepted: Accepted, handshakes: &Rc<Handshakes>, context:
     // Without TCP_NODELAY, replies wait for acknowledgements. A socket that refuses the option is a unix socket, or closed already.
     let _ = stream.set_nodelay(true);
     // Without keepalive, a vanished client could wait for a key for ever, and take the element that the next client waits for.
-    if let Some(idle) = context.registry.times().keepalive() {
+    if let Some(idle) = context.clients.registry.times().keepalive() {
         let _ = keep_alive(&stream, idle);
     }
     let peer = Peer { addr, laddr, fd: stream.as_raw_fd() };
-    let authenticated = context.users.admits_anyone();
+    let authenticated = context.clients.users.admits_anyone();
     let home = context.placement.home(index);
-    match context.registry.admit(peer, authenticated, context.engine.now(), home) {
+    match context.clients.registry.admit(peer, authenticated, context.engine.now(), home) {
         Some((mut client, registration)) => {
-            client.profile.db = context.settings.default_database;
+            client.profile.db = context.commands.settings.default_database;
             client.cluster = endpoint.is_cluster().then_some(endpoint);
             context.counts.count(Counter::ConnectionsAccepted);
             if endpoint.is_tls() || endpoint.is_proxied() {
@@ -338,7 +338,7 @@ fn admit(index: usize, accepted: Accepted, handshakes: &Rc<Handshakes>, context:
             }
             if home != index {
                 // During a stop, the other worker may have ended.
-                let home = if context.registry.is_draining() { index } else { home };
+                let home = if context.clients.registry.is_draining() { index } else { home };
                 // A socket that cannot be handed over is closed.
                 return stream
                     .into_std()
@@ -383,7 +383,7 @@ async fn greet(
     };
     let Some(migrant) = migrant else { return };
     match context.placement.home(index) {
-        home if home != index && !context.registry.is_draining() => context.placement.send(home, migrant),
+        home if home != index && !context.clients.registry.is_draining() => context.placement.send(home, migrant),
         _ => {
             if let Ok(session) = session::receive(context, migrant) {
                 session.await;
@@ -393,7 +393,7 @@ async fn greet(
 }
 
 /// Periodic work: updates the clock that sessions read, checks connections for time-outs, and frees buffers of idle clients.
-async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
+async fn housekeeping(index: usize, context: &Context, metrics: &Metrics, pulse: &Pulse) {
     // Do not tick at once. Over an empty interval the meter reports any thread as busy, and the first clients would migrate to another
     // worker.
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + TICK, TICK);
@@ -407,24 +407,24 @@ async fn housekeeping(index: usize, context: &Context, pulse: &Pulse) {
         follow_abilities(context);
         pulse.beat();
         context.placement.review(index, load, &context.active_clients);
-        context.resting.look();
+        context.sockets.idle_buffers.look();
         if index == 0
-            && let Some(timeout) = context.registry.times().idle_timeout()
+            && let Some(timeout) = context.clients.registry.times().idle_timeout()
         {
-            context.registry.wake_idle(timeout, now);
+            context.clients.registry.wake_idle(timeout, now);
         }
-        context.budget.check_timeouts(now);
-        context.departed.tick(&context.counts, now);
-        check_health(index, context, now);
+        context.clients.budget.check_timeouts(now);
+        context.sockets.departed.tick(&context.counts, now);
+        check_health(index, context, metrics, now);
         // The first worker's chores would connect again and again.
         if context.upstreams.close_idle(now, index == 0) {
-            context.topology.note_use(now);
+            context.engine.shards.topology.note_use(now);
         }
         context.replicas.check_timeouts(now);
         if context.upstreams.take_doubt() {
-            context.topology.request_refresh();
+            context.engine.shards.topology.request_refresh();
         }
-        context.tracker.check_timeouts(now, context.config.upstream.reply_timeout);
+        context.services.tracker.check_timeouts(now, context.config.upstream.reply_timeout);
         context.blocking.check_timeouts(now);
     }
 }
@@ -437,18 +437,18 @@ fn follow_abilities(context: &Context) {
 }
 
 /// Lets the breakers of worker `index` know what the other workers and the control plane have found, and tells what they find.
-fn check_health(index: usize, context: &Context, now: Instant) {
-    let (map, silent) = (context.upstreams.map(), context.topology.silent());
+fn check_health(index: usize, context: &Context, metrics: &Metrics, now: Instant) {
+    let (map, silent) = (context.upstreams.map(), context.engine.shards.topology.silent());
     // The lease says how long others may be kept waiting for a lock.
     context.upstreams.set_patience(Threshold::new(context.config.transactions.lease / 2).duration());
-    context.upstreams.distrust(|shard| silent.contains(&shard.address), |shard| context.metrics.health(&shard.name) >= Health::Refused);
+    context.upstreams.distrust(|shard| silent.contains(&shard.address), |shard| metrics.health(&shard.name) >= Health::Refused);
     context.upstreams.check_timeouts(now);
     if index == 0 {
         // Without a client, nothing else would find out what ails a server that the control plane misses.
         silent.iter().filter_map(|address| context.upstreams.primary(map.find(address)?)).for_each(|node| node.examine());
     }
     let health = |id| Some((map.shard(id)?.name.as_str(), context.engine.shards.health(id)));
-    context.metrics.set_health(index, map.ids().filter_map(health));
+    metrics.set_health(index, map.ids().filter_map(health));
 }
 
 /// Measures how busy this thread is.
@@ -502,22 +502,22 @@ async fn follow_topology(index: usize, context: &Context) {
         let before = context.upstreams.map();
         let map = tokio::select! {
             biased;
-            map = context.topology.changed_since(before.epoch()) => map,
+            map = context.engine.shards.topology.changed_since(before.epoch()) => map,
             () = context.barrier.drained(), if before.moves().hold.is_some() => {
-                context.topology.report_drained(index, before.epoch());
-                context.topology.changed_since(before.epoch()).await
+                context.engine.shards.topology.report_drained(index, before.epoch());
+                context.engine.shards.topology.changed_since(before.epoch()).await
             }
         };
         context.barrier.follow(map.moves());
         if map.moves().placement != before.moves().placement {
-            context.scripts.cache.follow(&map);
-            context.settings.databases.set(databases(&context.config.topology, &map));
+            context.services.scripts.cache.follow(&map);
+            context.commands.settings.databases.set(databases(&context.config.topology, &map));
         }
         let is_switching = map.moves().hold.is_some();
         context.upstreams.apply(map);
         context.replicas.follow_topology();
-        context.pubsub.follow_topology();
-        context.tracker.follow_topology();
+        context.services.pubsub.follow_topology();
+        context.services.tracker.follow_topology();
         // This makes all blocked clients look again, which a drain would have to wait for.
         if !is_switching {
             context.blocking.follow_topology();

@@ -8,10 +8,12 @@ use std::time::Instant;
 use tracing::level_filters::LevelFilter;
 use weft_redis::command::{self, CommandSpec, Handling, LookupError};
 use weft_redis::resp::{Proto, ProtocolError, ReplyWriter, Request, error_reply};
+use weft_shards::metrics::Counter;
 use weft_shards::plan::Pending;
 use weft_shards::sampler;
 
-use super::{Mode, Session};
+use super::Session;
+use super::state::Mode;
 use crate::commands::{info, learnt, local};
 use crate::queue::acts_at_once;
 use crate::{errors, pubsub};
@@ -19,7 +21,7 @@ use crate::{errors, pubsub};
 impl Session {
     /// Looks up the command of `request`. A request that cannot run is answered here. If the table lacks the command, the session first
     /// asks the shards about it, with nothing else in flight. The same holds for commands that an ACL command is about.
-    pub(crate) fn admit(&mut self, request: &Request) -> Option<&'static CommandSpec> {
+    pub(super) fn admit(&mut self, request: &Request) -> Option<&'static CommandSpec> {
         match command::lookup(request) {
             Err(error) if self.client.authenticated && command::question(request, error).is_some() => Some(&command::UNKNOWN),
             Ok(spec) if matches!(spec.handling, Handling::Local) && learnt::needs_catalogue(&self.client, spec, request) => {
@@ -31,7 +33,7 @@ impl Session {
 
     /// Does the same with the result `found` of a lookup.
     #[inline(always)]
-    pub(crate) fn admit_as(&mut self, found: Result<&'static CommandSpec, LookupError>, request: &Request) -> Option<&'static CommandSpec> {
+    pub(super) fn admit_as(&mut self, found: Result<&'static CommandSpec, LookupError>, request: &Request) -> Option<&'static CommandSpec> {
         match found {
             Ok(spec) if self.client.is_free || !self.is_refused(spec, request) => {
                 if self.is_listening() && !pubsub::is_for_listeners(spec) {
@@ -73,21 +75,21 @@ impl Session {
 
     /// Whether `pending` has to claim its weight. All other requests fit into what a client may hold without being counted.
     #[inline(always)]
-    pub(crate) fn is_heavy(&self, pending: &Pending) -> bool {
+    pub(super) fn is_heavy(&self, pending: &Pending) -> bool {
         pending.request.argc() > LIGHT_ARGS || matches!(&self.mode, Mode::Multi(queue) if queue.is_heavy())
     }
 
     /// Ready with true when the client has room for `pending`, which was weighed last, and for `input` bytes behind it. False means that
     /// the client has got an error instead.
     #[cold]
-    pub(crate) fn poll_afford(&mut self, pending: &Pending, input: usize, cx: &Context<'_>) -> Poll<bool> {
+    pub(super) fn poll_afford(&mut self, pending: &Pending, input: usize, cx: &Context<'_>) -> Poll<bool> {
         let more = match &self.mode {
-            Mode::Plain => self.weight.total(),
+            Mode::Plain => self.intake.weight.total(),
             // The queue has claimed what EXEC needs, except for conditions.
             Mode::Multi(_) if acts_at_once(pending.spec.name) && (pending.spec.name != "exec" || pending.request.argc() == 1) => {
                 return Poll::Ready(true);
             }
-            Mode::Multi(queue) => queue.weight.and(self.weight).total() - queue.weight.total(),
+            Mode::Multi(queue) => queue.weight.and(self.intake.weight).total() - queue.weight.total(),
         };
         let wanted = input + self.buffered() + pending.request.bytes().len() + more;
         // What is in flight makes room by itself. A client that has no room left to read its next request into would be disconnected.
@@ -101,7 +103,7 @@ impl Session {
         }
         ready!(self.claim.poll_grow(wanted, cx));
         if let Mode::Multi(queue) = &mut self.mode {
-            queue.weight = queue.weight.and(std::mem::take(&mut self.weight));
+            queue.weight = queue.weight.and(std::mem::take(&mut self.intake.weight));
         }
         Poll::Ready(true)
     }
@@ -110,7 +112,7 @@ impl Session {
     #[cold]
     fn show(&mut self, spec: &CommandSpec, request: &Request) {
         let db = match spec.name {
-            "select" => local::selected(request, self.context.settings.databases.get()).unwrap_or(self.next_db()),
+            "select" => local::selected(request, self.context.commands.settings.databases.get()).unwrap_or(self.next_db()),
             "reset" => 0,
             _ => self.next_db(),
         };
@@ -127,8 +129,21 @@ impl Session {
         self.client.proto() == Proto::Resp2 && self.client.profile.subscriptions.any()
     }
 
+    /// Answers `pending` with `UNAVAILABLE` if it would add to the backlog of departed clients. Returns whether it did.
+    #[cold]
+    pub(super) fn refuse_for_departed(&mut self, pending: &Pending) -> bool {
+        let context = &self.context;
+        if !departed::refuses(&context.sockets.departed, &context.upstreams, pending) {
+            return false;
+        }
+        context.counts.count(Counter::Shed);
+        let text = errors::naming(error_reply::UPSTREAM_UNAVAILABLE, &context.upstreams.failing());
+        self.refuse_in_transaction(pending.spec, &text);
+        true
+    }
+
     /// Refuses a command with `text`, so that it is not queued. As in Redis, an EXEC that fails for any reason ends the transaction.
-    pub(crate) fn refuse_in_transaction(&mut self, spec: &CommandSpec, text: &str) {
+    pub(super) fn refuse_in_transaction(&mut self, spec: &CommandSpec, text: &str) {
         if spec.name == "exec" {
             self.leave_multi();
             self.unwatch();
@@ -139,26 +154,26 @@ impl Session {
     }
 
     /// Refuses a request before it runs or is queued.
-    pub(crate) fn refuse_outright(&mut self, write: impl FnOnce(&mut ReplyWriter<'_>)) {
+    pub(super) fn refuse_outright(&mut self, write: impl FnOnce(&mut ReplyWriter<'_>)) {
         self.reply(write);
         self.advance_reply_mode();
     }
 
     /// Notes that a command was not queued, so that EXEC fails.
-    pub(crate) fn flag_aborted(&mut self) {
+    pub(super) fn flag_aborted(&mut self) {
         if let Mode::Multi(queue) = &mut self.mode {
             queue.flag_aborted();
         }
     }
 
-    pub(crate) fn protocol_error(&mut self, error: &ProtocolError) {
+    pub(super) fn protocol_error(&mut self, error: &ProtocolError) {
         if *error == ProtocolError::Tls
-            && let Some(times) = self.context.misdirected.due(Instant::now())
+            && let Some(times) = self.context.warnings.unexpected_tls.due(Instant::now())
         {
             tracing::warn!(client = %self.client.peer().addr, times, "a client speaks TLS on a port without it");
         }
         self.reply(|reply| errors::protocol(reply, error));
-        self.closing = true;
+        self.intake.closing = true;
     }
 }
 

@@ -1,4 +1,5 @@
-//! Commands about the connection: passes them to the pure functions of `local`, and does what these leave to the session.
+//! Passes commands without keys to their handlers in [`commands`](crate::commands), [`pubsub`] and [`monitor`](crate::monitor), and
+//! applies their effects to the session.
 
 use std::rc::Rc;
 
@@ -8,7 +9,7 @@ use weft_shards::plan::{Pending, Plan};
 use weft_txn::ContentionHint;
 
 use super::Session;
-use super::dispatch::Step;
+use super::state::Step;
 use crate::commands::info::unix_time;
 use crate::commands::local::weft::Inquiry;
 use crate::commands::local::{self, Call, LocalContext, LocalOutcome};
@@ -18,7 +19,7 @@ use crate::pubsub;
 
 impl Session {
     /// Answers a command about the connection, if no shard has to be asked.
-    pub(crate) fn local(&mut self, pending: Pending) -> Step {
+    pub(super) fn local(&mut self, pending: Pending) -> Step {
         if self.ends_subscriptions(&pending) {
             return Step::Alone(pending);
         }
@@ -34,8 +35,8 @@ impl Session {
     }
 
     /// READONLY and READWRITE. `None` for other commands, and if all reads go to primaries.
-    pub(crate) fn set_read_mode(&mut self, name: &str) -> Option<Step> {
-        self.replica_reads.as_ref().filter(|_| matches!(name, "readonly" | "readwrite"))?;
+    pub(super) fn set_read_mode(&mut self, name: &str) -> Option<Step> {
+        self.forwarding.replica_reads.as_ref().filter(|_| matches!(name, "readonly" | "readwrite"))?;
         self.client.reads_replicas = Some(name == "readonly");
         self.reply(|reply| reply.simple("OK"));
         Some(Step::Sent)
@@ -57,12 +58,12 @@ impl Session {
         let local = LocalContext {
             now: context.engine.now(),
             unix_time: unix_time(),
-            settings: &context.settings,
+            settings: &context.commands.settings,
             redis_version: &shards.redis_version,
-            clients: &context.registry,
+            clients: &context.clients.registry,
             waiting: context.blocking.waiting(),
-            users: &context.users,
-            slow_log: &context.slow_log,
+            users: &context.clients.users,
+            slow_log: &context.clients.slow_log,
         };
         let reply_mode = self.client.reply_mode;
         let mut out = Vec::new();
@@ -74,19 +75,19 @@ impl Session {
             self.follow_reply_mode();
         }
         if out.starts_with(b"-WRONGPASS")
-            && let Some(times) = context.refused.due(context.engine.now())
+            && let Some(times) = context.warnings.wrong_password.due(context.engine.now())
         {
             tracing::warn!(address = %self.client.peer().addr, times, "a client gave a wrong user or password");
         }
         match outcome {
             LocalOutcome::Close => {
-                self.closing = true;
+                self.intake.closing = true;
                 self.subscriptions.clear();
             }
             LocalOutcome::Reset => {
                 self.leave_multi();
                 self.unwatch();
-                self.contention_hint = ContentionHint::default();
+                self.watched.contention_hint = ContentionHint::default();
                 self.subscriptions.clear();
                 self.monitoring = None;
                 self.tracked.end();
@@ -108,12 +109,12 @@ impl Session {
     }
 
     /// Answers a command about the connection, or one that any shard can answer, with nothing in flight.
-    pub(crate) async fn alone_local(&mut self, pending: Pending) {
+    pub(super) async fn alone_local(&mut self, pending: Pending) {
         if pending.spec.handling == Handling::PubSub {
             return self.pubsub_alone(pending).await;
         }
         if pending.spec.name == "ping"
-            && let Some(busy) = self.context.scripts.busy_anywhere().await
+            && let Some(busy) = self.context.services.scripts.busy_anywhere().await
         {
             return self.deliver(Ok(busy));
         }
@@ -147,6 +148,12 @@ impl Session {
         }
     }
 
+    /// Runs a command for all shards.
+    pub(super) async fn everywhere(&mut self, pending: Pending) {
+        let result = self.context.commands.all_shards.run(&pending, &self.client, &mut self.writes).await;
+        self.deliver(result);
+    }
+
     /// Runs a command without keys that weft has learnt from the shards.
     pub(super) async fn learnt_alone(&mut self, pending: Pending) {
         match self.context.commands.learnt.run(&pending, self.client.profile.db, self.client.proto()).await {
@@ -161,15 +168,15 @@ impl Session {
     /// Dispatches a publish/subscribe command.
     pub(super) fn pubsub(&mut self, pending: Pending) -> Step {
         if !matches!(pending.spec.name, "publish" | "spublish") {
-            if self.subscribing.is_none() {
-                self.subscribing = self.context.pubsub.begin_subscribing(&pending, self.client.peer().addr.host());
+            if self.intake.subscribing.is_none() {
+                self.intake.subscribing = self.context.services.pubsub.begin_subscribing(&pending, self.client.peer().addr.host());
             }
             return Step::Alone(pending);
         }
         if !self.may_pass(Class::MESSAGE) {
             return self.submit_barred(Plan::Proxy(pending), Class::MESSAGE);
         }
-        match self.context.pubsub.try_forward(&pending.request, &self.window, self.client.proto()) {
+        match self.context.services.pubsub.try_forward(&pending.request, &self.window, self.client.proto()) {
             Ok(true) => Step::Sent,
             Ok(false) => self.submit(Plan::Proxy(pending)),
             Err(text) => self.refuse(text),
@@ -181,7 +188,7 @@ impl Session {
         if pubsub::is_confirmed(pending.spec) {
             return self.subscriptions.change(&pending, &mut self.client, &self.claim).await;
         }
-        let result = self.context.pubsub.run(pending, self.client.proto()).await;
+        let result = self.context.services.pubsub.run(pending, self.client.proto()).await;
         self.deliver(result);
     }
 
@@ -191,7 +198,8 @@ impl Session {
             return;
         }
         let context = &self.context;
-        self.monitoring = Some(Box::new(context.monitor.start(context.config.limits.client_output_bytes_max, &context.budget).await));
+        self.monitoring =
+            Some(Box::new(context.monitor.start(context.config.limits.client_output_bytes_max, &context.clients.budget).await));
         self.client.profile.monitors = true;
         self.reply(|reply| reply.simple("OK"));
     }

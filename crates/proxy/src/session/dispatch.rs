@@ -5,25 +5,16 @@ use weft_redis::resp::Request;
 use weft_shards::plan::{Pending, Plan, Planner, Refusal, is_cluster_command};
 use weft_shards::topology::SlotMap;
 
-use super::{Mode, Session};
+use super::Session;
+use super::state::{Mode, Step};
 use crate::clients::state::ReplyMode;
 use crate::clients::tracking_options::TrackingOptions;
 use crate::commands::local;
 use crate::queue::acts_at_once;
 
-/// What became of a request.
-pub(crate) enum Step {
-    /// It was answered, sent or scheduled.
-    Sent,
-    /// It may be sent only after something in flight has been answered.
-    Stalled(Pending),
-    /// It has to run with nothing else in flight.
-    Alone(Pending),
-}
-
 impl Session {
     /// Runs, sends or queues `pending`.
-    pub(crate) fn dispatch(&mut self, pending: Pending) -> Step {
+    pub(super) fn dispatch(&mut self, pending: Pending) -> Step {
         // A command without a name is unknown, so a shard is asked about it.
         if pending.spec.name.is_empty() {
             return Step::Alone(pending);
@@ -40,7 +31,7 @@ impl Session {
 
     /// Notes that a request has its reply, or its entry in the window. CLIENT REPLY SKIP means the request after it.
     #[inline(always)]
-    pub(crate) fn advance_reply_mode(&mut self) {
+    pub(super) fn advance_reply_mode(&mut self) {
         if self.client.reply_mode != ReplyMode::On {
             self.client.reply_mode = self.client.reply_mode.next();
             self.follow_reply_mode();
@@ -49,7 +40,7 @@ impl Session {
 
     /// Makes the window mute as CLIENT REPLY says now.
     #[inline(never)]
-    pub(crate) fn follow_reply_mode(&self) {
+    pub(super) fn follow_reply_mode(&self) {
         self.window.set_muted(self.client.reply_mode.mutes());
     }
 
@@ -78,7 +69,7 @@ impl Session {
 
     fn plan_and_start(&mut self, pending: Pending) -> Step {
         if matches!(self.mode, Mode::Multi(_)) && !acts_at_once(pending.spec.name) {
-            return if self.context.scripts.cache.running.is_long() { Step::Alone(pending) } else { self.enqueue(pending) };
+            return if self.context.services.scripts.cache.running.is_long() { Step::Alone(pending) } else { self.enqueue(pending) };
         }
         if matches!(pending.spec.handling, Handling::Transaction) {
             return self.transaction(pending);
@@ -97,7 +88,7 @@ impl Session {
         Planner {
             map,
             multi_key: &self.context.config.transactions.multi_key,
-            databases: self.context.settings.databases.get().count(),
+            databases: self.context.commands.settings.databases.get().count(),
             db: self.client.profile.db,
             is_queued: false,
             is_cluster_client: self.client.cluster.is_some(),
@@ -119,12 +110,12 @@ impl Session {
         if pending.spec.handling == Handling::PubSub {
             return self.pubsub(pending);
         }
-        if pending.spec.name == "ping" && self.context.scripts.cache.running.is_long() {
+        if pending.spec.name == "ping" && self.context.services.scripts.cache.running.is_long() {
             return Step::Alone(pending);
         }
         // The command may change what jobs run with, or tell of what they have done. And requests in flight may have to be sent again, in
         // the same database and with the same protocol version.
-        let must_wait = self.schedule.is_some() || changes_the_connection(pending.spec.name) && !self.window.is_settled();
+        let must_wait = self.pipeline.schedule.is_some() || changes_the_connection(pending.spec.name) && !self.window.is_settled();
         if must_wait && !self.is_independent(&pending) { Step::Stalled(pending) } else { self.local(pending) }
     }
 
@@ -152,12 +143,12 @@ impl Session {
     }
 
     /// Whether `select` names the database in use. StackExchange.Redis sends such a SELECT after each EXEC.
-    pub(crate) fn keeps_database(&self, select: &Request) -> bool {
-        local::selected(select, self.context.settings.databases.get()) == Some(self.client.profile.db)
+    pub(super) fn keeps_database(&self, select: &Request) -> bool {
+        local::selected(select, self.context.commands.settings.databases.get()) == Some(self.client.profile.db)
     }
 
     /// Answers with an error.
-    pub(crate) fn refuse(&mut self, text: &str) -> Step {
+    pub(super) fn refuse(&mut self, text: &str) -> Step {
         self.reply(|reply| reply.error(text));
         Step::Sent
     }

@@ -5,9 +5,9 @@
 //! Writes that the client pipelines to one participant go as one run. All or nothing of a run takes effect. So the order
 //! of these writes needs no waiting between them.
 
-pub(super) mod apart;
+mod apart;
 mod overtake;
-pub(crate) mod replica_reads;
+mod replica_reads;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -15,6 +15,7 @@ use std::time::Instant;
 
 use smallvec::SmallVec;
 use weft_redis::command::{self, Handling};
+use weft_shards::config::ReadFrom;
 use weft_shards::plan::{Pending, Plan};
 use weft_shards::route::{Place, Routed};
 use weft_shards::topology::SlotMap;
@@ -24,17 +25,46 @@ use weft_txn::path::{Connections, Duty, InFlight, Path};
 use weft_txn::policy::Policy;
 use weft_txn::{gate, runs};
 
+use self::apart::AppliedLimit;
 use self::overtake::Overtaking;
-use self::replica_reads::Target;
+use self::replica_reads::{ReplicaReads, Target};
 use super::Session;
-use super::dispatch::Step;
+use super::state::Step;
 use crate::errors;
 use crate::order::Class;
 use crate::window::{RequestClass, Shape, Window};
 
+/// The fast path's choice of connections for one session.
+pub(super) struct Forwarding {
+    /// The connection that the last request was sent on, if it was full then. The session takes no more requests until that connection has
+    /// room.
+    pub(super) full_conn: Option<Rc<SharedConn>>,
+    /// Set if reads may go to replicas.
+    pub(super) replica_reads: Option<Box<ReplicaReads>>,
+    /// Which write batcher sends the session's writes while any of them is in flight.
+    conn_index: ConnIndex,
+    /// The limit by which the requests in flight have got their connections.
+    output_limit: AppliedLimit,
+    /// Writes that were dispatched but not sent yet.
+    runs: WriteRuns,
+}
+
+impl Forwarding {
+    /// `has_past` says whether another worker has served the client before.
+    pub(super) fn new(read_from: ReadFrom, has_past: bool) -> Self {
+        Self {
+            full_conn: None,
+            replica_reads: (read_from != ReadFrom::Primary).then(|| ReplicaReads::new(has_past)),
+            conn_index: ConnIndex::default(),
+            output_limit: AppliedLimit::NONE,
+            runs: WriteRuns::default(),
+        }
+    }
+}
+
 /// Writes that were dispatched since the session's task woke up. They are sent before it pauses, as one run for each participant.
 #[derive(Default)]
-pub(crate) struct WriteRuns(Vec<WriteRun>);
+struct WriteRuns(Vec<WriteRun>);
 
 struct WriteRun {
     place: Place,
@@ -77,13 +107,13 @@ impl Session {
         if write && !self.context.blocking.lets_pass(&routed) || needs_own_conn([&routed.request]) {
             return Step::Alone(routed.into());
         }
-        if self.replica_reads.is_some()
+        if self.forwarding.replica_reads.is_some()
             && let Some(step) = self.send_to_replica(&routed, map)
         {
             return step;
         }
-        if self.output_limit.needs_check()
-            && let Some(step) = self.output_limit.keep_apart(&routed, &self.window)
+        if self.forwarding.output_limit.needs_check()
+            && let Some(step) = self.forwarding.output_limit.keep_apart(&routed, &self.window)
         {
             return step(routed.into());
         }
@@ -92,7 +122,7 @@ impl Session {
         let path = Path::choose(std::iter::once(&routed), duty, proto, in_flight, &mut to).or_else(|| to.choose_exactly(&routed));
         match (path, to.batcher, to.shared) {
             (None, ..) => Step::Stalled(routed.into()),
-            (Some(path), ..) if self.is_followed && needs_credit(&routed, write, path, in_flight) && !self.window.take_credit() => {
+            (Some(path), ..) if self.intake.is_followed && needs_credit(&routed, write, path, in_flight) && !self.window.take_credit() => {
                 Step::Stalled(routed.into())
             }
             (Some(Path::Batched), Some(batcher), _) => {
@@ -120,7 +150,7 @@ impl Session {
     /// The shared connection to `place`, for a `write` or a read.
     #[inline(always)]
     fn shared(&self, place: Place, write: bool) -> Option<Rc<SharedConn>> {
-        if self.output_limit.is_set() && !write && self.output_limit.reads_apart(place, self.context.is_strict()) {
+        if self.forwarding.output_limit.is_set() && !write && self.forwarding.output_limit.reads_apart(place, self.context.is_strict()) {
             return self.context.upstreams.with_primary(place.shard, |node| node.reads(place.db, self.client.proto()));
         }
         self.context.upstreams.with_primary(place.shard, |node| node.shared(place.db, self.client.proto()))
@@ -128,8 +158,8 @@ impl Session {
 
     /// Puts `routed` on `conn`, and adds it to the window.
     #[inline(always)]
-    pub(crate) fn transmit(&mut self, conn: &Rc<SharedConn>, path: Path, routed: Routed, class: RequestClass, map: &SlotMap) {
-        let (ticket, is_quick) = (self.window.next(), self.context.slow_log.is_quick([&routed]));
+    pub(super) fn transmit(&mut self, conn: &Rc<SharedConn>, path: Path, routed: Routed, class: RequestClass, map: &SlotMap) {
+        let (ticket, is_quick) = (self.window.next(), self.context.clients.slow_log.is_quick([&routed]));
         let is_open = path.send(conn, Rc::<Window>::clone(&self.window), ticket, map.affinity(), &routed, self.client.proto());
         // The window keeps the request itself, which costs less than a copy. No frame can come before that.
         self.window.push(Shape::Command(path), routed.place, class, routed.request);
@@ -145,15 +175,15 @@ impl Session {
 
     /// The write batcher for a write to `place`, if it is ready.
     #[inline(always)]
-    pub(crate) fn write_batcher(&mut self, place: Place) -> Option<Rc<WriteBatcher>> {
+    pub(super) fn write_batcher(&mut self, place: Place) -> Option<Rc<WriteBatcher>> {
         let batcher = self.context.upstreams.with_primary(place.shard, |node| {
             let batcher = |index| node.write_batcher(place.db, self.client.proto(), index, gate::watch_and_look());
             if self.window.has_writes() {
-                return batcher(self.conn_index);
+                return batcher(self.forwarding.conn_index);
             }
             // With no write in flight, the session may change the connection: the new write cannot overtake an earlier one.
             let picked;
-            (self.conn_index, picked) = pick_batcher(batcher);
+            (self.forwarding.conn_index, picked) = pick_batcher(batcher);
             picked
         });
         let batcher = batcher?;
@@ -163,7 +193,7 @@ impl Session {
     /// Gives a write, or a read after writes, to `batcher`, which is the write batcher of its participant.
     fn send_batched(&mut self, batcher: &WriteBatcher, routed: Routed, class: RequestClass) -> Step {
         let (ticket, sink): (_, Rc<dyn ReplySink>) = (self.window.next(), Rc::<Window>::clone(&self.window));
-        let is_quick = self.context.slow_log.is_quick([&routed]);
+        let is_quick = self.context.clients.slow_log.is_quick([&routed]);
         batcher.send_one(sink, ticket, routed.spec, &routed.request);
         self.window.push(Shape::Command(Path::Batched), routed.place, class, routed.request);
         if !is_quick {
@@ -177,23 +207,27 @@ impl Session {
     #[inline(always)]
     fn join_run(&mut self, routed: Routed, writes: bool, follows_writes: bool) -> Step {
         let place = routed.place;
-        let open = if follows_writes { self.runs.0.iter().rposition(|run| run.place == place) } else { None };
+        let open = if follows_writes { self.forwarding.runs.0.iter().rposition(|run| run.place == place) } else { None };
         let class = if writes { RequestClass::Write } else { RequestClass::RunRead };
         let ticket = self.window.push(Shape::Command(Path::Scripted), place, class, routed.request.clone());
-        if !self.context.slow_log.is_quick([&routed]) {
+        if !self.context.clients.slow_log.is_quick([&routed]) {
             self.window.time(ticket, Instant::now());
         }
         match open {
             Some(run) => {
-                let run = &mut self.runs.0[run];
+                let run = &mut self.forwarding.runs.0[run];
                 run.members.push(ticket);
                 run.commands.push(routed);
             }
             None => {
-                if self.runs.0.is_empty() {
-                    self.runs.0 = SPARE_RUNS.take();
+                if self.forwarding.runs.0.is_empty() {
+                    self.forwarding.runs.0 = SPARE_RUNS.take();
                 }
-                self.runs.0.push(WriteRun { place, members: SmallVec::from_slice(&[ticket]), commands: SmallVec::from_buf([routed]) });
+                self.forwarding.runs.0.push(WriteRun {
+                    place,
+                    members: SmallVec::from_slice(&[ticket]),
+                    commands: SmallVec::from_buf([routed]),
+                });
             }
         }
         Step::Sent
@@ -201,14 +235,14 @@ impl Session {
 
     /// Sends the runs that were collected.
     #[inline(always)]
-    pub(crate) fn flush_runs(&mut self) {
-        if !self.runs.0.is_empty() {
+    pub(super) fn flush_runs(&mut self) {
+        if !self.forwarding.runs.0.is_empty() {
             self.send_runs();
         }
     }
 
     fn send_runs(&mut self) {
-        let mut runs = std::mem::take(&mut self.runs.0);
+        let mut runs = std::mem::take(&mut self.forwarding.runs.0);
         for WriteRun { place, members, commands } in &runs {
             self.send_run(*place, members, commands);
         }
@@ -219,7 +253,7 @@ impl Session {
     }
 
     /// Sends `commands` to `place` as one run. `members` of the window get the replies: one each, or one all of them.
-    pub(crate) fn send_run(&mut self, place: Place, members: &[u64], commands: &[Routed]) {
+    pub(super) fn send_run(&mut self, place: Place, members: &[u64], commands: &[Routed]) {
         let (map, proto) = (self.context.upstreams.map(), self.client.proto());
         let Some(conn) = self.context.upstreams.with_primary(place.shard, |node| node.shared(place.db, proto)) else {
             return members.iter().for_each(|member| self.window.failed(*member, UpstreamError::NotSent));
@@ -237,7 +271,7 @@ impl Session {
 
     fn may_use_replica(&self) -> bool {
         // WATCH and invalidations are those of the primary.
-        let needs_primary = self.watch.is_some() || self.client.profile.tracking.is_some() || self.mode.queue().is_some();
+        let needs_primary = self.watched.keys.is_some() || self.client.profile.tracking.is_some() || self.mode.queue().is_some();
         !needs_primary && self.client.reads_replicas.unwrap_or(!self.context.is_strict())
     }
 
@@ -245,7 +279,7 @@ impl Session {
     #[cold]
     fn send_to_replica(&mut self, routed: &Routed, map: &SlotMap) -> Option<Step> {
         let may_use_replica = self.may_use_replica();
-        let reads = self.replica_reads.as_mut()?;
+        let reads = self.forwarding.replica_reads.as_mut()?;
         match reads.target(routed, self.client.proto(), may_use_replica, self.context.upstreams.version(), &self.window) {
             Target::Primary => None,
             Target::Replica(conn) => {
@@ -261,7 +295,7 @@ impl Session {
     /// is answered here instead. Returns `pending` if it is to run exclusively at the primary.
     pub(super) async fn choose_replica(&mut self, pending: Pending) -> Option<Pending> {
         let may_use_replica = self.may_use_replica();
-        let Some(reads) = &mut self.replica_reads else { return Some(pending) };
+        let Some(reads) = &mut self.forwarding.replica_reads else { return Some(pending) };
         if may_use_replica
             && let Some(reply) = reads.read_blocking(&pending, &self.client, &self.context.upstreams, &self.context.replicas).await
         {
@@ -272,13 +306,13 @@ impl Session {
         if !reads.choose(&pending, &self.client, &self.context.upstreams.map(), &self.context.replicas).await {
             return Some(pending);
         }
-        self.stalled = Some(Box::new(pending));
+        self.intake.stalled = Some(Box::new(pending));
         None
     }
 
     /// Notes that the client does something at any of the primaries.
-    pub(crate) fn leave_replicas(&mut self) {
-        if let Some(reads) = &mut self.replica_reads {
+    pub(super) fn leave_replicas(&mut self) {
+        if let Some(reads) = &mut self.forwarding.replica_reads {
             reads.leave();
         }
     }
@@ -301,7 +335,7 @@ struct Towards<'a> {
 
 impl Towards<'_> {
     fn open_run(&self) -> Option<&WriteRun> {
-        let last = self.session.runs.0.iter().rfind(|run| run.place == self.place);
+        let last = self.session.forwarding.runs.0.iter().rfind(|run| run.place == self.place);
         last.filter(|run| run.commands.len() < RUN_COMMANDS_MAX && Optimization::Runs.is_allowed())
     }
 

@@ -24,10 +24,10 @@ use weft_shards::topology::ShardId;
 use weft_shards::upstream::{ReplySink, ShardSet, WriteBatcher, overflow};
 use weft_txn::path::{Batcher, Duty, InFlight, Path};
 use weft_txn::watch::Watch;
-use weft_txn::{ExecError, Executed};
+use weft_txn::{ExecError, Executed, Shards};
 
-use super::dispatch::Step;
-use super::{Context, Mode, Session};
+use super::Session;
+use super::state::{Mode, Step};
 use crate::clients::state::Queued;
 use crate::commands::local;
 use crate::errors;
@@ -38,7 +38,7 @@ use crate::window::{RequestClass, Shape, Window};
 
 impl Session {
     /// MULTI, DISCARD, EXEC, WATCH, UNWATCH.
-    pub(crate) fn transaction(&mut self, pending: Pending) -> Step {
+    pub(super) fn transaction(&mut self, pending: Pending) -> Step {
         match pending.spec.name {
             "multi" => self.multi(),
             "discard" if !matches!(self.mode, Mode::Multi(_)) => self.refuse(error_reply::DISCARD_WITHOUT_MULTI),
@@ -61,9 +61,8 @@ impl Session {
     }
 
     /// Ends the client's WATCH.
-    pub(crate) fn unwatch(&mut self) {
-        self.watch = None;
-        self.watch_kept.set(0);
+    pub(super) fn unwatch(&mut self) {
+        self.watched.clear();
     }
 
     /// Replaces each queued command that the client may no longer run by the error that it gets. Returns whether there is any.
@@ -74,7 +73,7 @@ impl Session {
         for (index, plan) in queue.plans.iter().enumerate() {
             let Some((spec, request)) = plan.request() else { continue };
             if spec.name == "select" {
-                db = local::selected(request, self.context.settings.databases.get()).unwrap_or(db);
+                db = local::selected(request, self.context.commands.settings.databases.get()).unwrap_or(db);
             }
             if let Some(text) = self.denied_since(spec, request, db).or_else(|| self.denied_patterns(spec, request, db).map(str::to_owned))
             {
@@ -92,8 +91,8 @@ impl Session {
     fn exec_at_once(&mut self) -> bool {
         let Mode::Multi(queue) = &self.mode else { return false };
         let alone = self.is_idle()
-            && !self.is_followed
-            && self.watch.is_none()
+            && !self.intake.is_followed
+            && self.watched.keys.is_none()
             && self.client.profile.tracking.is_none()
             && !self.client.reply_mode.mutes();
         let alone = alone
@@ -117,14 +116,14 @@ impl Session {
         }
         self.client.profile.queued = None;
         self.writes.note(ShardSet::of(place.shard), &self.context.upstreams);
-        self.lane.enter(Class::ATOMIC, self.order);
+        self.pipeline.lane.enter(Class::ATOMIC, self.pipeline.order);
         self.leave_replicas();
         true
     }
 
     fn exec_scripted(&mut self, place: Place, queue: Box<Queue>) {
         let commands: Vec<Routed> = queue.singles().cloned().collect();
-        let is_quick = self.context.slow_log.is_quick(queue.singles());
+        let is_quick = self.context.clients.slow_log.is_quick(queue.singles());
         let ticket = self.window.push(Shape::Exec(commands.len() as u32), place, RequestClass::Write, queue);
         if !is_quick {
             self.window.time(ticket, Instant::now());
@@ -141,7 +140,7 @@ impl Session {
         } else {
             batcher.send(sink, ticket, commands, |out| queue.singles().for_each(|command| out.extend_from_slice(command.request.bytes())));
         }
-        let is_quick = self.context.slow_log.is_quick(queue.singles());
+        let is_quick = self.context.clients.slow_log.is_quick(queue.singles());
         self.window.push(Shape::Exec(commands), place, RequestClass::Batched, queue);
         if !is_quick {
             self.window.time(ticket, Instant::now());
@@ -164,7 +163,7 @@ impl Session {
     }
 
     /// Leaves the MULTI state, and returns what was queued.
-    pub(crate) fn leave_multi(&mut self) -> Option<Box<Queue>> {
+    pub(super) fn leave_multi(&mut self) -> Option<Box<Queue>> {
         self.client.profile.queued = None;
         match std::mem::replace(&mut self.mode, Mode::Plain) {
             Mode::Multi(queue) => Some(queue),
@@ -174,7 +173,7 @@ impl Session {
 
     /// Whether the unsent output contains only the replies to MULTI and to the queued commands, and `pending` is their EXEC. Then all
     /// replies can leave together, because a client that has already sent EXEC did not wait for the others.
-    pub(crate) fn answers_together(&self, pending: &Pending) -> bool {
+    pub(super) fn answers_together(&self, pending: &Pending) -> bool {
         match &self.mode {
             Mode::Multi(queue) if pending.spec.name == "exec" => self.window.out_len() <= queue.answers_len(),
             Mode::Multi(_) | Mode::Plain => false,
@@ -182,7 +181,7 @@ impl Session {
     }
 
     /// Queues `pending`, or answers why not.
-    pub(crate) fn enqueue(&mut self, pending: Pending) -> Step {
+    pub(super) fn enqueue(&mut self, pending: Pending) -> Step {
         match self.admit_to_queue(pending) {
             Ok(plan) => {
                 let Mode::Multi(queue) = &mut self.mode else { return Step::Sent };
@@ -244,11 +243,11 @@ impl Session {
         let (Mode::Multi(queue), Some((spec, request))) = (&mut self.mode, plan.request()) else { return Ok(plan) };
         match spec.name {
             // By itself a flush is as atomic as outside of a transaction.
-            "flushall" | "flushdb" if self.watch.is_none() && !queue.names_keys() => queue.flush = Some(spec.name),
+            "flushall" | "flushdb" if self.watched.keys.is_none() && !queue.names_keys() => queue.flush = Some(spec.name),
             "flushall" | "flushdb" => return Err(error_reply::flush_beside_others(spec.name)),
-            "select" => queue.db = local::selected(request, self.context.settings.databases.get()).unwrap_or(queue.db),
+            "select" => queue.db = local::selected(request, self.context.commands.settings.databases.get()).unwrap_or(queue.db),
             "hello" => {
-                if let Some(proto) = local::greeted(request, &self.context.users).filter(|proto| *proto != queue.proto) {
+                if let Some(proto) = local::greeted(request, &self.context.clients.users).filter(|proto| *proto != queue.proto) {
                     queue.proto = proto;
                     return Ok(Plan::Hello(plan.into()));
                 }
@@ -279,24 +278,24 @@ impl Session {
     }
 
     /// Runs EXEC.
-    pub(crate) async fn exec(&mut self, request: &Request) {
+    pub(super) async fn exec(&mut self, request: &Request) {
         let Some(mut queue) = self.leave_multi() else { return };
         queue.close(request);
         let shown = std::mem::take(&mut queue.shown);
         let carried_out = self.carry_out_queue(*queue).await;
-        self.watch_kept.set(0);
+        self.watched.memory.set(0);
         self.context.monitor.show_transaction(if carried_out { &shown } else { &[] }, request, &self.client);
     }
 
     /// Runs the queued commands and answers EXEC. Returns whether the commands ran.
-    pub(crate) async fn carry_out_queue(&mut self, mut queue: Queue) -> bool {
-        let (begun, mut watch) = (Instant::now(), self.watch.take());
+    pub(super) async fn carry_out_queue(&mut self, mut queue: Queue) -> bool {
+        let (begun, mut watch) = (Instant::now(), self.watched.keys.take());
         let context = Rc::clone(&self.context);
         if let Err(text) = self.replan(&mut queue) {
             self.reply(|reply| reply.error(&error_reply::exec_abort(&text)));
             return false;
         }
-        if let Some(busy) = context.scripts.busy(queue.plans.iter().flat_map(Plan::places).map(|place| place.shard)).await {
+        if let Some(busy) = context.services.scripts.busy(queue.plans.iter().flat_map(Plan::places).map(|place| place.shard)).await {
             self.reply(|reply| errors::transaction(reply, &ExecError::Refused(busy), &context.upstreams));
             return false;
         }
@@ -319,7 +318,7 @@ impl Session {
             context.counts.count_cross_shard("exec");
         }
         if queue.keyless().next().is_some()
-            && let Err(error) = Box::pin(context.vet(&queue)).await
+            && let Err(error) = Box::pin(vet(&context.engine.shards, &queue)).await
         {
             self.reply(|reply| errors::transaction(reply, &error, &context.upstreams));
             return false;
@@ -335,7 +334,7 @@ impl Session {
         {
             watch.add_wildcard();
         }
-        let own_scripts = context.scripts.preload(&queue).await;
+        let own_scripts = context.services.scripts.preload(&queue).await;
         let executed = if let Some(broken) = broken {
             broken
         } else {
@@ -344,14 +343,14 @@ impl Session {
         };
         if let Some(mut contention_hint) = contention_hint {
             contention_hint.set_broken(matches!(executed, Ok(Executed::WatchBroken)));
-            self.contention_hint = contention_hint;
+            self.watched.contention_hint = contention_hint;
         }
         let carried_out = matches!(executed, Ok(Executed::Replies(_)) | Err(ExecError::Unconfirmed));
         if !carried_out {
             // No server has run them.
-            context.scripts.unload(&own_scripts);
+            context.services.scripts.unload(&own_scripts);
         }
-        let slow = context.slow_log.is_slow(begun.elapsed()).then(|| queue.words());
+        let slow = context.clients.slow_log.is_slow(begun.elapsed()).then(|| queue.words());
         match executed {
             Ok(Executed::Replies(replies)) => {
                 self.exec_replies(queue, replies).await;
@@ -393,19 +392,17 @@ impl Session {
     }
 }
 
-impl Context {
-    /// Refuses `queue` if a shard would refuse one of its commands without keys. These run when the others have been applied.
-    async fn vet(&self, queue: &Queue) -> Result<(), ExecError> {
-        let (map, mut asked) = (self.upstreams.map(), BTreeMap::<ShardId, Vec<&Request>>::new());
-        for Pending { spec, request } in queue.keyless() {
-            let shards: Vec<ShardId> = match spec.name {
-                "publish" => map.owner(Slot::FIRST).into_iter().collect(),
-                "spublish" => map.owner(Slot::of(request.arg(1))).into_iter().collect(),
-                _ if spec.handling == Handling::AnyShard => self.engine.shards.by_health().into_iter().take(1).collect(),
-                _ => map.ids().collect(),
-            };
-            shards.into_iter().for_each(|shard| asked.entry(shard).or_default().push(request));
-        }
-        try_join_all(asked.iter().map(|(shard, commands)| self.engine.shards.vet(*shard, commands))).await.map(drop)
+/// Refuses `queue` if a shard would refuse one of its commands without keys. These run when the others have been applied.
+async fn vet(shards: &Shards, queue: &Queue) -> Result<(), ExecError> {
+    let (map, mut asked) = (shards.upstreams.map(), BTreeMap::<ShardId, Vec<&Request>>::new());
+    for Pending { spec, request } in queue.keyless() {
+        let targets: Vec<ShardId> = match spec.name {
+            "publish" => map.owner(Slot::FIRST).into_iter().collect(),
+            "spublish" => map.owner(Slot::of(request.arg(1))).into_iter().collect(),
+            _ if spec.handling == Handling::AnyShard => shards.by_health().into_iter().take(1).collect(),
+            _ => map.ids().collect(),
+        };
+        targets.into_iter().for_each(|shard| asked.entry(shard).or_default().push(request));
     }
+    try_join_all(asked.iter().map(|(shard, commands)| shards.vet(*shard, commands))).await.map(drop)
 }

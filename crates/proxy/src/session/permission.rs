@@ -21,13 +21,14 @@ use weft_redis::resp::Request;
 use weft_redis::resp::error_reply::{self, acl as texts};
 use weft_scripts::sandbox::Caller;
 
-use super::{Mode, Session};
+use super::Session;
+use super::state::Mode;
 use crate::clients::users::Account;
 use crate::commands::local;
 
 impl Session {
     /// Whether the session is to end now, after it has looked at what others want of it.
-    pub(crate) fn attend(&mut self, cx: &TaskContext<'_>) -> bool {
+    pub(super) fn attend(&mut self, cx: &TaskContext<'_>) -> bool {
         // A wake-up has consumed the waker. This comes first, so that the next change either is seen here or wakes the task.
         self.client.is_served_by(cx);
         if self.client.takes_user_change() {
@@ -38,7 +39,7 @@ impl Session {
 
     /// Takes over the present rules of the client's user.
     fn look_at_user(&mut self) {
-        let users = Arc::clone(&self.context.users);
+        let users = Arc::clone(&self.context.clients.users);
         if !self.client.authenticated && users.admits_anyone() {
             self.client.authenticated = true;
         }
@@ -56,13 +57,13 @@ impl Session {
             }
             // The user is gone. A client that waits for a key gets no reply; any other one gets those that it has earned.
             None if self.client.profile.blocked => self.client.shared().kill(),
-            None => self.closing = true,
+            None => self.intake.closing = true,
         }
     }
 
     /// Whether the client may not send `request`. Then it has got the error.
     #[cold]
-    pub(crate) fn is_refused(&mut self, spec: &'static CommandSpec, request: &Request) -> bool {
+    pub(super) fn is_refused(&mut self, spec: &'static CommandSpec, request: &Request) -> bool {
         if local::needs_auth(&self.client, spec) {
             self.refuse_in_transaction(spec, error_reply::NOAUTH);
             return true;
@@ -82,7 +83,7 @@ impl Session {
     }
 
     /// The error for a command that the client may not run, which also goes to ACL LOG.
-    pub(crate) fn denied(&mut self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
+    pub(super) fn denied(&mut self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
         let account = self.client.account().cloned()?;
         let denial = account.check(spec, request, db).err()?;
         // The entry shows the client's last command.
@@ -97,12 +98,12 @@ impl Session {
     }
 
     /// The database of the client's next command, after the SELECTs that it has queued.
-    pub(crate) fn next_db(&self) -> u32 {
+    pub(super) fn next_db(&self) -> u32 {
         if let Mode::Multi(queue) = &self.mode { queue.db } else { self.client.profile.db }
     }
 
     /// The error for a SORT with patterns that the client may not use.
-    pub(crate) fn denied_patterns(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<&'static str> {
+    pub(super) fn denied_patterns(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<&'static str> {
         let account = self.client.account().filter(|_| !self.client.is_free)?;
         let gets = sort_patterns(spec, request)?;
         let may = account.may_read_all_keys_by(spec, request, db);
@@ -110,7 +111,7 @@ impl Session {
     }
 
     /// The error for a queued command that the client may no longer run.
-    pub(crate) fn denied_since(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
+    pub(super) fn denied_since(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
         let account = self.client.account()?;
         let denial = account.check(spec, request, db).err()?;
         self.log_denial(account, denial, spec, request);
@@ -123,7 +124,7 @@ impl Session {
     }
 
     /// The rights to which the client's scripts are held. `None` if it may do everything.
-    pub(crate) fn caller(&self) -> Option<Arc<Caller>> {
+    pub(super) fn caller(&self) -> Option<Arc<Caller>> {
         let account = self.client.account().filter(|_| !self.client.is_free)?;
         let client = self.client.line(self.context.engine.now()).trim_ascii_end().to_vec().into();
         Some(Arc::new(Caller { rights: account.for_scripts().clone(), user: account.name().clone(), client }))
@@ -138,6 +139,6 @@ impl Session {
         };
         let context = if matches!(self.mode, Mode::Multi(_)) { acl::Context::Multi } else { acl::Context::Toplevel };
         let client = self.client.line(self.context.engine.now()).trim_ascii_end().to_vec().into();
-        self.context.users.log_denial(reason, context, object, account.name().clone(), client);
+        self.context.clients.users.log_denial(reason, context, object, account.name().clone(), client);
     }
 }

@@ -25,22 +25,18 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::BytesMut;
-use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedReadHalf;
 use tokio::sync::Notify;
 use weft_redis::resp::RequestDecoder;
 use weft_shards::config::Spread;
-use weft_shards::metrics::Counter;
 use weft_shards::plan::Pending;
 use weft_shards::tls::TlsSession;
 use weft_txn::ContentionHint;
 
-use super::{Mode, Session};
 use crate::clients::{ClientState, Registration};
 use crate::commands::all_shards::Writes;
 
 /// Which worker serves each client of the process.
-pub struct Placement {
+pub(crate) struct Placement {
     policy: Policy,
     /// One for each worker.
     desks: Box<[WorkerInbox]>,
@@ -61,7 +57,7 @@ struct WorkerInbox {
 }
 
 /// A client that migrates to another worker.
-pub struct MigratingClient {
+pub(crate) struct MigratingClient {
     pub(crate) client: ClientState,
     pub(crate) registration: Registration,
     pub(crate) stream: std::net::TcpStream,
@@ -83,7 +79,7 @@ pub(crate) struct SessionState {
 
 impl Placement {
     /// Places clients on `workers` workers according to `spread`.
-    pub fn new(spread: Spread, workers: usize) -> Self {
+    pub(crate) fn new(spread: Spread, workers: usize) -> Self {
         let policy = match spread {
             _ if std::env::var_os("WEFT_ROVING").is_some() => Policy::Roving,
             Spread::Packed => Policy::Packed,
@@ -93,7 +89,7 @@ impl Placement {
     }
 
     /// Which worker serves a client that `index` has accepted.
-    pub fn home(&self, index: usize) -> usize {
+    pub(crate) fn home(&self, index: usize) -> usize {
         match self.policy {
             Policy::Packed => home(&self.loads()),
             Policy::Even | Policy::Roving => index,
@@ -101,7 +97,7 @@ impl Placement {
     }
 
     /// Hands `migrant` over to worker `index`.
-    pub fn send(&self, index: usize, migrant: MigratingClient) {
+    pub(crate) fn send(&self, index: usize, migrant: MigratingClient) {
         let desk = &self.desks[index];
         migrant.client.set_worker(index);
         desk.arrivals.lock().unwrap_or_else(PoisonError::into_inner).push(migrant);
@@ -109,14 +105,14 @@ impl Placement {
     }
 
     /// The clients that have migrated to worker `index`. Waits if there are none.
-    pub async fn arrivals(&self, index: usize) -> Vec<MigratingClient> {
+    pub(crate) async fn arrivals(&self, index: usize) -> Vec<MigratingClient> {
         let desk = &self.desks[index];
         desk.arrived.notified().await;
         std::mem::take(&mut *desk.arrivals.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Notes that worker `index` was busy for `load` thousandths of the time since the last call. Decides which clients are to leave it.
-    pub fn review(&self, index: usize, load: u32, active_clients: &ActiveClients) {
+    pub(crate) fn review(&self, index: usize, load: u32, active_clients: &ActiveClients) {
         self.desks[index].load.store(load, Ordering::Relaxed);
         let active = active_clients.active.replace(0);
         active_clients.turn.set(active_clients.turn.get().wrapping_add(1));
@@ -135,7 +131,7 @@ impl Placement {
 
 /// How many of a worker's clients were recently active, and how many of them are to leave.
 #[derive(Default)]
-pub struct ActiveClients {
+pub(crate) struct ActiveClients {
     /// Counts the worker's reviews.
     turn: Cell<u32>,
     active: Cell<u32>,
@@ -146,11 +142,6 @@ pub struct ActiveClients {
 }
 
 impl ActiveClients {
-    /// The number of the present review, for a new client. So a client that comes and goes between two reviews does not count.
-    pub(crate) fn turn(&self) -> u32 {
-        self.turn.get()
-    }
-
     /// Counts an active client, once for each review. `seen` belongs to the client.
     fn see(&self, seen: &mut u32) {
         if *seen != self.turn.get() {
@@ -174,59 +165,36 @@ impl ActiveClients {
     }
 }
 
-impl Session {
-    /// Notes that the client is active, and decides whether it is to leave.
-    pub(crate) fn report(&mut self) {
-        self.context.active_clients.see(&mut self.seen);
-        if self.leaving.is_none() && self.context.active_clients.leaving.get().1 > 0 && self.is_free() {
-            self.leaving = self.context.active_clients.pick();
-        }
+/// A session's part in balancing the workers.
+pub(super) struct Migration {
+    /// The worker that the client is to migrate to.
+    pub(super) target: Option<usize>,
+    /// The last review in which the client was counted as active.
+    seen: u32,
+}
+
+impl Migration {
+    /// A client that comes and goes between two reviews does not count as active.
+    pub(super) fn new(clients: &ActiveClients) -> Self {
+        Self { target: None, seen: clients.turn.get() }
     }
 
-    /// Whether the session goes on, and the worker holds nothing for the client except what is in flight.
-    fn is_free(&self) -> bool {
-        matches!(self.mode, Mode::Plain)
-            && self.watch.is_none()
-            && self.monitoring.is_none()
-            && self.client.profile.tracking.is_none()
-            && !self.client.profile.subscriptions.any()
-            && !self.closing
-            && !self.context.registry.is_draining()
+    /// Counts the client as active. Returns whether the worker wants it to leave.
+    #[inline]
+    pub(super) fn note_activity(&mut self, clients: &ActiveClients) -> bool {
+        clients.see(&mut self.seen);
+        self.target.is_none() && clients.leaving.get().1 > 0
     }
 
-    /// The worker that the client migrates to now, if all its requests are answered.
-    pub(crate) fn departs(&self) -> Option<usize> {
-        self.leaving.filter(|_| self.is_idle() && self.window.out_len() == 0 && !self.window.is_again())
-    }
-
-    /// Sends the client to worker `target`. `stream` is its socket; the rest was read from there.
-    pub(crate) fn depart(self: Box<Self>, target: usize, stream: OwnedReadHalf, input: BytesMut, decoder: RequestDecoder) {
-        let context = std::rc::Rc::clone(&self.context);
-        // The connection would close if the socket could not be taken along, which does not happen.
-        let Some((client, tls)) = self.window.leave() else { return };
-        let Ok(Ok(stream)) = stream.reunite(client).map(TcpStream::into_std) else { return };
-        context.counts.count(Counter::ClientsMoved);
-        let mut migrant = self.into_guest(stream, input, decoder);
-        migrant.state.tls = tls;
-        migrant.state.writes.follow(&context.upstreams);
-        context.placement.send(target, migrant);
-    }
-
-    /// Drops everything else that the session holds, before the next worker may claim it.
-    fn into_guest(self: Box<Self>, stream: std::net::TcpStream, input: BytesMut, decoder: RequestDecoder) -> MigratingClient {
-        let Self { client, registration, stalled, contention_hint, writes, .. } = *self;
-        MigratingClient {
-            client,
-            registration,
-            stream,
-            state: SessionState { input, decoder, stalled, contention_hint, writes, tls: None, has_past: true },
-        }
+    /// Makes the client one of those that leave the worker.
+    pub(super) fn start(&mut self, clients: &ActiveClients) {
+        self.target = clients.pick();
     }
 }
 
 impl MigratingClient {
     /// A client that has just connected.
-    pub fn newcomer(client: ClientState, registration: Registration, stream: std::net::TcpStream) -> Self {
+    pub(crate) fn newcomer(client: ClientState, registration: Registration, stream: std::net::TcpStream) -> Self {
         Self { client, registration, stream, state: SessionState::default() }
     }
 
@@ -234,7 +202,7 @@ impl MigratingClient {
     ///
     /// # Errors
     /// It has broken the protocol since.
-    pub fn with_tls(mut self, mut tls: TlsSession) -> io::Result<Self> {
+    pub(crate) fn with_tls(mut self, mut tls: TlsSession) -> io::Result<Self> {
         // Requests may have come together with the end of the handshake.
         tls.receive(&[], &mut self.state.input)?;
         self.state.tls = Some(Box::new(tls));

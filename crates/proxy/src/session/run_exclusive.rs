@@ -14,22 +14,22 @@ use weft_shards::route::Place;
 use weft_txn::watch::Watch;
 use weft_txn::{ExecError, Executed, lock_time};
 
-use super::{Mode, Session};
+use super::Session;
+use super::state::Mode;
 use crate::blocking::Blocked;
 use crate::clients::slow_log::Words;
 use crate::execute::Work;
 use crate::tracking::TrackedCall;
-use crate::weight;
 use crate::window::Sent;
-use crate::{errors, pubsub, queue};
+use crate::{errors, pubsub, queue, weight};
 
 impl Session {
     /// Runs `pending` and appends its reply.
     ///
     /// If the client has to wait in a blocking command, this returns [`Blocked`], which the session's task then handles. It is boxed,
     /// because each poll of this future moves its result several times.
-    pub(crate) async fn alone(&mut self, mut pending: Pending) -> Option<Box<Blocked>> {
-        if self.replica_reads.is_some() {
+    pub(super) async fn alone(&mut self, mut pending: Pending) -> Option<Box<Blocked>> {
+        if self.forwarding.replica_reads.is_some() {
             pending = Box::pin(self.choose_replica(pending)).await?;
         }
         if pending.spec.name.is_empty() {
@@ -67,7 +67,7 @@ impl Session {
 
     async fn carry_out(&mut self, pending: Pending) -> Option<Box<Blocked>> {
         if matches!(self.mode, Mode::Multi(_)) && !queue::acts_at_once(pending.spec.name) {
-            match Box::pin(self.context.scripts.busy_with(self.client.profile.db, &pending)).await {
+            match Box::pin(self.context.services.scripts.busy_with(self.client.profile.db, &pending)).await {
                 Some(busy) => {
                     self.flag_aborted();
                     self.deliver(Ok(busy));
@@ -112,7 +112,7 @@ impl Session {
     }
 
     /// Runs a request from the window again.
-    pub(crate) async fn again(&mut self, sent: Sent) {
+    pub(super) async fn again(&mut self, sent: Sent) {
         self.leave_replicas();
         self.tracked.hold();
         match sent {
@@ -159,8 +159,8 @@ impl Session {
     pub(super) async fn execute(&self, plan: Result<Plan, Box<Refusal>>) {
         let context = &self.context;
         if let Some((spec, request)) = script_call(&plan)
-            && context.scripts.cache.lacks_text(spec, request)
-            && Box::pin(context.scripts.cannot_find(request.arg(1))).await
+            && context.services.scripts.cache.lacks_text(spec, request)
+            && Box::pin(context.services.scripts.cannot_find(request.arg(1))).await
         {
             return self.reply(|reply| reply.error(error_reply::NOSCRIPT));
         }
@@ -190,7 +190,7 @@ impl Session {
         self.reply(|reply| reply.error(&refusal.text));
     }
 
-    pub(crate) fn deliver(&self, result: Result<Bytes, ExecError>) {
+    pub(super) fn deliver(&self, result: Result<Bytes, ExecError>) {
         match result {
             Ok(reply) => self.window.reply_with([reply]),
             Err(ExecError::Refused(reply)) if !errors::is_unsent(&reply) => self.window.reply_with([reply]),
@@ -205,7 +205,7 @@ impl Session {
         if self.attempt(&mut blocked).await {
             return None;
         }
-        if !blocked.start_waiting(&self.context.budget) {
+        if !blocked.start_waiting(&self.context.clients.budget) {
             self.refuse(error_reply::TOO_MUCH_KEPT);
             return None;
         }
@@ -213,7 +213,7 @@ impl Session {
     }
 
     /// Tries once more for a client that waits. Returns true when the waiting is over, because the client was answered.
-    pub(crate) async fn attempt_again(&mut self, blocked: &mut Blocked) -> bool {
+    pub(super) async fn attempt_again(&mut self, blocked: &mut Blocked) -> bool {
         let (mut turn, before) = (self.tracking().resume_turn(std::mem::take(&mut blocked.touched)), self.window.out_len());
         let answered = self.attempt(blocked).await;
         if !answered && let Some(turn) = &mut turn {
@@ -244,22 +244,22 @@ impl Session {
         if keys.len() > 1 {
             context.counts.count_cross_shard(spec.name);
         }
-        let watched = self.watch.as_ref().map_or(0, Watch::len);
+        let watched = self.watched.keys.as_ref().map_or(0, Watch::len);
         let limit = context.config.transactions.watch_keys_max;
         if watched + request.argc() - 1 > limit {
             return self.reply(|reply| reply.error(&error_reply::watch_limit("watch_keys_max", limit)));
         }
-        let kept = self.watch_kept.bytes();
-        if !self.watch_kept.try_set(kept + weight::of_watch(&request, keys.len())) {
+        let kept = self.watched.memory.bytes();
+        if !self.watched.memory.try_set(kept + weight::of_watch(&request, keys.len())) {
             return self.reply(|reply| reply.error(error_reply::TOO_MUCH_KEPT));
         }
-        match context.engine.watches.watch(&mut self.watch, keys, &self.contention_hint, self.client.proto()).await {
+        match context.engine.watches.watch(&mut self.watched.keys, keys, &self.watched.contention_hint, self.client.proto()).await {
             Ok(()) => self.reply(|reply| reply.simple("OK")),
             Err(error) => self.deliver(Err(error)),
         }
-        let now_watched = self.watch.as_ref().map_or(0, Watch::len);
+        let now_watched = self.watched.keys.as_ref().map_or(0, Watch::len);
         if now_watched == watched {
-            self.watch_kept.set(kept);
+            self.watched.memory.set(kept);
         }
         self.client.profile.watched_keys = now_watched as u32;
     }

@@ -7,53 +7,72 @@ use weft_redis::resp::ReplyWriter;
 use weft_shards::config::PipelineOrder;
 use weft_shards::plan::{Pending, Plan};
 
-use super::dispatch::Step;
-use super::schedule::{Job, Schedule};
-use super::{Mode, Session};
+use super::Session;
+use super::schedule::{Job, Pace, Schedule};
+use super::state::{Mode, Step};
 use crate::order::{Class, Lane};
 use crate::window::{Room, Sent};
+
+/// Keeps a client's pipelined requests in order, between the fast path and the scheduler.
+pub(super) struct Pipeline {
+    /// The unfinished jobs, if there are any.
+    pub(super) schedule: Option<Box<Schedule>>,
+    /// What its earlier jobs have shown, if it has had any.
+    pace: Option<Rc<Pace>>,
+    pub(super) order: PipelineOrder,
+    pub(super) lane: Lane,
+}
+
+impl Pipeline {
+    pub(super) fn new(order: PipelineOrder) -> Self {
+        Self { schedule: None, pace: None, order, lane: Lane::EMPTY }
+    }
+}
 
 impl Session {
     /// Hot: whether the fast path may send a request of `class` now. If so, this notes what will have to follow it.
     #[inline(always)]
-    pub(crate) fn may_pass(&mut self, class: Class) -> bool {
-        self.lane.is_open_to(class) || self.opens_to(class)
+    pub(super) fn may_pass(&mut self, class: Class) -> bool {
+        self.pipeline.lane.is_open_to(class) || self.opens_to(class)
     }
 
     #[inline(never)]
     fn opens_to(&mut self, class: Class) -> bool {
-        if self.lane.bars(class) && self.has_drained() {
-            self.lane = Lane::EMPTY;
+        if self.pipeline.lane.bars(class) && self.has_drained() {
+            self.pipeline.lane = Lane::EMPTY;
         }
-        self.lane.enter(class, self.order)
+        self.pipeline.lane.enter(class, self.pipeline.order)
     }
 
     /// Whether all requests have ended that others had to follow.
     fn has_drained(&self) -> bool {
         // With `all`, the rest of a pipeline would wait a round trip for its first request.
-        let has_ended =
-            if self.order == PipelineOrder::All { self.window.is_settled() && !self.is_followed } else { !self.window.has_writes() };
-        has_ended && self.schedule.is_none()
+        let has_ended = if self.pipeline.order == PipelineOrder::All {
+            self.window.is_settled() && !self.intake.is_followed
+        } else {
+            !self.window.has_writes()
+        };
+        has_ended && self.pipeline.schedule.is_none()
     }
 
     /// Like [`submit`](Self::submit), for a request of `class` that may not [pass](Self::may_pass).
     #[cold]
-    pub(crate) fn submit_barred(&mut self, plan: Plan, class: Class) -> Step {
+    pub(super) fn submit_barred(&mut self, plan: Plan, class: Class) -> Step {
         // Otherwise a busy connection would never get back to the fast path.
-        let unordered = match self.order {
+        let unordered = match self.pipeline.order {
             PipelineOrder::None => [Class::ATOMIC.complement(); 3],
             PipelineOrder::Transactions => [Class::WRITE, Class::PUSH, Class::MESSAGE].map(|kind| kind | Class::READ),
             PipelineOrder::All => [Class::MESSAGE; 3],
         };
         let drains =
             |schedule: &Schedule| schedule.is_running() && unordered.iter().any(|set| set.contains(class) && schedule.has_only(*set));
-        if self.schedule.as_deref().is_some_and(drains) { Step::Stalled(plan.into()) } else { self.submit(plan) }
+        if self.pipeline.schedule.as_deref().is_some_and(drains) { Step::Stalled(plan.into()) } else { self.submit(plan) }
     }
 
     /// Makes a job of `plan`, which has keys or is a message or an EXEC. With nothing before or behind it, it runs exclusively instead.
-    pub(crate) fn submit(&mut self, plan: Plan) -> Step {
-        let jobs = self.schedule.as_ref().map_or(0, |schedule| schedule.len());
-        let needs_job = (!self.is_idle() || self.is_followed) && self.window.has_room_for_replies(jobs);
+    pub(super) fn submit(&mut self, plan: Plan) -> Step {
+        let jobs = self.pipeline.schedule.as_ref().map_or(0, |schedule| schedule.len());
+        let needs_job = (!self.is_idle() || self.intake.is_followed) && self.window.has_room_for_replies(jobs);
         let Some((spec, request)) = plan.request().filter(|(_, request)| needs_job && request.bytes().len() <= REQUEST_BYTES_MAX) else {
             return Step::Alone(plan.into());
         };
@@ -64,16 +83,19 @@ impl Session {
         let fits = |job: &Job| {
             // What a script publishes to its own client must follow its reply.
             !(job.is_publishing_script() && self.client.profile.subscriptions.any())
-                && self.schedule.as_ref().is_none_or(|schedule| schedule.weight() < WEIGHT_MAX)
+                && self.pipeline.schedule.as_ref().is_none_or(|schedule| schedule.weight() < WEIGHT_MAX)
                 && self.claim.grow(self.buffered() + job.weight)
         };
         let Some(job) = self.job(plan).filter(fits) else { return Step::Alone(pending) };
         self.note_write(&pending);
         let sent = self.leave_multi().map_or(Sent::Command(pending.request), Sent::Transaction);
         self.window.push_scheduled(sent);
-        let pace = Rc::clone(self.pace.get_or_insert_default());
-        self.schedule.get_or_insert_with(|| Box::new(Schedule::new(Rc::clone(&self.window), Rc::clone(&self.claim), pace))).push(job);
-        self.lane = Lane::CLOSED;
+        let pace = Rc::clone(self.pipeline.pace.get_or_insert_default());
+        self.pipeline
+            .schedule
+            .get_or_insert_with(|| Box::new(Schedule::new(Rc::clone(&self.window), Rc::clone(&self.claim), pace)))
+            .push(job);
+        self.pipeline.lane = Lane::CLOSED;
         self.leave_replicas();
         Step::Sent
     }
@@ -83,7 +105,7 @@ impl Session {
         let context = &self.context;
         let placement = context.barrier.placement();
         let Mode::Multi(queue) = &self.mode else { return Job::new(&self.executor(), &self.window, vec![plan], None, placement) };
-        let is_plain = self.watch.is_none() && !context.monitor.is_any();
+        let is_plain = self.watched.keys.is_none() && !context.monitor.is_any();
         let is_ready = !queue.is_aborted && queue.placement == placement;
         if !is_plain || !is_ready || queue.bytes > REQUEST_BYTES_MAX {
             return None;
@@ -109,14 +131,14 @@ impl Session {
 
     /// Whether nothing is in flight or scheduled.
     #[inline]
-    pub(crate) fn is_idle(&self) -> bool {
-        self.window.len() == 0 && self.schedule.is_none()
+    pub(super) fn is_idle(&self) -> bool {
+        self.window.len() == 0 && self.pipeline.schedule.is_none()
     }
 
     /// Lets the jobs go on, and begins those whose turn has come. Called when the session has dispatched all that it can, so that they
     /// begin together. Whatever the session has to do then wakes its task again.
-    pub(crate) fn poll_schedule(&mut self, cx: &mut Context<'_>) {
-        let Some(mut schedule) = self.schedule.take() else { return };
+    pub(super) fn poll_schedule(&mut self, cx: &mut Context<'_>) {
+        let Some(mut schedule) = self.pipeline.schedule.take() else { return };
         self.register(cx);
         let before = schedule.len();
         while schedule.poll_rounds(cx)
@@ -131,7 +153,7 @@ impl Session {
         if schedule.len() < before {
             cx.waker().wake_by_ref();
         }
-        self.schedule = Some(schedule).filter(|schedule| schedule.is_running() || schedule.len() > 0 && !self.client.is_killed());
+        self.pipeline.schedule = Some(schedule).filter(|schedule| schedule.is_running() || schedule.len() > 0 && !self.client.is_killed());
     }
 }
 

@@ -29,9 +29,9 @@ use weft_shards::upstream::reply_room;
 use weft_txn::with_lock_time;
 
 use self::socket::is_filled;
-use super::dispatch::Step;
+use super::Session;
 use super::schedule::again::{self, Together};
-use super::{Mode, Session};
+use super::state::{Mode, Step};
 use crate::blocking::Blocked;
 use crate::clients::budget::FREE_BYTES;
 use crate::queue::acts_at_once;
@@ -39,7 +39,7 @@ use crate::weight::{self, Weight};
 use crate::window::{Room, Window};
 
 /// The client's socket and the input that was read from it. Output goes through the window.
-pub(crate) struct Downstream {
+pub(super) struct Downstream {
     stream: OwnedReadHalf,
     _way_out: WayOut,
     input: BytesMut,
@@ -86,7 +86,7 @@ impl FastPathExit {
     /// The size and the weight of the request that it contains.
     fn bytes(&self, session: &Session) -> usize {
         match self {
-            Self::Alone(pending) if session.is_heavy(pending) => pending.request.bytes().len() + session.weight.total(),
+            Self::Alone(pending) if session.is_heavy(pending) => pending.request.bytes().len() + session.intake.weight.total(),
             Self::Alone(pending) => pending.request.bytes().len(),
             Self::Again | Self::Delayed | Self::Paused | Self::Move(_) | Self::Over => 0,
         }
@@ -111,7 +111,7 @@ enum DispatchResult {
 ///
 /// Rare futures are boxed, because an idle client pays for the largest thing that its task may ever wait for. If the client comes from
 /// another worker, `input` and `decoder` contain what that worker has read.
-pub(crate) async fn run(
+pub(super) async fn run(
     mut session: Box<Session>,
     stream: TcpStream,
     tls: Option<Box<TlsSession>>,
@@ -162,7 +162,7 @@ pub(crate) async fn run(
         }
         session.look_back();
     }
-    if session.schedule.is_some() {
+    if session.pipeline.schedule.is_some() {
         drop(WayOut(Rc::clone(&session.window)));
         Box::pin(session.finish_rounds()).await;
     }
@@ -171,7 +171,7 @@ pub(crate) async fn run(
     if downstream.ended {
         let context = Rc::clone(&session.context);
         drop(session);
-        Box::pin(context.closing.close(downstream)).await;
+        Box::pin(context.sockets.closing.close(downstream)).await;
     }
 }
 
@@ -208,7 +208,7 @@ const AGAIN_MAX: usize = 256;
 impl Downstream {
     fn poll(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<FastPathExit> {
         let polled = self.poll_fast(session, cx);
-        if session.schedule.is_some() && polled.is_pending() {
+        if session.pipeline.schedule.is_some() && polled.is_pending() {
             session.poll_schedule(cx);
         }
         let present = self.input.len() + session.buffered();
@@ -219,15 +219,15 @@ impl Downstream {
                     queue.detach();
                 }
                 // Everything that the client has sent behind a SUBSCRIBE is done.
-                if session.subscribing.is_some() && session.stalled.is_none() {
-                    session.subscribing = None;
+                if session.intake.subscribing.is_some() && session.intake.stalled.is_none() {
+                    session.intake.subscribing = None;
                 }
                 // Input that was not granted is not read, and so not held.
                 let wanted = present + self.decoder.buffered();
                 session.claim.set(wanted.min(session.claim.bytes()).max(present));
                 let acted = self.reads.wrapping_add(session.window.taken());
                 session.claim.rests(session.context.engine.now(), acted, session.window.out_len() > 0);
-                let awaits_shards = session.schedule.is_some() || present > FREE_BYTES && !session.window.is_settled();
+                let awaits_shards = session.pipeline.schedule.is_some() || present > FREE_BYTES && !session.window.is_settled();
                 if awaits_shards && session.window.out_len() == 0 {
                     session.claim.works();
                 }
@@ -287,7 +287,7 @@ impl Downstream {
                 DispatchResult::Full if self.is_stuck(session) => return Poll::Ready(FastPathExit::Over),
                 DispatchResult::Full => {
                     self.note_undispatched(session, 0);
-                    session.window.list(&session.context.resting);
+                    session.window.list(&session.context.sockets.idle_buffers);
                     return Poll::Pending;
                 }
                 DispatchResult::Blocked => {
@@ -296,7 +296,7 @@ impl Downstream {
                 }
                 DispatchResult::Hungry => {}
             }
-            if session.closing || self.ended {
+            if session.intake.closing || self.ended {
                 self.note_undispatched(session, 0);
                 let flushed = session.window.len() == 0 && session.window.out_len() == 0;
                 return if flushed { Poll::Ready(FastPathExit::Over) } else { Poll::Pending };
@@ -309,8 +309,8 @@ impl Downstream {
             }
             session.client.publish();
             // While the process stops, the session checks after each reply whether it can end. Its client may never pause for longer.
-            let free = self.buffered(session) <= FREE_BYTES && !session.context.registry.is_draining();
-            session.window.rest(&session.context.resting, free && !is_awaited);
+            let free = self.buffered(session) <= FREE_BYTES && !session.context.clients.registry.is_draining();
+            session.window.rest(&session.context.sockets.idle_buffers, free && !is_awaited);
             return Poll::Pending;
         }
     }
@@ -350,12 +350,12 @@ impl Downstream {
 
     /// Handles a client until its next request may go on: after a CLIENT PAUSE, and after SUBSCRIBEs.
     async fn wait_out_pause(&mut self, session: &mut Session) {
-        let registry = Arc::clone(&session.context.registry);
-        let subscribes_over = session.context.pubsub.wait_for_subscribes(session.client.peer().addr.host());
-        let writes = session.stalled.as_ref().is_some_and(|pending| session.may_replicate(pending));
+        let registry = Arc::clone(&session.context.clients.registry);
+        let subscribes_over = session.context.services.pubsub.wait_for_subscribes(session.client.peer().addr.host());
+        let writes = session.intake.stalled.as_ref().is_some_and(|pending| session.may_replicate(pending));
         let (pause, number) = (registry.pause(), registry.pause().number());
         let only_reads =
-            session.stalled.as_ref().filter(|_| pause.holds(writes) && !pause.holds(false)).map(|next| session.only_reads(next));
+            session.intake.stalled.as_ref().filter(|_| pause.holds(writes) && !pause.holds(false)).map(|next| session.only_reads(next));
         let over = async {
             let reads_in_pause = tokio::select! {
                 biased;
@@ -370,7 +370,7 @@ impl Downstream {
         tokio::select! {
             biased;
             () = poll_fn(|cx| self.poll_waiting(session, Self::leaves_pause, cx)) => self.shed_input(session),
-            reads_in_pause = over => session.reads_in_pause = reads_in_pause,
+            reads_in_pause = over => session.intake.reads_in_pause = reads_in_pause,
         }
         session.client.profile.blocked = false;
     }
@@ -412,13 +412,13 @@ impl Downstream {
         }
         let acted = self.reads.wrapping_add(session.window.taken());
         session.claim.rests(session.context.engine.now(), acted, session.window.out_len() > 0);
-        session.window.list(&session.context.resting);
+        session.window.list(&session.context.sockets.idle_buffers);
         Poll::Pending
     }
 
     /// Whether the client waits for weft to read more, and reads nothing itself.
     fn is_stuck(&self, session: &Session) -> bool {
-        let is_stuck = session.window.is_stuck() && (session.stalled.is_some() || !self.input.is_empty() || self.has_unread());
+        let is_stuck = session.window.is_stuck() && (session.intake.stalled.is_some() || !self.input.is_empty() || self.has_unread());
         if is_stuck {
             session.give_up("disconnected: it sends more and reads no replies, of which limits.client_output_bytes_max wait");
         }
@@ -427,11 +427,11 @@ impl Downstream {
 
     /// Dispatches the input as far as possible now.
     fn dispatch(&mut self, session: &mut Session, cx: &mut Context<'_>) -> DispatchResult {
-        while !session.closing {
+        while !session.intake.closing {
             if !session.has_room(cx) {
                 return DispatchResult::Full;
             }
-            let stalled = session.stalled.take();
+            let stalled = session.intake.stalled.take();
             let is_new = stalled.is_none();
             let pending = match stalled {
                 Some(pending) => {
@@ -455,23 +455,23 @@ impl Downstream {
             if is_heavy && is_new {
                 let is_queued = matches!(session.mode, Mode::Multi(_));
                 let is_weighed = !(is_queued && acts_at_once(pending.spec.name));
-                session.weight = if is_weighed {
+                session.intake.weight = if is_weighed {
                     weight::of_request(&session.context.upstreams.map(), pending.spec, &pending.request, is_queued)
                 } else {
                     Weight::default()
                 };
             }
-            if session.context.registry.may_hold() {
+            if session.context.clients.registry.may_hold() {
                 if session.is_paused(&pending, is_new) {
-                    session.stalled = Some(Box::new(pending));
+                    session.intake.stalled = Some(Box::new(pending));
                     return DispatchResult::Paused;
                 }
                 if is_new && session.refuse_for_departed(&pending) {
                     continue;
                 }
             }
-            if session.context.barrier.holds_back(pending.spec, || session.watch.is_none(), cx) {
-                session.stalled = Some(Box::new(pending));
+            if session.context.barrier.holds_back(pending.spec, || session.watched.keys.is_none(), cx) {
+                session.intake.stalled = Some(Box::new(pending));
                 return DispatchResult::Blocked;
             }
             if is_heavy {
@@ -479,17 +479,17 @@ impl Downstream {
                     Poll::Ready(true) => {}
                     Poll::Ready(false) => continue,
                     Poll::Pending => {
-                        session.stalled = Some(Box::new(pending));
+                        session.intake.stalled = Some(Box::new(pending));
                         return DispatchResult::Blocked;
                     }
                 }
             }
-            session.is_followed = !self.input.is_empty();
+            session.intake.is_followed = !self.input.is_empty();
             match session.dispatch(pending) {
                 Step::Sent => {}
                 Step::Alone(pending) if session.is_idle() => return DispatchResult::Alone(pending),
                 Step::Alone(pending) | Step::Stalled(pending) => {
-                    session.stalled = Some(Box::new(pending));
+                    session.intake.stalled = Some(Box::new(pending));
                     return DispatchResult::Blocked;
                 }
             }

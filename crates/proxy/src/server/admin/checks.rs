@@ -15,8 +15,8 @@ use weft_shards::doctor::problems::{self, Kind, UNREACHABLE};
 use weft_shards::doctor::{self, Finding, Losses, Severity};
 use weft_shards::metrics::Counter;
 
+use crate::commands::operator::console::Question;
 use crate::server::Shared;
-use crate::session::Question;
 
 /// The last results of the checks.
 #[derive(Default)]

@@ -29,9 +29,11 @@ use weft_txn::Scope;
 use super::guard::{Caller, Refusal};
 use super::status::Status;
 use super::{exposition, readiness};
+use crate::commands::local::weft::Inquiry;
 use crate::commands::operator;
+use crate::commands::operator::console::{OperatorRefusal, Question, ShardReport};
+use crate::commands::operator::sight::Sight;
 use crate::server::Shared;
-use crate::session::{self, Inquiry, OperatorRefusal, Question, ShardReport, Sight};
 
 /// A file of the page: its media type and its text.
 pub(super) fn file(path: &str) -> Option<(&'static str, &'static str)> {
@@ -127,7 +129,7 @@ impl Console {
             "migration": migration(shared),
             "transactions": transactions,
             "scripts": scripts(shared, caller),
-            "clients": session::clients(&shared.registry, CLIENTS_SHOWN).into_iter().map(|fields| {
+            "clients": operator::console::clients(&shared.registry, CLIENTS_SHOWN).into_iter().map(|fields| {
                 fields.into_iter().map(|(name, value)| (name, value.into())).collect::<Map<_, _>>()
             }).collect::<Vec<_>>(),
             "hot_keys": hot_keys,

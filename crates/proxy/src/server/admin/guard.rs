@@ -18,8 +18,9 @@ use hyper::http::uri::Authority;
 use hyper::{HeaderMap, StatusCode, Uri};
 
 use crate::clients::PeerAddr;
+use crate::commands::operator::console::{Operator, OperatorRefusal};
+use crate::commands::operator::sight::Sight;
 use crate::server::Shared;
-use crate::session::{Operator, OperatorRefusal, Sight};
 
 /// A refusal: the status, and the reason in words.
 pub(super) type Refusal = (StatusCode, String);

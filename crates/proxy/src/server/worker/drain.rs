@@ -20,7 +20,7 @@ use crate::session::Context;
 
 /// Ends when no worker has a client any more. Until then a client may migrate to this worker. Returns how many sessions it has aborted.
 pub(super) async fn drain(index: usize, context: &Rc<Context>, sessions: &mut JoinSet<()>, stop: &watch::Receiver<Stop>) -> usize {
-    let registry = &context.registry;
+    let registry = &context.clients.registry;
     let newcomers = || stop.borrow().newcomers();
     let due = Instant::now() + newcomers() + context.config.transactions.patience;
     let mut progress = Progress::new(context);

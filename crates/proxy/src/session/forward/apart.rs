@@ -5,23 +5,23 @@ use weft_shards::route::{Place, Routed};
 use weft_shards::topology::OutputLimit;
 use weft_shards::upstream::overflow;
 
-use crate::session::dispatch::Step;
+use crate::session::state::Step;
 use crate::window::Window;
 
 /// The servers' output limit as it was when the session's requests in flight got their connections.
-pub(in crate::session) struct AppliedLimit(OutputLimit);
+pub(super) struct AppliedLimit(OutputLimit);
 
 impl AppliedLimit {
-    pub(in crate::session) const NONE: Self = Self(OutputLimit::None);
+    pub(super) const NONE: Self = Self(OutputLimit::None);
 
     /// Whether a request has to pass [`keep_apart`](Self::keep_apart).
     #[inline(always)]
-    pub(in crate::session) fn needs_check(&self) -> bool {
+    pub(super) fn needs_check(&self) -> bool {
         self.0 != OutputLimit::None || overflow::limit() != OutputLimit::None
     }
 
     #[inline(always)]
-    pub(in crate::session) fn is_set(&self) -> bool {
+    pub(super) fn is_set(&self) -> bool {
         self.0 != OutputLimit::None
     }
 

@@ -25,7 +25,7 @@ use weft_txn::policy::Policy;
 
 use crate::clients::ClientState;
 use crate::clients::budget::{Claim, Running};
-use crate::session::Context;
+use crate::session::context::Context;
 use crate::window::Window;
 
 /// One attempt to answer a client's delayed reads on other connections.
@@ -45,8 +45,8 @@ impl Overtaking<'_> {
                 let (proto, has_begun) = (self.client.proto(), Cell::new(false));
                 let detour = async |reads: &[Routed]| {
                     // A shard that is merely slow may be about to send a large reply, which the end of the claim would leave uncounted.
-                    self.context.detours.is_paused(reads.first()?.place, proto).await.then(|| has_begun.set(true))?;
-                    reply_room::within(self.claim.begin(Running::Read), Box::pin(self.context.detours.read(reads, proto))).await
+                    self.context.services.detours.is_paused(reads.first()?.place, proto).await.then(|| has_begun.set(true))?;
+                    reply_room::within(self.claim.begin(Running::Read), Box::pin(self.context.services.detours.read(reads, proto))).await
                 };
                 self.answer_by(detour).await;
                 if has_begun.get() {

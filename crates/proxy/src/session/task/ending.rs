@@ -14,18 +14,27 @@
 //! | [departed clients](crate::departed) exceed their budget | is shed if it is among the newest, and has stopped moving |
 //!
 //! What is shed is counted and logged.
+//!
+//! A session also ends when its client [migrates](crate::session::placement). Its backlog then goes to the other worker.
 
 use std::future::poll_fn;
+use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::BytesMut;
 use rustix::net::{RecvFlags, recv};
+use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedReadHalf;
 use weft_redis::command::{self, Handling};
+use weft_redis::resp::RequestDecoder;
 use weft_shards::metrics::Counter;
 use weft_shards::plan::Pending;
 
 use super::Downstream;
-use crate::session::{Mode, Session};
+use crate::session::Session;
+use crate::session::placement::{MigratingClient, SessionState};
+use crate::session::state::{Intake, Mode, Watched};
 
 impl Downstream {
     /// Reads on behalf of a session that dispatches nothing now, until the input has `bytes_max` bytes.
@@ -48,7 +57,7 @@ impl Downstream {
     /// If the stop of the process is overdue, makes the session independent of its client: it waits neither for input nor for a reader.
     #[cold]
     pub(super) fn heed_stop(&mut self, session: &mut Session, cx: &mut Context<'_>) {
-        if !session.context.registry.is_overdue() {
+        if !session.context.clients.registry.is_overdue() {
             return;
         }
         if session.awaits_replies() {
@@ -65,18 +74,20 @@ impl Downstream {
 
     /// Whether to give up on a client because its next request waits for the end of a CLIENT PAUSE. Waits for SUBSCRIBEs are short.
     pub(super) fn leaves_pause(&self, session: &Session) -> bool {
-        let registry = &session.context.registry;
-        let Some(next) = session.stalled.as_ref().filter(|next| registry.pause().holds(session.may_replicate(next))) else { return false };
+        let registry = &session.context.clients.registry;
+        let Some(next) = session.intake.stalled.as_ref().filter(|next| registry.pause().holds(session.may_replicate(next))) else {
+            return false;
+        };
         self.ended || session.may_block(next) && session.is_leaving()
     }
 
     /// Drops the requests that are not in the window yet, and lets the session end when those in the window have.
     pub(super) fn shed_input(&mut self, session: &mut Session) {
         // What follows QUIT or a protocol error is not meant to run.
-        if std::mem::replace(&mut session.closing, true) {
+        if std::mem::replace(&mut session.intake.closing, true) {
             return;
         }
-        let mut requests = usize::from(session.stalled.take().is_some());
+        let mut requests = usize::from(session.intake.stalled.take().is_some());
         while let Ok(Some(_)) = self.decoder.decode(&mut self.input, session.limits()) {
             requests += 1;
         }
@@ -115,7 +126,7 @@ impl Session {
         poll_fn(|cx| {
             self.window.end_output();
             self.poll_schedule(cx);
-            if self.schedule.is_some() { Poll::Pending } else { Poll::Ready(()) }
+            if self.pipeline.schedule.is_some() { Poll::Pending } else { Poll::Ready(()) }
         })
         .await;
     }
@@ -126,7 +137,7 @@ impl Session {
             return;
         }
         self.context.counts.add(Counter::Shed, requests as u64);
-        if let Some(times) = self.context.cut_short.due(self.context.engine.now()) {
+        if let Some(times) = self.context.warnings.shed_requests.due(self.context.engine.now()) {
             tracing::warn!(
                 client = self.client.id(),
                 address = %self.client.peer().addr,
@@ -134,6 +145,53 @@ impl Session {
                 times,
                 "requests were shed: their client was disconnected, left while it was blocked or paused, or left when too many others had"
             );
+        }
+    }
+
+    /// Notes that the client is active, and decides whether it is to leave.
+    pub(super) fn report(&mut self) {
+        if self.migration.note_activity(&self.context.active_clients) && self.can_migrate() {
+            self.migration.start(&self.context.active_clients);
+        }
+    }
+
+    /// Whether the session goes on, and the worker holds nothing for the client except what is in flight.
+    fn can_migrate(&self) -> bool {
+        matches!(self.mode, Mode::Plain)
+            && self.watched.keys.is_none()
+            && self.monitoring.is_none()
+            && self.client.profile.tracking.is_none()
+            && !self.client.profile.subscriptions.any()
+            && !self.intake.closing
+            && !self.context.clients.registry.is_draining()
+    }
+
+    /// The worker that the client migrates to now, if all its requests are answered.
+    pub(super) fn departs(&self) -> Option<usize> {
+        self.migration.target.filter(|_| self.is_idle() && self.window.out_len() == 0 && !self.window.is_again())
+    }
+
+    /// Sends the client to worker `target`. `stream` is its socket; the rest was read from there.
+    pub(super) fn depart(self: Box<Self>, target: usize, stream: OwnedReadHalf, input: BytesMut, decoder: RequestDecoder) {
+        let context = Rc::clone(&self.context);
+        // The connection would close if the socket could not be taken along, which does not happen.
+        let Some((client, tls)) = self.window.leave() else { return };
+        let Ok(Ok(stream)) = stream.reunite(client).map(TcpStream::into_std) else { return };
+        context.counts.count(Counter::ClientsMoved);
+        let mut migrant = self.into_migrant(stream, input, decoder);
+        migrant.state.tls = tls;
+        migrant.state.writes.follow(&context.upstreams);
+        context.placement.send(target, migrant);
+    }
+
+    /// Drops everything else that the session holds, before the next worker may claim it.
+    fn into_migrant(self: Box<Self>, stream: std::net::TcpStream, input: BytesMut, decoder: RequestDecoder) -> MigratingClient {
+        let Self { client, registration, intake: Intake { stalled, .. }, watched: Watched { contention_hint, .. }, writes, .. } = *self;
+        MigratingClient {
+            client,
+            registration,
+            stream,
+            state: SessionState { input, decoder, stalled, contention_hint, writes, tls: None, has_past: true },
         }
     }
 }

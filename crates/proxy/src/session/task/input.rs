@@ -126,7 +126,7 @@ impl Downstream {
 /// The worker's scratch buffer: empty, and with room for a read.
 #[inline(always)]
 fn scratch(session: &Session) -> RefMut<'_, BytesMut> {
-    let mut scratch = session.context.scratch.borrow_mut();
+    let mut scratch = session.context.sockets.scratch.borrow_mut();
     scratch.clear();
     if scratch.capacity() < READ_BYTES {
         *scratch = BytesMut::with_capacity(SCRATCH_BYTES);
