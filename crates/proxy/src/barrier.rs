@@ -15,7 +15,7 @@ use crate::window::Window;
 
 /// The barrier of one worker.
 #[derive(Default)]
-pub struct Barrier {
+pub(crate) struct Barrier {
     moves: Cell<Moves>,
     /// Each command that runs outside a window has a clone.
     running: Running,
@@ -29,7 +29,7 @@ pub(crate) type Running = Rc<()>;
 
 impl Barrier {
     /// Opens or closes as the worker's new map says.
-    pub fn follow(&self, moves: Moves) {
+    pub(crate) fn follow(&self, moves: Moves) {
         self.moves.set(moves);
         self.wakers.take().into_iter().for_each(Waker::wake);
     }
@@ -40,7 +40,7 @@ impl Barrier {
     }
 
     /// Returns when no command runs.
-    pub async fn drained(&self) {
+    pub(crate) async fn drained(&self) {
         let is_in_flight = || self.windows.borrow().iter().filter_map(Weak::upgrade).any(|window| !window.is_settled());
         while Rc::strong_count(&self.running) > 1 || is_in_flight() {
             tokio::time::sleep(Duration::from_millis(1)).await;

@@ -54,7 +54,7 @@ use self::store::Store;
 use self::waiters::WaitingRoom;
 
 /// Runs the blocking commands of one worker's clients.
-pub struct Blocking {
+pub(crate) struct Blocking {
     waiting: Arc<WaitingRoom>,
     alarm: Alarm,
     config: Current<Config>,
@@ -77,7 +77,7 @@ pub(crate) trait CrossShardRunner {
 
 impl Blocking {
     /// Creates the state of one worker. All workers share `waiting` and `metrics`.
-    pub fn new(
+    pub(crate) fn new(
         waiting: Arc<WaitingRoom>,
         config: &'static Config,
         engine: Rc<Engine>,
@@ -91,23 +91,23 @@ impl Blocking {
     }
 
     /// Applies a reloaded configuration.
-    pub fn configure(&self, config: &'static Config) {
+    pub(crate) fn configure(&self, config: &'static Config) {
         self.config.set(config);
     }
 
     /// Closes the connections for change notifications that are unused or do not answer. The worker calls this periodically.
-    pub fn check_timeouts(&self, now: std::time::Instant) {
+    pub(crate) fn check_timeouts(&self, now: std::time::Instant) {
         self.alarm.check_timeouts(now, self.config.upstream.reply_timeout);
     }
 
     /// Wakes all clients after a change of the topology, because their keys may be on other shards now.
-    pub fn follow_topology(&self) {
+    pub(crate) fn follow_topology(&self) {
         self.alarm.follow_topology();
     }
 
     /// The blocked clients of all workers.
     #[inline]
-    pub fn waiting(&self) -> &WaitingRoom {
+    pub(crate) fn waiting(&self) -> &WaitingRoom {
         &self.waiting
     }
 

@@ -31,7 +31,7 @@ use crate::clients::{Budget, ClientRegistry};
 use crate::window::Window;
 
 /// One worker's share in the budget of departed clients.
-pub struct Departed {
+pub(crate) struct Departed {
     registry: Arc<ClientRegistry>,
     budget: Arc<Budget>,
     /// All sessions of the worker, oldest first.

@@ -51,7 +51,7 @@ use crate::queue::Queue;
 pub(crate) use self::fan_out::{BODY_BYTES_MIN, Bodies, Message};
 pub(crate) use self::flow::Room;
 pub(crate) use self::frames::add_receivers;
-pub use self::idle_buffers::IdleBuffers;
+pub(crate) use self::idle_buffers::IdleBuffers;
 pub(crate) use self::traffic::RequestClass;
 
 /// What is in flight for one session, and what can be written to its client. The session and the connections share it.

@@ -76,7 +76,7 @@ impl QueueName {
 
 /// All clients of the process that wait in a blocking command.
 #[derive(Debug, Default)]
-pub struct WaitingRoom {
+pub(crate) struct WaitingRoom {
     /// How many clients are in a queue. Every write reads this, without the lock.
     count: AtomicUsize,
     /// How many of them have found nothing at their first attempt.
@@ -123,7 +123,7 @@ struct Waiter {
 
 /// How CLIENT UNBLOCK ends a client's wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Release {
+pub(crate) enum Release {
     /// The client gets the reply of a time-out.
     TimedOut = 1,
     /// The client gets an error.
@@ -132,12 +132,12 @@ pub enum Release {
 
 impl WaitingRoom {
     /// How many clients wait after their first attempt. They will see whatever happens from now on.
-    pub fn blocked(&self) -> usize {
+    pub(crate) fn blocked(&self) -> usize {
         self.blocked.load(Ordering::Relaxed)
     }
 
     /// For how many keys clients wait, and for how many of them a consumer group does, whose wait ends if the key is deleted.
-    pub fn keys(&self) -> (usize, usize) {
+    pub(crate) fn keys(&self) -> (usize, usize) {
         let state = self.lock();
         let count = |is_counted: fn(&QueueName) -> bool| {
             let mut last = None;
@@ -148,12 +148,12 @@ impl WaitingRoom {
     }
 
     /// How many clients wait, or are about to.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
 
     /// Whether no client waits.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
@@ -186,7 +186,7 @@ impl WaitingRoom {
     }
 
     /// Ends the wait of client `id`. Returns false if it did not wait, or was released before.
-    pub fn release(&self, id: u64, how: Release) -> bool {
+    pub(crate) fn release(&self, id: u64, how: Release) -> bool {
         let state = self.lock();
         let Some(waiter) = state.by_client.get(&id) else { return false };
         // The first CLIENT UNBLOCK counts. On a server it would have taken effect already.

@@ -40,7 +40,7 @@ use crate::clients::state::ClientShared;
 
 /// What all clients together may claim. All workers share it. Only clients that hold much take its lock.
 #[derive(Debug)]
-pub struct Budget {
+pub(crate) struct Budget {
     bytes_max: usize,
     /// What the client that exceeds the budget may hold, together with `kept`.
     beyond_max: usize,
@@ -103,7 +103,7 @@ impl State {
 
 impl Budget {
     /// A budget of `bytes_max` bytes. One client at a time may hold more, up to `beyond_max`.
-    pub fn new(bytes_max: usize, beyond_max: usize) -> Self {
+    pub(crate) fn new(bytes_max: usize, beyond_max: usize) -> Self {
         Self {
             bytes_max,
             beyond_max: beyond_max.max(bytes_max),
@@ -133,7 +133,7 @@ impl Budget {
     }
 
     /// Disconnects clients that hold much and do nothing, if other clients need the memory. Call it periodically.
-    pub fn check_timeouts(&self, now: Instant) {
+    pub(crate) fn check_timeouts(&self, now: Instant) {
         let mut state = self.lock();
         let demanded = std::mem::take(&mut state.demanded);
         if state.waiting.is_empty() && state.used <= self.bytes_max {
@@ -173,7 +173,7 @@ impl Budget {
 
 /// The room for replies to requests that weft sends for several clients together, or for itself. They cannot wait, because other clients
 /// may wait for them.
-pub struct CommonRoom(pub Arc<Budget>);
+pub(crate) struct CommonRoom(pub Arc<Budget>);
 
 impl ReplyRoom for CommonRoom {
     fn take(&self, bytes: usize) -> bool {

@@ -12,7 +12,7 @@ pub(super) type ClientFilter = [Criterion];
 
 /// One filter of these commands, with its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Criterion {
+pub(crate) enum Criterion {
     /// One of these ids.
     Ids(BTreeSet<u64>),
     /// With subscriptions.

@@ -14,7 +14,7 @@ use weft_redis::command::{CommandSpec, Flags};
 
 /// Whether clients are paused, and until when.
 #[derive(Debug)]
-pub struct Pause {
+pub(crate) struct Pause {
     is_on: AtomicBool,
     now: watch::Sender<Option<InForce>>,
     waiting: AtomicUsize,
@@ -23,7 +23,7 @@ pub struct Pause {
 
 /// Which commands wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PauseMode {
+pub(crate) enum PauseMode {
     /// Those that may change something, or publish.
     Writes,
     /// All.
@@ -50,7 +50,7 @@ impl Default for Pause {
 
 impl Pause {
     /// Pauses clients until `end`. As in Redis, a pause in force is only made longer or stricter.
-    pub fn begin(&self, mode: PauseMode, end: Instant) {
+    pub(crate) fn begin(&self, mode: PauseMode, end: Instant) {
         self.now.send_modify(|now| {
             let longer = now.filter(|now| now.end > Instant::now());
             *now = Some(longer.map_or(InForce { mode, end }, |now| InForce { mode: now.mode.max(mode), end: now.end.max(end) }));
@@ -60,7 +60,7 @@ impl Pause {
     }
 
     /// Ends the pause.
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.now.send_modify(|now| {
             *now = None;
             self.is_on.store(false, Ordering::Relaxed);
@@ -68,22 +68,22 @@ impl Pause {
     }
 
     /// Whether a command may have to wait.
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }
 
     /// Changes with each CLIENT PAUSE.
-    pub fn number(&self) -> u32 {
+    pub(crate) fn number(&self) -> u32 {
         self.number.load(Ordering::Relaxed)
     }
 
     /// Whether a command has to wait. `writes` says whether it writes.
-    pub fn holds(&self, writes: bool) -> bool {
+    pub(crate) fn holds(&self, writes: bool) -> bool {
         self.now.borrow().is_some_and(|now| now.holds(writes))
     }
 
     /// Returns when the command may go on. `writes` says whether it writes.
-    pub async fn over(&self, writes: bool) {
+    pub(crate) async fn over(&self, writes: bool) {
         let mut changes = self.now.subscribe();
         let _waiting = Waiting::new(&self.waiting);
         loop {
@@ -98,7 +98,7 @@ impl Pause {
     }
 
     /// How many clients wait.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.waiting.load(Ordering::Relaxed)
     }
 

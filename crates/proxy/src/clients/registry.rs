@@ -15,7 +15,7 @@ use crate::clients::state::{ClientShared, ClientState, Peer};
 
 /// The clients that are connected now.
 #[derive(Debug)]
-pub struct ClientRegistry {
+pub(crate) struct ClientRegistry {
     clients_max: AtomicUsize,
     /// For how many clients the process has descriptors.
     clients_possible: AtomicUsize,
@@ -41,7 +41,7 @@ struct Table {
 
 impl ClientRegistry {
     /// A registry that admits `clients_max` clients at a time.
-    pub fn new(clients_max: usize) -> Self {
+    pub(crate) fn new(clients_max: usize) -> Self {
         Self {
             clients_max: AtomicUsize::new(clients_max),
             clients_possible: AtomicUsize::new(usize::MAX),
@@ -56,7 +56,13 @@ impl ClientRegistry {
     }
 
     /// Admits a client, unless there are too many. It is listed until the registration is dropped. `worker` will serve it.
-    pub fn admit(self: &Arc<Self>, peer: Peer, authenticated: bool, now: Instant, worker: usize) -> Option<(ClientState, Registration)> {
+    pub(crate) fn admit(
+        self: &Arc<Self>,
+        peer: Peer,
+        authenticated: bool,
+        now: Instant,
+        worker: usize,
+    ) -> Option<(ClientState, Registration)> {
         let mut table = self.lock();
         if table.clients.len() - table.departed.len() >= self.clients_max() || table.clients.len() >= self.clients_possible() {
             return None;
@@ -82,7 +88,7 @@ impl ClientRegistry {
     }
 
     /// Whether client `id` is connected.
-    pub fn is_connected(&self, id: u64) -> bool {
+    pub(crate) fn is_connected(&self, id: u64) -> bool {
         self.lock().clients.contains_key(&id)
     }
 
@@ -92,17 +98,17 @@ impl ClientRegistry {
     }
 
     /// How many clients are connected.
-    pub fn connected(&self) -> usize {
+    pub(crate) fn connected(&self) -> usize {
         self.lock().clients.len()
     }
 
     /// How many clients may be connected.
-    pub fn clients_max(&self) -> usize {
+    pub(crate) fn clients_max(&self) -> usize {
         self.clients_max.load(Ordering::Relaxed)
     }
 
     /// Admits `clients_max` clients from now on. Those that are connected stay.
-    pub fn set_clients_max(&self, clients_max: usize) {
+    pub(crate) fn set_clients_max(&self, clients_max: usize) {
         self.clients_max.store(clients_max, Ordering::Relaxed);
     }
 
@@ -112,22 +118,22 @@ impl ClientRegistry {
     }
 
     /// Notes for how many clients the process has descriptors.
-    pub fn set_clients_possible(&self, clients: usize) {
+    pub(crate) fn set_clients_possible(&self, clients: usize) {
         self.clients_possible.store(clients, Ordering::Relaxed);
     }
 
     /// How long clients may be silent.
-    pub fn times(&self) -> &Times {
+    pub(crate) fn times(&self) -> &Times {
         &self.times
     }
 
     /// The state of CLIENT PAUSE.
-    pub fn pause(&self) -> &Pause {
+    pub(crate) fn pause(&self) -> &Pause {
         &self.pause
     }
 
     /// Whether a command may have to wait for the end of a CLIENT PAUSE or for SUBSCRIBEs, or may be refused because of departed clients.
-    pub fn may_hold(&self) -> bool {
+    pub(crate) fn may_hold(&self) -> bool {
         self.pause.is_on() | (self.slow_admissions.load(Ordering::Acquire) > 0)
     }
 
@@ -139,7 +145,7 @@ impl ClientRegistry {
 
     /// Kills the clients that `filter` selects, except `own`. Returns how many, and whether it selects `own` too. Those that were killed before
     /// are gone for clients, although their sessions may take a moment to end.
-    pub fn kill(&self, filter: &ClientFilter, own: u64, now: Instant) -> (usize, bool) {
+    pub(crate) fn kill(&self, filter: &ClientFilter, own: u64, now: Instant) -> (usize, bool) {
         let table = self.lock();
         let mut met = (0, false);
         for client in
@@ -157,30 +163,30 @@ impl ClientRegistry {
     }
 
     /// Wakes the sessions of clients that seem to have been idle for `timeout`. Each session checks whether that is so.
-    pub fn wake_idle(&self, timeout: Duration, now: Instant) {
+    pub(crate) fn wake_idle(&self, timeout: Duration, now: Instant) {
         self.lock().clients.values().filter(|client| client.is_idle(timeout, now)).for_each(|client| client.wake());
     }
 
     /// Makes every session end as soon as it owes its client nothing, and the client has been connected for `newcomers`. A session that goes
     /// on checks again at the next call.
-    pub fn drain(&self, newcomers: Duration) {
+    pub(crate) fn drain(&self, newcomers: Duration) {
         self.newcomers.store(newcomers.as_millis() as u64, Ordering::Relaxed);
         self.draining.store(true, Ordering::Release);
         self.lock().clients.values().for_each(|client| client.note_stop());
     }
 
     /// Makes sessions take no further input from the next [`drain`](Self::drain) on.
-    pub fn set_overdue(&self) {
+    pub(crate) fn set_overdue(&self) {
         self.overdue.store(true, Ordering::Release);
     }
 
     /// Whether sessions are to take no further input.
-    pub fn is_overdue(&self) -> bool {
+    pub(crate) fn is_overdue(&self) -> bool {
         self.overdue.load(Ordering::Acquire)
     }
 
     /// Whether sessions are to end.
-    pub fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
     }
 
@@ -190,13 +196,13 @@ impl ClientRegistry {
     }
 
     /// The lines of the clients that `filter` selects, oldest first.
-    pub fn list(&self, filter: &ClientFilter, now: Instant) -> Vec<u8> {
+    pub(crate) fn list(&self, filter: &ClientFilter, now: Instant) -> Vec<u8> {
         let clients = Vec::from_iter(self.lock().clients.values().cloned());
         lines(clients.iter().filter(|client| filter.iter().all(|criterion| criterion.holds(client, now))), now)
     }
 
     /// The lines of the clients with these `ids`, in their order. Ids without a client are left out, as in Redis.
-    pub fn list_ids(&self, ids: impl Iterator<Item = u64>, now: Instant) -> Vec<u8> {
+    pub(crate) fn list_ids(&self, ids: impl Iterator<Item = u64>, now: Instant) -> Vec<u8> {
         lines(Vec::from_iter(ids.filter_map(|id| self.lock().clients.get(&id).cloned())).iter(), now)
     }
 
@@ -224,7 +230,7 @@ impl Drop for SlowAdmission {
 
 /// A client's entry in the registry, held by its session.
 #[derive(Debug)]
-pub struct Registration {
+pub(crate) struct Registration {
     registry: Arc<ClientRegistry>,
     id: u64,
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// Times after which something happens to a silent client. `None` means never.
 #[derive(Debug, Default)]
-pub struct Times {
+pub(crate) struct Times {
     /// In milliseconds. 0 means never.
     idle_timeout: AtomicU64,
     /// Likewise.
@@ -14,22 +14,22 @@ pub struct Times {
 
 impl Times {
     /// When a client that asks for nothing is disconnected.
-    pub fn idle_timeout(&self) -> Option<Duration> {
+    pub(crate) fn idle_timeout(&self) -> Option<Duration> {
         load(&self.idle_timeout)
     }
 
     /// Changes when a client that asks for nothing is disconnected.
-    pub fn set_idle_timeout(&self, time: Option<Duration>) {
+    pub(crate) fn set_idle_timeout(&self, time: Option<Duration>) {
         store(&self.idle_timeout, time);
     }
 
     /// When the kernel asks whether a client is still there.
-    pub fn keepalive(&self) -> Option<Duration> {
+    pub(crate) fn keepalive(&self) -> Option<Duration> {
         load(&self.keepalive)
     }
 
     /// Changes when the kernel asks that, for clients that connect from now on.
-    pub fn set_keepalive(&self, time: Option<Duration>) {
+    pub(crate) fn set_keepalive(&self, time: Option<Duration>) {
         store(&self.keepalive, time);
     }
 }

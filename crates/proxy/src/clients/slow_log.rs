@@ -29,7 +29,7 @@ use crate::clients::state::ClientShared;
 
 /// The slow log of the process.
 #[derive(Debug)]
-pub struct SlowLog {
+pub(crate) struct SlowLog {
     /// In microseconds. Negative if nothing is logged.
     slower_than: AtomicI64,
     /// The flags of commands that are too fast to be timed each.

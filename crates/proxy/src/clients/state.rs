@@ -28,19 +28,19 @@ mod line;
 mod peer;
 mod reply_mode;
 
-pub use peer::{Peer, PeerAddr};
+pub(crate) use peer::{Peer, PeerAddr};
 pub(crate) use reply_mode::ReplyMode;
 
 /// The state of one connection. Only its session owns and changes it.
 #[derive(Debug)]
 #[repr(C)]
-pub struct ClientState {
+pub(crate) struct ClientState {
     /// Whether the client has authenticated, or need not.
-    pub authenticated: bool,
+    pub(crate) authenticated: bool,
     /// Whether the client may do everything, so that its requests need no check.
     pub(crate) is_free: bool,
     /// Whether the client wants replies.
-    pub reply_mode: ReplyMode,
+    pub(crate) reply_mode: ReplyMode,
     /// Whether its last word was READONLY or READWRITE, if it has sent either.
     pub(crate) reads_replicas: Option<bool>,
     /// It has closed its connection while one of its requests waited.
@@ -48,20 +48,20 @@ pub struct ClientState {
     /// The registry holds the other reference.
     shared: Arc<ClientShared>,
     /// What `CLIENT LIST` shows and commands change.
-    pub profile: Noted<Profile>,
+    pub(crate) profile: Noted<Profile>,
     /// The prefixes of CLIENT TRACKING BCAST, sorted.
     tracked_prefixes: Vec<Bytes>,
     labels: Labels,
     /// The client's user. `None` until its session has looked for the first time.
     account: Option<Arc<Account>>,
     /// Where the client has connected, if weft is a cluster there.
-    pub cluster: Option<&'static Endpoint>,
+    pub(crate) cluster: Option<&'static Endpoint>,
 }
 
 impl ClientState {
     /// The state of a connection that was just accepted. `authenticated` is true if this server needs no password. `worker` is the
     /// index of the worker that serves it.
-    pub fn new(id: u64, peer: Peer, authenticated: bool, now: Instant, worker: usize) -> Self {
+    pub(crate) fn new(id: u64, peer: Peer, authenticated: bool, now: Instant, worker: usize) -> Self {
         let profile = Profile::new(now);
         let shared = ClientShared {
             id,
@@ -93,23 +93,23 @@ impl ClientState {
     }
 
     /// The number that names this connection as long as the process lives.
-    pub fn id(&self) -> u64 {
+    pub(crate) fn id(&self) -> u64 {
         self.shared.id
     }
 
     /// The two ends of the connection.
-    pub fn peer(&self) -> Peer {
+    pub(crate) fn peer(&self) -> Peer {
         self.shared.peer()
     }
 
     /// Notes the true ends of the connection, as the load balancer between them has named them.
-    pub fn is_introduced(&self, addr: PeerAddr, laddr: PeerAddr) {
+    pub(crate) fn is_introduced(&self, addr: PeerAddr, laddr: PeerAddr) {
         // It says so once.
         let _ = self.shared.introduced.set(Box::new(Peer { addr, laddr, ..self.shared.peer }));
     }
 
     /// The protocol version of replies.
-    pub fn proto(&self) -> Proto {
+    pub(crate) fn proto(&self) -> Proto {
         self.profile.proto
     }
 
@@ -128,30 +128,30 @@ impl ClientState {
     }
 
     /// The names that the client gives itself and its library.
-    pub fn labels(&self) -> &Labels {
+    pub(crate) fn labels(&self) -> &Labels {
         &self.labels
     }
 
     /// Gives the connection a label. An empty one removes it.
-    pub fn set_label(&mut self, label: Label, value: Bytes) {
+    pub(crate) fn set_label(&mut self, label: Label, value: Bytes) {
         *self.labels.slot(label) = value;
         let mut published = self.shared.labels.lock().unwrap_or_else(PoisonError::into_inner);
         *published = self.labels.clone();
     }
 
     /// The key prefixes of the client's CLIENT TRACKING BCAST.
-    pub fn tracked_prefixes(&self) -> &[Bytes] {
+    pub(crate) fn tracked_prefixes(&self) -> &[Bytes] {
         &self.tracked_prefixes
     }
 
     /// Sets the options of CLIENT TRACKING. `None` turns it off.
-    pub fn set_tracking(&mut self, terms: Option<TrackingOptions>, prefixes: Vec<Bytes>) {
+    pub(crate) fn set_tracking(&mut self, terms: Option<TrackingOptions>, prefixes: Vec<Bytes>) {
         self.profile.tracking = terms;
         self.tracked_prefixes = prefixes;
     }
 
     /// Notes that `command` begins now. Every command calls this, so the profile only changes if the command or the time does.
-    pub fn begin(&mut self, command: &'static str, now: Instant) {
+    pub(crate) fn begin(&mut self, command: &'static str, now: Instant) {
         if self.profile.last_interaction != now || !self.profile.command.is_some_and(|last| std::ptr::eq(last, command)) {
             self.profile.command = Some(command);
             self.profile.last_interaction = now;
@@ -159,7 +159,7 @@ impl ClientState {
     }
 
     /// Lets `CLIENT LIST` see the present profile. Called before the session waits.
-    pub fn publish(&mut self) {
+    pub(crate) fn publish(&mut self) {
         if !self.profile.changed {
             return;
         }
@@ -173,7 +173,7 @@ impl ClientState {
 
     /// Does what `RESET` does to the connection's state. It is then as if just accepted, except for its id, its library and its age. The
     /// caller leaves MULTI, WATCH and subscriptions.
-    pub fn reset(&mut self, authenticated: bool) {
+    pub(crate) fn reset(&mut self, authenticated: bool) {
         let before = *self.profile;
         *self.profile = Profile { last_interaction: before.last_interaction, command: before.command, ..Profile::new(self.shared.created) };
         self.profile.buffered_input = before.buffered_input;
@@ -187,19 +187,19 @@ impl ClientState {
     }
 
     /// This client's line in `CLIENT INFO`, with its line feed.
-    pub fn line(&self, now: Instant) -> Vec<u8> {
+    pub(crate) fn line(&self, now: Instant) -> Vec<u8> {
         let mut out = Vec::new();
         line::write(&mut out, &self.shared, &self.profile, &self.labels, now);
         out
     }
 
     /// Registers the task of `cx` as the one that serves the client. Killing the client wakes it.
-    pub fn is_served_by(&self, cx: &Context<'_>) {
+    pub(crate) fn is_served_by(&self, cx: &Context<'_>) {
         self.shared.session.register(cx.waker());
     }
 
     /// Whether the client was killed.
-    pub fn is_killed(&self) -> bool {
+    pub(crate) fn is_killed(&self) -> bool {
         self.shared.is_killed()
     }
 
@@ -227,7 +227,7 @@ impl ClientState {
 /// A value that remembers whether it was changed.
 #[derive(Debug)]
 #[repr(C)]
-pub struct Noted<T> {
+pub(crate) struct Noted<T> {
     changed: bool,
     value: T,
 }
@@ -250,40 +250,40 @@ impl<T> DerefMut for Noted<T> {
 /// What `CLIENT LIST` shows of a connection and commands change. It is small enough to be copied at each publication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(C)]
-pub struct Profile {
+pub(crate) struct Profile {
     /// The protocol version; `HELLO` changes it.
-    pub proto: Proto,
+    pub(crate) proto: Proto,
     /// `CLIENT NO-EVICT`. weft evicts no clients; the flag is shown.
-    pub no_evict: bool,
+    pub(crate) no_evict: bool,
     /// `CLIENT NO-TOUCH`.
-    pub no_touch: bool,
+    pub(crate) no_touch: bool,
     /// The database; `SELECT` changes it.
-    pub db: u32,
+    pub(crate) db: u32,
     /// The command that ran last, in full (`client|list`).
-    pub command: Option<&'static str>,
+    pub(crate) command: Option<&'static str>,
     /// When it began.
-    pub last_interaction: Instant,
+    pub(crate) last_interaction: Instant,
     /// Channels, patterns and shard channels subscribed to.
-    pub subscriptions: Subscriptions,
+    pub(crate) subscriptions: Subscriptions,
     /// The options of `CLIENT TRACKING`.
-    pub tracking: Option<TrackingOptions>,
+    pub(crate) tracking: Option<TrackingOptions>,
     /// Whether the client is in `MONITOR`.
-    pub monitors: bool,
+    pub(crate) monitors: bool,
     /// Whether the client waits in a blocking command.
-    pub blocked: bool,
+    pub(crate) blocked: bool,
     /// How many keys the client watches.
-    pub watched_keys: u32,
+    pub(crate) watched_keys: u32,
     /// Commands queued and their bytes, inside MULTI.
-    pub queued: Option<Queued>,
+    pub(crate) queued: Option<Queued>,
     /// Bytes that were read and not decoded yet.
-    pub buffered_input: usize,
+    pub(crate) buffered_input: usize,
     /// Bytes of replies that the client has not read yet.
-    pub buffered_output: usize,
+    pub(crate) buffered_output: usize,
 }
 
 impl Profile {
     /// The number of the protocol version in `HELLO` and `CLIENT LIST`.
-    pub fn resp(&self) -> u8 {
+    pub(crate) fn resp(&self) -> u8 {
         match self.proto {
             Proto::Resp2 => 2,
             Proto::Resp3 => 3,
@@ -318,22 +318,22 @@ impl Profile {
 
 /// How much a MULTI has queued.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Queued {
+pub(crate) struct Queued {
     /// How many commands.
-    pub commands: u32,
+    pub(crate) commands: u32,
     /// Bytes of their frames.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 /// How many channels a client subscribes to, by kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Subscriptions {
+pub(crate) struct Subscriptions {
     /// `SUBSCRIBE`.
-    pub channels: u32,
+    pub(crate) channels: u32,
     /// `PSUBSCRIBE`.
-    pub patterns: u32,
+    pub(crate) patterns: u32,
     /// `SSUBSCRIBE`.
-    pub shard_channels: u32,
+    pub(crate) shard_channels: u32,
 }
 
 impl Subscriptions {
@@ -347,20 +347,20 @@ impl Subscriptions {
     }
 
     /// Whether the client has any subscription. In RESP2 that leaves it a handful of commands.
-    pub fn any(self) -> bool {
+    pub(crate) fn any(self) -> bool {
         self != Self::default()
     }
 }
 
 /// What a client calls itself and its library. Labels contain no spaces and line breaks. An empty one is not set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Labels {
+pub(crate) struct Labels {
     /// `CLIENT SETNAME`.
-    pub name: Bytes,
+    pub(crate) name: Bytes,
     /// `CLIENT SETINFO LIB-NAME`.
-    pub lib_name: Bytes,
+    pub(crate) lib_name: Bytes,
     /// `CLIENT SETINFO LIB-VER`.
-    pub lib_ver: Bytes,
+    pub(crate) lib_ver: Bytes,
 }
 
 impl Labels {
@@ -375,7 +375,7 @@ impl Labels {
 
 /// Which of a client's [`Labels`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Label {
+pub(crate) enum Label {
     /// The connection's name.
     Name,
     /// The client library's name.

@@ -9,22 +9,22 @@ use crate::clients::state::ClientState;
 
 /// The options of a client's CLIENT TRACKING.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TrackingOptions {
+pub(crate) struct TrackingOptions {
     /// Which changes the client is told.
-    pub kind: Kind,
+    pub(crate) kind: Kind,
     /// The client is not told its own changes.
-    pub noloop: bool,
+    pub(crate) noloop: bool,
     /// The client that gets the invalidations instead.
-    pub redirect: Option<u64>,
+    pub(crate) redirect: Option<u64>,
     /// That client was gone when an invalidation was due.
-    pub is_broken: bool,
+    pub(crate) is_broken: bool,
     /// The client has sent CLIENT CACHING, and the command that it concerns has yet to come.
-    pub caching: bool,
+    pub(crate) caching: bool,
 }
 
 /// Which changes a client is told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// Changes to keys that it has read.
     Read,
     /// The same, for reads after CLIENT CACHING YES.
@@ -49,7 +49,7 @@ impl TrackingOptions {
 
 /// What a correct CLIENT TRACKING asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TrackingRequest {
+pub(crate) enum TrackingRequest {
     /// Turn tracking off.
     Off,
     /// Turn tracking on, with these options and prefixes.

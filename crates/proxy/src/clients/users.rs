@@ -25,7 +25,7 @@ use crate::clients::registry::ClientRegistry;
 
 /// The users of the process.
 #[derive(Debug)]
-pub struct Users {
+pub(crate) struct Users {
     accounts: RwLock<BTreeMap<Bytes, Arc<Account>>>,
     /// The default user's password, if `proxy.yaml` sets it.
     password: Credentials,
@@ -80,7 +80,7 @@ impl Deref for Account {
 
 impl Users {
     /// The default user. [`load`](Self::load) brings those of the file that `config` names. `registry` has the clients to tell of changes.
-    pub fn new(config: &Config, registry: Arc<ClientRegistry>) -> Self {
+    pub(crate) fn new(config: &Config, registry: Arc<ClientRegistry>) -> Self {
         let users = Self {
             accounts: RwLock::default(),
             password: config.listen.credentials.clone(),
@@ -94,7 +94,7 @@ impl Users {
     }
 
     /// Whether new clients are the default user without authentication.
-    pub fn admits_anyone(&self) -> bool {
+    pub(crate) fn admits_anyone(&self) -> bool {
         let user = self.default_user();
         user.is_on() && self.password.is_none() && user.is_open() && !self.is_exposed
     }
@@ -231,7 +231,7 @@ impl Users {
     ///
     /// # Errors
     /// All that is wrong with the file. Then nothing has changed.
-    pub fn load(&self, has_password: bool) -> Result<bool, String> {
+    pub(crate) fn load(&self, has_password: bool) -> Result<bool, String> {
         let Some(file) = &self.file else { return Ok(false) };
         let name = file.display().to_string();
         let bytes = fs::read(file).map_err(|error| format!("Error loading ACLs, opening file '{name}': {error}"))?;
@@ -266,7 +266,7 @@ impl Users {
     }
 
     /// Changes how many denials the log keeps.
-    pub fn set_log_max(&self, entries: usize) {
+    pub(crate) fn set_log_max(&self, entries: usize) {
         self.log().set_max(entries);
     }
 

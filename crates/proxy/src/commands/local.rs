@@ -10,13 +10,13 @@ mod acl;
 mod auth;
 mod client;
 mod client_list;
-pub mod cluster;
+pub(crate) mod cluster;
 pub(crate) mod command_info;
 mod connection;
-pub mod info;
+pub(crate) mod info;
 mod server;
 mod slow_log;
-pub mod weft;
+pub(crate) mod weft;
 
 #[cfg(test)]
 mod tests;
@@ -39,52 +39,52 @@ use crate::clients::users::Users;
 
 /// One command to answer, with all that it may read and change.
 #[derive(Debug)]
-pub struct Call<'a> {
+pub(crate) struct Call<'a> {
     /// The command. Its number of arguments was checked.
-    pub request: &'a Request,
+    pub(crate) request: &'a Request,
     /// The connection that it came from.
-    pub client: &'a mut ClientState,
+    pub(crate) client: &'a mut ClientState,
     /// Facts from outside the connection.
-    pub context: &'a LocalContext<'a>,
+    pub(crate) context: &'a LocalContext<'a>,
     /// Where the reply goes.
-    pub out: &'a mut Vec<u8>,
+    pub(crate) out: &'a mut Vec<u8>,
 }
 
 /// Facts from outside the connection.
 #[derive(Clone, Copy, Debug)]
-pub struct LocalContext<'a> {
+pub(crate) struct LocalContext<'a> {
     /// The time for ages.
-    pub now: Instant,
+    pub(crate) now: Instant,
     /// The time of day, since 1970.
-    pub unix_time: Duration,
+    pub(crate) unix_time: Duration,
     /// What the configuration says.
-    pub settings: &'a LocalSettings,
+    pub(crate) settings: &'a LocalSettings,
     /// The Redis version of the shards, which clients take for the server's.
-    pub redis_version: &'a str,
+    pub(crate) redis_version: &'a str,
     /// All clients.
-    pub clients: &'a ClientRegistry,
+    pub(crate) clients: &'a ClientRegistry,
     /// The clients that wait in blocking commands.
-    pub waiting: &'a WaitingRoom,
+    pub(crate) waiting: &'a WaitingRoom,
     /// The users that clients may be.
-    pub users: &'a Users,
+    pub(crate) users: &'a Users,
     /// The commands that took long.
-    pub slow_log: &'a SlowLog,
+    pub(crate) slow_log: &'a SlowLog,
 }
 
 /// What the configuration says about connections.
 #[derive(Clone, Debug)]
-pub struct LocalSettings {
+pub(crate) struct LocalSettings {
     /// The databases that `SELECT` offers. A migration may make them fewer.
-    pub databases: Cell<Databases>,
+    pub(crate) databases: Cell<Databases>,
     /// The one in which clients begin.
-    pub default_database: u32,
+    pub(crate) default_database: u32,
     /// The address of weft for clients that expect a cluster.
-    pub cluster_announce: Option<NodeAddr>,
+    pub(crate) cluster_announce: Option<NodeAddr>,
 }
 
 /// The databases that `SELECT` offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Databases {
+pub(crate) enum Databases {
     /// Only database 0: the shards are a cluster without others.
     Cluster,
     /// So many on each shard.
@@ -102,7 +102,7 @@ impl Databases {
     }
 
     /// All of them, as the engine takes them: `None`, unless that would send SELECT to a server that has no use for it.
-    pub fn all(self) -> Option<u32> {
+    pub(crate) fn all(self) -> Option<u32> {
         (self == Self::Cluster).then_some(0)
     }
 }
@@ -110,7 +110,7 @@ impl Databases {
 /// What the session has to do after a command was answered here.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
-pub enum LocalOutcome {
+pub(crate) enum LocalOutcome {
     /// Send what was written: a reply, or nothing where `CLIENT REPLY` says so.
     Replied,
     /// Send what was written, then close the connection (`QUIT`).
@@ -165,7 +165,7 @@ impl Call<'_> {
 }
 
 /// Answers the command `name`, written in full as in the command table (`ping`, `client|list`).
-pub fn answer(name: &str, call: Call<'_>) -> LocalOutcome {
+pub(crate) fn answer(name: &str, call: Call<'_>) -> LocalOutcome {
     match name {
         "ping" => connection::ping(call),
         "echo" => connection::echo(call),
@@ -224,16 +224,16 @@ pub fn answer(name: &str, call: Call<'_>) -> LocalOutcome {
 }
 
 /// Whether `client` must authenticate before it may run `spec`. The refusal is `error_reply::NOAUTH`.
-pub fn needs_auth(client: &ClientState, spec: &CommandSpec) -> bool {
+pub(crate) fn needs_auth(client: &ClientState, spec: &CommandSpec) -> bool {
     !client.authenticated && !spec.flags.contains(Flags::NO_AUTH)
 }
 
 /// The database that `request`, a SELECT, asks for. `None` if it does not exist.
-pub fn selected(request: &Request, databases: Databases) -> Option<u32> {
+pub(crate) fn selected(request: &Request, databases: Databases) -> Option<u32> {
     connection::database(request.arg(1), databases).ok()
 }
 
 /// The protocol version that `request`, a HELLO, will set.
-pub fn greeted(request: &Request, users: &Users) -> Option<Proto> {
+pub(crate) fn greeted(request: &Request, users: &Users) -> Option<Proto> {
     auth::greeted(request, users)
 }

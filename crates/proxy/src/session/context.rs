@@ -55,7 +55,7 @@ pub(crate) struct Context {
 
 impl Context {
     /// A number that changes when a request of this worker's clients begins or ends.
-    pub fn progress(&self) -> u64 {
+    pub(crate) fn progress(&self) -> u64 {
         self.barrier.answered().wrapping_add(self.counts.get(Counter::Commands))
     }
 

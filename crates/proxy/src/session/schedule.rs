@@ -43,7 +43,7 @@ use weft_shards::upstream::overload::on_behalf_of;
 use weft_shards::ways::Optimization;
 use weft_txn::with_lock_time;
 
-pub use self::contention::Contention;
+pub(crate) use self::contention::Contention;
 pub(crate) use self::job::Job;
 use self::job::Stage;
 pub(crate) use self::pace::Pace;

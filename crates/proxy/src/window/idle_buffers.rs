@@ -13,11 +13,11 @@ use super::{Inner, Window};
 
 /// The windows of a worker that hold memory which they may no longer need.
 #[derive(Default)]
-pub struct IdleBuffers(RefCell<Vec<Weak<Window>>>);
+pub(crate) struct IdleBuffers(RefCell<Vec<Weak<Window>>>);
 
 impl IdleBuffers {
     /// Frees the buffers of windows that have done nothing since the last call. Call it periodically.
-    pub fn look(&self) {
+    pub(crate) fn look(&self) {
         self.0.borrow_mut().retain(|window| window.upgrade().is_some_and(|window| window.stays_listed()));
     }
 }

@@ -5,18 +5,18 @@ use std::net::{IpAddr, SocketAddr};
 
 /// The two ends of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Peer {
+pub(crate) struct Peer {
     /// The client's address.
-    pub addr: PeerAddr,
+    pub(crate) addr: PeerAddr,
     /// The address that the client connected to.
-    pub laddr: PeerAddr,
+    pub(crate) laddr: PeerAddr,
     /// The socket's file descriptor, to look it up in `/proc`.
-    pub fd: i32,
+    pub(crate) fd: i32,
 }
 
 /// One end of a connection, shown as Redis does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PeerAddr {
+pub(crate) enum PeerAddr {
     /// An IP address and a port.
     Ip(SocketAddr),
     /// The path of the unix socket, which both ends have.
@@ -25,7 +25,7 @@ pub enum PeerAddr {
 
 impl PeerAddr {
     /// The host at this end. `None` is this host, by a unix socket.
-    pub fn host(self) -> Option<IpAddr> {
+    pub(crate) fn host(self) -> Option<IpAddr> {
         match self {
             Self::Ip(address) => Some(address.ip().to_canonical()),
             Self::Unix(_) => None,

@@ -2,7 +2,7 @@
 
 /// Which replies a client wants: `CLIENT REPLY`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReplyMode {
+pub(crate) enum ReplyMode {
     /// All.
     #[default]
     On,
@@ -17,13 +17,13 @@ pub enum ReplyMode {
 impl ReplyMode {
     /// Whether the reply of the command that begins now is dropped. `CLIENT REPLY` and `RESET` decide themselves whether they reply. For
     /// them the mode after the command counts.
-    pub fn mutes(self) -> bool {
+    pub(crate) fn mutes(self) -> bool {
         matches!(self, Self::Off | Self::Skip)
     }
 
     /// The mode of the next command, once this one has begun.
     #[must_use]
-    pub fn next(self) -> Self {
+    pub(crate) fn next(self) -> Self {
         match self {
             Self::On | Self::Skip => Self::On,
             Self::SkipNext => Self::Skip,

@@ -8,7 +8,7 @@ use super::{Call, LocalOutcome};
 use crate::clients::state::{ClientState, PeerAddr};
 
 /// Whether `name` is a command of clusters, and `client` sees one.
-pub fn answers(client: &ClientState, name: &str) -> bool {
+pub(crate) fn answers(client: &ClientState, name: &str) -> bool {
     client.cluster.is_some() && weft_shards::plan::is_cluster_command(name)
 }
 

@@ -22,99 +22,99 @@ use weft_shards::topology::ProxyId;
 
 use crate::tracking::totals::Totals;
 
-pub use keyspace::aggregate as aggregate_keyspace;
-pub use memory::Memory;
-pub use persistence::Persistence;
-pub use sections::Sections;
-pub use statistics::Statistics;
+pub(crate) use keyspace::aggregate as aggregate_keyspace;
+pub(crate) use memory::Memory;
+pub(crate) use persistence::Persistence;
+pub(crate) use sections::Sections;
+pub(crate) use statistics::Statistics;
 
 /// What INFO reports. The session collects it only when INFO is called.
 #[derive(Clone, Debug)]
-pub struct Facts<'a> {
+pub(crate) struct Facts<'a> {
     /// What does not change while the process runs.
-    pub server: &'a ServerIdentity,
+    pub(crate) server: &'a ServerIdentity,
     /// What the shards report about themselves.
-    pub shards: &'a ShardsFacts,
+    pub(crate) shards: &'a ShardsFacts,
     /// Whether weft is a cluster for the client that asks.
-    pub is_cluster: bool,
+    pub(crate) is_cluster: bool,
     /// Clients connected to all workers.
-    pub connected_clients: usize,
+    pub(crate) connected_clients: usize,
     /// How many clients may connect.
-    pub clients_max: usize,
+    pub(crate) clients_max: usize,
     /// Clients that wait in a blocking command.
-    pub blocked_clients: usize,
+    pub(crate) blocked_clients: usize,
     /// The keys that they wait for: all, and those that must exist.
-    pub blocking_keys: (usize, usize),
+    pub(crate) blocking_keys: (usize, usize),
     /// Figures about CLIENT TRACKING.
-    pub tracking: Totals,
+    pub(crate) tracking: Totals,
     /// Users' scripts that weft remembers.
-    pub cached_scripts: usize,
+    pub(crate) cached_scripts: usize,
     /// The counters.
-    pub metrics: &'a Snapshot,
+    pub(crate) metrics: &'a Snapshot,
     /// Memory and processor time of the process.
-    pub usage: ProcessUsage,
+    pub(crate) usage: ProcessUsage,
     /// What the shards use. Needed only for [`Sections::MEMORY`].
-    pub memory: &'a Memory,
+    pub(crate) memory: &'a Memory,
     /// What the shards have on disk. Needed only for [`Sections::PERSISTENCE`].
-    pub persistence: &'a Persistence,
+    pub(crate) persistence: &'a Persistence,
     /// The databases of all shards, from [`aggregate_keyspace`]. Needed only for [`Sections::KEYSPACE`].
-    pub keyspace: &'a str,
+    pub(crate) keyspace: &'a str,
     /// From [`common_modules`]. Needed only for [`Sections::MODULES`].
-    pub modules: &'a str,
+    pub(crate) modules: &'a str,
     /// Calls and errors. Needed only for [`Sections::ASKED_FOR_STATISTICS`].
-    pub statistics: &'a Statistics,
+    pub(crate) statistics: &'a Statistics,
     /// The time for ages.
-    pub now: Instant,
+    pub(crate) now: Instant,
     /// The time of day, since 1970.
-    pub unix_time: Duration,
+    pub(crate) unix_time: Duration,
 }
 
 /// What does not change while the process runs.
 #[derive(Clone, Debug)]
-pub struct ServerIdentity {
+pub(crate) struct ServerIdentity {
     /// The name of this process, with which the IDs of its transactions begin.
-    pub proxy_id: ProxyId,
+    pub(crate) proxy_id: ProxyId,
     /// The name of its machine or container.
-    pub host: String,
+    pub(crate) host: String,
     /// Forty hexadecimal digits, new with every start.
-    pub run_id: String,
+    pub(crate) run_id: String,
     /// Operating system, as in `uname -srm`.
-    pub os: String,
+    pub(crate) os: String,
     /// The process id.
-    pub process_id: u32,
+    pub(crate) process_id: u32,
     /// The port that clients connect to.
-    pub tcp_port: u16,
+    pub(crate) tcp_port: u16,
     /// The path of the configuration file. Empty if there is none.
-    pub config_file: String,
+    pub(crate) config_file: String,
     /// When the process started.
-    pub started: Instant,
+    pub(crate) started: Instant,
     /// How many worker threads there are.
-    pub workers: usize,
+    pub(crate) workers: usize,
     /// Whether plain commands check the locks of transactions.
-    pub isolation: Isolation,
+    pub(crate) isolation: Isolation,
 }
 
 /// What the shards report about themselves.
 #[derive(Clone, Debug)]
-pub struct ShardsFacts {
+pub(crate) struct ShardsFacts {
     /// The oldest Redis version among them.
-    pub redis_version: String,
+    pub(crate) redis_version: String,
     /// Their eviction policy. If they differ, one that evicts keys.
-    pub maxmemory_policy: String,
+    pub(crate) maxmemory_policy: String,
     /// How many shards there are.
-    pub count: usize,
+    pub(crate) count: usize,
     /// `cluster` or `static`.
-    pub topology: &'static str,
+    pub(crate) topology: &'static str,
 }
 
 /// The first shard's lines about the modules that all shards have, from the `INFO modules` of each. Any key may need them.
-pub fn common_modules(infos: &[String]) -> String {
+pub(crate) fn common_modules(infos: &[String]) -> String {
     let has = |info: &String, line: &str| info.lines().any(|other| other.split(',').next() == line.split(',').next());
     let lines = infos.iter().take(1).flat_map(|info| info.split_inclusive('\n'));
     lines.filter(|line| line.starts_with("module:") && infos.iter().all(|info| has(info, line))).collect()
 }
 
 /// Writes the reply to an INFO that asked for `sections`.
-pub fn reply(out: &mut Vec<u8>, proto: Proto, sections: Sections, facts: &Facts<'_>) {
+pub(crate) fn reply(out: &mut Vec<u8>, proto: Proto, sections: Sections, facts: &Facts<'_>) {
     ReplyWriter::new(out, proto).verbatim("txt", sections::text(sections, facts).as_bytes());
 }

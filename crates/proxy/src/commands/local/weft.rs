@@ -11,7 +11,7 @@ use super::{Call, LocalOutcome, integer};
 
 /// What an operator asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Inquiry {
+pub(crate) enum Inquiry {
     /// `WEFT EXPLAIN command [arg …]`
     Explain,
     /// `WEFT HOTKEYS [COUNT count]`

@@ -25,7 +25,7 @@ use crate::commands::operator;
 
 /// A question to a worker, and where the answer goes.
 #[derive(Debug)]
-pub enum Question {
+pub(crate) enum Question {
     /// What the shards say about themselves, in their order. `None` for one that does not answer soon.
     Shards(oneshot::Sender<Vec<Option<ShardReport>>>),
     /// The losses that are noted at the shards.
@@ -36,13 +36,13 @@ pub enum Question {
 
 /// What a shard says about itself.
 #[derive(Clone, Debug)]
-pub struct ShardReport {
+pub(crate) struct ShardReport {
     /// How long a PING took, from this worker and back.
-    pub latency: Duration,
+    pub(crate) latency: Duration,
     /// Fields of the shard's INFO, by their names.
-    pub info: BTreeMap<String, String>,
+    pub(crate) info: BTreeMap<String, String>,
     /// The addresses of its connected replicas, as it knows them.
-    pub replicas: Vec<String>,
+    pub(crate) replicas: Vec<String>,
 }
 
 /// Answers questions as long as the process runs.
@@ -91,7 +91,7 @@ impl OperatorCommands {
 
 /// Why the admin port refuses something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OperatorRefusal {
+pub(crate) enum OperatorRefusal {
     /// A password is needed.
     NoLogin,
     /// The user or the password is wrong.
@@ -104,13 +104,13 @@ pub enum OperatorRefusal {
 
 /// The user that sends a request to the admin port.
 #[derive(Clone, Copy, Debug)]
-pub struct Operator<'a> {
+pub(crate) struct Operator<'a> {
     /// The user's name and password, if the request has them.
-    pub login: Option<(&'a [u8], &'a [u8])>,
+    pub(crate) login: Option<(&'a [u8], &'a [u8])>,
     /// Whether the request comes from this machine.
-    pub is_local: bool,
+    pub(crate) is_local: bool,
     /// The address that the request comes from.
-    pub address: &'a str,
+    pub(crate) address: &'a str,
 }
 
 impl Users {
@@ -120,7 +120,7 @@ impl Users {
     ///
     /// # Errors
     /// Why not.
-    pub fn check_operator(&self, operator: Operator<'_>, commands: &[&[&str]], changes: bool) -> Result<Sight, OperatorRefusal> {
+    pub(crate) fn check_operator(&self, operator: Operator<'_>, commands: &[&[&str]], changes: bool) -> Result<Sight, OperatorRefusal> {
         let account = match operator.login {
             Some((name, password)) => self.authenticate(name, password).ok_or_else(|| {
                 self.log_wrong_login(name, operator.address);
@@ -156,7 +156,7 @@ impl Users {
 }
 
 /// The fields of CLIENT LIST for `max` clients: first those that hold much memory, then those that were active last.
-pub fn clients(registry: &ClientRegistry, max: usize) -> Vec<Vec<(String, String)>> {
+pub(crate) fn clients(registry: &ClientRegistry, max: usize) -> Vec<Vec<(String, String)>> {
     let lines = registry.list(&[], Instant::now());
     let number = |line: &str, name: &str| -> u64 {
         let value = line.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('='));

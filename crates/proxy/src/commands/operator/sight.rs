@@ -11,7 +11,7 @@ use crate::clients::users::Account;
 
 /// The keys whose names a reply may have. The default is none.
 #[derive(Clone, Debug, Default)]
-pub struct Sight(pub(super) Option<Arc<Account>>);
+pub(crate) struct Sight(pub(super) Option<Arc<Account>>);
 
 impl Sight {
     /// The keys that the user of `client` may read.
@@ -20,17 +20,17 @@ impl Sight {
     }
 
     /// Whether the user may read `key` in database `db`. If that is not known, it takes the right to all databases.
-    pub fn has_key(&self, key: &[u8], db: Option<u32>) -> bool {
+    pub(crate) fn has_key(&self, key: &[u8], db: Option<u32>) -> bool {
         self.selectors().any(|selector| selector.reads_key(key, db))
     }
 
     /// Whether the user may read every key.
-    pub fn has_all_keys(&self) -> bool {
+    pub(crate) fn has_all_keys(&self) -> bool {
         self.selectors().any(|selector| selector.reads_all_keys() && selector.database_rule().is_none())
     }
 
     /// Whether WEFT SCRIPTS shows names of keys. Its advice rests on all keys of a call, so that takes the right to read all keys.
-    pub fn has_keys_of_scripts(&self) -> bool {
+    pub(crate) fn has_keys_of_scripts(&self) -> bool {
         let request = Request::new(&["WEFT", "SCRIPTS"]);
         self.0.as_ref().zip(command::lookup(&request).ok()).is_some_and(|(user, spec)| user.may_read_all_keys_by(spec, &request, 0))
             && self.selectors().all(|selector| selector.database_rule().is_none())

@@ -11,7 +11,7 @@ use foldhash::HashMap;
 
 /// What the groups of a worker's clients have met lately.
 #[derive(Default)]
-pub struct Contention {
+pub(crate) struct Contention {
     /// When each popular key was found locked, and when it was last used.
     popular: RefCell<HashMap<u64, (Instant, Instant)>>,
     last_wait: Cell<Option<Instant>>,

@@ -7,7 +7,7 @@ use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 
 /// The sockets that a worker has yet to close.
-pub struct Closing(Semaphore);
+pub(crate) struct Closing(Semaphore);
 
 impl Default for Closing {
     fn default() -> Self {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 ///
 /// Counts are added. `avg_ttl` is the mean over the keys that expire. A count that only newer servers report is kept if any server reports
 /// it. Lines of another form are left out, as are databases without keys, which servers leave out too.
-pub fn aggregate<S: AsRef<str>>(sections: &[S]) -> String {
+pub(crate) fn aggregate<S: AsRef<str>>(sections: &[S]) -> String {
     let mut databases: BTreeMap<u32, Database> = BTreeMap::new();
     for line in sections.iter().flat_map(|section| section.as_ref().lines()) {
         if let Some((index, fields)) = database(line) {

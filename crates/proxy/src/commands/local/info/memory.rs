@@ -6,7 +6,7 @@ use super::statistics::add;
 
 /// The memory figures of the shards' primaries, added up. Without figures if a shard did not answer.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Memory {
+pub(crate) struct Memory {
     sums: BTreeMap<&'static str, u64>,
     /// Their `maxmemory` together. 0 if one of them has no limit.
     limit: Option<u64>,
@@ -15,7 +15,7 @@ pub struct Memory {
 
 impl Memory {
     /// Adds up the replies of all shards to INFO with the section `memory`.
-    pub fn of_shards<S: AsRef<str>>(sections: &[S]) -> Self {
+    pub(crate) fn of_shards<S: AsRef<str>>(sections: &[S]) -> Self {
         let mut memory = Self::default();
         let mut limits = Vec::new();
         let fields = sections.iter().flat_map(|section| section.as_ref().lines()).filter_map(|line| line.trim_end().split_once(':'));

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 /// What the shards' primaries report about their files.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Persistence(BTreeMap<&'static str, String>);
+pub(crate) struct Persistence(BTreeMap<&'static str, String>);
 
 impl Persistence {
     /// Combines the replies of all shards to INFO with the section `persistence`.
-    pub fn of_shards<S: AsRef<str>>(sections: &[S]) -> Self {
+    pub(crate) fn of_shards<S: AsRef<str>>(sections: &[S]) -> Self {
         let mut fields: BTreeMap<&'static str, String> = BTreeMap::new();
         let told = sections.iter().flat_map(|section| section.as_ref().lines()).filter_map(|line| line.trim_end().split_once(':'));
         for (name, value) in told {

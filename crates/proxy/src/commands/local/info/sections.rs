@@ -12,7 +12,7 @@ use crate::commands::local::cluster;
 bitflags! {
     /// Which sections an INFO asks for.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub struct Sections: u16 {
+    pub(crate) struct Sections: u16 {
         /// `# Server`
         const SERVER = 1;
         /// `# Clients`
@@ -47,7 +47,7 @@ bitflags! {
 impl Sections {
     /// The sections that INFO's arguments name. Without arguments, and for `default`, these are all except the counts for each command.
     /// `all` and `everything` name all sections. A name that does not exist adds nothing, as in Redis.
-    pub fn named<'a>(names: impl ExactSizeIterator<Item = &'a [u8]>) -> Self {
+    pub(crate) fn named<'a>(names: impl ExactSizeIterator<Item = &'a [u8]>) -> Self {
         if names.len() == 0 {
             return Self::all() - Self::COMMANDSTATS;
         }

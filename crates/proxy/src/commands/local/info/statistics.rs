@@ -22,7 +22,7 @@ use weft_shards::metrics::Joined;
 
 /// The statistics of all shards' primaries, added up.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Statistics {
+pub(crate) struct Statistics {
     commands: BTreeMap<String, Command>,
     errors: BTreeMap<String, u64>,
     lookups: BTreeMap<&'static str, u64>,
@@ -39,7 +39,7 @@ struct Command {
 
 impl Statistics {
     /// Adds up the replies of shards to INFO with these sections. Lines of another form are left out.
-    pub fn of_shards<S: AsRef<str>>(sections: &[S]) -> Self {
+    pub(crate) fn of_shards<S: AsRef<str>>(sections: &[S]) -> Self {
         let mut sum = Self::default();
         for (name, fields) in
             sections.iter().flat_map(|section| section.as_ref().lines()).filter_map(|line| line.trim_end().split_once(':'))
@@ -67,7 +67,7 @@ impl Statistics {
 
     /// Subtracts the misses of weft's own lock checks. Call it before the calls of EXISTS are corrected.
     #[must_use]
-    pub fn without_looks(mut self) -> Self {
+    pub(crate) fn without_looks(mut self) -> Self {
         let looks = self.commands.get("exists").map_or(0, |exists| exists.calls);
         if let Some(misses) = self.lookups.get_mut(MISSES) {
             *misses = misses.saturating_sub(looks);
@@ -77,7 +77,7 @@ impl Statistics {
 
     /// For the commands that `counted` names, replaces the shards' counts by weft's own `calls`.
     #[must_use]
-    pub fn with_own(mut self, calls: &BTreeMap<&'static str, u64>, counted: impl Fn(&str) -> bool) -> Self {
+    pub(crate) fn with_own(mut self, calls: &BTreeMap<&'static str, u64>, counted: impl Fn(&str) -> bool) -> Self {
         self.commands.retain(|name, _| !counted(name) || calls.contains_key(&name[..]));
         for (name, calls) in calls {
             self.commands.entry((*name).to_owned()).or_default().calls = *calls;
@@ -87,7 +87,7 @@ impl Statistics {
 
     /// Splits the MSETs that weft sent into the SETs and MSETs that clients sent. Their time is divided in proportion.
     #[must_use]
-    pub fn with_sets(mut self, joined: Joined) -> Self {
+    pub(crate) fn with_sets(mut self, joined: Joined) -> Self {
         let mset = self.commands.entry("mset".to_owned()).or_default();
         let part = |usec: u64, of: u64, all: u64| (u128::from(usec) * u128::from(of) / u128::from(all.max(of).max(1))) as u64;
         let usec = part(part(mset.usec, joined.given, mset.calls), joined.sets, joined.sets + joined.msets);
@@ -101,7 +101,7 @@ impl Statistics {
 
     /// Subtracts the calls that weft has made itself, to run other commands.
     #[must_use]
-    pub fn without(mut self, tries: &BTreeMap<&'static str, u64>) -> Self {
+    pub(crate) fn without(mut self, tries: &BTreeMap<&'static str, u64>) -> Self {
         for (name, tries) in tries {
             if let Some(command) = self.commands.get_mut(*name) {
                 command.calls = command.calls.saturating_sub(*tries);
@@ -113,14 +113,14 @@ impl Statistics {
 
     /// For the codes that `known` names, replaces the shards' counts by the errors that weft has answered.
     #[must_use]
-    pub fn with_errors<'a>(mut self, errors: impl Iterator<Item = (&'a str, u64)>, known: impl Fn(&str) -> bool) -> Self {
+    pub(crate) fn with_errors<'a>(mut self, errors: impl Iterator<Item = (&'a str, u64)>, known: impl Fn(&str) -> bool) -> Self {
         self.errors.retain(|code, _| !known(code));
         self.errors.extend(errors.filter(|(code, _)| known(code)).map(|(code, count)| (code.to_owned(), count)));
         self
     }
 
     /// How many errors there were.
-    pub fn errors(&self) -> u64 {
+    pub(crate) fn errors(&self) -> u64 {
         self.errors.values().copied().fold(0, u64::saturating_add)
     }
 
@@ -130,7 +130,7 @@ impl Statistics {
     }
 
     /// The fields of `# Commandstats` and their values.
-    pub fn command_fields(&self) -> impl Iterator<Item = (String, String)> {
+    pub(crate) fn command_fields(&self) -> impl Iterator<Item = (String, String)> {
         self.commands.iter().map(|(name, Command { calls, usec, rejected, failed })| {
             let each = *usec as f64 / (*calls).max(1) as f64;
             let value = format!("calls={calls},usec={usec},usec_per_call={each:.2},rejected_calls={rejected},failed_calls={failed}");
@@ -139,7 +139,7 @@ impl Statistics {
     }
 
     /// The fields of `# Errorstats` and their values.
-    pub fn error_fields(&self) -> impl Iterator<Item = (String, String)> {
+    pub(crate) fn error_fields(&self) -> impl Iterator<Item = (String, String)> {
         self.errors.iter().map(|(code, count)| (format!("errorstat_{code}"), format!("count={count}")))
     }
 }
