@@ -3,6 +3,7 @@
 //!
 //! The test reads lines, not syntax. That is enough to catch accidents, and keeps the test short.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
@@ -13,6 +14,19 @@ fn the_source_is_tidy() {
         visit(Path::new(env!("CARGO_MANIFEST_DIR")), folder, &mut |path, text| flaws.extend(check(path, text)));
     }
     assert!(flaws.is_empty(), "\n{}\n", flaws.join("\n"));
+}
+
+#[test]
+fn no_type_of_the_proxy_has_its_methods_in_a_dozen_files() {
+    let mut files: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    visit(Path::new(env!("CARGO_MANIFEST_DIR")), PROXY.trim_end_matches('/'), &mut |path, text| {
+        for name in text.lines().filter_map(implemented_type) {
+            files.entry(name.to_owned()).or_default().insert(path.to_owned());
+        }
+    });
+    assert!(files.contains_key("Session"));
+    files.retain(|_, paths| paths.len() > IMPL_FILES_MAX);
+    assert!(files.is_empty(), "give a part of the state, with its methods, to a type of its own: {files:#?}");
 }
 
 const FOLDERS: [&str; 4] = ["src", "crates", "tests", "benches"];
@@ -78,7 +92,24 @@ const LAYERS: &[(&str, &str)] = &[
         "protocol state policy plan outcome failpoint shards one_phase watching step recovery wait single chain coordinator group watch \
          hold snapshot exec keyspace engine",
     ),
+    (
+        PROXY,
+        "clients errors catalogue order weight queue window barrier departed paused pubsub monitor scripts tracking blocking execute \
+         commands session server",
+    ),
+    // Only the modules after the type `Session` may see it.
+    (
+        "crates/proxy/src/session/",
+        "state schedule placement task::closing task::socket context admission::departed forward::apart forward::overtake \
+         forward::replica_reads Session permission admission submit forward multi connection run_exclusive dispatch task",
+    ),
+    ("crates/proxy/src/session/schedule/", "profile components contention pace share planned job round unit held again"),
 ];
+
+const PROXY: &str = "crates/proxy/src/";
+
+/// In how many files a type of the proxy may have methods. With more, the type holds the state of too many features.
+const IMPL_FILES_MAX: usize = 11;
 
 /// The only file with methods of the engine. Otherwise modules could call each other through it, in a circle.
 const ENGINE: &str = "crates/txn/src/engine.rs";
@@ -141,6 +172,9 @@ fn check(path: &str, text: &str) -> Vec<String> {
         if line.starts_with("impl") && contains_word(line, "Engine") && is_program && path != ENGINE {
             flaw(number, "methods of `Engine` outside its file", "give them to the part that owns the state");
         }
+        if path == "crates/proxy/src/session.rs" && (line.starts_with("    pub") || line.contains(" struct Session ")) {
+            flaw(number, "a part of `Session` that other modules can reach", "keep it private, and pass them the value that they need");
+        }
         if is_program && line.contains("super::super::") {
             flaw(number, "a path that climbs", "write it from the top, as `crate::…`");
         }
@@ -177,6 +211,15 @@ fn check_layers(path: &str, line: &str, mut flaw: impl FnMut(&str, &str)) {
 fn paths(text: &str) -> Vec<String> {
     let (head, rest) = text.split_at(text.find(|c: char| !c.is_ascii_alphanumeric() && !"_:".contains(c)).unwrap_or(text.len()));
     rest.strip_prefix('{').unwrap_or_default().split(',').map(|name| format!("{head}{}", identifier(name.trim_start()))).collect()
+}
+
+/// The type whose `impl` block begins in `line`.
+fn implemented_type(line: &str) -> Option<&str> {
+    let header = line.strip_prefix("impl")?;
+    let before_type = if header.starts_with('<') { "> " } else { " " };
+    let (_, path) = header.split_once(" for ").or(header.split_once(before_type))?;
+    let name = path.split(['<', ' ']).next()?.rsplit("::").next()?;
+    Some(name.trim_start_matches('&'))
 }
 
 fn identifier(text: &str) -> &str {
@@ -259,12 +302,18 @@ fn every_rule_can_be_broken() {
             "//! Plans.\nuse super::{Layout, register};\n",
             "`layout` may not use `topology::layout::register`",
         ),
+        ("crates/proxy/src/pubsub.rs", "//! Channels.\nuse crate::session::Context;\n", "`pubsub` may not use `session::Context`"),
+        ("crates/proxy/src/session/placement.rs", "//! Workers.\nuse super::Session;\n", "`placement` may not use `session::Session`"),
+        ("crates/proxy/src/session.rs", "//! Clients.\n    pub(crate) mode: Mode,\n", "a part of `Session`"),
         ("crates/txn/src/turbo.rs", "//! New.\nmod boost;\n", "in no layer"),
         ("crates/txn/src/hold.rs", "//! Locks.\nimpl Engine {\n", "methods of `Engine`"),
     ];
     for (path, text, problem) in broken {
         let flaws = check(path, text);
         assert!(flaws.len() == 1 && flaws[0].contains(problem), "{path}: {flaws:?}");
+    }
+    for line in ["impl Window {", "impl super::Window {", "impl<'a, T: Eq> Window<'a, T> {", "impl<T> From<T> for &Window {"] {
+        assert_eq!(implemented_type(line), Some("Window"), "{line}");
     }
     let fine = "//! Fine.\n// Instant\nuse weft_redis::slot::Slot;\nstruct InstantSlot;\n#[cfg(test)]\nuse tokio::time::Instant;\n";
     assert!(check("crates/shards/src/route/plan.rs", fine).is_empty());
