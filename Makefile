@@ -74,7 +74,6 @@ versions: ## Run this weft beside each release, and let each finish what the oth
 model: ## Explore the larger worlds of the models of the commit protocol and the switch; prints how many states each has
 	@deploy/need.sh cargo cc
 	cargo test $(OPTIMIZED) --test models -- --ignored --nocapture --test-threads 1
-	cargo test $(OPTIMIZED) --config=profile.dev.package.weft.opt-level=2 --test main model -- --ignored --nocapture --test-threads 1
 
 soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is the first, GO_ON=1 lists all findings
 	@deploy/need.sh cargo cc redis-server redis-cli git

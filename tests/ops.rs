@@ -8,4 +8,3 @@ mod dumps;
 mod jobs;
 pub(crate) mod migrate;
 pub(crate) mod reshard;
-mod switch_model;

@@ -43,6 +43,7 @@ mod invariants;
 mod isolation;
 mod pipeline;
 mod shard;
+mod switch;
 mod symmetry;
 mod tracked;
 mod world;
