@@ -163,7 +163,7 @@ struct Scenario {
     losses: usize,
     /// Whether clients watch the gate instead of locks.
     by_gate: bool,
-    /// Whether clients of transactions that only write learn of the decision before commit: by `TXNPENDING`, or from weft 0.3.0.
+    /// Whether clients of transactions that only write learn of the decision before commit, by `TXNPENDING`.
     early: bool,
     /// Whether an EXEC that watches keys of several participants prepares at once, as it usually does. Otherwise
     /// it takes its locks first.

@@ -5,9 +5,6 @@
 //! the sender sends the step again meanwhile, the first one becomes a duplicate. A crash needs no action of its own. It is a schedule in
 //! which no message of a process is delivered any more, and every prefix of a schedule is checked.
 //!
-//! Versions up to 0.3.0, which may serve the same shards, also prepare without a script. Such a prepare reads no clock: it relies on a
-//! watch on the tombstone marker. The model has it to show that sweepers must touch that marker.
-//!
 //! A transaction may [hold](weft_txn::hold) its keys before anything is prepared. Its locks then exist without a record, any resolver may take
 //! them away, and prepare requires them. The model leaves out the order in which locks are requested. It also leaves out a hold that is
 //! executed after its sender gave up, which leaves a lock until another transaction meets it.
@@ -19,7 +16,6 @@
 //! |---|---|---|---|---|---|
 //! | 3 | 1 | 2 | 1 | | 79,698 |
 //! | 2 | 2 | 1 | 1 | yes | 411,237 |
-//! | 2 | 2 | 1 | 1 | yes, and prepares go without scripts first | 717,144 |
 //! | 2 | 2 | 2 | 1 | | 473,795 |
 //! | 3 | 2 | 2 | | | 1,170,410 |
 //! | 3 | 2 | 2 | 1 | | 23,872,059 |
@@ -77,12 +73,10 @@ struct Spec {
     ordered: bool,
     /// How many participants are anchors. With 0, each record names all participants.
     anchors: usize,
-    /// Whether resolvers are of a version without anchors, which uses only the record that it met first.
-    older: bool,
+    /// Whether resolvers use only the record that they met first. This shows that any one record is enough for the verdict.
+    first_record_only: bool,
     /// Whether batches run natively. A lost part is then prepared again before it is applied again.
     native: bool,
-    /// Whether prepares first go without a script, as those of version 0.3.0 may.
-    plain: bool,
     /// How many transactions, counted from the first, hold their keys before anything is prepared.
     held: usize,
     mutant: Option<Mutant>,
@@ -119,8 +113,6 @@ enum Mutant {
     TombstonesEvicted,
     /// A fence's answer is believed at any time, however late it comes.
     OldFenceBelieved,
-    /// Deleting a tombstone leaves the tombstone marker alone.
-    NoBroom,
     /// Anchors are prepared together with the others.
     AnchorsFirst,
     /// A participant without a record is applied to again, even if a commit to it went unanswered.
@@ -152,9 +144,8 @@ const SMALL: Spec = Spec {
     lone_locks: false,
     ordered: false,
     anchors: 0,
-    older: false,
+    first_record_only: false,
     native: false,
-    plain: false,
     held: 0,
     mutant: None,
 };
@@ -273,17 +264,15 @@ fn the_last_participants_are_anchors() {
     let one = Spec { participants: 3, anchors: 1, ..SMALL };
     must_hold(one.clone());
     must_hold(Spec { wipes: 1, resolvers: 0, ..one.clone() });
-    for older in [false, true] {
-        must_hold(Spec { anchors: 2, older, ..one.clone() });
+    for first_record_only in [false, true] {
+        must_hold(Spec { anchors: 2, first_record_only, ..one.clone() });
     }
-    must_break(Spec { older: true, ..one }, Mutant::AnchorsFirst);
+    must_break(Spec { first_record_only: true, ..one }, Mutant::AnchorsFirst);
 }
 
 #[test]
 fn records_grow_old() {
-    for plain in [false, true] {
-        must_hold(Spec { plain, resolvers: 1, losses: 2, ages: true, ..SMALL });
-    }
+    must_hold(Spec { resolvers: 1, losses: 2, ages: true, ..SMALL });
 }
 
 /// The coordinator dies while it holds keys, or a resolver takes it for dead. The resolver takes its locks away, and its prepares come too
@@ -377,9 +366,9 @@ mod larger_worlds {
     #[ignore = "minutes"]
     fn the_last_participants_are_anchors() {
         let one = Spec { participants: 3, anchors: 1, losses: 0, ..SMALL };
-        for older in [false, true] {
-            must_hold(Spec { resolvers: 2, older, ..one.clone() });
-            must_hold(Spec { transactions: 2, older, ..one.clone() });
+        for first_record_only in [false, true] {
+            must_hold(Spec { resolvers: 2, first_record_only, ..one.clone() });
+            must_hold(Spec { transactions: 2, first_record_only, ..one.clone() });
         }
         must_hold(Spec { transactions: 2, ordered: true, resolvers: 0, ..one });
     }
@@ -387,9 +376,7 @@ mod larger_worlds {
     #[test]
     #[ignore = "minutes"]
     fn two_transactions_grow_old() {
-        for plain in [false, true] {
-            must_hold(Spec { plain, transactions: 2, resolvers: 1, ages: true, ..SMALL });
-        }
+        must_hold(Spec { transactions: 2, resolvers: 1, ages: true, ..SMALL });
     }
 
     #[test]
@@ -425,7 +412,6 @@ fn each_rule_is_needed() {
         (CommittedExpires, SMALL),
         (PrepareResent, two),
         (TombstonesEvicted, SMALL),
-        (NoBroom, Spec { plain: true, ..old.clone() }),
         (OldFenceBelieved, old),
         (ReapplyAfterLostCommit, Spec { wipes: 1, resolvers: 0, ..SMALL }),
         (HoldTakenForGranted, Spec { participants: 1, held: 1, transactions: 2, losses: 0, ..SMALL }),

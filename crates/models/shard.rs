@@ -70,16 +70,6 @@ impl Shard {
         }
     }
 
-    /// prepare without a script (version 0.3.0). Returns whether it took effect.
-    pub(super) fn prepare_plainly(&mut self, transaction: usize) -> bool {
-        let free = self.records[transaction] == Cell::Absent && self.lock.is_none();
-        if free {
-            self.stage(transaction);
-        }
-        self.gate.insert(transaction);
-        free
-    }
-
     pub(super) fn prepare(&mut self, mutant: Option<Mutant>, transaction: usize, age: u8, is_held: bool) -> prepare::Answer {
         if is_held && self.lock != Some(transaction) && mutant != Some(Mutant::HoldTakenForGranted) {
             return prepare::Answer::Found(State::Gone);

@@ -37,7 +37,7 @@ impl World {
             let orphans = self.orphans.iter().filter(|(orphan, _)| orphan.to == at);
             let orphans = Vec::from_iter(orphans.map(|(orphan, count)| (orphan.transaction, orphan.step, count)));
             let coordinators = Vec::from_iter(self.coordinators.iter().map(|it| it.clone().map(|it| it.renumbered(&[at]))));
-            let locks = [&self.plain, &self.holding, &self.releasing];
+            let locks = [&self.holding, &self.releasing];
             let locks = locks.map(|pairs| Vec::from_iter(pairs.iter().filter(|(_, to)| *to == at).map(|(transaction, _)| *transaction)));
             hash(&(&self.shards[at], sent, orphans, coordinators, locks))
         }) else {
@@ -56,7 +56,7 @@ impl World {
         self.sent = self.sent.into_iter().map(renamed).collect();
         let orphans = self.orphans.into_iter();
         self.orphans = orphans.map(|(orphan, count)| (Orphan { to: number(&order, orphan.to), ..orphan }, count)).collect();
-        for pairs in [&mut self.waiting, &mut self.plain, &mut self.holding, &mut self.releasing] {
+        for pairs in [&mut self.waiting, &mut self.holding, &mut self.releasing] {
             *pairs = std::mem::take(pairs).into_iter().map(|(transaction, at)| (transaction, number(&order, at))).collect();
         }
         self

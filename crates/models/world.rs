@@ -20,8 +20,6 @@ pub(super) struct World {
     pub(super) sent: BTreeSet<Sent>,
     /// Steps whose senders have given up, and how many of each.
     pub(super) orphans: BTreeMap<Orphan, u8>,
-    /// By transaction and participant: prepares that go without a script, on a connection that watches the tombstone marker.
-    pub(super) plain: BTreeSet<(usize, usize)>,
     /// Coordinators that wait for a lock.
     pub(super) waiting: BTreeSet<(usize, usize)>,
     /// By transaction and participant: locks to take before anything is prepared.
@@ -122,7 +120,6 @@ impl World {
             resolvers: Vec::new(),
             sent: BTreeSet::new(),
             orphans: BTreeMap::new(),
-            plain: BTreeSet::new(),
             waiting: BTreeSet::new(),
             holding: BTreeSet::new(),
             releasing: BTreeSet::new(),
@@ -147,13 +144,10 @@ impl World {
     }
 
     fn begin(&mut self, spec: &Spec, transaction: usize) {
-        let is_held = transaction < spec.held;
         let order = if spec.ordered && transaction > 0 { Order::Ordered } else { Order::Parallel };
         let all_at_once = spec.anchors == 0 || spec.mutant == Some(Mutant::AnchorsFirst);
         let anchors: Vec<bool> = (0..spec.participants).map(|at| !all_at_once && spec.is_anchor(at)).collect();
         let (coordinator, actions) = Coordinator::anchored(tid(transaction), &anchors, order);
-        let is_plain = spec.plain && order == Order::Parallel && !is_held;
-        self.plain.extend((0..spec.participants).filter(|_| is_plain).map(|at| (transaction, at)));
         self.coordinators[transaction] = Some(coordinator);
         self.act(spec, From::Coordinator, transaction, actions);
     }
@@ -291,10 +285,6 @@ impl World {
             | Act::Evict(transaction, at)
             | Act::LoseRecord(transaction, at) => {
                 self.wipes += usize::from(matches!(act, Act::LoseRecord(..)));
-                let swept = matches!(act, Act::DeleteOld(..)) && self.shards[at].records[transaction] == Cell::Aborted;
-                if swept && spec.mutant != Some(Mutant::NoBroom) {
-                    self.plain.retain(|(_, watched)| *watched != at);
-                }
                 self.shards[at].records[transaction] = Cell::Absent;
             }
             Act::EvictLock(at) => self.shards[at].lock = None,
@@ -322,11 +312,7 @@ impl World {
 
     fn deliver(&mut self, spec: &Spec, sent: Sent) {
         self.sent.remove(&sent);
-        let Some(event) = self.execute(spec, sent) else {
-            // txn/step.rs: the script runs afterwards and says why.
-            self.sent.insert(sent);
-            return;
-        };
+        let event = self.execute(spec, sent);
         // txn/shards/durable.rs. A vote whose primary dies before that is a step whose sender gives up.
         if spec.failovers > 0 && matches!(sent.step, Step::Prepare | Step::Fence) && spec.mutant != Some(Mutant::VoteUnreplicated) {
             let shard = &mut self.shards[sent.to];
@@ -430,13 +416,9 @@ impl World {
         }
     }
 
-    /// Does what the step's script does. `None` if the step went without a script and had no effect.
-    fn execute(&mut self, spec: &Spec, sent: Sent) -> Option<Event> {
+    /// Does what the step's script does.
+    fn execute(&mut self, spec: &Spec, sent: Sent) -> Event {
         let (transaction, at, mutant) = (sent.transaction, sent.at, spec.mutant);
-        if sent.step == Step::Prepare && self.plain.remove(&(transaction, sent.to)) {
-            let prepared = self.shards[sent.to].prepare_plainly(transaction);
-            return prepared.then_some(Event::Prepare(at, prepare::Answer::Found(State::Prepared)));
-        }
         let age = self.ages[transaction];
         let shard = &mut self.shards[sent.to];
         let (cell, applied) = (shard.records[transaction], shard.log.len());
@@ -468,7 +450,7 @@ impl World {
                     shard.records[transaction] = Cell::Aborted;
                 }
                 let mut record = self.record(spec, transaction, sent.to);
-                record.staged.iter_mut().filter(|_| spec.older).for_each(|staged| staged.participants.clear());
+                record.staged.iter_mut().filter(|_| spec.first_record_only).for_each(|staged| staged.participants.clear());
                 Event::Fence(at, record)
             }
             Step::Inspect | Step::Unlock => {
@@ -479,7 +461,7 @@ impl World {
             }
         };
         self.applied_late |= spec.evicts && self.told[transaction] == Told::Committed && self.shards[sent.to].log.len() > applied;
-        Some(event)
+        event
     }
 
     fn record(&self, spec: &Spec, transaction: usize, at: usize) -> Record {

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use participant::{Shard, assert_lock_of, assert_refused, batch, command, lock};
-use weft_redis::resp::Request;
+use weft_redis::resp::{Proto, Request};
 use weft_redis::slot::Slot;
-use weft_txn::{Batch, KeyLock, Participant, Refused, Script, State, commit, forget, guarded, internal_keys, prepare, reapply};
+use weft_txn::{Batch, KeyLock, Kind, Participant, Refused, Script, State, commit, forget, guarded, internal_keys, prepare, reapply};
 
 use crate::support::{Flavor, Reply, Server};
 
@@ -230,18 +230,20 @@ fn forget_deletes_by_state_and_age() {
 }
 
 #[test]
-fn who_deletes_tombstones_breaks_the_watch_on_the_broom() {
+fn a_repeated_commit_returns_the_resp3_replies_of_native_commands_that_ran_in_lua() {
     on_each(|mut shard| {
-        let mut watching = shard.server.client();
-        for (age, broken) in [(HOUR, false), (Duration::ZERO, true)] {
-            let fenced = shard.begin(0);
-            shard.fence(fenced);
-            watching.must_ok("WATCH __weft:b");
-            shard.forget(&[fenced], forget::Age::OldTombstone(age));
-            watching.must_ok("MULTI");
-            let nothing = watching.call("EXEC");
-            assert_eq!(nothing == Reply::NilArray, broken, "{nothing:?}");
+        shard.run("HELLO 3");
+        shard.proto = Proto::Resp3;
+        shard.run("HSET h f v");
+        let mut reads = batch("s:h", &["HGETALL h", "HMGET h absent f"]);
+        for command in &mut reads.commands {
+            command.kind = Kind::Native(Proto::Resp3);
         }
+        let tid = shard.begin(0);
+        shard.must_prepare(tid, &reads);
+        // A resolver commits in this way when the shard's memory is full.
+        shard.call(&commit::request(tid, &shard.at, &reads.keys, shard.kept_reply_bytes_max, true));
+        shard.must_commit(tid, &reads, &["%1\r\n$1\r\nf\r\n$1\r\nv\r\n", "*2\r\n_\r\n$1\r\nv\r\n"]);
     });
 }
 

@@ -1,7 +1,7 @@
 //! Waits until prepared transactions are finished, for commands that read whole shards.
 //!
 //! KEYS, DBSIZE and similar commands respect no locks. A client may know of a transaction that is not applied everywhere yet: from a
-//! read, from `TXNPENDING`, or from weft 0.3.0, which answers some before commit. But then it is prepared at every participant, so their
+//! read, or from `TXNPENDING`. But then it is prepared at every participant, so their
 //! [gates](crate::protocol::gate) contain its name. A command that reads all keys therefore reads the names first, and runs when those
 //! transactions are finished. It does not wait for a gate to be empty: under load it never is. A later transaction was not answered when
 //! the command began, so it may stand after the command.

@@ -30,7 +30,7 @@ pub fn request(tids: &[TxnId], participant: &Participant, age: Age) -> Pieces {
     };
     let mut call = Script::Forget.begin(tids.len() + 1, 2, (tids.len() + 1) * RECORD_BYTES);
     tids.iter().for_each(|tid| internal_keys::write(&mut call, participant, internal_keys::RECORD, tid.name().as_bytes()));
-    call.arg(&internal_keys::tombstone_marker(participant));
+    call.arg(&internal_keys::beginning(participant));
     call.arg(state.as_bytes());
     call.number(least.as_millis() as u64);
     call.finish()

@@ -144,13 +144,6 @@ pub(crate) fn prefixes(participants: impl Iterator<Item = Participant>) -> Vec<u
     prefixes
 }
 
-/// The tombstone marker: written and deleted whenever tombstones are deleted, so it normally does not exist.
-///
-/// Versions up to 0.3.0 may prepare by an MSETNX, which reads no clock. They watch this key, so that no such prepare outlasts its tombstone.
-pub fn tombstone_marker(participant: &Participant) -> Bytes {
-    internal(participant, b"b", b"")
-}
-
 /// The baton of a chain. It exists only inside that chain's MULTI.
 pub fn baton(participant: &Participant) -> Bytes {
     internal(participant, b"q", b"")

@@ -1,9 +1,11 @@
 -- Deletes those of the records that have a certain state, and at least a certain age in milliseconds. Answers their number. It also removes
--- missing records from the ledger, which is not declared. KEYS: the records, the tombstone marker. ARGV: the state, the age.
+-- missing records from the ledger, which is not declared.
+-- KEYS: the records, the prefix of weft's names. ARGV: the state, the age.
+-- No key has the prefix as its name. So the server refuses the call while the slot moves key by key, and the ledger may be elsewhere.
 local clock, record = require('clock'), require('record')
-local records, marker, wanted, age = KEYS, KEYS[#KEYS], ARGV[1], ARGV[2]
+local records, prefix, wanted, age = KEYS, KEYS[#KEYS], ARGV[1], ARGV[2]
 
-local prefix, due, tids, state_at, time_at = string.sub(marker, 1, -2), {}, {}, record.state_at, record.time_at
+local due, tids, state_at, time_at = {}, {}, record.state_at, record.time_at
 local latest = age ~= '0' and clock.now() - age
 for i = 1, #records - 1 do
   local state = state_at(records[i])
@@ -13,9 +15,4 @@ for i = 1, #records - 1 do
 end
 if #due > 0 then redis.call('DEL', unpack(due)) end
 if #tids > 0 then redis.pcall('SREM', prefix .. 'r', unpack(tids)) end
--- Versions up to 0.3.0 may prepare by an MSETNX. That reads no clock, so they watch the marker.
-if #due > 0 and wanted == 'aborted' then
-  redis.call('SET', marker, '')
-  redis.call('DEL', marker)
-end
 return #due

@@ -57,8 +57,6 @@ function steps.commit(own, prefix, exclusive, tid, text, kept_max, way)
       if way ~= 'all' then return nil, { 'native', batch, record.about(body) } end
       local refusal = rights.stand_in_denial(batch[i], 2)
       if refusal then return nil, refusal end
-      -- These replies lack their RESP3 types, which weft 0.1 would not restore.
-      if proto == '3' then kept_max = 0 end
     end
   end
   local call, try, key, gate = redis.call, redis.pcall, own[1], own[#own]
