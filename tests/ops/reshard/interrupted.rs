@@ -122,7 +122,9 @@ fn a_stalled_weft_is_cut_off_and_never_uses_the_old_place() {
     (1..=20).for_each(|value| client.must_int(&format!("INCR {key}"), value));
     stalled.process().pause();
     client.send(&format!("INCR {key}"));
+    let mut bystander = shards.servers()[0].client();
     assert!(must_reshard(&weft, &add(&new)).contains("does not answer; it is cut off from `s0`"));
+    bystander.must_bulk("ECHO connected", "connected");
     stalled.process().resume();
     let reply = client.receive();
     assert!(matches!(reply, Reply::Integer(21) | Reply::Error(_)), "{reply:?}");

@@ -154,9 +154,12 @@ pub(super) async fn cut_off(fleet: &Fleet, shard: &str, drained: &Proxies) -> Re
     if hosts.is_empty() {
         return Ok(());
     }
-    // A server that runs a long script refuses to name a connection.
-    for unnamed in connections(&mut server).await?.iter().filter(|one| one.name.is_empty() && hosts.contains(&host(one))) {
-        kills.cmd("CLIENT").arg(&["KILL", "ID", &unnamed.id, "TYPE", "normal"]);
+    // A server that runs a long script refuses to name a connection. At a static shard, the loading guard names it before it carries any
+    // key. A connection to a cluster's node has no such guard, so it may be in use without a name.
+    if fleet.layout().cluster.is_some() {
+        for unnamed in connections(&mut server).await?.iter().filter(|one| one.name.is_empty() && hosts.contains(&host(one))) {
+            kills.cmd("CLIENT").arg(&["KILL", "ID", &unnamed.id, "TYPE", "normal"]);
+        }
     }
     Ok(kills.exec_async(&mut server).await?)
 }

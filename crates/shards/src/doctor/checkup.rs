@@ -22,7 +22,7 @@ async fn ask(config: &Config, topology: &Topology, shard: &Shard) -> Result<Vec<
         let unasked = |error| problems::UNASKED.found(format!("cannot check {what}: {error}"));
         findings.extend(asked.unwrap_or_else(|error| vec![unasked(error)]));
     };
-    note("other clients", other_writers(&mut server, facts.cluster_enabled).await.map(Vec::from_iter));
+    note("other clients", other_writers(&mut server).await.map(Vec::from_iter));
     note("where keys lie", strays(&mut server, topology, shard).await.map(Vec::from_iter));
     Ok(findings)
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
 use redis::{RedisResult, Value};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use weft_redis::command::{self, CommandSpec};
 
 use super::{Finding, problems};
@@ -26,10 +26,6 @@ impl<'a> Client<'a> {
         self.0.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default()
     }
 
-    fn number(self, name: &str) -> u64 {
-        self.field(name).parse().unwrap_or(0)
-    }
-
     /// Whether it is neither a weft nor a sentinel, nor another server that replicates or hands a slot over.
     fn is_foreign(self) -> bool {
         !matches!(self.field("name").split('-').next(), Some("weft" | "sentinel"))
@@ -41,8 +37,8 @@ impl<'a> Client<'a> {
         ["eval", "evalsha", "fcall", "exec"].contains(&self.field("cmd")) || self.field("flags").contains('x')
     }
 
-    /// The control plane of weft 0.2 runs scripts on connections without a name, and Redis 7.0 does not tell a client's library.
-    fn resembles_weft(self) -> bool {
+    /// weft's control plane probes a server with a script, on a connection without a name. Redis 7.0 does not list a client's library.
+    fn may_be_probe(self) -> bool {
         ["eval", "evalsha"].contains(&self.field("cmd")) && self.field("name").is_empty() && !self.0.contains(" lib-name=")
     }
 }
@@ -59,8 +55,8 @@ pub fn writers(list: &str) -> BTreeSet<&str> {
 
 /// The clients that write past weft at `address`. If the list shows none and it `samples`, it watches the server for a second.
 pub async fn writers_at(upstream: &UpstreamConfig, address: &NodeAddr, samples: bool) -> Result<Option<Finding>, AskError> {
-    let (mut server, facts) = introduce(upstream, address).await?;
-    let found = match other_writers(&mut server, facts.cluster_enabled).await? {
+    let (mut server, _) = introduce(upstream, address).await?;
+    let found = match other_writers(&mut server).await? {
         None if samples => finding(&sample::writers(upstream, address, &mut server).await?),
         found => found,
     };
@@ -68,30 +64,18 @@ pub async fn writers_at(upstream: &UpstreamConfig, address: &NodeAddr, samples: 
 }
 
 /// The clients whose last command at `server` may have written.
-pub(super) async fn other_writers(server: &mut MultiplexedConnection, is_clustered: bool) -> RedisResult<Option<Finding>> {
-    let (first, mut commands) = (list(server).await?, Commands::default());
-    let (mut found, mut suspects) = (BTreeSet::new(), HashMap::new());
-    let last_use = |client: Client| client.number("age").saturating_sub(client.number("idle"));
-    for client in foreign(&first) {
-        if client.resembles_weft() {
-            suspects.insert(client.field("id").to_owned(), last_use(client));
-        } else if client.may_hide_writes() || commands.writes(client.field("cmd"), server).await {
-            found.insert(client.field("addr").to_owned());
-        }
-    }
-    // A weft's next command is no script, and comes within this many seconds.
-    let (rest_max, start) = (if is_clustered { 35 } else { 7 }, Instant::now());
-    while found.is_empty() && !suspects.is_empty() {
-        sleep(POLL).await;
-        let (now, before) = (list(server).await?, std::mem::take(&mut suspects));
-        for (client, used) in foreign(&now).filter_map(|client| Some((client, *before.get(client.field("id"))?))) {
-            let is_overdue = client.number("idle").max(start.elapsed().as_secs()) > rest_max;
-            if client.resembles_weft() && last_use(client).abs_diff(used) < 2 && !is_overdue {
-                suspects.insert(client.field("id").to_owned(), used);
-            } else if client.may_hide_writes() || commands.writes(client.field("cmd"), server).await {
-                found.insert(client.field("addr").to_owned());
-            }
-        }
+pub(super) async fn other_writers(server: &mut MultiplexedConnection) -> RedisResult<Option<Finding>> {
+    let first = list(server).await?;
+    let (probes, others): (Vec<_>, Vec<_>) = foreign(&first).partition(|client| client.may_be_probe());
+    let mut commands = Commands::default();
+    let mut found = commands.writers(others, server).await;
+    if found.is_empty() && !probes.is_empty() {
+        // weft sends another command right after its probe, so a second list tells it from a client that runs scripts.
+        sleep(PROBE_TIME_MAX).await;
+        let second = list(server).await?;
+        let ids: BTreeSet<&str> = probes.iter().map(|client| client.field("id")).collect();
+        let same_clients = foreign(&second).filter(|client| ids.contains(client.field("id"))).collect();
+        found = commands.writers(same_clients, server).await;
     }
     Ok(finding(&found))
 }
@@ -120,6 +104,17 @@ fn is_known_write(name: &str) -> Option<bool> {
 struct Commands(HashMap<String, bool>);
 
 impl Commands {
+    /// The addresses of the `clients` whose last command may have written.
+    async fn writers(&mut self, clients: Vec<Client<'_>>, server: &mut MultiplexedConnection) -> BTreeSet<String> {
+        let mut addresses = BTreeSet::new();
+        for client in clients {
+            if client.may_hide_writes() || self.writes(client.field("cmd"), server).await {
+                addresses.insert(client.field("addr").to_owned());
+            }
+        }
+        addresses
+    }
+
     /// A module need not declare its writes, so only its commands with the flag `readonly` are taken to make none.
     async fn writes(&mut self, name: &str, server: &mut MultiplexedConnection) -> bool {
         if let Some(writes) = is_known_write(name).or_else(|| self.0.get(name).copied()) {
@@ -134,4 +129,5 @@ impl Commands {
     }
 }
 
-const POLL: Duration = Duration::from_millis(250);
+/// A probe takes one round trip. This leaves time for a weft on a busy machine.
+const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
