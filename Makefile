@@ -59,17 +59,21 @@ applications: ## Run queues, caches and locks of five languages through two weft
 	cargo build
 	@tests/applications/run.py --weft $(TARGET_DIR)/debug/weft --packages $(TARGET_DIR)/applications $(ARGS)
 
-# Runs the tests of versions beside the release of commit $(1), but for those with one of the words $(2) in their names.
-beside = WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier $(1)) && export WEFT_EARLIER && \
-	cargo test $(OPTIMIZED) --test main versions -- --ignored --test-threads 1 $(addprefix --skip=,$(2)) $(ARGS)
+# The only release that this weft serves side by side with: 0.4.0.
+PREVIOUS_RELEASE = 44af3390
 
-versions: ## Run this weft beside each release, and let each finish what the other left
+# Runs the tests of the module $(2) with the release of commit $(1), except those with one of the words $(3) in their names.
+with_release = WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier $(1)) && export WEFT_EARLIER && \
+	cargo test $(OPTIMIZED) --test main $(2) -- --ignored --test-threads 1 $(addprefix --skip=,$(3)) $(ARGS)
+
+versions: ## Run this weft beside the previous release, and on what each release has stored
 	@deploy/need.sh cargo cc redis-server redis-cli git
 	@tests/setup.sh $(OPTIMIZED) --test main versions -- --ignored
-	$(call beside,c371515c,first_release second_release third_release early_releases)
-	$(call beside,4ca4851,first_release second_release early_releases)
-	$(call beside,b484f93,first_release third_release recent_releases)
-	$(call beside,f361f85,second_release third_release recent_releases later_releases)
+	$(call with_release,$(PREVIOUS_RELEASE),versions,third_release)
+	$(call with_release,c371515c,versions::stored,third_release)
+	$(call with_release,4ca4851,versions::stored,)
+	$(call with_release,b484f93,versions::stored,third_release recent_releases)
+	$(call with_release,f361f85,versions::stored,third_release recent_releases later_releases)
 
 model: ## Explore the larger worlds of the models of the commit protocol and the switch; prints how many states each has
 	@deploy/need.sh cargo cc
@@ -78,7 +82,7 @@ model: ## Explore the larger worlds of the models of the commit protocol and the
 soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is the first, GO_ON=1 lists all findings
 	@deploy/need.sh cargo cc redis-server redis-cli git
 	@tests/setup.sh --servers
-	WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier c371515c)} && export WEFT_EARLIER && \
+	WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier $(PREVIOUS_RELEASE))} && export WEFT_EARLIER && \
 	WEFT_MINUTES=$(MINUTES) WEFT_WORLDS=$(WORLDS) WEFT_SEED=$(SEED) WEFT_GO_ON=$(GO_ON) \
 	cargo test $(OPTIMIZED) --test main -- --exact swarm::soak --ignored --nocapture
 

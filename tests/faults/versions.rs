@@ -1,13 +1,15 @@
-//! A release and this program before the same shards: each reads what the other has left there.
+//! The previous release and this program serve the same shards, and each finishes what the other has left there.
 //!
-//! `make versions` builds each release from the project's history, and passes its path in `WEFT_EARLIER`. A test that is about one release
-//! has `first_release`, `second_release` or `third_release` in its name. `early_releases` are the first two, `later_releases` all but the first,
-//! and `recent_releases` those from the third on.
+//! `make versions` builds each release from the project's history, and passes its path in `WEFT_EARLIER`. With older releases it runs only
+//! the tests of [`stored`].
+
+mod stored;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::*;
+use crate::ops::reshard::{fill, must_be_filled};
 use crate::support::{Clock, Operator, PATIENCE, earlier, eventually};
 
 /// This program and the previous one, in both orders.
@@ -158,28 +160,6 @@ fn number(reply: &Reply) -> i64 {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn the_first_release_hides_the_layout_and_serves_what_a_reshard_prints() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
-    let [[ours, theirs], _] = either_first(&shards);
-    let (ours, earlier) = (ours.start(), theirs.clone().start());
-    let mut client = earlier.client();
-    client.must_int("DBSIZE", 0);
-    client.must_reply("KEYS *", Reply::Array(Vec::new()));
-    client.must_ok("FLUSHALL");
-    eventually(PATIENCE, "the layout is back", || shards.servers().iter().all(|server| crate::ops::reshard::layout_at(server).is_some()));
-    (0..300).for_each(|number| client.must_ok(&format!("SET k{number} v")));
-    let mut refused = crate::ops::reshard::begin(ours.folder(), "--remove s1");
-    assert!(!refused.must_exit().success() && refused.log().contains("upgrade it first"), "{}", refused.log());
-
-    drop(earlier);
-    let listed = crate::ops::reshard::must_reshard(&ours, "--remove s1").split_once("shards:").unwrap().1.replace('\n', "\n    ");
-    let earlier = theirs.before(&format!("\n  static:\n    shards:{listed}")).start();
-    let mut client = earlier.client();
-    (0..300).for_each(|number| client.must_bulk(&format!("GET k{number}"), "v"));
-}
-
-#[test]
-#[ignore = "make versions runs it: it needs the earlier program"]
 fn the_earlier_version_takes_listed_holds_away() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 2);
@@ -204,7 +184,7 @@ fn the_earlier_version_brings_back_a_watched_key_that_has_expired_since_prepare(
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn the_later_releases_follow_a_reshard_and_lead_one() {
+fn the_earlier_version_follows_a_reshard_and_leads_one() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
     let [versions, _] = either_first(&shards);
     let wefts = versions.map(Setup::start);
@@ -243,7 +223,7 @@ fn the_earlier_version_commits_a_script_over_large_values() {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn the_later_releases_neither_count_nor_delete_the_turns_of_sweepers() {
+fn the_earlier_version_neither_counts_nor_deletes_the_turns_of_sweepers() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 2);
         sweep::populate(&shards, 200);
@@ -261,35 +241,17 @@ fn the_later_releases_neither_count_nor_delete_the_turns_of_sweepers() {
     }
 }
 
-#[test]
-#[ignore = "make versions runs it: it needs the earlier program"]
-fn the_second_release_stops_a_migration_and_serves_again_when_one_is_finished() {
-    let (source, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 2));
-    let (operator, theirs, begin) = (Operator::of(&source), setup(&source).of(earlier()), crate::ops::migrate::to(&target));
-    let running = theirs.clone().start();
-    running.client().must_ok("MSET a 1 b 2");
-    operator.must_fail(&begin, "cannot follow a migration");
-    drop(running);
-    operator.must_run(&format!("{begin} --switch"));
-    assert_eq!(theirs.clone().begin().process().must_exit().code(), Some(64));
-    Weft::start(&source).client().must_int("INCR a", 2);
-    operator.must_run("migrate --finish");
-    theirs.start().client().must_reply("MGET a b", Reply::array(["2", "2"]));
-}
-
-#[test]
-#[ignore = "make versions runs it: it needs the earlier program"]
-fn a_backup_finishes_what_a_release_has_prepared() {
-    for mode in Mode::ALL {
-        let (shards, target) = (Shards::start(mode, Flavor::Redis, 3), Shards::fixed(Flavor::Redis, 2));
-        let (keys, operator) = (keys(&shards, 3, "k"), Operator::of(&shards));
-        let mut doomed = setup(&shards).of(earlier()).env("WEFT_FAILPOINT", "before-commit").start();
-        send_transaction(&mut doomed.client(), increments(&keys));
-        doomed.process().must_exit();
-        operator.must_run("backup --to b");
-        Operator::of(&target).must_run(&format!("restore --from {}", operator.path("b")));
-        setup(&target).of(earlier()).start().client().must_reply(&format!("MGET {}", keys.join(" ")), Reply::array(["1"; 3]));
-    }
+/// Each way of [`send_ones`] with each failpoint that it passes, and whether a death there must leave the transaction applied.
+fn deaths() -> impl Iterator<Item = (&'static str, (&'static str, Option<bool>))> {
+    let steps = [
+        ("before-prepare", Some(false)),
+        ("after-prepare", None),
+        ("before-commit", Some(true)),
+        ("after-commit", Some(true)),
+        ("after-commit:3", Some(true)),
+    ];
+    let others = [("EVAL", ("after-hold", Some(false))), ("MULTI", ("after-forget", Some(true)))];
+    ["MULTI", "WATCH", "MSET", "EVAL"].into_iter().flat_map(move |way| steps.map(|step| (way, step))).chain(others)
 }
 
 /// Sends a transaction that makes each of the new `keys` 1, in the `way` that its first command names.
@@ -308,21 +270,12 @@ fn send_ones(client: &mut Client, keys: &[String], way: &str) {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn beside_the_recent_releases_a_coordinator_may_die_at_each_step_of_each_way() {
-    let steps = [
-        ("before-prepare", Some(false)),
-        ("after-prepare", None),
-        ("before-commit", Some(true)),
-        ("after-commit", Some(true)),
-        ("after-commit:3", Some(true)),
-    ];
-    let others = [("EVAL", ("after-hold", Some(false))), ("MULTI", ("after-forget", Some(true)))];
+fn a_coordinator_of_either_version_may_die_at_each_step_of_each_way() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 3);
         for (index, [doomed, survivor]) in either_first(&shards).into_iter().enumerate() {
             let survivor = survivor.start();
-            let deaths = ["MULTI", "WATCH", "MSET", "EVAL"].into_iter().flat_map(|way| steps.map(|step| (way, step)));
-            for (way, (failpoint, is_applied)) in deaths.chain(others) {
+            for (way, (failpoint, is_applied)) in deaths() {
                 let context = format!("{index}-{way}-{failpoint}-");
                 let (keys, mut doomed) = (keys(&shards, 3, &context), doomed.clone().env("WEFT_FAILPOINT", failpoint).start());
                 let mut client = doomed.client();
@@ -336,24 +289,7 @@ fn beside_the_recent_releases_a_coordinator_may_die_at_each_step_of_each_way() {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn what_a_last_agent_of_the_third_release_has_decided_is_finished() {
-    for (failpoint, is_applied) in [("before-prepare:2", false), ("after-prepare:2", true)] {
-        let shards = Shards::start(Mode::Cluster, Flavor::Redis, 2);
-        let doomed = setup(&shards).of(earlier()).env("WEFT_WAYS", "groups=on,last_agent=on").env("WEFT_FAILPOINT", failpoint);
-        let (mut doomed, keys) = (doomed.start(), [(0, "a"), (1, "b"), (1, "c")].map(|(node, name)| shards.key_on(node, name)));
-        let mut client = doomed.client();
-        send_transaction(&mut client, increments(&keys));
-        doomed.process().must_exit();
-        // The last agent takes no lock, and has one record for both of its slots.
-        assert_eq!(left(&shards, &[]), [(0, 't'), (0, 'x'), (1, 't')][..2 + usize::from(is_applied)]);
-        crash::must_be_all_or_nothing(&setup(&shards).start(), &keys, Some(is_applied), failpoint);
-        must_have_no_locks(&shards);
-    }
-}
-
-#[test]
-#[ignore = "make versions runs it: it needs the earlier program"]
-fn beside_the_recent_releases_a_resolver_may_die_at_each_step() {
+fn a_resolver_of_either_version_may_die_at_each_step() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 3);
         for (index, [one, other]) in either_first(&shards).into_iter().enumerate() {
@@ -375,43 +311,7 @@ fn beside_the_recent_releases_a_resolver_may_die_at_each_step() {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn a_backup_of_the_recent_releases_is_restored_whole() {
-    let writes = ["SET text v EXAT 9000000000", "RPUSH list a b", "HSET hash f v", "SADD set 1 2", "ZADD ranks 1.5 m", "XADD log 1-1 f v"];
-    let reads = [
-        "GET text",
-        "EXPIRETIME text",
-        "LRANGE list 0 -1",
-        "HGETALL hash",
-        "SMEMBERS set",
-        "ZSCORE ranks m",
-        "XRANGE log - +",
-        "FCALL one 0",
-    ];
-    for mode in Mode::ALL {
-        let (shards, target) = (Shards::start(mode, Flavor::Redis, 3), Shards::start(mode, Flavor::Redis, 2));
-        let (keys, operator, theirs) = (keys(&shards, 3, "k"), Operator::of(&shards), setup(&shards).of(earlier()));
-        let mut doomed = theirs.env("WEFT_FAILPOINT", "before-commit").start();
-        let mut client = doomed.client();
-        writes.into_iter().for_each(|write| drop(client.call(write)));
-        client.must_bulk(&["FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('one', function() return 1 end)"], "lib");
-        let expected = reads.map(|read| client.call(read));
-        send_transaction(&mut client, increments(&keys));
-        doomed.process().must_exit();
-        let made = std::process::Command::new(earlier()).args(["backup", "--to", "b"]).current_dir(operator.path("")).output().unwrap();
-        assert!(made.status.success(), "{made:?}");
-
-        Operator::of(&target).must_run(&format!("restore --from {}", operator.path("b")));
-        let weft = Weft::start(&target);
-        let mut client = weft.client();
-        assert_eq!(reads.map(|read| client.call(read)), expected);
-        client.must_reply(&format!("MGET {}", keys.join(" ")), Reply::array(["1"; 3]));
-        client.must_int("DBSIZE", 9);
-    }
-}
-
-#[test]
-#[ignore = "make versions runs it: it needs the earlier program"]
-fn the_recent_releases_follow_a_migration() {
+fn the_earlier_version_follows_a_migration() {
     let (source, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 2));
     let theirs = setup(&source).of(earlier()).start();
     let mut client = theirs.client();
@@ -420,4 +320,17 @@ fn the_recent_releases_follow_a_migration() {
     client.must_ok("SET c 3");
     client.must_reply("MGET a b c", Reply::array(["1", "2", "3"]));
     assert_eq!(target.client_keys().len(), 3);
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn the_earlier_version_follows_a_change_of_rules() {
+    let shards = static_shards(3);
+    let theirs = setup(&shards).of(earlier()).start();
+    let mut client = theirs.client();
+    fill(&mut client);
+    Operator::of(&shards).must_run("reshard --affinity k:* --hold-ms 5000");
+    must_be_filled(&mut client);
+    let placed = shards.client_keys();
+    assert!(placed.iter().all(|(shard, _)| *shard == placed[0].0));
 }

@@ -335,7 +335,7 @@ fn comes_up(address: SocketAddr, process: &mut Process) -> bool {
 
 const PORTS_TRIED: usize = 5;
 
-/// The program of the previous release, which `make versions` builds.
+/// The program of a release, which `make versions` builds.
 pub(crate) fn earlier() -> PathBuf {
     std::env::var_os("WEFT_EARLIER").expect("WEFT_EARLIER names the earlier program").into()
 }

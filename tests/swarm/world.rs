@@ -429,9 +429,9 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
     (EarlyClose, &[Splits]),
     // Their checker knows neither refusals nor flushes. Herds expect atomic commands, and version 0.4.0 reports partial writes wrongly.
     (Splits, &[Earlier, Eviction, MissingRight, TinyLimits, Stampedes, With(Flush), With(FullMemory)]),
-    // Nothing tells these clients of a failure. So their world has no fault that is meant to cause one, and no release that drops writes.
+    // Nothing tells these clients of a failure. So their world has no fault that is meant to cause one.
     (EarlyClose, &[
-        Earlier, Eviction, MissingRight, WaitReplicas, TinyLimits, TinyTimeouts, With(Cut), With(WeftKilled), With(WeftDies),
+        Eviction, MissingRight, WaitReplicas, TinyLimits, TinyTimeouts, With(Cut), With(WeftKilled), With(WeftDies),
         With(ShardRestarted), With(Failover), With(Reshard), With(Flush), With(FullMemory), Stampedes,
     ]),
     (Cluster, &[OneShard, Sentinel, Name, SecondDatabase, With(Reshard), With(Migration)]),
@@ -439,8 +439,6 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
     (Valkey, &[Redis8]),
     (Sentinel, &[Name]),
     (OrderAll, &[OrderNone]),
-    // The release has faults of its own with these, which this program has mended.
-    (Earlier, &[MissingRight, Sentinel, ShortLives]),
     // Histories have commands of their own, and their checkers know no refusals.
     (Histories, &[
         Mixed, Eviction, MissingRight, TinyLimits, TinyTimeouts, Teams, Crowd, Resp3, SecondDatabase, Pipelines, Transactions, Watches,
@@ -483,14 +481,11 @@ const EXCLUDES_LAST: &[(Feature, &[Feature])] = &[
     (WaitReplicas, &[With(Migration)]),
     // A primary that is cut off loses plain writes and serves stale reads. With a number, weft commits what no replica has confirmed.
     (Elections, &[Histories, WaitReplicas]),
-    // Herds deadlock the release. Bystanders must not queue behind them, and nor must a switch or a cut.
-    (Earlier, &[Stampedes]),
+    // Bystanders must not queue behind herds, and nor must a switch or a cut.
     (With(Partition), &[Stampedes]),
     (With(Outage), &[Stampedes]),
     (With(Backup), &[Stampedes]),
     (With(Migration), &[Stampedes]),
-    // The release cannot follow a change of rules.
-    (Earlier, &[With(Regroup)]),
     // These commands have no file of hosts either.
     (Name, &[With(Backup), With(Migration)]),
 ];

@@ -182,3 +182,11 @@ fn a_reshard_goes_on_at_the_replica_that_replaces_its_source() {
     weft.client().must_bulk(&format!("SET {copied} {copied} GET"), "changed");
     must_be_filled(&mut weft.client());
 }
+
+#[test]
+fn no_reshard_begins_while_a_weft_that_knows_no_layout_is_connected() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let mut first_release = shards.servers()[0].client();
+    first_release.must_ok("CLIENT SETNAME weft");
+    Operator::of(&shards).must_fail("reshard --remove s1", "knows no layout; upgrade it first");
+}

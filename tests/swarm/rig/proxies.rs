@@ -215,7 +215,7 @@ impl Proxy {
         text
     }
 
-    /// Its counters of ways. There are none if it has ended, or is of an earlier release.
+    /// Its counters of ways. There are none if it has ended.
     fn ways(&mut self) -> Vec<(String, u64)> {
         let way = |line: &str| {
             let (name, count) = line.strip_prefix("weft_ways_total{way=\"")?.split_once("\"} ")?;
