@@ -89,7 +89,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "crates/txn/src/",
-        "protocol state policy plan outcome failpoint shards one_phase watching step recovery wait single chain coordinator group watch \
+        "protocol send state policy plan outcome failpoint shards one_phase watching step recovery wait single chain coordinator group watch \
          hold snapshot exec keyspace engine",
     ),
     (
@@ -122,7 +122,7 @@ const MAY_CONNECT: &[&str] = &["crates/shards/src/transport.rs", "crates/ops/src
 const LOOKUPS: &[&str] = &["dns_lookup", "lookup_host", "to_socket_addrs"];
 
 /// What pure files may not use.
-const IMPURE: &[&str] = &["tokio", "Instant", "SystemTime", "TcpStream", "std::fs", "std::thread", "std::env"];
+const IMPURE: &[&str] = &["tokio", "Instant", "SystemTime", "TcpStream", "SharedConn", "std::fs", "std::thread", "std::env"];
 
 /// Tables may be as long as their content needs.
 const MAY_BE_LONG: &[&str] = &["crates/redis/src/command/table.rs"];

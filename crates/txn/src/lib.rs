@@ -96,6 +96,7 @@ mod one_phase;
 mod outcome;
 mod plan;
 mod recovery;
+mod send;
 mod shards;
 mod single;
 mod snapshot;

@@ -19,16 +19,13 @@
 //! The first row that applies is used. If one of two requests to a participant is a write, a session never has them in flight separately.
 //! The first could meet a lock, and be sent again after the second.
 
-use std::rc::Rc;
-
 use bytes::Bytes;
-use weft_redis::command::{differs_in_null_only, is_plain_set};
+use weft_redis::command::differs_in_null_only;
 use weft_redis::resp::{EXEC, MULTI, Proto};
 use weft_shards::affinity::Affinity;
 use weft_shards::route::{Place, Routed};
-use weft_shards::upstream::{ReplySink, SharedConn, needs_own_conn};
+use weft_shards::upstream::needs_own_conn;
 
-use super::gate;
 use super::lock::write_exists;
 use super::part::reply_survives_lua;
 
@@ -39,7 +36,7 @@ pub enum Path {
     Plain,
     /// The same to a replica. A session takes this path before it asks for another.
     Replica,
-    /// The command, after one check of the [gate] for all reads that leave together.
+    /// The command, after one check of the [gate](super::gate) for all reads that leave together.
     Gated,
     /// The command, on a connection that knows the [free slots](weft_shards::upstream::FreeSlots) of a node.
     Tracked,
@@ -203,31 +200,6 @@ impl Path {
         if self == Self::Atomic {
             out.extend_from_slice(&EXEC);
         }
-    }
-
-    /// Puts `command` on the shared connection that this path needs. Returns whether that is open.
-    #[inline(always)]
-    pub fn send(
-        self,
-        conn: &SharedConn,
-        sink: Rc<dyn ReplySink>,
-        ticket: u64,
-        affinity: &Affinity,
-        command: &Routed,
-        proto: Proto,
-    ) -> bool {
-        let Routed { spec, request, place, .. } = command;
-        let is_open = match self {
-            Self::Gated => conn.send_gated(sink, ticket, gate::look().bytes(), |out| Self::Gated.write(out, affinity, command)),
-            Self::Tracked if let Some(slot) = place.slot => conn.send_tracked(sink, ticket, slot, proto, request.bytes()),
-            Self::TrackedChecked => conn.send_checked(sink, ticket, proto, |out| self.write(out, affinity, command)),
-            Self::Plain if place.slot.is_none() && is_plain_set(spec, request) => conn.send_set(sink, ticket, request.behind_name()),
-            _ => conn.send(sink, ticket, self.frames(), |out| self.write(out, affinity, command)),
-        };
-        if is_open && spec.may_break_lines_of(request) {
-            conn.delimit_last();
-        }
-        is_open
     }
 
     /// Whether it uses the connection on which a node reports its locks.
