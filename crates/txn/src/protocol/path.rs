@@ -1,23 +1,24 @@
-//! Hot path: how commands reach a participant that has all of their keys (protocol §3 and §7).
+//! Hot path: chooses how commands check the locks of their keys, when one participant has all of them (protocol §3 and §7).
 //!
-//! [`Path::choose`] decides, [`Path::write`] writes the lock check around the commands, and a [`Reader`] judges the frames that come back.
-//! A session's fast path, the engine and the isolation model drive these. They only know connections.
+//! [`Path::choose`] picks the cheapest safe check, [`Path::write`] encodes it with the command, and a [`Reader`] interprets the replies.
+//! This module does no I/O, so the isolation model runs the same code as the proxy. The first row that applies is used:
 //!
 //! | commands | path |
 //! |---|---|
-//! | a user's script | [`Native`](Path::Native) |
+//! | a client's script | [`Native`](Path::Native) |
 //! | in relaxed isolation, outside a transaction | [`Plain`](Path::Plain) |
-//! | writes, while the gate of a static shard is free | [`Batched`](Path::Batched) |
-//! | writes whose replies survive Lua; anything of that kind after WATCH | [`Scripted`](Path::Scripted) |
+//! | writes, while a static shard has no locks | [`Batched`](Path::Batched) |
+//! | writes, or any commands after WATCH, if Lua returns their replies unchanged | [`Scripted`](Path::Scripted) |
 //! | other writes | [`Native`](Path::Native) |
-//! | a read behind writes of its session | their path |
-//! | a read of a slot for which its node has reported no lock | [`Tracked`](Path::Tracked) |
-//! | a read of one key at a node that reports locks | [`TrackedChecked`](Path::TrackedChecked) |
-//! | a read of one key | [`Gated`](Path::Gated) while the gate is free, else [`Checked`](Path::Checked) |
+//! | a read that follows unanswered writes of its client | the path of those writes |
+//! | a read of a slot that CLIENT TRACKING shows to have no locks | [`Tracked`](Path::Tracked) |
+//! | a read of one key in another slot of that node | [`TrackedChecked`](Path::TrackedChecked) |
+//! | a read of one key, while a static shard has no locks | [`Gated`](Path::Gated) |
+//! | a read of one key | [`Checked`](Path::Checked) |
 //! | reads of several keys | [`Atomic`](Path::Atomic) |
 //!
-//! The first row that applies is used. If one of two requests to a participant is a write, a session never has them in flight separately.
-//! The first could meet a lock, and be sent again after the second.
+//! A request that meets a lock is retried, so a later request of the same client could run before it. Therefore, if either of the two is a
+//! write, they are sent in one batch or script, or the later one waits for the reply to the earlier one.
 
 use bytes::Bytes;
 use weft_redis::command::differs_in_null_only;
@@ -32,45 +33,45 @@ use super::part::reply_survives_lua;
 /// How commands and their lock check reach a participant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Path {
-    /// The command alone.
+    /// The command, without a lock check.
     Plain,
-    /// The same to a replica. A session takes this path before it asks for another.
+    /// A read from a replica, without a lock check. The session picks this path itself: [`Path::choose`] never returns it.
     Replica,
-    /// The command, after one check of the [gate](super::gate) for all reads that leave together.
+    /// The command, after a check that the shard's [lock set](super::gate) is empty. Reads that are sent together share that check.
     Gated,
     /// The command, on a connection that knows the [free slots](weft_shards::upstream::FreeSlots) of a node.
     Tracked,
-    /// As [`Checked`](Self::Checked), on that same connection. On a second one, fewer reads would leave together.
+    /// As [`Checked`](Self::Checked), on that same connection. A second connection would split the reads into smaller batches.
     TrackedChecked,
     /// `EXISTS` of the locks, then the command, adjacent in the pipeline.
     Checked,
     /// `MULTI, EXISTS locks, commands, EXEC`.
     Atomic,
-    /// In the [write batcher](weft_shards::upstream::WriteBatcher)'s MULTI, under its watch of the gate.
+    /// In the [write batcher](weft_shards::upstream::WriteBatcher)'s MULTI, which fails if the shard's lock set has changed.
     Batched,
     /// In a script that checks the locks first: [`runs`](super::runs) or [`guarded`](super::guarded).
     Scripted,
-    /// In a MULTI on a leased connection that watches the locks.
+    /// Outside Lua: in a MULTI, on a dedicated connection that watches the locks.
     Native,
 }
 
-/// What commands owe to transactions.
+/// How strongly commands must be isolated from transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duty {
-    /// Nothing: a plain command in relaxed isolation.
+    /// A single command that ignores locks, with `isolation: relaxed`.
     Relaxed,
-    /// A plain command respects locks.
+    /// A single command that waits for locks.
     Strict,
-    /// The commands respect locks, and are one step.
+    /// Commands that wait for locks and run atomically, as in a MULTI.
     Atomic,
-    /// The same, on the connection on which their client watches keys.
+    /// As `Atomic`, but they must run on the connection that has their client's WATCH.
     Watched,
 }
 
-/// What a session has in flight to a participant.
+/// The kinds of unanswered requests that a client has at one participant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InFlight {
-    /// Reads that are not among writes.
+    /// Reads that were sent on their own, outside a batch or script of writes.
     pub reads: bool,
     /// Writes outside the write batcher.
     pub writes: bool,
@@ -80,53 +81,54 @@ pub struct InFlight {
     pub tracked: bool,
 }
 
-/// A request of a session's pipeline, as far as repeats concern it.
+/// The facts about a pipelined request that decide whether it must be retried.
 #[derive(Clone, Copy)]
 pub struct Pipelined {
     /// Its participant.
     pub place: Option<Place>,
     /// It may change data, so it never runs twice.
     pub writes: bool,
-    /// It did not run or its reply is void, and the session will send it again.
+    /// It did not run or its reply was discarded, and the session will send it again.
     pub is_repeated: bool,
 }
 
 impl Pipelined {
-    /// Whether its reply is void: it has read its participant before one of the session's `earlier` requests will.
+    /// Whether this is a read that ran ahead of an `earlier` request to the same participant, which has yet to be retried. The session
+    /// then discards the reply and retries the read too, to keep the client's order.
     pub fn came_too_early(self, mut earlier: impl Iterator<Item = Self>) -> bool {
         !self.writes && earlier.any(|earlier| earlier.is_repeated && earlier.place == self.place)
     }
 }
 
-/// What a driver knows of its connections. An answer may cost something, so [`Path::choose`] asks only what it needs.
+/// The state of the caller's connections to the participant. A method may open a connection, so [`Path::choose`] calls only those it needs.
 pub trait Connections {
-    /// Whether the write batcher has seen the gate free.
+    /// Whether the write batcher watches the shard's lock set, and has found it empty.
     fn is_batcher_ready(&mut self) -> bool {
         false
     }
 
-    /// Whether a check of the gate will probably find it free.
+    /// Whether recent checks suggest that the shard's lock set is empty.
     fn trusts_gate(&mut self) -> bool {
         false
     }
 
-    /// Whether the node tracks the gate of the slot, and has reported no lock. `None`: it tracks no gates.
+    /// Whether CLIENT TRACKING shows that the slot has no locks. `None` if weft tracks no locks at this node.
     fn is_slot_free(&mut self) -> Option<bool> {
         None
     }
 
-    /// Whether a write may join the session's script call that has not left yet.
+    /// Whether the client's earlier writes are in a script call that is not sent yet, and has room for another.
     fn has_open_run(&mut self) -> bool {
         false
     }
 
-    /// Whether a read may go with the session's writes on `path`. Their replies arrive at once, however large.
+    /// Whether a read may join the client's writes on `path`. Their replies arrive as one frame, so the caller limits the reads in it.
     fn takes_read(&mut self, _path: Path) -> bool {
         false
     }
 }
 
-/// The connections of a driver that knows only whether the write batcher is ready.
+/// [`Connections`] for a caller that knows only whether the write batcher is ready.
 pub struct Batcher<F>(pub F);
 
 impl<F: FnMut() -> bool> Connections for Batcher<F> {
@@ -136,8 +138,8 @@ impl<F: FnMut() -> bool> Connections for Batcher<F> {
 }
 
 impl Path {
-    /// The cheapest path on which every reply is what the server would give to a client of `proto`. `None`: something `in_flight` has to be
-    /// answered first.
+    /// The cheapest path that gives a client of `proto` the same replies as a plain server. Returns `None` if the commands must wait until
+    /// the requests `in_flight` are answered.
     #[inline(always)]
     pub fn choose<'a>(
         commands: impl Iterator<Item = &'a Routed> + Clone,
@@ -146,45 +148,78 @@ impl Path {
         in_flight: InFlight,
         connections: &mut impl Connections,
     ) -> Option<Self> {
-        let (mut last, mut writes, mut has_script) = (None, false, false);
-        commands.clone().for_each(|one| (last, writes, has_script) = (Some(one), writes || one.writes(), has_script || one.is_script()));
-        let has_gate = last.is_some_and(|command| command.place.slot.is_none());
-        let survives_lua = || commands.clone().all(|one| reply_survives_lua(one, proto));
-        let is_clear = !(in_flight.batched || in_flight.writes || writes && (in_flight.reads || in_flight.tracked));
-        let may_batch = has_gate && !in_flight.writes && !in_flight.reads;
-        if has_script {
-            Some(Self::Native)
-        } else if duty == Duty::Relaxed {
-            // Without lock checks, only a cluster's redirects and the batcher give a request back after later ones have run.
-            (is_clear || has_gate && !in_flight.batched).then_some(Self::Plain)
-        } else if writes || duty == Duty::Watched {
-            match () {
-                // A script or a batch would copy them in the server's memory.
-                () if needs_own_conn(commands.clone().map(|command| &command.request)) => Some(Self::Native),
-                () if may_batch && duty != Duty::Watched && connections.is_batcher_ready() => Some(Self::Batched),
-                () if survives_lua() => (is_clear || connections.has_open_run()).then_some(Self::Scripted),
-                () => Some(Self::Native),
-            }
-        } else if is_clear {
-            let only = last.filter(|_| duty == Duty::Strict);
-            let fits_resp3 = || proto == Proto::Resp3 || only.is_some_and(|command| differs_in_null_only(command.spec));
-            let keys = only.map(|command| command.keys.len());
-            // Asking makes a busy node track the slot, and a long pipeline nearly always has reads in flight.
-            let is_free = if keys > Some(0) && !has_gate && fits_resp3() { connections.is_slot_free() } else { None };
-            Some(match keys {
-                _ if is_free == Some(true) && !in_flight.reads => Self::Tracked,
-                Some(1) if is_free.is_some() && !in_flight.reads => Self::TrackedChecked,
-                _ if in_flight.tracked => return None,
-                Some(0) => Self::Plain,
-                Some(1) if has_gate && connections.trusts_gate() => Self::Gated,
-                Some(1) => Self::Checked,
-                _ => Self::Atomic,
-            })
-        } else if may_batch && connections.takes_read(Self::Batched) && connections.is_batcher_ready() {
-            Some(Self::Batched)
-        } else {
-            (connections.takes_read(Self::Scripted) && survives_lua()).then_some(Self::Scripted)
+        let mut last = None;
+        let mut writes = false;
+        let mut has_script = false;
+        for command in commands.clone() {
+            last = Some(command);
+            writes = writes || command.writes();
+            has_script = has_script || command.is_script();
         }
+        if has_script {
+            return Some(Self::Native);
+        }
+        let is_static = last.is_some_and(|command| command.place.slot.is_none());
+        let may_send_alone = !(in_flight.batched || in_flight.writes || writes && (in_flight.reads || in_flight.tracked));
+        if duty == Duty::Relaxed {
+            // Without lock checks, a request is retried only after a cluster's redirect or a failed batch.
+            return (may_send_alone || is_static && !in_flight.batched).then_some(Self::Plain);
+        }
+
+        let may_batch = is_static && !in_flight.writes && !in_flight.reads;
+        let may_use_lua = || commands.clone().all(|command| reply_survives_lua(command, proto));
+        if writes || duty == Duty::Watched {
+            // A script or a batch would make the server keep a second copy of large arguments.
+            if needs_own_conn(commands.clone().map(|command| &command.request)) {
+                return Some(Self::Native);
+            }
+            if may_batch && duty != Duty::Watched && connections.is_batcher_ready() {
+                return Some(Self::Batched);
+            }
+            if !may_use_lua() {
+                return Some(Self::Native);
+            }
+            return (may_send_alone || connections.has_open_run()).then_some(Self::Scripted);
+        }
+        if may_send_alone {
+            return match last {
+                Some(read) if duty == Duty::Strict => Self::choose_for_read(read, proto, in_flight, connections),
+                _ => (!in_flight.tracked).then_some(Self::Atomic),
+            };
+        }
+
+        // The reads follow unanswered writes, so they either join those or wait.
+        if may_batch && connections.takes_read(Self::Batched) && connections.is_batcher_ready() {
+            return Some(Self::Batched);
+        }
+        (connections.takes_read(Self::Scripted) && may_use_lua()).then_some(Self::Scripted)
+    }
+
+    /// The path of a single `read` whose client has no write in flight to the participant.
+    #[inline(always)]
+    fn choose_for_read(read: &Routed, proto: Proto, in_flight: InFlight, connections: &mut impl Connections) -> Option<Self> {
+        let is_static = read.place.slot.is_none();
+        let key_count = read.keys.len();
+        // The tracking connection speaks RESP3, and converts only nulls for a client of RESP2.
+        if !is_static && key_count > 0 && (proto == Proto::Resp3 || differs_in_null_only(read.spec)) {
+            // This call starts the tracking of the slot. So it is made even with reads in flight, which a long pipeline nearly always has.
+            let is_free = connections.is_slot_free();
+            if is_free == Some(true) && !in_flight.reads {
+                return Some(Self::Tracked);
+            }
+            if is_free.is_some() && key_count == 1 && !in_flight.reads {
+                return Some(Self::TrackedChecked);
+            }
+        }
+        if in_flight.tracked {
+            return None;
+        }
+        Some(match key_count {
+            0 => Self::Plain,
+            1 if is_static && connections.trusts_gate() => Self::Gated,
+            1 => Self::Checked,
+            _ => Self::Atomic,
+        })
     }
 
     /// Appends `command`, with the lock check if it has one of its own on this path.
@@ -202,7 +237,7 @@ impl Path {
         }
     }
 
-    /// Whether it uses the connection on which a node reports its locks.
+    /// Whether this path uses the node's CLIENT TRACKING connection.
     pub fn is_tracked(self) -> bool {
         matches!(self, Self::Tracked | Self::TrackedChecked)
     }
@@ -216,7 +251,7 @@ impl Path {
         }
     }
 
-    /// The reader of these frames.
+    /// A reader for the frames that answer a command on this path.
     pub fn reader(self) -> Reader {
         match self {
             Self::Replica => Reader::Replica,
@@ -232,50 +267,50 @@ impl Path {
 pub enum Reader {
     /// The next frame is the reply.
     Reply,
-    /// The same from a replica. Any error may be about the replica itself, so the primary is asked then.
+    /// The next frame is a replica's reply. An error may concern only the replica, so the caller then retries at the primary.
     Replica,
     /// The next frame answers the lock check.
     Check,
-    /// The lock check has found a lock or failed, so the next frame is void.
-    Void,
+    /// The lock check has found a lock or failed, so the next frame is discarded.
+    Discard,
     /// The frames of a MULTI.
     Atomic {
-        /// How many of the three before EXEC's have come.
+        /// How many of the replies to MULTI, EXISTS and the command have arrived.
         queued: u8,
         /// The last error among them.
         error: Option<Bytes>,
     },
 }
 
-/// What has become of a command.
+/// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It ran. Its reply is the last frame from this offset on.
     Done(usize),
-    /// A lock may be in its way. It has to be sent again.
+    /// One of its keys may be locked. The caller must retry it.
     Locked,
-    /// It did not run, and has to go to another node or in another way.
+    /// It did not run, and the caller must retry it at another node or on another path.
     Redirected,
     /// The server refused it with this error.
     Failed(Bytes),
 }
 
 impl Reader {
-    /// Takes the next frame. The last one brings the verdict.
+    /// Consumes the next frame. Returns the outcome if that was the command's last frame.
     #[inline(always)]
     pub fn read(&mut self, frame: &[u8]) -> Option<Verdict> {
         match self {
             Self::Reply => return Some(if is_redirect(frame) { Verdict::Redirected } else { Verdict::Done(0) }),
             Self::Replica => return Some(if frame.starts_with(b"-") { Verdict::Redirected } else { Verdict::Done(0) }),
-            Self::Check => *self = if frame == b":0\r\n" { Self::Reply } else { Self::Void },
-            Self::Void => return Some(Verdict::Locked),
+            Self::Check => *self = if frame == b":0\r\n" { Self::Reply } else { Self::Discard },
+            Self::Discard => return Some(Verdict::Locked),
             Self::Atomic { queued: queued @ ..3, error } => {
                 *queued += 1;
                 if frame.starts_with(b"-") {
                     *error = Some(Bytes::copy_from_slice(frame));
                 }
             }
-            // While its memory is full, a server takes no command after MULTI.
+            // While its memory is full, a server refuses to queue even a read.
             Self::Atomic { error: Some(error), .. } if is_redirect(error) || error.starts_with(b"-OOM") => {
                 return Some(Verdict::Redirected);
             }
