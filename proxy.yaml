@@ -113,8 +113,7 @@ upstream:
   # Connections that native batches, functions and scripts over shards hold, for each worker and shard. Clients that WATCH have others, one for
   # each shard whose keys they watch, as they would without weft.
   leased_connections_max: 64
-  # With so many requests of a worker in flight to a cluster's node, the node reports locks (CLIENT TRACKING), and reads need no check of
-  # their own. 0: never.
+  # Has no effect: each read in a cluster checks its own locks. It is read because older files set it.
   track_locks_from: 64
   # Bytes of requests that wait to be sent on one connection; above it, clients wait. 64 MiB.
   pending_bytes_max: 67108864

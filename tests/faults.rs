@@ -45,7 +45,6 @@ mod slots;
 pub(crate) mod strangers;
 mod sweep;
 mod torn;
-mod tracked;
 pub(crate) mod troubled_servers;
 mod versions;
 mod wire;

@@ -53,7 +53,6 @@ const PURE: &[&str] = &[
     "crates/shards/src/plan/",
     "crates/shards/src/route.rs",
     "crates/shards/src/route/",
-    "crates/shards/src/upstream/pipeline/free_slots.rs",
     "crates/txn/src/plan.rs",
     "crates/txn/src/policy.rs",
     "crates/txn/src/state.rs",

@@ -25,7 +25,7 @@
 //!
 //! The model leaves out:
 //!
-//! - clusters, where slots move; `model::tracked` has the reads that rely on a gate there
+//! - clusters, where slots move
 //! - blocking commands and flushes; conditions together with WATCH; conditions that an expiry meets; watched keys that expire
 //! - further attempts of an EXEC that watches nothing and met a lock, or of one that computes and lost its locks
 //! - the third try of a snapshot, which is an EXEC that reads

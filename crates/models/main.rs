@@ -41,7 +41,6 @@ mod pipeline;
 mod shard;
 mod switch;
 mod symmetry;
-mod tracked;
 mod world;
 
 use stateright::DiscoveryClassification::Counterexample;

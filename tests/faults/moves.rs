@@ -505,3 +505,32 @@ fn a_key_that_is_deleted_and_made_again_by_a_commit_survives_the_move_of_its_slo
     assert_eq!(client.receive(), integers([2, 1, 1]));
     client.must_reply(&["LRANGE", &wire.keys[1], "0", "-1"], Reply::array(["a"]));
 }
+
+#[test]
+fn a_read_meets_a_lock_that_its_slot_has_brought_back_from_another_node() {
+    for (flavor, in_one_piece) in [(Flavor::Redis, false), (Flavor::Redis8, false), (Flavor::Valkey, false), (Flavor::Valkey, true)] {
+        let shards = Shards::cluster(flavor, 2);
+        let weft = Weft::setup(&shards).believing_its_map().set("transactions.lock_wait_timeout_ms", 500).start();
+        let mut client = weft.client();
+        let key = shards.key_on(0, "k");
+        let (slot, node) = (Slot::of(key.as_bytes()), |index: usize| shards.servers()[index].client());
+        let move_slot = |source, target| {
+            if in_one_piece {
+                let id = node(target).call("CLUSTER MYID").text().unwrap();
+                node(source).must_ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}"));
+            } else {
+                let moving = Move::begin(&shards, &key, source, target);
+                moving.move_keys();
+                moving.finish();
+            }
+            let has_it = |index| node(index).call(&["STRLEN", &key]) == Reply::Integer(0);
+            eventually(PATIENCE, "the slot has moved", || has_it(target) && !has_it(source));
+        };
+        client.must_nil(&["GET", &key]);
+        move_slot(0, 1);
+        node(1).must_int(&[&b"SADD"[..], &weft_txn::gate::of_slot(slot), &b"1-1-1-1"[..]], 1);
+        node(1).must_ok(&["SET", &shards.lock_of(&key), "1-1-1-1 9999999999999"]);
+        move_slot(1, 0);
+        client.must_err(&["GET", &key], "LOCKWAIT");
+    }
+}

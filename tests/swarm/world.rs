@@ -377,7 +377,7 @@ const CHANCES: &[(Feature, u8)] = &[
 /// of those on the right. Nor do they draw one of [`DOMINANT`], [`Seekers`], [`EarlyClose`], [`Fates`] or [`Splits`].
 #[rustfmt::skip]
 const RECIPES: [(&[Feature], &[Feature]); 7] = [
-    // Groups and tracked reads.
+    // Groups in a cluster.
     (&[Cluster, Forced, Eager, OneWorker, Teams, Crowd, Transactions], &[Histories, Earlier, Replicas, Eviction]),
     // Parked watches and turns.
     (&[Forced, Eager, Teams, Watches], &[Cluster, OneShard, Histories, Earlier, SecondDatabase, Eviction]),

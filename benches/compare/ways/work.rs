@@ -52,7 +52,6 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
     match name {
         "gate" => vec![gets(), sets()],
         "runs" => vec![sets().in_cluster()],
-        "tracked_reads" => vec![gets().in_cluster()],
         "overtaking" => vec![Work { kind: Kind::BesideLargeReplies, ..work("GET beside large replies", &[&[Get(A)]], Draw::TwoShards) }],
         "shared_snapshots" => vec![work("MGET of ten keys", &[&[MGet(10)]], Draw::Apart(3))],
         "groups" => vec![hot_pair()],
@@ -94,7 +93,6 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
     match name {
         "gate" => &["gated_read", "batched_write"],
         "runs" => &["run"],
-        "tracked_reads" => &["tracked_read"],
         "overtaking" => &["overtaking"],
         "shared_snapshots" => &["shared_snapshot"],
         "groups" => &["group"],

@@ -81,7 +81,7 @@ impl World {
             !scenario.has(Mutant::NothingWaits)
                 && window.has(|index, entry| server_of(ops[index]) == server_of(op) && entry == Entry::Sent(way))
         };
-        self.choose(op, InFlight { reads: has(Way::Gated), writes: has(Way::Scripted), batched: has(Way::Armed), tracked: false }, true)
+        self.choose(op, InFlight { reads: has(Way::Gated), writes: has(Way::Scripted), batched: has(Way::Armed) }, true)
     }
 
     /// Asks weft's own machine for the path of `op`.

@@ -361,7 +361,6 @@ impl Window {
                 _ if matches!(entry.state, State::Done(_)) => {}
                 RequestClass::Message => {}
                 RequestClass::Read => exact.reads = true,
-                RequestClass::TrackedRead => exact.tracked = true,
                 RequestClass::Write | RequestClass::RunRead => exact.writes = true,
                 RequestClass::Batched | RequestClass::BatchedRead => exact.batched = true,
             }

@@ -317,7 +317,7 @@ pub struct UpstreamConfig {
     pub idle_timeout: Duration,
     /// Leased connections (native batches, users' scripts) of one worker to one shard. Those of clients that watch keys do not count.
     pub leased_connections_max: usize,
-    /// With so many requests in flight to a cluster's node, a worker has the node report locks instead of checking them. 0: never.
+    /// Has no effect. Files of earlier versions set it.
     pub track_locks_from: usize,
     /// Bytes of requests that wait to be sent on one connection. Above it, sessions wait.
     pub pending_bytes_max: usize,

@@ -404,7 +404,7 @@ counters! {
     WayBatchedWrite = "weft_ways_total" r#"way="batched_write""#;
     /// Writes went as one script call.
     WayRun = "weft_ways_total" r#"way="run""#;
-    /// A node was asked to report the locks of a slot, so that its reads need no check.
+    /// Always 0. Dashboards for weft 0.4.0 may ask for it.
     WayTrackedRead = "weft_ways_total" r#"way="tracked_read""#;
     /// Reads overtook large replies.
     WayOvertaking = "weft_ways_total" r#"way="overtaking""#;

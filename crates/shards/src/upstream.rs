@@ -2,8 +2,8 @@
 //!
 //! Every worker has its own connections. They fall into these kinds:
 //!
-//! - **Shared**: one for each database and RESP version in use at a node. It pipelines the requests of all sessions of the worker. A
-//!   busy node of a cluster gets one more, for reads of [`FreeSlots`]. A bypass lets small reads overtake large replies.
+//! - **Shared**: one for each database and RESP version in use at a node. It pipelines the requests of all sessions of the worker.
+//!   A bypass lets small reads overtake large replies.
 //! - **Leased**: a pool for each node. One transaction or script holds a connection at a time, because it carries state (WATCH, MULTI) that
 //!   must not mix with other clients' requests. A request that is very large or may block also gets one, so that none waits behind it.
 //! - **Batchers**: [`WriteBatcher`] sends the writes of all sessions in batches under a WATCH.
@@ -57,7 +57,6 @@ pub use node::leased::{Leased, LeasedConn};
 pub use node::several::{Wanted, lease_several};
 pub use node::{ConnIndex, Node, Pool};
 pub use pipeline::call::{SentCall, call, call_armed, call_by, call_noting, call_written};
-pub use pipeline::free_slots::FreeSlots;
 pub use pipeline::replica_wait_conn::{Confirmation, ReplicaWaitConn};
 pub use pipeline::shared::{Coding, Gate, LARGE_FRAME_BYTES, ReplyPart, ReplySink, RunScript, SharedConn};
 pub use pipeline::write_batcher::{WriteBatcher, arming};

@@ -32,8 +32,6 @@ optimizations! {
     Gate = "gate";
     /// Writes that leave to a node together are one script call.
     Runs = "runs";
-    /// Reads in a cluster need no check while the node reports its locks.
-    TrackedReads = "tracked_reads";
     /// Small reads overtake large replies on another connection.
     Overtaking = "overtaking";
     /// Reads over shards that begin together are one snapshot.
@@ -110,7 +108,7 @@ fn parse(text: &str) -> Result<(u32, u32), &str> {
 }
 
 /// Optimizations of earlier versions. Their switches are accepted, and do nothing.
-const RETIRED: &[&str] = &["last_agent", "adoption", "early_replies", "scriptless", "corking", "computed_pipelines"];
+const RETIRED: &[&str] = &["last_agent", "adoption", "early_replies", "scriptless", "corking", "computed_pipelines", "tracked_reads"];
 
 static ON: AtomicU32 = AtomicU32::new(0);
 static OFF: AtomicU32 = AtomicU32::new(0);

@@ -129,12 +129,6 @@ const SHARED_BYTES: usize = 256 * 1024;
 
 /// Plain commands.
 impl Policy {
-    /// Whether a node with so many requests `in_flight` is asked to report its locks. `from` is `upstream.track_locks_from`.
-    #[inline(always)]
-    pub fn tracks_locks(in_flight: usize, from: usize) -> bool {
-        Optimization::TrackedReads.is_taken((1..=in_flight + 1).contains(&from))
-    }
-
     /// The write batcher that sends a write sooner than the first one, if any. The arguments tell how many writes are `waiting` at a batcher,
     /// and how many are `flying` if it has a batch in flight.
     #[inline(always)]
@@ -202,13 +196,6 @@ mod tests {
         }
         policy.note_contention(7);
         assert_eq!([7, 8].map(|latch| policy.orders_latch(latch)), [true, false]);
-    }
-
-    #[test]
-    fn a_node_reports_locks_from_the_configured_load_on_and_never_with_zero() {
-        for (in_flight, from, tracks) in [(62, 64, false), (63, 64, true), (0, 1, true), (1_000, 0, false)] {
-            assert_eq!(Policy::tracks_locks(in_flight, from), tracks, "{in_flight} of {from}");
-        }
     }
 
     #[test]

@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use weft_redis::command::is_plain_set;
-use weft_redis::resp::Proto;
 use weft_shards::affinity::Affinity;
 use weft_shards::route::Routed;
 use weft_shards::upstream::{ReplySink, SharedConn};
@@ -14,20 +13,10 @@ use crate::protocol::path::Path;
 impl Path {
     /// Queues `command` and its lock check on `conn`. The replies go to `sink`, under `ticket`. Returns `false` if `conn` is closed.
     #[inline(always)]
-    pub fn send(
-        self,
-        conn: &SharedConn,
-        sink: Rc<dyn ReplySink>,
-        ticket: u64,
-        affinity: &Affinity,
-        command: &Routed,
-        proto: Proto,
-    ) -> bool {
+    pub fn send(self, conn: &SharedConn, sink: Rc<dyn ReplySink>, ticket: u64, affinity: &Affinity, command: &Routed) -> bool {
         let Routed { spec, request, place, .. } = command;
         let is_open = match self {
             Self::Gated => conn.send_gated(sink, ticket, gate::look().bytes(), |out| Self::Gated.write(out, affinity, command)),
-            Self::Tracked if let Some(slot) = place.slot => conn.send_tracked(sink, ticket, slot, proto, request.bytes()),
-            Self::TrackedChecked => conn.send_checked(sink, ticket, proto, |out| self.write(out, affinity, command)),
             Self::Plain if place.slot.is_none() && is_plain_set(spec, request) => conn.send_set(sink, ticket, request.behind_name()),
             _ => conn.send(sink, ticket, self.frames(), |out| self.write(out, affinity, command)),
         };

@@ -149,7 +149,6 @@ impl<'a> Proxies<'a> {
             let mut rng = world.dice("ways", door);
             setup = setup.env("WEFT_WAYS", &forced(world, &mut rng));
             settings.extend(rng.choice([Some(("transactions.kept_reply_bytes_max", 0)), None, None]).flatten());
-            settings.extend(rng.choice([0, 1, 64]).map(|requests| ("upstream.track_locks_from", requests)));
         }
         if world.has(Eviction) {
             setup = setup.set("transactions.allow_eviction", world.dice("allow eviction", 0).u8(..4) > 0);
@@ -236,6 +235,7 @@ const RETIRED_WAYS: &[&str] = &[
     "short_life",
     "corking",
     "computed_pipeline",
+    "tracked_read",
 ];
 
 /// `lock_wait_timeout_ms`, `patience_ms` and `reply_timeout_ms` of all wefts in `world`.

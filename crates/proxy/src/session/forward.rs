@@ -131,10 +131,8 @@ impl Session {
             (Some(Path::Scripted), ..) => self.join_run(routed, write, in_flight.writes),
             (Some(Path::Native | Path::Batched), ..) => self.submit(Plan::OneShard(routed)),
             (Some(path), _, conn) => {
-                let read = if path.is_tracked() { RequestClass::TrackedRead } else { RequestClass::Read };
-                // In a cluster, choosing has looked up only the connection for tracked reads.
-                match conn.filter(|_| place.slot.is_none() || path.is_tracked()).or_else(|| self.shared(place, write)) {
-                    Some(conn) => self.transmit(&conn, path, routed, if write { RequestClass::Write } else { read }, map),
+                match conn.or_else(|| self.shared(place, write)) {
+                    Some(conn) => self.transmit(&conn, path, routed, if write { RequestClass::Write } else { RequestClass::Read }, map),
                     None => self.reply(|reply| errors::upstream(reply, UpstreamError::NotSent, false, None)),
                 }
                 Step::Sent
@@ -160,7 +158,7 @@ impl Session {
     #[inline(always)]
     pub(super) fn transmit(&mut self, conn: &Rc<SharedConn>, path: Path, routed: Routed, class: RequestClass, map: &SlotMap) {
         let (ticket, is_quick) = (self.window.next(), self.context.clients.slow_log.is_quick([&routed]));
-        let is_open = path.send(conn, Rc::<Window>::clone(&self.window), ticket, map.affinity(), &routed, self.client.proto());
+        let is_open = path.send(conn, Rc::<Window>::clone(&self.window), ticket, map.affinity(), &routed);
         // The window keeps the request itself, which costs less than a copy. No frame can come before that.
         self.window.push(Shape::Command(path), routed.place, class, routed.request);
         if !is_quick {
@@ -358,19 +356,6 @@ impl Connections for Towards<'_> {
     fn trusts_gate(&mut self) -> bool {
         self.shared = self.session.shared(self.place, false);
         self.shared.as_ref().is_some_and(|conn| conn.trusts_gate())
-    }
-
-    #[inline(always)]
-    fn is_slot_free(&mut self) -> Option<bool> {
-        // The connection for tracked reads has database 0.
-        let Place { shard, slot: Some(slot), db: 0 } = self.place else { return None };
-        let context = &self.session.context;
-        let pays = |in_flight| {
-            Policy::tracks_locks(in_flight, context.config.upstream.track_locks_from) && context.engine.shards.abilities().allow_tracking()
-        };
-        let (conn, is_free) = context.upstreams.with_primary(shard, |node| node.tracked(slot, gate::of_slot, pays))??;
-        self.shared = Some(conn);
-        Some(is_free)
     }
 
     #[inline(always)]

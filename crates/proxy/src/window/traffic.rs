@@ -8,8 +8,6 @@ use weft_txn::path::InFlight;
 pub(crate) enum RequestClass {
     /// It changes nothing.
     Read,
-    /// The same on the connection that tracks gates.
-    TrackedRead,
     /// It may change something.
     Write,
     /// It changes nothing, and keeps its place in a run of writes.
@@ -25,7 +23,7 @@ pub(crate) enum RequestClass {
 impl RequestClass {
     /// Whether it is ordered like a write.
     pub(crate) fn is_write(self) -> bool {
-        !matches!(self, Self::Read | Self::TrackedRead | Self::Message)
+        !matches!(self, Self::Read | Self::Message)
     }
 
     /// Whether it may change something.
@@ -39,8 +37,7 @@ impl RequestClass {
             Self::Read => 0,
             Self::Write | Self::RunRead => 1,
             Self::Batched | Self::BatchedRead => 2,
-            Self::TrackedRead => 3,
-            Self::Message => 4,
+            Self::Message => 3,
         }
     }
 }
@@ -48,7 +45,7 @@ impl RequestClass {
 /// How many requests are in flight to each participant, by a hash of it. Two participants with the same hash only wait unnecessarily.
 #[derive(Default)]
 pub(super) struct Traffic {
-    counts: [[Count; 5]; ROWS],
+    counts: [[Count; 4]; ROWS],
 }
 
 #[derive(Clone, Copy, Default)]
@@ -76,8 +73,8 @@ impl Traffic {
     /// What may be in flight to `place`.
     #[inline]
     pub(super) fn in_flight(&self, place: Place) -> InFlight {
-        let [reads, writes, batched, tracked, _] = self.counts[Self::row(place)];
-        InFlight { reads: reads.is_any(), writes: writes.is_any(), batched: batched.is_any(), tracked: tracked.is_any() }
+        let [reads, writes, batched, _] = self.counts[Self::row(place)];
+        InFlight { reads: reads.is_any(), writes: writes.is_any(), batched: batched.is_any() }
     }
 
     fn row(place: Place) -> usize {

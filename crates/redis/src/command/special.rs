@@ -52,13 +52,6 @@ pub fn is_plain_set(spec: &CommandSpec, request: &Request) -> bool {
     request.argc() == 3 && spec.name == "set"
 }
 
-/// Whether the reply in RESP3 is that in RESP2, except for a null in place of a null string.
-pub fn differs_in_null_only(spec: &CommandSpec) -> bool {
-    matches!(spec.name, "get" | "getrange" | "strlen" | "getbit" | "bitcount" | "exists" | "type" | "ttl" | "pttl")
-        || matches!(spec.name, "hget" | "hexists" | "hlen" | "hkeys" | "hvals" | "lindex" | "llen" | "lrange")
-        || matches!(spec.name, "scard" | "sismember" | "smismember" | "zcard" | "zcount" | "xlen")
-}
-
 /// Whether the command is a WAIT, which takes as long as the servers need for something else.
 pub fn waits_for_servers(spec: &CommandSpec) -> bool {
     matches!(spec.name, "wait" | "waitaof")

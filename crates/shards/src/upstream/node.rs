@@ -17,7 +17,6 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use weft_redis::resp::{Proto, Request};
-use weft_redis::slot::Slot;
 
 use self::roles::{Role, SharedConns};
 use super::conn::backoff::{Backoff, Scope, is_full};
@@ -229,26 +228,10 @@ impl Node {
         known.or_else(|| (!self.closed.get()).then(|| self.open(db, proto, Role::Bypass)))
     }
 
-    /// The connection on which the node reports its locks, if it does, and whether a read of `slot` will probably need no lock check
-    /// there. If it will need one, the node is asked to track the slot's `gate` for later reads, if that `pays` with so many requests in
-    /// flight.
-    #[inline(always)]
-    pub fn tracked(&self, slot: Slot, gate: fn(Slot) -> Bytes, pays: impl FnOnce(usize) -> bool) -> Option<(Rc<SharedConn>, bool)> {
-        let (tracked, in_flight) = self.shared.reading();
-        let is_free = tracked.as_ref().is_some_and(|conn| conn.is_free(slot));
-        if !is_free && pays(in_flight) && !self.closed.get() {
-            tracked.clone().unwrap_or_else(|| self.open(0, Proto::Resp3, Role::Tracked)).track(slot, gate);
-        }
-        tracked.filter(|conn| is_free || conn.is_tracking()).map(|conn| (conn, is_free))
-    }
-
     /// Opens a connection on which all sessions send.
     #[cold]
     fn open(&self, db: u32, proto: Proto, role: Role) -> Rc<SharedConn> {
-        let mut link = self.link(db, proto);
-        if matches!(role, Role::Tracked) {
-            link.handshake.preload = Rc::new([SharedConn::tracking_on()]);
-        }
+        let link = self.link(db, proto);
         let conn = SharedConn::open(link, if matches!(role, Role::Chains) { FlushPolicy::Immediate } else { FlushPolicy::Coalesce });
         if self.is_left() {
             // It could never connect, and would keep its requests from the next server until the time-out.

@@ -3,7 +3,6 @@
 pub(super) mod batch;
 pub(super) mod call;
 pub(super) mod flush_delay;
-pub(super) mod free_slots;
 pub(super) mod replica_wait_conn;
 pub(super) mod shared;
 pub(super) mod write_batcher;

@@ -2,8 +2,7 @@
 //!
 //! prepare adds the transaction to this set in the step that takes its locks. commit and abort remove it in the step that releases them. So
 //! while the gate does not exist, no transaction holds a lock here, and a WATCH on it notices every new lock. Two things become cheap where
-//! many commands go to one participant, that is, on static shards. In a cluster every slot has its own gate, and a busy node
-//! reports their changes instead ([`FreeSlots`](weft_shards::upstream::FreeSlots)).
+//! many commands go to one participant, that is, on static shards. In a cluster every slot has its own gate.
 //!
 //! - **Reads of one key** that are sent together share one check of the gate, which replaces the check of each key's lock. The argument is
 //!   that of protocol §7. Each read was requested before the shard answered the check. A transaction that takes a lock after the check

@@ -11,8 +11,6 @@
 //! | writes, or any commands after WATCH, if Lua returns their replies unchanged | [`Scripted`](Path::Scripted) |
 //! | other writes | [`Native`](Path::Native) |
 //! | a read that follows unanswered writes of its client | the path of those writes |
-//! | a read of a slot that CLIENT TRACKING shows to have no locks | [`Tracked`](Path::Tracked) |
-//! | a read of one key in another slot of that node | [`TrackedChecked`](Path::TrackedChecked) |
 //! | a read of one key, while a static shard has no locks | [`Gated`](Path::Gated) |
 //! | a read of one key | [`Checked`](Path::Checked) |
 //! | reads of several keys | [`Atomic`](Path::Atomic) |
@@ -21,7 +19,6 @@
 //! write, they are sent in one batch or script, or the later one waits for the reply to the earlier one.
 
 use bytes::Bytes;
-use weft_redis::command::differs_in_null_only;
 use weft_redis::resp::{EXEC, MULTI, Proto};
 use weft_shards::affinity::Affinity;
 use weft_shards::route::{Place, Routed};
@@ -39,10 +36,6 @@ pub enum Path {
     Replica,
     /// The command, after a check that the shard's [lock set](super::gate) is empty. Reads that are sent together share that check.
     Gated,
-    /// The command, on a connection that knows the [free slots](weft_shards::upstream::FreeSlots) of a node.
-    Tracked,
-    /// As [`Checked`](Self::Checked), on that same connection. A second connection would split the reads into smaller batches.
-    TrackedChecked,
     /// `EXISTS` of the locks, then the command, adjacent in the pipeline.
     Checked,
     /// `MULTI, EXISTS locks, commands, EXEC`.
@@ -77,8 +70,6 @@ pub struct InFlight {
     pub writes: bool,
     /// Requests in the write batcher, which keeps their order.
     pub batched: bool,
-    /// Reads on the connection of [`Path::Tracked`], which other reads could overtake.
-    pub tracked: bool,
 }
 
 /// The facts about a pipelined request that decide whether it must be retried.
@@ -110,11 +101,6 @@ pub trait Connections {
     /// Whether recent checks suggest that the shard's lock set is empty.
     fn trusts_gate(&mut self) -> bool {
         false
-    }
-
-    /// Whether CLIENT TRACKING shows that the slot has no locks. `None` if weft tracks no locks at this node.
-    fn is_slot_free(&mut self) -> Option<bool> {
-        None
     }
 
     /// Whether the client's earlier writes are in a script call that is not sent yet, and has room for another.
@@ -160,7 +146,7 @@ impl Path {
             return Some(Self::Native);
         }
         let is_static = last.is_some_and(|command| command.place.slot.is_none());
-        let may_send_alone = !(in_flight.batched || in_flight.writes || writes && (in_flight.reads || in_flight.tracked));
+        let may_send_alone = !(in_flight.batched || in_flight.writes || writes && in_flight.reads);
         if duty == Duty::Relaxed {
             // Without lock checks, a request is retried only after a cluster's redirect or a failed batch.
             return (may_send_alone || is_static && !in_flight.batched).then_some(Self::Plain);
@@ -182,10 +168,13 @@ impl Path {
             return (may_send_alone || connections.has_open_run()).then_some(Self::Scripted);
         }
         if may_send_alone {
-            return match last {
-                Some(read) if duty == Duty::Strict => Self::choose_for_read(read, proto, in_flight, connections),
-                _ => (!in_flight.tracked).then_some(Self::Atomic),
-            };
+            let single_read = last.filter(|_| duty == Duty::Strict);
+            return Some(match single_read.map(|read| read.keys.len()) {
+                Some(0) => Self::Plain,
+                Some(1) if is_static && connections.trusts_gate() => Self::Gated,
+                Some(1) => Self::Checked,
+                _ => Self::Atomic,
+            });
         }
 
         // The reads follow unanswered writes, so they either join those or wait.
@@ -195,40 +184,13 @@ impl Path {
         (connections.takes_read(Self::Scripted) && may_use_lua()).then_some(Self::Scripted)
     }
 
-    /// The path of a single `read` whose client has no write in flight to the participant.
-    #[inline(always)]
-    fn choose_for_read(read: &Routed, proto: Proto, in_flight: InFlight, connections: &mut impl Connections) -> Option<Self> {
-        let is_static = read.place.slot.is_none();
-        let key_count = read.keys.len();
-        // The tracking connection speaks RESP3, and converts only nulls for a client of RESP2.
-        if !is_static && key_count > 0 && (proto == Proto::Resp3 || differs_in_null_only(read.spec)) {
-            // This call starts the tracking of the slot. So it is made even with reads in flight, which a long pipeline nearly always has.
-            let is_free = connections.is_slot_free();
-            if is_free == Some(true) && !in_flight.reads {
-                return Some(Self::Tracked);
-            }
-            if is_free.is_some() && key_count == 1 && !in_flight.reads {
-                return Some(Self::TrackedChecked);
-            }
-        }
-        if in_flight.tracked {
-            return None;
-        }
-        Some(match key_count {
-            0 => Self::Plain,
-            1 if is_static && connections.trusts_gate() => Self::Gated,
-            1 => Self::Checked,
-            _ => Self::Atomic,
-        })
-    }
-
     /// Appends `command`, with the lock check if it has one of its own on this path.
     #[inline(always)]
     pub fn write(self, out: &mut Vec<u8>, affinity: &Affinity, command: &Routed) {
         if self == Self::Atomic {
             out.extend_from_slice(&MULTI);
         }
-        if matches!(self, Self::Checked | Self::TrackedChecked | Self::Atomic) {
+        if matches!(self, Self::Checked | Self::Atomic) {
             write_exists(out, command.place.slot, affinity, command.key_names());
         }
         out.extend_from_slice(command.request.bytes());
@@ -237,17 +199,12 @@ impl Path {
         }
     }
 
-    /// Whether this path uses the node's CLIENT TRACKING connection.
-    pub fn is_tracked(self) -> bool {
-        matches!(self, Self::Tracked | Self::TrackedChecked)
-    }
-
     /// How many frames answer what [`write`](Self::write) appends.
     pub fn frames(self) -> u32 {
         match self {
-            Self::Checked | Self::TrackedChecked => 2,
+            Self::Checked => 2,
             Self::Atomic => 4,
-            Self::Plain | Self::Replica | Self::Gated | Self::Tracked | Self::Batched | Self::Scripted | Self::Native => 1,
+            Self::Plain | Self::Replica | Self::Gated | Self::Batched | Self::Scripted | Self::Native => 1,
         }
     }
 
@@ -255,9 +212,9 @@ impl Path {
     pub fn reader(self) -> Reader {
         match self {
             Self::Replica => Reader::Replica,
-            Self::Checked | Self::TrackedChecked => Reader::Check,
+            Self::Checked => Reader::Check,
             Self::Atomic => Reader::Atomic { queued: 0, error: None },
-            Self::Plain | Self::Gated | Self::Tracked | Self::Batched | Self::Scripted | Self::Native => Reader::Reply,
+            Self::Plain | Self::Gated | Self::Batched | Self::Scripted | Self::Native => Reader::Reply,
         }
     }
 }

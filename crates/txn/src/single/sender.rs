@@ -9,9 +9,8 @@ use weft_shards::upstream::{SentCall, SharedConn, call_by, needs_own_conn, overf
 
 use crate::one_phase;
 use crate::outcome::ExecError;
-use crate::policy::Policy;
 use crate::protocol::path::{Connections, Duty, InFlight, Path, Verdict};
-use crate::protocol::{Batch, gate, runs};
+use crate::protocol::{Batch, runs};
 use crate::shards::Shards;
 use crate::shards::target::{Attempt, Redirect, Target};
 
@@ -22,8 +21,6 @@ pub(super) struct Sender<'a> {
     proto: Proto,
     /// False after the write batcher has returned the commands without running them.
     may_batch: bool,
-    /// The connection for tracked reads, if the choice of the path has asked for it.
-    tracked: Option<Rc<SharedConn>>,
 }
 
 /// A command that waits for its reply on a shared connection.
@@ -35,7 +32,7 @@ pub(super) struct Enqueued {
 
 impl<'a> Sender<'a> {
     pub(super) fn new(shards: &'a Shards, target: &'a Target, proto: Proto) -> Self {
-        Self { shards, target, proto, may_batch: true, tracked: None }
+        Self { shards, target, proto, may_batch: true }
     }
 
     /// Runs `commands`, whose keys and locks `batch` names, in one atomic step. With `may_migrate`, a single write also runs while its
@@ -74,7 +71,7 @@ impl<'a> Sender<'a> {
         let commands = std::slice::from_ref(command);
         let map = shards.upstreams.map();
         let path = self.choose(commands, Duty::Strict);
-        let conn = self.tracked.take().filter(|_| path.is_tracked()).unwrap_or_else(|| self.shared());
+        let conn = self.shared();
         let call = match path {
             Path::Native | Path::Replica => return None,
             Path::Scripted if !shards.abilities().allow_undeclared_slots() => return None,
@@ -86,8 +83,8 @@ impl<'a> Sender<'a> {
                 let write = |out: &mut Vec<u8>| runs::write(out, map.affinity(), commands, proto);
                 conn.send_run(runs::script(proto), &sink, [(0, runs::coding(command, proto))].into_iter(), write);
             }),
-            Path::Plain | Path::Gated | Path::Tracked | Path::TrackedChecked | Path::Checked | Path::Atomic => {
-                call_by(&conn, path.frames(), true, |sink| _ = path.send(&conn, sink, 0, map.affinity(), command, proto))
+            Path::Plain | Path::Gated | Path::Checked | Path::Atomic => {
+                call_by(&conn, path.frames(), true, |sink| _ = path.send(&conn, sink, 0, map.affinity(), command))
             }
         };
         Some(Enqueued { path, call, writes: command.writes() })
@@ -112,16 +109,6 @@ impl Connections for Sender<'_> {
 
     fn trusts_gate(&mut self) -> bool {
         self.shared().trusts_gate()
-    }
-
-    fn is_slot_free(&mut self) -> Option<bool> {
-        // The connection for tracked reads has database 0.
-        let slot = self.target.place.slot.filter(|_| self.target.place.db == 0)?;
-        let from = self.shards.upstreams.config().track_locks_from;
-        let pays = |in_flight| Policy::tracks_locks(in_flight, from) && self.shards.abilities().allow_tracking();
-        let (conn, is_free) = self.target.node().tracked(slot, gate::of_slot, pays)?;
-        self.tracked = Some(conn);
-        Some(is_free)
     }
 }
 

@@ -30,8 +30,6 @@ pub(super) enum Role {
     Reads,
     /// Small reads, while large replies congest the common one.
     Bypass,
-    /// Reads in a cluster, beside the node's reports of its locks.
-    Tracked,
     /// Chains. A client's script may run for long, and SCRIPT KILL must not wait behind it.
     Chains,
     /// Batches of writes.
@@ -51,21 +49,6 @@ impl SharedConns {
         self.0.borrow_mut().push(Entry { db, proto, role, conn: Rc::clone(conn) });
     }
 
-    /// The connection for tracked reads, and how many requests are in flight on it and on the common ones.
-    #[inline(always)]
-    pub(super) fn reading(&self) -> (Option<Rc<SharedConn>>, usize) {
-        let (mut tracked, mut in_flight) = (None, 0);
-        for Entry { role, conn, .. } in &*self.0.borrow() {
-            match role {
-                Role::Common | Role::Reads => {}
-                Role::Tracked => tracked = Some(Rc::clone(conn)),
-                Role::Bypass | Role::Chains | Role::Writes(..) | Role::Rounds(_) => continue,
-            }
-            in_flight += conn.in_flight();
-        }
-        (tracked, in_flight)
-    }
-
     /// A copy of the list, because a connection's sinks may open another one.
     pub(super) fn all(&self) -> Vec<Rc<SharedConn>> {
         self.0.borrow().iter().map(|entry| Rc::clone(&entry.conn)).collect()
@@ -80,7 +63,7 @@ impl SharedConns {
     pub(super) fn close(&self) -> Vec<Rc<SharedConn>> {
         let close = |Entry { role, conn, .. }| {
             match role {
-                Role::Common | Role::Reads | Role::Bypass | Role::Chains | Role::Tracked | Role::Rounds(_) => conn.close(),
+                Role::Common | Role::Reads | Role::Bypass | Role::Chains | Role::Rounds(_) => conn.close(),
                 Role::Writes(_, batcher) => batcher.close(),
             }
             conn

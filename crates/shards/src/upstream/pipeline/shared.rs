@@ -28,8 +28,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use tokio::io::AsyncWrite;
-use weft_redis::resp::{Proto, Request, SendBuffer};
-use weft_redis::slot::Slot;
+use weft_redis::resp::{Request, SendBuffer};
 
 use self::delimited::PlacedCut;
 pub use self::gate::Gate;
@@ -40,7 +39,6 @@ use self::runs::Runs;
 pub use self::runs::{Coding, RunScript};
 pub use self::sink::ReplySink;
 pub use self::split::ReplyPart;
-use self::tracked::TrackedSlots;
 use self::trust::Trust;
 use super::batch::Batch;
 use super::flush_delay::FlushDelay;
@@ -67,7 +65,6 @@ mod split;
 mod task;
 #[cfg(test)]
 pub(in crate::upstream) mod tests;
-mod tracked;
 mod trust;
 
 /// When a connection sends its buffered requests.
@@ -110,7 +107,6 @@ struct State {
     /// How often the connection was lost. State that lived in it (a watch) is gone when this has changed.
     losses: u64,
     gate: Gate,
-    tracked: TrackedSlots,
     /// The number of buffered requests, and whether they wait for more.
     gathered: usize,
     flush_delay: FlushDelay,
@@ -168,10 +164,6 @@ enum Due {
 enum Condition {
     None,
     FreeGate,
-    /// With the protocol version of the client.
-    FreeSlot(Slot, Proto),
-    /// The read has its own lock check. With the protocol version of the client.
-    Checked(Proto),
 }
 
 impl SharedConn {
@@ -195,7 +187,6 @@ impl SharedConn {
                 cuts: VecDeque::new(),
                 losses: 0,
                 gate: Gate::default(),
-                tracked: TrackedSlots::default(),
                 waker: None,
                 gathered: 0,
                 flush_delay: FlushDelay::new(),
@@ -355,7 +346,6 @@ impl SharedConn {
     /// Must be called regularly.
     pub fn check_timeouts(&self, now: Instant, is_lost: impl FnOnce(Instant) -> bool) {
         let mut state = self.state.borrow_mut();
-        state.tracked.tick(now);
         state.look_at_partial(now, self.overdue);
         let ((answered, since), mut late, mut stuck) = (state.seen, Vec::new(), Vec::new());
         let has_nudged = since.is_some() && answered == state.answered && state.nudge();
@@ -411,7 +401,6 @@ impl SharedConn {
             state.partial = None;
             state.renewal = None;
             state.gate.forget();
-            state.tracked.forget();
             (std::mem::take(&mut state.pending), written, std::mem::take(&mut state.room))
         };
         if pending.front().is_some_and(|next| next.is_asked(written)) {

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
-use weft_redis::resp::{Proto, ReplyError};
+use weft_redis::resp::ReplyError;
 
 use super::congestion::Congestion;
 use super::large_reply::{Arrived, LargeReply, RoomWait};
@@ -55,13 +55,6 @@ pub(super) enum Frame<'a> {
 }
 
 impl Frame<'_> {
-    /// Turns RESP3's null into that of `proto`.
-    fn adapt_null(&mut self, proto: Proto) {
-        if proto == Proto::Resp2 && self.bytes() == b"_\r\n" {
-            *self = Frame::Small(b"$-1\r\n");
-        }
-    }
-
     fn bytes(&self) -> &[u8] {
         match self {
             Self::Small(frame) => frame,
@@ -177,18 +170,16 @@ impl SharedConn {
         Poll::Ready(Ok(()))
     }
 
-    /// Delivers `frame`, which may be a push or have delimiters.
+    /// Delivers `frame`, which may have delimiters. Pushes are dropped: a shared connection asks for none.
     #[cold]
     fn mend(&self, frame: BytesMut, cutter: &mut Cutter) -> Result<Option<Rc<dyn ReplySink>>, Desync> {
         if frame.starts_with(b">") {
-            self.pushed(&frame);
             return Ok(None);
         }
-        let Some((frame, pushes)) = cutter.mend(frame)? else {
+        let Some((frame, _pushes)) = cutter.mend(frame)? else {
             self.state.borrow_mut().reply_arrived();
             return Ok(None);
         };
-        pushes.iter().for_each(|push| self.pushed(push));
         if frame.len() >= LARGE_FRAME_BYTES { self.hand_on(Frame::Large(frame)) } else { self.hand_on(Frame::Small(&frame)) }
     }
 
@@ -230,10 +221,10 @@ impl SharedConn {
 
     /// Delivers `frame` to its sink, if it has one.
     #[inline(always)]
-    fn hand_on(&self, mut frame: Frame<'_>) -> Result<Option<Rc<dyn ReplySink>>, Desync> {
+    fn hand_on(&self, frame: Frame<'_>) -> Result<Option<Rc<dyn ReplySink>>, Desync> {
         let mut state = self.state.borrow_mut();
         state.reply_arrived();
-        let State { pending, gate, tracked, written, .. } = &mut *state;
+        let State { pending, gate, written, .. } = &mut *state;
         let Some(Pending { due: Due::Frame { sink, ticket, condition }, frames, .. }) =
             pending.front_mut().filter(|next| next.start < *written)
         else {
@@ -243,14 +234,6 @@ impl SharedConn {
         let counts = match *condition {
             Condition::None => true,
             Condition::FreeGate => gate.is_free(),
-            Condition::FreeSlot(slot, proto) => {
-                frame.adapt_null(proto);
-                tracked.slots.is_free(slot)
-            }
-            Condition::Checked(proto) => {
-                frame.adapt_null(proto);
-                true
-            }
         };
         let (sink, ticket) = (Rc::clone(sink), *ticket);
         *frames -= 1;

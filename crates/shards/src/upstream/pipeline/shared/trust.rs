@@ -14,7 +14,7 @@ use futures::future::{Either, select};
 use tokio::io::AsyncWrite;
 
 use super::input::Input;
-use super::{Due, FlushPolicy, Pending, SharedConn, State, TrackedSlots};
+use super::{Due, FlushPolicy, Pending, SharedConn, State};
 use crate::config::Renewal;
 use crate::topology::Pass;
 use crate::transport::ShardStream;
@@ -161,7 +161,8 @@ impl SharedConn {
         state.seen = (state.answered, None);
         (state.trust, state.idle, state.stalled, state.run) = (Trust::Fresh, None, false, run);
         self.timed.set(None);
-        (state.tracked, state.partial, state.renewal) = (TrackedSlots::default(), None, Some(renewal));
+        state.partial = None;
+        state.renewal = Some(renewal);
     }
 }
 
