@@ -50,7 +50,7 @@ pub(crate) enum Feature {
     Earlier,
     /// Each weft has some optimizations forced on, and some off.
     Forced,
-    /// All optimizations are forced on, except ordered attempts first, which would keep groups from their other ways.
+    /// All optimizations are forced on.
     Eager,
     OneWorker,
     /// Clients move between the workers.

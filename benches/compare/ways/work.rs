@@ -55,9 +55,6 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         "overtaking" => vec![Work { kind: Kind::BesideLargeReplies, ..work("GET beside large replies", &[&[Get(A)]], Draw::TwoShards) }],
         "shared_snapshots" => vec![work("MGET of ten keys", &[&[MGet(10)]], Draw::Apart(3))],
         "groups" => vec![hot_pair()],
-        "ordered_first" => {
-            [hot_pair(), work("transfer from the same key", TRANSFER, Draw::HotKey)].map(|work| work.through(2, CLIENTS)).into()
-        }
         "bundles" => vec![many("MULTI of 100 SETs", 100)],
         "anchors" => vec![many("MULTI of 1,000 SETs", 1000)],
         "watch_turns" => vec![work("WATCH loop on the same two keys", WATCH_LOOP, Draw::HotPair)],
@@ -96,7 +93,6 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "overtaking" => &["overtaking"],
         "shared_snapshots" => &["shared_snapshot"],
         "groups" => &["group"],
-        "ordered_first" => &["ordered_first"],
         "bundles" => &["prepare_bundled", "commit_bundled"],
         "anchors" => &["anchors"],
         "watch_turns" => &["watch_turn"],

@@ -432,7 +432,7 @@ counters! {
     WayProvenCall = "weft_ways_total" r#"way="proven_call""#;
     /// Always 0. Dashboards for weft 0.3.0 may ask for it.
     WayShortLife = "weft_ways_total" r#"way="short_life""#;
-    /// A group began with an ordered attempt.
+    /// Always 0. Dashboards for weft 0.4.0 may ask for it.
     WayOrderedFirst = "weft_ways_total" r#"way="ordered_first""#;
     /// Always 0. Dashboards for weft 0.3.0 may ask for it.
     WayEarlyReply = "weft_ways_total" r#"way="early_reply""#;

@@ -38,8 +38,6 @@ optimizations! {
     SharedSnapshots = "shared_snapshots";
     /// Transactions that wait for the same keys or shards commit as one.
     Groups = "groups";
-    /// After a conflict with another proxy, groups begin with an ordered attempt.
-    OrderedFirst = "ordered_first";
     /// One script carries out a step for many slots.
     Bundles = "bundles";
     /// Only a few records of a large transaction name all participants.
@@ -108,7 +106,8 @@ fn parse(text: &str) -> Result<(u32, u32), &str> {
 }
 
 /// Optimizations of earlier versions. Their switches are accepted, and do nothing.
-const RETIRED: &[&str] = &["last_agent", "adoption", "early_replies", "scriptless", "corking", "computed_pipelines", "tracked_reads"];
+const RETIRED: &[&str] =
+    &["last_agent", "adoption", "early_replies", "scriptless", "corking", "computed_pipelines", "ordered_first", "tracked_reads"];
 
 static ON: AtomicU32 = AtomicU32::new(0);
 static OFF: AtomicU32 = AtomicU32::new(0);

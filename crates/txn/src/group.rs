@@ -15,9 +15,6 @@
 //! would split the clients into many small groups. Such a group waits for all its latches, in their order, and for locks at the shards. It
 //! waits only [briefly](BRIEFLY): what lasts longer concerns one member, not all. Then the members go on without it.
 //!
-//! While another proxy wants the same keys, a parallel attempt would mostly be aborted. So groups that have found that ([`Policy`]) begin
-//! with an ordered one, and a transaction joins those of such a latch even if the latch is free.
-//!
 //! A group stays strictly serializable. All its members are waiting when it starts, and none is answered before it ends, so any order
 //! between them respects real time. Every shard carries out the same order, because a batch runs as a whole. The outcome is the same for
 //! all members: applied, not applied, or not known. An error of a single command stays the reply of that command.
@@ -53,7 +50,6 @@ use crate::protocol::part::{Parts, conditions, reply_survives_lua};
 use crate::protocol::{Condition, eviction};
 use crate::shards::Shards;
 use crate::shards::health::Need;
-use crate::state::Order;
 use crate::wait::key_timer::KeyTimer;
 use crate::wait::latch::{LatchGuard, LatchRequest, Want};
 use crate::wait::lock_time::add_lock_time;
@@ -94,12 +90,8 @@ impl Groups {
         let wanted = self.waits.latches.wanted(&*parts);
         let joins = Optimization::Groups.is_allowed() && wanted.len() <= MEMBER_KEYS_MAX && joins(&parts, proto);
         let key = GroupKey { awaited: Awaited::Permit, places: databases(&parts), proto };
-        let try_latches = || {
-            let contended = if joins { wanted.find(|latch| self.policy.borrow().orders_latch(latch)) } else { None };
-            contended.map_or_else(|| self.waits.latches.try_take(&wanted), Err)
-        };
         let mut needs_permit = joins && (self.policy.borrow().joins_at_once(&key.places) || self.open.borrow().contains_key(&key));
-        if !needs_permit && let Ok(latched) = try_latches() {
+        if !needs_permit && let Ok(latched) = self.waits.latches.try_take(&wanted) {
             let permit = if joins { self.permits.try_enter(&key.places) } else { None };
             needs_permit = joins && permit.is_none();
             if !needs_permit {
@@ -113,7 +105,7 @@ impl Groups {
             }
             self.shards.admit(parts.keys(), Need::Votes, &mut deadline).await?;
         }
-        let latched = match try_latches() {
+        let latched = match self.waits.latches.try_take(&wanted) {
             Ok(latched) => latched,
             Err(taken) => {
                 self.shards.counts.count(Counter::LockWaits);
@@ -298,7 +290,8 @@ impl Groups {
         if self.shards.is_ill(parts.keys(), Need::Votes) {
             return members.into_iter().for_each(|member| member.told(None));
         }
-        let result = self.exec_admitted(key, &parts, Admission::new(latched, permit), deadline).await;
+        let deadline = if key.awaited == Awaited::Permit { Instant::now() + BRIEFLY } else { deadline };
+        let result = Attempts::new(&self.waits, &parts, key.proto, Admission::new(latched, permit), deadline).of_group().run().await;
         let Ok(Executed::Replies(replies)) = result else {
             // A shard may have refused another member: for its conditions, or for commands that need memory.
             let is_own = members.len() == 1 || !matches!(result, Err(ExecError::Refused(_) | ExecError::Unmet(_) | ExecError::Late));
@@ -314,28 +307,6 @@ impl Groups {
             let share: Vec<Bytes> = replies.by_ref().take(count).collect();
             member.told(Some(Ok(Executed::Replies(share))));
         }
-    }
-
-    /// Carries out the `parts` of a group, and tells the policy whether a parallel attempt was in vain.
-    async fn exec_admitted(&self, key: GroupKey, parts: &Parts, admission: Admission, deadline: Instant) -> Result<Executed, ExecError> {
-        let is_ordered = match key.awaited {
-            Awaited::Latch(latch) => self.policy.borrow().orders_latch(latch.number),
-            Awaited::Permit => self.policy.borrow().orders_places(&key.places),
-        };
-        self.shards.counts.add(Counter::WayOrderedFirst, u64::from(is_ordered));
-        let order = if is_ordered { Order::Ordered } else { Order::Parallel };
-        let deadline = if key.awaited == Awaited::Permit { Instant::now() + BRIEFLY } else { deadline };
-        let mut attempts = Attempts::new(&self.waits, parts, key.proto, admission, deadline).of_group(order);
-        let result = attempts.run().await;
-        if !is_ordered {
-            let mut policy = self.policy.borrow_mut();
-            match key.awaited {
-                Awaited::Latch(latch) if attempts.was_contended() => policy.note_contention(latch.number),
-                Awaited::Latch(_) => {}
-                Awaited::Permit => policy.note_attempt(key.places, attempts.was_contended()),
-            }
-        }
-        result
     }
 }
 

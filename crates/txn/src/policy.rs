@@ -3,7 +3,7 @@
 //! No choice here changes a reply, so [`WEFT_WAYS`](weft_shards::ways) may overrule each. The exception is `parks`: it chooses between
 //! an EXEC that may fail after a flush and a WATCH that fails.
 
-use foldhash::{HashMap, HashSet};
+use foldhash::HashSet;
 use smallvec::SmallVec;
 use weft_shards::route::Place;
 use weft_shards::upstream::{ConnIndex, ConnectionUsage, LARGE_FRAME_BYTES};
@@ -15,12 +15,8 @@ pub(super) type Databases = SmallVec<[Place; 4]>;
 /// What the groups of a worker have found since its last tick, and the thresholds of all optimizations.
 #[derive(Default)]
 pub struct Policy {
-    /// The numbers of the latches whose groups have met another proxy's lock.
-    contended: HashSet<u64>,
     /// The shards whose last group was large.
     crowded: HashSet<Databases>,
-    /// How many groups in a row over these shards have met a lock in a parallel attempt.
-    aborted: HashMap<Databases, u8>,
 }
 
 impl Policy {
@@ -42,31 +38,6 @@ impl Policy {
     /// Notes that a group over `places` has so many `members`.
     pub(super) fn note_group(&mut self, places: &Databases, members: usize) {
         let _ = if Self::is_large(members) { self.crowded.insert(places.clone()) } else { self.crowded.remove(places) };
-    }
-
-    /// Whether groups for the `latch` with this number begin with an ordered attempt. A parallel one would mostly be aborted.
-    pub(super) fn orders_latch(&self, latch: u64) -> bool {
-        Optimization::OrderedFirst.is_taken(self.contended.contains(&latch))
-    }
-
-    /// Notes that a group for `latch` has met another proxy's lock.
-    pub(super) fn note_contention(&mut self, latch: u64) {
-        self.contended.insert(latch);
-    }
-
-    /// Whether groups over `places` begin with an ordered attempt.
-    pub(super) fn orders_places(&self, places: &Databases) -> bool {
-        Optimization::OrderedFirst.is_taken(self.aborted.get(places).is_some_and(|aborted| *aborted >= ABORTED_MAX))
-    }
-
-    /// Notes whether a parallel attempt of a group over `places` has `met_lock`.
-    pub(super) fn note_attempt(&mut self, places: Databases, met_lock: bool) {
-        if met_lock {
-            let aborted = self.aborted.entry(places).or_default();
-            *aborted = aborted.saturating_add(1);
-        } else {
-            self.aborted.remove(&places);
-        }
     }
 
     /// Whether a transaction with so many `participants` sends its steps in bundles.
@@ -166,9 +137,6 @@ const OVERTAKING_BYTES_MAX: usize = 1024 * 1024;
 
 const LARGE_GROUP_MIN: usize = 4;
 
-/// A single abort may be chance, and an ordered attempt takes more round trips.
-const ABORTED_MAX: u8 = 2;
-
 /// With fewer participants, a node seldom has two of them.
 const BUNDLED_MIN: usize = 4;
 
@@ -185,17 +153,6 @@ mod tests {
             policy.note_group(&places, members);
             assert_eq!(policy.joins_at_once(&places), joins, "{members}");
         }
-    }
-
-    #[test]
-    fn attempts_are_ordered_after_two_locks_in_a_row_or_one_at_the_same_latch() {
-        let (mut policy, places) = (Policy::default(), Databases::new());
-        for (met_lock, ordered) in [(true, false), (false, false), (true, false), (true, true)] {
-            policy.note_attempt(places.clone(), met_lock);
-            assert_eq!(policy.orders_places(&places), ordered);
-        }
-        policy.note_contention(7);
-        assert_eq!([7, 8].map(|latch| policy.orders_latch(latch)), [true, false]);
     }
 
     #[test]

@@ -235,6 +235,7 @@ const RETIRED_WAYS: &[&str] = &[
     "short_life",
     "corking",
     "computed_pipeline",
+    "ordered_first",
     "tracked_read",
 ];
 
@@ -250,8 +251,7 @@ fn forced(world: &World, rng: &mut Rng) -> String {
     let has_release = world.has(Earlier) || is_release_tested;
     let known = Optimization::ALL.iter().filter(|way| !has_release || !UNKNOWN_TO_RELEASE.contains(&way.name()));
     if world.has(Eager) {
-        let ways = known.filter(|way| **way != Optimization::OrderedFirst);
-        return ways.map(|way| format!("{}=on", way.name())).collect::<Vec<_>>().join(",");
+        return known.map(|way| format!("{}=on", way.name())).collect::<Vec<_>>().join(",");
     }
     let force = |way: &Optimization| Some(format!("{}={}", way.name(), rng.choice([Some("on"), Some("on"), Some("off"), None])??));
     known.filter_map(force).collect::<Vec<_>>().join(",")

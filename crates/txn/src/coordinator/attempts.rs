@@ -1,6 +1,6 @@
 //! The loop of attempts at a transaction over several participants (protocol §9).
 //!
-//! The first attempt usually prepares everywhere at once, and aborts at any lock. Later attempts prepare in order, and wait for locks.
+//! The first attempt prepares everywhere at once, and aborts at any lock. Later attempts prepare in order, and wait for locks.
 
 use std::rc::Rc;
 
@@ -39,15 +39,10 @@ impl<'a> Attempts<'a> {
         Self { waits, parts, proto, admission: Some(admission), deadline, is_group: false, order: Order::Parallel, aborted: 0 }
     }
 
-    /// The same for a group, whose first attempt has this `order`. A group waits neither for an ill shard nor for a stuck owner. It fails
+    /// The same for a group. A group waits neither for an ill shard nor for a stuck owner. It fails
     /// with [`ExecError::Unreachable`], and its members go on alone, so that only those wait who have to.
-    pub(crate) fn of_group(self, order: Order) -> Self {
-        Self { is_group: true, order, ..self }
-    }
-
-    /// Whether the first attempt of a group has met an obstacle.
-    pub(crate) fn was_contended(&self) -> bool {
-        self.aborted > 0
+    pub(crate) fn of_group(self) -> Self {
+        Self { is_group: true, ..self }
     }
 
     /// Carries out the transaction on all its participants or on none.
@@ -56,9 +51,6 @@ impl<'a> Attempts<'a> {
         loop {
             let doubted = if self.aborted == 0 { waits.shards.doubted(self.parts.keys()) } else { None };
             let is_doubtful = doubted.is_some();
-            if is_doubtful {
-                self.order = Order::Parallel;
-            }
             let members = self.members().await?;
             let terms = waits.shards.terms_of(self.parts, self.proto);
             let started = Driver::new(waits, terms, members, self.order, Some(self.deadline), doubted).start(None);

@@ -336,11 +336,6 @@ impl LatchRequest {
         self.0.len()
     }
 
-    /// The first of them whose number `is_wanted`.
-    pub(crate) fn find(&self, is_wanted: impl Fn(u64) -> bool) -> Option<Want> {
-        self.0.iter().copied().find(|want| is_wanted(want.number))
-    }
-
     /// Whether one of them is wanted exclusively.
     pub(crate) fn is_exclusive(&self) -> bool {
         self.0.iter().any(|want| want.exclusive)
