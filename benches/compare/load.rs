@@ -62,6 +62,8 @@ pub(crate) struct Sample {
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
     pub(crate) max_us: f64,
+    /// The same, including the operations still in flight when the window ended. A starved operation finishes only then.
+    pub(crate) drained_max_us: f64,
     /// The operations of the slowest connection, relative to the mean: 1 is fair, 0 is starved.
     pub(crate) least_client_share: f64,
     /// CPU per operation; zero where there is no proxy.

@@ -89,7 +89,7 @@ impl Row {
         }
         let spread = |value: fn(&Round) -> f64| Spread::of(rounds.iter().map(value)).map(Spread::rounded).context("no round has run");
         let gain = match work.kind {
-            Kind::BesideLargeReplies => spread(|round| round.off / round.on)?,
+            Kind::BesideLargeReplies | Kind::LongestWait => spread(|round| round.off / round.on)?,
             _ => spread(|round| round.on / round.off)?,
         };
         Ok(Self {

@@ -54,7 +54,8 @@ pub(crate) fn run(order: &Order) -> anyhow::Result<Sample> {
     let after = Mark::set(order, &mut shards)?;
     let sample = sample(&generator.tally, &before, &after);
     generator.drain();
-    Ok(Sample { operations_in_all: warmup_operations + generator.tally.latencies.len(), ..sample? })
+    let latencies = &generator.tally.latencies;
+    Ok(Sample { operations_in_all: warmup_operations + latencies.len(), drained_max_us: latencies.max() as f64 / 1e3, ..sample? })
 }
 
 struct Generator {
@@ -184,6 +185,7 @@ fn sample(tally: &Tally, before: &Mark, after: &Mark) -> anyhow::Result<Sample> 
     let cpu_us = |before: Duration, after: Duration| after.saturating_sub(before).as_secs_f64() * 1e6 / operations as f64;
     let seconds = (after.at - before.at).as_secs_f64();
     let cpus = available_parallelism().map_or(1, Into::into) as f64;
+    let max_us = tally.latencies.max() as f64 / 1e3;
     let latency_us = |quantile| tally.latencies.value_at_quantile(quantile) as f64 / 1e3;
     Ok(Sample {
         operations,
@@ -192,7 +194,8 @@ fn sample(tally: &Tally, before: &Mark, after: &Mark) -> anyhow::Result<Sample> 
         seconds,
         p50_us: latency_us(0.5),
         p99_us: latency_us(0.99),
-        max_us: tally.latencies.max() as f64 / 1e3,
+        max_us,
+        drained_max_us: max_us,
         least_client_share: least as f64 * tally.by_client.len() as f64 / operations as f64,
         proxy_cpu_us: cpu_us(before.proxy, after.proxy),
         shard_cpu_us: cpu_us(before.shards, after.shards),

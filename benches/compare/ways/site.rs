@@ -71,7 +71,8 @@ impl Shards {
         for server in &mut servers {
             server.call(&["FLUSHALL"])?;
         }
-        let shards = if work.kind == Kind::Distant { self.distant.clone() } else { self.servers.iter().map(Server::address).collect() };
+        let is_distant = matches!(work.kind, Kind::Distant | Kind::LongestWait);
+        let shards = if is_distant { self.distant.clone() } else { self.servers.iter().map(Server::address).collect() };
         let wefts = (0..work.wefts).map(|_| self.start_weft(&shards, off)).collect::<Result<Vec<_>>>()?;
         let addresses: Vec<SocketAddr> = wefts.iter().map(|weft| weft.server.address()).collect();
         let steps = || work.operation.hops.iter().flatten();
@@ -103,6 +104,7 @@ impl Shards {
         let before = ways(&wefts)?;
         let figure = match work.kind {
             Kind::Plain | Kind::Distant => generate(&order).map(|sample| sample.operations as f64 / sample.seconds)?,
+            Kind::LongestWait => generate(&order)?.drained_max_us / 1e3,
             Kind::BesideLargeReplies => beside_large_replies(&order)?.p99_us,
             Kind::IdleWatches => idle_watches(&order, &mut servers)? as f64,
         };

@@ -22,6 +22,8 @@ pub(super) enum Kind {
     Plain,
     /// A round trip to a shard takes a millisecond more.
     Distant,
+    /// As `Distant`, but the figure is the latency of the slowest operation, which is the first to time out.
+    LongestWait,
     /// Other clients read a large value all the time.
     BesideLargeReplies,
     /// There is no operation: clients watch a key and stay idle, until the server has no connection left.
@@ -33,6 +35,7 @@ impl Kind {
     pub(super) fn unit(self) -> &'static str {
         match self {
             Self::Plain | Self::Distant => "operations in a second",
+            Self::LongestWait => "longest wait in ms",
             Self::BesideLargeReplies => "p99 in µs",
             Self::IdleWatches => "watches that held",
         }
@@ -57,6 +60,10 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         "groups" => vec![hot_pair()],
         "bundles" => vec![many("MULTI of 100 SETs", 100)],
         "anchors" => vec![many("MULTI of 1,000 SETs", 1000)],
+        "watch_at_once" => vec![
+            work("WATCH loop across shards", WATCH_LOOP, Draw::Apart(2)),
+            work("WATCH loop across shards, 1 ms away", WATCH_LOOP, Draw::Apart(2)).through(1, 1).distant(),
+        ],
         "watch_turns" => vec![work("WATCH loop on the same two keys", WATCH_LOOP, Draw::HotPair)],
         "parking" => {
             let watches = work("idle watches, maxclients 600", &[], Draw::TwoShards).through(1, WATCHERS);
@@ -69,7 +76,7 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
             vec![sets.pipelined(64).beside(80, TWO_SETS).through(2, 8).distant()]
         }
         "convoys" => {
-            let sets = |title| work(title, &[&[Set(A)]], Draw::HotKey).distant();
+            let sets = |title| work(title, &[&[Set(A)]], Draw::HotKey).longest_wait();
             vec![
                 sets("SET of one key, 5 % transactions that write it, 1 ms away").beside(5, TWO_SETS).through(2, CLIENTS),
                 sets("SET of one key, 50 % transactions that read it, 1 ms away").beside(50, READ_AND_SET).through(2, 4 * CLIENTS),
@@ -77,7 +84,7 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         }
         "turnstiles" => {
             let readers = work("transactions that read one key, 5 % SETs of it, 1 ms away", READ_AND_SET, Draw::HotKey);
-            vec![readers.beside(5, &[&[Set(A)]]).through(4, CLIENTS).distant()]
+            vec![readers.beside(5, &[&[Set(A)]]).through(4, CLIENTS).longest_wait()]
         }
         "early_release" => vec![work("script on the same two keys, 1 ms away", &[&[Eval]], Draw::HotPair).through(2, CLIENTS).distant()],
         "proofs" => vec![work("a queue's script under one hash tag", &[&[AddJob]], Draw::TwoShards)],
@@ -95,6 +102,7 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "groups" => &["group"],
         "bundles" => &["prepare_bundled", "commit_bundled"],
         "anchors" => &["anchors"],
+        "watch_at_once" => &["watch_at_once"],
         "watch_turns" => &["watch_turn"],
         "parking" => &["parked_watch"],
         "chains" => &["chain"],
@@ -127,6 +135,10 @@ impl Work {
 
     fn distant(self) -> Self {
         Self { kind: Kind::Distant, ..self }
+    }
+
+    fn longest_wait(self) -> Self {
+        Self { kind: Kind::LongestWait, ..self }
     }
 
     fn pipelined(self, pipeline: usize) -> Self {

@@ -42,6 +42,8 @@ optimizations! {
     Bundles = "bundles";
     /// Only a few records of a large transaction name all participants.
     Anchors = "anchors";
+    /// An EXEC after WATCH prepares on the watching connections, without locking its keys first.
+    WatchAtOnce = "watch_at_once";
     /// Clients that break each other's watches take turns.
     WatchTurns = "watch_turns";
     /// Idle watches share a connection at a server that runs out of them.
@@ -120,7 +122,7 @@ mod tests {
     fn a_list_names_optimizations_and_their_settings() {
         assert_eq!(parse(""), Ok((0, 0)));
         assert_eq!(parse("groups=on,gate=off"), Ok((Optimization::Groups.bit(), Optimization::Gate.bit())));
-        assert_eq!(parse("last_agent=on,adoption=off"), Ok((0, 0)));
+        assert_eq!(parse("last_agent=on,adoption=off,tracked_reads=on,ordered_first=off"), Ok((0, 0)));
         for wrong in ["groups", "groups=yes", "turbo=on"] {
             assert_eq!(parse(&format!("gate=off,{wrong}")), Err(wrong));
         }

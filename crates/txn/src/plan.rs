@@ -6,6 +6,8 @@
 //! | [`AtOnce`](AfterWatch::AtOnce) | each connection watches one participant, and no anchors are needed |
 //! | [`Holding`](AfterWatch::Holding) | otherwise, and after `AtOnce` has met a lock |
 
+use weft_shards::ways::Optimization;
+
 /// A way to begin an EXEC after WATCH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AfterWatch {
@@ -34,7 +36,7 @@ impl AfterWatch {
         match (participants, watchers) {
             (1, Watchers::Apart) if fit_script => Self::AtOne,
             // Anchors prepare last, so the watch of an anchor would be left over when another participant refuses.
-            (..=NAMED_MAX, Watchers::Apart | Watchers::None) => Self::AtOnce,
+            (..=NAMED_MAX, Watchers::Apart | Watchers::None) if Optimization::WatchAtOnce.is_allowed() => Self::AtOnce,
             _ => Self::Holding,
         }
     }

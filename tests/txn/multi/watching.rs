@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use crate::server::admin::Administered;
 use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft, encode, on_each};
 
 #[test]
@@ -207,5 +208,26 @@ fn a_shard_that_refuses_unwatch_breaks_no_later_transaction() {
             client.must_queue(&format!("INCR {watched}"));
             client.must_reply("EXEC", Reply::Array(vec![Reply::Integer(round)]));
         }
+    }
+}
+
+#[test]
+fn exec_has_the_same_replies_whether_or_not_it_holds_its_keys_first() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    for (setting, times_at_once) in [("on", 2.0), ("off", 0.0)] {
+        let proxy = Administered::with(Weft::setup(&shards).env("WEFT_WAYS", &format!("watch_at_once={setting}")));
+        let mut client = proxy.weft.client();
+        let [one, other] = [0, 1].map(|shard| shards.key_on(shard, setting));
+        for (is_written, reply) in [(true, Reply::NilArray), (false, Reply::array([6_i64, 1]))] {
+            client.must_ok(&format!("WATCH {one} {other}"));
+            if is_written {
+                client.must_ok(&format!("SET {one} 5"));
+            }
+            client.must_ok("MULTI");
+            client.must_queue(&format!("INCR {one}"));
+            client.must_queue(&format!("INCR {other}"));
+            client.must_reply("EXEC", reply);
+        }
+        assert_eq!(proxy.metric(r#"weft_ways_total{way="watch_at_once"}"#), times_at_once);
     }
 }
