@@ -470,6 +470,7 @@ pub struct WaitConfig {
 
 impl WaitConfig {
     /// Whether every transaction requires replicas or files, and fails without them.
+    #[inline]
     pub fn is_required(&self) -> bool {
         self.replicas > Some(0) || self.fsync != WaitFsync::None
     }

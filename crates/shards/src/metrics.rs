@@ -168,6 +168,7 @@ impl WorkerMetrics {
     }
 
     /// The value of `counter`.
+    #[inline]
     pub fn get(&self, counter: Counter) -> u64 {
         self.cells[counter as usize].load(Ordering::Relaxed)
     }

@@ -48,6 +48,7 @@ impl Place {
     /// The same participant at the shard that has it in `map`, because a slot may have moved. While the slot has no owner, the old shard
     /// stays.
     #[must_use]
+    #[inline]
     pub fn followed(self, map: &SlotMap) -> Self {
         let shard = self.slot.and_then(|slot| map.owner(slot)).unwrap_or(self.shard);
         Self { shard, ..self }
@@ -122,17 +123,20 @@ impl From<&CommandSpec> for Reach {
 
 impl Routed {
     /// A command of `request`, whose `keys` are at `place`.
+    #[inline]
     pub fn new(spec: &'static CommandSpec, request: Request, place: Place, keys: Keys) -> Self {
         Self { spec, request, place, keys, reach: spec.into() }
     }
 
     /// Whether it may change data. A script may do so although it names no key.
+    #[inline]
     pub fn writes(&self) -> bool {
         let script = self.is_script() && !self.spec.flags.contains(Flags::READONLY);
         script || self.spec.is_write() || self.keys.iter().any(|key| key.access == Access::Write)
     }
 
     /// Whether it is a user's script or function. Its reply proves nothing about success.
+    #[inline]
     pub fn is_script(&self) -> bool {
         matches!(self.spec.handling, Handling::Script)
     }
@@ -144,6 +148,7 @@ impl Routed {
     }
 
     /// The names of its keys.
+    #[inline]
     pub fn key_names(&self) -> impl Iterator<Item = &[u8]> + Clone {
         self.keys.iter().map(|key| self.request.arg(key.index as usize))
     }

@@ -90,6 +90,7 @@ impl Engine {
     }
 
     /// The time of the last tick.
+    #[inline]
     pub fn now(&self) -> Instant {
         self.now.get()
     }

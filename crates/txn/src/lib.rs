@@ -39,7 +39,7 @@
 //!
 //! - A fence leaves a tombstone where it finds nothing.
 //! - Records have no TTL.
-//! - A prepare is sent once, and a shard refuses it five minutes after the transaction's start.
+//! - A prepare is repeated only after the participant has answered it. A shard refuses it five minutes after the start of the transaction.
 //! - Evidence of absence is not believed after ten minutes, long before records are deleted by age ([`forget::Age`]).
 //!
 //! Each lock carries a lease. A transaction that meets a lock waits while the lease lasts, and resolves the lock's owner afterwards. Safety

@@ -46,6 +46,7 @@ impl Policy {
     }
 
     /// Whether a client that writes its watched keys starts a queue for them.
+    #[inline]
     pub(super) fn starts_queue(last_exec_was_broken: bool) -> bool {
         Optimization::WatchTurns.is_taken(last_exec_was_broken)
     }

@@ -88,6 +88,7 @@ impl Watch {
     }
 
     /// Whether it has no keys left to ask for.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.connections.is_empty()
     }
@@ -100,21 +101,25 @@ impl Watch {
     }
 
     /// The watched keys.
+    #[inline]
     pub fn keys(&self) -> impl Iterator<Item = (&Place, &[u8])> {
         self.places().flat_map(|(place, keys)| keys.iter().map(move |key| (place, &key[..])))
     }
 
     /// The participants with their watched keys; a participant may occur several times.
+    #[inline]
     pub fn places(&self) -> impl Iterator<Item = (&Place, &[Bytes])> {
         self.connections.iter().flat_map(|watching| &watching.keys).map(|(place, names)| (place, &names[..]))
     }
 
     /// Its place in the WATCH queue, if it has one.
+    #[inline]
     pub(super) fn ticket(&self) -> Option<&QueueTicket> {
         self.ticket.as_ref()
     }
 
     /// Takes the place in the WATCH queue. EXEC keeps it until it ends.
+    #[inline]
     pub(super) fn take_ticket(&mut self) -> Option<QueueTicket> {
         self.ticket.take()
     }
@@ -151,6 +156,7 @@ impl Watch {
     }
 
     /// What its connections watch.
+    #[inline]
     pub(super) fn watchers(&self) -> Watchers {
         match self.connections.iter().all(Watching::is_apart) {
             _ if self.is_empty() => Watchers::None,
@@ -160,6 +166,7 @@ impl Watch {
     }
 
     /// Takes the connection that watches keys of the participant at `place`, and no others.
+    #[inline]
     pub(super) fn take_apart(&mut self, place: Place) -> Option<Watching> {
         let index = self.connections.iter().position(|watching| watching.keys.iter().all(|(other, _)| *other == place))?;
         Some(self.connections.swap_remove(index))

@@ -37,6 +37,7 @@ pub(super) struct Watching {
 
 impl Watching {
     /// A connection to database `db` of `shard` that watches nothing yet.
+    #[inline]
     pub(super) fn new(shard: ShardId, db: u32, proto: Proto, leased: Leased) -> Self {
         Self { shard, db, proto, leased, keys: Vec::new(), time_left: None, expiring: Vec::new(), may_lose_fields: false }
     }

@@ -43,6 +43,7 @@ impl CommandSpec {
     }
 
     /// Whether it may change the keyspace.
+    #[inline]
     pub const fn is_write(&self) -> bool {
         self.flags.contains(Flags::WRITE)
     }

@@ -53,11 +53,13 @@ pub fn is_plain_set(spec: &CommandSpec, request: &Request) -> bool {
 }
 
 /// Whether the command is a WAIT, which takes as long as the servers need for something else.
+#[inline]
 pub fn waits_for_servers(spec: &CommandSpec) -> bool {
     matches!(spec.name, "wait" | "waitaof")
 }
 
 /// Whether `request` does what MSET does with the words after its name: it is an MSET, or a SET without options.
+#[inline]
 pub fn is_mset(spec: &CommandSpec, request: &Request) -> bool {
     is_plain_set(spec, request) || (spec.name == "mset" && !request.argc().is_multiple_of(2))
 }

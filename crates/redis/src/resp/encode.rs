@@ -87,6 +87,7 @@ impl<'a> Reply<'a> {
     }
 
     /// The head of an array of `len` elements, which the caller appends.
+    #[inline]
     pub fn array(&mut self, len: usize) {
         self.header(b'*', len as i64);
     }

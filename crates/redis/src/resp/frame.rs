@@ -123,6 +123,7 @@ impl FrameWriter {
     }
 
     /// Writes a number.
+    #[inline]
     pub fn number(&mut self, number: u64) {
         self.arg(itoa::Buffer::new().format(number).as_bytes());
     }
@@ -135,6 +136,7 @@ impl FrameWriter {
     }
 
     /// Writes a part of an argument.
+    #[inline]
     pub fn copy(&mut self, part: &[u8]) {
         self.tail.extend_from_slice(part);
     }

@@ -60,6 +60,7 @@ fn write_long_head(out: &mut Vec<u8>, kind: u8, number: usize) {
 }
 
 /// How many bytes [`write_head`] appends.
+#[inline]
 pub fn head_len(number: usize) -> usize {
     4 + if number < 100 { usize::from(number >= 10) } else { number.ilog10() as usize }
 }

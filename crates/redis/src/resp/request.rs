@@ -49,6 +49,7 @@ impl Request {
 
     /// Copies the request to memory of its own, unless it is large. A client's requests are slices of the buffer that they were read into,
     /// which many clients share. A request that is kept for long must not keep the whole buffer.
+    #[inline]
     pub fn detach(&mut self) {
         if self.bytes.len() < DETACHED_BYTES_MAX {
             self.bytes = Bytes::copy_from_slice(&self.bytes);
@@ -66,6 +67,7 @@ impl Request {
     }
 
     /// How many arguments there are, the command's name included.
+    #[inline]
     pub fn argc(&self) -> usize {
         self.args.len()
     }
@@ -87,11 +89,13 @@ impl Request {
     }
 
     /// All arguments from `first` on.
+    #[inline]
     pub fn args_from(&self, first: usize) -> impl ExactSizeIterator<Item = &[u8]> {
         self.args[first.min(self.args.len())..].iter().map(|&(start, end)| &self.bytes[start as usize..end as usize])
     }
 
     /// The bytes after the number of arguments: the command's name and its arguments, encoded as in the frame.
+    #[inline]
     pub fn behind_count(&self) -> &[u8] {
         &self.bytes[self.bytes.iter().position(|byte| *byte == b'$').unwrap_or_default()..]
     }

@@ -15,16 +15,19 @@ pub struct SendBuffer {
 
 impl SendBuffer {
     /// How many bytes are still to be sent.
+    #[inline]
     pub fn len(&self) -> usize {
         self.bytes.len() - self.sent
     }
 
     /// Whether all were sent.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.sent == self.bytes.len()
     }
 
     /// The bytes to send next.
+    #[inline]
     pub fn rest(&self) -> &[u8] {
         &self.bytes[self.sent..]
     }
@@ -35,6 +38,7 @@ impl SendBuffer {
     }
 
     /// Notes that `count` bytes of [`rest`](Self::rest) were sent.
+    #[inline]
     pub fn advance(&mut self, count: usize) {
         self.sent += count;
         if self.is_empty() {
@@ -59,6 +63,7 @@ impl SendBuffer {
     }
 
     /// Frees the memory if nothing is to be sent and it is more than `kept_max` bytes.
+    #[inline]
     pub fn shed(&mut self, kept_max: usize) {
         if self.is_empty() && self.bytes.capacity() > kept_max {
             self.bytes = Vec::new();

@@ -54,16 +54,19 @@ impl Abilities {
     }
 
     /// Whether a script may write keys of slots that it does not declare.
+    #[inline]
     pub fn allow_undeclared_slots(self) -> bool {
         self.kind == Some(ServerKind::Node)
     }
 
     /// Whether each script and each watch has to keep to one slot.
+    #[inline]
     pub fn keep_to_one_slot(self) -> bool {
         self.kind == Some(ServerKind::Endpoint)
     }
 
     /// Whether a script may take the locks of many slots. Only the script for one slot shields them from eviction.
+    #[inline]
     pub fn allow_bundles(self) -> bool {
         self.allow_undeclared_slots() && !self.evicts_fresh_keys
     }

@@ -291,6 +291,7 @@ impl SlotMap {
     }
 
     /// The number of each of [`shards`](Self::shards).
+    #[inline]
     pub fn ids(&self) -> impl ExactSizeIterator<Item = ShardId> + use<> {
         let ids = Arc::clone(&self.ids);
         (0..ids.len()).map(move |position| ids[position])

@@ -176,6 +176,7 @@ fn needs_delimiter(request: &[u8]) -> bool {
     !is_own && needs_by_table(request)
 }
 
+#[inline]
 fn is_trusted(script: &[u8]) -> bool {
     TRUSTED.with_borrow(|scripts| scripts.contains(script))
 }

@@ -149,6 +149,7 @@ impl Node {
     }
 
     /// Whether the shard has another server, or the topology no longer names this one.
+    #[inline]
     pub fn is_closed(&self) -> bool {
         self.closed.get()
     }
@@ -164,6 +165,7 @@ impl Node {
     }
 
     /// How many calls have found their leased connection lost.
+    #[inline]
     pub fn failed_calls(&self) -> u64 {
         self.failed_calls.get()
     }
@@ -175,11 +177,13 @@ impl Node {
 
     /// Whether nothing may be sent to the server any more. A cluster's node redirects what is not for it, so there leased connections end by
     /// themselves.
+    #[inline]
     pub(super) fn is_left(&self) -> bool {
         self.closed.get() && (self.tenure.is_some() || self.is_abandoned.get())
     }
 
     /// What to send before requests that a replica would answer; see [`Handshake::role_check`].
+    #[inline]
     pub fn role_check(&self) -> Option<&Request> {
         self.handshake.role_check.as_ref()
     }
@@ -317,6 +321,7 @@ impl Node {
     }
 
     /// How many connections are leased for watching.
+    #[inline]
     pub fn watching(&self) -> usize {
         Semaphore::MAX_PERMITS - self.watches.available_permits()
     }

@@ -83,6 +83,7 @@ impl Upstreams {
     }
 
     /// Whether `slot` has gone to another node after `version`. It may be back by now.
+    #[inline]
     pub fn has_moved_since(&self, slot: Slot, version: u64) -> bool {
         version != self.version() && self.handovers.borrow().get(&slot).is_some_and(|at| *at > version)
     }
@@ -109,6 +110,7 @@ impl Upstreams {
     }
 
     /// The number of maps applied.
+    #[inline]
     pub fn version(&self) -> u64 {
         self.version.get()
     }

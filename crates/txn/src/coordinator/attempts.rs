@@ -35,6 +35,7 @@ pub(crate) struct Attempts<'a> {
 
 impl<'a> Attempts<'a> {
     /// For the transaction of one client, which waits for locks until `deadline`.
+    #[inline]
     pub(crate) fn new(waits: &'a Rc<Waits>, parts: &'a Parts, proto: Proto, admission: Admission, deadline: Instant) -> Self {
         Self { waits, parts, proto, admission: Some(admission), deadline, is_group: false, order: Order::Parallel, aborted: 0 }
     }

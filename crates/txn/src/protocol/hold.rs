@@ -52,6 +52,7 @@ pub enum Taking {
 
 impl Taking {
     /// The step after the keys of the first `held` of `count` participants were found held.
+    #[inline]
     pub fn after(held: usize, count: usize) -> Self {
         if held < count { Self::From(held) } else { Self::Held }
     }

@@ -29,6 +29,7 @@ pub type Parts = BTreeMap<Place, Part>;
 
 impl Part {
     /// Whether one of its commands may write.
+    #[inline]
     pub(crate) fn writes(&self) -> bool {
         self.commands.iter().any(|(_, command)| command.writes())
     }
@@ -78,6 +79,7 @@ pub(crate) fn relied_on<'a>(commands: impl Iterator<Item = &'a Routed> + Clone) 
 }
 
 /// The conditions of all `parts`.
+#[inline]
 pub(crate) fn conditions(parts: &Parts) -> impl Iterator<Item = &Condition> {
     parts.values().flat_map(|part| &part.conditions)
 }

@@ -19,6 +19,7 @@ use super::internal_keys::{EXCLUSIVE, GATE, SHARED, write_name};
 use super::{Kind, Script, batch, part};
 
 /// How to call the script for clients of `proto`.
+#[inline]
 pub fn script(proto: Proto) -> &'static RunScript {
     static SCRIPTS: LazyLock<[RunScript; 2]> = LazyLock::new(|| {
         [Proto::Resp2, Proto::Resp3]
@@ -28,6 +29,7 @@ pub fn script(proto: Proto) -> &'static RunScript {
 }
 
 /// How the script may write the reply of `command`.
+#[inline]
 pub fn coding(command: &Routed, proto: Proto) -> Coding {
     match () {
         () if is_one_set(command) => Coding::OneForOk,

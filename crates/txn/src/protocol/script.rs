@@ -156,6 +156,7 @@ impl Script {
     }
 
     /// Whether its flags let it write. A replica refuses such a script before it runs.
+    #[inline]
     pub fn writes(self) -> bool {
         let [_, flags, _] = self.file();
         !flags.starts_with("no-writes")

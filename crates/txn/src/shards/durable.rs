@@ -108,6 +108,7 @@ impl Shards {
         self.may_be_unconfirmable() && (!self.can_confirm(node) || is_pending())
     }
 
+    #[inline]
     fn may_be_unconfirmable(&self) -> bool {
         self.config.wait.is_required() || self.config.wait.is_auto() && self.topology.replication().has_absence()
     }

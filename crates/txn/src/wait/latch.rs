@@ -135,6 +135,7 @@ impl Latches {
     ///
     /// # Errors
     /// The first latch that another transaction holds or waits for.
+    #[inline]
     pub(crate) fn try_take(self: &Arc<Self>, wanted: &LatchRequest) -> Result<LatchGuard, Want> {
         let mut latched = self.nothing();
         latched.try_add(wanted).map(|()| latched)
@@ -189,6 +190,7 @@ impl Latches {
     }
 
     /// A guard that holds no latch yet.
+    #[inline]
     pub(crate) fn nothing(self: &Arc<Self>) -> LatchGuard {
         LatchGuard { latches: Arc::clone(self), owned: SmallVec::new() }
     }
@@ -332,6 +334,7 @@ impl LatchRequest {
     }
 
     /// The number of latches.
+    #[inline]
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }

@@ -16,6 +16,7 @@ pub fn with_lock_time<F: Future>(command: F) -> impl Future<Output = F::Output> 
 }
 
 /// How long the running command has waited for locks so far.
+#[inline]
 pub fn lock_time() -> Duration {
     WAITED.try_with(|waited| waited.get()).unwrap_or_default()
 }

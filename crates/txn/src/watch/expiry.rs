@@ -87,11 +87,13 @@ impl Watch {
     }
 
     /// The time for which all of its keys live at least; `None` if none expires.
+    #[inline]
     pub(crate) fn time_left(&self) -> Option<Duration> {
         self.expires.map(|expires| expires.saturating_duration_since(Instant::now()))
     }
 
     /// Notes that a key had so much time `left` at some moment after `asked`.
+    #[inline]
     pub(super) fn note_expiry(&mut self, asked: Instant, left: Option<Duration>) {
         self.expires = self.expires.into_iter().chain(left.and_then(|left| asked.checked_add(left))).min();
     }
@@ -99,6 +101,7 @@ impl Watch {
 
 impl Watches {
     /// Whether a key of `watch` may expire before its client has stopped waiting for EXEC.
+    #[inline]
     pub(crate) fn expires_soon(&self, watch: &Watch) -> bool {
         watch.time_left().is_some_and(|left| left < self.shards.config.latest_commit())
     }

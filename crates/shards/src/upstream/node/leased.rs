@@ -100,6 +100,7 @@ impl Leased {
     }
 
     /// Notes whether the connection watches keys.
+    #[inline]
     pub fn set_watching(&mut self, watching: bool) {
         if let Some(conn) = &mut *self.seat.borrow_mut() {
             conn.watching = watching;

@@ -527,6 +527,7 @@ impl State {
     }
 
     /// The stream offset of the next appended byte.
+    #[inline]
     fn end(&self) -> u64 {
         self.written + self.out.len() as u64
     }

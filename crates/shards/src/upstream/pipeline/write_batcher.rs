@@ -128,6 +128,7 @@ impl WriteBatcher {
     }
 
     /// The number of commands in flight; `None` if no batch is.
+    #[inline]
     pub fn flying(&self) -> Option<usize> {
         let state = self.state.borrow();
         state.arming.is_flying().then(|| state.flying.commands())

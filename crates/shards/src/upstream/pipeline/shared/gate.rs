@@ -35,6 +35,7 @@ impl Gate {
     }
 
     /// Whether the next request should rely on the gate.
+    #[inline]
     pub fn is_trusted(&mut self) -> bool {
         let avoid = &mut self.avoid.0;
         let trusted = *avoid == 0;

@@ -99,6 +99,7 @@ impl SharedConn {
 }
 
 impl Runs {
+    #[inline]
     pub(super) fn size(&self) -> usize {
         self.bytes.len()
     }

@@ -75,6 +75,7 @@ pub enum Heard<'a> {
 
 impl Arming {
     /// Whether a batch is in flight, for which the next one has to wait.
+    #[inline]
     pub fn is_flying(&self) -> bool {
         matches!(self, Self::Flying(_))
     }
