@@ -163,12 +163,14 @@ fn lists(client: &mut Client, what: &str) -> bool {
 }
 
 #[test]
-fn what_weft_calls_to_count_keys_is_not_shown() {
+fn what_weft_calls_to_count_keys_or_to_probe_a_server_is_not_shown() {
     let shards = Shards::cluster(Flavor::Redis, 2);
     let weft = Weft::start(&shards);
     let (mut monitor, mut client, key) = (watch(&weft), weft.client(), shards.key_on(0, "k"));
     client.must_int("DBSIZE", 0);
-    // The shard reports this call after those for DBSIZE.
+    // A weft probes the servers when it starts, and periodically after that.
+    let _second = Weft::start(&shards);
+    // The shard reports this call after all of those.
     client.must_nil(&["EVAL", "return redis.call('GET', KEYS[1])", "1", &key]);
     let first_call = std::iter::repeat_with(|| shown(&mut monitor, &client)).find(|line| line.starts_with("[0 lua]"));
     assert_eq!(first_call, Some(format!("[0 lua] \"GET\" \"{key}\"")));
