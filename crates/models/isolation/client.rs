@@ -243,7 +243,7 @@ impl World {
             let [found, reply] = if scenario.has(Mutant::ReadBeforeCheck) { [&pair[1], &pair[0]] } else { [&pair[0], &pair[1]] };
             let free = judge(Path::Checked, &[found.clone(), reply.clone()]).is_some() || scenario.has(Mutant::UncheckedRead);
             let read = Pipelined { place: Some(routed(server, &Request::new(&["GET", key])).place), writes: false, is_repeated: true };
-            if !free || read.came_too_early(repeated.iter().copied()) && !scenario.has(Mutant::LaterReadsStay) {
+            if !free || read.ran_ahead_of_retry(repeated.iter().copied()) && !scenario.has(Mutant::LaterReadsStay) {
                 repeated.push(read);
                 self.send(server, client, SHARED, &plain_read(scenario, key));
             } else {

@@ -85,10 +85,10 @@ impl World {
     }
 
     /// Asks weft's own machine for the path of `op`.
-    fn choose(&self, op: Op, in_flight: InFlight, trusts_gate: bool) -> Option<Way> {
+    fn choose(&self, op: Op, in_flight: InFlight, expects_no_locks: bool) -> Option<Way> {
         let server = server_of(op);
         let commands = Vec::from_iter(op.requests(server).iter().map(|request| routed(server, request)));
-        let mut known = Known { is_batcher_ready: self.pools[server].is_ready(), trusts_gate };
+        let mut known = Known { is_batcher_ready: self.pools[server].is_ready(), expects_no_locks };
         Path::choose(commands.iter(), Duty::Strict, Proto::Resp2, in_flight, &mut known).map(|path| match path {
             Path::Gated => Way::Gated,
             Path::Checked => Way::Check,
@@ -166,7 +166,7 @@ impl World {
         };
         let all = Vec::from_iter(ops.iter().zip(&*entries).map(|(op, entry)| pipelined(*op, *entry)));
         for (index, entry) in entries.iter_mut().enumerate().filter(|(_, entry)| matches!(entry, Entry::Done(_))) {
-            if all[index].came_too_early(all[..index].iter().copied()) && !scenario.has(Mutant::LaterReadsStay) {
+            if all[index].ran_ahead_of_retry(all[..index].iter().copied()) && !scenario.has(Mutant::LaterReadsStay) {
                 *entry = Entry::Again;
             }
         }
@@ -220,7 +220,7 @@ impl World {
 /// What a client knows of a pool.
 struct Known {
     is_batcher_ready: bool,
-    trusts_gate: bool,
+    expects_no_locks: bool,
 }
 
 impl Connections for Known {
@@ -228,7 +228,7 @@ impl Connections for Known {
         self.is_batcher_ready
     }
 
-    fn trusts_gate(&mut self) -> bool {
-        self.trusts_gate
+    fn expects_no_locks(&mut self) -> bool {
+        self.expects_no_locks
     }
 }

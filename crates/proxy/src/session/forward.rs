@@ -353,18 +353,18 @@ impl Connections for Towards<'_> {
     }
 
     #[inline(always)]
-    fn trusts_gate(&mut self) -> bool {
+    fn expects_no_locks(&mut self) -> bool {
         self.shared = self.session.shared(self.place, false);
-        self.shared.as_ref().is_some_and(|conn| conn.trusts_gate())
+        self.shared.as_ref().is_some_and(|conn| conn.expects_no_locks())
     }
 
     #[inline(always)]
-    fn has_open_run(&mut self) -> bool {
+    fn has_unsent_script(&mut self) -> bool {
         self.open_run().is_some()
     }
 
     /// In a run, each write takes only one read along.
-    fn takes_read(&mut self, path: Path) -> bool {
+    fn may_join_writes(&mut self, path: Path) -> bool {
         let follows_write = || self.open_run().and_then(|run| run.commands.last()).is_some_and(Routed::writes);
         self.session.window.expected() == 0 && (path == Path::Batched || follows_write())
     }

@@ -139,7 +139,7 @@ impl Inner {
     #[inline(always)]
     fn counts_for(&mut self, index: usize, reply: &[u8]) -> bool {
         self.close(index);
-        if self.again && self.came_too_early(index) {
+        if self.again && self.ran_ahead_of_retry(index) {
             self.entries[index].state = State::Again;
             return false;
         }
@@ -154,8 +154,8 @@ impl Inner {
         self.entries[index].state = State::Done(reply);
     }
 
-    fn came_too_early(&self, index: usize) -> bool {
-        self.entries[index].pipelined().came_too_early(self.entries.range(..index).map(Entry::pipelined))
+    fn ran_ahead_of_retry(&self, index: usize) -> bool {
+        self.entries[index].pipelined().ran_ahead_of_retry(self.entries.range(..index).map(Entry::pipelined))
     }
 
     fn send_again(&mut self, index: usize) {
@@ -165,7 +165,7 @@ impl Inner {
         let repeated = self.entries[index].pipelined();
         for entry in self.entries.range_mut(index + 1..) {
             if let State::Done(reply) = &entry.state
-                && entry.pipelined().came_too_early(std::iter::once(repeated))
+                && entry.pipelined().ran_ahead_of_retry(std::iter::once(repeated))
             {
                 self.buffered = self.buffered.saturating_sub(reply.len());
                 self.early.discard(reply);

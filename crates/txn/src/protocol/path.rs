@@ -86,7 +86,7 @@ pub struct Pipelined {
 impl Pipelined {
     /// Whether this is a read that ran ahead of an `earlier` request to the same participant, which has yet to be retried. The session
     /// then discards the reply and retries the read too, to keep the client's order.
-    pub fn came_too_early(self, mut earlier: impl Iterator<Item = Self>) -> bool {
+    pub fn ran_ahead_of_retry(self, mut earlier: impl Iterator<Item = Self>) -> bool {
         !self.writes && earlier.any(|earlier| earlier.is_repeated && earlier.place == self.place)
     }
 }
@@ -99,17 +99,17 @@ pub trait Connections {
     }
 
     /// Whether recent checks suggest that the shard's lock set is empty.
-    fn trusts_gate(&mut self) -> bool {
+    fn expects_no_locks(&mut self) -> bool {
         false
     }
 
     /// Whether the client's earlier writes are in a script call that is not sent yet, and has room for another.
-    fn has_open_run(&mut self) -> bool {
+    fn has_unsent_script(&mut self) -> bool {
         false
     }
 
     /// Whether a read may join the client's writes on `path`. Their replies arrive as one frame, so the caller limits the reads in it.
-    fn takes_read(&mut self, _path: Path) -> bool {
+    fn may_join_writes(&mut self, _path: Path) -> bool {
         false
     }
 }
@@ -165,23 +165,23 @@ impl Path {
             if !may_use_lua() {
                 return Some(Self::Native);
             }
-            return (may_send_alone || connections.has_open_run()).then_some(Self::Scripted);
+            return (may_send_alone || connections.has_unsent_script()).then_some(Self::Scripted);
         }
         if may_send_alone {
             let single_read = last.filter(|_| duty == Duty::Strict);
             return Some(match single_read.map(|read| read.keys.len()) {
                 Some(0) => Self::Plain,
-                Some(1) if is_static && connections.trusts_gate() => Self::Gated,
+                Some(1) if is_static && connections.expects_no_locks() => Self::Gated,
                 Some(1) => Self::Checked,
                 _ => Self::Atomic,
             });
         }
 
         // The reads follow unanswered writes, so they either join those or wait.
-        if may_batch && connections.takes_read(Self::Batched) && connections.is_batcher_ready() {
+        if may_batch && connections.may_join_writes(Self::Batched) && connections.is_batcher_ready() {
             return Some(Self::Batched);
         }
-        (connections.takes_read(Self::Scripted) && may_use_lua()).then_some(Self::Scripted)
+        (connections.may_join_writes(Self::Scripted) && may_use_lua()).then_some(Self::Scripted)
     }
 
     /// Appends `command`, with the lock check if it has one of its own on this path.

@@ -274,7 +274,7 @@ impl SharedConn {
     /// Whether the next request should rely on the gate. After the gate was found closed, requests avoid it for a while, because relying on
     /// it would fail.
     #[inline(always)]
-    pub fn trusts_gate(&self) -> bool {
+    pub fn expects_no_locks(&self) -> bool {
         Optimization::Gate.is_taken(self.state.borrow_mut().gate.is_trusted())
     }
 
