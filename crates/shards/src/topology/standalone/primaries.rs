@@ -226,8 +226,10 @@ impl Primary {
     fn is_led_by(&self, next: Option<&Successor>) -> bool {
         match (self.tenure.server(), next) {
             (Some(server), Some(next)) => match next.run.as_deref() {
-                Some(run) if !run.is_empty() => self.tenure.is_of(run),
-                _ => server == next.server,
+                None | Some("") => server == next.server,
+                Some(run) if server == next.server => self.tenure.is_of(run),
+                // A tenure whose address has never answered must not take the run of a server at another address.
+                Some(run) => self.tenure.run() == Some(run),
             },
             (None, None) => true,
             _ => false,
