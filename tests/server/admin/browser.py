@@ -58,6 +58,19 @@ def must_fit(name, width, scheme):
     assert evaluate("getComputedStyle(document.body).color.match(/[0-9]+/)[0] > 128") == (scheme == "dark")
 
 
+def must_plot_a_latency_beyond_the_last_bucket():
+    """Gives the page one fast call and then a very slow one, which must be the higher point of the graph."""
+    script = """
+        const real = samples;
+        samples = [[0, 0], [1, 1], [2, 1]].map(([count, fast]) => ({ ...real.at(-1), latencies: { get: { count, buckets: [[10, fast]] } } }));
+        showRates(samples.at(-1));
+        samples = real;
+        return [...tiles.get('Latency, p99').chart.children[1].points].map(point => point.y);
+    """
+    fast, slow = ask("/execute/sync", script=script, args=[])
+    assert slow < fast, (fast, slow)
+
+
 def operate():
     ask("/url", url=f"http://{console}/")
     must_show("#login", "Password")
@@ -70,6 +83,7 @@ def operate():
     must_show("#commands", "MGET")
     must_show("#commands", " calls")
     must_show("#transactions", "to be committed")
+    must_plot_a_latency_beyond_the_last_bucket()
     for width in (1280, 375):
         for scheme in ("light", "dark"):
             must_fit("page", width, scheme)
