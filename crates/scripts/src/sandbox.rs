@@ -132,7 +132,7 @@ impl Sandbox {
     }
 
     /// The client's script for `call`, an EVAL or EVALSHA as a server got it, as an EVAL without a sandbox. `known` has texts to find a
-    /// digest among. `None` if it is not there, or if the sandbox is another one or checks rights.
+    /// digest among. `None` if it is not there, or if the sandbox is of an unknown form or checks rights.
     pub fn release<'a>(&self, call: &Request, mut known: impl Iterator<Item = &'a Bytes>) -> Option<Request> {
         let (name, shim) = (call.arg(1), &self.shims[0]);
         let text = match call.arg(0).eq_ignore_ascii_case(b"EVAL") {
@@ -142,11 +142,22 @@ impl Sandbox {
                 [text.clone(), joined(text, shim, false)].into_iter().find(|text| name.eq_ignore_ascii_case(digest(text).as_bytes()))
             })?,
         };
-        let bare = parted(&text, shim).unwrap_or_else(|| text.clone());
+        let bare = parted(&text, shim).or_else(|| without_other_shim(&text)).unwrap_or_else(|| text.clone());
         let for_shim = keys_of(call).filter(|_| bare != text).map(|keys| ARGUMENTS + keys);
         let args = (2..call.argc()).filter(|index| Some(*index) != for_shim).map(|index| call.arg(index));
         memmem::find(&bare, BEGINNING).is_none().then(|| Request::new(&Vec::from_iter([&b"EVAL"[..], &bare].into_iter().chain(args))))
     }
+}
+
+/// The client's script inside `text`, which has the shim of another release. Each new command in the table changes the shim's text.
+fn without_other_shim(text: &[u8]) -> Option<Bytes> {
+    let (_, code) = split(text);
+    let shim = &code[..memmem::find(code, ENDING)? + ENDING.len()];
+    if !shim.starts_with(BEGINNING) || memmem::find(shim, TAKE_RIGHTS.as_bytes()).is_some() {
+        return None;
+    }
+    // Joining the two again proves that the other release has joined them in the same way.
+    parted(text, shim).filter(|source| joined(source, shim, false)[..] == *text)
 }
 
 /// A script in its sandbox.
@@ -446,7 +457,7 @@ impl Kind<'_> {
 /// The shim of this `kind` as one line. If `is_checked`, it checks the rights of the script's caller.
 fn line(kind: &Kind<'_>, is_checked: bool) -> String {
     let parts = [
-        ("@granted@", "local granted = table.remove(ARGV, 1)"),
+        ("@granted@", TAKE_RIGHTS),
         ("@permits@", include_str!("sandbox/lua/rights.lua")),
         ("@answers@", include_str!("sandbox/lua/acl_check_cmd.lua")),
         ("@denies@", "local denied = permits(name, args, n) if denied then return { err = denied }, n end"),
@@ -515,6 +526,12 @@ fn filled(mut text: String, mark: &str, part: &str) -> String {
 /// How the shim of every version begins.
 const BEGINNING: &[u8] = b"local redis, server, _G, loadstring";
 
+/// How the shim ends, since version 0.4.
+const ENDING: &[u8] = b"step, repeated, finish end) ";
+
+/// Only a shim that checks its caller's rights has this statement.
+const TAKE_RIGHTS: &str = "local granted = table.remove(ARGV, 1)";
+
 /// A refusal does not tell a longer key, so the script cannot run again with it.
 const LONGEST_KEY: &str = "1024";
 
@@ -535,6 +552,20 @@ mod tests {
             assert!(!text.contains('\n') && !text.contains('@') && !text.contains("--"), "{text}");
             assert!(shim.starts_with(BEGINNING));
         }
+    }
+
+    #[test]
+    fn a_script_is_taken_out_of_the_shim_of_another_release_unless_that_checks_rights() {
+        let sandbox = Sandbox::new(&Affinity::default(), Mode::Cluster);
+        let release = |shim: &Bytes| {
+            let other = replace(shim, b" Get=", b" Other=- Get=");
+            assert_ne!(&other, shim);
+            let text = joined(b"return 1", &other, false);
+            let words: [&[u8]; 6] = [b"EVAL", &text, b"1", b"key", b"for the shim", b"argument"];
+            sandbox.release(&Request::new(&words), std::iter::empty()).map(Request::into_bytes)
+        };
+        assert_eq!(release(&sandbox.shims[0]), Some(Request::new(&["EVAL", "return 1", "1", "key", "argument"]).into_bytes()));
+        assert_eq!(release(&sandbox.shims[1]), None);
     }
 
     #[test]
