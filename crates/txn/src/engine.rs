@@ -174,7 +174,7 @@ impl Engine {
     ///
     /// # Errors
     /// See [`ExecError`].
-    pub async fn advance(&self, links: &[&Link], terms: ChainTerms) -> Result<Vec<LinkResult>, ExecError> {
+    pub async fn run_chain(&self, links: &[&Link], terms: ChainTerms) -> Result<Vec<LinkResult>, ExecError> {
         chain::advance(&self.waits, links, terms).await
     }
 

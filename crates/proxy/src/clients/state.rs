@@ -38,7 +38,7 @@ pub(crate) struct ClientState {
     /// Whether the client has authenticated, or need not.
     pub(crate) authenticated: bool,
     /// Whether the client may do everything, so that its requests need no check.
-    pub(crate) is_free: bool,
+    pub(crate) is_unrestricted: bool,
     /// Whether the client wants replies.
     pub(crate) reply_mode: ReplyMode,
     /// Whether its last word was READONLY or READWRITE, if it has sent either.
@@ -80,7 +80,7 @@ impl ClientState {
         Self {
             profile: Noted { value: profile, changed: false },
             authenticated,
-            is_free: false,
+            is_unrestricted: false,
             reads_replicas: None,
             is_long_gone: false,
             account: None,
@@ -124,7 +124,7 @@ impl ClientState {
             self.account = Some(Arc::clone(account));
             *self.shared.account.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(account));
         }
-        self.is_free = self.authenticated && account.may_do_all();
+        self.is_unrestricted = self.authenticated && account.may_do_all();
     }
 
     /// The names that the client gives itself and its library.
@@ -179,7 +179,7 @@ impl ClientState {
         self.profile.buffered_input = before.buffered_input;
         self.profile.buffered_output = before.buffered_output;
         self.authenticated = authenticated;
-        self.is_free = false;
+        self.is_unrestricted = false;
         self.reply_mode = ReplyMode::On;
         self.reads_replicas = None;
         self.tracked_prefixes.clear();

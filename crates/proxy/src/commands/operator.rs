@@ -48,7 +48,7 @@ impl OperatorCommands {
                 }
             }
             Inquiry::Scripts => {
-                let shows_keys = client.is_free || sight.has_keys_of_scripts();
+                let shows_keys = client.is_unrestricted || sight.has_keys_of_scripts();
                 self.scripts.usages.write(reply, self.engine.shards.upstreams.map().mode(), shows_keys);
             }
             Inquiry::Locks => locks(reply, &self.lock_owners(&request.arg_bytes(3), client.profile.db, &sight).await?),

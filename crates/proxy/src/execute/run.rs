@@ -54,16 +54,18 @@ impl Executor {
             ([Plan::Malformed(command)], None) => Box::pin(self.ask_for_error(command)).await,
             (_, preconditions) if may_bypass_pause(work, preconditions.as_deref()) => {
                 let is_exec = preconditions.is_some();
-                return or_detour(pin!(self.send(work, preconditions)), async || self.read_during_pause(plans, is_exec).await.map(Ok))
-                    .await;
+                return or_detour(pin!(self.run_in_engine(work, preconditions)), async || {
+                    self.read_during_pause(plans, is_exec).await.map(Ok)
+                })
+                .await;
             }
-            (_, preconditions) => return blocking.writing(&mut plans, async |_| self.send(work, preconditions).await).await,
+            (_, preconditions) => return blocking.writing(&mut plans, async |_| self.run_in_engine(work, preconditions).await).await,
         };
         Ok(Executed::Replies(vec![reply?]))
     }
 
     /// Hands commands that participants run by themselves to the engine.
-    async fn send(&self, work: Work<'_>, preconditions: Option<&mut Preconditions>) -> Result<Executed, ExecError> {
+    async fn run_in_engine(&self, work: Work<'_>, preconditions: Option<&mut Preconditions>) -> Result<Executed, ExecError> {
         let engine = &self.services.engine;
         let mut commands = match work.plans {
             [Plan::Parts(_, parts)] => {

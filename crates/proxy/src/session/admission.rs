@@ -35,7 +35,7 @@ impl Session {
     #[inline(always)]
     pub(super) fn admit_as(&mut self, found: Result<&'static CommandSpec, LookupError>, request: &Request) -> Option<&'static CommandSpec> {
         match found {
-            Ok(spec) if self.client.is_free || !self.is_refused(spec, request) => {
+            Ok(spec) if self.client.is_unrestricted || !self.is_refused(spec, request) => {
                 if self.is_listening() && !pubsub::is_for_listeners(spec) {
                     self.refuse_in_transaction(spec, &error_reply::listening(spec.name));
                     return None;

@@ -21,16 +21,16 @@ impl Session {
     /// Answers a command about the connection, if no shard has to be asked.
     pub(super) fn local(&mut self, pending: Pending) -> Step {
         if self.ends_subscriptions(&pending) {
-            return Step::Alone(pending);
+            return Step::Exclusive(pending);
         }
         match self.answer(&pending) {
-            LocalOutcome::Replied | LocalOutcome::Close | LocalOutcome::Reset => Step::Sent,
+            LocalOutcome::Replied | LocalOutcome::Close | LocalOutcome::Reset => Step::Handled,
             LocalOutcome::Info(_)
             | LocalOutcome::Config
             | LocalOutcome::Tracking(_)
             | LocalOutcome::Monitor
             | LocalOutcome::Inquiry(_)
-            | LocalOutcome::NotLocal => Step::Alone(pending),
+            | LocalOutcome::NotLocal => Step::Exclusive(pending),
         }
     }
 
@@ -39,7 +39,7 @@ impl Session {
         self.forwarding.replica_reads.as_ref().filter(|_| matches!(name, "readonly" | "readwrite"))?;
         self.client.reads_replicas = Some(name == "readonly");
         self.reply(|reply| reply.simple("OK"));
-        Some(Step::Sent)
+        Some(Step::Handled)
     }
 
     fn ends_subscriptions(&self, pending: &Pending) -> bool {
@@ -160,7 +160,7 @@ impl Session {
             Some(result) => self.deliver(result),
             None => {
                 let plan = self.planner(&self.context.upstreams.map()).by_keys(pending);
-                self.execute(plan).await;
+                self.run_with_keys(plan).await;
             }
         }
     }
@@ -171,13 +171,13 @@ impl Session {
             if self.intake.subscribing.is_none() {
                 self.intake.subscribing = self.context.services.pubsub.begin_subscribing(&pending, self.client.peer().addr.host());
             }
-            return Step::Alone(pending);
+            return Step::Exclusive(pending);
         }
         if !self.may_pass(Class::MESSAGE) {
             return self.submit_barred(Plan::Proxy(pending), Class::MESSAGE);
         }
         match self.context.services.pubsub.try_forward(&pending.request, &self.window, self.client.proto()) {
-            Ok(true) => Step::Sent,
+            Ok(true) => Step::Handled,
             Ok(false) => self.submit(Plan::Proxy(pending)),
             Err(text) => self.refuse(text),
         }

@@ -17,13 +17,13 @@ impl Session {
     pub(super) fn dispatch(&mut self, pending: Pending) -> Step {
         // A command without a name is unknown, so a shard is asked about it.
         if pending.spec.name.is_empty() {
-            return Step::Alone(pending);
+            return Step::Exclusive(pending);
         }
         let step = match self.client.profile.tracking {
             None => self.plan_and_start(pending),
             Some(terms) => self.dispatch_tracked(pending, terms),
         };
-        if matches!(step, Step::Sent) {
+        if matches!(step, Step::Handled) {
             self.advance_reply_mode();
         }
         step
@@ -53,14 +53,14 @@ impl Session {
         }
         let touched = self.tracking().touched(&pending);
         if terms.noloop && self.tracking().has_echo(&touched, terms) {
-            return Step::Alone(pending);
+            return Step::Exclusive(pending);
         }
         if terms.noloop && self.tracking().reads_own_write(&touched, terms) {
             return Step::Stalled(pending);
         }
         let spec = pending.spec;
         let step = self.plan_and_start(pending);
-        if matches!(step, Step::Sent) {
+        if matches!(step, Step::Handled) {
             self.tracking().note_sent(&touched, terms);
             self.tracking().forget_caching(spec);
         }
@@ -69,7 +69,7 @@ impl Session {
 
     fn plan_and_start(&mut self, pending: Pending) -> Step {
         if matches!(self.mode, Mode::Multi(_)) && !acts_at_once(pending.spec.name) {
-            return if self.context.services.scripts.cache.running.is_long() { Step::Alone(pending) } else { self.enqueue(pending) };
+            return if self.context.services.scripts.cache.running.is_long() { Step::Exclusive(pending) } else { self.enqueue(pending) };
         }
         if matches!(pending.spec.handling, Handling::Transaction) {
             return self.transaction(pending);
@@ -102,7 +102,7 @@ impl Session {
             Plan::OneShard(_) | Plan::Parts(..) | Plan::Streams(..) | Plan::Move(_) | Plan::Copies(_) => self.submit(plan),
             Plan::Proxy(pending) => self.start_in_proxy(pending),
             // The scheduler orders requests by their keys, and the other plans do not name all that they use.
-            _ => Step::Alone(plan.into()),
+            _ => Step::Exclusive(plan.into()),
         }
     }
 
@@ -111,7 +111,7 @@ impl Session {
             return self.pubsub(pending);
         }
         if pending.spec.name == "ping" && self.context.services.scripts.cache.running.is_long() {
-            return Step::Alone(pending);
+            return Step::Exclusive(pending);
         }
         // The command may change what jobs run with, or tell of what they have done. And requests in flight may have to be sent again, in
         // the same database and with the same protocol version.
@@ -124,13 +124,13 @@ impl Session {
         let spec = refusal.pending.spec;
         // NOSCRIPT takes precedence, and finding the script may need a shard.
         if spec.handling == Handling::Script {
-            return Step::Alone(refusal.pending);
+            return Step::Exclusive(refusal.pending);
         }
         if let Some(step) = self.set_read_mode(spec.name) {
             return step;
         }
         self.deliver_refusal(&refusal);
-        Step::Sent
+        Step::Handled
     }
 
     /// Whether the local command `pending` neither affects earlier requests nor depends on them.
@@ -150,7 +150,7 @@ impl Session {
     /// Answers with an error.
     pub(super) fn refuse(&mut self, text: &str) -> Step {
         self.reply(|reply| reply.error(text));
-        Step::Sent
+        Step::Handled
     }
 }
 

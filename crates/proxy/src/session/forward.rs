@@ -94,7 +94,7 @@ impl Session {
     #[inline(always)]
     pub(super) fn forward(&mut self, routed: Routed, map: &SlotMap) -> Step {
         if matches!(routed.spec.handling, Handling::Learnt(_)) && self.would_block(&routed) {
-            return Step::Alone(routed.into());
+            return Step::Exclusive(routed.into());
         }
         let (place, write) = (routed.place, routed.writes());
         if write {
@@ -105,7 +105,7 @@ impl Session {
             return self.submit_barred(Plan::OneShard(routed), class);
         }
         if write && !self.context.blocking.lets_pass(&routed) || needs_own_conn([&routed.request]) {
-            return Step::Alone(routed.into());
+            return Step::Exclusive(routed.into());
         }
         if self.forwarding.replica_reads.is_some()
             && let Some(step) = self.send_to_replica(&routed, map)
@@ -122,7 +122,9 @@ impl Session {
         let path = Path::choose(std::iter::once(&routed), duty, proto, in_flight, &mut to).or_else(|| to.choose_exactly(&routed));
         match (path, to.batcher, to.shared) {
             (None, ..) => Step::Stalled(routed.into()),
-            (Some(path), ..) if self.intake.is_followed && needs_credit(&routed, write, path, in_flight) && !self.window.take_credit() => {
+            (Some(path), ..)
+                if self.intake.has_more_input && needs_credit(&routed, write, path, in_flight) && !self.window.take_credit() =>
+            {
                 Step::Stalled(routed.into())
             }
             (Some(Path::Batched), Some(batcher), _) => {
@@ -135,7 +137,7 @@ impl Session {
                     Some(conn) => self.transmit(&conn, path, routed, if write { RequestClass::Write } else { RequestClass::Read }, map),
                     None => self.reply(|reply| errors::upstream(reply, UpstreamError::NotSent, false, None)),
                 }
-                Step::Sent
+                Step::Handled
             }
         }
     }
@@ -198,7 +200,7 @@ impl Session {
             self.window.time(ticket, Instant::now());
         }
         self.note_sent(batcher.conn());
-        Step::Sent
+        Step::Handled
     }
 
     /// Adds a command to the run for its participant. There can only be one already if the command `follows_writes`.
@@ -228,7 +230,7 @@ impl Session {
                 });
             }
         }
-        Step::Sent
+        Step::Handled
     }
 
     /// Sends the runs that were collected.
@@ -282,10 +284,10 @@ impl Session {
             Target::Primary => None,
             Target::Replica(conn) => {
                 self.transmit(&conn, Path::Replica, routed.clone(), RequestClass::Read, map);
-                Some(Step::Sent)
+                Some(Step::Handled)
             }
             Target::Wait => Some(Step::Stalled(routed.clone().into())),
-            Target::Undecided => Some(Step::Alone(routed.clone().into())),
+            Target::Undecided => Some(Step::Exclusive(routed.clone().into())),
         }
     }
 

@@ -53,10 +53,10 @@ impl Session {
                 self.unwatch();
                 self.ok()
             }
-            "exec" if !self.client.is_free && self.deny_queued() => Step::Alone(pending),
-            "exec" if pending.request.argc() == 1 && self.exec_at_once() => Step::Sent,
+            "exec" if !self.client.is_unrestricted && self.deny_queued() => Step::Exclusive(pending),
+            "exec" if pending.request.argc() == 1 && self.exec_at_once() => Step::Handled,
             "exec" => self.submit(Plan::Proxy(pending)),
-            _ => Step::Alone(pending),
+            _ => Step::Exclusive(pending),
         }
     }
 
@@ -91,7 +91,7 @@ impl Session {
     fn exec_at_once(&mut self) -> bool {
         let Mode::Multi(queue) = &self.mode else { return false };
         let alone = self.is_idle()
-            && !self.intake.is_followed
+            && !self.intake.has_more_input
             && self.watched.keys.is_none()
             && self.client.profile.tracking.is_none()
             && !self.client.reply_mode.mutes();
@@ -159,7 +159,7 @@ impl Session {
 
     fn ok(&self) -> Step {
         self.reply(|reply| reply.simple("OK"));
-        Step::Sent
+        Step::Handled
     }
 
     /// Leaves the MULTI state, and returns what was queued.
@@ -184,11 +184,11 @@ impl Session {
     pub(super) fn enqueue(&mut self, pending: Pending) -> Step {
         match self.admit_to_queue(pending) {
             Ok(plan) => {
-                let Mode::Multi(queue) = &mut self.mode else { return Step::Sent };
+                let Mode::Multi(queue) = &mut self.mode else { return Step::Handled };
                 queue.plans.push(plan);
                 self.client.profile.queued = Some(Queued { commands: queue.plans.len() as u32, bytes: queue.bytes });
                 self.reply(|reply| reply.simple("QUEUED"));
-                Step::Sent
+                Step::Handled
             }
             Err(text) => {
                 self.flag_aborted();
@@ -282,13 +282,13 @@ impl Session {
         let Some(mut queue) = self.leave_multi() else { return };
         queue.close(request);
         let shown = std::mem::take(&mut queue.shown);
-        let carried_out = self.carry_out_queue(*queue).await;
+        let carried_out = self.exec_queue(*queue).await;
         self.watched.memory.set(0);
         self.context.monitor.show_transaction(if carried_out { &shown } else { &[] }, request, &self.client);
     }
 
     /// Runs the queued commands and answers EXEC. Returns whether the commands ran.
-    pub(super) async fn carry_out_queue(&mut self, mut queue: Queue) -> bool {
+    pub(super) async fn exec_queue(&mut self, mut queue: Queue) -> bool {
         let (begun, mut watch) = (Instant::now(), self.watched.keys.take());
         let context = Rc::clone(&self.context);
         if let Err(text) = self.replan(&mut queue) {
@@ -380,11 +380,11 @@ impl Session {
                     let own = Vec::from_iter(replies.by_ref().take(parts.commands().len()));
                     self.window.reply_in_pieces(parts.merge(&own, self.client.proto()));
                 }
-                Plan::Proxy(_) | Plan::AnyShard(_) | Plan::AllShards(_) => _ = Box::pin(self.run_exclusively(Ok(plan))).await,
+                Plan::Proxy(_) | Plan::AnyShard(_) | Plan::AllShards(_) => _ = Box::pin(self.run_plan(Ok(plan))).await,
                 Plan::Hello(_) => {
                     // Drop the server's reply, which describes the server.
                     let _ = replies.next();
-                    Box::pin(self.run_exclusively(Ok(plan))).await;
+                    Box::pin(self.run_plan(Ok(plan))).await;
                 }
                 _ => self.window.reply_with(replies.next()),
             }

@@ -104,7 +104,7 @@ impl Session {
 
     /// The error for a SORT with patterns that the client may not use.
     pub(super) fn denied_patterns(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<&'static str> {
-        let account = self.client.account().filter(|_| !self.client.is_free)?;
+        let account = self.client.account().filter(|_| !self.client.is_unrestricted)?;
         let gets = sort_patterns(spec, request)?;
         let may = account.may_read_all_keys_by(spec, request, db);
         (!may).then_some(if gets { texts::SORT_GET } else { texts::SORT_BY })
@@ -125,7 +125,7 @@ impl Session {
 
     /// The rights to which the client's scripts are held. `None` if it may do everything.
     pub(super) fn caller(&self) -> Option<Arc<Caller>> {
-        let account = self.client.account().filter(|_| !self.client.is_free)?;
+        let account = self.client.account().filter(|_| !self.client.is_unrestricted)?;
         let client = self.client.line(self.context.engine.now()).trim_ascii_end().to_vec().into();
         Some(Arc::new(Caller { rights: account.for_scripts().clone(), user: account.name().clone(), client }))
     }

@@ -28,7 +28,7 @@ impl Session {
     ///
     /// If the client has to wait in a blocking command, this returns [`Blocked`], which the session's task then handles. It is boxed,
     /// because each poll of this future moves its result several times.
-    pub(super) async fn alone(&mut self, mut pending: Pending) -> Option<Box<Blocked>> {
+    pub(super) async fn run_exclusively(&mut self, mut pending: Pending) -> Option<Box<Blocked>> {
         if self.forwarding.replica_reads.is_some() {
             pending = Box::pin(self.choose_replica(pending)).await?;
         }
@@ -40,7 +40,7 @@ impl Session {
         let is_transaction = pending.spec.name == "exec" && matches!(self.mode, Mode::Multi(_));
         let (mut turn, spec) = (self.tracking().begin_turn(&pending), pending.spec);
         let (begun, sent) = (Instant::now(), pending.request.clone());
-        let mut blocked = self.carry_out(pending).await;
+        let mut blocked = self.plan_and_run(pending).await;
         if fastrand::u64(..ONE_IN) == 0 {
             self.context.counts.time(Timed::Command, spec.name, begun.elapsed());
         }
@@ -65,7 +65,7 @@ impl Session {
         blocked
     }
 
-    async fn carry_out(&mut self, pending: Pending) -> Option<Box<Blocked>> {
+    async fn plan_and_run(&mut self, pending: Pending) -> Option<Box<Blocked>> {
         if matches!(self.mode, Mode::Multi(_)) && !queue::acts_at_once(pending.spec.name) {
             match Box::pin(self.context.services.scripts.busy_with(self.client.profile.db, &pending)).await {
                 Some(busy) => {
@@ -81,11 +81,11 @@ impl Session {
             return None;
         }
         let plan = self.planner(&self.context.upstreams.map()).plan(pending);
-        self.run_exclusively(plan).await
+        self.run_plan(plan).await
     }
 
     /// Hands a plan to the module that runs it. Most futures are boxed, because otherwise this one would be as large as the largest.
-    pub(super) async fn run_exclusively(&mut self, plan: Result<Plan, Box<Refusal>>) -> Option<Box<Blocked>> {
+    pub(super) async fn run_plan(&mut self, plan: Result<Plan, Box<Refusal>>) -> Option<Box<Blocked>> {
         match plan {
             Ok(Plan::Blocking(pending)) => return Box::pin(self.block(pending)).await.map(Box::new),
             Ok(Plan::Watch(watch)) => self.watch(watch).await,
@@ -105,7 +105,7 @@ impl Session {
                 let may_hear_itself = self.client.profile.subscriptions.any() && script_call(&plan).is_some();
                 let _messages = may_hear_itself.then(|| self.window.withhold());
                 // With the allocation first, the large future is built in place.
-                Box::into_pin(Box::write(Box::new_uninit(), self.execute(plan))).await;
+                Box::into_pin(Box::write(Box::new_uninit(), self.run_with_keys(plan))).await;
             }
         }
         None
@@ -122,7 +122,7 @@ impl Session {
                 self.note_time(begun, || Words::Command(request));
             }
             Sent::Transaction(queue) => {
-                self.carry_out_queue(*queue).await;
+                self.exec_queue(*queue).await;
                 self.note_lock_time("exec");
             }
         }
@@ -141,7 +141,7 @@ impl Session {
             Handling::PubSub => self.pubsub_alone(pending).await,
             _ => {
                 let plan = self.planner(&self.context.upstreams.map()).by_keys(pending);
-                self.execute(plan).await;
+                self.run_with_keys(plan).await;
             }
         }
         self.note_lock_time(name);
@@ -156,7 +156,7 @@ impl Session {
     }
 
     /// Lets the executor run a command with keys, and appends its reply.
-    pub(super) async fn execute(&self, plan: Result<Plan, Box<Refusal>>) {
+    pub(super) async fn run_with_keys(&self, plan: Result<Plan, Box<Refusal>>) {
         let context = &self.context;
         if let Some((spec, request)) = script_call(&plan)
             && context.services.scripts.cache.lacks_text(spec, request)
@@ -228,7 +228,7 @@ impl Session {
 
     async fn attempt(&mut self, blocked: &mut Blocked) -> bool {
         // Since 7.2, a server checks the client's rights at each try.
-        let checks = !self.client.is_free && self.context.blocking.is_since_7_2();
+        let checks = !self.client.is_unrestricted && self.context.blocking.is_since_7_2();
         let denied = checks.then(|| self.denied(blocked.sent.spec, &blocked.sent.request, self.client.profile.db)).flatten();
         let Some(result) = self.context.blocking.attempt(blocked, denied, &self.executor()).await else { return false };
         self.deliver(result);

@@ -36,11 +36,11 @@ impl Mode {
 /// What became of a request.
 pub(super) enum Step {
     /// It was answered, sent or scheduled.
-    Sent,
+    Handled,
     /// It may be sent only after something in flight has been answered.
     Stalled(Pending),
     /// It has to run with nothing else in flight.
-    Alone(Pending),
+    Exclusive(Pending),
 }
 
 /// The state of taking requests from the client's input.
@@ -53,7 +53,7 @@ pub(super) struct Intake {
     /// The weight of the last heavy request, for the time in which it waits or runs.
     pub(super) weight: Weight,
     /// The client has sent more behind the request that is being dispatched.
-    pub(super) is_followed: bool,
+    pub(super) has_more_input: bool,
     /// Set while commands of other clients wait for this one's SUBSCRIBE.
     pub(super) subscribing: Option<Subscribing>,
     /// The session reads no more, and ends when all replies are written.

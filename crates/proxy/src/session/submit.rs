@@ -48,7 +48,7 @@ impl Session {
     fn has_drained(&self) -> bool {
         // With `all`, the rest of a pipeline would wait a round trip for its first request.
         let has_ended = if self.pipeline.order == PipelineOrder::All {
-            self.window.is_settled() && !self.intake.is_followed
+            self.window.is_settled() && !self.intake.has_more_input
         } else {
             !self.window.has_writes()
         };
@@ -72,9 +72,9 @@ impl Session {
     /// Makes a job of `plan`, which has keys or is a message or an EXEC. With nothing before or behind it, it runs exclusively instead.
     pub(super) fn submit(&mut self, plan: Plan) -> Step {
         let jobs = self.pipeline.schedule.as_ref().map_or(0, |schedule| schedule.len());
-        let needs_job = (!self.is_idle() || self.intake.is_followed) && self.window.has_room_for_replies(jobs);
+        let needs_job = (!self.is_idle() || self.intake.has_more_input) && self.window.has_room_for_replies(jobs);
         let Some((spec, request)) = plan.request().filter(|(_, request)| needs_job && request.bytes().len() <= REQUEST_BYTES_MAX) else {
-            return Step::Alone(plan.into());
+            return Step::Exclusive(plan.into());
         };
         let pending = Pending { spec, request: request.clone() };
         if let Mode::Multi(queue) = &mut self.mode {
@@ -86,7 +86,7 @@ impl Session {
                 && self.pipeline.schedule.as_ref().is_none_or(|schedule| schedule.weight() < WEIGHT_MAX)
                 && self.claim.grow(self.buffered() + job.weight)
         };
-        let Some(job) = self.job(plan).filter(fits) else { return Step::Alone(pending) };
+        let Some(job) = self.job(plan).filter(fits) else { return Step::Exclusive(pending) };
         self.note_write(&pending);
         let sent = self.leave_multi().map_or(Sent::Command(pending.request), Sent::Transaction);
         self.window.push_scheduled(sent);
@@ -97,7 +97,7 @@ impl Session {
             .push(job);
         self.pipeline.lane = Lane::CLOSED;
         self.leave_replicas();
-        Step::Sent
+        Step::Handled
     }
 
     /// The job for `plan`, or inside MULTI for the queued plans. `None` if the request has to run exclusively.

@@ -102,7 +102,7 @@ enum DispatchResult {
     /// A reply has to come first, or other clients have to make room.
     Blocked,
     /// Everything is answered, and this request has to run exclusively.
-    Alone(Pending),
+    Exclusive(Pending),
     /// The next request has to wait for the end of a CLIENT PAUSE, or for SUBSCRIBEs.
     Paused,
 }
@@ -140,7 +140,7 @@ pub(super) async fn run(
                 let running = session.context.barrier.pass(pending.spec);
                 let client = Rc::clone(&session.window);
                 // With the allocation first, the large future is built in place. `Box::pin` would copy it from the stack.
-                let alone = Box::into_pin(Box::write(Box::new_uninit(), session.alone(pending)));
+                let alone = Box::into_pin(Box::write(Box::new_uninit(), session.run_exclusively(pending)));
                 let blocked = on_behalf_of(client, with_lock_time(reply_room::within(room, alone))).await;
                 session.claim.end();
                 drop(running);
@@ -270,7 +270,7 @@ impl Downstream {
             let advance = self.dispatch(session, cx);
             session.flush_runs();
             let joined = match &advance {
-                DispatchResult::Alone(pending) => session.answers_together(pending),
+                DispatchResult::Exclusive(pending) => session.answers_together(pending),
                 _ => session.window.awaits_exec(),
             };
             if !joined {
@@ -280,7 +280,7 @@ impl Downstream {
             match advance {
                 // Requests that were in flight may be answered by now.
                 DispatchResult::Full if session.departs().is_some() => continue,
-                DispatchResult::Alone(pending) => return Poll::Ready(FastPathExit::Alone(pending)),
+                DispatchResult::Exclusive(pending) => return Poll::Ready(FastPathExit::Alone(pending)),
                 DispatchResult::Paused => return Poll::Ready(FastPathExit::Paused),
                 // Writing may have made room.
                 DispatchResult::Full if session.has_room(cx) || session.window.widen(|| is_filled(self.stream.as_ref())) => continue,
@@ -484,11 +484,11 @@ impl Downstream {
                     }
                 }
             }
-            session.intake.is_followed = !self.input.is_empty();
+            session.intake.has_more_input = !self.input.is_empty();
             match session.dispatch(pending) {
-                Step::Sent => {}
-                Step::Alone(pending) if session.is_idle() => return DispatchResult::Alone(pending),
-                Step::Alone(pending) | Step::Stalled(pending) => {
+                Step::Handled => {}
+                Step::Exclusive(pending) if session.is_idle() => return DispatchResult::Exclusive(pending),
+                Step::Exclusive(pending) | Step::Stalled(pending) => {
                     session.intake.stalled = Some(Box::new(pending));
                     return DispatchResult::Blocked;
                 }

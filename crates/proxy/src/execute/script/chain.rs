@@ -87,7 +87,7 @@ impl Executor {
         let terms = ChainTerms { kind, proto: self.proto, form, needs_own_conn };
         let _running = chain.iter().find_map(Chained::call).map(|call| call.begin_running(running));
         let sent = Instant::now();
-        let mut all = services.engine.advance(&links, terms).await?;
+        let mut all = services.engine.run_chain(&links, terms).await?;
         if all.is_empty() {
             let needed = if kind == ChainKind::Transaction { chain } else { &chain[..1] };
             let mut recalled = Vec::new();
@@ -97,7 +97,7 @@ impl Executor {
                 }
                 recalled.push(&call.script.digest);
             }
-            all = Box::pin(services.engine.advance(&links, ChainTerms { form: Form::Reload, ..terms })).await?;
+            all = Box::pin(services.engine.run_chain(&links, ChainTerms { form: Form::Reload, ..terms })).await?;
         }
         if all.is_empty() {
             return Err(ExecError::OutcomeUnknown);

@@ -41,7 +41,7 @@ impl AppliedLimit {
             true => (overflow::writes_alone([(routed.spec, &routed.request)].into_iter()), in_flight.reads),
             false => (window.expected() > 0, in_flight.writes || in_flight.batched),
         };
-        if is_large { Some(Step::Alone) } else { must_wait.then_some(Step::Stalled) }
+        if is_large { Some(Step::Exclusive) } else { must_wait.then_some(Step::Stalled) }
     }
 
     /// Whether reads of `place` take the connection for reads, under a limit. In relaxed isolation on static shards, only a common
