@@ -1,6 +1,6 @@
 //! Decides how a request runs (pure).
 //!
-//! [`Planner::plan`] is the only function that classifies a request. The session, the pipeline scheduler, the executor, `WEFT EXPLAIN` and
+//! [`Planner::plan`] makes the plan of every request. The session, the pipeline scheduler, the executor, `WEFT EXPLAIN` and
 //! `weft advise` all read the [`Plan`] that it returns. A transaction gets its [`Way`] from the plans of its commands.
 //!
 //! A plan depends only on the request, the slot map and the settings. Two choices are made later, because they need more than that. The

@@ -1,4 +1,5 @@
-//! Runs plans. Every request with keys that does not take the fast path comes here, alone or in a batch of the scheduler.
+//! Runs plans. A request with keys comes here, alone or in a batch of the scheduler, unless the fast path or a pipeline has completed it.
+//! Those two only make quick attempts, and give back a request that they cannot finish.
 //!
 //! What only some plans need is boxed, so that the futures of the others do not reserve room for it.
 
@@ -21,7 +22,8 @@ use crate::tracking::sets_expiry;
 pub(crate) struct Work<'a> {
     pub(crate) way: Way,
     pub(crate) plans: &'a [&'a Plan],
-    /// Other requests of the client may be in flight. The scheduler then handles paused shards, and the client needs no NOLOOP.
+    /// Other requests of the client may be in flight. The scheduler then handles paused shards itself. It takes no request
+    /// whose invalidations NOLOOP has to suppress.
     pub(crate) is_scheduled: bool,
 }
 
@@ -32,7 +34,7 @@ pub(crate) struct Preconditions {
 }
 
 impl Executor {
-    /// Runs `work`, which is a transaction if it has `preconditions`. Wakes the blocked clients whose keys it writes.
+    /// Runs `work`, and wakes the blocked clients whose keys it writes. An EXEC always has `preconditions`, even if they are empty.
     ///
     /// A [`Plan::Parts`] gets one reply for each part. Any other plan that needs a shard gets one reply.
     pub(crate) async fn run(&self, work: Work<'_>, preconditions: Option<&mut Preconditions>) -> Result<Executed, ExecError> {
@@ -74,6 +76,7 @@ impl Executor {
                 let commands = parts.to_commands();
                 give_way_after(commands.len()).await;
                 if parts.needs_absent_keys() {
+                    assert!(preconditions.is_none(), "a queued MSETNX runs on copies");
                     return Box::pin(self.set_if_absent(commands)).await;
                 }
                 commands

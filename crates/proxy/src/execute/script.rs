@@ -167,7 +167,7 @@ impl Executor {
         if reply.starts_with(b"-") { Err(ExecError::Refused(reply)) } else { Ok(None) }
     }
 
-    /// Leaves `routed` to the server, which answers that it knows no such script unless it is the only one.
+    /// Leaves `routed` to the server, which answers that it knows no such script unless weft is in front of a single server.
     async fn call_without_text(&self, routed: Routed) -> Result<Bytes, ExecError> {
         let services = &self.services;
         let begun = Instant::now();

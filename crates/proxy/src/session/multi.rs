@@ -227,8 +227,8 @@ impl Session {
         if let Some(flush) = flush {
             return Err(error_reply::flush_beside_others(flush));
         }
-        // Dividing each command now keeps a large EXEC from holding up the worker.
-        plan.commands();
+        // The plan keeps its parts. Making them now, command by command, keeps a large EXEC from holding up the worker.
+        let _parts = plan.commands();
         Ok(plan)
     }
 

@@ -5,7 +5,7 @@
 //!
 //! | commands | path |
 //! |---|---|
-//! | a client's script | [`Native`](Path::Native) |
+//! | a client's script, outside a [chain](crate::chain) | [`Native`](Path::Native) |
 //! | in relaxed isolation, outside a transaction | [`Plain`](Path::Plain) |
 //! | writes, while a static shard has no locks | [`Batched`](Path::Batched) |
 //! | writes, or any commands after WATCH, if Lua returns their replies unchanged | [`Scripted`](Path::Scripted) |
