@@ -345,7 +345,7 @@ impl Window {
     }
 
     /// What may be in flight to `place`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn in_flight(&self, place: Place) -> InFlight {
         self.inner.borrow().traffic.in_flight(place)
     }

@@ -18,6 +18,7 @@ impl Slot {
     pub const FIRST: Self = Self(0);
 
     /// The slot of `key`, by its hash tag if it has one.
+    #[inline]
     pub fn of(key: &[u8]) -> Self {
         Self(CRC.checksum(hash_tag(key)) % SLOT_COUNT)
     }

@@ -93,7 +93,7 @@ impl Affinity {
 
     /// The slot of `key`: that of its group, if it has one. There is no search for a hash tag, because the slot of the key is that of the
     /// tag anyway.
-    #[inline]
+    #[inline(always)]
     pub fn slot(&self, key: &[u8]) -> Slot {
         Slot::of(self.by_rule(key).unwrap_or(key))
     }

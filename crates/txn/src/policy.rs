@@ -41,6 +41,7 @@ impl Policy {
     }
 
     /// Whether a transaction with so many `participants` sends its steps in bundles.
+    #[inline]
     pub(super) fn bundles(participants: usize) -> bool {
         Optimization::Bundles.is_taken(participants >= BUNDLED_MIN)
     }

@@ -96,6 +96,7 @@ impl Session {
     }
 
     /// Starts a plan that is not for the fast path.
+    #[cold]
     #[inline(never)]
     fn start(&mut self, plan: Plan) -> Step {
         match plan {

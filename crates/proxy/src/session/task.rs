@@ -69,7 +69,7 @@ impl Drop for WayOut {
 /// Why the fast path stopped.
 enum FastPathExit {
     /// A request has to run exclusively.
-    Alone(Pending),
+    Exclusive(Pending),
     /// Requests have to be sent again.
     Again,
     /// Requests wait behind the large replies of other clients.
@@ -86,8 +86,8 @@ impl FastPathExit {
     /// The size and the weight of the request that it contains.
     fn bytes(&self, session: &Session) -> usize {
         match self {
-            Self::Alone(pending) if session.is_heavy(pending) => pending.request.bytes().len() + session.intake.weight.total(),
-            Self::Alone(pending) => pending.request.bytes().len(),
+            Self::Exclusive(pending) if session.is_heavy(pending) => pending.request.bytes().len() + session.intake.weight.total(),
+            Self::Exclusive(pending) => pending.request.bytes().len(),
             Self::Again | Self::Delayed | Self::Paused | Self::Move(_) | Self::Over => 0,
         }
     }
@@ -134,8 +134,8 @@ pub(super) async fn run(
     };
     loop {
         match poll_fn(|cx| downstream.poll(&mut session, cx)).await {
-            FastPathExit::Alone(pending) if session.is_late_pop(&pending) => downstream.shed_input(&mut session),
-            FastPathExit::Alone(pending) => {
+            FastPathExit::Exclusive(pending) if session.is_late_pop(&pending) => downstream.shed_input(&mut session),
+            FastPathExit::Exclusive(pending) => {
                 let room = session.claim.begin(session.running(&pending));
                 let running = session.context.barrier.pass(pending.spec);
                 let client = Rc::clone(&session.window);
@@ -280,7 +280,7 @@ impl Downstream {
             match advance {
                 // Requests that were in flight may be answered by now.
                 DispatchResult::Full if session.departs().is_some() => continue,
-                DispatchResult::Exclusive(pending) => return Poll::Ready(FastPathExit::Alone(pending)),
+                DispatchResult::Exclusive(pending) => return Poll::Ready(FastPathExit::Exclusive(pending)),
                 DispatchResult::Paused => return Poll::Ready(FastPathExit::Paused),
                 // Writing may have made room.
                 DispatchResult::Full if session.has_room(cx) || session.window.widen(|| is_filled(self.stream.as_ref())) => continue,

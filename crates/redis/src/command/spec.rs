@@ -37,6 +37,7 @@ pub struct CommandSpec {
 
 impl CommandSpec {
     /// Whether a request of `argc` arguments, the name included, has enough of them and not too many.
+    #[inline]
     pub const fn admits(&self, argc: usize) -> bool {
         let least = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { argc >= least } else { argc == least }

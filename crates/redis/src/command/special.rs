@@ -16,6 +16,7 @@ pub static RESTORE_THOUGH_FULL: CommandSpec =
 
 /// Whether `request` may wait for something that has not happened yet. Its command has the flag BLOCKING and, for XREAD and XREADGROUP, the
 /// request has the option BLOCK. In a transaction no command waits.
+#[inline]
 pub fn may_wait(spec: &CommandSpec, request: &Request) -> bool {
     spec.flags.contains(Flags::BLOCKING) && (spec.key_rule != KeyRule::Streams || stream_options(request).0.is_some())
 }
@@ -48,6 +49,7 @@ pub fn returns_data(spec: &CommandSpec, request: &Request) -> bool {
 }
 
 /// Whether `request` is a SET without options, which does what MSET does with each of its pairs.
+#[inline]
 pub fn is_plain_set(spec: &CommandSpec, request: &Request) -> bool {
     request.argc() == 3 && spec.name == "set"
 }

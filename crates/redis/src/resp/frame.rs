@@ -93,6 +93,7 @@ pub struct FrameWriter {
 
 impl FrameWriter {
     /// Begins a request of `argc` arguments, which the caller will write, of about `size` bytes.
+    #[inline]
     pub fn new(argc: usize, size: usize) -> Self {
         let mut this = Self { pieces: SmallVec::new(), tail: Vec::with_capacity(size) };
         this.head(b'*', argc);
@@ -118,6 +119,7 @@ impl FrameWriter {
     }
 
     /// Writes an argument.
+    #[inline]
     pub fn arg(&mut self, arg: &[u8]) {
         self.arg_of(arg.len(), |out| out.copy(arg));
     }
@@ -151,6 +153,7 @@ impl FrameWriter {
     }
 
     /// The request.
+    #[inline]
     pub fn finish(mut self) -> Pieces {
         self.pieces.push(self.tail.into());
         Pieces(self.pieces)

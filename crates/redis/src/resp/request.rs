@@ -76,6 +76,7 @@ impl Request {
     ///
     /// # Panics
     /// When `index` is not below [`argc`](Self::argc).
+    #[inline]
     pub fn arg(&self, index: usize) -> &[u8] {
         &self.bytes[self.range(index)]
     }
@@ -84,6 +85,7 @@ impl Request {
     ///
     /// # Panics
     /// When `index` is not below [`argc`](Self::argc).
+    #[inline]
     pub fn arg_bytes(&self, index: usize) -> Bytes {
         self.bytes.slice(self.range(index))
     }
@@ -101,10 +103,12 @@ impl Request {
     }
 
     /// The bytes after the command's name: the arguments, encoded as in the frame.
+    #[inline]
     pub fn behind_name(&self) -> &[u8] {
         &self.bytes[self.range(0).end + b"\r\n".len()..]
     }
 
+    #[inline]
     fn range(&self, index: usize) -> Range<usize> {
         let (start, end) = self.args[index];
         start as usize..end as usize
@@ -112,6 +116,7 @@ impl Request {
 }
 
 impl Clone for Request {
+    #[inline]
     fn clone(&self) -> Self {
         // `SmallVec::clone` copies element by element; this copies all at once.
         Self { bytes: self.bytes.clone(), args: Args::from_slice(&self.args) }

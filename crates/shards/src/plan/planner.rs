@@ -43,17 +43,23 @@ impl Planner<'_> {
     /// weft or its configuration does not allow the request, or no shard has one of its keys.
     #[inline(always)]
     pub fn plan(self, pending: Pending) -> Result<Plan, Box<Refusal>> {
+        let runs_at_its_keys = match pending.spec.handling {
+            // Inside a transaction no command waits.
+            Handling::Keyed => self.is_queued || !command::may_wait(pending.spec, &pending.request),
+            Handling::Blocking => self.is_queued,
+            Handling::Split(_) | Handling::Move | Handling::Script | Handling::Learnt(Scope::Keys) => true,
+            _ => false,
+        };
+        if runs_at_its_keys { self.by_keys(pending) } else { self.by_command(pending) }
+    }
+
+    /// Plans a request whose way does not depend on where its keys are.
+    #[cold]
+    fn by_command(self, pending: Pending) -> Result<Plan, Box<Refusal>> {
         let spec = pending.spec;
         match spec.handling {
-            // Inside a transaction no command waits.
-            Handling::Blocking if !self.is_queued => Ok(Plan::Blocking(pending)),
-            Handling::Keyed if command::may_wait(spec, &pending.request) && !self.is_queued => Ok(Plan::Blocking(pending)),
-            Handling::Keyed
-            | Handling::Split(_)
-            | Handling::Move
-            | Handling::Blocking
-            | Handling::Script
-            | Handling::Learnt(Scope::Keys) => self.by_keys(pending),
+            Handling::Keyed | Handling::Blocking => Ok(Plan::Blocking(pending)),
+            Handling::Split(_) | Handling::Move | Handling::Script | Handling::Learnt(Scope::Keys) => unreachable!("its keys decide"),
             Handling::Transaction if spec.name == "watch" => self.watch(pending),
             Handling::Transaction | Handling::Local | Handling::PubSub => Ok(Plan::Proxy(pending)),
             Handling::AnyShard => Ok(Plan::AnyShard(pending)),
@@ -79,6 +85,7 @@ impl Planner<'_> {
     }
 
     /// Plans a command whose keys are at several participants.
+    #[cold]
     fn across_shards(self, command: Placed) -> Result<Plan, Box<Refusal>> {
         let spec = command.spec;
         // Inside a transaction, MSETNX must see what the earlier commands have written.

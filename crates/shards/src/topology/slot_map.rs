@@ -265,7 +265,7 @@ impl SlotMap {
     }
 
     /// The shard that owns `slot`; `None` while the cluster has no owner for it.
-    #[inline]
+    #[inline(always)]
     pub fn owner(&self, slot: Slot) -> Option<ShardId> {
         let owner = match self.blocks[slot.index() / BLOCK] {
             MIXED => self.owners[slot.index()],

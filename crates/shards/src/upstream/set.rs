@@ -62,6 +62,7 @@ impl Upstreams {
     }
 
     /// The current slot map.
+    #[inline]
     pub fn map(&self) -> Rc<SlotMap> {
         Rc::clone(&self.map.borrow())
     }

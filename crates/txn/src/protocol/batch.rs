@@ -225,6 +225,7 @@ impl Batch {
     }
 
     /// Whether a command must run natively.
+    #[inline]
     pub(crate) fn is_native(&self) -> bool {
         self.commands.iter().any(|command| matches!(command.kind, Kind::Native(_)))
     }

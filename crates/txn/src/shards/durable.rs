@@ -102,6 +102,7 @@ impl Shards {
     }
 
     /// Whether a vote at `node` would fail, or wait for evidence.
+    #[inline]
     pub(super) fn holds_votes_back(&self, node: &Node) -> bool {
         let clearance = || self.topology.replication().with(node.address(), |server| server.clearance(Instant::now()));
         let is_pending = || self.config.wait.is_auto() && matches!(clearance(), Some(Clearance::Pending(_)));
