@@ -79,7 +79,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("crates/ops/src/", "job listen copier fleet diagnose reshard declare_lost migrate backup"),
     (
         "crates/shards/src/topology/",
-        "proxy_id rights output_limit standalone::tenure slot_map layout cluster::discovery replication::report facts inquiry replication \
+        "digest proxy_id rights output_limit standalone::tenure slot_map layout cluster::discovery replication::report facts inquiry replication \
          published abilities standalone replication::inquest layout::register standalone::primaries cluster layout::follower refresh",
     ),
     (
@@ -115,7 +115,8 @@ const ENGINE: &str = "crates/txn/src/engine.rs";
 
 /// How connections are opened, and where: to shards only by `transport`, to weft's admin port, to the servers of `weft dev`, and in tests.
 const CONNECTS: &[&str] = &["TcpStream::connect", "TcpSocket::", "Client::open"];
-const MAY_CONNECT: &[&str] = &["crates/shards/src/transport.rs", "crates/ops/src/diagnose.rs", "src/dev/", "tests/", "benches/"];
+const MAY_CONNECT: &[&str] =
+    &["crates/shards/src/transport.rs", "crates/ops/src/diagnose.rs", "src/dev.rs", "src/dev/", "tests/", "benches/"];
 
 /// How host names are resolved.
 const LOOKUPS: &[&str] = &["dns_lookup", "lookup_host", "to_socket_addrs"];

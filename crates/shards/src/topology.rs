@@ -7,6 +7,7 @@
 
 mod abilities;
 mod cluster;
+mod digest;
 mod facts;
 mod inquiry;
 pub mod layout;

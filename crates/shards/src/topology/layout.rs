@@ -32,6 +32,7 @@ use crate::affinity::{Affinity, Rule};
 use crate::config::{StaticConfig, StaticShard};
 use crate::node_addr::NodeAddr;
 use crate::ring::Pool;
+use crate::topology::digest::digest;
 
 /// Slots, as ascending ranges.
 pub type Ranges = Vec<RangeInclusive<u16>>;
@@ -286,9 +287,4 @@ const SHARED: u64 = 1 << 48;
 /// The digest of `rules`, which is the same in every version.
 fn rules_digest(rules: &[Rule]) -> u64 {
     digest(&Vec::from_iter(rules.iter().map(ToString::to_string)).join(" "))
-}
-
-/// 48 bits of SHA-1, which Lua's numbers hold.
-pub(super) fn digest(text: &str) -> u64 {
-    sha1_smol::Sha1::from(text).digest().bytes()[..6].iter().fold(0, |digest, byte| digest << 8 | u64::from(*byte))
 }

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use crate::topology::layout::digest;
+use crate::topology::digest::digest;
 use crate::topology::slot_map::{ShardId, SlotMap};
 
 /// The order in which a scan visits the shards of a cluster: by the IDs of their primaries. Moving slots does not change it.
