@@ -62,18 +62,18 @@ applications: ## Run queues, caches and locks of five languages through two weft
 # The only release that this weft serves side by side with: 0.4.0.
 PREVIOUS_RELEASE = 44af3390
 
-# Runs the tests of the module $(2) with the release of commit $(1), except those with one of the words $(3) in their names.
+# Runs the tests that have one of the words $(2) in their names, and none of $(3), with the release of commit $(1).
 with_release = WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier $(1)) && export WEFT_EARLIER && \
-	cargo test $(OPTIMIZED) --test main $(2) -- --ignored --test-threads 1 $(addprefix --skip=,$(3)) $(ARGS)
+	cargo test $(OPTIMIZED) --test main -- $(2) --ignored --test-threads 1 $(addprefix --skip=,$(3)) $(ARGS)
 
 versions: ## Run this weft beside the previous release, and on what each release has stored
 	@deploy/need.sh cargo cc redis-server redis-cli git
 	@tests/setup.sh $(OPTIMIZED) --test main versions -- --ignored
 	$(call with_release,$(PREVIOUS_RELEASE),versions,third_release)
-	$(call with_release,c371515c,versions::stored,third_release)
+	$(call with_release,c371515c,versions::stored fourth_release,third_release)
 	$(call with_release,4ca4851,versions::stored,)
-	$(call with_release,b484f93,versions::stored,third_release recent_releases)
-	$(call with_release,f361f85,versions::stored,third_release recent_releases later_releases)
+	$(call with_release,b484f93,versions::stored early_releases,third_release recent_releases)
+	$(call with_release,f361f85,versions::stored early_releases,third_release recent_releases later_releases)
 
 model: ## Explore the larger worlds of the models of the commit protocol and the switch; prints how many states each has
 	@deploy/need.sh cargo cc

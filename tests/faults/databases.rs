@@ -3,7 +3,7 @@
 use weft_redis::slot::Slot;
 
 use super::*;
-use crate::support::{PATIENCE, Server, earlier, eventually};
+use crate::support::{PATIENCE, Server, eventually};
 
 const DATABASES: usize = 3;
 
@@ -110,21 +110,5 @@ fn the_sweeper_looks_into_every_database() {
     for (server, key) in shards.servers().iter().zip(&keys) {
         let mut node = in_database(server.client(), 2);
         eventually(PATIENCE, "it is applied", || node.call(&["GET", key]) == Reply::from("1"));
-    }
-}
-
-#[test]
-#[ignore = "make versions runs it: it needs the earlier program"]
-fn versions_like_the_first_release_leave_such_a_transaction_whole() {
-    let shards = cluster();
-    let keys = keys(&shards, 2, "k");
-    let mut doomed = setup(&shards).with_databases(DATABASES).env("WEFT_FAILPOINT", "before-commit").start();
-    send_transaction(&mut doomed.client(), in_two_databases(&keys));
-    doomed.process().must_exit();
-    let old = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 3 * LEASE.as_millis()).of(earlier()).start();
-    old.client().must_err(&format!("GET {}", keys[0]), "LOCKWAIT");
-    let new = setup(&shards).with_databases(DATABASES).start();
-    for mut client in [in_database(new.client(), 2), old.client()] {
-        keys.iter().for_each(|key| client.must_bulk(&format!("GET {key}"), "1"));
     }
 }

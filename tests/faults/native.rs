@@ -71,7 +71,7 @@ fn a_command_that_a_shard_will_never_queue_aborts_the_transaction() {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn what_versions_like_the_early_releases_have_prepared_with_such_a_command_is_committed_without_it() {
+fn what_the_early_releases_have_prepared_with_such_a_command_is_committed_without_it() {
     let (shards, earlier) = (static_shards(2), crate::support::earlier());
     let (mut doomed, keys) = (setup(&shards).of(earlier).env("WEFT_FAILPOINT", "before-commit").start(), keys(&shards, 2, "k"));
     send_unknown(&mut doomed.client(), &keys);

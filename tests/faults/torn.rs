@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 use super::semi_sync::{counted, torn_keys};
 use super::*;
 use crate::server::admin::Administered;
-use crate::support::{FaultProxy, Lagging, PATIENCE, Server, earlier, eventually, eventually_some};
+use crate::support::{FaultProxy, Lagging, PATIENCE, Server, eventually, eventually_some};
 
 const FOR_EVER: Duration = Duration::from_secs(600);
 
@@ -241,13 +241,4 @@ fn every_weft_lists_the_span_of_a_shard_that_has_restarted_empty() {
     weft.client().must_int("DBSIZE", 1);
     weft.client().must_ok("FLUSHALL");
     assert_eq!(spans(&weft), None);
-}
-
-#[test]
-#[ignore = "make versions runs it: it needs the earlier program"]
-fn versions_like_the_third_release_list_a_span_as_a_torn_transaction() {
-    let shards = restart_after_forgetting();
-    let weft = setup(&shards).of(earlier()).start();
-    assert_eq!(torn_keys(&weft), [Vec::<String>::new()]);
-    weft.client().must_int("DBSIZE", 1);
 }

@@ -414,7 +414,7 @@ fn a_stalled_weft_never_writes_by_the_old_rules() {
 
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
-fn versions_share_stored_rules_and_later_releases_refuse_changed_ones() {
+fn the_fourth_release_ignores_stored_rules_and_refuses_changed_ones() {
     let shards = Shards::fixed(Flavor::Redis, 3);
     let ours = Weft::setup(&shards).set("affinity", "[bullmq]");
     let theirs = ours.clone().of(earlier());
