@@ -42,7 +42,25 @@ return (function(script)
     begun = clock()
   end
 
-  local reply = script()
+  -- Some servers send a raised error with its line breaks, which would look like further replies. So the guard raises it again without
+  -- them. The server then names the guard's line, so the text ends with the token and the script's line, which weft puts back.
+  local has_returned, reply = xpcall(script, function(raised)
+    -- Level 3 is the function that has raised it. If that is written in C, its caller has the line.
+    local _, position = pcall(error, '', 3)
+    if position == '' then _, position = pcall(error, '', 4) end
+    if type(raised) ~= 'table' then raised = { err = 'ERR ' .. tostring(raised) } end
+    -- The sandbox raises an error again too, behind a metatable that keeps its line.
+    if getmetatable(raised) and type(raised.line) == 'number' then position = ':' .. raised.line .. ': ' end
+    local text = raised.err
+    if type(text) ~= 'string' and type(text) ~= 'number' then text = 'ERR unknown error' end
+    return { text, string.match(position, ':(%d+): $'), raised.ignore_error_stats_update }
+  end)
+  if not has_returned then
+    -- Lua calls no handler when it runs out of memory.
+    if type(reply) ~= 'table' then reply = { 'ERR ' .. reply } end
+    local text = string.gsub(string.match(reply[1], '^%Z*'), '[\r\n]', ' ')
+    error({ err = text .. ' ' .. token .. ':' .. (reply[2] or 1), ignore_error_stats_update = reply[3] })
+  end
   local failure = type(reply) == 'table' and rawget(reply, 'err')
   if type(failure) == 'string' then
     -- From the server these errors say that nothing has run, so the script's get a mark.
