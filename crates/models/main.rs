@@ -37,6 +37,7 @@
 
 mod invariants;
 mod isolation;
+mod key_order;
 mod pipeline;
 mod shard;
 mod switch;

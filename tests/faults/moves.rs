@@ -174,7 +174,7 @@ fn a_script_runs_when_its_slot_is_all_in_one_place() {
             client.must_ok("MULTI");
             commands.iter().for_each(|command| client.must_queue(command.as_slice()));
         }
-        proxies[1].set(Way::Requests, "MULTI\r\n", Fault::Hold);
+        proxies[1].set(Way::Requests, if alone { "EVALSHA\r\n" } else { "MULTI\r\n" }, Fault::Hold);
         let last = if alone { commands[1].clone() } else { "EXEC".args() };
         client.send(last.as_slice());
         proxies[1].must_spring();

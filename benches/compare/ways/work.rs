@@ -88,6 +88,7 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         }
         "early_release" => vec![work("script on the same two keys, 1 ms away", &[&[Eval]], Draw::HotPair).through(2, CLIENTS).distant()],
         "proofs" => vec![work("a queue's script under one hash tag", &[&[AddJob]], Draw::TwoShards)],
+        "direct_calls" => vec![work("a rate limiter's script", &[&[EvalSha(A)]], Draw::TwoShards)],
         _ => Vec::new(),
     }
 }
@@ -112,6 +113,7 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "turnstiles" => &["turnstile"],
         "early_release" => &["early_release"],
         "proofs" => &["proven_call"],
+        "direct_calls" => &["direct_call"],
         _ => &[],
     }
 }

@@ -66,6 +66,11 @@ impl Lane {
         self.open.intersects(class)
     }
 
+    /// Makes the next request enter again, whatever its class.
+    pub(crate) fn check_next(&mut self) {
+        self.open = Class::empty();
+    }
+
     pub(crate) fn bars(self, class: Class) -> bool {
         self.barred.intersects(class)
     }

@@ -36,7 +36,7 @@ use weft_shards::topology::ShardId;
 use weft_shards::upstream::Upstreams;
 use weft_txn::{Engine, ExecError};
 
-pub(crate) use self::cache::{CallMode, ScriptCache};
+pub(crate) use self::cache::{CallMode, ProvenCall, ScriptCache};
 use crate::clients::pause;
 use crate::paused::Detours;
 
@@ -134,6 +134,9 @@ pub(crate) fn routed_to(place: Place, request: Request) -> Option<Routed> {
     let spec = command::lookup(&request).ok()?;
     Some(Routed { spec, request, place, keys: command::Keys::new(), reach: spec.into() })
 }
+
+/// SHA-1 in hexadecimal digits.
+const DIGEST_BYTES: usize = 40;
 
 /// The limits of each cache in this module. An application has dozens of scripts of a few kilobytes, unless it generates one for each call.
 const SCRIPTS_MAX: usize = 1_000;

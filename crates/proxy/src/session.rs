@@ -23,6 +23,7 @@
 //! | `state` | the parts of a session that several modules use |
 
 mod admission;
+mod backoff;
 mod connection;
 mod context;
 mod dispatch;

@@ -36,7 +36,7 @@ use weft_shards::metrics::{ONE_IN, WorkerMetrics, is_sampled};
 use weft_shards::route::Place;
 use weft_shards::tls::TlsSession;
 use weft_shards::upstream::{LARGE_FRAME_BYTES, Upstreams};
-use weft_txn::path::{InFlight, Path, Reader};
+use weft_txn::path::{InFlight, Path, Reader, Verdict};
 
 use self::early::{EarlyReplies, EarlyReply};
 use self::flow::Flow;
@@ -179,8 +179,10 @@ enum State {
     Sent(Reader),
     /// The next frame is the reply to PUBLISH, to which `excess` is added. A message that may have been published is not published again.
     Published { excess: i64 },
-    /// EXEC, at the head of the window. One frame comes for each of `commands`. `seen` of them have come and gone to the client.
-    Exec { commands: u32, seen: u32 },
+    /// EXEC. One frame comes for each of `commands`, and `seen` of them have come. They are `gathered` unless the entry is the head.
+    Exec { commands: u32, seen: u32, gathered: Vec<u8> },
+    /// The next frame answers a script.
+    Script(Box<dyn ScriptReader>),
     /// The scheduler has it.
     Scheduled,
     /// Complete.
@@ -190,7 +192,6 @@ enum State {
 }
 
 /// Which frames will answer a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
     /// Those of a command on this path.
     Command(Path),
@@ -199,8 +200,16 @@ pub(crate) enum Shape {
         /// How many more receivers there are.
         excess: i64,
     },
-    /// A reply for each of so many commands, which EXEC has run. It is not muted, and nothing else may be in flight before it.
+    /// A reply for each of so many commands, which EXEC has run. It is not muted.
     Exec(u32),
+    /// The reply to a script.
+    Script(Box<dyn ScriptReader>),
+}
+
+/// Interprets the reply to a script, which may be an answer of its lock check.
+pub(crate) trait ScriptReader {
+    /// The outcome of the call that was answered with `frame`. The window calls this at most once.
+    fn read(&self, frame: &[u8]) -> Verdict;
 }
 
 impl Window {
@@ -248,10 +257,8 @@ impl Window {
         let state = match shape {
             Shape::Command(path) => State::Sent(path.reader()),
             Shape::Published { excess } => State::Published { excess },
-            Shape::Exec(commands) => {
-                assert!(inner.entries.is_empty(), "the replies of EXEC go straight to the client, so nothing may be in flight before it");
-                State::Exec { commands, seen: 0 }
-            }
+            Shape::Exec(commands) => State::Exec { commands, seen: 0, gathered: Vec::new() },
+            Shape::Script(reader) => State::Script(reader),
         };
         inner.open += 1;
         inner.sent += sent.size();
@@ -359,7 +366,7 @@ impl Window {
         for entry in entries.iter().filter(|entry| entry.place.is_some_and(|other| other.slot == place.slot)) {
             match entry.class {
                 _ if matches!(entry.state, State::Done(_)) => {}
-                RequestClass::Message => {}
+                RequestClass::Message | RequestClass::Script => {}
                 RequestClass::Read => exact.reads = true,
                 RequestClass::Write | RequestClass::RunRead => exact.writes = true,
                 RequestClass::Batched | RequestClass::BatchedRead => exact.batched = true,
@@ -409,6 +416,11 @@ impl Window {
     /// Whether a write was sent that is not answered yet.
     pub(crate) fn has_writes(&self) -> bool {
         self.inner.borrow().writes > 0
+    }
+
+    /// Whether a script that the fast path has sent is not answered yet. This visits every entry.
+    pub(crate) fn has_scripts(&self) -> bool {
+        self.inner.borrow().entries.iter().any(|entry| matches!(entry.state, State::Script(_)))
     }
 
     /// Whether the client has more to read than it may, or requests must be sent again or are held up.
@@ -486,7 +498,8 @@ impl Window {
     /// its number. The fast path had them in flight beside those for other participants, so they may pass these.
     pub(crate) fn repeats(&self, count: usize) -> Vec<(u64, Request)> {
         let inner = self.inner.borrow();
-        let is_plain = |entry: &&Entry| matches!(entry.state, State::Again) && entry.class != RequestClass::Message;
+        let is_plain =
+            |entry: &&Entry| matches!(entry.state, State::Again) && !matches!(entry.class, RequestClass::Message | RequestClass::Script);
         let Some(place) = inner.entries.front().filter(is_plain).and_then(|entry| entry.place) else { return Vec::new() };
         // A slot may have changed its shard between two of them.
         let is_there = |other: Place| other == place || other.slot.is_some() && other.slot == place.slot;

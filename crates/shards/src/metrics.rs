@@ -431,6 +431,8 @@ counters! {
     WayEarlyRelease = "weft_ways_total" r#"way="early_release""#;
     /// The undeclared keys of a script's call were provably in the groups of its keys.
     WayProvenCall = "weft_ways_total" r#"way="proven_call""#;
+    /// A script, or a pipelined MULTI, was sent like a plain write.
+    WayDirectCall = "weft_ways_total" r#"way="direct_call""#;
     /// Always 0. Dashboards for weft 0.3.0 may ask for it.
     WayShortLife = "weft_ways_total" r#"way="short_life""#;
     /// Always 0. Dashboards for weft 0.4.0 may ask for it.

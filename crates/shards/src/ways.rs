@@ -62,6 +62,8 @@ optimizations! {
     EarlyRelease = "early_release";
     /// A script whose undeclared keys are provably in the groups of its keys needs no sandbox.
     Proofs = "proofs";
+    /// Proven scripts, and pipelined MULTIs of one participant, are sent like plain writes.
+    DirectCalls = "direct_calls";
 }
 
 impl Optimization {

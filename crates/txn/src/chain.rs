@@ -11,6 +11,7 @@
 mod flight;
 mod guarded;
 mod requests;
+mod single;
 mod step;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use weft_shards::ways::Optimization;
 use self::flight::Flight;
 pub use self::guarded::Guarded;
 use self::guarded::Stop;
+pub use self::single::SingleCall;
 use crate::one_phase::{lost, native_replies, refused};
 use crate::outcome::ExecError;
 use crate::protocol::{Condition, TxnId, Unmet, part};

@@ -119,8 +119,8 @@ pub use outcome::{ExecError, Executed, combine_writes};
 pub use plan::NAMED_MAX;
 pub use protocol::{
     Batch, Command, Condition, KeyLock, Kind, LockMode, Locked, Malformed, Participant, ReRead, Refusal, Refused, Script, State, Terms,
-    TxnId, TxnIds, Unmet, abort, commit, condition, fence, fits_script, forget, gate, guarded, internal_keys, lock, parse_participants,
-    part, participants_text, path, prepare, reapply, runs, unlock,
+    TxnId, TxnIds, Unmet, abort, commit, condition, fence, fits_script, forget, gate, guarded, internal_keys, key_order, lock,
+    parse_participants, part, participants_text, path, prepare, reapply, runs, unlock,
 };
 pub use recovery::{Decision, Found, LockOwner, Overview, ParticipantView, Resolution, Scope, Stranded, TxnView};
 pub use recovery::{Recovery, TORN_AGE};

@@ -38,6 +38,7 @@ pub mod gate;
 pub mod guarded;
 pub mod hold;
 pub mod internal_keys;
+pub mod key_order;
 pub mod lock;
 pub mod lua_text;
 pub mod memory;

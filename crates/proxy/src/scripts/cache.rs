@@ -12,7 +12,7 @@ use weft_scripts::CrossShardCommand;
 use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{Conduct, Sandbox, SandboxedScript, keys_of, proven_reach};
 use weft_shards::affinity::Affinity;
-use weft_shards::route::Reach;
+use weft_shards::route::{Reach, Routed};
 use weft_shards::topology::SlotMap;
 use weft_txn::chain::Guarded;
 use weft_txn::internal_keys;
@@ -24,12 +24,13 @@ use super::running::Running;
 use super::texts::Texts;
 use super::usage::Usages;
 use super::{digest_of, is_by_digest, is_by_text};
+use crate::clients::pause;
 
 /// The scripts that the clients of this process have used.
 #[derive(Debug)]
 pub(crate) struct ScriptCache {
     pub(crate) texts: Texts,
-    pub(crate) running: Running,
+    pub(crate) running: Arc<Running>,
     pub(crate) usages: Usages,
     pub(crate) resent: Resent,
     pub(super) libraries: Libraries,
@@ -51,6 +52,14 @@ pub(crate) struct ChainedScript {
     pub(crate) analysis: Arc<Analysis>,
 }
 
+/// A call that needs only a check of its locks.
+pub(crate) struct ProvenCall {
+    /// The digest of the client's text.
+    pub(crate) digest: Bytes,
+    pub(crate) script: Arc<ChainedScript>,
+    pub(crate) reach: Reach,
+}
+
 /// How a shard runs one call of a script.
 pub(crate) enum CallMode {
     /// Without a sandbox. The reach says which locks the call has to respect.
@@ -64,7 +73,7 @@ impl ScriptCache {
     pub(crate) fn new(map: &SlotMap) -> Self {
         Self {
             texts: Texts::default(),
-            running: Running::default(),
+            running: Arc::default(),
             usages: Usages::default(),
             resent: Resent::default(),
             libraries: Libraries::default(),
@@ -93,15 +102,33 @@ impl ScriptCache {
 
     /// The digest and the text of the script that `request` calls, if a server has compiled it for this process before.
     pub(crate) fn known_text(&self, spec: &CommandSpec, request: &Request) -> Option<(Bytes, Bytes)> {
-        let digest = if is_by_text(spec) {
-            digest_of(request.arg(1))
+        if is_by_text(spec) {
+            self.texts.entry(&digest_of(request.arg(1)))
         } else if is_by_digest(spec) {
-            request.arg(1).to_ascii_lowercase().into()
+            self.texts.entry(request.arg(1))
         } else {
+            None
+        }
+    }
+
+    /// Hot: the script of an unrestricted user's `call`, if that is no more than a write with keys. So the script is known, may write,
+    /// publishes nothing, and provably keeps to its keys and their groups.
+    pub(crate) fn proven_call(&self, call: &Routed, affinity: &Affinity) -> Option<ProvenCall> {
+        let request = &call.request;
+        if !call.writes() || call.keys.is_empty() || keys_of(request) != Some(call.keys.len()) {
             return None;
-        };
-        let text = self.texts.get(&digest)?;
-        Some((digest, text))
+        }
+        let (digest, text) = self.known_text(call.spec, request)?;
+        // Only a script that has run without the sandbox is found by its own digest.
+        let script = self.chained.get(&digest)?;
+        if pause::says_no_writes(&text) || script.analysis.may_publish(Some(request)) {
+            return None;
+        }
+        let mut reach = proven_reach(&script.analysis, request, affinity).ok()?;
+        if !self.is_sharded() {
+            reach = single_server_reach(&script.analysis, request)?;
+        }
+        Some(ProvenCall { digest, script, reach })
     }
 
     /// Whether `request` is an EVALSHA of a script that this process does not know.
@@ -126,8 +153,7 @@ impl ScriptCache {
             // The sandbox collects the messages, so that weft can publish them where the subscribers are.
             Some(_) if analysis.may_publish(Some(request)) => None,
             Some(sandbox) => proven_reach(&analysis, request, sandbox.affinity()).ok(),
-            None if analysis.may_look_around(Some(request)) || memmem::find(request.bytes(), internal_keys::PREFIX).is_some() => None,
-            None => Some(Reach::Groups),
+            None => single_server_reach(&analysis, request),
         };
         match direct {
             Some(reach) => CallMode::Direct(reach),
@@ -227,6 +253,12 @@ impl ScriptCache {
         let script = sandbox.hold(source, self.analysis_by(digest, source.text()), checks_acl);
         scripts.insert(digest, script.text().len() + source.text().len(), script)
     }
+}
+
+/// The reach of a `call` without a sandbox at a single server. `None` if the call could see weft's internal keys.
+fn single_server_reach(analysis: &Analysis, call: &Request) -> Option<Reach> {
+    let needs_sandbox = analysis.may_look_around(Some(call)) || memmem::find(call.bytes(), internal_keys::PREFIX).is_some();
+    (!needs_sandbox).then_some(Reach::Groups)
 }
 
 fn sharded_sandbox_for(map: &SlotMap) -> Option<Sandbox> {

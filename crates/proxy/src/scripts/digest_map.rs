@@ -1,7 +1,8 @@
 //! What weft derives from the texts of scripts, by their digests. A full cache is emptied, and the next calls fill it again.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use foldhash::HashMap;
 
 use super::{SCRIPT_BYTES_MAX, SCRIPTS_BYTES_MAX, SCRIPTS_MAX};
 
@@ -50,6 +51,6 @@ impl<T> Default for DigestMap<T> {
 
 impl<T> Entries<T> {
     fn new() -> Self {
-        Self { by_digest: HashMap::new(), bytes: 0 }
+        Self { by_digest: HashMap::default(), bytes: 0 }
     }
 }

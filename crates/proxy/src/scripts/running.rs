@@ -1,7 +1,7 @@
 //! The users' scripts that are running now, and what their shards last said about them.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -15,12 +15,16 @@ pub(crate) struct Running {
     calls: Mutex<Vec<Call>>,
 }
 
+/// The call of a function, or the calls of scripts that began together at one shard. So the list stays short with many calls in flight.
 #[derive(Clone, Debug)]
 struct Call {
+    /// How many calls it stands for.
+    count: usize,
     shard: ShardId,
     names_keys: bool,
     /// The request, if it calls a function. weft runs that as a script, so the shard takes it for one.
     function: Option<Request>,
+    /// When the first of them was sent.
     since: Instant,
     /// The same, or when another script has ended at its shard. Until then it may only have waited.
     unheard_since: Instant,
@@ -31,19 +35,29 @@ struct Call {
 /// Commands simply wait for a shorter script, as for any other command.
 pub(crate) const LONG: Duration = Duration::from_millis(20);
 
+/// Calls that begin within this time count as one.
+const TOGETHER: Duration = Duration::from_millis(2);
+
 impl Running {
     /// Notes that a script, or a function as a script, runs on `shard` until the returned guard is dropped.
-    pub(crate) fn begin(&self, shard: ShardId, names_keys: bool, function: Option<&Request>) -> Guard<'_> {
+    pub(crate) fn begin(self: &Arc<Self>, shard: ShardId, names_keys: bool, function: Option<&Request>) -> Guard {
         let since = Instant::now();
-        self.lock().push(Call { shard, names_keys, function: function.cloned(), since, unheard_since: since, busy: None });
-        self.count.fetch_add(1, Ordering::Relaxed);
-        Guard { running: self, shard, since }
+        let mut calls = self.lock();
+        let is_alike = |call: &Call| call.shard == shard && call.names_keys == names_keys && call.function.is_none() && function.is_none();
+        let index = calls.iter().rposition(is_alike).filter(|index| since - calls[*index].since < TOGETHER).unwrap_or(calls.len());
+        if index == calls.len() {
+            calls.push(Call { count: 0, shard, names_keys, function: function.cloned(), since, unheard_since: since, busy: None });
+            self.count.store(calls.len(), Ordering::Relaxed);
+        }
+        calls[index].count += 1;
+        Guard { running: Arc::clone(self), shard, since: calls[index].since }
     }
 
-    /// Notes that `shard` has run a script to its end, so none keeps it busy.
-    pub(crate) fn note_progress(&self, shard: ShardId) {
-        let now = Instant::now();
-        self.lock().iter_mut().filter(|call| call.shard == shard).for_each(|call| call.unheard_since = now);
+    /// Notes that `shard` has run a script to its end just `now`, so none keeps it busy.
+    pub(crate) fn note_progress(&self, shard: ShardId, now: Instant) {
+        for call in self.lock().iter_mut().filter(|call| call.shard == shard) {
+            call.unheard_since = now;
+        }
     }
 
     /// Whether any script runs.
@@ -104,18 +118,20 @@ impl Running {
 }
 
 /// A running script.
-pub(crate) struct Guard<'a> {
-    running: &'a Running,
+pub(crate) struct Guard {
+    running: Arc<Running>,
     shard: ShardId,
     since: Instant,
 }
 
-impl Drop for Guard<'_> {
+impl Drop for Guard {
     fn drop(&mut self) {
         let mut calls = self.running.lock();
-        if let Some(index) = calls.iter().position(|call| (call.shard, call.since) == (self.shard, self.since)) {
-            calls.swap_remove(index);
-            self.running.count.fetch_sub(1, Ordering::Relaxed);
+        let Some(index) = calls.iter().position(|call| call.shard == self.shard && call.since == self.since) else { return };
+        calls[index].count -= 1;
+        if calls[index].count == 0 {
+            calls.remove(index);
+            self.running.count.store(calls.len(), Ordering::Relaxed);
         }
     }
 }
@@ -126,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_shard_stays_busy_until_it_says_otherwise_or_the_script_ends() {
-        let (running, shard, busy) = (Running::default(), ShardId::new(1), Bytes::from_static(b"-BUSY x\r\n"));
+        let (running, shard, busy) = (Arc::<Running>::default(), ShardId::new(1), Bytes::from_static(b"-BUSY x\r\n"));
         let script = running.begin(shard, false, None);
         running.note(ShardId::new(2), Some(&busy));
         assert_eq!(running.last_heard(), None);

@@ -27,7 +27,7 @@ use weft_shards::threshold::Threshold;
 use weft_txn::{ExecError, internal_keys, part};
 
 use super::texts::Origin;
-use super::{Scripts, digest_of, is_by_text, routed_to};
+use super::{DIGEST_BYTES, Scripts, digest_of, is_by_text, routed_to};
 use crate::barrier::Barrier;
 use crate::clients::pause;
 use crate::paused::or_detour;
@@ -302,6 +302,3 @@ const SERVER_EVAL_SCRIPTS_MAX: usize = 500;
 const CHECK_TIMEOUT: Threshold = Threshold::from_millis(100);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-
-/// SHA-1 in hexadecimal digits.
-const DIGEST_BYTES: usize = 40;

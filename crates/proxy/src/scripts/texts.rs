@@ -1,11 +1,12 @@
 //! The script texts that this process knows, and which of them it still has to write to the [store](super::store).
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use foldhash::HashMap;
 
-use super::{SCRIPT_BYTES_MAX, SCRIPTS_BYTES_MAX, SCRIPTS_MAX};
+use super::{DIGEST_BYTES, SCRIPT_BYTES_MAX, SCRIPTS_BYTES_MAX, SCRIPTS_MAX};
 
 /// Texts that a server has compiled, by their digests. When the cache is full, it evicts the oldest text.
 #[derive(Debug, Default)]
@@ -31,8 +32,14 @@ struct Entries {
 impl Texts {
     /// The text with this digest, which may be in upper or lower case.
     pub(crate) fn get(&self, digest: &[u8]) -> Option<Bytes> {
-        let digest = digest.to_ascii_lowercase();
-        self.lock().by_digest.get(&digest[..]).cloned()
+        self.entry(digest).map(|(_, text)| text)
+    }
+
+    /// The digest in lower case, and the text.
+    pub(super) fn entry(&self, digest: &[u8]) -> Option<(Bytes, Bytes)> {
+        let mut lower = <[u8; DIGEST_BYTES]>::try_from(digest).ok()?;
+        lower.make_ascii_lowercase();
+        self.lock().by_digest.get_key_value(&lower[..]).map(|(digest, text)| (digest.clone(), text.clone()))
     }
 
     pub(crate) fn len(&self) -> usize {

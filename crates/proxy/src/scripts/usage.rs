@@ -1,10 +1,11 @@
 //! What the calls of each script have cost, for `WEFT SCRIPTS`, `/metrics` and the console, and which of its keys they have used.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use foldhash::HashMap;
+use smallvec::SmallVec;
 use weft_advise::ScriptCalls;
 use weft_redis::command::script::Unproven;
 use weft_redis::resp::{ReplyWriter, Request};
@@ -13,7 +14,7 @@ use weft_shards::topology::Mode;
 
 /// The usage of scripts by their digest, and of functions by their name.
 #[derive(Debug, Default)]
-pub(crate) struct Usages(Mutex<HashMap<String, Usage>>);
+pub(crate) struct Usages(Mutex<HashMap<Vec<u8>, Usage>>);
 
 /// The calls of one script through this process.
 #[derive(Clone, Debug, Default)]
@@ -37,12 +38,21 @@ pub(crate) struct Usage {
 impl Usages {
     /// Notes so many `calls` and `runs` of the script of `request` where its keys are. A call that goes on elsewhere counts there.
     pub(crate) fn note(&self, request: &Request, calls: u64, runs: u64, time: Duration) {
-        self.update(request, |usage| (usage.calls, usage.runs, usage.time) = (usage.calls + calls, usage.runs + runs, usage.time + time));
+        self.note_named(&name(request), calls, runs, time);
+    }
+
+    /// The same for the script whose digest is `name`.
+    pub(crate) fn note_named(&self, name: &[u8], calls: u64, runs: u64, time: Duration) {
+        self.update(name, |usage| {
+            usage.calls += calls;
+            usage.runs += runs;
+            usage.time += time;
+        });
     }
 
     /// Notes that the call `request` has no proof.
     pub(super) fn note_unproven(&self, request: &Request, reason: Unproven) {
-        self.update(request, |usage| usage.unproven = Some(reason));
+        self.update(&name(request), |usage| usage.unproven = Some(reason));
     }
 
     /// Notes a call that `search` has computed on copies.
@@ -52,7 +62,7 @@ impl Usages {
         let other = command.keys.iter().position(|(_, place)| *place != command.keys[0].1).and_then(|other| names().nth(other));
         let cut = |name: &[u8]| Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]);
         let apart = names().next().zip(other).map(|(first, other)| [cut(first), cut(other)]);
-        self.update(&command.request, |usage| {
+        self.update(&name(&command.request), |usage| {
             usage.calls += 1;
             usage.runs += search.runs;
             usage.time += time;
@@ -68,15 +78,14 @@ impl Usages {
     /// See [`CrossShardCommand::used`].
     pub(crate) fn used(&self, request: &Request) -> Option<u64> {
         let name = name(request);
-        self.lock().get(&name)?.used
+        self.lock().get(&name[..])?.used
     }
 
     /// The scripts that have taken most time, in that order.
     pub(crate) fn costliest(&self) -> Vec<(String, Usage)> {
         let mut all = Vec::from_iter(self.lock().clone());
         all.sort_unstable_by_key(|(_, usage)| std::cmp::Reverse(usage.time));
-        all.truncate(SHOWN_MAX);
-        all
+        all.into_iter().take(SHOWN_MAX).map(|(name, usage)| (name.escape_ascii().to_string(), usage)).collect()
     }
 
     /// Writes the reply to WEFT SCRIPTS. Unless it `shows_keys`, nothing in it comes from the name of a key.
@@ -111,18 +120,21 @@ impl Usages {
         }
     }
 
-    fn update(&self, request: &Request, change: impl FnOnce(&mut Usage)) {
-        let (name, mut all) = (name(request), self.lock());
-        if all.len() >= KEPT_MAX && !all.contains_key(&name) {
+    fn update(&self, name: &[u8], change: impl FnOnce(&mut Usage)) {
+        let mut all = self.lock();
+        if let Some(usage) = all.get_mut(name) {
+            return change(usage);
+        }
+        if all.len() >= KEPT_MAX {
             // A client that makes a script for each call must not push out those that cost most.
             let mut times = Vec::from_iter(all.values().map(|usage| usage.time));
             let median = *times.select_nth_unstable(KEPT_MAX / 2).1;
             all.retain(|_, usage| usage.time > median);
         }
-        change(all.entry(name).or_default());
+        change(all.entry(name.to_vec()).or_default());
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Usage>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Vec<u8>, Usage>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -139,12 +151,15 @@ pub(crate) fn write_proof(reply: &mut ReplyWriter<'_>, unproven: Option<Unproven
 }
 
 /// The digest of the script that `request` calls, or the name of its function.
-fn name(request: &Request) -> String {
-    let (verb, script) = (request.arg(0), request.arg(1));
-    match verb.eq_ignore_ascii_case(b"eval") || verb.eq_ignore_ascii_case(b"eval_ro") {
-        true => sha1_smol::Sha1::from(script).digest().to_string(),
-        false => script[..script.len().min(NAME_BYTES_MAX)].to_ascii_lowercase().escape_ascii().to_string(),
+fn name(request: &Request) -> SmallVec<[u8; 64]> {
+    let verb = request.arg(0);
+    let script = request.arg(1);
+    if verb.eq_ignore_ascii_case(b"eval") || verb.eq_ignore_ascii_case(b"eval_ro") {
+        return SmallVec::from_slice(&super::digest_of(script));
     }
+    let mut name = SmallVec::<[u8; 64]>::from_slice(&script[..script.len().min(NAME_BYTES_MAX)]);
+    name.make_ascii_lowercase();
+    name
 }
 
 const KEPT_MAX: usize = 1_000;

@@ -95,12 +95,13 @@ impl Session {
         }
     }
 
-    /// Starts a plan that is not for the fast path.
+    /// Starts any plan but that of a plain command at one participant.
     #[cold]
     #[inline(never)]
     fn start(&mut self, plan: Plan) -> Step {
         match plan {
-            Plan::OneShard(_) | Plan::Parts(..) | Plan::Streams(..) | Plan::Move(_) | Plan::Copies(_) => self.submit(plan),
+            Plan::OneShard(script) => self.forward_script(script),
+            Plan::Parts(..) | Plan::Streams(..) | Plan::Move(_) | Plan::Copies(_) => self.submit(plan),
             Plan::Proxy(pending) => self.start_in_proxy(pending),
             // The scheduler orders requests by their keys, and the other plans do not name all that they use.
             _ => Step::Exclusive(plan.into()),
@@ -114,10 +115,13 @@ impl Session {
         if pending.spec.name == "ping" && self.context.services.scripts.cache.running.is_long() {
             return Step::Exclusive(pending);
         }
-        // The command may change what jobs run with, or tell of what they have done. And requests in flight may have to be sent again, in
-        // the same database and with the same protocol version.
-        let must_wait = self.pipeline.schedule.is_some() || changes_the_connection(pending.spec.name) && !self.window.is_settled();
-        if must_wait && !self.is_independent(&pending) { Step::Stalled(pending) } else { self.local(pending) }
+        // The command may change what jobs and scripts run with, or tell of what they have done. And requests in flight may have to be sent
+        // again, in the same database and with the same protocol version.
+        let must_wait = || {
+            self.pipeline.schedule.is_some()
+                || !self.window.is_settled() && (changes_the_connection(pending.spec.name) || self.window.has_scripts())
+        };
+        if !self.is_independent(&pending) && must_wait() { Step::Stalled(pending) } else { self.local(pending) }
     }
 
     #[cold]

@@ -1,4 +1,4 @@
-//! Hot path: puts plain commands on the connection that their [`Path`] needs.
+//! Hot path: puts plain commands on the connection that their [`Path`] needs, and proven scripts on the connection for scripts.
 //!
 //! A request of more than a megabyte runs exclusively, on a connection of its own.
 //!
@@ -8,9 +8,11 @@
 mod apart;
 mod overtake;
 mod replica_reads;
+mod script;
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
 
 use smallvec::SmallVec;
@@ -18,9 +20,10 @@ use weft_redis::command::{self, Handling};
 use weft_shards::config::ReadFrom;
 use weft_shards::plan::{Pending, Plan};
 use weft_shards::route::{Place, Routed};
-use weft_shards::topology::SlotMap;
-use weft_shards::upstream::{ConnIndex, ReplySink, ShardSet, SharedConn, UpstreamError, WriteBatcher, needs_own_conn};
+use weft_shards::topology::{OutputLimit, SlotMap};
+use weft_shards::upstream::{ConnIndex, ReplySink, ShardSet, SharedConn, UpstreamError, WriteBatcher, needs_own_conn, overflow};
 use weft_shards::ways::Optimization;
+use weft_txn::chain::SingleCall;
 use weft_txn::path::{Connections, Duty, InFlight, Path};
 use weft_txn::policy::Policy;
 use weft_txn::{gate, runs};
@@ -28,10 +31,13 @@ use weft_txn::{gate, runs};
 use self::apart::AppliedLimit;
 use self::overtake::Overtaking;
 use self::replica_reads::{ReplicaReads, Target};
+use self::script::ScriptInFlight;
 use super::Session;
 use super::state::Step;
+use super::submit::REQUEST_BYTES_MAX;
 use crate::errors;
 use crate::order::Class;
+use crate::scripts::ProvenCall;
 use crate::window::{RequestClass, Shape, Window};
 
 /// The fast path's choice of connections for one session.
@@ -101,7 +107,7 @@ impl Session {
             self.writes.note(ShardSet::of(place.shard), &self.context.upstreams);
         }
         let class = Class::of(routed.spec, write);
-        if !self.may_pass(class) {
+        if !self.may_pass_with_keys(class, &routed, map) {
             return self.submit_barred(Plan::OneShard(routed), class);
         }
         if write && !self.context.blocking.lets_pass(&routed) || needs_own_conn([&routed.request]) {
@@ -140,6 +146,56 @@ impl Session {
                 Step::Handled
             }
         }
+    }
+
+    /// Sends a script whose keys are at one participant, if it is no more than a write with keys. Any other script goes to the scheduler.
+    #[inline(never)]
+    pub(super) fn forward_script(&mut self, mut routed: Routed) -> Step {
+        let map = self.context.upstreams.map();
+        let Some(proven) = self.proven_call(&routed, &map) else { return self.submit(Plan::OneShard(routed)) };
+        let Some(node) = self.context.upstreams.primary(routed.place.shard) else { return self.submit(Plan::OneShard(routed)) };
+        let mut permit = None;
+        if !self.is_alone() {
+            permit = self.pipeline.pace.get_or_insert_default().admit(routed.request.arg(1));
+            // Without a wait for its jobs, a busy connection would never get back to the fast path.
+            if permit.is_none() || self.pipeline.schedule.is_some() {
+                return Step::Stalled(routed.into());
+            }
+        }
+        if !self.opens_to_keys(Class::ATOMIC, &routed, &map) {
+            return self.submit(Plan::OneShard(routed));
+        }
+        routed.reach = proven.reach;
+        self.writes.note(ShardSet::of(routed.place.shard), &self.context.upstreams);
+        self.leave_replicas();
+        let call = SingleCall::new(Arc::clone(&proven.script.guarded));
+        let script = Box::new(ScriptInFlight::new(&self.context.services, &routed, proven, call.clone(), permit));
+        let sent = script.sent;
+        let ticket = self.window.push(Shape::Script(script), routed.place, RequestClass::Script, routed.request.clone());
+        self.window.time(ticket, sent);
+        let conn = call.send(&node, self.client.proto(), Rc::<Window>::clone(&self.window), ticket, map.affinity(), &routed);
+        self.note_sent(&conn);
+        Step::Handled
+    }
+
+    /// The script of `routed`, if the fast path can send it.
+    fn proven_call(&self, routed: &Routed, map: &SlotMap) -> Option<ProvenCall> {
+        if !Optimization::DirectCalls.is_allowed() || !self.may_forward_atomic() || !self.client.is_unrestricted {
+            return None;
+        }
+        let context = &self.context;
+        let cache = &context.services.scripts.cache;
+        let shard = routed.place.shard;
+        // Behind another client's long script on the shared connection, the call could not get the server's `BUSY`.
+        let is_behind_own = self.pipeline.pace.as_ref().is_some_and(|pace| pace.has_permits());
+        let may_share_conn = routed.request.bytes().len() <= REQUEST_BYTES_MAX
+            && overflow::limit() != OutputLimit::Tight
+            && context.engine.shards.is_well(shard)
+            && (is_behind_own || !cache.running.is_long_at(shard, Instant::now()));
+        if !may_share_conn {
+            return None;
+        }
+        cache.proven_call(routed, map.affinity()).filter(|_| context.blocking.lets_pass(routed))
     }
 
     #[inline(always)]

@@ -5,7 +5,8 @@
 //! comes, with their reply in its place. A queued SELECT takes effect on the routing of the commands after it.
 //! FLUSHDB and FLUSHALL are queued only in transactions that neither name nor watch keys: together they would not be atomic.
 //!
-//! If the queue is only a write to one participant, an EXEC that comes alone takes the fast path of a plain write.
+//! If the queue is only a write to one participant, EXEC takes the fast path of a plain write, unless it must keep an order with the
+//! requests to other participants.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -28,6 +29,7 @@ use weft_txn::{ExecError, Executed, Shards};
 
 use super::Session;
 use super::state::{Mode, Step};
+use super::submit::REQUEST_BYTES_MAX;
 use crate::clients::state::Queued;
 use crate::commands::local;
 use crate::errors;
@@ -54,8 +56,7 @@ impl Session {
                 self.ok()
             }
             "exec" if !self.client.is_unrestricted && self.deny_queued() => Step::Exclusive(pending),
-            "exec" if pending.request.argc() == 1 && self.exec_at_once() => Step::Handled,
-            "exec" => self.submit(Plan::Proxy(pending)),
+            "exec" => self.forward_exec(pending),
             _ => Step::Exclusive(pending),
         }
     }
@@ -87,25 +88,49 @@ impl Session {
         !denials.is_empty()
     }
 
-    /// Sends the queue as one write, if one participant has all keys and no other client is concerned. Returns whether it did.
-    fn exec_at_once(&mut self) -> bool {
-        let Mode::Multi(queue) = &self.mode else { return false };
-        let alone = self.is_idle()
-            && !self.intake.has_more_input
+    /// Sends the queue like a plain write if that is possible, and hands it to the scheduler otherwise.
+    fn forward_exec(&mut self, exec: Pending) -> Step {
+        let place = self.forwardable_place().filter(|_| exec.request.argc() == 1);
+        let Some((place, queue)) = place.zip(self.mode.queue()) else { return self.submit(Plan::Proxy(exec)) };
+        let is_pipelined = !self.is_alone();
+        let needs_credit = is_pipelined && queue.singles().any(|one| command::returns_data(one.spec, &one.request));
+        // Without a wait for its jobs, a busy connection would never get back to the fast path.
+        if self.pipeline.schedule.is_some() || needs_credit && !self.window.take_credit() {
+            return Step::Stalled(exec);
+        }
+        let is_admitted = self.pipeline.admits(queue.singles(), &self.context.upstreams.map(), &self.window);
+        if !is_admitted || !self.may_pass(Class::ATOMIC) || !self.send_queue(place) {
+            return self.submit(Plan::Proxy(exec));
+        }
+        self.context.counts.add(Counter::WayDirectCall, u64::from(is_pipelined));
+        Step::Handled
+    }
+
+    /// The participant that has all keys of the queue, if the transaction concerns nothing else.
+    fn forwardable_place(&self) -> Option<Place> {
+        let queue = self.mode.queue()?;
+        let is_plain = self.may_forward_atomic()
             && self.watched.keys.is_none()
-            && self.client.profile.tracking.is_none()
-            && !self.client.reply_mode.mutes();
-        let alone = alone
+            && !self.client.reply_mode.mutes()
+            && (queue.bytes <= REQUEST_BYTES_MAX || self.is_alone())
             && queue.placement == self.context.barrier.placement()
             && !overflow::writes_alone(queue.singles().map(|one| (one.spec, &one.request)));
-        let Some(place) = queue.only_place().filter(|_| alone && self.context.is_undisturbed()) else { return false };
+        queue.only_place().filter(|_| is_plain && self.context.is_undisturbed())
+    }
+
+    /// Sends the queue to `place` as one write. Returns false if no path can take it now.
+    fn send_queue(&mut self, place: Place) -> bool {
+        let mut in_flight = self.window.in_flight(place);
+        if in_flight != InFlight::default() {
+            in_flight = self.window.in_flight_exactly(place).unwrap_or(in_flight);
+        }
         let Mode::Multi(queue) = std::mem::replace(&mut self.mode, Mode::Plain) else { return false };
         let (proto, mut batcher) = (self.client.proto(), None);
         let is_ready = || {
             batcher = self.write_batcher(place);
             batcher.is_some()
         };
-        match (Path::choose(queue.singles(), Duty::Atomic, proto, InFlight::default(), &mut Batcher(is_ready)), batcher) {
+        match (Path::choose(queue.singles(), Duty::Atomic, proto, in_flight, &mut Batcher(is_ready)), batcher) {
             (Some(Path::Batched), Some(batcher)) => self.exec_batched(place, &batcher, queue),
             // A script can meet locks. In relaxed isolation on static shards, the requests after it would not wait for that.
             (Some(Path::Scripted), _) if self.context.is_strict() || place.slot.is_some() => self.exec_scripted(place, queue),
@@ -116,7 +141,6 @@ impl Session {
         }
         self.client.profile.queued = None;
         self.writes.note(ShardSet::of(place.shard), &self.context.upstreams);
-        self.pipeline.lane.enter(Class::ATOMIC, self.pipeline.order);
         self.leave_replicas();
         true
     }

@@ -3,29 +3,53 @@
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
+use smallvec::SmallVec;
 use weft_redis::resp::ReplyWriter;
 use weft_shards::config::PipelineOrder;
 use weft_shards::plan::{Pending, Plan};
+use weft_shards::route::Routed;
+use weft_shards::topology::SlotMap;
+use weft_shards::ways::Optimization;
+use weft_txn::key_order::{KeyOrder, Use};
 
 use super::Session;
-use super::schedule::{Job, Pace, Schedule};
+use super::backoff::Backoff;
+use super::schedule::{Job, Pace, Schedule, key_id};
 use super::state::{Mode, Step};
 use crate::order::{Class, Lane};
-use crate::window::{Room, Sent};
+use crate::window::{Room, Sent, Window};
 
 /// Keeps a client's pipelined requests in order, between the fast path and the scheduler.
 pub(super) struct Pipeline {
     /// The unfinished jobs, if there are any.
     pub(super) schedule: Option<Box<Schedule>>,
-    /// What its earlier jobs have shown, if it has had any.
-    pace: Option<Rc<Pace>>,
+    /// What its earlier jobs and pipelined scripts have shown, if it has had any.
+    pub(super) pace: Option<Rc<Pace>>,
+    /// With `pipeline_order: none`, the keys in flight on the fast path. Only a client that has sent a script needs them.
+    keys: Option<Box<KeyOrder>>,
+    backoff: Backoff,
     pub(super) order: PipelineOrder,
     pub(super) lane: Lane,
 }
 
 impl Pipeline {
     pub(super) fn new(order: PipelineOrder) -> Self {
-        Self { schedule: None, pace: None, order, lane: Lane::EMPTY }
+        Self { schedule: None, pace: None, keys: None, backoff: Backoff::default(), order, lane: Lane::EMPTY }
+    }
+
+    /// Whether `commands`, the next request of `window`, can be in flight beside the earlier ones, as far as scripts are concerned.
+    pub(super) fn admits<'a>(&mut self, commands: impl Iterator<Item = &'a Routed> + Clone, map: &SlotMap, window: &Window) -> bool {
+        let request = Use { ticket: window.next(), is_script: commands.clone().any(Routed::is_script) };
+        if request.is_script && self.order == PipelineOrder::None && self.keys.is_none() {
+            self.keys = Some(Box::new(KeyOrder::new(request.ticket)));
+        }
+        let Some(order) = &mut self.keys else { return true };
+        self.lane.check_next();
+        let mut keys = SmallVec::<[u64; 8]>::new();
+        for name in commands.flat_map(Routed::key_names) {
+            keys.push(key_id(map, name));
+        }
+        order.admit(request, &keys, window.head())
     }
 }
 
@@ -34,6 +58,35 @@ impl Session {
     #[inline(always)]
     pub(super) fn may_pass(&mut self, class: Class) -> bool {
         self.pipeline.lane.is_open_to(class) || self.opens_to(class)
+    }
+
+    /// Hot: the same for a `command` with keys.
+    #[inline(always)]
+    pub(super) fn may_pass_with_keys(&mut self, class: Class, command: &Routed, map: &SlotMap) -> bool {
+        self.pipeline.lane.is_open_to(class) || self.opens_to_keys(class, command, map)
+    }
+
+    #[inline(never)]
+    pub(super) fn opens_to_keys(&mut self, class: Class, command: &Routed, map: &SlotMap) -> bool {
+        self.opens_to(class) && self.pipeline.admits(std::iter::once(command), map, &self.window)
+    }
+
+    /// Whether the next request is the only one of its client.
+    pub(super) fn is_alone(&self) -> bool {
+        self.is_idle() && !self.intake.has_more_input
+    }
+
+    /// Whether a script or a MULTI may try the fast path. In a pipeline, only the scheduler can keep its order with all other requests.
+    pub(super) fn may_forward_atomic(&self) -> bool {
+        if self.client.profile.tracking.is_some() {
+            return false;
+        }
+        self.is_alone()
+            || self.pipeline.order == PipelineOrder::None
+                && Optimization::DirectCalls.is_taken(!self.pipeline.backoff.covers(self.window.next()))
+                && self.forwarding.replica_reads.is_none()
+                // The request may as well join jobs that have not begun.
+                && self.pipeline.schedule.as_ref().is_none_or(|schedule| schedule.is_running())
     }
 
     #[inline(never)]
@@ -72,7 +125,7 @@ impl Session {
     /// Makes a job of `plan`, which has keys or is a message or an EXEC. With nothing before or behind it, it runs exclusively instead.
     pub(super) fn submit(&mut self, plan: Plan) -> Step {
         let jobs = self.pipeline.schedule.as_ref().map_or(0, |schedule| schedule.len());
-        let needs_job = (!self.is_idle() || self.intake.has_more_input) && self.window.has_room_for_replies(jobs);
+        let needs_job = !self.is_alone() && self.window.has_room_for_replies(jobs);
         let Some((spec, request)) = plan.request().filter(|(_, request)| needs_job && request.bytes().len() <= REQUEST_BYTES_MAX) else {
             return Step::Exclusive(plan.into());
         };
@@ -89,6 +142,9 @@ impl Session {
         let Some(job) = self.job(plan).filter(fits) else { return Step::Exclusive(pending) };
         self.note_write(&pending);
         let sent = self.leave_multi().map_or(Sent::Command(pending.request), Sent::Transaction);
+        if self.pipeline.schedule.is_none() {
+            self.pipeline.backoff.start(self.window.next());
+        }
         self.window.push_scheduled(sent);
         let pace = Rc::clone(self.pipeline.pace.get_or_insert_default());
         self.pipeline
@@ -158,7 +214,7 @@ impl Session {
 }
 
 /// A larger request fills its round trips by itself.
-const REQUEST_BYTES_MAX: usize = 64 * 1024;
+pub(super) const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
 /// While the jobs of a connection weigh more, its next request waits.
 const WEIGHT_MAX: usize = 1024 * 1024;

@@ -19,7 +19,7 @@ use weft_shards::topology::OutputLimit;
 use weft_shards::upstream::reply_room::ReplyRoom;
 use weft_shards::upstream::{LARGE_FRAME_BYTES, overflow};
 
-use super::{Entry, Inner, Window};
+use super::{Entry, Inner, RequestClass, Window};
 use crate::clients::budget::Claim;
 
 /// Whether weft may take one more request from a client.
@@ -216,7 +216,9 @@ impl Inner {
     /// Whether the entry at `index` is a read that may be repeated later. It must not see later writes of the session.
     pub(super) fn may_read_again(&self, index: usize) -> bool {
         let Some(Entry { class, place, .. }) = self.entries.get(index) else { return false };
-        !class.changes() && !self.entries.range(index + 1..).any(|later| later.place == *place && later.class.changes())
+        // A script in flight has no key in common with the read.
+        let is_write_there = |later: &Entry| later.place == *place && later.class.changes() && later.class != RequestClass::Script;
+        !class.changes() && !self.entries.range(index + 1..).any(is_write_there)
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use weft_redis::resp::{Proto, ReplyWriter, Value, error_reply};
 use weft_shards::metrics::Counter;
 use weft_shards::upstream::reply_room::ReplyRoom;
-use weft_shards::upstream::{ReplySink, UpstreamError};
+use weft_shards::upstream::{LARGE_FRAME_BYTES, ReplySink, UpstreamError};
 use weft_txn::path::{Pipelined, Reader, Verdict, is_redirect};
 
 use super::early::EarlyReply;
@@ -29,7 +29,8 @@ impl Entry {
         Pipelined {
             place: self.place,
             writes: self.class.changes() || self.class == RequestClass::Message,
-            is_repeated: matches!(self.state, State::Again),
+            // No read in flight shares a key with a script, so none has to follow its retry.
+            is_repeated: matches!(self.state, State::Again) && self.class != RequestClass::Script,
         }
     }
 }
@@ -56,6 +57,7 @@ impl Inner {
                 self.done(index, &reply);
             }
             State::Exec { .. } => self.element(index, frame, |out| out.end().extend_from_slice(frame)),
+            State::Script(_) => self.script_frame(index, frame, None),
             // Not possible, because the connection counts the frames.
             State::Done(_) | State::Again | State::Scheduled => {}
         }
@@ -67,29 +69,53 @@ impl Inner {
             State::Sent(reader) if let Some(Verdict::Done(start)) = reader.clone().read(&frame) => {
                 self.done_large(index, frame.slice(start..))
             }
-            State::Exec { .. } => self.element(index, &frame.clone(), |out| out.append(frame)),
+            State::Exec { .. } => {
+                self.flow.expect(frame.len());
+                self.element(index, &frame.clone(), |out| out.append(frame));
+            }
+            State::Script(_) => self.script_frame(index, &frame, Some(&frame)),
             _ => self.frame(index, &frame),
         }
     }
 
-    /// Passes the reply of a transaction's next command to the client. `append` appends it.
+    /// Handles the reply to a script. `whole` is the same frame, if it is large.
+    #[inline(never)]
+    fn script_frame(&mut self, index: usize, frame: &[u8], whole: Option<&Bytes>) {
+        let State::Script(reader) = &self.entries[index].state else { return };
+        match (reader.read(frame), whole) {
+            (Verdict::Done(start), Some(whole)) => self.done_large(index, whole.slice(start..)),
+            (Verdict::Done(start), None) => self.done(index, &frame[start..]),
+            (Verdict::Failed(error), _) => self.done(index, &error),
+            (Verdict::Locked | Verdict::Redirected, _) => self.send_again(index),
+        }
+    }
+
+    /// Handles the reply to a transaction's next command. At the head of the window, `append` passes it to the client without a copy.
+    ///
+    /// A connection delivers all replies of a transaction in one go, so the entry cannot become the head in between.
     fn element(&mut self, index: usize, frame: &[u8], append: impl FnOnce(&mut Output)) {
-        assert_eq!(index, 0, "EXEC stays at the head of the window");
         let Inner { entries, out, counts, .. } = self;
-        let State::Exec { commands, seen } = &mut entries[index].state else { return };
+        let State::Exec { commands, seen, gathered } = &mut entries[index].state else { return };
         if *seen == 0 {
-            ReplyWriter::new(out.end(), Proto::Resp2).array(*commands as usize);
+            let target = if index == 0 { out.end() } else { &mut *gathered };
+            ReplyWriter::new(target, Proto::Resp2).array(*commands as usize);
         }
         errors::count(counts, frame);
-        append(out);
+        if index == 0 {
+            append(out);
+        } else {
+            gathered.extend_from_slice(frame);
+        }
         *seen += 1;
-        if seen == commands {
-            counts.count(Counter::OnePhaseCommitted);
-            self.close(index);
-            self.ends(self.base, 0);
-            self.entries.pop_front();
-            self.base += 1;
-            self.advance();
+        if seen != commands {
+            return;
+        }
+        counts.count(Counter::OnePhaseCommitted);
+        let rest = std::mem::take(gathered);
+        if rest.len() < LARGE_FRAME_BYTES {
+            self.done(index, &rest);
+        } else {
+            self.done_large(index, rest.into());
         }
     }
 

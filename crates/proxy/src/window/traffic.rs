@@ -18,6 +18,8 @@ pub(crate) enum RequestClass {
     BatchedRead,
     /// A message, which has no order with the keys of its shard.
     Message,
+    /// A script, which keeps its order by its keys, whatever else is in flight to its participant.
+    Script,
 }
 
 impl RequestClass {
@@ -28,7 +30,7 @@ impl RequestClass {
 
     /// Whether it may change something.
     pub(crate) fn changes(self) -> bool {
-        matches!(self, Self::Write | Self::Batched)
+        matches!(self, Self::Write | Self::Batched | Self::Script)
     }
 
     /// The counter that it belongs to.
@@ -37,7 +39,7 @@ impl RequestClass {
             Self::Read => 0,
             Self::Write | Self::RunRead => 1,
             Self::Batched | Self::BatchedRead => 2,
-            Self::Message => 3,
+            Self::Message | Self::Script => 3,
         }
     }
 }

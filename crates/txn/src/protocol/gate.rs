@@ -62,6 +62,11 @@ pub fn of_slot(slot: Slot) -> Bytes {
     internal_keys::gate(&Participant::Slot(slot, 0))
 }
 
+/// Appends the name of the gate of `slot`, or of a static shard, as a word of a request.
+pub(crate) fn write_name(out: &mut Vec<u8>, slot: Option<Slot>) {
+    internal_keys::write_name(out, slot, internal_keys::GATE, b"");
+}
+
 /// Whether `tid` is in the gate of `participant`: `:1` says that none of its locks there was taken away.
 ///
 /// [`unlock`](super::unlock) removes a transaction from the gate with the first lock that it takes away, or without any. From then on plain

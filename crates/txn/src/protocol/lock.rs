@@ -8,8 +8,10 @@ use smallvec::SmallVec;
 use weft_redis::resp::{Request, write_head};
 use weft_redis::slot::Slot;
 use weft_shards::affinity::Affinity;
+use weft_shards::route::{Reach, Routed};
 
-use super::internal_keys::{self, EXCLUSIVE, write_name};
+use super::fields::Fields;
+use super::internal_keys::{self, EXCLUSIVE, SHARED, write_name};
 use super::{Batch, KeyLock, Participant, guarded};
 
 /// The locks that may block a batch: readers check the x-locks, writers check both.
@@ -93,6 +95,35 @@ pub fn write_exists<'a>(out: &mut Vec<u8>, slot: Option<Slot>, affinity: &Affini
             write_name(out, slot, EXCLUSIVE, group);
         }
     }
+}
+
+/// Hot: the locks that may block `call`, as a packed list. The call may write all of its keys, and reaches no further than their groups.
+pub(crate) fn pack_against(affinity: &Affinity, call: &Routed) -> Fields {
+    let mut locks = SmallVec::<[(&[u8], &[u8]); 16]>::new();
+    let mut last_group = None;
+    for key in call.key_names() {
+        if let Some(group) = affinity.group(key)
+            && last_group.replace(group) != Some(group)
+        {
+            locks.push((EXCLUSIVE, group));
+            if call.reach != Reach::Keys {
+                locks.push((SHARED, group));
+            }
+        }
+        locks.push((EXCLUSIVE, key));
+        locks.push((SHARED, key));
+    }
+    // The names depend only on the slot.
+    let at = match call.place.slot {
+        Some(slot) => Participant::Slot(slot, 0),
+        None => Participant::Shard { name: Default::default(), db: 0 },
+    };
+    let mut list = Fields::default();
+    list.list(locks.len());
+    for (kind, name) in &locks {
+        list.name(&at, kind, name);
+    }
+    list
 }
 
 /// With more locks than this, the gate is watched. A Redis 7.0 takes 20 microseconds to watch 32 keys, 200 for 128, and a second for 8,192.

@@ -205,7 +205,7 @@ impl Services {
     }
 
     /// Notes that the scripts among `commands` run. Each may run on any of its shards, so it counts for all of them.
-    fn running(&self, commands: &[CrossShardCommand]) -> Vec<Guard<'_>> {
+    fn running(&self, commands: &[CrossShardCommand]) -> Vec<Guard> {
         let scripts = commands.iter().filter(|command| command.is_script());
         let function = commands.iter().find(|command| is_function(command.spec)).map(|command| &command.request);
         let shards: BTreeSet<ShardId> = scripts.flat_map(|command| command.keys.iter().map(|(_, place)| place.shard)).collect();

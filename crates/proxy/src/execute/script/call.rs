@@ -188,7 +188,10 @@ impl ScriptCall {
         }
         let text = script.source.text();
         let chained = services.scripts.cache.chained(script.shard_digest(), script.shard_text(), text);
-        let is_confined = hidden == 0 && proven_reach(&chained.analysis, &routed.request, services.upstreams.map().affinity()).is_ok();
+        // With several shards, only a proof spares a call the sandbox.
+        let is_proven = script.sandbox.is_none() && services.scripts.cache.is_sharded()
+            || proven_reach(&chained.analysis, &routed.request, services.upstreams.map().affinity()).is_ok();
+        let is_confined = hidden == 0 && is_proven;
         services.counts.add(Counter::WayProvenCall, u64::from(is_confined && !chained.analysis.uses_only_keys()));
         let writes = routed.writes() && !pause::says_no_writes(text);
         // In front of a single server, no sandbox keeps a script from other keys.
@@ -217,7 +220,7 @@ impl ScriptCall {
     }
 
     /// Counts it among the `running` scripts until the result is dropped.
-    pub(super) fn begin_running<'a>(&self, running: &'a Running) -> Guard<'a> {
+    pub(super) fn begin_running(&self, running: &Arc<Running>) -> Guard {
         let function = self.script.source.is_function().then_some(&self.routed.request);
         running.begin(self.routed.place.shard, !self.routed.keys.is_empty(), function)
     }

@@ -102,7 +102,7 @@ impl Executor {
         if all.is_empty() {
             return Err(ExecError::OutcomeUnknown);
         }
-        running.note_progress(shard);
+        running.note_progress(shard, Instant::now());
         for call in chain[..all.len()].iter().filter_map(Chained::call) {
             if form == Form::Bare {
                 Box::pin(self.keep_shared(call)).await;

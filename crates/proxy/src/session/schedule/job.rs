@@ -1,11 +1,9 @@
 //! A request in the schedule. It owns all that it needs to run and to be answered.
 
 use std::cell::Cell;
-use std::hash::BuildHasher as _;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 use weft_redis::command::{Handling, returns_data};
 use weft_redis::resp::{Proto, ReplyWriter, Request};
@@ -16,7 +14,7 @@ use weft_shards::upstream::Upstreams;
 use weft_txn::chain::Link;
 use weft_txn::{Condition, ExecError};
 
-use super::pace::Sample;
+use super::pace::{self, Sample};
 use super::planned::Planned;
 use super::profile::{Profile, UnitKind};
 use crate::blocking::wake::{Effect, Writer};
@@ -228,7 +226,7 @@ fn pace_key(plans: &[Plan]) -> Option<u64> {
             names.push(spec.name.as_bytes());
         }
     }
-    (!names.is_empty()).then(|| FixedState::default().hash_one(&names[..]))
+    (!names.is_empty()).then(|| pace::kind(&names))
 }
 
 /// A larger request fills its round trips by itself.

@@ -4,14 +4,30 @@
 //! beforehand how long a script runs, or how large a value is. So each *kind* of request, a script or a command's name, has a limit. It
 //! begins small, and grows while the replies are small and quick. A request takes its part of [`CAPACITY`] by the limit of its kind.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::hash::BuildHasher as _;
+use std::rc::Rc;
 use std::time::Duration;
+
+use foldhash::fast::FixedState;
 
 /// How many requests of each kind a connection may have in flight.
 #[derive(Default)]
 pub(crate) struct Pace {
     limits: RefCell<BTreeMap<u64, usize>>,
+    /// How many permits exist, and what they take of [`CAPACITY`].
+    permits: Cell<usize>,
+    permitted_load: Cell<usize>,
+}
+
+/// The part of [`CAPACITY`] that a script takes while the fast path has it in flight.
+pub(crate) struct Permit {
+    pace: Rc<Pace>,
+    kind: u64,
+    load: usize,
+    /// How many scripts were in flight with it when it was sent, itself included.
+    in_flight: usize,
 }
 
 /// A request that has been answered.
@@ -28,20 +44,65 @@ impl Pace {
 
     /// Notes requests that have run together. Any of their kinds may have taken all of the time that has `elapsed`.
     pub(super) fn note(&self, mut samples: Vec<Sample>, elapsed: Duration, reply_timeout: Duration) {
-        let mut limits = self.limits.borrow_mut();
         samples.sort_unstable_by_key(|sample| sample.kind);
         for alike in samples.chunk_by(|one, next| one.kind == next.kind) {
-            let kind = alike[0].kind;
-            let largest = alike.iter().map(|sample| sample.reply_bytes).fold(1, usize::max);
-            let by_growth = limits.remove(&kind).unwrap_or(LIMIT_FIRST) + GROWTH * alike.len();
-            let by_size = REPLY_BYTES_MAX / largest;
-            let by_time = ((reply_timeout / 4).div_duration_f32(elapsed) * alike.len() as f32) as usize;
-            if limits.len() == KINDS_MAX {
-                limits.pop_first();
-            }
-            limits.insert(kind, by_growth.min(by_size).min(by_time).clamp(1, CAPACITY));
+            let largest = alike.iter().map(|sample| sample.reply_bytes).fold(0, usize::max);
+            self.grow(alike[0].kind, alike.len(), ceiling(alike.len(), largest, elapsed, reply_timeout));
         }
     }
+
+    /// A permit for one more call of `script`, which is a text or a digest. `None` if replies have to come first.
+    pub(crate) fn admit(self: &Rc<Self>, script: &[u8]) -> Option<Permit> {
+        let kind = kind(&[script]);
+        let load = self.load(kind);
+        if self.permitted_load.get() + load > CAPACITY {
+            return None;
+        }
+        self.permitted_load.update(|total| total + load);
+        self.permits.update(|count| count + 1);
+        Some(Permit { pace: Rc::clone(self), kind, load, in_flight: self.permits.get() })
+    }
+
+    /// Whether the fast path has pipelined scripts in flight.
+    pub(crate) fn has_permits(&self) -> bool {
+        self.permits.get() > 0
+    }
+
+    /// Raises the limit of `kind` for so many `replies`, and cuts it to `ceiling`.
+    fn grow(&self, kind: u64, replies: usize, ceiling: usize) {
+        let mut limits = self.limits.borrow_mut();
+        if limits.len() == KINDS_MAX && !limits.contains_key(&kind) {
+            limits.pop_first();
+        }
+        let limit = limits.entry(kind).or_insert(LIMIT_FIRST);
+        *limit = (*limit + GROWTH * replies).min(ceiling).clamp(1, CAPACITY);
+    }
+}
+
+impl Permit {
+    /// Notes the reply to its script.
+    pub(crate) fn note(&self, reply_bytes: usize, elapsed: Duration, reply_timeout: Duration) {
+        self.pace.grow(self.kind, 1, ceiling(self.in_flight, reply_bytes, elapsed, reply_timeout));
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.pace.permitted_load.update(|total| total - self.load);
+        self.pace.permits.update(|count| count - 1);
+    }
+}
+
+/// The kind of a request with these scripts, or with commands of these names.
+pub(super) fn kind(names: &[&[u8]]) -> u64 {
+    FixedState::default().hash_one(names)
+}
+
+/// How many requests fit into the time-out and the memory, if `count` of them have taken `elapsed`, with replies of up to `reply_bytes`.
+fn ceiling(count: usize, reply_bytes: usize, elapsed: Duration, reply_timeout: Duration) -> usize {
+    let by_size = REPLY_BYTES_MAX / reply_bytes.max(1);
+    let by_time = ((reply_timeout / 4).div_duration_f32(elapsed) * count as f32) as usize;
+    by_size.min(by_time)
 }
 
 /// What all requests in flight may take together.

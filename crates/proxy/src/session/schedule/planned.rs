@@ -137,7 +137,7 @@ fn scripts_publish(services: &Services, plans: &[Plan]) -> Option<bool> {
 }
 
 /// The number by which a [`Profile`] knows the key `name`. Keys with the same one only keep their order unnecessarily.
-pub(super) fn key_id(map: &SlotMap, name: &[u8]) -> u64 {
+pub(crate) fn key_id(map: &SlotMap, name: &[u8]) -> u64 {
     name_id(map.affinity().group(name).unwrap_or(name))
 }
 

@@ -35,6 +35,7 @@ pub use self::gate::Gate;
 use self::input::Input;
 pub use self::input::LARGE_FRAME_BYTES;
 use self::late::Partial;
+use self::multi::Multi;
 use self::runs::Runs;
 pub use self::runs::{Coding, RunScript};
 pub use self::sink::ReplySink;
@@ -59,6 +60,7 @@ mod gate;
 mod input;
 mod large_reply;
 mod late;
+mod multi;
 mod runs;
 mod sink;
 mod split;
@@ -100,6 +102,8 @@ struct State {
     sets: Batch,
     /// Runs that are buffered behind those.
     runs: Runs,
+    /// A MULTI that is buffered behind those. It moves to `out` when it is full, so its size needs no other limit.
+    multi: Option<Rc<Multi>>,
     /// The expected replies, in the order of their requests.
     pending: VecDeque<Pending>,
     /// The cuts for those of them that have delimiters, in the same order.
@@ -183,6 +187,7 @@ impl SharedConn {
                 written: 0,
                 sets: Batch::default(),
                 runs: Runs::default(),
+                multi: None,
                 pending: VecDeque::new(),
                 cuts: VecDeque::new(),
                 losses: 0,
@@ -386,6 +391,7 @@ impl SharedConn {
             let mut state = self.state.borrow_mut();
             state.join_sets();
             state.join_runs(&self.counts);
+            state.join_multi();
             let written = state.written;
             state.written += state.out.len() as u64;
             state.out = SendBuffer::default();
@@ -482,6 +488,7 @@ impl SharedConn {
         let mut state = self.state.borrow_mut();
         state.join_sets();
         state.join_runs(&self.counts);
+        state.join_multi();
         if state.trust != Trust::Fresh && !state.may_write(stream, cx) || state.holds_requests() {
             return Poll::Pending;
         }

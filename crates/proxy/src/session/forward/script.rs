@@ -1,0 +1,76 @@
+//! Hot path: a proven script in flight, and what weft records when it has run.
+
+use std::rc::Rc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use weft_shards::metrics::Counter;
+use weft_shards::route::Routed;
+use weft_shards::topology::ShardId;
+use weft_txn::chain::SingleCall;
+use weft_txn::path::Verdict;
+
+use crate::execute::Services;
+use crate::scripts::running::Guard;
+use crate::scripts::{ProvenCall, is_by_text};
+use crate::session::schedule::Permit;
+use crate::window::ScriptReader;
+
+pub(super) struct ScriptInFlight {
+    services: Rc<Services>,
+    call: SingleCall,
+    /// The digest of the client's text.
+    digest: Bytes,
+    is_by_text: bool,
+    has_undeclared_keys: bool,
+    shard: ShardId,
+    pub(super) sent: Instant,
+    /// Only a script in a pipeline needs one.
+    permit: Option<Permit>,
+    _running: Guard,
+}
+
+impl ScriptInFlight {
+    pub(super) fn new(services: &Rc<Services>, routed: &Routed, proven: ProvenCall, call: SingleCall, permit: Option<Permit>) -> Self {
+        let cache = &services.scripts.cache;
+        let is_by_text = is_by_text(routed.spec);
+        if is_by_text {
+            cache.resent.note(proven.digest.clone());
+        }
+        Self {
+            services: Rc::clone(services),
+            call,
+            digest: proven.digest,
+            is_by_text,
+            has_undeclared_keys: !proven.script.analysis.uses_only_keys(),
+            shard: routed.place.shard,
+            sent: Instant::now(),
+            permit,
+            _running: cache.running.begin(routed.place.shard, true, None),
+        }
+    }
+}
+
+impl ScriptReader for ScriptInFlight {
+    fn read(&self, frame: &[u8]) -> Verdict {
+        let cache = &self.services.scripts.cache;
+        let now = Instant::now();
+        cache.running.note_progress(self.shard, now);
+        let verdict = self.call.read(frame);
+        if matches!(verdict, Verdict::Locked | Verdict::Redirected) {
+            return verdict;
+        }
+        let elapsed = now - self.sent;
+        cache.usages.note_named(&self.digest, 1, 1, elapsed);
+        // An error may be a refusal, which does not show that the shard has the script.
+        if self.is_by_text && matches!(verdict, Verdict::Done(_)) {
+            cache.resent.confirm(&self.digest, self.sent);
+        }
+        if let Some(permit) = &self.permit {
+            permit.note(frame.len(), elapsed, self.services.config.upstream.reply_timeout);
+        }
+        self.services.counts.count(Counter::WayDirectCall);
+        self.services.counts.add(Counter::WayProvenCall, u64::from(self.has_undeclared_keys));
+        verdict
+    }
+}
