@@ -20,6 +20,7 @@ mod relay;
 mod served;
 pub(crate) mod shards;
 mod tape;
+mod traffic;
 
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
@@ -33,6 +34,7 @@ use weft_shards::topology::Mode;
 use crate::args::{CostArgs, results_directory};
 use crate::cost::callgrind::Callgrind;
 use crate::cost::record::{Record, Tools};
+use crate::cost::traffic::{COUNT, JOB, LIMIT, MGET, Traffic, UNORDERED, WEB};
 
 /// The argument that makes this program do the work of one subject by itself.
 pub(crate) const CHILD_ARGUMENT: &str = "work-alone";
@@ -55,10 +57,12 @@ enum Work {
     Alone(fn(u64) -> anyhow::Result<()>),
     /// A row of [`crate::workload::WORKLOADS`], run by one client through a whole weft.
     Served(&'static str, Mode),
+    /// Other traffic through a whole weft on static shards, with these lines in its configuration.
+    Traffic(Traffic, &'static str),
 }
 
 /// The table of subjects, in the order in which they are counted and shown.
-pub(crate) const SUBJECTS: [Subject; 13] = [
+pub(crate) const SUBJECTS: [Subject; 20] = [
     alone("decode", "decoding a request, of 16 SETs that came together", alone::decode),
     alone("scan", "finding a reply's end, of 16 values that came together", alone::scan),
     alone("route", "routing a SET: its row, its key, its slot, its shard", alone::route),
@@ -69,6 +73,13 @@ pub(crate) const SUBJECTS: [Subject; 13] = [
     served("multi-1", "MULTI of two SETs on one shard", 1_000),
     served("multi-2", "MULTI of two SETs on two shards", 1_000),
     served("watch-2", "WATCH, read, write on two shards", 500),
+    traffic("mget", "MGET of ten keys on two shards", MGET, "", 300),
+    traffic("limit", "limit, one at a time", LIMIT, "", 500),
+    traffic("job", "job, one at a time", JOB, "", 500),
+    traffic("limit-u64", "limit, pipelines of 64, unordered", LIMIT.pipelined(64), UNORDERED, 1_600),
+    traffic("count-u64", "count, pipelines of 64, unordered", COUNT.pipelined(64), UNORDERED, 1_600),
+    traffic("limit-p64", "limit, pipelines of 64", LIMIT.pipelined(64), "", 1_600),
+    traffic("web-p64", "web, pipelines of 64", WEB.pipelined(64), "", 4_800),
     in_cluster("cl-get", "get-p16", "GET in a cluster, pipelines of 16", 4_000),
     in_cluster("cl-set", "set-p16", "SET in a cluster, pipelines of 16", 4_000),
     in_cluster("cl-multi", "multi-2", "MULTI of two SETs on two nodes of a cluster", 500),
@@ -156,14 +167,22 @@ impl Counter {
             }
             Work::Served(workload, mode) => {
                 let run = |operations| served::total(workload, mode, operations, &self.callgrind, &path(operations));
-                let (few, many) = (run(few)?, run(many)?);
-                // The run with more operations may have taken less time.
-                let longer = (many.time.as_secs_f64() - few.time.as_secs_f64()).max(0.0);
-                let spent = many.instructions.saturating_sub(few.instructions) as f64;
-                spent - (self.idle()? * longer).min(spent * IDLE_SHARE_MAX)
+                self.added(run(few)?, run(many)?)?
+            }
+            Work::Traffic(traffic, settings) => {
+                let run = |operations| served::total_of_traffic(traffic, settings, operations, &self.callgrind, &path(operations));
+                self.added(run(few)?, run(many)?)?
             }
         };
         Ok((spent / (many - few) as f64).round() as u64)
+    }
+
+    /// The instructions that the run with `many` operations took beyond that with `few`, without those of weft's timers.
+    fn added(&self, few: served::Run, many: served::Run) -> anyhow::Result<f64> {
+        // The run with more operations may have taken less time.
+        let longer = many.time.saturating_sub(few.time).as_secs_f64();
+        let spent = many.instructions.saturating_sub(few.instructions) as f64;
+        Ok(spent - (self.idle()? * longer).min(spent * IDLE_SHARE_MAX))
     }
 
     fn idle(&self) -> anyhow::Result<f64> {
@@ -181,6 +200,10 @@ const fn alone(name: &'static str, title: &'static str, work: fn(u64) -> anyhow:
 
 const fn served(name: &'static str, title: &'static str, operations: u64) -> Subject {
     Subject { name, title, work: Work::Served(name, Mode::Static), operations }
+}
+
+const fn traffic(name: &'static str, title: &'static str, traffic: Traffic, settings: &'static str, operations: u64) -> Subject {
+    Subject { name, title, work: Work::Traffic(traffic, settings), operations }
 }
 
 const fn in_cluster(name: &'static str, workload: &'static str, title: &'static str, operations: u64) -> Subject {

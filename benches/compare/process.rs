@@ -124,6 +124,7 @@ pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
 pub(crate) fn run_by(wrapper: &Path, arguments: &[&str], command: &Command) -> Command {
     let mut wrapped = Command::new(wrapper);
     wrapped.args(arguments).arg(command.get_program()).args(command.get_args());
+    wrapped.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
     wrapped
 }
 

@@ -42,7 +42,7 @@ pub(crate) fn child() -> anyhow::Result<ExitCode> {
     let subject = SUBJECTS.iter().find(|subject| subject.name == name).with_context(|| format!("no subject {name}"))?;
     match subject.work {
         Work::Alone(work) => work(operations)?,
-        Work::Served(..) => bail!("{name} is not done alone"),
+        Work::Served(..) | Work::Traffic(..) => bail!("{name} is not done alone"),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -112,7 +112,7 @@ mod tests {
     fn every_part_does_its_work() -> anyhow::Result<()> {
         SUBJECTS.iter().try_for_each(|subject| match subject.work {
             Work::Alone(work) => work(64),
-            Work::Served(..) => Ok(()),
+            Work::Served(..) | Work::Traffic(..) => Ok(()),
         })
     }
 }

@@ -10,7 +10,7 @@ use weft_shards::topology::Mode;
 
 use crate::cost::callgrind::Callgrind;
 use crate::cost::served::Stage;
-use crate::cost::shards::{Rig, WARM_UP};
+use crate::cost::shards::{Rig, Setup, WARM_UP};
 use crate::records;
 
 /// The name of these counts for `--only`.
@@ -55,7 +55,7 @@ const TIMES: u64 = 300;
 
 /// Prints what each case adds at shards of `mode`.
 pub(super) fn count(mode: Mode, callgrind: &Callgrind) -> anyhow::Result<()> {
-    let (mut rig, mut numbers) = (Rig::start(mode, callgrind)?, 0..);
+    let (mut rig, mut numbers) = (Rig::start(Setup::Weft(mode, ""), callgrind)?, 0..);
     for command in at_both(SET_UP, 0) {
         rig.stage.client.call(&Vec::from_iter(command.split(' ')))?;
     }

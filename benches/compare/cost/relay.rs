@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const POLL: Duration = Duration::from_micros(20);
 /// The buffer size: more than any message in these runs.
@@ -42,8 +42,10 @@ pub(super) fn start(weft: &Process, shard: SocketAddr, shard_process: u32, turn:
 
 /// Waits until `process` sleeps.
 pub(super) fn wait_until_asleep(process: &AtomicU32) {
+    let begun = Instant::now();
     while !is_asleep(process.load(Ordering::Relaxed)) {
-        thread::sleep(POLL);
+        // On a busy machine, frequent polls would take the CPU from that process.
+        thread::sleep(POLL.max(begun.elapsed() / 4));
     }
 }
 
@@ -106,7 +108,6 @@ fn sleeps(stat: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Instant;
 
     #[test]
     fn the_state_is_found_behind_a_hostile_name() {

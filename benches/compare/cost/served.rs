@@ -22,6 +22,7 @@ use crate::client::Client;
 use crate::cluster;
 use crate::cost::callgrind::{Callgrind, instructions};
 use crate::cost::relay::{self, Process, Turn, wait_until_asleep};
+use crate::cost::traffic::Traffic;
 use crate::keyspace::{self, Placement};
 use crate::load::random::Random;
 use crate::load::script::Script;
@@ -47,17 +48,32 @@ pub(super) struct Run {
 /// Counts `operations` of `workload`.
 pub(super) fn total(workload: &str, mode: Mode, operations: u64, callgrind: &Callgrind, path: &Path) -> anyhow::Result<Run> {
     let operation = Workload::named(workload).context("no such workload")?.operation();
-    run(mode, callgrind, path, |stage| {
+    run(mode, "", callgrind, path, |stage| {
         let placement = Placement::learn(&mut stage.direct, KEYS)?;
         stage.load(&operation, &placement, operations)?;
         records::wait_until_deleted(&mut stage.direct)
     })
 }
 
+/// Counts `operations` of `traffic`, which must leave no records, in a weft with these `settings`.
+pub(super) fn total_of_traffic(
+    traffic: Traffic,
+    settings: &str,
+    operations: u64,
+    callgrind: &Callgrind,
+    path: &Path,
+) -> anyhow::Result<Run> {
+    run(Mode::Static, settings, callgrind, path, |stage| {
+        let placement = Placement::learn(&mut stage.direct, KEYS)?;
+        traffic.prepare(stage)?;
+        traffic.send(stage, &placement, operations)
+    })
+}
+
 /// The instructions that weft spends in one second without requests.
 pub(super) fn idle(callgrind: &Callgrind, path: &Path) -> anyhow::Result<f64> {
-    let none = run(Mode::Static, callgrind, path, |_| Ok(()))?;
-    let some = run(Mode::Static, callgrind, path, |_| {
+    let none = run(Mode::Static, "", callgrind, path, |_| Ok(()))?;
+    let some = run(Mode::Static, "", callgrind, path, |_| {
         thread::sleep(IDLE);
         Ok(())
     })?;
@@ -71,7 +87,13 @@ pub(super) struct Stage {
     pub(super) direct: Vec<Client>,
 }
 
-fn run(mode: Mode, callgrind: &Callgrind, path: &Path, work: impl FnOnce(&mut Stage) -> anyhow::Result<()>) -> anyhow::Result<Run> {
+fn run(
+    mode: Mode,
+    settings: &str,
+    callgrind: &Callgrind,
+    path: &Path,
+    work: impl FnOnce(&mut Stage) -> anyhow::Result<()>,
+) -> anyhow::Result<Run> {
     let directory = tempfile::Builder::new().prefix("weft-cost").tempdir()?;
     let directory = directory.path();
     let is_cluster = mode == Mode::Cluster;
@@ -89,7 +111,7 @@ fn run(mode: Mode, callgrind: &Callgrind, path: &Path, work: impl FnOnce(&mut St
     }
 
     let site = Site { listen: free_address(), shards: &relays, is_cluster, workers: 1, directory };
-    let weft = target::quiet_weft(&site)?;
+    let weft = target::quiet_weft(&site, settings)?;
     let started = Instant::now();
     let weft = Server::start("weft", callgrind.command(&weft, path), site.listen, directory)?;
     process.store(weft.id(), Ordering::Relaxed);

@@ -5,10 +5,10 @@
 //! The later deletion of records counts. The build of weft does not matter.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
+use std::{fs, thread};
 
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
@@ -20,10 +20,10 @@ use crate::cost::callgrind::{Callgrind, total};
 use crate::cost::relay::Process;
 use crate::cost::served::{KEYS, Stage};
 use crate::cost::tape::{Player, Recorder};
+use crate::cost::traffic::{COUNT, JOB, LIMIT, MGET, SANDBOXED_JOB, Traffic, UNORDERED, WEB};
 use crate::keyspace::Placement;
-use crate::load::script::JOB;
-use crate::operation::Step::{Eval, Exec, Get, MGet, MSet, Multi, Set};
-use crate::operation::{A, B, CHECKED_TRANSFER, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
+use crate::operation::Step::{Eval, Exec, Get, MSet, Multi, Set};
+use crate::operation::{A, B, CHECKED_TRANSFER, Draw, TRANSFER, WATCH_LOOP};
 use crate::process::{Server, free_address};
 use crate::target::{self, Site};
 use crate::{cluster, records};
@@ -39,87 +39,113 @@ pub(super) struct ShardCost {
     pub(super) bytes: u64,
 }
 
-/// The operations, each with how often it is repeated.
-const OPERATIONS: [(&str, &[&[Step]], Draw, u64); 11] = [
-    ("GET", &[&[Get(A)]], Draw::TwoShards, 1_000),
-    ("SET", &[&[Set(A)]], Draw::TwoShards, 1_000),
-    ("MGET of ten", &[&[MGet(10)]], Draw::Apart(2), 300),
-    ("MSET of ten", &[&[MSet(10)]], Draw::Apart(2), 300),
-    ("MULTI of two SETs", &[&[Multi, Set(A), Set(B), Exec]], Draw::TwoShards, 300),
-    ("transfer on one server", TRANSFER, Draw::SameShard, 300),
-    ("transfer", TRANSFER, Draw::TwoShards, 300),
-    ("transfer with conditions", CHECKED_TRANSFER, Draw::TwoShards, 300),
-    ("WATCH loop on one server", WATCH_LOOP, Draw::SameShard, 300),
-    ("WATCH loop", WATCH_LOOP, Draw::TwoShards, 300),
-    ("script", &[&[Eval]], Draw::TwoShards, 200),
+/// A name, its traffic, and how many operations are counted.
+type Row = (&'static str, Traffic, u64);
+
+const GET: Traffic = Traffic::drawn(&[&[Get(A)]], Draw::TwoShards);
+const SET: Traffic = Traffic::drawn(&[&[Set(A)]], Draw::TwoShards);
+
+/// The rows that are also counted at one Redis without weft.
+const COMMON_ROWS: &[Row] = &[
+    ("GET", GET, 500),
+    ("SET", SET, 500),
+    ("MGET of ten", MGET, 100),
+    ("MSET of ten", Traffic::drawn(&[&[MSet(10)]], Draw::Apart(2)), 300),
+    ("transfer", Traffic::drawn(TRANSFER, Draw::TwoShards), 300),
+    ("limit", LIMIT, 200),
+    // Half of these jobs replace an earlier one.
+    ("job", JOB, 1_000),
+    ("count", COUNT, 200),
+    ("GET, pipelined", GET.pipelined(64), 3_200),
+    ("SET, pipelined", SET.pipelined(64), 3_200),
+    ("limit, pipelined", LIMIT.pipelined(64), 640),
+    // Now and then a pipeline repeats its reads. Among a hundred pipelines, that adds less than a percent each time.
+    ("web, pipelined", WEB.pipelined(64), 6_400),
+    ("count, pipelined", COUNT.pipelined(64), 640),
+    ("transfer, pipelined", Traffic::drawn(TRANSFER, Draw::Apart(2)).pipelined(32), 320),
 ];
+
+const SHARDED_ROWS: &[Row] = &[
+    ("MULTI of two SETs", Traffic::drawn(&[&[Multi, Set(A), Set(B), Exec]], Draw::TwoShards), 300),
+    ("transfer on one server", Traffic::drawn(TRANSFER, Draw::SameShard), 300),
+    ("transfer with conditions", Traffic::drawn(CHECKED_TRANSFER, Draw::TwoShards), 300),
+    ("WATCH loop on one server", Traffic::drawn(WATCH_LOOP, Draw::SameShard), 300),
+    ("WATCH loop", Traffic::drawn(WATCH_LOOP, Draw::TwoShards), 300),
+    ("script", Traffic::drawn(&[&[Eval]], Draw::TwoShards), 200),
+    ("job, sandboxed", SANDBOXED_JOB, 1_000),
+];
+
+const UNORDERED_ROWS: &[Row] =
+    &[("limit, pipelined, unordered", LIMIT.pipelined(64), 640), ("count, pipelined, unordered", COUNT.pipelined(64), 1_600)];
 
 /// So many of each operation run before any is counted. They open the connections, and load the scripts.
 pub(super) const WARM_UP: u64 = 20;
 
-/// Counts each operation at static shards, and in a cluster.
+/// At least so many pipelines do, which also ends a new connection's slow start.
+const WARM_UP_PIPELINES: u64 = 4;
+
+/// Counts each operation at static shards, in a cluster, and at one Redis.
 pub(super) fn count_all(callgrind: &Callgrind) -> anyhow::Result<Vec<ShardCost>> {
-    Ok([count(Mode::Static, callgrind)?, count(Mode::Cluster, callgrind)?].concat())
+    // Both threads mostly wait until records are deleted.
+    thread::scope(|scope| {
+        let in_cluster = scope.spawn(|| count_through_weft(Mode::Cluster, callgrind));
+        let mut costs = count_through_weft(Mode::Static, callgrind)?;
+        costs.extend(count(Setup::OneRedis, COMMON_ROWS, callgrind)?);
+        costs.extend(in_cluster.join().ok().context("counting in a cluster has panicked")??);
+        Ok(costs)
+    })
 }
 
-fn count(mode: Mode, callgrind: &Callgrind) -> anyhow::Result<Vec<ShardCost>> {
-    let mut rig = Rig::start(mode, callgrind)?;
+fn count_through_weft(mode: Mode, callgrind: &Callgrind) -> anyhow::Result<Vec<ShardCost>> {
+    let mut costs = count(Setup::Weft(mode, ""), &[COMMON_ROWS, SHARDED_ROWS].concat(), callgrind)?;
+    costs.extend(count(Setup::Weft(mode, UNORDERED), UNORDERED_ROWS, callgrind)?);
+    Ok(costs)
+}
+
+fn count(setup: Setup, rows: &[Row], callgrind: &Callgrind) -> anyhow::Result<Vec<ShardCost>> {
+    let mut rig = Rig::start(setup, callgrind)?;
     rig.stage.fill("1000")?;
     let placement = Placement::learn(&mut rig.stage.direct, KEYS)?;
-    for (_, hops, draw, _) in OPERATIONS {
-        rig.stage.fill("1000")?;
-        rig.stage.load(&Operation::new(hops, draw), &placement, WARM_UP)?;
+    for (_, traffic, _) in rows {
+        traffic.prepare(&mut rig.stage)?;
+        traffic.send(&mut rig.stage, &placement, WARM_UP.max(WARM_UP_PIPELINES * traffic.depth))?;
     }
     records::wait_until_deleted(&mut rig.stage.direct)?;
 
     let mut costs = Vec::new();
-    for (name, hops, draw, times) in OPERATIONS {
+    for &(name, traffic, times) in rows {
         rig.stage.fill("1000")?;
-        costs.push(rig.count(name, times, |stage| stage.load(&Operation::new(hops, draw), &placement, times))?);
-    }
-    for script in &SCRIPTS {
-        let digest: String = rig.stage.client.call_as(&["SCRIPT", "LOAD", script.text])?;
-        script.repeat(&mut rig.stage.client, &digest, WARM_UP)?;
-        costs.push(rig.count(script.name, SCRIPT_CALLS, |stage| script.repeat(&mut stage.client, &digest, SCRIPT_CALLS))?);
+        costs.push(rig.count(name, times, |stage| traffic.send(stage, &placement, times))?);
     }
     Ok(costs)
 }
 
-/// A script that stays on its shard.
-struct LocalScript {
-    name: &'static str,
-    text: &'static str,
-    /// What follows the digest in EVALSHA. `#` stands for one of ten numbers.
-    arguments: &'static str,
+/// What the client connects to.
+#[derive(Clone, Copy)]
+pub(super) enum Setup {
+    OneRedis,
+    /// A weft in front of two servers, with these lines in its configuration.
+    Weft(Mode, &'static str),
 }
 
-impl LocalScript {
-    fn repeat(&self, client: &mut Client, digest: &str, times: u64) -> anyhow::Result<()> {
-        for call in 0..times {
-            let request = format!("EVALSHA {digest} {}", self.arguments.replace('#', &(call % 10).to_string()));
-            client.call_as::<i64>(&Vec::from_iter(request.split(' ')))?;
+impl Setup {
+    fn name(self) -> &'static str {
+        match self {
+            Self::OneRedis => "one Redis",
+            Self::Weft(Mode::Static, _) => "static",
+            Self::Weft(Mode::Cluster, _) => "cluster",
         }
-        Ok(())
+    }
+
+    fn is_cluster(self) -> bool {
+        matches!(self, Self::Weft(Mode::Cluster, _))
     }
 }
 
-/// A rate limiter, and a queue that makes the name of a job's key.
-const SCRIPTS: [LocalScript; 2] = [
-    LocalScript {
-        name: "limit",
-        text: "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('PEXPIRE', KEYS[1], 3600000) end return n",
-        arguments: "1 key:hits:#",
-    },
-    LocalScript { name: "job", text: JOB, arguments: "3 key:{#}:id key:{#}:wait key:{#}:due key:{#}: mail" },
-];
-
-/// Enough that half of the jobs replace an earlier one.
-const SCRIPT_CALLS: u64 = 1_000;
-
-/// A weft in front of two servers, and their twins under callgrind.
+/// The processes of a [`Setup`], and a twin of each server under callgrind.
 pub(super) struct Rig {
     pub(super) stage: Stage,
-    mode: Mode,
+    setup: Setup,
     recorder: Recorder,
     player: Player,
     counted: Vec<Client>,
@@ -129,22 +155,28 @@ pub(super) struct Rig {
 }
 
 impl Rig {
-    pub(super) fn start(mode: Mode, callgrind: &Callgrind) -> anyhow::Result<Self> {
+    pub(super) fn start(setup: Setup, callgrind: &Callgrind) -> anyhow::Result<Self> {
         let (folder, dumps) = (tempfile::Builder::new().prefix("weft-cost").tempdir()?, tempfile::tempdir()?);
-        let (directory, is_cluster) = (folder.path(), mode == Mode::Cluster);
-        let (live_servers, live) = start("shard", mode, directory, |_, command| command)?;
-        let (twins, counted) = start("counted", mode, directory, |name, command| callgrind.server(&command, &dumps.path().join(name)))?;
-        let (recorder, player) = (Recorder::start(&live)?, Player::new(counted.clone()));
+        let (directory, is_cluster) = (folder.path(), setup.is_cluster());
+        let (live_servers, live) = start("shard", setup, directory, |_, command| command)?;
+        let (twins, counted) = start("counted", setup, directory, |name, command| callgrind.server(&command, &dumps.path().join(name)))?;
+        let (recorder, player) = (Recorder::start(&live_servers)?, Player::new(counted.clone()));
         if is_cluster {
             cluster::form(&live, &recorder.addresses)?;
             cluster::form(&counted, &counted)?;
         }
-        let site = Site { listen: free_address(), shards: &recorder.addresses, is_cluster, workers: 1, directory };
-        let weft = Server::start("weft", target::quiet_weft(&site)?, site.listen, directory)?;
+        let mut servers = Vec::new();
+        let mut front = recorder.addresses[0];
+        if let Setup::Weft(_, settings) = setup {
+            front = free_address();
+            let site = Site { listen: front, shards: &recorder.addresses, is_cluster, workers: 1, directory };
+            servers.push(Server::start("weft", target::quiet_weft(&site, settings)?, front, directory)?);
+        }
         let connect = |servers: &[SocketAddr]| servers.iter().copied().map(Client::connect).collect::<anyhow::Result<Vec<_>>>();
-        let stage = Stage { weft: Process::default(), client: Client::connect(weft.address())?, direct: connect(&live)? };
-        let servers = [weft].into_iter().chain(twins).chain(live_servers).collect();
-        Ok(Self { stage, mode, recorder, player, counted: connect(&counted)?, _servers: servers, dumps, _directory: folder })
+        let stage = Stage { weft: Process::default(), client: Client::connect(front)?, direct: connect(&live)? };
+        servers.extend(twins);
+        servers.extend(live_servers);
+        Ok(Self { stage, setup, recorder, player, counted: connect(&counted)?, _servers: servers, dumps, _directory: folder })
     }
 
     /// The cost of an operation that `work` repeats so many `times`. What was sent before does not count.
@@ -154,7 +186,7 @@ impl Rig {
         times: u64,
         work: impl FnOnce(&mut Stage) -> anyhow::Result<()>,
     ) -> anyhow::Result<ShardCost> {
-        let name = format!("{name}, {}", if self.mode == Mode::Cluster { "cluster" } else { "static" });
+        let name = format!("{name}, {}", self.setup.name());
         let set_up = self.recorder.take();
         work(&mut self.stage).with_context(|| format!("recording {name}"))?;
         records::wait_until_deleted(&mut self.stage.direct)?;
@@ -164,26 +196,27 @@ impl Rig {
         let bytes = self.player.play(&work)? / times;
         let instructions = spent(&mut self.counted, self.dumps.path())? / times;
         ensure!(contents(&mut self.counted)? == contents(&mut self.stage.direct)?, "the tape of {name} has had another effect than weft");
-        eprintln!("{name:<36}{instructions:>10} instructions{bytes:>8} bytes at the shards");
+        eprintln!("{name:<40}{instructions:>10} instructions{bytes:>8} bytes at the shards");
         Ok(ShardCost { name, instructions, bytes })
     }
 }
 
-/// Starts two servers, each by the command that `wrap` makes of its name and its own command.
+/// Starts the servers of `setup`, each by the command that `wrap` makes of its name and its own command.
 fn start(
     role: &str,
-    mode: Mode,
+    setup: Setup,
     directory: &Path,
     wrap: impl Fn(&str, Command) -> Command,
 ) -> anyhow::Result<(Vec<Server>, Vec<SocketAddr>)> {
     let start = |number| {
         let (name, address) = (format!("{role}-{number}"), free_address());
-        let mut command = if mode == Mode::Cluster { cluster::node(address, directory)? } else { target::shard(address, directory)? };
+        let mut command = if setup.is_cluster() { cluster::node(address, directory)? } else { target::shard(address, directory)? };
         // Which commands a server logs as slow depends on the machine.
         command.args(["--slowlog-log-slower-than", "-1"]);
         Ok((Server::start(&name, wrap(&name, command), address, directory)?, address))
     };
-    (0..2).map(start).collect()
+    let count = if matches!(setup, Setup::OneRedis) { 1 } else { 2 };
+    (0..count).map(start).collect()
 }
 
 /// The instructions of `servers` since the last call. callgrind writes its files into `dumps`.
@@ -200,12 +233,14 @@ fn spent(servers: &mut [Client], dumps: &Path) -> anyhow::Result<u64> {
 }
 
 /// The clients' strings at `servers` with their values, and the number of records.
-fn contents(servers: &mut [Client]) -> anyhow::Result<(BTreeMap<String, String>, usize)> {
+fn contents(servers: &mut [Client]) -> anyhow::Result<(BTreeMap<String, redis::Value>, usize)> {
     let mut values = BTreeMap::new();
     for server in &mut *servers {
-        for key in server.call_as::<Vec<String>>(&["KEYS", "[^_]*"])? {
-            let [value]: [Option<String>; 1] = server.call_as(&["MGET", &key])?;
-            values.insert(key, value.unwrap_or_default());
+        let keys: Vec<String> = server.call_as(&["KEYS", "[^_]*"])?;
+        let requests = Vec::from_iter(keys.iter().flat_map(|key| redis::cmd("MGET").arg(key).get_packed_command()));
+        server.send(&requests)?;
+        for key in keys {
+            values.insert(key, server.receive()?);
         }
     }
     Ok((values, records::count(servers)?))

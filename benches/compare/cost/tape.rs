@@ -1,10 +1,19 @@
 //! Records the requests that weft sends to its shards, and plays them to other servers.
+//!
+//! The player does not react to replies, so each request must have the same outcome as when it was recorded. Three things ensure that:
+//!
+//! - The recorder lets a server finish the requests of one connection before it gets those of another. So the tape has the order in which
+//!   the server ran them, which decides whether a WATCH breaks or a lock is free.
+//! - The guard of a chain stops it after a slow script. The recorder lifts that limit, for both servers.
+//! - The player postpones the deadlines of prepares.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::AtomicU32;
 use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -14,8 +23,9 @@ use weft_redis::resp::{Limits, Request, RequestDecoder};
 use weft_txn::Script;
 
 use crate::client::Client;
+use crate::cost::relay::wait_until_asleep;
 use crate::keyspace;
-use crate::process::free_address;
+use crate::process::{Server, free_address};
 
 /// The number of a shard, and that of one of its connections.
 type Connection = (usize, usize);
@@ -35,15 +45,18 @@ pub(super) struct Recorder {
 }
 
 impl Recorder {
-    pub(super) fn start(shards: &[SocketAddr]) -> Result<Self> {
+    pub(super) fn start(shards: &[Server]) -> Result<Self> {
         let ((tape, bursts), mut addresses) = (mpsc::channel(), Vec::new());
-        for (shard, server) in shards.iter().copied().enumerate() {
-            let (listener, tape) = (TcpListener::bind(free_address())?, tape.clone());
+        for (shard, server) in shards.iter().enumerate() {
+            let relay = Relay { process: server.id().into(), tape: tape.clone(), last: None, scripts: UntimedScripts::default() };
+            let relay = Arc::new(Mutex::new(relay));
+            let server = server.address();
+            let listener = TcpListener::bind(free_address())?;
             addresses.push(listener.local_addr()?);
             thread::spawn(move || {
                 for (number, weft) in listener.incoming().flatten().enumerate() {
-                    let tape = tape.clone();
-                    thread::spawn(move || relay(weft, server, (shard, number), &tape));
+                    let relay = Arc::clone(&relay);
+                    thread::spawn(move || record(weft, server, (shard, number), &relay));
                 }
             });
         }
@@ -53,7 +66,7 @@ impl Recorder {
     /// All requests since the last call, in their order.
     pub(super) fn take(&mut self) -> Vec<Burst> {
         let bursts = Vec::from_iter(self.bursts.try_iter());
-        let has_key = |request: &Request| request.args_from(1).any(|word| word.starts_with(keyspace::PREFIX));
+        let has_key = |request: &Request| request.args_from(1).any(names_key);
         self.working.extend(bursts.iter().filter(|burst| burst.requests.iter().any(has_key)).map(|burst| burst.connection));
         bursts
     }
@@ -69,12 +82,43 @@ impl Recorder {
     }
 }
 
+/// Whether `word` is a client's key, or contains a numbered one, as the name of a lock or a packed list does.
+fn names_key(word: &[u8]) -> bool {
+    word.starts_with(keyspace::PREFIX) || memchr::memmem::find(word, b"key:000").is_some()
+}
+
 /// Whether `request` is a worker's look at the replicas, or at an idle connection.
 fn is_chore(request: &Request) -> bool {
     request.arg(0) == b"INFO" || request.arg(0) == b"PING" && request.argc() == 1
 }
 
-fn relay(mut weft: TcpStream, server: SocketAddr, connection: Connection, tape: &Sender<Burst>) -> Result<()> {
+/// The state that all connections to one server share.
+struct Relay {
+    process: AtomicU32,
+    tape: Sender<Burst>,
+    /// The connection of the last burst.
+    last: Option<Connection>,
+    scripts: UntimedScripts,
+}
+
+impl Relay {
+    /// Records `burst`, and sends it to `server`.
+    fn forward(&mut self, mut burst: Burst, server: &mut TcpStream) -> Result<()> {
+        if self.last.replace(burst.connection) != Some(burst.connection) {
+            wait_until_asleep(&self.process);
+        }
+        let mut bytes = Vec::new();
+        for request in &mut burst.requests {
+            self.scripts.substitute(request);
+            bytes.extend_from_slice(request.bytes());
+        }
+        // Before the server gets it, so that the tape has it before all that follows from its replies.
+        self.tape.send(burst)?;
+        Ok(server.write_all(&bytes)?)
+    }
+}
+
+fn record(mut weft: TcpStream, server: SocketAddr, connection: Connection, relay: &Mutex<Relay>) -> Result<()> {
     let mut server = TcpStream::connect(server)?;
     weft.set_nodelay(true)?;
     server.set_nodelay(true)?;
@@ -87,11 +131,45 @@ fn relay(mut weft: TcpStream, server: SocketAddr, connection: Connection, tape: 
         while let Some(request) = decoder.decode(&mut buffer, &Limits::default()).map_err(|error| anyhow!("{error:?}"))? {
             requests.push(request);
         }
-        // Before the server gets them, so that the tape has them before all that follows from their replies.
-        tape.send(Burst { connection, requests })?;
-        server.write_all(&chunk[..count])?;
+        relay.lock().unwrap_or_else(PoisonError::into_inner).forward(Burst { connection, requests }, &mut server)?;
     }
     Ok(server.shutdown(Shutdown::Both)?)
+}
+
+/// Replaces scripts that have a [`TIME_LIMIT`] by copies that never reach theirs. The copies have the same length, and do the same work.
+#[derive(Default)]
+struct UntimedScripts {
+    /// The digest of each copy, by that of its original.
+    digests: HashMap<Vec<u8>, Vec<u8>>,
+}
+
+impl UntimedScripts {
+    fn substitute(&mut self, request: &mut Request) {
+        let index = match request.arg(0) {
+            b"EVAL" | b"EVAL_RO" | b"EVALSHA" | b"EVALSHA_RO" => 1,
+            b"SCRIPT" if request.argc() == 3 => 2,
+            _ => return,
+        };
+        let Some(replacement) = self.replacement(request.arg(index)) else { return };
+        let mut words = Vec::from_iter(request.args_from(0).map(<[u8]>::to_vec));
+        words[index] = replacement;
+        *request = Request::new(&words);
+    }
+
+    /// What takes the place of `script`, which is a text or a digest.
+    fn replacement(&mut self, script: &[u8]) -> Option<Vec<u8>> {
+        let text = str::from_utf8(script).ok()?;
+        if !text.contains(TIME_LIMIT) {
+            return self.digests.get(script).cloned();
+        }
+        let copy = text.replace(TIME_LIMIT, "> 1e99 ");
+        self.digests.insert(digest(text).into_bytes(), digest(&copy).into_bytes());
+        Some(copy.into_bytes())
+    }
+}
+
+fn digest(script: &str) -> String {
+    sha1_smol::Sha1::from(script).digest().to_string()
 }
 
 /// Has a connection to `servers` for each recorded one.
@@ -139,3 +217,26 @@ fn in_time(request: &Request) -> Vec<u8> {
 
 /// Enough for a server under valgrind on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// How `guard.lua` tests whether a script has taken too many seconds.
+const TIME_LIMIT: &str = "> 0.01 ";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_guard_loses_its_time_limit_and_later_calls_name_the_copy() {
+        let guard = include_str!("../../../crates/txn/src/chain/guard.lua");
+        let mut scripts = UntimedScripts::default();
+        let mut by_text = Request::new(&["EVAL", guard, "0"]);
+        scripts.substitute(&mut by_text);
+        let copy = String::from_utf8_lossy(by_text.arg(1));
+        assert_ne!(copy, guard, "TIME_LIMIT must match the guard's text");
+        assert_eq!(copy.len(), guard.len());
+
+        let mut by_digest = Request::new(&["EVALSHA", digest(guard).as_str(), "0"]);
+        scripts.substitute(&mut by_digest);
+        assert_eq!(by_digest.arg(1), digest(&copy).as_bytes());
+    }
+}

@@ -26,10 +26,12 @@ pub(crate) fn command(program: PathBuf, site: &Site<'_>, isolation: &str, more: 
     Ok(command)
 }
 
-/// A strict weft that neither sweeps nor refreshes its map within a run.
-pub(crate) fn quiet(site: &Site<'_>) -> anyhow::Result<Command> {
+/// A strict weft with these further `settings`. Within a run it neither sweeps nor refreshes its map, nor treats a server as slow.
+pub(crate) fn quiet(site: &Site<'_>, settings: &str) -> anyhow::Result<Command> {
     let refresh = if site.is_cluster { "    refresh_interval_ms: 600000\n" } else { "" };
-    command(program(), site, "strict", &format!("{refresh}sweep: {{interval_ms: 3600000}}\n"))
+    let mut weft = command(program(), site, "strict", &format!("{refresh}sweep: {{interval_ms: 3600000}}\n{settings}"))?;
+    weft.env("WEFT_THRESHOLD_MIN_MS", "2000");
+    Ok(weft)
 }
 
 /// A strict weft that serves its metrics at `admin`.
