@@ -16,7 +16,7 @@ VERSION = $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 WITH_TOOLS = PATH="$(CURDIR)/tests/.venv/bin:$$PATH"
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-advise bench-forecast bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
+.PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-capacity bench-advise bench-forecast bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
 .PHONY: manifests test-chart dist-image checksums draft-release toolchain lint-workflows
 
 help: ## Print this list
@@ -90,8 +90,7 @@ soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is
 install_bullmq = cmp -s tests/libraries/clients/node/package-lock.json tests/libraries/clients/node/node_modules/made-from || tests/setup.sh bullmq
 
 bench: ## Compare weft with direct Redis, twemproxy and Envoy, then in front of a cluster, as 16 sidecars, and on one connection; ARGS='--only get-p1' or ARGS=sidecars narrows it
-	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv node
-	@$(install_bullmq)
+	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv
 	cargo bench --bench compare -- $(ARGS)
 	$(if $(ARGS),,cargo bench --bench compare -- --cluster)
 	$(if $(ARGS),,cargo bench --bench compare -- sidecars)
@@ -104,6 +103,10 @@ sweep: ## The same from 1 to 1,000 clients, and so on for pipelines, values, sha
 scale: ## Time and memory of large commands, long pipelines and many waiting clients beside a plain server's; ARGS='--only mset' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench --bench compare -- scale $(ARGS)
+
+bench-capacity: ## Measure the capacity of 2 to 16 shards as a multiple of one Redis's, and draw the README's plot
+	@deploy/need.sh cargo cc redis-server redis-cli
+	cargo bench --bench compare -- capacity $(ARGS)
 
 bench-advise: ## Hold the time and memory of `weft advise` for ten million lines against their limits
 	@deploy/need.sh cargo cc python3

@@ -40,8 +40,10 @@ pub(crate) enum Job {
     Ways(WaysArgs),
     /// The same clients through 1 and 16 wefts, beside a plain server and as many peers.
     Sidecars(SidecarsArgs),
-    /// One connection with 64 requests in flight, 1 ms from the servers.
+    /// One connection with 64 requests in flight, 1 ms from the servers; and the same requests from 48 clients.
     OneConnection(OneConnectionArgs),
+    /// The capacity of 2 to 16 shards, as a multiple of one server's.
+    Capacity(CapacityArgs),
     /// What many wefts without clients cost the shards, and how they start and return together.
     Idle(IdleArgs),
     /// Counts weft's instructions for each operation and compares them with the recorded counts.
@@ -168,6 +170,17 @@ pub(crate) struct OneConnectionArgs {
     #[command(flatten)]
     pub(crate) window: Window,
     /// Where the figures go.
+    #[arg(long, default_value_os_t = results_directory())]
+    pub(crate) out: PathBuf,
+}
+
+/// Options of `capacity`.
+#[derive(clap::Args, Debug)]
+#[command(mut_arg("seconds", |seconds| seconds.default_value("1")), mut_arg("warmup_seconds", |seconds| seconds.default_value("0.5")))]
+pub(crate) struct CapacityArgs {
+    #[command(flatten)]
+    pub(crate) window: Window,
+    /// Where the figures and the plot go.
     #[arg(long, default_value_os_t = results_directory())]
     pub(crate) out: PathBuf,
 }

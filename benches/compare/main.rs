@@ -30,6 +30,7 @@
 //! a hundred times as large as usual. [`cost`] counts instructions instead of time. [`ways`] measures what each
 //! optimization gains, and [`replicas`] what the wait for replicas costs. [`idle`] measures many wefts without clients,
 //! and [`sidecars`] 16 wefts with a few clients each. [`sidecars::one_connection`] measures one client with many requests in flight.
+//! [`sidecars::capacity`] shows when sharding pays.
 //!
 //! The bench tests whether a target supports a workload instead of assuming it ([`probe`]). A complete run writes the figures that the
 //! documentation shows (`latest.json`) to `benches/results/`. A run narrowed by `--only` writes only to the
@@ -94,6 +95,7 @@ fn main() -> anyhow::Result<ExitCode> {
         Some(Job::Ways(args)) => ways::run(args).map(|()| ExitCode::SUCCESS),
         Some(Job::Sidecars(args)) => sidecars::run(args),
         Some(Job::OneConnection(args)) => sidecars::one_connection::run(args),
+        Some(Job::Capacity(args)) => sidecars::capacity::run(args).map(|()| ExitCode::SUCCESS),
         Some(Job::Idle(args)) => idle::run(args),
         Some(Job::Cost(args)) => cost::run(args),
         None => compare(&args.compare).map(|()| ExitCode::SUCCESS),

@@ -7,8 +7,9 @@
 //! those of one proxy at one shard at the window's end, as a mean.
 //!
 //! weft deletes records five seconds after the reply. The first round of a cell waits for that, and measures it. This *deferred* cost is part
-//! of the CPU times and the commands of each round, but not of the rate. The cells of one distant client have one round, without that cost.
+//! of the CPU times and the commands of each round, but not of the rate.
 
+pub(crate) mod capacity;
 pub(crate) mod one_connection;
 mod site;
 mod work;
@@ -32,21 +33,15 @@ pub(crate) fn run(args: &SidecarsArgs) -> Result<ExitCode> {
     let machine = Machine::look(&[Target::Direct, Target::Twemproxy, Target::Predixy, Target::WeftStrict]);
     let mut rows = Vec::new();
     println!("{HEADER}");
-    for is_distant in [false, true] {
-        let all = Shards::start_all(is_distant)?;
-        let window = Window { rounds: if is_distant { 1 } else { args.window.rounds }, ..args.window.clone() };
-        for work in work::all().iter().filter(|work| args.only.is_empty() || args.only.iter().any(|only| only == work.name)) {
-            if is_distant && !work.mixed.is_empty() {
-                continue;
+    let all = Shards::start_all()?;
+    for work in work::all().iter().filter(|work| args.only.is_empty() || args.only.iter().any(|only| only == work.name)) {
+        let mut cells: Vec<Cell<'_>> = all.iter().flat_map(|shards| Cell::all(work, shards)).collect();
+        for _ in 0..args.window.rounds {
+            for cell in cells.iter_mut().filter(|cell| cell.failure.is_none()) {
+                cell.failure = cell.measure(work, &args.window).err().map(|error| format!("{error:#}"));
             }
-            let mut cells: Vec<Cell<'_>> = all.iter().flat_map(|shards| Cell::all(work, shards)).collect();
-            for _ in 0..window.rounds {
-                for cell in cells.iter_mut().filter(|cell| cell.failure.is_none()) {
-                    cell.failure = cell.measure(work, &window).err().map(|error| format!("{error:#}"));
-                }
-            }
-            rows.extend(cells.iter().map(|cell| Row::new(work, cell, &cells)).inspect(|row| println!("{row}")));
         }
+        rows.extend(cells.iter().map(|cell| Row::new(work, cell, &cells)).inspect(|row| println!("{row}")));
     }
     if let Some(directory) = crate::args::output_directory(args.out.as_deref(), &args.only) {
         results::write_rows(&directory.join("sidecars.json"), &machine, &args.window, &rows)?;
@@ -74,14 +69,13 @@ impl<'a> Cell<'a> {
         let cell = |target, proxies| Self { shards, target, proxies, samples: Vec::new(), deferred: Cost::default(), failure: None };
         let Some(peer) = shards.kind.peer() else { return Vec::from_iter(work.suits_server().then(|| cell(Target::Direct, 0))) };
         let peer = (work.suits_peers() && peer.program().is_ok()).then_some(peer);
-        let counts: &[usize] = if shards.is_distant { &[1] } else { &[1, 16] };
-        counts.iter().flat_map(|count| peer.into_iter().chain([Target::WeftStrict]).map(|target| cell(target, *count))).collect()
+        [1, 16].iter().flat_map(|count| peer.into_iter().chain([Target::WeftStrict]).map(|target| cell(target, *count))).collect()
     }
 
     fn measure(&mut self, work: &Work, window: &Window) -> Result<()> {
         let proxies = self.shards.deploy(&format!("transactions: {{multi_key: {}}}\n", work.multi_key), self.target, self.proxies)?;
         let sample = self.shards.load(work, &proxies, window)?;
-        if self.samples.is_empty() && !self.shards.is_distant {
+        if self.samples.is_empty() {
             self.deferred = self.shards.deferred(&proxies, sample.operations_in_all)?;
         }
         self.samples.push(sample);
@@ -99,7 +93,6 @@ struct Row {
     work: &'static str,
     title: &'static str,
     shards: &'static str,
-    is_distant: bool,
     target: &'static str,
     proxies: usize,
     rate: Option<Spread>,
@@ -124,7 +117,6 @@ impl Row {
             work: work.name,
             title: work.title,
             shards: cell.shards.kind.name(),
-            is_distant: cell.shards.is_distant,
             target: cell.target.name(),
             proxies: cell.proxies,
             rate: Spread::of(cell.rates()).map(Spread::rounded),
@@ -142,8 +134,7 @@ impl Row {
 
 impl std::fmt::Display for Row {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let distance = if self.is_distant { "1 ms" } else { "" };
-        write!(out, "{:<11}{:<8}{distance:<5}{:>2} {:<11}", self.work, self.shards, self.proxies, self.target)?;
+        write!(out, "{:<11}{:<8}{:>2} {:<11}", self.work, self.shards, self.proxies, self.target)?;
         let [rate, ratio] = [self.rate, self.versus_peer].map(|spread| spread.map(|spread| spread.median));
         let costs = [self.proxy_cpu_us, self.shard_cpu_us, self.commands, self.connections].map(|figure| (figure, 1));
         for (figure, digits) in [(rate, 0), (ratio, 2), (self.p50_us, 0)].into_iter().chain(costs) {
@@ -153,4 +144,4 @@ impl std::fmt::Display for Row {
     }
 }
 
-const HEADER: &str = "work       shards       proxies             rate    ÷ peer    p50 µs  proxy µs  shard µs  commands  connections";
+const HEADER: &str = "work       shards  proxies             rate    ÷ peer    p50 µs  proxy µs  shard µs  commands  connections";

@@ -1,20 +1,21 @@
 //! `make bench ARGS=one-connection`: one connection with 64 requests in flight, a millisecond from the servers.
 //!
 //! The client sends 64 requests, waits for all replies, and sends the next. Each proxy stands before three static shards.
+//!
+//! The README contrasts this with 48 clients that do not pipeline, so the same run measures those too, without the millisecond.
 
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use serde::Serialize;
 
 use super::site::{Kind, Shards};
 use super::work::Work;
 use crate::args::{OneConnectionArgs, Window};
 use crate::client::Client;
-use crate::cpus::Side;
 use crate::load::script::LIMITER;
 use crate::machine::Machine;
-use crate::operation::Step::{EvalSha, Get, MGet};
+use crate::operation::Step::{EvalSha, Get, MGet, Set};
 use crate::operation::{A, Draw, Operation, Step, TRANSFER};
 use crate::process::Server;
 use crate::results;
@@ -24,17 +25,19 @@ use crate::target::Target;
 /// Measures, and writes the figures. The exit code says whether every cell has some.
 pub(crate) fn run(args: &OneConnectionArgs) -> Result<ExitCode> {
     let machine = Machine::look(&COLUMNS.map(|(target, _)| target));
-    let (server, shards) = (Shards::start(Kind::Server, true)?, Shards::start(Kind::Static, true)?);
-    let shards_of = |(target, _): Column| if target == Target::Direct { &server } else { &shards };
-    let window = &args.window;
-    let all = Vec::from_iter(COLUMNS.into_iter().filter(|(target, _)| target.serves(false)));
-    let without_peers = Vec::from_iter(all.iter().copied().filter(|(target, _)| ![Target::Twemproxy, Target::Envoy].contains(target)));
     let mut rows = Vec::new();
-    for work in works() {
-        let columns = if work.suits_peers() { &all } else { &without_peers };
-        rows.extend(measure(work.title, columns, window, |column| rate(&work, shards_of(column), column, window)));
+    for is_pipelined in [true, false] {
+        println!("{}", if is_pipelined { "one connection" } else { "48 clients" });
+        let server = Shards::start(Kind::Server, is_pipelined)?;
+        let shards = Shards::start(Kind::Static, is_pipelined)?;
+        for work in works(is_pipelined) {
+            let columns = Vec::from_iter(COLUMNS.into_iter().filter(|column| is_measured(*column, &work, is_pipelined)));
+            rows.extend(measure(work.title, is_pipelined, &columns, &args.window, |column| {
+                let servers = if column.0 == Target::Direct { &server } else { &shards };
+                rate(&work, servers, column, &args.window)
+            }));
+        }
     }
-    rows.extend(measure("jobs of BullMQ with a hash tag", &without_peers, window, |column| job_rate(shards_of(column), column, window)));
     results::write_rows(&args.out.join("one-connection.json"), &machine, &args.window, &rows)?;
     Ok(if rows.iter().all(|row| row.failure.is_none()) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -42,6 +45,7 @@ pub(crate) fn run(args: &OneConnectionArgs) -> Result<ExitCode> {
 #[derive(Serialize)]
 struct Row {
     title: &'static str,
+    is_pipelined: bool,
     column: &'static str,
     rate: Option<Spread>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -51,8 +55,18 @@ struct Row {
 /// A target, and its `pipeline_order` if it has that setting.
 type Column = (Target, Option<&'static str>);
 
+/// Whether a column has a figure for `work`. Without a pipeline, only the README's columns do.
+fn is_measured((target, order): Column, work: &Work, is_pipelined: bool) -> bool {
+    match target {
+        Target::Twemproxy => work.suits_peers(),
+        Target::Envoy => is_pipelined && work.suits_peers(),
+        Target::WeftStrict => is_pipelined || order == Some("transactions"),
+        _ => target.serves(false),
+    }
+}
+
 /// Each round takes the `rate` of all `columns` in turn.
-fn measure(title: &'static str, columns: &[Column], window: &Window, rate: impl Fn(Column) -> Result<f64>) -> Vec<Row> {
+fn measure(title: &'static str, is_pipelined: bool, columns: &[Column], window: &Window, rate: impl Fn(Column) -> Result<f64>) -> Vec<Row> {
     let mut cells: Vec<_> = columns.iter().map(|column| (*column, Vec::new(), None)).collect();
     for _ in 0..window.rounds {
         for (column, rates, failure) in cells.iter_mut().filter(|(_, _, failure)| failure.is_none()) {
@@ -68,7 +82,7 @@ fn measure(title: &'static str, columns: &[Column], window: &Window, rate: impl 
         let rate = Spread::of(rates).map(Spread::rounded);
         let median = rate.map_or(0.0, |rate| rate.median);
         println!("{title:<32}{column:<14}{median:>8.0} in a second  {}", failure.as_deref().unwrap_or_default());
-        rows.push(Row { title, column, rate, failure });
+        rows.push(Row { title, is_pipelined, column, rate, failure });
     }
     rows
 }
@@ -76,18 +90,6 @@ fn measure(title: &'static str, columns: &[Column], window: &Window, rate: impl 
 fn deploy(shards: &Shards, (target, order): Column) -> Result<Vec<Server>> {
     let settings = order.map(|order| format!("pipeline_order: {order}\n")).unwrap_or_default();
     shards.deploy(&settings, target, usize::from(target != Target::Direct))
-}
-
-/// The jobs that BullMQ adds and finishes in a second of one window. Its producer and its worker have a connection each.
-fn job_rate(shards: &Shards, column: Column, window: &Window) -> Result<f64> {
-    let proxies = deploy(shards, column)?;
-    let mut node = Command::new("node");
-    node.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/benches/compare/sidecars/bullmq.mjs"));
-    node.arg(shards.doors(&proxies)[0].port().to_string());
-    node.args([IN_FLIGHT.to_string(), window.warmup_seconds.to_string(), window.seconds.to_string()]);
-    let output = Side::Generator.bind(node).output()?;
-    ensure!(output.status.success(), "BullMQ has failed: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8(output.stdout)?.trim().parse()?)
 }
 
 /// The requests in a second of one window.
@@ -98,22 +100,29 @@ fn rate(work: &Work, shards: &Shards, column: Column, window: &Window) -> Result
     let loaders = if is_weft { vec![Client::connect(proxies[0].address())?] } else { shards.connect()? };
     loaders.into_iter().try_for_each(|mut client| client.call(&["SCRIPT", "LOAD", LIMITER]).map(drop))?;
     let sample = shards.load(work, &proxies, window)?;
-    Ok((IN_FLIGHT / work.operation.pipeline) as f64 * sample.operations as f64 / sample.seconds)
+    // To the generator, a whole pipeline of the mixture is one operation.
+    let requests = if work.name == "mixture" { IN_FLIGHT } else { 1 };
+    Ok(requests as f64 * sample.operations as f64 / sample.seconds)
 }
 
-/// To the generator, the whole mixture is one operation.
-fn works() -> [Work; 4] {
+fn works(is_pipelined: bool) -> Vec<Work> {
     let work = |name, title, steps: &[Step], pipeline, draw| {
         let operation = Operation { hops: vec![steps.to_vec()], pipeline, draw };
         Work { name, title, operation, mixed: Vec::new(), multi_key: "atomic" }
     };
-    let mixture: Vec<Step> = (0..IN_FLIGHT).map(|key| if key % 10 == 5 { EvalSha(key) } else { Get(key) }).collect();
-    [
-        work("script", "scripts of one key", &[EvalSha(A)], IN_FLIGHT, Draw::Apart(3)),
-        work("mget", "MGETs of three keys", &[MGet(3)], IN_FLIGHT, Draw::Apart(3)),
-        work("mixture", "GETs, with one EVALSHA in ten", &mixture, 1, Draw::Apart(3)),
-        work("transfer", "transfers in MULTI", TRANSFER[0], IN_FLIGHT, Draw::TwoShards),
-    ]
+    let depth = if is_pipelined { IN_FLIGHT } else { 1 };
+    let mut works = vec![
+        work("get", "GET", &[Get(A)], depth, Draw::TwoShards),
+        work("set", "SET", &[Set(A)], depth, Draw::TwoShards),
+        work("script", "script of one key", &[EvalSha(A)], depth, Draw::TwoShards),
+        work("mget", "MGET on three shards", &[MGet(3)], depth, Draw::Apart(3)),
+        work("transfer", "transfer in MULTI", TRANSFER[0], depth, Draw::TwoShards),
+    ];
+    if is_pipelined {
+        let mixture: Vec<Step> = (0..IN_FLIGHT).map(|key| if key % 10 == 5 { EvalSha(key) } else { Get(key) }).collect();
+        works.push(work("mixture", "nine GETs to one script", &mixture, 1, Draw::Apart(3)));
+    }
+    works
 }
 
 const IN_FLIGHT: usize = 64;

@@ -23,7 +23,7 @@ use crate::{cluster, fleet, procfs, records};
 pub(super) struct Shards {
     pub(super) kind: Kind,
     /// Each is behind a [`relay`], and there is one client.
-    pub(super) is_distant: bool,
+    is_distant: bool,
     servers: Vec<Server>,
     /// Where the proxies reach them.
     announced: Vec<SocketAddr>,
@@ -63,12 +63,16 @@ impl Kind {
 
 impl Shards {
     /// Starts servers of each kind.
-    pub(super) fn start_all(is_distant: bool) -> Result<Vec<Self>> {
-        [Kind::Server, Kind::Static, Kind::Cluster].into_iter().map(|kind| Self::start(kind, is_distant)).collect()
+    pub(super) fn start_all() -> Result<Vec<Self>> {
+        [Kind::Server, Kind::Static, Kind::Cluster].into_iter().map(|kind| Self::start(kind, false)).collect()
     }
 
     pub(super) fn start(kind: Kind, is_distant: bool) -> Result<Self> {
-        let count = if kind == Kind::Server { 1 } else { 3 };
+        let count = if kind == Kind::Server { 1 } else { USUAL_SHARDS };
+        Self::start_with_count(kind, count, is_distant)
+    }
+
+    pub(super) fn start_with_count(kind: Kind, count: usize, is_distant: bool) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("weft-bench").tempdir()?;
         let addresses: Vec<SocketAddr> = (0..count).map(|_| free_address()).collect();
         let servers = fleet::start_servers(&addresses, kind == Kind::Cluster, directory.path())?;
@@ -77,6 +81,10 @@ impl Shards {
             cluster::form(&addresses, &announced)?;
         }
         Ok(Self { kind, is_distant, servers, announced, directory })
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.servers.len()
     }
 
     /// Empties the shards, and starts `count` proxies before them. This weft gets the lines of `settings`.
@@ -95,21 +103,30 @@ impl Shards {
         (0..count).map(start).collect()
     }
 
+    /// The load grows with the shards, since a fixed number of clients would leave many shards nearly idle.
+    fn clients(&self) -> usize {
+        match self.kind {
+            _ if self.is_distant => 1,
+            Kind::Server => USUAL_SHARDS * CLIENTS_PER_SHARD,
+            Kind::Static | Kind::Cluster => self.count() * CLIENTS_PER_SHARD,
+        }
+    }
+
     /// Where clients connect.
-    pub(super) fn doors(&self, proxies: &[Server]) -> Vec<SocketAddr> {
+    fn doors(&self, proxies: &[Server]) -> Vec<SocketAddr> {
         if proxies.is_empty() { self.announced.clone() } else { proxies.iter().map(Server::address).collect() }
     }
 
     /// Writes the keys, and runs one window of `work`.
     pub(super) fn load(&self, work: &Work, proxies: &[Server], window: &Window) -> Result<Sample> {
         let addresses = self.doors(proxies);
-        let (clients, keys) = if self.is_distant { (1, KEYS / 10) } else { (CLIENTS, KEYS) };
+        let keys = if self.is_distant { KEYS / 10 } else { KEYS };
         keyspace::fill(&mut Client::connect(addresses[0])?, keys, NUMBER_BYTES)?;
         let order = Order {
             addresses,
             operation: work.operation.clone(),
             mixed: work.mixed.clone(),
-            clients,
+            clients: self.clients(),
             value_bytes: NUMBER_BYTES,
             anywhere: false,
             warmup_seconds: window.warmup_seconds,
@@ -141,6 +158,16 @@ impl Shards {
         Ok(array::from_fn(|index| (deleted[index] - first[index] - idle(index)).max(0.0) / operations as f64))
     }
 
+    /// The mean share of a core that a shard uses, for a caller that sends no requests meanwhile.
+    pub(super) fn idle_share(&self) -> Result<f64> {
+        thread::sleep(SETTLING);
+        let begun = Instant::now();
+        let before = procfs::cpu_time(&ids(&self.servers))?;
+        thread::sleep(IDLING);
+        let used = procfs::cpu_time(&ids(&self.servers))?.saturating_sub(before);
+        Ok(used.div_duration_f64(begun.elapsed()) / self.count() as f64)
+    }
+
     pub(super) fn connect(&self) -> Result<Vec<Client>> {
         self.servers.iter().map(|server| Client::connect(server.address())).collect()
     }
@@ -150,10 +177,13 @@ fn ids(servers: &[Server]) -> Vec<u32> {
     servers.iter().map(Server::id).collect()
 }
 
-const CLIENTS: usize = 48;
+const USUAL_SHARDS: usize = 3;
+const CLIENTS_PER_SHARD: usize = 16;
 
 /// Enough that clients seldom meet, and few enough to write them before each window.
 const KEYS: u32 = 20_000;
 
+/// Enough for new proxies to greet their shards.
+const SETTLING: Duration = Duration::from_millis(500);
 const DELETING: Duration = Duration::from_secs(6);
 const IDLING: Duration = Duration::from_secs(1);

@@ -31,12 +31,11 @@ impl Work {
 pub(super) fn all() -> Vec<Work> {
     let any = |hops: &[&[Step]]| Operation::new(hops, Draw::TwoShards);
     let ten = |step: fn(usize) -> Step| Operation { draw: Draw::Apart(3), ..any(&[&[step(10)]]) };
-    let (get, set) = (|| any(&[&[Get(A)]]), || any(&[&[Set(A)]]));
     let work = |name, title, operation| Work { name, title, operation, mixed: Vec::new(), multi_key: "atomic" };
     let split = |name, title, operation| Work { multi_key: "split", ..work(name, title, operation) };
     vec![
-        work("get", "GET", get()),
-        work("set", "SET", set()),
+        work("get", "GET", any(&[&[Get(A)]])),
+        work("set", "SET", any(&[&[Set(A)]])),
         work("mget", "MGET", ten(MGet)),
         work("mset", "MSET", ten(MSet)),
         split("mget-split", "MGET, split", ten(MGet)),
@@ -45,7 +44,18 @@ pub(super) fn all() -> Vec<Work> {
         work("checked", "transfer with conditions", any(CHECKED_TRANSFER)),
         work("watch", "transfer by a WATCH loop", any(WATCH_LOOP)),
         work("script", "transfer by a script", any(&[&[Eval]])),
-        Work { mixed: vec![(20, set())], ..work("mix-0", "four GETs to one SET", get()) },
-        Work { mixed: vec![(19, set()), (5, any(TRANSFER))], ..work("mix-5", "the same with 5 % transfers", get()) },
+        mixture("mix-0", "four GETs to one SET", 0),
+        mixture("mix-5", "the same with 5 % transfers", 5),
     ]
+}
+
+/// Transfers between two shards, among plain commands of which a fifth are SETs and the rest GETs.
+pub(super) fn mixture(name: &'static str, title: &'static str, transfer_percent: usize) -> Work {
+    let any = |hops: &[&[Step]]| Operation::new(hops, Draw::TwoShards);
+    let set_percent = (100 - transfer_percent).div_ceil(5);
+    let mut mixed = vec![(set_percent, any(&[&[Set(A)]]))];
+    if transfer_percent > 0 {
+        mixed.push((transfer_percent, any(TRANSFER)));
+    }
+    Work { name, title, operation: any(&[&[Get(A)]]), mixed, multi_key: "atomic" }
 }
