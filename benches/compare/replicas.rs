@@ -1,7 +1,7 @@
-//! `make bench-replicas`: what `wait_replicas: auto` costs, as a share of the rate with `0`.
+//! `make bench-replicas`: what `wait_replicas: auto` costs, compared with `0`.
 //!
 //! Clients make transfers by DECRBY and INCRBY over two shards with one replica each. A replica follows its primary directly, or through a
-//! [relay](crate::ways::relay) that adds a millisecond to the round trip. A *share* is the ratio of two windows of one round. Each window
+//! [relay](crate::ways::relay) that adds a millisecond to the round trip. Each figure is a median over the rounds. Each window
 //! has a new weft and emptied shards, so that none deletes the records of another. All processes share the cores.
 
 use std::net::SocketAddr;
@@ -21,8 +21,8 @@ use crate::ways::relay;
 
 /// Measures, and prints a table.
 pub(crate) fn run(window: &Window) -> Result<()> {
-    println!("| to the replica | clients | transfers a second, `0` | `auto` | share (lowest to highest) | p50 in ms, `0` | `auto` |");
-    println!("|---|---|---|---|---|---|---|");
+    println!("| To the replica | Clients | Transfers a second, `0` | `auto` | p50 in ms, `0` | `auto` |");
+    println!("|---|---|---|---|---|---|");
     for is_far in [false, true] {
         let folder = tempfile::tempdir()?;
         let shards = Shards::start(folder.path(), is_far)?;
@@ -45,9 +45,8 @@ pub(crate) fn run(window: &Window) -> Result<()> {
 fn cells(samples: &[Vec<Sample>; 2]) -> Option<String> {
     let figures = |figure: fn(&Sample) -> f64| samples.each_ref().map(|side| side.iter().map(figure).collect::<Vec<_>>());
     let (rates, times) = (figures(|one| one.operations as f64 / one.seconds), figures(|one| one.p50_us / 1000.0));
-    let Spread { median, min, max } = Spread::of_ratios(&rates[1], &rates[0])?;
     let [[rate_off, rate_auto], [time_off, time_auto]] = [rates, times].map(|sides| sides.map(|side| Some(Spread::of(side)?.median)));
-    Some(format!("{:.0} | {:.0} | {median:.2} ({min:.2} to {max:.2}) | {:.2} | {:.2}", rate_off?, rate_auto?, time_off?, time_auto?))
+    Some(format!("{:.0} | {:.0} | {:.2} | {:.2}", rate_off?, rate_auto?, time_off?, time_auto?))
 }
 
 struct Shards<'a> {

@@ -51,7 +51,7 @@ fn its_comparison_is_that_on_record() {
 fn its_sidecars_are_those_on_record() {
     let record = Record::read("sidecars");
     let of_works = |intro: &str, cell: &dyn Fn(&str, Place) -> String| {
-        let rows = record.works(false).map(|(work, title)| line(title, PLACES.map(|(_, place)| cell(work, place))));
+        let rows = record.works().map(|(work, title)| line(title, PLACES.map(|(_, place)| cell(work, place))));
         table(intro, &line("", PLACES.map(|(title, _)| title)), rows)
     };
     let rates = of_works("Thousands of operations per second, and in brackets weft's rate ÷ that of as many peers:", &|work, place| {
@@ -61,12 +61,7 @@ fn its_sidecars_are_those_on_record() {
     let costs = of_works("For each operation, the wefts' CPU time in µs · the shards' · the commands at the shards:", &|work, place| {
         ["/proxy_cpu_us", SHARD_CPU, "/commands"].map(|figure| number(record.figure(work, place, figure))).join(" · ")
     });
-    let places = [PLACES[0], PLACES[1], PLACES[3]];
-    let latency = |work, place| number(record.cell(work, place, true)["p50_us"].as_f64().map(|time| time / 1e3));
-    let rows = record.works(true).map(|(work, title)| line(title, places.map(|(_, place)| latency(work, place))));
-    let intro = "The median latency of one client in ms, with a relay that adds at least 1 ms to each round trip to a server:";
-    let latencies = table(intro, &line("", places.map(|(title, _)| title)), rows);
-    must_show("sidecars", &format!("{}\n\n{rates}\n{costs}\n{latencies}", record.origin("bench ARGS='sidecars ")));
+    must_show("sidecars", &format!("{}\n\n{rates}\n{costs}", record.origin("bench ARGS='sidecars ")));
 }
 
 #[test]
@@ -153,12 +148,21 @@ fn costs() -> String {
         let title = subject["title"].as_str().unwrap();
         table += &format!("| {title} | {} |\n", subject["instructions"]);
     }
-    table += &format!("\nAt two shards of Redis {}, together:\n\n", tools["redis"].as_str().unwrap());
-    table += "| | instructions | bytes received |\n|---|---|---|\n";
-    for cost in record["shards"].as_array().unwrap() {
-        table += &format!("| {} | {} | {} |\n", cost["name"].as_str().unwrap(), cost["instructions"], cost["bytes"]);
-    }
-    table
+    table + "\n" + &costs_at_shards(&record)
+}
+
+fn costs_at_shards(record: &Value) -> String {
+    let costs = record["shards"].as_array().unwrap();
+    let cell = |operation: &str, setup: &str| match costs.iter().find(|cost| cost["name"] == format!("{operation}, {setup}")) {
+        Some(cost) => number(cost["instructions"].as_f64().map(|count| count / 1e3)),
+        None => number(None),
+    };
+    let mut operations = Vec::from_iter(costs.iter().filter_map(|cost| cost["name"].as_str()?.strip_suffix(", static")));
+    operations.sort_by_key(|operation| operation.to_lowercase());
+    let rows =
+        operations.into_iter().map(|operation| line(operation, ["one Redis", "static", "cluster"].map(|setup| cell(operation, setup))));
+    let intro = format!("Thousands of instructions in Redis {}, on all servers together:", record["tools"]["redis"].as_str().unwrap());
+    table(&intro, &line("", ["one Redis, no weft", "two static shards", "a cluster of two"]), rows)
 }
 
 /// The kind of shards, and the number of wefts before them.
@@ -198,8 +202,8 @@ impl Record {
     }
 
     /// The name and the title of each work.
-    fn works(&self, is_distant: bool) -> impl Iterator<Item = (&str, &str)> {
-        let is_first = move |row: &&Value| row["shards"] == "static" && row["proxies"] == 1 && row["is_distant"] == is_distant;
+    fn works(&self) -> impl Iterator<Item = (&str, &str)> {
+        let is_first = |row: &&Value| row["shards"] == "static" && row["proxies"] == 1;
         self.rows()
             .filter(is_first)
             .filter(|row| row["target"] == "weft-strict")
@@ -207,14 +211,13 @@ impl Record {
     }
 
     /// Null if there is none: a plain server has no conditions.
-    fn cell(&self, work: &str, (shards, wefts): Place, is_distant: bool) -> &Value {
+    fn cell(&self, work: &str, (shards, wefts): Place) -> &Value {
         let mut ours = self.rows().filter(|row| row["target"] == "direct" || row["target"] == "weft-strict");
-        ours.find(|row| row["work"] == work && row["shards"] == shards && row["proxies"] == wefts && row["is_distant"] == is_distant)
-            .unwrap_or(&Value::Null)
+        ours.find(|row| row["work"] == work && row["shards"] == shards && row["proxies"] == wefts).unwrap_or(&Value::Null)
     }
 
     fn figure(&self, work: &str, place: Place, pointer: &str) -> Option<f64> {
-        self.cell(work, place, false).pointer(pointer)?.as_f64()
+        self.cell(work, place).pointer(pointer)?.as_f64()
     }
 }
 
