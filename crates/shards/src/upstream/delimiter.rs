@@ -20,12 +20,13 @@ mod tests;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
 
 use foldhash::HashSet;
 use weft_redis::command;
 use weft_redis::resp::{EXEC, Frame, MULTI, write_head};
 
-pub(super) use self::cutter::Cutter;
+pub(super) use self::cutter::{Cutter, head_without_delimiters};
 
 /// A word that cannot be guessed.
 #[derive(Clone, Copy)]
@@ -41,6 +42,20 @@ pub(super) enum Cut {
     Exec(Vec<(usize, Delimiter)>),
     /// The frame consists of so many elements of an array that was split among its senders.
     Elements(usize),
+    /// The same with delimiters, each of which follows so many of the frame's elements. After the last one come `trailing` more elements.
+    DelimitedElements { delimiters: Vec<(usize, Delimiter)>, trailing: usize },
+}
+
+impl Cut {
+    /// The cut for these `elements` of a reply to EXEC, which has `delimiters` as in [`Exec`](Self::Exec).
+    pub(super) fn of_elements(elements: Range<usize>, delimiters: &[(usize, Delimiter)]) -> Self {
+        let inside = delimiters.iter().filter(|(before, _)| elements.start < *before && *before <= elements.end);
+        let delimiters = Vec::from_iter(inside.map(|(before, delimiter)| (before - elements.start, *delimiter)));
+        match delimiters.last() {
+            Some(&(before, _)) => Self::DelimitedElements { delimiters, trailing: elements.len() - before },
+            None => Self::Elements(elements.len()),
+        }
+    }
 }
 
 /// The delimiters for requests that leave together.

@@ -23,6 +23,8 @@ pub(in crate::upstream) struct Cutter {
     cut: Option<Cut>,
     /// The delimiter does not begin before this offset.
     searched: usize,
+    /// Where the trailing elements of a [`Cut::DelimitedElements`] begin, once its last delimiter is found.
+    trailing_start: Option<usize>,
 }
 
 /// A frame without its delimiters, and the pushes that came between it and its delimiter.
@@ -35,9 +37,18 @@ impl Cutter {
         self.cut.is_some()
     }
 
+    /// The delimiters inside the next frame, if that may be split among its senders. A frame that is already such a part may not.
+    pub(in crate::upstream) fn delimiters_for_split(&self) -> Option<&[(usize, Delimiter)]> {
+        match &self.cut {
+            None => Some(&[]),
+            Some(Cut::Exec(delimiters)) => Some(delimiters),
+            Some(_) => None,
+        }
+    }
+
     /// Sets the cut for the next frame that is no push.
     pub(in crate::upstream) fn expect(&mut self, cut: Option<Cut>) {
-        if let Some(Cut::Elements(count)) = &cut {
+        if let Some(Cut::Elements(count) | Cut::DelimitedElements { trailing: count @ 1.., .. }) = &cut {
             self.scanner.expect_several(*count);
         }
         self.cut = cut;
@@ -61,10 +72,13 @@ impl Cutter {
             self.cut.take_if(|cut| is_over && matches!(cut, Cut::Elements(_)));
             return Ok(is_over);
         };
-        let end = self.search(delimiter, buf);
+        let end = self.trailing_start.take().or_else(|| self.search(delimiter, buf));
         buf.advance(end.unwrap_or(self.searched));
         self.searched = 0;
-        self.cut.take_if(|_| end.is_some());
+        if let Some(Cut::DelimitedElements { trailing: count @ 1.., .. }) = self.cut.take_if(|_| end.is_some()) {
+            self.cut = Some(Cut::Elements(count));
+            return self.skip(buf);
+        }
         Ok(end.is_some())
     }
 
@@ -80,6 +94,10 @@ impl Cutter {
                 one_frame(&mut frame, 0..end, 0, &mut pushes)
             }
             Some(Cut::Exec(delimiters)) if has_elements(&frame) => one_array(&mut frame, &delimiters, &mut pushes)?,
+            Some(Cut::DelimitedElements { delimiters, .. }) => {
+                self.trailing_start = None;
+                remove_delimiters(&mut frame, 0, 0, &delimiters, &mut pushes)?
+            }
             Some(Cut::Exec(_) | Cut::Elements(_)) | None => frame.len(),
         };
         frame.truncate(len);
@@ -90,6 +108,11 @@ impl Cutter {
     fn scan_delimited(&mut self, buf: &[u8]) -> Result<Option<usize>, ReplyError> {
         let is_exec = matches!(self.cut, Some(Cut::Exec(_)));
         match self.last_delimiter() {
+            Some(delimiter) if matches!(self.cut, Some(Cut::DelimitedElements { trailing: 1.., .. })) => {
+                self.trailing_start = self.trailing_start.or_else(|| self.search(delimiter, buf));
+                let Some(start) = self.trailing_start else { return Ok(None) };
+                Ok(self.scanner.scan_several(&buf[start..])?.map(|len| start + len))
+            }
             Some(_) if buf.len() < 2 => Ok(None),
             Some(delimiter) if buf[0] != b'>' && (!is_exec || has_elements(buf)) => Ok(self.search(delimiter, buf)),
             None if matches!(self.cut, Some(Cut::Elements(_))) => self.scanner.scan_several(buf),
@@ -101,7 +124,7 @@ impl Cutter {
         match self.cut.as_ref()? {
             Cut::Queued | Cut::Elements(_) => None,
             Cut::Reply(delimiter) => Some(*delimiter),
-            Cut::Exec(delimiters) => delimiters.last().map(|(_, delimiter)| *delimiter),
+            Cut::Exec(delimiters) | Cut::DelimitedElements { delimiters, .. } => delimiters.last().map(|(_, delimiter)| *delimiter),
         }
     }
 
@@ -132,15 +155,33 @@ fn has_elements(frame: &[u8]) -> bool {
 
 /// Makes the reply to EXEC in `buf` an array of its sender's elements. Returns its length.
 fn one_array(buf: &mut [u8], delimiters: &[(usize, Delimiter)], pushes: &mut Vec<Bytes>) -> Result<usize, ReplyError> {
-    let count = delimiters.last().map_or(0, |(elements, _)| *elements);
-    let (mut sent, mut head) = (Vec::new(), Vec::new());
-    write_head(&mut sent, b'*', count + delimiters.len());
-    write_head(&mut head, b'*', count);
-    if !buf.starts_with(&sent) {
-        return Err(ReplyError::Length);
-    }
+    let sent = memchr(b'\n', buf).ok_or(ReplyError::Incomplete)? + 1;
+    let head = head_without_delimiters(&buf[..sent], delimiters).ok_or(ReplyError::Length)?;
     buf[..head.len()].copy_from_slice(&head);
-    let (mut from, mut to, mut done, mut scanner) = (sent.len(), head.len(), 0, ReplyScanner::new());
+    remove_delimiters(buf, sent, head.len(), delimiters, pushes)
+}
+
+/// The first line that the sender of an EXEC expects, if the server's `head` counts its elements and the `delimiters`.
+pub(in crate::upstream) fn head_without_delimiters(head: &[u8], delimiters: &[(usize, Delimiter)]) -> Option<Vec<u8>> {
+    let Some((count, _)) = delimiters.last() else { return Some(head.to_vec()) };
+    let head_of = |count| {
+        let mut line = Vec::new();
+        write_head(&mut line, b'*', count);
+        line
+    };
+    (head == head_of(count + delimiters.len())).then(|| head_of(*count))
+}
+
+/// Moves the elements in `buf` from the offset `from` to the offset `to`, without their `delimiters`. Returns where they end.
+fn remove_delimiters(
+    buf: &mut [u8],
+    mut from: usize,
+    mut to: usize,
+    delimiters: &[(usize, Delimiter)],
+    pushes: &mut Vec<Bytes>,
+) -> Result<usize, ReplyError> {
+    let mut done = 0;
+    let mut scanner = ReplyScanner::new();
     for (elements, delimiter) in delimiters {
         // Only the element right before a delimiter may be broken.
         let start = from;
@@ -153,7 +194,8 @@ fn one_array(buf: &mut [u8], delimiters: &[(usize, Delimiter)], pushes: &mut Vec
         to += one_frame(buf, from..from + reply.start, to, pushes);
         (from, done) = (from + reply.end, *elements);
     }
-    Ok(to)
+    buf.copy_within(from.., to);
+    Ok(to + buf.len() - from)
 }
 
 /// Writes the one frame that stands for `part` of `buf` at the offset `to`, which is not behind it. Returns its length. The reply to a delimiter

@@ -51,6 +51,30 @@ fn all_bytes_before_a_delimiter_are_one_frame() {
 }
 
 #[test]
+fn a_part_of_a_split_array_ends_with_its_own_elements() {
+    let delimiters = [(1, Delimiter::new()), (3, Delimiter::new()), (6, Delimiter::new())];
+    let word = str::from_utf8(&delimiters[1].1.0).unwrap();
+    for (elements, trailing) in [(1..3, ""), (1..5, "$9\r\n123456789\r\n*1\r\n:2\r\n")] {
+        let sent = format!(":1\r\n-ERR a\r\n+b\r\n$39\r\n{word}\r\n{trailing}");
+        // The connection may give the part up after any byte.
+        for kept in 0..=sent.len() {
+            let mut cutter = Cutter::default();
+            cutter.expect(Some(Cut::of_elements(elements.clone(), &delimiters)));
+            let mut buf = BytesMut::new();
+            for (at, byte) in sent.bytes().enumerate() {
+                buf.extend_from_slice(&[byte]);
+                let has_ended = if at < kept { cutter.scan(&buf).unwrap().is_some() } else { cutter.skip(&mut buf).unwrap() };
+                assert_eq!(has_ended, at + 1 == sent.len());
+            }
+            if kept == sent.len() {
+                assert_eq!(cutter.mend(buf).unwrap().unwrap().0, format!(":1\r\n-ERR a  +b\r\n{trailing}"));
+            }
+            assert_eq!(cutter.scan(b"*1\r\n:7\r\n:8\r\n").unwrap(), Some(8));
+        }
+    }
+}
+
+#[test]
 fn an_exec_that_runs_nothing_has_no_delimiter() {
     for reply in ["*-1\r\n", "_\r\n", "-EXECABORT\r\n"] {
         let found = frames(&["MULTI", "EVAL x 0", "EXEC"], &format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n{reply}"), 1);

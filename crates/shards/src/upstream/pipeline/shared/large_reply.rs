@@ -173,8 +173,8 @@ impl SharedConn {
     ) -> Poll<Result<(Arrived, Bytes), Desync>> {
         let mut turn = 0;
         loop {
-            let may_split = large.dropped.is_none() && !scanner.has_cut() && large.buf.len() + scanner.needed() >= SPLIT_BYTES;
-            if may_split && let Some(head) = self.split(&large.buf) {
+            let may_split = large.dropped.is_none() && large.buf.len() + scanner.needed() >= SPLIT_BYTES;
+            if may_split && let Some(head) = self.split(&large.buf, scanner) {
                 *scanner = Cutter::default();
                 return Poll::Ready(Ok((Arrived::Split, large.buf.split_off(head).freeze())));
             }

@@ -4,7 +4,7 @@
 //! none. So the connection drops the head of a large array, and reads each sender's elements as a frame of their own. That frame counts for
 //! its own client, which can read it before the next one has come.
 //!
-//! An array with [delimiters](crate::upstream::delimiter) stays whole, because its framing cannot be trusted.
+//! If the array has [delimiters](crate::upstream::delimiter), each part gets those that follow its own elements.
 
 use std::rc::Rc;
 
@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::delimited::PlacedCut;
 use super::{Condition, Due, Pending, ReplySink, SharedConn};
-use crate::upstream::delimiter::Cut;
+use crate::upstream::delimiter::{Cut, Cutter, head_without_delimiters};
 use crate::upstream::error::UpstreamError;
 use crate::upstream::reply_room::{CommonFrame, ReplyRoom};
 
@@ -32,21 +32,25 @@ type Deliver = Box<dyn Fn(&[u8], Option<&Bytes>)>;
 
 impl SharedConn {
     /// Expects the frame that has `begun` in parts, if its sink can split it. Returns the length of the head that they follow.
-    pub(super) fn split(&self, begun: &[u8]) -> Option<usize> {
+    pub(super) fn split(&self, begun: &[u8], cutter: &Cutter) -> Option<usize> {
+        let delimiters = cutter.delimiters_for_split()?;
         if !begun.starts_with(b"*") {
             return None;
         }
         let head = memchr::memchr(b'\n', begun)? + 1;
         let (sink, _) = self.first_sender()?;
-        let parts = sink.split(&begun[..head])?;
+        let parts = sink.split(&head_without_delimiters(&begun[..head], delimiters)?)?;
         let mut state = self.state.borrow_mut();
         let whole = state.pending.pop_front()?;
         let start = whole.start;
         if whole.frames > 1 {
             state.pending.push_front(Pending { due: whole.due, frames: whole.frames - 1, start });
         }
+        let mut end: usize = parts.iter().map(|part| part.elements).sum();
         for part in parts.into_iter().rev() {
-            state.cuts.push_front(PlacedCut { start, left: 1, cut: Cut::Elements(part.elements) });
+            let cut = Cut::of_elements(end - part.elements..end, delimiters);
+            end -= part.elements;
+            state.cuts.push_front(PlacedCut { start, left: 1, cut });
             let due = Due::Frame { sink: Rc::new(part), ticket: 0, condition: Condition::None };
             state.pending.push_front(Pending { due, frames: 1, start });
         }
