@@ -2,6 +2,7 @@
 
 mod direct;
 mod fate;
+mod large_reads;
 
 use weft_txn::Script;
 

@@ -5,6 +5,9 @@
 //! writes passes a *baton* on when it has ended, and the later ones run only with that. The baton is a key that exists only inside the
 //! chain's MULTI. The links share one reply and its time-out, so a link that is slow, or has a large reply, keeps the baton too.
 //!
+//! If weft has no memory for that reply, the writes in it lose theirs. So a read that may be large runs beside writes only in weft's own
+//! script, which withholds a large reply and ends the chain there. Any other such read goes in a chain without writes.
+//!
 //! **Guarantee:** the links that have run are the first ones. The others have changed nothing. Of a
 //! [transaction](ChainKind::Transaction), all links run or none does.
 
@@ -18,6 +21,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use weft_redis::command::is_unbounded_read;
 use weft_redis::resp::{EXEC, MULTI, Proto};
 use weft_shards::metrics::Counter;
 use weft_shards::route::{Place, Routed};
@@ -41,6 +45,9 @@ pub struct Link {
     conditions: Vec<Condition>,
     script: Option<Arc<Guarded>>,
     writes: bool,
+    /// How many of its first commands must run in Lua beside the writes of other links, so that the size of their replies is checked.
+    /// `None` if that is impossible.
+    checked_commands: Option<usize>,
 }
 
 /// The replies to the commands of a link that has had its turn, unless one of its conditions was unmet.
@@ -49,12 +56,23 @@ pub type LinkResult = Result<Vec<Bytes>, Unmet>;
 impl Link {
     /// `commands` with keys, which a chain [can carry](can_carry) with these `conditions`.
     pub fn of_commands(commands: Vec<Routed>, conditions: Vec<Condition>) -> Self {
-        Self { writes: commands.iter().any(Routed::writes), commands, conditions, script: None }
+        let writes = commands.iter().any(Routed::writes);
+        let count = commands.iter().rposition(|command| is_unbounded_read(command.spec)).map_or(0, |last| last + 1);
+        // Under a tight output limit, a server may close the connection even for replies that the script lets pass.
+        let may_overflow = count > 0 && !writes && overflow::limit() == OutputLimit::Tight;
+        let can_check = !may_overflow && commands[..count].iter().all(is_exact_in_lua);
+        Self { commands, conditions, script: None, writes, checked_commands: can_check.then_some(count) }
     }
 
     /// The `call` of a client's script, and the command that fetches its `notes`.
     pub fn of_script(script: Arc<Guarded>, call: Routed, notes: Option<Routed>, writes: bool) -> Self {
-        Self { commands: [call].into_iter().chain(notes).collect(), conditions: Vec::new(), script: Some(script), writes }
+        Self {
+            commands: [call].into_iter().chain(notes).collect(),
+            conditions: Vec::new(),
+            script: Some(script),
+            writes,
+            checked_commands: writes.then_some(0),
+        }
     }
 
     /// Its commands, each of which gets a reply.
@@ -132,12 +150,23 @@ pub fn can_carry<'a>(commands: impl Iterator<Item = &'a Routed> + Clone, conditi
     })
 }
 
-/// How many of `links` fit in one chain. A script that only reads cannot pass the baton, so no write may follow it.
+/// Whether weft can restore the reply to `command` exactly after a script has run it. Lua would round a time of over 2^53.
+fn is_exact_in_lua(command: &Routed) -> bool {
+    let name = command.spec.name;
+    part::is_reply_restorable(command) && !name.ends_with("ttl") && !name.ends_with("expiretime")
+}
+
+/// How many of `links` fit in one chain. A link with a read whose size cannot be checked shares no chain with another link that writes.
+/// That includes a read-only script, which could not pass the baton either.
 pub fn reach<'a>(links: impl Iterator<Item = &'a Link>) -> usize {
-    let mut is_closed = false;
+    let mut has_write = false;
+    let mut has_unchecked = false;
     let fits = |link: &&Link| {
-        is_closed |= link.script.is_some() && !link.writes;
-        !(is_closed && link.writes)
+        let is_unchecked = link.checked_commands.is_none();
+        let conflicts = has_write && is_unchecked || has_unchecked && link.writes;
+        has_write |= link.writes;
+        has_unchecked |= is_unchecked;
+        !conflicts
     };
     let links_max = if Optimization::Chains.is_allowed() { LINKS_MAX } else { 1 };
     links.take(links_max).take_while(fits).count()
@@ -169,8 +198,27 @@ pub(super) async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + waits.shards.config.lock_wait_timeout);
         Box::pin(waits.wait_for_watchers(flight.first(), deadline)).await?;
     };
+    let Some(ran) = ran else { return Box::pin(advance(waits, &links[..1], terms)).await };
     waits.shards.counts.add(Counter::WayChain, u64::from(ran.len() > 1 && terms.kind != ChainKind::Transaction));
     Ok(ran)
+}
+
+/// Sends `links` of plain commands without waiting. Fails with [`ExecError::LockWait`] if the first one cannot run now.
+pub(super) async fn try_once(waits: &Waits, links: &[&Link], proto: Proto) -> Result<Vec<LinkResult>, ExecError> {
+    let writes = links.iter().any(|link| link.writes);
+    for form in [Form::Digest, Form::Text] {
+        let terms = ChainTerms { kind: ChainKind::Pipeline, proto, form, needs_own_conn: false };
+        let flight = Flight::of(links, terms, &waits.shards.upstreams.map()).ok_or(ExecError::Unreachable)?;
+        let target = waits.shards.target(&flight.first().participant, None).ok_or(ExecError::LockWait)?;
+        match send(&target, &flight, terms, writes).await {
+            // The server lacks weft's script.
+            Attempt::Done(Some(ran)) if ran.is_empty() => {}
+            Attempt::Done(Some(ran)) => return Ok(ran),
+            Attempt::Failed(error) => return Err(error),
+            Attempt::Done(None) | Attempt::Locked(_) | Attempt::Redirected(_) => break,
+        }
+    }
+    Err(ExecError::LockWait)
 }
 
 /// Sends `scripts` to all shards but that of `place`, and waits for none.
@@ -184,7 +232,8 @@ fn load_elsewhere(waits: &Waits, scripts: &[&Guarded], place: Place, proto: Prot
     }
 }
 
-async fn send(target: &Target, flight: &Flight<'_>, terms: ChainTerms, writes: bool) -> Attempt<Vec<LinkResult>> {
+/// Makes one round trip. Its result is `None` if the reply to the first link was [withheld](Stop::Withheld).
+async fn send(target: &Target, flight: &Flight<'_>, terms: ChainTerms, writes: bool) -> Attempt<Option<Vec<LinkResult>>> {
     let node = target.node();
     let is_bare = terms.form == Form::Bare;
     let mut requests = Vec::with_capacity(flight.requests.all().len() + 3);
@@ -208,19 +257,20 @@ async fn send(target: &Target, flight: &Flight<'_>, terms: ChainTerms, writes: b
         Err(error) => return lost(error, writes),
     };
     match executed {
-        Attempt::Done(replies) => flight.read(&replies).map_or_else(stopped, Attempt::Done),
+        Attempt::Done(replies) => flight.read(&replies).map(Some).map_or_else(stopped, Attempt::Done),
         Attempt::Redirected(redirect) => {
             node.tenure().into_iter().for_each(Tenure::doubt);
             Attempt::Redirected(redirect)
         }
-        failed => failed.map(|_| Vec::new()),
+        failed => failed.map(|_| None),
     }
 }
 
 /// The result of a chain whose first link has not run.
-fn stopped(stop: Stop) -> Attempt<Vec<LinkResult>> {
+fn stopped(stop: Stop) -> Attempt<Option<Vec<LinkResult>>> {
     match stop {
-        Stop::NoScript => Attempt::Done(Vec::new()),
+        Stop::NoScript => Attempt::Done(Some(Vec::new())),
+        Stop::Withheld => Attempt::Done(None),
         Stop::Blocked => Attempt::Locked(None),
         // It cannot wait for new locks: later requests of its client may have run elsewhere.
         Stop::HoldLost => Attempt::Failed(ExecError::LockWait),

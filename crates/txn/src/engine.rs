@@ -178,6 +178,11 @@ impl Engine {
         chain::advance(&self.waits, links, terms).await
     }
 
+    /// Like [`run_chain`](Self::run_chain) for plain commands, but a lock or a redirect ends it at once, with [`ExecError::LockWait`].
+    pub fn try_chain(&self, links: &[&Link], proto: Proto) -> impl Future<Output = Result<Vec<LinkResult>, ExecError>> {
+        chain::try_once(&self.waits, links, proto)
+    }
+
     /// Carries out EXEC: `commands` on all their participants or on none, in the [atomic](Way::atomic) `way` of their plan.
     ///
     /// # Errors

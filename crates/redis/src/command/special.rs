@@ -48,6 +48,15 @@ pub fn returns_data(spec: &CommandSpec, request: &Request) -> bool {
     }
 }
 
+/// Whether the command only reads, and its reply can grow with the stored value. Any read counts that is not known to answer briefly.
+pub fn is_unbounded_read(spec: &CommandSpec) -> bool {
+    let is_bounded = matches!(spec.name, "ttl" | "pttl" | "expiretime" | "pexpiretime" | "exists" | "type" | "touch")
+        || matches!(spec.name, "httl" | "hpttl" | "hexpiretime" | "hpexpiretime" | "hexists" | "sismember" | "smismember")
+        || matches!(spec.name, "strlen" | "hstrlen" | "hlen" | "llen" | "xlen" | "scard" | "zcard" | "zcount" | "bitcount" | "getbit")
+        || matches!(spec.name, "zscore" | "zmscore" | "zrank" | "zrevrank" | "bitfield_ro" | "geopos" | "geohash");
+    !spec.is_write() && !is_bounded
+}
+
 /// Whether `request` is a SET without options, which does what MSET does with each of its pairs.
 #[inline]
 pub fn is_plain_set(spec: &CommandSpec, request: &Request) -> bool {

@@ -30,6 +30,8 @@ pub(super) enum Stop {
     Blocked,
     /// The chain's holder has lost its locks.
     HoldLost,
+    /// It begins with a read whose reply is too large to travel with those of writes.
+    Withheld,
     Redirected(Redirect),
     /// The server has refused it with this error.
     Refused(Bytes),

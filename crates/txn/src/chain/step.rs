@@ -34,20 +34,19 @@ pub(super) enum Work<'a> {
 impl<'a> Step<'a> {
     /// Divides `links` into as few steps as possible.
     pub(super) fn divide(links: &'a [&'a Link], at: &Participant, affinity: &Affinity, terms: ChainTerms) -> Vec<Self> {
+        let checks_reads = terms.kind != ChainKind::Transaction && links.len() > 1 && links.iter().any(|link| link.writes);
         let can_join = |link: &Link| {
             link.script.is_none()
-                && link.commands.iter().all(|command| part::reply_survives_lua(command, terms.proto))
+                && commands_in_lua(link, terms.proto, checks_reads) == link.commands.len()
                 && (terms.kind == ChainKind::Transaction || link.conditions.is_empty())
         };
         // A chain waits for the locks of its first step, and no request should wait for those of later ones.
         let (first, rest) = links.split_at(usize::from(terms.kind == ChainKind::Pipeline));
         let steps = first.chunks(1).chain(rest.chunk_by(|one, next| can_join(one) && can_join(next)));
-        // Reads outside Lua cannot be stopped. If their replies were too large together, those of the writes would be lost with them.
-        let stops_reads = terms.kind != ChainKind::Transaction && links.iter().any(|link| link.writes);
-        steps.map(|links| Self::of(links, at.clone(), affinity, terms, stops_reads && can_join(links[0]))).collect()
+        steps.map(|links| Self::of(links, at.clone(), affinity, terms, checks_reads)).collect()
     }
 
-    fn of(links: &'a [&'a Link], at: Participant, affinity: &Affinity, terms: ChainTerms, reads_in_lua: bool) -> Self {
+    fn of(links: &'a [&'a Link], at: Participant, affinity: &Affinity, terms: ChainTerms, checks_reads: bool) -> Self {
         let commands = || links.iter().flat_map(|link| &link.commands);
         let conditions = &links[0].conditions;
         let batch = if conditions.is_empty() {
@@ -56,17 +55,19 @@ impl<'a> Step<'a> {
             let part = Part { commands: commands().cloned().enumerate().collect(), watched: Vec::new(), conditions: conditions.clone() };
             part.batch(at, affinity, terms.proto, RevivalLimits::default)
         };
+        let writes = links.iter().any(|link| link.writes);
+        // Without MULTI, only the script can keep the writes from running when the server refuses a read.
+        let in_lua = if terms.form == Form::Bare || !conditions.is_empty() {
+            batch.commands.len()
+        } else {
+            links.iter().map(|link| commands_in_lua(link, terms.proto, checks_reads)).sum()
+        };
         let work = match &links[0].script {
             Some(script) => Work::Script(script),
-            None if reads_in_lua || links.iter().any(|link| link.writes) => {
-                // Without MULTI, only the script can keep the writes from running when the server refuses a read.
-                let is_all_in_lua = terms.form == Form::Bare || !conditions.is_empty();
-                let in_lua = commands().take_while(|command| is_all_in_lua || part::reply_survives_lua(command, terms.proto)).count();
-                Work::Commands { script: Guarded::of_commands(&batch), in_lua }
-            }
+            None if writes || checks_reads && in_lua > 0 => Work::Commands { script: Guarded::of_commands(&batch), in_lua },
             None => Work::Reads,
         };
-        Self { links, batch, work, may_be_cut: links.len() > 1 && terms.kind != ChainKind::Transaction }
+        Self { links, batch, work, may_be_cut: checks_reads && (links.len() > 1 || !writes) }
     }
 
     pub(super) fn commands(&self) -> impl Iterator<Item = &'a Routed> + use<'a> {
@@ -85,8 +86,9 @@ impl<'a> Step<'a> {
     /// The call, without keys, that runs its first commands `in_lua`.
     pub(super) fn request(&self, in_lua: usize, proto: Proto) -> Request {
         if self.may_be_cut {
-            let lengths = Vec::from_iter(self.links.iter().map(|link| link.commands.len()));
-            return guarded::request_of_links(&self.batch.commands, &lengths, proto);
+            // Only a step of one link leaves commands outside Lua.
+            let links = self.links.iter().map(|link| (link.commands.len().min(in_lua), link.writes));
+            return guarded::request_of_links(&self.batch.commands[..in_lua], links, proto);
         }
         let mut without_locks = Batch::new(self.batch.participant.clone(), Vec::new(), self.batch.commands[..in_lua].to_vec());
         without_locks.conditions.clone_from(&self.batch.conditions);
@@ -124,7 +126,10 @@ impl<'a> Step<'a> {
         if self.may_be_cut
             && let Ok(Some(replies)) = elements(&answer)
         {
-            in_lua = replies.len().clamp(self.links[0].commands.len(), in_lua);
+            if replies.is_empty() && !self.links[0].writes {
+                return Err(Stop::Withheld);
+            }
+            in_lua = replies.len().max(self.links[0].commands.len()).min(in_lua);
         }
         match guarded::answer(&answer, &self.batch.commands[..in_lua]) {
             Ok(guarded::Answer::Done(mut replies)) => {
@@ -137,4 +142,10 @@ impl<'a> Step<'a> {
             Ok(guarded::Answer::Locked(_)) | Err(_) => Err(Stop::Unknown),
         }
     }
+}
+
+/// How many of the first commands of `link` run in Lua, if any do.
+fn commands_in_lua(link: &Link, proto: Proto, checks_reads: bool) -> usize {
+    let unchanged = link.commands.iter().take_while(|command| part::reply_survives_lua(command, proto)).count();
+    if checks_reads { unchanged.max(link.checked_commands.unwrap_or(0)) } else { unchanged }
 }

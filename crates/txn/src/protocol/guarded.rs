@@ -43,12 +43,13 @@ pub(crate) fn request_by(script: Script, locks: Vec<Bytes>, batch: &Batch, proto
     script.call(&declared, &args)
 }
 
-/// The call, without keys, for `commands` that form links of a chain with these `lengths`. It may run only the first links.
-pub(crate) fn request_of_links(commands: &[Command], lengths: &[usize], proto: Proto) -> Request {
+/// The call, without keys, for `commands` that form `links` of a chain, each given by its length and whether it writes. It may run only the
+/// first links.
+pub(crate) fn request_of_links(commands: &[Command], links: impl ExactSizeIterator<Item = (usize, bool)>, proto: Proto) -> Request {
     let mut head = Fields::default();
-    head.number(0).list(lengths.len());
-    for length in lengths {
-        head.number(*length as u64);
+    head.number(0).list(2 * links.len());
+    for (length, writes) in links {
+        head.number(length as u64).flag(writes);
     }
     head.text(batch::proto(proto));
     let counts = argcs(commands);

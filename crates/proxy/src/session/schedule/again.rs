@@ -43,11 +43,18 @@ pub(crate) async fn together(executor: &Executor, window: &Rc<Window>, claim: &R
     let mut jobs = Vec::from_iter(window.repeats(count).into_iter().map_while(job));
     // Keys may have moved since they were sent.
     jobs.truncate(jobs.iter().take_while(|job| job.profile.unit_kind == jobs[0].profile.unit_kind).count());
+    let all = Unit::new(executor, &jobs, claim);
+    let count = if all.needs_chain() { all.links().len() } else { jobs.len() };
+    jobs.truncate(count);
     if jobs.len() < 2 {
         return Together::Alone;
     }
     let unit = Unit::new(executor, &jobs, claim);
-    unit.supervise(unit.try_once()).await;
+    if unit.needs_chain() {
+        unit.supervise(unit.try_chain()).await;
+    } else {
+        unit.supervise(unit.try_once()).await;
+    }
     if unit.has_lacked_room() {
         window.expect_large();
     }

@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use weft_shards::metrics::Counter;
 use weft_shards::route::Routed;
 use weft_shards::threshold::Threshold;
+use weft_shards::upstream::reply_room::ReplyRoom as _;
 use weft_txn::chain::{self, ChainKind, Form};
 use weft_txn::hold::Hold;
 use weft_txn::part::Parts;
@@ -31,6 +32,7 @@ use super::contention::Contention;
 use super::job::{Job, Stage};
 use super::planned::key_id;
 use super::profile::UnitKind;
+use super::share::Share;
 use super::unit::{Unit, mark_exclusive};
 use crate::clients::budget::Claim;
 use crate::execute::Executor;
@@ -71,8 +73,15 @@ async fn attempt(unit: &Unit<'_>, contention: &Rc<Contention>, conditions: Condi
     if !services.engine.shards.may_lock(jobs.iter().flat_map(|job| job.places())) {
         return;
     }
-    let group =
-        Group { executor, contention, jobs, layout: Layout::of(jobs, &services.upstreams.map()), results: Results::new(jobs), conditions };
+    let group = Group {
+        executor,
+        contention,
+        jobs,
+        share: &unit.share,
+        layout: Layout::of(jobs, &services.upstreams.map()),
+        results: Results::new(jobs),
+        conditions,
+    };
     let work = async {
         // Blocked clients are served only after the release, because they need the same keys.
         match services.blocking.writing(&mut { jobs }, async |_| group.run().await).await {
@@ -93,6 +102,7 @@ struct Group<'a> {
     executor: &'a Executor,
     jobs: &'a [Rc<Job>],
     contention: &'a Rc<Contention>,
+    share: &'a Share,
     layout: Layout<'a>,
     results: Results<'a>,
     conditions: Conditions,
@@ -236,11 +246,19 @@ impl Group<'_> {
     async fn run_chain(&self, chain: &Chain<'_>, holder: TxnId) {
         let mut next = 0;
         let mut form = Form::Digest;
+        let mut has_large_reads = false;
         while next < chain.links.len() {
             let rest = &chain.links[next..];
-            let count = if form == Form::Bare { 1 } else { chain::reach(rest.iter().map(Chained::link)) };
-            let round_trip = self.executor.advance(&rest[..count], ChainKind::Held(holder), form);
-            match self.results.in_turn(chain.portions[next].job, Box::pin(round_trip)).await {
+            let count = if form == Form::Bare || has_large_reads { 1 } else { chain::reach(rest.iter().map(Chained::link)) };
+            let may_drop = !has_large_reads && !self.share.is_for_reads() && !rest[..count].iter().any(|link| link.link().writes());
+            let sent = Box::pin(self.executor.advance(&rest[..count], ChainKind::Held(holder), form));
+            let round_trip = async { if may_drop { self.share.try_reads(count, sent).await } else { Some(sent.await) } };
+            // The keys stay locked, so reads whose replies were dropped can go again, one at a time.
+            let Some(result) = self.results.in_turn(chain.portions[next].job, has_large_reads, round_trip).await else {
+                has_large_reads = true;
+                continue;
+            };
+            match result {
                 Ok(ran) => {
                     for (result, messages) in ran.results.into_iter().zip(ran.messages) {
                         self.results.note_messages(&chain.portions[next], messages);

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 
 use tokio::sync::Notify;
 use weft_shards::upstream::LARGE_FRAME_BYTES;
-use weft_shards::upstream::reply_room::ReplyRoom;
+use weft_shards::upstream::reply_room::{self, ReplyRoom};
 
 use crate::clients::budget::Claim;
 
@@ -31,6 +31,19 @@ impl Share {
 
     pub(super) fn was_refused(&self) -> bool {
         self.was_refused.get()
+    }
+
+    /// Runs `work`, which consists of `count` reads, with the room that reads get. Returns `None` if their replies are larger. So they
+    /// cannot take the memory that the writes of this share need.
+    pub(super) async fn try_reads<T>(&self, count: usize, work: impl Future<Output = T>) -> Option<T> {
+        let reads = Self::new(&self.claim, Some(count * READ_BYTES_MAX));
+        let output = tokio::select! {
+            biased;
+            () = reads.refusal.notified() => return None,
+            output = reply_room::within(Rc::<Self>::clone(&reads), work) => output,
+        };
+        self.taken.update(|taken| taken + reads.taken.take());
+        Some(output)
     }
 
     /// Leaves the `bytes` of a reply to the session, which counts them until the client has read them.
@@ -108,3 +121,6 @@ impl Drop for Share {
         self.give_back(self.taken.get());
     }
 }
+
+/// The room for the replies to one read that runs beside others.
+pub(super) const READ_BYTES_MAX: usize = 256 * 1024;

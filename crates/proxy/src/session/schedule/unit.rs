@@ -16,7 +16,7 @@ use weft_txn::{ExecError, Executed};
 
 use super::job::{Job, Stage};
 use super::profile::UnitKind;
-use super::share::Share;
+use super::share::{READ_BYTES_MAX, Share};
 use crate::clients::budget::Claim;
 use crate::errors;
 use crate::execute::script::chain::{Chained, Ran};
@@ -81,7 +81,7 @@ impl<'a> Unit<'a> {
 
     /// Whether its plain commands must not be one atomic step. One job's conditions would stop the others, and a common reply that is too
     /// large would lose the replies of writes.
-    fn needs_chain(&self) -> bool {
+    pub(super) fn needs_chain(&self) -> bool {
         let has_conditions = self.jobs.iter().any(|job| !job.conditions.is_empty());
         let writes = self.jobs.iter().any(|job| job.profile.writes);
         let mut commands = self.jobs.iter().flat_map(|job| job.commands());
@@ -108,6 +108,23 @@ impl<'a> Unit<'a> {
                 }
             }
             Err(error) => self.fail(self.jobs, &error),
+        }
+    }
+
+    /// Sends plain commands of one participant as a chain, unless the first would have to wait.
+    pub(super) async fn try_chain(&self) {
+        let Executor { services, proto, .. } = self.executor;
+        let chained = self.links();
+        let links = Vec::from_iter(chained.iter().map(Chained::link));
+        let mut sent = &self.jobs[..links.len()];
+        match services.blocking.writing(&mut sent, async |_| Box::pin(services.engine.try_chain(&links, *proto)).await).await {
+            Ok(results) => {
+                for (job, result) in sent.iter().zip(results) {
+                    job.conclude(result.map_err(ExecError::Unmet), services);
+                }
+            }
+            Err(error) if error.may_be_applied() => self.fail(sent, &error),
+            Err(_) => mark_exclusive(sent),
         }
     }
 
@@ -156,11 +173,17 @@ impl<'a> Unit<'a> {
         self.jobs.iter().zip(services.pubsub.publish(&messages, *proto).await).for_each(|(job, result)| self.deliver(job, result));
     }
 
+    /// The links of the first jobs, as many as fit in one chain.
+    pub(super) fn links(&self) -> Vec<Chained<'a>> {
+        let mut chained = Vec::from_iter(self.jobs.iter().map(|job| job.link_of(job.commands().cloned().collect())));
+        chained.truncate(chain::reach(chained.iter().map(Chained::link)));
+        chained
+    }
+
     /// Sends one chain. The jobs that it does not reach wait again.
     async fn chain(&self) {
         let Executor { services, caller, .. } = self.executor;
-        let mut chained = Vec::from_iter(self.jobs.iter().map(|job| job.link_of(job.commands().cloned().collect())));
-        chained.truncate(chain::reach(chained.iter().map(Chained::link)));
+        let chained = self.links();
         let mut sent = &self.jobs[..chained.len()];
         let Ran { results, messages, strayed } = match services
             .blocking
@@ -237,6 +260,3 @@ fn counter(job: &Job) -> Option<Counter> {
         _ => None,
     }
 }
-
-/// The room for the replies to one read that runs beside others.
-const READ_BYTES_MAX: usize = 256 * 1024;

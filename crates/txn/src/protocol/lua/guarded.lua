@@ -1,7 +1,7 @@
 -- Runs commands in one step, unless a transaction's lock blocks them, a condition is unmet, or the server would refuse one.
 -- KEYS: the locks that must be free, then the keys of the commands.
 -- ARGV: the packed fields below; then for each command the number of its words, its kind, and its words.
--- `command_count` may be a list, with a number for each link of a chain. Then it may run only the first links.
+-- `command_count` may be the list of links for `commands.run_links`. Then it may run only the first links.
 local commands, conditions, locks = require('commands'), require('conditions'), require('locks')
 local lock_count, command_count, proto, receipt, checks = cmsgpack.unpack(ARGV[1])
 

@@ -75,11 +75,12 @@ impl<'a> Results<'a> {
         }
     }
 
-    /// Runs the `flight` of a chain whose next job is `front`. While many bytes wait, only the chain with the earliest job goes on.
-    /// Otherwise quick shards could take all memory, and leave none for the reply that the client needs first.
-    pub(super) async fn in_turn<F: Future>(&self, front: usize, flight: F) -> F::Output {
+    /// Runs the `flight` of a chain whose next job is `front`. If its reply `is_large`, or many bytes wait, only the chain with the earliest
+    /// job goes on. Otherwise quick shards could take all memory, and leave none for the reply that the client needs first.
+    pub(super) async fn in_turn<F: Future>(&self, front: usize, is_large: bool, flight: F) -> F::Output {
         self.fronts.send_modify(|fronts| fronts.push(front));
-        let has_turn = |fronts: &Vec<usize>| self.early_bytes.get() <= REPLY_BYTES_MAX || fronts.iter().all(|other| front <= *other);
+        let has_turn =
+            |fronts: &Vec<usize>| !is_large && self.early_bytes.get() <= REPLY_BYTES_MAX || fronts.iter().all(|other| front <= *other);
         if !has_turn(&self.fronts.borrow()) {
             drop(self.fronts.subscribe().wait_for(has_turn).await);
         }

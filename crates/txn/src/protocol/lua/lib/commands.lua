@@ -35,22 +35,27 @@ function commands.run_all(args, at, count, proto, replies)
   return at
 end
 
--- Runs links of so many commands as `lengths` says, each by run_all. It stops at a link that the server would refuse, and when the replies
--- have 256 KiB. Then it sets `replies.is_cut`, by which the guard ends the chain. Returns the error if the first link is refused.
-function commands.run_links(args, at, lengths, proto, replies)
+-- Runs the links of a chain by run_all. `links` has two entries for each: the number of its commands, and whether it writes.
+-- It stops at a link that the server would refuse, and when the replies have 256 KiB. It withholds the replies of a link that only reads
+-- if they raise the total above 1 MiB. In these cases it sets `replies.is_cut`, by which the guard ends the chain.
+-- Returns the error if the first link is refused.
+function commands.run_links(args, at, links, proto, replies)
   local bytes = 0
-  for _, length in ipairs(lengths) do
+  for link = 1, #links, 2 do
     local before, refusal = #replies, nil
     if bytes < 262144 then
-      at, refusal = commands.run_all(args, at, length, proto, replies)
-    end
-    if #replies == before then
-      replies.is_cut = true
-      return before == 0 and refusal
+      at, refusal = commands.run_all(args, at, links[link], proto, replies)
     end
     for i = before + 1, #replies do
       local reply = replies[i]
       bytes = bytes + #(type(reply) == 'string' and reply or cmsgpack.pack(reply))
+    end
+    if bytes > 1048576 and not links[link + 1] then
+      for i = #replies, before + 1, -1 do replies[i] = nil end
+    end
+    if #replies == before then
+      replies.is_cut = true
+      return before == 0 and refusal
     end
   end
 end

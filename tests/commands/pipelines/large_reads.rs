@@ -1,0 +1,153 @@
+//! A write keeps its reply, however large the replies to the reads beside it have become.
+
+use super::{OWNER, keys, pipeline, send, setup, statistic};
+use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, encode, eventually};
+
+const POP: &str = "EVAL return(redis.call('LPOP',KEYS[1])) 1";
+const MEMORY: u64 = 256 << 20;
+
+/// So many replies of this size do not fit into weft's memory together.
+const READS: usize = 40;
+const SIZE: usize = 5_000_000;
+
+fn must_receive_large(client: &mut Client) {
+    fn size(reply: &Reply) -> usize {
+        match reply {
+            Reply::Bulk(value) => value.len(),
+            Reply::Array(items) => items.iter().map(size).sum(),
+            _ => 0,
+        }
+    }
+    let reply = client.receive();
+    assert!(size(&reply) >= SIZE, "{reply:?}");
+}
+
+/// Lets weft expect small replies to `requests`.
+fn warm_up(client: &mut Client, requests: &[String]) {
+    for _ in 0..3 {
+        pipeline(client, requests.to_vec());
+    }
+}
+
+#[test]
+fn a_pop_keeps_its_job_before_reads_of_any_kind() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let weft = setup(&shards, "transactions").within(MEMORY).start();
+    for (grow, read) in [
+        ("XADD {q}v * f", "XREAD STREAMS {q}v 0"),
+        ("SET {q}v", "EVAL_RO return(redis.call('GET',KEYS[1])) 1 {q}v"),
+        ("ZADD {q}v 1", "ZRANGE {q}v 0 -1 WITHSCORES"),
+    ] {
+        let mut client = weft.client();
+        let mut requests = vec![read.to_owned(); READS];
+        requests.insert(0, format!("{POP} {{q}}jobs"));
+        warm_up(&mut client, &requests);
+        pipeline(&mut client, [format!("RPUSH {{q}}jobs job; {grow} {}", "x".repeat(SIZE))]);
+        send(&mut client, requests);
+        assert_eq!(client.receive(), "job".into(), "{read}");
+        for _ in 0..READS {
+            must_receive_large(&mut client);
+        }
+        client.must_int("DEL {q}v", 1);
+    }
+}
+
+#[test]
+fn a_read_that_can_never_fit_fails_alone() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let weft = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).set("transactions.lock_wait_timeout_ms", 10);
+    let weft = weft.within(MEMORY).start();
+    let mut client = weft.client();
+    let requests = [format!("{POP} jobs; GET value; {POP} jobs")];
+    warm_up(&mut client, &requests);
+    client.must_int("RPUSH jobs first second", 2);
+    client.must_int("SETRANGE value 199999999 x", 200_000_000);
+    send(&mut client, requests);
+    assert_eq!(client.receive(), "first".into());
+    assert!(matches!(client.receive(), Reply::Error(_)));
+    assert_eq!(client.receive(), "second".into());
+}
+
+#[test]
+fn a_group_that_holds_its_keys_answers_reads_that_have_grown() {
+    for (mode, grow, read) in [(Mode::Static, "XADD log * f", "XREAD STREAMS log 0"), (Mode::Cluster, "SET {log}v", "GET {log}v")] {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let weft = setup(&shards, "transactions").within(MEMORY).start();
+        let mut client = weft.client();
+        let queues = keys(&shards, "jobs", 6);
+        let mut requests = Vec::from_iter(queues.iter().map(|queue| format!("{POP} {queue}")));
+        requests.extend(vec![read.to_owned(); READS]);
+        requests.push("INCR {log}count".to_owned());
+        warm_up(&mut client, &requests);
+        pipeline(&mut client, queues.iter().map(|queue| format!("RPUSH {queue} job")));
+        pipeline(&mut client, [format!("{grow} {}", "x".repeat(SIZE))]);
+        send(&mut client, requests);
+        for _ in &queues {
+            assert_eq!(client.receive(), "job".into());
+        }
+        for _ in 0..READS {
+            must_receive_large(&mut client);
+        }
+        assert_eq!(client.receive(), Reply::Integer(4));
+    }
+}
+
+#[test]
+fn writes_that_are_sent_again_after_a_lock_keep_their_replies() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let weft = setup(&shards, "transactions").within(MEMORY).start();
+    let [mut client, mut other] = [weft.client(), weft.client()];
+    let [count, value] = ["count", "value"].map(|name| shards.key_on(0, name));
+    let mut requests = vec![format!("INCR {count}"); 23];
+    requests.extend(vec![format!("GET {value}"); READS]);
+    warm_up(&mut client, &requests);
+    shards.lock(&count, OWNER, u64::MAX / 2);
+    send(&mut client, requests);
+    eventually(PATIENCE, "the first write waits", || statistic(&mut other, "lock_waits") > 0);
+    shards.servers()[0].client().must_ok(&["SET", &value, &"x".repeat(SIZE)]);
+    shards.unlock(&count, OWNER);
+    for number in 70..93 {
+        assert_eq!(client.receive(), Reply::Integer(number));
+    }
+    for _ in 0..READS {
+        must_receive_large(&mut client);
+    }
+}
+
+#[test]
+fn a_batch_with_a_delimiter_is_split_among_its_requests() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let weft = setup(&shards, "transactions").within(MEMORY).start();
+    let mut client = weft.client();
+    let mut requests = vec!["LPOP {q}jobs".to_owned()];
+    requests.extend(vec!["GET {q}value".to_owned(); READS]);
+    warm_up(&mut client, &requests);
+    client.must_int("RPUSH {q}jobs job", 1);
+    client.must_int(&format!("SETRANGE {{q}}value {} x", SIZE - 1), SIZE as i64);
+    // A server might repeat the line break in an error, so this request gets a delimiter.
+    let mut bytes = encode(&["HINCRBYFLOAT", "{q}sums", "two\r\nlines", "1"]);
+    bytes.extend(requests.iter().flat_map(|request| encode(request.as_str())));
+    client.send_raw(bytes);
+    assert_eq!([client.receive(), client.receive()], ["1".into(), "job".into()]);
+    for _ in 0..READS {
+        must_receive_large(&mut client);
+    }
+}
+
+#[test]
+fn reads_between_scripts_keep_the_form_of_their_replies() {
+    let reads = "HGETALL h; HMGET h f none; SMEMBERS s; ZRANGE z 0 -1 WITHSCORES; ZRANGE none 0 -1 WITHSCORES; MGET none far; HGETALL s";
+    let mut reads = Vec::from_iter(reads.split("; "));
+    reads.extend(["SRANDMEMBER s 1", "MULTI; HGETALL h; PEXPIRETIME far; EXEC", "MULTI; PEXPIRETIME far; HGETALL h; EXEC"]);
+    let requests = Vec::from_iter(reads.iter().map(|read| format!("{POP} none; {read}")));
+    for flavor in [Flavor::Redis, Flavor::Valkey] {
+        let shards = Shards::start(Mode::Static, flavor, 1);
+        let weft = setup(&shards, "transactions").start();
+        pipeline(&mut weft.client(), ["HSET h f 1 e 2; SADD s m; ZADD z 0.1 a inf b; SET far 1 PXAT 9007199254740993".to_owned()]);
+        for connect in [Client::connect, Client::connect_resp3] {
+            let mut client = connect(weft.address());
+            warm_up(&mut client, &requests);
+            assert_eq!(pipeline(&mut client, requests.clone()), pipeline(&mut connect(shards.servers()[0].address()), requests.clone()));
+        }
+    }
+}
