@@ -25,6 +25,8 @@ enum Mutant {
     HoldUnchecked,
     /// Chains do not wait for the group's transaction.
     ChainsBeforeCommit,
+    /// Chains stop waiting for a transaction whose conditions may still fail.
+    ChainsBeforeConditions,
     /// Writes of one participant join the transaction without a common key.
     StrangersCommit,
     /// A transaction joins a group that begins with another kind of request.
@@ -90,6 +92,16 @@ enum Phase {
     Over,
 }
 
+/// What is known about the conditions of the transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Conditions {
+    Open,
+    /// It has none, or the group has read them under its locks and their keys outlive the commit.
+    Certain,
+    /// A prepare has found one unmet, or has missed their deadline.
+    Failed,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct World {
     requests: [Request; 3],
@@ -97,6 +109,7 @@ struct World {
     silent_shard: Option<usize>,
     /// The chains no longer wait for the transaction.
     is_impatient: bool,
+    conditions: Conditions,
     is_dead: bool,
 }
 
@@ -113,6 +126,10 @@ enum Act {
     },
     /// A shard refuses the transaction, for the sake of any of its requests.
     Refuse,
+    /// The group finds that the conditions cannot fail.
+    ReadConditions,
+    /// A shard refuses the transaction for a condition.
+    FailCondition,
     /// The transaction takes longer than a lease.
     LosePatience,
     /// The group answers its requests, and ends.
@@ -153,7 +170,14 @@ impl World {
     fn new(kinds: [Kind; 3]) -> Self {
         let request =
             |kind| Request { kind, part: None, writes_applied: 0, is_overtaken: false, ran_overtaken: false, result: None, reply: None };
-        Self { requests: kinds.map(request), parts: Default::default(), silent_shard: None, is_impatient: false, is_dead: false }
+        Self {
+            requests: kinds.map(request),
+            parts: Default::default(),
+            silent_shard: None,
+            is_impatient: false,
+            conditions: Conditions::Open,
+            is_dead: false,
+        }
     }
 
     fn has_group(&self) -> bool {
@@ -190,6 +214,7 @@ impl World {
         match request.reply {
             None | Some(Reply::Done) => true,
             Some(Reply::Unknown) => request.shard().is_none_or(|shard| self.silent_shard == Some(shard)),
+            Some(Reply::LockWait) if request.kind == Kind::Transaction && self.conditions == Conditions::Failed => false,
             Some(Reply::LockWait) => self.parts[request.shard().unwrap_or(COMMIT)].has_lapsed && is_followed_by_write,
         }
     }
@@ -276,6 +301,9 @@ impl Rules {
 
     /// What the shards and other proxies can do, also after the proxy's death.
     fn shard_actions(world: &World, acts: &mut Vec<Act>) {
+        if world.parts[COMMIT].phase == Phase::Sent && world.conditions == Conditions::Open {
+            acts.push(Act::FailCondition);
+        }
         for (part, state) in world.parts.iter().enumerate() {
             if state.is_locked {
                 acts.push(Act::LoseHold(part));
@@ -304,7 +332,12 @@ impl Rules {
                 acts.push(Act::Send(part));
             }
         }
-        if world.parts[COMMIT].phase == Phase::Sent {
+        if has_all && world.parts[COMMIT].phase == Phase::Held {
+            acts.push(Act::ReadConditions);
+        }
+        let chains_write = world.requests.iter().any(|request| request.writes() && request.part.is_some_and(|part| part != COMMIT));
+        let awaits_conditions = chains_write && world.conditions == Conditions::Open && !self.has(Mutant::ChainsBeforeConditions);
+        if world.parts[COMMIT].phase == Phase::Sent && !awaits_conditions {
             acts.push(Act::LosePatience);
         }
         if world.parts.iter().all(|part| part.phase == Phase::Over) {
@@ -352,6 +385,11 @@ impl Model for Rules {
                 self.run_part(&mut next, part, (!self.has(Mutant::RepeatsUnknown)).then_some(Reply::Unknown));
             }
             Act::Refuse => next.refuse(),
+            Act::ReadConditions => next.conditions = Conditions::Certain,
+            Act::FailCondition => {
+                next.conditions = Conditions::Failed;
+                next.refuse();
+            }
             Act::LosePatience => {
                 next.is_impatient = true;
                 next.parts[COMMIT].has_lapsed = true;
@@ -406,6 +444,7 @@ fn each_rule_is_needed() {
         (RunsBeforeAllHolds, ORDER),
         (HoldUnchecked, ORDER),
         (ChainsBeforeCommit, FATE),
+        (ChainsBeforeConditions, FATE),
         (StrangersCommit, FATE),
         (TransactionJoinsLate, NO_WAIT),
         (AlwaysRepeats, ORDER),

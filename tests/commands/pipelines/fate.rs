@@ -198,6 +198,34 @@ fn a_condition_is_judged_after_the_read_before_it() {
 }
 
 #[test]
+fn a_prepare_that_outlasts_its_lease_fails_no_transaction_for_a_condition() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let proxy = FaultProxy::start(shards.servers()[0].address());
+    let patient = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).set("transactions.patience_ms", 600_000);
+    let weft = patient.set("transactions.lease_ms", 500).through(&proxy, &shards.servers()[0]).start();
+    let [mut client, mut direct] = [weft.client(), shards.servers()[0].client()];
+    let [version, absent, lease] = ["version", "absent", "lease"].map(|name| shards.key_on(0, name));
+    direct.must_ok(&["SET", &version, "1"]);
+    for (condition, is_met) in [(format!("IFEQ {version} 1"), true), (format!("NX {version}"), false), (format!("XX {lease}"), false)] {
+        let keys = keys(&shards, &condition[..2], 6);
+        let first = format!("MULTI; APPEND {} mark; INCR {}; EXEC {condition}; INCR {}", keys[0], keys[1], keys[2]);
+        let second = format!("MULTI; APPEND {} mark; INCR {}; EXEC NX {absent}; INCR {}", keys[3], keys[5], keys[4]);
+        direct.must_ok(&["SET", &lease, "held", "EX", "300"]);
+        proxy.set(Way::Requests, "mark", Fault::Hold);
+        send(&mut client, [first, second]);
+        proxy.must_spring();
+        direct.must_int(&["PEXPIRE", &lease, "800"], 1);
+        eventually(PATIENCE, "the key expires, later than the locks", || direct.call(&["EXISTS", &lease]) == Reply::Integer(0));
+        proxy.release();
+        let replies = receive(&mut client, 10);
+        assert_eq!(first_error(&replies), None, "{condition}");
+        assert_eq!(replies[3] == Reply::array([4_i64, 1]), is_met, "{condition}");
+        assert_eq!([&replies[4], &replies[8], &replies[9]], [&Reply::Integer(1), &Reply::array([4_i64, 1]), &Reply::Integer(1)]);
+        client.must_int(&["EXISTS", &keys[0], &keys[1]], if is_met { 2 } else { 0 });
+    }
+}
+
+#[test]
 fn a_request_waits_for_no_lock_of_a_later_one() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
     let weft = setup(&shards, "transactions").start();

@@ -140,12 +140,17 @@ pub fn first_unmet(conditions: &[Condition], replies: &mut impl Iterator<Item = 
 /// Whether one of the `conditions` may have ended before another began to hold, if the `replies` to their [`probes`] took so long a `time`.
 /// Where `fields_expire`, a hash may end at any moment.
 pub fn may_be_apart(conditions: &[Condition], replies: &[Bytes], time: Duration, fields_expire: bool) -> bool {
+    are_opposed(conditions.iter()) && may_end_within(conditions, replies, time, fields_expire)
+}
+
+/// Whether a key that one of the `conditions` needs may expire within `time`, by the `replies` to their [`probes`].
+pub fn may_end_within(conditions: &[Condition], replies: &[Bytes], time: Duration, fields_expire: bool) -> bool {
     let left = |reply| u128::try_from(Value::parse(reply).ok()?.integer()?).ok();
     let is_short = |(probe, reply): (Routed, _)| match probe.spec.name {
         "pttl" => left(reply).is_some_and(|left| left <= time.as_millis() + 1),
         _ => fields_expire && reply == "+hash\r\n",
     };
-    are_opposed(conditions.iter()) && probes(conditions).zip(replies).any(is_short)
+    probes(conditions).zip(replies).any(is_short)
 }
 
 impl Fields {

@@ -24,7 +24,7 @@ use weft_shards::upstream::reply_room::ReplyRoom as _;
 use weft_txn::chain::{self, ChainKind, Form};
 use weft_txn::hold::Hold;
 use weft_txn::part::Parts;
-use weft_txn::{ExecError, Executed, TxnId, condition, lock_time, part};
+use weft_txn::{ExecError, Executed, TxnId, Unmet, condition, lock_time, part};
 
 use self::layout::{Chain, Layout, ShardChains};
 use self::results::{Portion, Results};
@@ -111,10 +111,19 @@ struct Group<'a> {
 /// How the transaction treats the conditions of its jobs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Conditions {
-    /// The conditions are usually met, so only the prepare checks them.
+    /// The conditions are usually met, so only the prepare checks them where that is enough.
     Assumed,
     /// The group reads the conditions under its locks, and leaves out the jobs whose conditions are unmet.
     ReadFirst,
+}
+
+/// The jobs of the transaction, divided by their conditions.
+#[derive(Default)]
+struct Judged<'a> {
+    met: Vec<&'a Portion>,
+    unmet: Vec<(&'a Portion, Unmet)>,
+    /// A key may expire before the prepare checks it, so chains that write have to wait for the outcome.
+    may_expire: bool,
 }
 
 impl Group<'_> {
@@ -123,12 +132,22 @@ impl Group<'_> {
         let begun = Instant::now();
         let mut holds = self.hold().await.ok_or(ExecError::LockWait)?;
         let patience = 4 * begun.elapsed() + RELEASE_PATIENCE.duration();
-        let Some(transaction) = holds.split_off(self.layout.shards.len()).pop() else {
+        let Some(mut transaction) = holds.split_off(self.layout.shards.len()).pop() else {
             self.run_shards(holds, patience).await;
             return Ok(());
         };
-        let mut commit = Box::pin(self.commit(transaction));
-        match timeout(self.executor.services.config.transactions.lease, &mut commit).await {
+        let lease = self.executor.services.config.transactions.lease;
+        let judged = match timeout(lease, self.judge_conditions(&mut transaction)).await.unwrap_or(Err(ExecError::LockWait)) {
+            Ok(judged) => judged,
+            Err(error) => {
+                join_all(holds.into_iter().chain([transaction]).map(|hold| release(hold, patience))).await;
+                return Err(error);
+            }
+        };
+        let mut commit = Box::pin(self.commit(transaction, &judged));
+        // If a condition failed after a chain has written, the transaction's other jobs could not go again in their order.
+        let committed = if judged.may_expire { Ok((&mut commit).await) } else { timeout(lease, &mut commit).await };
+        match committed {
             Ok(Ok(())) => self.run_shards(holds, patience).await,
             Ok(Err(refusal)) => {
                 join_all(holds.into_iter().map(|hold| release(hold, patience))).await;
@@ -190,25 +209,37 @@ impl Group<'_> {
         part::divide_if(jobs().flat_map(|job| job.commands()).cloned().collect(), jobs().flat_map(|job| &job.conditions).cloned())
     }
 
-    /// Runs the transaction. After an error, nothing of it is applied, and its jobs have no result.
-    async fn commit(&self, mut hold: Hold) -> Result<(), ExecError> {
+    /// Reads the conditions of the transaction under its locks, unless the prepare alone may check them. It may not beside chains that
+    /// write, because these run without waiting for a slow prepare.
+    async fn judge_conditions(&self, hold: &mut Hold) -> Result<Judged<'_>, ExecError> {
+        let services = &self.executor.services;
         let staged = &self.layout.staged;
-        if self.conditions == Conditions::Assumed {
-            return self.commit_jobs(hold, &Vec::from_iter(staged)).await;
-        }
         let conditions = Vec::from_iter(staged.iter().flat_map(|portion| &self.jobs[portion.job].conditions).cloned());
-        let mut probes = hold.probe(&conditions).await?.ok_or(ExecError::LockWait)?.into_iter();
-        let mut met = Vec::new();
-        let mut left_out = Vec::new();
+        // All staged jobs write.
+        let chains_write = self.jobs.iter().filter(|job| job.profile.writes).count() > staged.len();
+        if conditions.is_empty() || self.conditions == Conditions::Assumed && !chains_write {
+            return Ok(Judged { met: Vec::from_iter(staged), ..Judged::default() });
+        }
+        let replies = hold.probe(&conditions).await?.ok_or(ExecError::LockWait)?;
+        let commit_max = services.config.transactions.lease + services.config.transactions.patience;
+        let fields_expire = services.engine.shards.abilities().expire_fields;
+        let may_expire = chains_write && condition::may_end_within(&conditions, &replies, commit_max, fields_expire);
+        let mut judged = Judged { may_expire, ..Judged::default() };
+        let mut replies = replies.into_iter();
         for portion in staged {
-            match condition::first_unmet(&self.jobs[portion.job].conditions, &mut probes).map_err(ExecError::Refused)? {
-                Some(unmet) => left_out.push((portion, unmet)),
-                None => met.push(portion),
+            match condition::first_unmet(&self.jobs[portion.job].conditions, &mut replies).map_err(ExecError::Refused)? {
+                Some(unmet) => judged.unmet.push((portion, unmet)),
+                None => judged.met.push(portion),
             }
         }
-        self.commit_jobs(hold, &met).await?;
-        for (portion, unmet) in left_out {
-            self.results.note(portion, Err(ExecError::Unmet(unmet)));
+        Ok(judged)
+    }
+
+    /// Runs the transaction. After an error, nothing of it is applied, and its jobs have no result.
+    async fn commit(&self, hold: Hold, judged: &Judged<'_>) -> Result<(), ExecError> {
+        self.commit_jobs(hold, &judged.met).await?;
+        for (portion, unmet) in &judged.unmet {
+            self.results.note(portion, Err(ExecError::Unmet(*unmet)));
         }
         Ok(())
     }
