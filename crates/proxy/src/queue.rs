@@ -1,13 +1,17 @@
 //! The commands that MULTI queues.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use weft_redis::command::{self, CommandSpec};
+use futures::future::try_join_all;
+use weft_redis::command::{self, CommandSpec, Handling};
 use weft_redis::resp::{Proto, Request, error_reply};
+use weft_redis::slot::Slot;
 use weft_shards::config::TransactionConfig;
 use weft_shards::plan::{Pending, Plan};
 use weft_shards::route::{self, Place, Routed};
-use weft_shards::topology::SlotMap;
-use weft_txn::{Condition, internal_keys};
+use weft_shards::topology::{ShardId, SlotMap};
+use weft_txn::{Condition, ExecError, Shards, internal_keys};
 
 use crate::clients::budget::FREE_BYTES;
 use crate::clients::pause;
@@ -90,8 +94,7 @@ impl Queue {
     pub(crate) fn keyless(&self) -> impl Iterator<Item = &Pending> {
         self.plans.iter().filter_map(|plan| match plan {
             Plan::AnyShard(pending) | Plan::AllShards(pending) => Some(pending),
-            Plan::Proxy(pending) if matches!(pending.spec.name, "publish" | "spublish") => Some(pending),
-            _ => None,
+            _ => plan.message(),
         })
     }
 
@@ -182,6 +185,21 @@ pub(crate) fn acts_at_once(name: &str) -> bool {
 
 /// So many commands at the start of a queue are weighed only if they have many arguments.
 const LIGHT_COMMANDS: usize = 32;
+
+/// Fails if a shard would refuse one of the queued commands that are `keyless`. These run when the others have been applied.
+pub(crate) async fn vet(shards: &Shards, keyless: impl Iterator<Item = &Pending>) -> Result<(), ExecError> {
+    let (map, mut asked) = (shards.upstreams.map(), BTreeMap::<ShardId, Vec<&Request>>::new());
+    for Pending { spec, request } in keyless {
+        let targets: Vec<ShardId> = match spec.name {
+            "publish" => map.owner(Slot::FIRST).into_iter().collect(),
+            "spublish" => map.owner(Slot::of(request.arg(1))).into_iter().collect(),
+            _ if spec.handling == Handling::AnyShard => shards.by_health().into_iter().take(1).collect(),
+            _ => map.ids().collect(),
+        };
+        targets.into_iter().for_each(|shard| asked.entry(shard).or_default().push(request));
+    }
+    try_join_all(asked.iter().map(|(shard, commands)| shards.vet(*shard, commands))).await.map(drop)
+}
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]

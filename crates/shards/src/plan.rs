@@ -215,6 +215,15 @@ impl Plan {
         }
     }
 
+    /// The command, if it is PUBLISH or SPUBLISH.
+    #[inline]
+    pub fn message(&self) -> Option<&Pending> {
+        match self {
+            Self::Proxy(pending) if matches!(pending.spec.name, "publish" | "spublish") => Some(pending),
+            _ => None,
+        }
+    }
+
     /// The command, if one participant has all of its keys.
     #[inline]
     pub fn routed(&self) -> Option<&Routed> {

@@ -8,24 +8,20 @@
 //! If the queue is only a write to one participant, EXEC takes the fast path of a plain write, unless it must keep an order with the
 //! requests to other participants.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use smallvec::SmallVec;
 use weft_redis::command::{self, Flags, Handling, Scope};
 use weft_redis::resp::{Request, error_reply};
-use weft_redis::slot::Slot;
 use weft_shards::metrics::Counter;
 use weft_shards::plan::{Pending, Plan, Planner, Way};
 use weft_shards::route::{self, Place, Routed};
-use weft_shards::topology::ShardId;
 use weft_shards::upstream::{ReplySink, ShardSet, WriteBatcher, overflow};
 use weft_txn::path::{Batcher, Duty, InFlight, Path};
 use weft_txn::watch::Watch;
-use weft_txn::{ExecError, Executed, Shards};
+use weft_txn::{ExecError, Executed};
 
 use super::Session;
 use super::state::{Mode, Step};
@@ -35,7 +31,7 @@ use crate::commands::local;
 use crate::errors;
 use crate::execute::{Preconditions, Work};
 use crate::order::Class;
-use crate::queue::Queue;
+use crate::queue::{Queue, vet};
 use crate::window::{RequestClass, Shape, Window};
 
 impl Session {
@@ -342,7 +338,7 @@ impl Session {
             context.counts.count_cross_shard("exec");
         }
         if queue.keyless().next().is_some()
-            && let Err(error) = Box::pin(vet(&context.engine.shards, &queue)).await
+            && let Err(error) = Box::pin(vet(&context.engine.shards, queue.keyless())).await
         {
             self.reply(|reply| errors::transaction(reply, &error, &context.upstreams));
             return false;
@@ -414,19 +410,4 @@ impl Session {
             }
         }
     }
-}
-
-/// Refuses `queue` if a shard would refuse one of its commands without keys. These run when the others have been applied.
-async fn vet(shards: &Shards, queue: &Queue) -> Result<(), ExecError> {
-    let (map, mut asked) = (shards.upstreams.map(), BTreeMap::<ShardId, Vec<&Request>>::new());
-    for Pending { spec, request } in queue.keyless() {
-        let targets: Vec<ShardId> = match spec.name {
-            "publish" => map.owner(Slot::FIRST).into_iter().collect(),
-            "spublish" => map.owner(Slot::of(request.arg(1))).into_iter().collect(),
-            _ if spec.handling == Handling::AnyShard => shards.by_health().into_iter().take(1).collect(),
-            _ => map.ids().collect(),
-        };
-        targets.into_iter().for_each(|shard| asked.entry(shard).or_default().push(request));
-    }
-    try_join_all(asked.iter().map(|(shard, commands)| shards.vet(*shard, commands))).await.map(drop)
 }

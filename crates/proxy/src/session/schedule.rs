@@ -86,7 +86,24 @@ impl Schedule {
     pub(crate) fn push(&mut self, job: Job) {
         self.weight += job.weight;
         self.has_changed = true;
-        self.jobs.push(Entry { job: Rc::new(job), unit: None });
+        let job = Rc::new(job);
+        let publisher = job.publisher();
+        self.jobs.push(Entry { job, unit: None });
+        if let Some(publisher) = publisher {
+            self.push(publisher);
+        }
+    }
+
+    /// Drops the jobs that have not begun, after their client was killed. A transaction that has begun still publishes its messages.
+    pub(crate) fn abandon(&mut self) {
+        let has_begun = |job: &Rc<Job>| job.stage.get() == Stage::Running || job.is_answered();
+        self.remove(|entry| entry.unit.is_none() && !entry.job.transaction.as_ref().is_some_and(has_begun));
+    }
+
+    fn remove(&mut self, is_over: impl FnMut(&mut Entry) -> bool) {
+        for entry in self.jobs.extract_if(.., is_over) {
+            self.weight -= entry.job.weight;
+        }
     }
 
     /// How many jobs are unfinished.
@@ -119,6 +136,9 @@ impl Schedule {
         if !ended.is_empty() {
             self.end_units(&ended);
         }
+        if self.due_messages().next().is_some() {
+            self.has_changed = true;
+        }
         self.has_changed && !self.jobs.is_empty() && self.rounds.len() < ROUNDS_MAX
     }
 
@@ -128,9 +148,7 @@ impl Schedule {
                 job.stage.set(Stage::Waiting);
             }
         }
-        for entry in self.jobs.extract_if(.., |entry| entry.unit.is_none() && entry.job.is_answered()) {
-            self.weight -= entry.job.weight;
-        }
+        self.remove(|entry| entry.unit.is_none() && entry.job.is_answered());
         self.rounds.retain(|round| !round.is_empty());
         self.has_changed = true;
     }
@@ -138,15 +156,19 @@ impl Schedule {
     /// Begins the next round, if there is one, or hands the first job to the window to run exclusively.
     pub(crate) fn begin_round(&mut self, executor: Executor, contention: &Rc<Contention>, placement: u64, running: Running) {
         let services = &executor.services;
-        if self.rounds.is_empty() && self.jobs.first().is_some_and(|entry| is_exclusive(placement, &entry.job)) {
-            let job = self.jobs.remove(0).job;
-            self.weight -= job.weight;
-            return self.window.run_again(job.ticket);
+        let for_messages = self.unit_for_messages();
+        if for_messages.is_none() && self.rounds.is_empty() && self.jobs.first().is_some_and(|entry| is_exclusive(placement, &entry.job)) {
+            let ticket = self.jobs[0].job.ticket;
+            self.remove(|entry| entry.job.ticket == ticket);
+            return self.window.run_again(ticket);
         }
         let now = Instant::now();
         let policy =
             RoundPolicy { order: services.config.pipeline_order, is_strict: services.is_strict(), group_max: contention.group_max(now) };
-        let round = policy.next(&self.candidates(placement), |number| may_lock(services, contention, &self.jobs[number].job, now));
+        let round = match for_messages {
+            Some(unit) => Round::Free(vec![unit]),
+            None => policy.next(&self.candidates(placement), |number| may_lock(services, contention, &self.jobs[number].job, now)),
+        };
         let is_held = matches!(round, Round::Held(_));
         let units = match round {
             Round::Free(units) => units,
@@ -168,6 +190,23 @@ impl Schedule {
         self.rounds.push(round);
     }
 
+    /// The messages that are due, or else the transactions whose messages have to be vetted.
+    fn unit_for_messages(&self) -> Option<Vec<usize>> {
+        let mut unit = Vec::from_iter(self.due_messages());
+        if unit.is_empty() {
+            let first = self.jobs.iter().take(JOBS_MAX).enumerate();
+            unit.extend(first.filter(|(_, Entry { job, .. })| job.needs_vet.get() && job.stage.get() == Stage::Waiting).map(|(at, _)| at));
+        }
+        Some(unit).filter(|unit| !unit.is_empty())
+    }
+
+    /// The messages before which all jobs are answered. They do not wait for the end of a group, whose later replies wait for theirs.
+    fn due_messages(&self) -> impl Iterator<Item = usize> {
+        let is_ready = |job: &Job| job.profile.is_message() && job.stage.get() == Stage::Waiting && !job.needs_vet.get();
+        let unanswered = self.jobs.iter().enumerate().filter(|(_, entry)| !entry.job.is_answered());
+        unanswered.map_while(move |(number, entry)| is_ready(&entry.job).then_some(number)).take(JOBS_MAX)
+    }
+
     /// The first jobs, as many as may be in flight together.
     fn candidates(&self, placement: u64) -> Vec<Waiting<'_>> {
         // Replies pile up behind a first job that waits.
@@ -183,10 +222,12 @@ impl Schedule {
             if !only_reads && let Some(kind) = job.pace_key {
                 load += self.pace.load(kind);
             }
-            if keys > KEYS_MAX || load > pace::CAPACITY || is_exclusive(placement, job) {
+            if keys > KEYS_MAX || load > pace::CAPACITY || is_exclusive(placement, job) || job.needs_vet.get() {
                 break;
             }
-            candidates.push(Waiting { number, profile: &job.profile, is_running: unit.is_some(), unit_max: job.unit_max.get() });
+            // The messages of an EXEC begin only when they are due. Until then they just hold up later messages.
+            let is_running = unit.is_some() || job.is_exec && job.profile.is_message();
+            candidates.push(Waiting { number, profile: &job.profile, is_running, unit_max: job.unit_max.get() });
         }
         candidates
     }

@@ -134,8 +134,8 @@ impl Session {
             queue.close(&pending.request);
         }
         let fits = |job: &Job| {
-            // What a script publishes to its own client must follow its reply.
-            !(job.is_publishing_script() && self.client.profile.subscriptions.any())
+            // What a script or a transaction publishes to its own client must follow its reply.
+            !(job.publishes_inside() && self.client.profile.subscriptions.any())
                 && self.pipeline.schedule.as_ref().is_none_or(|schedule| schedule.weight() < WEIGHT_MAX)
                 && self.claim.grow(self.buffered() + job.weight)
         };
@@ -197,19 +197,23 @@ impl Session {
         let Some(mut schedule) = self.pipeline.schedule.take() else { return };
         self.register(cx);
         let before = schedule.len();
+        let is_killed = self.client.is_killed();
         while schedule.poll_rounds(cx)
-            && self.window.is_settled()
-            && !self.window.is_again()
-            && self.window.room_again() != Room::None
-            && !self.client.is_killed()
+            && (is_killed || self.window.is_settled() && !self.window.is_again() && self.window.room_again() != Room::None)
             && let Poll::Ready(running) = self.context.barrier.poll_enter(cx)
         {
+            if is_killed {
+                schedule.abandon();
+            }
             schedule.begin_round(self.executor(), &self.context.contention, self.context.barrier.placement(), running);
+        }
+        if is_killed {
+            schedule.abandon();
         }
         if schedule.len() < before {
             cx.waker().wake_by_ref();
         }
-        self.pipeline.schedule = Some(schedule).filter(|schedule| schedule.is_running() || schedule.len() > 0 && !self.client.is_killed());
+        self.pipeline.schedule = Some(schedule).filter(|schedule| schedule.is_running() || schedule.len() > 0);
     }
 }
 

@@ -1,14 +1,17 @@
 //! A request in the schedule. It owns all that it needs to run and to be answered.
+//!
+//! An EXEC with both keys and messages becomes two jobs, because messages go to another shard, and later requests need not wait for them.
+//! The first job runs the commands with keys. If that succeeds, its *publisher* sends the messages, and answers the client.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 use weft_redis::command::{Handling, returns_data};
-use weft_redis::resp::{Proto, ReplyWriter, Request};
+use weft_redis::resp::{Proto, ReplyWriter};
 use weft_shards::metrics::Counter;
-use weft_shards::plan::{Plan, Way};
+use weft_shards::plan::{Pending, Plan, Way};
 use weft_shards::route::{self, Place, Routed};
 use weft_shards::upstream::Upstreams;
 use weft_txn::chain::Link;
@@ -39,6 +42,12 @@ pub(crate) struct Job {
     /// The most jobs that a unit with it may have. Set after a larger unit has met a lock.
     pub(super) unit_max: Cell<Option<usize>>,
     pub(super) stage: Cell<Stage>,
+    /// It is an EXEC whose messages a shard might forbid, which would abort it. It must not run until the shard has been asked.
+    pub(super) needs_vet: Cell<bool>,
+    /// Set for a publisher: the job with the commands of its EXEC.
+    pub(super) transaction: Option<Rc<Self>>,
+    /// The pieces of its reply while that waits for its publisher, with `None` for each message.
+    partial_reply: RefCell<Vec<Option<Bytes>>>,
     /// The [placement](weft_shards::topology::Moves::placement) by which it was routed.
     pub(super) placement: u64,
     /// The memory that it needs while it runs.
@@ -87,6 +96,9 @@ impl Job {
         let profile = Planned { way, plans: &plans, conditions: &conditions, is_exec, call: call.as_ref() }.profile(executor)?;
         Some(Self {
             pace_key: if profile.is_message() { None } else { pace_key(&plans) },
+            needs_vet: Cell::new(is_exec && plans.iter().any(|plan| plan.message().is_some())),
+            transaction: None,
+            partial_reply: RefCell::default(),
             way,
             plans,
             conditions,
@@ -103,9 +115,37 @@ impl Job {
         })
     }
 
-    /// Whether it is a script that may publish.
-    pub(crate) fn is_publishing_script(&self) -> bool {
-        self.profile.publishes && self.profile.class == Class::ATOMIC
+    /// Its publisher, if it needs one.
+    pub(super) fn publisher(self: &Rc<Self>) -> Option<Self> {
+        self.has_publisher().then(|| Self {
+            way: Way::Proxy,
+            plans: self.plans.iter().filter(|plan| plan.message().is_some()).cloned().collect(),
+            conditions: Vec::new(),
+            is_exec: true,
+            call: None,
+            profile: Profile::of_messages(),
+            pace_key: None,
+            unit_max: Cell::new(None),
+            stage: Cell::new(Stage::Waiting),
+            needs_vet: Cell::new(false),
+            transaction: Some(Rc::clone(self)),
+            partial_reply: RefCell::default(),
+            placement: self.placement,
+            // It keeps the first job in memory.
+            weight: self.weight,
+            ticket: self.ticket,
+            window: Rc::clone(&self.window),
+            proto: self.proto,
+        })
+    }
+
+    fn has_publisher(&self) -> bool {
+        self.is_exec && !self.profile.is_message() && self.messages().next().is_some()
+    }
+
+    /// Whether it is a script or an EXEC that may publish.
+    pub(crate) fn publishes_inside(&self) -> bool {
+        self.profile.publishes && self.profile.class == Class::ATOMIC || self.is_exec && self.messages().next().is_some()
     }
 
     /// Whether a snapshot can answer it.
@@ -122,7 +162,11 @@ impl Job {
     }
 
     pub(super) fn is_answered(&self) -> bool {
-        matches!(self.stage.get(), Stage::Answered { .. })
+        match &self.transaction {
+            // A transaction that fails answers the client itself.
+            Some(transaction) => transaction.is_answered() && transaction.partial_reply.borrow().is_empty(),
+            None => matches!(self.stage.get(), Stage::Answered { .. }),
+        }
     }
 
     /// What the pace can learn from it.
@@ -150,9 +194,9 @@ impl Job {
         Some(if self.is_exec { "exec" } else { spec.name })
     }
 
-    /// The request, if it is a message.
-    pub(super) fn message(&self) -> Option<Request> {
-        if let [Plan::Proxy(message)] = &self.plans[..] { Some(message.request.clone()) } else { None }
+    /// Its PUBLISH and SPUBLISH commands.
+    pub(super) fn messages(&self) -> impl Iterator<Item = &Pending> {
+        self.plans.iter().filter_map(Plan::message)
     }
 
     /// Answers it with as many of `replies` as it has commands.
@@ -161,16 +205,34 @@ impl Job {
         if self.is_exec {
             pieces.push(self.written(|reply| reply.array(self.plans.len())));
         }
+        let mut partial = Vec::new();
         for plan in &self.plans {
             match plan {
                 Plan::Parts(_, parts) => {
                     pieces.extend(parts.merge(&Vec::from_iter(replies.by_ref().take(parts.commands().len())), self.proto))
                 }
                 Plan::Reply(reply) => pieces.push(reply.clone()),
+                Plan::Proxy(_) if self.has_publisher() => partial.extend(pieces.drain(..).map(Some).chain([None])),
                 _ => pieces.extend(replies.next()),
             }
         }
-        self.finish(&pieces);
+        if partial.is_empty() {
+            return self.finish(&pieces);
+        }
+        partial.extend(pieces.into_iter().map(Some));
+        let bytes = partial.iter().flatten().map(Bytes::len).sum();
+        self.mark_answered(bytes);
+        self.window.count_partial_reply(bytes);
+        self.partial_reply.replace(partial);
+    }
+
+    /// Answers it with as many of `results` as it has messages.
+    pub(super) fn answer_messages(&self, results: &mut impl Iterator<Item = Result<Bytes, ExecError>>, upstreams: &Upstreams) {
+        let mut replies = results.map(|result| result.unwrap_or_else(|error| self.written(|reply| errors::exec(reply, &error, upstreams))));
+        let Some(transaction) = &self.transaction else { return self.answer(&mut replies) };
+        let partial = transaction.partial_reply.take();
+        self.window.forget_partial_reply(partial.iter().flatten().map(Bytes::len).sum());
+        self.finish(&Vec::from_iter(partial.into_iter().filter_map(|piece| piece.or_else(|| replies.next()))));
     }
 
     /// Answers it after it has run among others, where the engine counts no transaction of one participant.
@@ -195,12 +257,16 @@ impl Job {
     }
 
     fn finish(&self, pieces: &[Bytes]) {
-        let answered = Stage::Answered { reply_bytes: pieces.iter().map(Bytes::len).sum() };
+        self.mark_answered(pieces.iter().map(Bytes::len).sum());
+        self.window.answer(self.ticket, pieces);
+    }
+
+    fn mark_answered(&self, reply_bytes: usize) {
+        let answered = Stage::Answered { reply_bytes };
         assert_eq!(self.stage.replace(answered), Stage::Running, "a job is answered once, by the round that has it");
         if let Some(name) = self.cross_shard_name() {
             self.window.count_cross_shard(name);
         }
-        self.window.answer(self.ticket, pieces);
     }
 
     fn written(&self, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Bytes {
@@ -219,7 +285,7 @@ impl Writer for &[Rc<Job>] {
 /// A hash of the script of `plans`, or of the names of their commands that return stored data.
 fn pace_key(plans: &[Plan]) -> Option<u64> {
     let mut names = SmallVec::<[&[u8]; 4]>::new();
-    for (spec, request) in plans.iter().filter_map(Plan::request) {
+    for (spec, request) in plans.iter().filter(|plan| plan.message().is_none()).filter_map(Plan::request) {
         if spec.handling == Handling::Script {
             names.push(request.arg(1));
         } else if returns_data(spec, request) && !names.contains(&spec.name.as_bytes()) {

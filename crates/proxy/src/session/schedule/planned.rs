@@ -29,6 +29,9 @@ pub(super) struct Planned<'a> {
 impl Planned<'_> {
     /// `None` if the request has to run exclusively.
     pub(super) fn profile(&self, executor: &Executor) -> Option<Profile> {
+        if !self.plans.is_empty() && self.plans.iter().all(|plan| plan.message().is_some()) {
+            return Some(Profile::of_messages());
+        }
         let unit_kind = self.unit_kind(executor)?;
         let map = executor.services.upstreams.map();
         let used = || self.plans.iter().flat_map(Plan::keys).map(|(_, name)| name);
@@ -37,15 +40,14 @@ impl Planned<'_> {
         keys.dedup();
         let writes = match self.call {
             Some(call) => call.link.writes(),
-            None => unit_kind == UnitKind::Message || self.plans.iter().any(Plan::writes),
+            None => self.plans.iter().any(Plan::writes),
         };
         let publishes = match self.call {
             Some(call) => call.publishes,
             None if unit_kind == UnitKind::Solo => scripts_publish(&executor.services, self.plans)?,
-            None => unit_kind == UnitKind::Message,
+            None => false,
         };
         let class = match self.plans {
-            [Plan::Proxy(_)] => Class::MESSAGE,
             [Plan::OneShard(command)] if !command.is_script() && !self.is_exec => Class::of(command.spec, writes),
             _ => Class::ATOMIC,
         };
@@ -63,9 +65,6 @@ impl Planned<'_> {
     }
 
     fn unit_kind(&self, executor: &Executor) -> Option<UnitKind> {
-        if self.way == Way::Proxy {
-            return Some(UnitKind::Message);
-        }
         if !self.plans.iter().all(can_be_scheduled) {
             return None;
         }
@@ -108,7 +107,7 @@ fn can_be_scheduled(plan: &Plan) -> bool {
         Plan::Parts(..) | Plan::Streams(..) | Plan::Move(_) | Plan::Copies(_) => true,
         // Only the session counts the errors inside the reply to an EXEC.
         Plan::Reply(reply) => !reply.starts_with(b"-"),
-        _ => false,
+        _ => plan.message().is_some(),
     }
 }
 

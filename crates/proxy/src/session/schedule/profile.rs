@@ -56,6 +56,21 @@ pub(super) enum Demand {
 }
 
 impl Profile {
+    /// The profile of messages.
+    pub(super) fn of_messages() -> Self {
+        Self {
+            class: Class::MESSAGE,
+            unit_kind: UnitKind::Message,
+            keys: SmallVec::new(),
+            used: SmallVec::new(),
+            checked: Vec::new(),
+            writes: true,
+            is_script: false,
+            publishes: true,
+            is_confined: true,
+        }
+    }
+
     pub(super) fn demand(&self) -> Demand {
         match self.unit_kind {
             UnitKind::TwoPhase(_) => Demand::Commit,

@@ -8,8 +8,10 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use tokio::time::timeout;
 use weft_redis::command::returns_data;
 use weft_shards::metrics::Counter;
+use weft_shards::threshold::Threshold;
 use weft_shards::upstream::reply_room::{self, ReplyRoom as _};
 use weft_txn::chain::{self, ChainKind, Form};
 use weft_txn::{ExecError, Executed};
@@ -18,10 +20,10 @@ use super::job::{Job, Stage};
 use super::profile::UnitKind;
 use super::share::{READ_BYTES_MAX, Share};
 use crate::clients::budget::Claim;
-use crate::errors;
 use crate::execute::script::chain::{Chained, Ran};
 use crate::execute::{Executor, Preconditions, Work};
 use crate::paused::or_detour;
+use crate::{errors, queue};
 
 /// Jobs of one client in their order, while they run.
 pub(super) struct Unit<'a> {
@@ -61,13 +63,14 @@ impl<'a> Unit<'a> {
         }
     }
 
-    /// Runs the jobs, which all have the same [`UnitKind`].
+    /// Runs the jobs, which all have the same [`UnitKind`], or all need to be vetted.
     pub(super) async fn run(&self) {
         let services = &self.executor.services;
         let is_shared = self.jobs.len() > 1;
         let needs_replicas =
             services.config.transactions.wait.is_required() && self.jobs.iter().any(|job| job.is_exec && job.profile.writes);
         match self.jobs[0].profile.unit_kind {
+            _ if self.jobs[0].needs_vet.get() => Box::pin(self.vet()).await,
             UnitKind::Message => Box::pin(self.publish()).await,
             _ if self.jobs.iter().any(|job| job.call.is_some()) => Box::pin(self.chain()).await,
             UnitKind::Chained(_) if is_shared && self.needs_chain() => Box::pin(self.chain()).await,
@@ -169,8 +172,22 @@ impl<'a> Unit<'a> {
 
     async fn publish(&self) {
         let Executor { services, proto, .. } = self.executor;
-        let messages = Vec::from_iter(self.jobs.iter().filter_map(|job| job.message()));
-        self.jobs.iter().zip(services.pubsub.publish(&messages, *proto).await).for_each(|(job, result)| self.deliver(job, result));
+        let messages = Vec::from_iter(self.jobs.iter().flat_map(|job| job.messages()).map(|message| message.request.clone()));
+        let mut results = services.pubsub.publish(&messages, *proto).await.into_iter();
+        for job in self.jobs {
+            job.answer_messages(&mut results, &services.upstreams);
+        }
+    }
+
+    /// Asks the shards whether they allow the messages of these transactions. If one does not, or is slow, each asks again by itself.
+    async fn vet(&self) {
+        let vetted = queue::vet(&self.executor.services.engine.shards, self.jobs.iter().flat_map(|job| job.messages()));
+        if !matches!(timeout(VET_PATIENCE.duration(), vetted).await, Ok(Ok(()))) {
+            mark_exclusive(self.jobs);
+        }
+        for job in self.jobs {
+            job.needs_vet.set(false);
+        }
     }
 
     /// The links of the first jobs, as many as fit in one chain.
@@ -260,3 +277,6 @@ fn counter(job: &Job) -> Option<Counter> {
         _ => None,
     }
 }
+
+/// A shard that takes longer has probably failed, and only some of the transactions may need it.
+const VET_PATIENCE: Threshold = Threshold::from_millis(1000);

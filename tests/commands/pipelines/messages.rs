@@ -1,0 +1,84 @@
+//! Pipelined transactions publish their messages once, in order, and only if they are applied.
+
+use super::{COUNT, ORDERS, OWNER, pipeline, send, setup, statistic};
+use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, eventually};
+
+fn subscribe(mut client: Client) -> Client {
+    client.call("SUBSCRIBE news");
+    client
+}
+
+/// The messages before the one that says `end`.
+fn heard(subscriber: &mut Client) -> Vec<Reply> {
+    std::iter::repeat_with(|| subscriber.receive()).take_while(|message| *message != Reply::array(["message", "news", "end"])).collect()
+}
+
+#[test]
+fn replies_and_messages_are_those_of_one_server() {
+    let kinds = [
+        "MULTI; INCR @; PUBLISH news #; EXEC",
+        "MULTI; PUBLISH news #; MGET @ a b; PING; SPUBLISH @ #; INCR a; PUBLISH news #; GET @; EXEC",
+        "MULTI; GET @; PUBLISH news #; EXEC",
+        "MULTI; LPOP @ 1; PUBLISH news #; EXEC",
+        "MULTI; SET b #; PUBLISH news #; RENAME b @; EXEC",
+        &format!("MULTI; PUBLISH news #; EVAL {COUNT} 1 @; EXEC"),
+        "MULTI; PUBLISH news #; PUBLISH other #; EXEC",
+        "EVAL redis.call('INCR',KEYS[1])redis.call('PUBLISH','news',ARGV[1]) 1 @ #",
+        "INCR @; PUBLISH news #",
+    ];
+    let plain = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let mut rng = fastrand::Rng::with_seed(7);
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        plain.servers()[0].client().must_ok("FLUSHALL");
+        for order in ORDERS {
+            let weft = setup(&shards, order).start();
+            let request =
+                |number: u32| rng.choice(kinds).unwrap().replace('@', &format!("k{}", rng.u8(..9))).replace('#', &number.to_string());
+            let requests = Vec::from_iter((0..100).map(request).chain(["PUBLISH news end".to_owned()]));
+            let [got, expected] = [weft.address(), plain.servers()[0].address()].map(|address| {
+                let mut subscriber = subscribe(Client::connect(address));
+                let replies = pipeline(&mut Client::connect(address), requests.clone());
+                let messages = heard(&mut subscriber);
+                subscriber.call("UNSUBSCRIBE");
+                (replies, messages)
+            });
+            assert_eq!(got, expected, "{mode:?}, {order}");
+        }
+    }
+}
+
+#[test]
+fn a_transaction_that_is_refused_neither_writes_nor_publishes() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    for server in shards.servers() {
+        server.client().must_ok("ACL SETUSER default -spublish -pfadd");
+    }
+    let weft = setup(&shards, "transactions").start();
+    let mut client = weft.client();
+    let mut subscriber = subscribe(weft.client());
+    for end in ["SPUBLISH news 1; EXEC", "PFADD count 1; EXEC", "PING; EXEC XX none"] {
+        client.must_ok("SET count 0");
+        let applied = || "MULTI; INCR count; PUBLISH news yes; EXEC".to_owned();
+        let refused = format!("MULTI; INCR count; PUBLISH news no; {end}");
+        let replies = pipeline(&mut client, [applied(), refused, applied(), "PUBLISH news end".to_owned()]);
+        assert_eq!(replies[12], Reply::array([2_i64, 1]), "{replies:?}");
+        assert_eq!(heard(&mut subscriber), vec![Reply::array(["message", "news", "yes"]); 2]);
+    }
+}
+
+#[test]
+fn a_transaction_publishes_although_its_client_is_killed_while_it_runs() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let weft = setup(&shards, "transactions").start();
+    let [mut client, mut other] = [weft.client(), weft.client()];
+    let mut subscriber = subscribe(weft.client());
+    let Reply::Integer(id) = client.call("CLIENT ID") else { panic!("no ID") };
+    shards.lock("count", OWNER, u64::MAX / 2);
+    send(&mut client, ["MULTI; INCR count; PUBLISH news yes; EXEC; PING".to_owned()]);
+    eventually(PATIENCE, "the transaction waits", || statistic(&mut other, "lock_waits") > 0);
+    other.must_int(&format!("CLIENT KILL ID {id}"), 1);
+    shards.unlock("count", OWNER);
+    assert_eq!(subscriber.receive(), Reply::array(["message", "news", "yes"]));
+    other.must_bulk("GET count", "1");
+}
