@@ -176,6 +176,41 @@ fn a_command_from_the_arguments_is_proven_for_each_call() {
 }
 
 #[test]
+fn a_key_does_not_count_if_an_empty_argument_certainly_skips_it() {
+    const USE: &str = "if id ~= '' then redis.call('GET', ARGV[1]) end";
+    let reach = |shape: &str, args: &[&str]| {
+        let script = shape.replace('@', USE);
+        let call = Request::new(&[&["EVAL", &script, "1", "{q}a", "other"], args].concat());
+        proven_reach(&Analysis::of(script.as_bytes()), &call, &Affinity::default())
+    };
+    for shape in ["local id = (ARGV[2]) @", "local function add(_, id) @ end local given = ARGV[2] add(1, given)"] {
+        assert_eq!(reach(shape, &[""]), Ok(Reach::Keys), "{shape}");
+        assert_eq!(reach(shape, &["7"]), Err(Unproven::ForeignKey), "{shape}");
+        assert_eq!(reach(shape, &[]), Err(Unproven::ForeignKey), "{shape}");
+    }
+    for shape in [
+        "local id = ARGV[2] @ redis.call('GET', ARGV[1])",
+        "local id = ARGV[2] id = nil @",
+        "local id @ id = ARGV[2]",
+        "local _, id = ARGV[2] @",
+        "local id = false and ARGV[2] @",
+        "for id in pairs(KEYS) do @ id = ARGV[2] end",
+        "local function add(id) @ id = ARGV[2] end add()",
+        "local function add(id) id = nil @ end add(ARGV[2])",
+        "local function add(id) @ end add() add(ARGV[2])",
+        "local function add(id) @ end add(ARGV[2]) pcall(add)",
+        "local function add(id) @ add(id) end",
+        "if ARGV[2] ~= '' then else redis.call('GET', 'x') end",
+        "if ARGV[2] == '' then redis.call('GET', 'x') end",
+        "if ARGV[2] ~= '' or true then redis.call('GET', 'x') end",
+        "ARGV[2] = nil if ARGV[2] ~= '' then redis.call('GET', 'x') end",
+        "local ARGV = {} if ARGV[2] ~= '' then redis.call('GET', 'x') end",
+    ] {
+        assert_eq!(reach(shape, &[""]), Err(Unproven::ForeignKey), "{shape}");
+    }
+}
+
+#[test]
 fn a_script_with_a_command_from_its_arguments_gets_the_sandbox_only_when_it_needs_it() {
     const SCRIPT: &str = "redis.call(ARGV[1], KEYS[1], ARGV[2]) return type(redis.call)";
     for mode in Mode::ALL {

@@ -10,13 +10,14 @@ mod flow;
 mod keys;
 mod lexer;
 mod mentions;
+mod optional;
 #[cfg(test)]
 mod tests;
 mod tree;
 mod unproven;
 mod value;
 
-use self::flow::Tuple;
+use self::flow::{Call, Tuple};
 use self::keys::{Name, Words, name_of};
 pub use self::lexer::{Token, is_complete, tokens};
 pub use self::mentions::Mentions;
@@ -38,9 +39,16 @@ pub struct Analysis {
     /// It may call commands that neither its text nor its arguments name.
     computes_commands: bool,
     /// The keys that `commands` may use beside KEYS, or the first reason why no call of the script can be proven.
-    names: Result<Vec<Name>, Unproven>,
+    names: Result<Vec<UsedKey>, Unproven>,
     /// The words of its command, if it does nothing but return the reply to that.
     only_call: Option<Vec<Piece<Vec<u8>>>>,
+}
+
+/// A key that the script may use, unless one of the `required_args` is an empty string.
+#[derive(Debug)]
+struct UsedKey {
+    name: Name,
+    required_args: Vec<u32>,
 }
 
 /// A call like `redis.call(ARGV[1], KEYS[1])`.
@@ -81,12 +89,12 @@ impl Analysis {
         analysis.unknown = unknown_commands(&tree);
         let Some(calls) = flow::calls(&tree) else { return Self { names: Err(Unproven::Flow), ..analysis } };
         analysis.computes_commands = false;
-        let checks: usize = calls.iter().map(|words| words.at(0).all().len() * words.size()).sum();
+        let checks: usize = calls.iter().map(|Call { words, .. }| words.at(0).all().len() * words.size()).sum();
         analysis.names = if checks <= CHECKS_MAX { Ok(Vec::new()) } else { Err(Unproven::Limit) };
         analysis.only_call = only_call(&tree, &calls);
-        for words in &calls {
-            for command in words.at(0).all() {
-                if let Err(reason) = analysis.add_call(command, words)
+        for call in &calls {
+            for command in call.words.at(0).all() {
+                if let Err(reason) = analysis.add_call(command, call)
                     && analysis.names.is_ok()
                 {
                     analysis.names = Err(reason);
@@ -107,8 +115,11 @@ impl Analysis {
     /// The call may use any key, or a command that concerns more than its keys.
     pub fn names(&self, keys: &[&[u8]], args: &[&[u8]]) -> Result<Vec<KeyName>, Unproven> {
         let mut names = Vec::new();
-        for name in self.names.as_ref().map_err(|reason| *reason)? {
-            fill_in(name, keys, args, &mut names)?;
+        let is_empty = |index: &u32| word(&Piece::Element(List::Arguments, *index), keys, args).is_some_and(<[u8]>::is_empty);
+        for UsedKey { name, required_args } in self.names.as_ref().map_err(|reason| *reason)? {
+            if !required_args.iter().any(is_empty) {
+                fill_in(name, keys, args, &mut names)?;
+            }
         }
         for call in &self.dynamic_calls {
             let Some(spec) = call.resolve(keys, args)? else { continue };
@@ -175,7 +186,7 @@ impl Analysis {
     }
 
     /// Adds a call of `command`.
-    fn add_call(&mut self, command: &Value<'_>, words: &Tuple<'_>) -> Result<(), Unproven> {
+    fn add_call(&mut self, command: &Value<'_>, Call { words, required_args }: &Call<'_>) -> Result<(), Unproven> {
         let Some(name) = command.constant() else {
             let added = self.add_dynamic_call(command, words);
             self.computes_commands |= added.is_err();
@@ -190,8 +201,9 @@ impl Analysis {
         }
         let Ok(names) = &mut self.names else { return Ok(()) };
         for name in Words::of(words).keys(spec)? {
-            if !names.contains(name) {
-                names.push(name.clone());
+            match names.iter_mut().find(|known| known.name == *name) {
+                Some(known) => known.required_args.retain(|index| required_args.contains(index)),
+                None => names.push(UsedKey { name: name.clone(), required_args: required_args.clone() }),
             }
             if names.len() > TEMPLATES_MAX {
                 return Err(Unproven::Limit);
@@ -266,7 +278,7 @@ fn word<'a>(piece: &'a Piece<Vec<u8>>, keys: &[&'a [u8]], args: &[&'a [u8]]) -> 
     }
 }
 
-fn only_call(tree: &Tree<'_>, calls: &[Tuple<'_>]) -> Option<Vec<Piece<Vec<u8>>>> {
+fn only_call(tree: &Tree<'_>, calls: &[Call<'_>]) -> Option<Vec<Piece<Vec<u8>>>> {
     let [Node::Global(b"redis"), Node::String(b"call"), inner @ .., Node::Call(_, words), Node::Return(None, values)] = &tree.nodes[..]
     else {
         return None;
@@ -275,7 +287,7 @@ fn only_call(tree: &Tree<'_>, calls: &[Tuple<'_>]) -> Option<Vec<Piece<Vec<u8>>>
     if words.is_empty() || values.len() != 1 || !inner.iter().all(is_plain) {
         return None;
     }
-    calls.first()?.leading.iter().map(|word| Some(word.all().first()?.piece()?.owned())).collect()
+    calls.first()?.words.leading.iter().map(|word| Some(word.all().first()?.piece()?.owned())).collect()
 }
 
 /// The unknown names in calls like `redis.call('name')`. weft asks about these also if it cannot follow the script.

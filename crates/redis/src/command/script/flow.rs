@@ -14,6 +14,7 @@
 //!
 //! It relies on one property of servers since Redis 7.0: no script can assign to a global, or to a field of a library.
 
+use super::optional;
 use super::tree::{FunctionId, Node, NodeId, Operator, Tree, VariableId};
 use super::value::{List, Piece, Value, Values};
 
@@ -25,8 +26,15 @@ pub(super) struct Tuple<'a> {
     pub(super) rest: Values<'a>,
 }
 
-/// The words of each call of a command. `None` if the script may make others too.
-pub(super) fn calls<'a>(tree: &Tree<'a>) -> Option<Vec<Tuple<'a>>> {
+/// A call of a command.
+pub(super) struct Call<'a> {
+    pub(super) words: Tuple<'a>,
+    /// The script does not make it if one of these elements of ARGV is an empty string.
+    pub(super) required_args: Vec<u32>,
+}
+
+/// Each call of a command. `None` if the script may make others too.
+pub(super) fn calls<'a>(tree: &Tree<'a>) -> Option<Vec<Call<'a>>> {
     let mut flow = Flow {
         tree,
         nodes: Vec::new(),
@@ -48,7 +56,10 @@ pub(super) fn calls<'a>(tree: &Tree<'a>) -> Option<Vec<Tuple<'a>>> {
             flow.nodes.push(results);
         }
     }
-    Some(flow.calls)
+    // A script may have changed an ARGV that has escaped.
+    let blocks = if flow.escaped_lists[List::Arguments as usize] { Vec::new() } else { optional::blocks(tree) };
+    let required_args = |node| blocks.iter().filter(|block| block.nodes.contains(&node)).map(|block| block.argument).collect();
+    Some(flow.calls.into_iter().map(|(node, words)| Call { words, required_args: required_args(node) }).collect())
 }
 
 impl<'a> Tuple<'a> {
@@ -96,7 +107,7 @@ struct Flow<'t, 'a> {
     escaped_lists: [bool; 2],
     /// A metamethod may decide what `..` yields.
     has_metatables: bool,
-    calls: Vec<Tuple<'a>>,
+    calls: Vec<(NodeId, Tuple<'a>)>,
     /// This pass has learnt something, so another one must follow.
     has_grown: bool,
     steps_left: usize,
@@ -195,7 +206,7 @@ impl<'a> Flow<'_, 'a> {
     fn binary(&mut self, operator: Operator, mut left: Values<'a>, right: Values<'a>) -> Option<Values<'a>> {
         match operator {
             // Lua calls a metamethod only if both operands have it, and what has not escaped has none.
-            Operator::Comparison => Some(Values::default()),
+            Operator::Unequal | Operator::Comparison => Some(Values::default()),
             // It yields its left operand only if that is nil or false.
             Operator::And => Some(right),
             Operator::Or => {
@@ -252,7 +263,7 @@ impl<'a> Flow<'_, 'a> {
             }
             Value::Call => {
                 self.escape_from(arguments, 0)?;
-                self.calls.push(arguments.clone());
+                self.calls.push((self.nodes.len(), arguments.clone()));
             }
             Value::Type => {}
             // The server protects that metatable, and a script that tries to change it must get the server's own error.

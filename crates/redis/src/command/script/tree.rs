@@ -24,6 +24,8 @@ pub(super) struct Tree<'a> {
     pub(super) variables: usize,
     /// Of each function.
     pub(super) parameters: Vec<Range<VariableId>>,
+    /// The condition of each `if` and `elseif`, with the nodes of its block.
+    pub(super) branches: Vec<(NodeId, Range<NodeId>)>,
 }
 
 /// An expression or a statement.
@@ -62,6 +64,8 @@ pub(super) enum Node<'a> {
 pub(super) enum Operator {
     Or,
     And,
+    Unequal,
+    /// Any other comparison.
     Comparison,
     Concat,
     Arithmetic,
@@ -142,9 +146,10 @@ impl<'a, T: Iterator<Item = Token<'a>>> Parser<'a, T> {
 
     fn branches(&mut self) -> Option<()> {
         loop {
-            self.condition()?;
+            let condition = self.condition()?;
             self.require(b"then")?;
             self.block()?;
+            self.tree.branches.push((condition, condition + 1..self.tree.nodes.len()));
             if !self.accept(b"elseif") {
                 break;
             }
@@ -256,7 +261,8 @@ impl<'a, T: Iterator<Item = Token<'a>>> Parser<'a, T> {
             let (operator, left_priority, right_priority) = match self.peek() {
                 b"or" => (Operator::Or, 1, 1),
                 b"and" => (Operator::And, 2, 2),
-                b"<" | b">" | b"<=" | b">=" | b"==" | b"~=" => (Operator::Comparison, 3, 3),
+                b"<" | b">" | b"<=" | b">=" | b"==" => (Operator::Comparison, 3, 3),
+                b"~=" => (Operator::Unequal, 3, 3),
                 b".." => (Operator::Concat, 5, 4),
                 b"+" | b"-" => (Operator::Arithmetic, 6, 6),
                 b"*" | b"/" | b"%" => (Operator::Arithmetic, 7, 7),
