@@ -1,5 +1,9 @@
 //! `weft advise`: what it finds in logs, and how it listens.
 
+mod next_steps;
+mod rules;
+mod verdict;
+
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener};
 use std::process::{Child, Command, Stdio};

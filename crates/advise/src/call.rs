@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use weft_redis::command::{self, Access, CommandSpec, Handling, KeyRef, Keys};
 use weft_redis::resp::Request;
@@ -12,6 +13,8 @@ use weft_shards::topology::{Mode, NodeAddr, Shard, SlotMap, share};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Call {
     pub(super) kind: Kind,
+    /// How long after the start of the log it ended.
+    pub(super) at: Duration,
     /// The names of its commands and scripts, each once.
     pub(super) names: Vec<Cow<'static, str>>,
     /// Its first keys, each once.

@@ -1,24 +1,23 @@
 //! Chooses the remedies: each must save CPU time after those before it, and must not crowd a shard.
 //!
-//! One group for all keys would always be cheapest, and would undo the sharding. So a new group may have little more than one shard's part
-//! of the keys and of the work. It may have more work if one of its keys had that already. A preset is exempt: its application's scripts
-//! treat a group as one value, and its shard has less to do than any that shares it.
+//! All forecasts here are for the average placement, so that keys which meet by chance neither hide a remedy nor suggest one.
 
 use foldhash::HashSet;
-use weft_shards::topology::Mode;
+use weft_shards::affinity::{Edit, Rule};
 
 use crate::call::Kind;
-use crate::forecast::{Forecast, Plan, Target, Total};
-use crate::grouping::{self, Bond, Grouping, SMALL_GROUP_KEYS};
+use crate::crowding::Crowding;
+use crate::forecast::{Forecast, Placement, Plan, Target, Total};
+use crate::grouping::{self, Bond, Grouping};
 use crate::workload::{Sampled, Workload};
 
 pub(super) struct Cure<'a> {
-    pub(super) before: Forecast<'a>,
-    pub(super) after: Forecast<'a>,
+    /// The settings in force, and all remedies that were taken.
+    pub(super) plan: Plan,
+    pub(super) forecast: Forecast<'a>,
     pub(super) taken: Vec<Trial>,
     /// Groupings that would save time, but crowd a shard.
     pub(super) rejected: Vec<Trial>,
-    plan: Plan,
 }
 
 /// A remedy, and what it changes.
@@ -26,102 +25,95 @@ pub(super) struct Trial {
     pub(super) remedy: Remedy,
     pub(super) before: Total,
     pub(super) after: Total,
-    pub(super) largest: GroupSize,
+    pub(super) crowding: Crowding,
 }
 
 pub(super) enum Remedy {
     Rules(Grouping),
     Tags(Grouping),
     Split,
-}
-
-/// The most that one of some groups has, as parts of the whole.
-#[derive(Clone, Copy, Default)]
-pub(super) struct GroupSize {
-    pub(super) work: f64,
-    pub(super) keys: f64,
+    Unordered,
 }
 
 impl<'a> Cure<'a> {
-    pub(super) fn find(workload: &Workload<'a>, target: &Target) -> Self {
-        let before = Forecast::new(workload, target, &Plan::default());
-        let mut this = Self { after: before.clone(), before, taken: Vec::new(), rejected: Vec::new(), plan: Plan::default() };
-        for grouping in grouping::propose(workload, &this.before) {
-            let has_rules = target.map.mode() == Mode::Static && !grouping.rules.is_empty();
-            this.consider(if has_rules { Remedy::Rules(grouping) } else { Remedy::Tags(grouping) }, workload, target);
+    /// Finds what to add to the plan that is `in_force`.
+    pub(super) fn find(workload: &Workload<'a>, target: &Target, in_force: &Plan) -> Self {
+        let forecast = Forecast::new(workload, target, in_force, Placement::Average);
+        let mode = target.map.mode();
+        let groupings = grouping::propose(workload, &forecast, mode);
+        let mut this = Self { plan: in_force.clone(), forecast, taken: Vec::new(), rejected: Vec::new() };
+        let mut fallbacks = Vec::new();
+        for grouping in groupings {
+            let remedy = if grouping.has_rules_for(mode) { Remedy::Rules(grouping) } else { Remedy::Tags(grouping) };
+            let Some(rejected) = this.consider(remedy, workload, target) else { continue };
+            // A tag applies only to the keys that get it, so it may be harmless where a rule is not.
+            if let Remedy::Rules(grouping @ Grouping { bond: Bond::Id(_), .. }) = &rejected.remedy {
+                fallbacks.push(Remedy::Tags(grouping.clone()));
+            }
+            this.rejected.push(rejected);
         }
-        if looks_like_cache(workload, &this.after) {
+        for remedy in fallbacks {
+            this.consider(remedy, workload, target);
+        }
+        if looks_like_cache(workload, &this.forecast) {
             this.consider(Remedy::Split, workload, target);
         }
+        this.consider(Remedy::Unordered, workload, target);
         this
     }
 
-    fn consider(&mut self, remedy: Remedy, workload: &Workload<'a>, target: &Target) {
-        let mut plan = self.plan.clone();
-        match &remedy {
-            Remedy::Tags(Grouping { bond: Bond::Id(stems), .. }) => plan.tagged_stems.extend_from_slice(stems),
-            Remedy::Tags(grouping) | Remedy::Rules(grouping) => plan.rules.extend_from_slice(&grouping.rules),
-            Remedy::Split => plan.splits = true,
+    /// Takes `remedy` if it saves enough. Returns its trial if it would, but crowds a shard.
+    fn consider(&mut self, remedy: Remedy, workload: &Workload<'a>, target: &Target) -> Option<Trial> {
+        let plan = remedy.added_to(&self.plan)?;
+        let forecast = Forecast::new(workload, target, &plan, Placement::Average);
+        let cost = self.forecast.total.sharded.sidecars;
+        let mut gain = cost - forecast.total.sharded.sidecars;
+        if let Some(grouping) = remedy.grouping() {
+            // A wide group gets no credit for the calls that a narrower one would cure.
+            let saved = |call: &usize| self.forecast.calls[*call].sharded.sidecars - forecast.calls[*call].sharded.sidecars;
+            gain = gain.min(grouping.calls.iter().map(saved).sum());
         }
-        let forecast = Forecast::new(workload, target, &plan);
-        // Any new name moves a key, and may bring it to its partners by luck. Only calls that have fewer units count.
-        let units = |forecast: &Forecast<'_>, sampled: &Sampled<'_>| {
-            HashSet::from_iter(sampled.keys.iter().map(|key| forecast.unit_of[*key])).len()
-        };
-        let mut gain = 0.0;
-        for (index, sampled) in workload.calls.iter().enumerate() {
-            let saved = self.after.calls[index].sharded.sidecars - forecast.calls[index].sharded.sidecars;
-            if saved != 0.0 && (plan.splits || units(&forecast, sampled) != units(&self.after, sampled)) {
-                gain += saved;
-            }
+        let gain_min = if matches!(remedy, Remedy::Unordered) { UNORDERED_GAIN_MIN } else { GAIN_MIN };
+        if gain <= gain_min * cost {
+            return None;
         }
-        let cost = self.after.total.sharded.sidecars;
-        if gain.min(cost - forecast.total.sharded.sidecars) <= GAIN_MIN * cost {
-            return;
-        }
-        let mut trial = Trial { remedy, before: self.after.total, after: forecast.total, largest: GroupSize::default() };
-        if self.measure_groups(&mut trial, workload, &forecast) == Fit::Crowded {
-            self.rejected.push(trial);
-        } else {
-            self.taken.push(trial);
-            self.plan = plan;
-            self.after = forecast;
-        }
-    }
 
-    /// Notes in `trial` how large the groups are that grow by it.
-    fn measure_groups(&self, trial: &mut Trial, workload: &Workload<'_>, forecast: &Forecast<'_>) -> Fit {
-        let (Remedy::Rules(grouping) | Remedy::Tags(grouping)) = &trial.remedy else { return Fit::Spread };
-        let mut busiest_member = vec![0.0_f64; forecast.units.len()];
-        for (unit, member) in forecast.unit_of.iter().zip(&self.before.unit_of) {
-            busiest_member[*unit] = busiest_member[*unit].max(self.before.share_of(&self.before.units[*member]));
+        let crowding = remedy.grouping().map(|grouping| Crowding::measure(grouping, workload, &self.forecast, &forecast));
+        let trial = Trial { remedy, before: self.forecast.total, after: forecast.total, crowding: crowding.unwrap_or_default() };
+        if trial.crowding.is_crowded {
+            return Some(trial);
         }
-        let part = SLACK / forecast.shards.len() as f64;
-        let shard_limit = self.after.busiest_shard().sidecars.max(part * forecast.total.sharded.sidecars);
-        let mut is_crowded = forecast.busiest_shard().sidecars > shard_limit;
-        for (key, index) in forecast.unit_of.iter().enumerate() {
-            let unit = &forecast.units[*index];
-            if unit.keys <= self.after.units[self.after.unit_of[key]].keys {
-                continue;
-            }
-            let work = forecast.share_of(unit);
-            let keys = unit.keys as f64 / workload.names.len() as f64;
-            trial.largest = GroupSize { work: trial.largest.work.max(work), keys: trial.largest.keys.max(keys) };
-            is_crowded |= match grouping.bond {
-                Bond::Preset(_) => false,
-                Bond::Id(_) => work > part.max(SLACK * busiest_member[*index]) || unit.keys > SMALL_GROUP_KEYS && keys > part,
-                // Keys with an ID may be any number, however few of them were in use.
-                Bond::Prefix(_) => work > part || unit.keys > SMALL_GROUP_KEYS || !workload.patterns[key].ids.is_empty(),
-            };
-        }
-        if is_crowded { Fit::Crowded } else { Fit::Spread }
+        self.taken.push(trial);
+        self.plan = plan;
+        self.forecast = forecast;
+        None
     }
 }
 
-#[derive(PartialEq)]
-enum Fit {
-    Spread,
-    Crowded,
+impl Remedy {
+    fn grouping(&self) -> Option<&Grouping> {
+        match self {
+            Self::Rules(grouping) | Self::Tags(grouping) => Some(grouping),
+            Self::Split | Self::Unordered => None,
+        }
+    }
+
+    fn added_to(&self, plan: &Plan) -> Option<Plan> {
+        let mut plan = plan.clone();
+        match self {
+            Self::Tags(Grouping { bond: Bond::Id(stems), .. }) => plan.tagged_stems.extend_from_slice(stems),
+            Self::Tags(grouping) | Self::Rules(grouping) => plan.rules = extended(&plan.rules, grouping)?,
+            Self::Split => plan.splits = true,
+            Self::Unordered => plan.unordered = true,
+        }
+        Some(plan)
+    }
+}
+
+/// `rules` and then those of `grouping`. `None` if `weft reshard` would refuse them, as too many or as hidden by an earlier rule.
+fn extended(rules: &[Rule], grouping: &Grouping) -> Option<Vec<Rule>> {
+    let entries: Result<_, _> = grouping.affinity().iter().map(|entry| entry.parse()).collect();
+    Edit::new(entries.ok()?, Vec::new()).apply(rules).ok()
 }
 
 /// Whether all keys that a split would concern are only set, read and dropped, and either expire or are mostly read.
@@ -159,5 +151,5 @@ const READS_FOR_WRITE: f64 = 1.5;
 /// A smaller part of the shards' CPU time is not worth moving keys for.
 const GAIN_MIN: f64 = 0.03;
 
-/// By how much a group may exceed an even share.
-const SLACK: f64 = 1.25;
+/// Giving up the order of pipelines must save more, because the application has to be checked for it.
+const UNORDERED_GAIN_MIN: f64 = 0.15;

@@ -9,11 +9,13 @@ use weft_shards::topology::Mode;
 
 use crate::line;
 use crate::report::{Report, ReportError};
+use crate::source::Source;
 use crate::traffic::Traffic;
 
 /// What has been read of MONITOR's output.
 #[derive(Default)]
 pub struct Log {
+    source: Source,
     traffic: Traffic,
     /// The present line, up to [`LINE_BYTES_MAX`].
     text: Vec<u8>,
@@ -34,6 +36,11 @@ pub struct LogError {
 }
 
 impl Log {
+    /// An empty log of `source`.
+    pub fn of(source: Source) -> Self {
+        Self { source, ..Self::default() }
+    }
+
     /// Reads the next `bytes`, which may end anywhere.
     pub fn read(&mut self, mut bytes: &[u8]) -> Result<(), LogError> {
         while let Some(end) = memchr::memchr2(b'\r', b'\n', bytes) {
@@ -56,7 +63,7 @@ impl Log {
     /// Ends the log, and analyses it for so many `shards`. Without a number, the report proposes one.
     pub fn report(mut self, mode: Mode, shards: Option<u16>) -> Result<Report, ReportError> {
         self.end_line()?;
-        Report::new(self.traffic, mode, shards)
+        Report::new(self.traffic, &self.source, mode, shards)
     }
 
     fn append(&mut self, bytes: &[u8]) {

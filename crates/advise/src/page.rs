@@ -2,7 +2,8 @@
 
 use std::fmt::{Display, Formatter, Result};
 
-use crate::report::{Advice, Choice, Outlook, Report, SHARD_LOAD};
+use crate::report::{Advice, Outlook, Report, SHARD_LOAD};
+use crate::verdict::Choice;
 
 impl Display for Report {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -15,7 +16,8 @@ impl Display for Report {
         self.write_verdict(f)?;
         self.write_shapes(f)?;
         self.write_cure(f)?;
-        self.write_differences(f)
+        self.write_differences(f)?;
+        self.write_next_steps(f)
     }
 }
 
@@ -23,13 +25,15 @@ impl Report {
     fn write_verdict(&self, f: &mut Formatter<'_>) -> Result {
         let verdict = &self.verdict;
         let headline = match verdict.choice {
+            Choice::Weft if self.differences.iter().any(|difference| difference.refused) => "weft fits, except for a few refused requests",
             Choice::Weft if self.cures.is_empty() => "weft fits",
             Choice::Weft => "weft fits, with the cure below",
             Choice::OneServer => "one server is the better choice",
             Choice::ClusterWithTags => "a Redis Cluster with hash tags is the better choice",
         };
-        writeln!(f, "\nVERDICT: {headline}")?;
-        wrapped(f, "  ", verdict.reason)?;
+        let doubt = if verdict.uncertain { " (uncertain: see the notes above)" } else { "" };
+        writeln!(f, "\nVERDICT: {headline}{doubt}")?;
+        wrapped(f, "  ", &verdict.reason)?;
         writeln!(f, "\n                  requests    shards' CPU, if one busy server's is 1x")?;
         writeln!(f, "                  that cross  through sidecars              through a tier")?;
         write_outlook(f, "as it is", &verdict.uncured)?;
@@ -41,7 +45,9 @@ impl Report {
             let meaning = if busiest.share < HOT_SHARE { "Nothing is hot." } else { "No number of shards spreads that." };
             let kind = if busiest.group { "group" } else { "key" };
             let share = percent(busiest.share);
-            wrapped(f, "  ", &format!("The busiest {kind}, {}, is in {share} of the work. {meaning}", busiest.name))?;
+            let name = visible(&busiest.name);
+            let others = if busiest.rotates { " under a name that changes with the time" } else { "" };
+            wrapped(f, "  ", &format!("The busiest {kind}, {name}, is in {share} of the work{others}. {meaning}"))?;
         }
         match verdict.cores_today {
             Some(cores) if cores < SHARD_LOAD => {
@@ -66,7 +72,7 @@ impl Report {
     }
 
     fn write_cure(&self, f: &mut Formatter<'_>) -> Result {
-        writeln!(f, "\nCURE")?;
+        writeln!(f, "\nCURE{}", if self.cures.is_empty() { "" } else { ", with the gains for an average placement of the keys" })?;
         if self.cures.is_empty() {
             let is_needed = self.verdict.uncured.crossing > 0.0;
             writeln!(f, "  {}", if is_needed { "None: no grouping saves much and keeps the keys spread." } else { "None is needed." })?;
@@ -89,9 +95,18 @@ impl Report {
         for line in &self.config {
             writeln!(f, "    {line}")?;
         }
-        let options = String::from_iter(self.cures.iter().flat_map(|advice| &advice.affinity).map(|rule| format!(" --affinity '{rule}'")));
-        if !options.is_empty() {
-            writeln!(f, "  If the shards already have data, move it first:\n    weft reshard{options}")?;
+        Ok(())
+    }
+
+    fn write_next_steps(&self, f: &mut Formatter<'_>) -> Result {
+        if !self.next_steps.is_empty() {
+            writeln!(f, "\nNEXT STEP{}", if self.verdict.choice == Choice::OneServer { ", if you shard all the same" } else { "" })?;
+        }
+        for step in &self.next_steps {
+            wrapped(f, "  ", step.text)?;
+            for command in &step.commands {
+                write_command(f, command)?;
+            }
         }
         Ok(())
     }
@@ -115,9 +130,26 @@ fn write_outlook(f: &mut Formatter<'_>, title: &str, outlook: &Outlook) -> Resul
     writeln!(f, "  {title:<16}{:<12}{sidecars:<30}{}", percent(outlook.crossing), cell(outlook.cpu.tier, outlook.busiest_shard.tier))
 }
 
+/// Writes a shell command, and continues it before an option where a line is full.
+fn write_command(f: &mut Formatter<'_>, command: &str) -> Result {
+    let mut parts = command.split(" --");
+    let mut line = format!("    {}", parts.next().unwrap_or_default());
+    for option in parts {
+        if line.len() + option.len() + " -- \\".len() > COLUMNS {
+            writeln!(f, "{line} \\")?;
+            line = " ".repeat(5);
+        }
+        line.push_str(" --");
+        line.push_str(option);
+    }
+    writeln!(f, "{line}")
+}
+
 fn title(advice: &Advice) -> String {
     if advice.split {
         "Split commands of several keys, since these keys look like a cache".to_owned()
+    } else if advice.unordered {
+        "Let pipelined requests overtake each other, by pipeline_order: none".to_owned()
     } else if advice.hash_tags.is_empty() {
         format!("Keep keys together by the rule {}", advice.affinity.join(" and "))
     } else {
@@ -140,10 +172,16 @@ fn wrapped(f: &mut Formatter<'_>, lead: &str, text: &str) -> Result {
 }
 
 fn some_of(patterns: &[String]) -> String {
-    match patterns {
+    let patterns = Vec::from_iter(patterns.iter().map(|pattern| visible(pattern)));
+    match patterns[..] {
         [first, second, _, _, _, ..] => format!("{first} {second} and {} more", patterns.len() - 2),
         _ => patterns.join(" "),
     }
+}
+
+/// The name of a key, which may be empty.
+fn visible(name: &str) -> &str {
+    if name.is_empty() { "\"\"" } else { name }
 }
 
 pub(super) fn percent(share: f64) -> String {

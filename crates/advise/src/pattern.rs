@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use foldhash::{HashMap, HashSet};
+use weft_redis::slot::hash_tag;
 use weft_shards::affinity::PRESETS;
 
 #[derive(Clone, Default)]
@@ -31,6 +32,13 @@ impl Pattern {
 
     fn push_text(&mut self, text: &[u8]) {
         self.text.extend(text.escape_ascii().map(char::from));
+    }
+}
+
+impl Id {
+    /// Whether this ID of the key `name` is part of the name of its `group`, which is a prefix of the key or a tag.
+    pub(super) fn is_in_group(&self, name: &[u8], group: &[u8]) -> bool {
+        name.starts_with(group) && self.range.end <= group.len() || name[self.range.clone()] == *hash_tag(group)
     }
 }
 
@@ -75,7 +83,7 @@ fn read_word<'a>(branch: &[Cursor<'a>], patterns: &mut [Pattern]) -> Vec<Vec<Cur
         let known_len = pattern.text.len();
         let word = cursor.word();
         let begins_with_dash = !varying.is_empty() && matches!(name[at..], [b'-' | b'_', ..]);
-        let is_id = has_form_of_id(word) && !is_version || begins_with_dash || is_captured_by_preset(cursor);
+        let is_id = has_form_of_id(word) && !is_version || begins_with_dash || is_captured_by_preset(cursor) || is_name_of_worker(cursor);
         let id_offset = if is_id { Some(0) } else { varying.get(word).copied() };
         let mut end = at + word.len();
         pattern.push_text(&word[..id_offset.unwrap_or(word.len())]);
@@ -150,10 +158,10 @@ fn counted<'a>(words: impl Iterator<Item = &'a [u8]>) -> HashMap<&'a [u8], usize
 }
 
 /// `text` up to its first separator. A UUID is one word.
-pub(super) fn first_word(text: &[u8]) -> &[u8] {
+fn first_word(text: &[u8]) -> &[u8] {
     let fits_uuid = |(at, byte): (usize, &u8)| if matches!(at, 8 | 13 | 18 | 23) { *byte == b'-' } else { byte.is_ascii_hexdigit() };
     let uuid = text.get(..36).filter(|start| start.iter().enumerate().all(fits_uuid));
-    uuid.or_else(|| text.split(|byte| ends_field(*byte) || matches!(byte, b'.' | b'-' | b'_' | b'@' | b'=' | b',')).next()).unwrap_or(text)
+    uuid.or_else(|| text.split(|byte| ends_word(*byte)).next()).unwrap_or(text)
 }
 
 /// Where the ID at `cursor` ends. Addresses, tokens and binary IDs contain separators. `tails` counts what follows the words of its branch.
@@ -185,11 +193,22 @@ pub(super) fn ends_field(byte: u8) -> bool {
     matches!(byte, b':' | b'/' | b'|' | b'#' | b';' | b' ' | b'{' | b'}')
 }
 
+pub(super) fn ends_word(byte: u8) -> bool {
+    ends_field(byte) || matches!(byte, b'.' | b'-' | b'_' | b'@' | b'=' | b',')
+}
+
+/// Whether an ID is a number or a token, rather than a name that a person has chosen.
+pub(super) fn is_generated(id: &[u8]) -> bool {
+    has_form_of_id(id) || id.split(|byte| ends_word(*byte)).any(has_form_of_id)
+}
+
 fn has_form_of_id(word: &[u8]) -> bool {
     let digits = word.iter().filter(|byte| byte.is_ascii_digit()).count();
     let is_hex = word.len() >= 6 && word.iter().all(u8::is_ascii_hexdigit);
     let is_token = word.len() >= TOKEN_BYTES && digits > 1 && before_number(word).is_none();
-    digits > 0 && (digits == word.len() || is_hex || is_token) || is_binary(word) || has_random_case(word)
+    let numbers = word.split(|byte| !byte.is_ascii_digit()).filter(|number| !number.is_empty()).count();
+    let is_scrambled = word.len() >= 5 && numbers > 1 && word.iter().all(u8::is_ascii_alphanumeric);
+    digits > 0 && (digits == word.len() || is_hex || is_token || is_scrambled) || is_binary(word) || has_random_case(word)
 }
 
 /// A token may have no digit. It has more capitals than a name in camel case.
@@ -214,6 +233,17 @@ fn is_captured_by_preset(cursor: &Cursor<'_>) -> bool {
     let mut rules = PRESETS.iter().flat_map(|(_, rules)| *rules);
     !rest.starts_with(b"{") && rules.any(|rule| rule.as_bytes().strip_prefix(before).is_some_and(|capture| capture.starts_with(b"{")))
 }
+
+/// A worker gets a new name at each start, and a log may show only one. The name in `worker:kxqzvb:jobs` is an ID by its place.
+fn is_name_of_worker(cursor: &Cursor<'_>) -> bool {
+    let Some(end) = end_of_field(cursor) else { return false };
+    let previous = cursor.name[..cursor.at].rsplit(|byte| ends_word(*byte)).nth(1).unwrap_or_default();
+    let singular = previous.strip_suffix(b"s").unwrap_or(previous);
+    // In `worker:jobs:7`, the name comes later.
+    end > cursor.at && WORKER_WORDS.contains(&singular) && !has_form_of_id(first_word(&cursor.name[end + 1..]))
+}
+
+const WORKER_WORDS: [&[u8]; 5] = [b"worker", b"consumer", b"host", b"pod", b"instance"];
 
 pub(super) const ID: &str = "{id}";
 

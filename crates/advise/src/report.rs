@@ -3,18 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
+use weft_shards::affinity::yaml;
 use weft_shards::topology::Mode;
 
 use crate::call::Kind;
 use crate::cost::{Cpu, MEASURED_SHARDS};
+use crate::crowding::Crowding;
 use crate::cure::{Cure, Remedy, Trial};
 use crate::differences::{Difference, spelt};
-use crate::forecast::{Forecast, Target, Total, distinct};
+use crate::forecast::{Forecast, Placement, Plan, Target, Total, distinct};
 use crate::grouping::Bond;
 use crate::log::LogError;
+use crate::next_steps::{self, NextStep};
 use crate::page::percent;
 use crate::pattern::TOKEN_BYTES;
+use crate::source::{Source, SourceKind};
 use crate::traffic::Traffic;
+use crate::verdict::{Choice, Findings};
 use crate::workload::Workload;
 
 /// What sharding would cost, and its cure. It displays as a page, and serializes as the same in JSON.
@@ -32,6 +37,7 @@ pub struct Report {
     pub(super) rejected: Vec<Advice>,
     /// The lines for `proxy.yaml`.
     pub(super) config: Vec<String>,
+    pub(super) next_steps: Vec<NextStep>,
     /// What makes the forecast less certain.
     pub notes: Vec<String>,
 }
@@ -53,20 +59,15 @@ pub enum ReportError {
 #[derive(Debug, Serialize)]
 pub(super) struct Verdict {
     pub(super) choice: Choice,
-    pub(super) reason: &'static str,
+    pub(super) reason: String,
+    /// Whether a part of the traffic was not heard or not understood. The notes say which.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) uncertain: bool,
     /// What the requests take of one server, on the benchmark's machine. `None` if the log is too short for a rate.
     pub(super) cores_today: Option<f64>,
     pub(super) uncured: Outlook,
     pub(super) cured: Outlook,
     pub(super) busiest: Option<Busiest>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Choice {
-    Weft,
-    OneServer,
-    ClusterWithTags,
 }
 
 #[derive(Debug, Serialize)]
@@ -80,6 +81,9 @@ pub(super) struct Outlook {
 pub(super) struct Busiest {
     pub(super) name: String,
     pub(super) group: bool,
+    /// Whether its name changes with the time. The share is then that of all its names.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) rotates: bool,
     /// Of one server's work.
     pub(super) share: f64,
 }
@@ -94,120 +98,135 @@ pub(super) struct Shape {
     pub(super) cpu_share: f64,
 }
 
-/// One remedy. Only one of its first three fields is set.
+/// One remedy. Only one of its first four fields is set.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Advice {
     pub(super) affinity: Vec<String>,
     pub(super) hash_tags: Vec<String>,
     pub(super) split: bool,
+    pub(super) unordered: bool,
     pub(super) cpu_before: Cpu,
     pub(super) cpu_after: Cpu,
     pub(super) price: String,
 }
 
 impl Report {
-    pub(super) fn new(mut traffic: Traffic, mode: Mode, wanted_shards: Option<u16>) -> Result<Self, ReportError> {
+    pub(super) fn new(mut traffic: Traffic, source: &Source, mode: Mode, wanted_shards: Option<u16>) -> Result<Self, ReportError> {
         let sample = traffic.take_sample();
         if sample.is_empty() {
             return Err(ReportError::Empty);
         }
-        let workload = Workload::new(sample.iter().map(|(call, weight)| (call, *weight)));
+        let workload = Workload::new(sample.iter().map(|(call, weight)| (call, *weight)), &source.keyspace);
         let seconds = traffic.duration.as_secs_f64();
         let cores = |micros: f64| (seconds >= RATE_SECONDS_MIN).then(|| micros / 1e6 / seconds);
 
-        let cure_for = |shards| Target::new(mode, shards).map(|target| Cure::find(&workload, &target)).ok_or(ReportError::Unmeasured);
+        let in_force = Plan { rules: if mode == Mode::Static { source.rules.clone() } else { Vec::new() }, ..Plan::default() };
+        let target_of = |shards| Target::new(mode, shards).ok_or(ReportError::Unmeasured);
         let mut shards = wanted_shards.unwrap_or(MEASURED_SHARDS);
-        let mut cure = cure_for(shards)?;
+        let mut cure = Cure::find(&workload, &target_of(shards)?, &in_force);
         // More shards make more calls cross, which may ask for more shards again.
         for _ in 0..PROPOSALS_MAX {
-            let for_load = cores(cure.after.total.sharded.sidecars).unwrap_or(0.0) / SHARD_LOAD;
-            let for_relief = multiple(cure.after.total).tier / SHARD_LOAD;
-            let useful = busiest(&workload, &cure.after).map_or(0.0, |busiest| busiest.share.recip());
+            let for_load = cores(cure.forecast.total.sharded.sidecars).unwrap_or(0.0) / SHARD_LOAD;
+            let for_relief = multiple(cure.forecast.total).tier / SHARD_LOAD;
+            let useful = busiest(&workload, &cure.forecast).map_or(0.0, |busiest| busiest.share.recip());
             let needed = (for_load.max(for_relief).ceil().min(useful) as u16).min(PROPOSED_SHARDS_MAX);
             if wanted_shards.is_some() || needed <= shards {
                 break;
             }
             shards = needed;
-            cure = cure_for(shards)?;
+            cure = Cure::find(&workload, &target_of(shards)?, &in_force);
         }
 
-        let cured = Outlook::of(&cure.after);
-        let busiest = busiest(&workload, &cure.after);
+        let target = target_of(shards)?;
+        let uncured = Forecast::new(&workload, &target, &in_force, Placement::Real);
+        let cured = Forecast::new(&workload, &target, &cure.plan, Placement::Real);
         let cures = Vec::from_iter(cure.taken.iter().map(Advice::of));
-        let (choice, reason) = choose(&traffic, &workload, &cure);
-        let cores_today = cores(cure.before.total.direct);
-        Ok(Self {
+        let (choice, mut reason) = Findings { workload: &workload, differences: &traffic.differences, cure: &cure, mode }.choose();
+        reason.extend(remark_on_chance(&cure, &uncured, &cured));
+        let unknown = traffic.differences.unknown();
+        let verdict = Verdict {
+            choice,
+            reason,
+            uncertain: unknown.is_some() || matches!(source.kind, SourceKind::Replica | SourceKind::ClusterNode),
+            cores_today: cores(uncured.total.direct),
+            uncured: Outlook::of(&uncured),
+            cured: Outlook::of(&cured),
+            busiest: busiest(&workload, &cured),
+        };
+        let mut notes = notes(&traffic, &workload);
+        if let Some(unknown) = unknown {
+            let remedy = if source.kind == SourceKind::Log { " With --upstream, weft asks the server for them." } else { "" };
+            notes.push(format!("The verdict is uncertain, because the keys of {} are not known.{remedy}", unknown.names));
+        }
+        let mut report = Self {
             requests: workload.requests.round() as u64,
             seconds,
             shards,
             shards_proposed: wanted_shards.is_none(),
             cluster: mode == Mode::Cluster,
-            verdict: Verdict { choice, reason, cores_today, uncured: Outlook::of(&cure.before), cured, busiest },
-            shapes: shapes(&workload, &cure.before),
+            verdict,
+            shapes: shapes(&workload, &uncured),
             differences: traffic.differences.list(mode).into_iter().chain(pipelines(&workload)).collect(),
-            config: config(&cures),
+            config: config(&cures, &cure.plan),
+            next_steps: Vec::new(),
             cures,
             rejected: cure.rejected.iter().take(REJECTED_MAX).map(Advice::of).collect(),
-            notes: notes(&traffic, &workload),
-        })
+            notes,
+        };
+        report.next_steps = next_steps::list(&report, source);
+        Ok(report)
     }
 }
 
 impl Outlook {
     fn of(forecast: &Forecast<'_>) -> Self {
         let total = forecast.total;
-        Self {
-            crossing: total.crossing / total.requests,
-            cpu: multiple(total),
-            busiest_shard: forecast.busiest_shard() * total.direct.recip(),
-        }
+        Self { crossing: total.crossing / total.requests, cpu: multiple(total), busiest_shard: forecast.busiest_shard_multiple() }
     }
 }
 
 impl Advice {
     fn of(trial: &Trial) -> Self {
         let advice = Self { cpu_before: multiple(trial.before), cpu_after: multiple(trial.after), ..Self::default() };
-        let size = format!("{} of the work and {} of the keys seen", percent(trial.largest.work), percent(trial.largest.keys));
-        let price = |bond: &Bond| match bond {
-            Bond::Prefix(_) => format!("one shard gets all such keys, however many, and {} of the work", percent(trial.largest.work)),
-            _ => format!("a group cannot be spread; the largest has {size}"),
-        };
+        let price = |bond| price_of_groups(bond, &trial.crowding);
         match &trial.remedy {
             Remedy::Rules(grouping) => Self { affinity: grouping.affinity(), price: price(&grouping.bond), ..advice },
             Remedy::Tags(grouping) => {
                 Self { hash_tags: grouping.tags(), price: format!("new names, and {}", price(&grouping.bond)), ..advice }
             }
             Remedy::Split => Self { split: true, price: "MGET, MSET and DEL are no longer atomic, for any keys".to_owned(), ..advice },
+            Remedy::Unordered => {
+                let price = "requests of one connection for different keys may take effect out of order, so the application must await a \
+                             reply wherever order matters, as between storing a job and queueing it";
+                Self { unordered: true, price: price.to_owned(), ..advice }
+            }
         }
     }
 }
 
-/// What suits the workload after its cure, and why.
-fn choose(traffic: &Traffic, workload: &Workload<'_>, cure: &Cure<'_>) -> (Choice, &'static str) {
-    let forecast = &cure.after;
-    let busiest_shard = Outlook::of(forecast).busiest_shard;
-    let fits_cluster = !traffic.differences.has_databases() && workload.calls.iter().all(|call| forecast.is_in_one_unit(call));
-    let has_rules = cure.taken.iter().any(|trial| matches!(trial.remedy, Remedy::Rules(_)));
-    if forecast.shards.len() == 1 {
-        (Choice::OneServer, "One shard is one server, and needs no proxy.")
-    } else if forecast.units.iter().any(|unit| forecast.share_of(unit) > NO_RELIEF) {
-        (Choice::OneServer, "Nearly all work uses one key or group, so shards cannot share it.")
-    } else if fits_cluster && !has_rules {
-        (Choice::ClusterWithTags, "Each request can stay with one key or tag. You need weft only for clients that cannot use a cluster.")
-    } else if fits_cluster && busiest_shard.tier > NO_RELIEF {
-        (
-            Choice::ClusterWithTags,
-            "Behind weft these shards would add memory, but no speed. If you can rename keys, --cluster shows the tags.",
-        )
-    } else if fits_cluster {
-        (Choice::Weft, "With the cure no request crosses shards. If you can rename keys, a cluster with hash tags does that without weft.")
-    } else if busiest_shard.tier > NO_RELIEF {
-        (Choice::OneServer, "The busiest shard would have about as much to do, or more. These shards would add memory, but no speed.")
-    } else if busiest_shard.sidecars > NO_RELIEF {
-        (Choice::Weft, "Run it as a shared tier: through sidecars, these shards would bring no relief.")
-    } else {
-        (Choice::Weft, "The shards share the load, and a cluster alone would refuse some of these requests.")
+fn price_of_groups(bond: &Bond, crowding: &Crowding) -> String {
+    let work = percent(crowding.work);
+    let keys = match crowding.stored_keys {
+        Some(stored) => format!("{} of the stored keys", percent(stored)),
+        None => format!("{} of the keys seen", percent(crowding.seen_keys)),
+    };
+    match (&crowding.unspread, bond) {
+        (Some(kind), _) => format!("the keys {kind} would pile up on one shard, however many they are"),
+        (None, Bond::Prefix(_)) => format!("one shard gets all such keys, however many: now {work} of the work and {keys}"),
+        (None, _) => format!("a group cannot be spread; the largest has {work} of the work and {keys}"),
     }
+}
+
+/// A sentence to append to the verdict, if the figures for the real placement are far from the average ones that it rests on.
+fn remark_on_chance(cure: &Cure<'_>, uncured: &Forecast<'_>, cured: &Forecast<'_>) -> Option<&'static str> {
+    let differs = |real: Cpu, average: Cpu| real.sidecars.max(average.sidecars) > CHANCE_FACTOR * real.sidecars.min(average.sidecars);
+    let average_uncured = cure.taken.first().map_or(cure.forecast.total, |trial| trial.before);
+    let is_by_chance =
+        differs(uncured.total.sharded, average_uncured.sharded) || differs(cured.busiest_shard(), cure.forecast.busiest_shard());
+    is_by_chance.then_some(
+        " The table shows where a few busy keys happen to fall. That changes with their names and the number of shards, so the verdict \
+         and the cure assume an average placement.",
+    )
 }
 
 fn multiple(total: Total) -> Cpu {
@@ -215,7 +234,8 @@ fn multiple(total: Total) -> Cpu {
 }
 
 fn busiest(workload: &Workload<'_>, forecast: &Forecast<'_>) -> Option<Busiest> {
-    let unit = forecast.units.iter().max_by(|one, other| one.total.direct.total_cmp(&other.total.direct))?;
+    let used = forecast.units.iter().filter(|unit| unit.total.requests > 0.0);
+    let unit = used.max_by(|one, other| forecast.share_of(one).total_cmp(&forecast.share_of(other)))?;
     let key = workload.names[unit.first_key];
     let pattern = &workload.patterns[unit.first_key];
     let name = if pattern.ids.iter().any(|id| id.range.len() >= TOKEN_BYTES && unit.name.len() >= TOKEN_BYTES) {
@@ -225,7 +245,7 @@ fn busiest(workload: &Workload<'_>, forecast: &Forecast<'_>) -> Option<Busiest> 
     } else {
         format!("{{{}}}", unit.name.escape_ascii())
     };
-    Some(Busiest { name, group: unit.keys > 1 || unit.name != key, share: forecast.share_of(unit) })
+    Some(Busiest { name, group: unit.keys > 1 || unit.name != key, rotates: unit.rotation.is_some(), share: forecast.share_of(unit) })
 }
 
 /// The calls of one shape.
@@ -285,14 +305,16 @@ fn pipelines(workload: &Workload<'_>) -> Option<Difference> {
     (calls > 0.0).then(|| Difference { commands: vec!["pipelined writes".to_owned()], calls: calls as u64, refused: false, reason })
 }
 
-fn config(cures: &[Advice]) -> Vec<String> {
-    let rules = Vec::from_iter(cures.iter().flat_map(|advice| &advice.affinity).map(|rule| format!("\"{rule}\"")));
+fn config(cures: &[Advice], plan: &Plan) -> Vec<String> {
     let mut lines = Vec::new();
-    if !rules.is_empty() {
-        lines.push(format!("affinity: [{}]", rules.join(", ")));
+    if cures.iter().any(|advice| !advice.affinity.is_empty()) {
+        lines.push(yaml(&plan.rules));
     }
     if cures.iter().any(|advice| advice.split) {
         lines.push("transactions: {multi_key: split}".to_owned());
+    }
+    if cures.iter().any(|advice| advice.unordered) {
+        lines.push("pipeline_order: none".to_owned());
     }
     lines
 }
@@ -316,8 +338,8 @@ pub(super) const SHARD_LOAD: f64 = 0.6;
 const PROPOSED_SHARDS_MAX: u16 = 64;
 const PROPOSALS_MAX: usize = 3;
 
-/// A shard with more than this part of one server's work is no gain.
-const NO_RELIEF: f64 = 0.8;
+/// A reader would notice figures that differ by this factor.
+const CHANCE_FACTOR: f64 = 1.3;
 
 const RATE_SECONDS_MIN: f64 = 0.1;
 const REQUESTS_MIN: f64 = 1_000.0;

@@ -8,7 +8,8 @@ use weft_shards::topology::Mode;
 use crate::call::{Call, Key, Kind};
 use crate::cost::MEASURED_SHARDS;
 use crate::cure::{Cure, Remedy};
-use crate::forecast::Target;
+use crate::forecast::{Plan, Target};
+use crate::grouping::Bond;
 use crate::workload::Workload;
 
 /// The latest calls of a script, in a few kilobytes.
@@ -41,11 +42,14 @@ impl ScriptCalls {
     pub fn advice(&self) -> Option<ScriptAdvice> {
         // In a cluster no keys meet by luck, so the advice holds for any number of shards.
         static TARGET: LazyLock<Option<Target>> = LazyLock::new(|| Target::new(Mode::Cluster, MEASURED_SHARDS));
-        let workload = Workload::new(self.0.iter().map(|call| (call, 1.0)));
-        let cure = Cure::find(&workload, TARGET.as_ref()?);
+        let workload = Workload::new(self.0.iter().map(|call| (call, 1.0)), &[]);
+        let cure = Cure::find(&workload, TARGET.as_ref()?, &Plan::default());
         let trial = cure.taken.first().filter(|trial| trial.after.crossing < trial.before.crossing / 2.0)?;
         let Remedy::Tags(grouping) = &trial.remedy else { return None };
-        // A rule that begins with its ID would also catch the keys of other requests, which are not known here.
+        // A bare prefix, or a rule that begins with its ID, may also catch the keys of other requests, which are not known here.
+        if matches!(grouping.bond, Bond::Prefix(_)) {
+            return None;
+        }
         let affinity = Some(grouping.affinity().join(" ")).filter(|rules| !rules.is_empty() && !rules.starts_with('{'));
         Some(ScriptAdvice { hash_tag: grouping.tags().join(" "), affinity })
     }

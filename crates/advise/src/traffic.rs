@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use foldhash::HashMap;
 use weft_redis::command::{self, CommandSpec, Handling, LookupError};
+use weft_redis::slot::hash_tag;
 
 use crate::call::{Call, Key, Kind, keys_of, printable};
 use crate::differences::Differences;
@@ -27,7 +28,7 @@ pub(super) struct Traffic {
     open: OpenTransactions,
     /// The latest calls with scripts, whose commands may still follow.
     scripts: VecDeque<Call>,
-    /// Calls of several keys decide the cost, also if they are rare. So they have a sample of their own.
+    /// Calls of several keys without a common tag decide the cost, also if they are rare. So they have a sample of their own.
     multi_key: Sample,
     single_key: Sample,
 }
@@ -169,7 +170,8 @@ impl Traffic {
         silent.position(|call| call.declared().any(|name| name == key)).is_some_and(|age| age > 0)
     }
 
-    fn end(&mut self, call: Call) {
+    fn end(&mut self, mut call: Call) {
+        call.at = self.duration;
         if call.scripts == 0 {
             return self.sample(call);
         }
@@ -182,7 +184,8 @@ impl Traffic {
     }
 
     fn sample(&mut self, call: Call) {
-        let sample = if call.keys.len() > 1 { &mut self.multi_key } else { &mut self.single_key };
+        let may_cross = call.keys.windows(2).any(|pair| hash_tag(&pair[0].name) != hash_tag(&pair[1].name));
+        let sample = if may_cross { &mut self.multi_key } else { &mut self.single_key };
         sample.offer(call);
     }
 }
