@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use crate::forecast::{Forecast, distinct};
-use crate::grouping::{Bond, Grouping};
+use crate::grouping::{Bond, FIXED_NAME_CALLS, Grouping};
 use crate::pattern::is_generated;
 use crate::workload::Workload;
 
@@ -125,11 +125,10 @@ impl Group<'_> {
         are_jobs || are_in_constant_use
     }
 
-    /// Whether its fixed names may really be IDs, as in `account:ada`: they are many, or rarely come again.
+    /// Whether its fixed names may really be IDs, as in `account:ada`: they are many, or calls combine them freely.
     fn may_hide_ids(&self) -> bool {
         let fixed = self.all.count - self.kinds.values().map(|keys| keys.count).sum::<usize>();
-        let are_rare = self.calls > 0 && !self.has_central_key() && self.all.reused * 2 < fixed;
-        !self.all.is_grouped_by_id && (fixed > SMALL_GROUP_KEYS || are_rare)
+        !self.all.is_grouped_by_id && (fixed > SMALL_GROUP_KEYS || self.calls > 0 && !self.has_central_key())
     }
 }
 
@@ -176,17 +175,17 @@ fn grown_groups<'a>(
         let Some(group) = groups.get_mut(unit) else { continue };
         let name = workload.names[key];
         let pattern = &workload.patterns[key];
-        let (group_ids, other_ids): (Vec<_>, Vec<_>) = pattern.ids.iter().partition(|id| id.is_in_group(name, after.units[*unit].name));
+        let group_name = after.units[*unit].name;
+        let other_ids = Vec::from_iter(pattern.ids.iter().filter(|id| id.bytes_in_group(name, group_name) < id.range.len()));
         let usage = workload.usage[key];
-        let is_reused = uses[key].calls >= REUSED_CALLS;
         let keys = Keys {
             count: 1,
             seen: usize::from(usage.requests > 0.0),
             stored: usize::from(usage.is_stored),
-            reused: usize::from(is_reused),
+            reused: usize::from(uses[key].calls >= REUSED_CALLS),
             requests: usage.requests,
             joined_requests: uses[key].requests,
-            is_grouped_by_id: !group_ids.is_empty(),
+            is_grouped_by_id: pattern.ids.iter().any(|id| id.bytes_in_group(name, group_name) > 0),
         };
         group.all.add(&keys);
         group.busiest_member = group.busiest_member.max(before.share_of(&before.units[before.unit_of[key]]));
@@ -195,7 +194,7 @@ fn grown_groups<'a>(
         }
         // Among many names of jobs, a fixed word such as `wait` passes for an ID too. Unlike them, it is in many of the calls.
         let is_word = other_ids.iter().all(|id| !is_generated(&name[id.range.clone()]));
-        if is_reused && (other_ids.is_empty() || is_word && uses[key].calls * 4 >= group.calls) {
+        if uses[key].calls >= FIXED_NAME_CALLS && (other_ids.is_empty() || is_word && uses[key].calls * 4 >= group.calls) {
             group.shared_keys.push(uses[key].calls);
         }
     }

@@ -98,6 +98,8 @@ impl Bond {
 /// The groupings to try, in order: presets, rules, and what needs new names. Among equals, the one with the dearest calls comes first.
 pub(super) fn propose(workload: &Workload<'_>, forecast: &Forecast<'_>, mode: Mode) -> Vec<Grouping> {
     let mut candidates = Vec::from_iter(gather_evidence(workload, forecast));
+    let prefix_calls_min = (workload.calls.len() / 100).clamp(FIXED_NAME_CALLS, START_UP_CALLS);
+    candidates.retain(|(bond, evidence)| !matches!(bond, Bond::Prefix(_)) || evidence.calls.len() >= prefix_calls_min);
     candidates.sort_by(|(_, one), (_, other)| other.cost.total_cmp(&one.cost));
     candidates.truncate(GROUPINGS_MAX);
     candidates.sort_by(|(_, one), (_, other)| other.cost_as_best.total_cmp(&one.cost_as_best));
@@ -192,6 +194,12 @@ fn common_prefix(workload: &Workload<'_>, keys: &[usize]) -> Option<String> {
     let prefix = (1..=literal_len).rev().map(|len| &name[..len]).find(is_common)?;
     Some(prefix.escape_ascii().to_string())
 }
+
+/// Fewer calls do not show whether a name is fixed, as `stats:hits` is, or holds an ID, as `account:ada` does.
+pub(super) const FIXED_NAME_CALLS: usize = 3;
+
+/// So few calls in a long log may be those of a program's start, which is not worth a rule.
+const START_UP_CALLS: usize = 16;
 
 /// Each costs a forecast.
 const GROUPINGS_MAX: usize = 24;

@@ -36,9 +36,17 @@ impl Pattern {
 }
 
 impl Id {
-    /// Whether this ID of the key `name` is part of the name of its `group`, which is a prefix of the key or a tag.
-    pub(super) fn is_in_group(&self, name: &[u8], group: &[u8]) -> bool {
-        name.starts_with(group) && self.range.end <= group.len() || name[self.range.clone()] == *hash_tag(group)
+    /// How many bytes of this ID of the key `name` are in the name of its `group`, which is a prefix of the key or a tag.
+    ///
+    /// It may be a part: the capture of `cart-{id}-*` ends at the first dash of a UUID.
+    pub(super) fn bytes_in_group(&self, name: &[u8], group: &[u8]) -> usize {
+        if name[self.range.clone()] == *hash_tag(group) {
+            self.range.len()
+        } else if name.starts_with(group) {
+            group.len().min(self.range.end).saturating_sub(self.range.start)
+        } else {
+            0
+        }
     }
 }
 

@@ -32,8 +32,12 @@ impl Lifetime {
 pub(super) fn mark(units: &mut [Unit<'_>]) {
     let mut all_series: BTreeMap<Vec<u8>, Vec<&mut Unit<'_>>> = BTreeMap::new();
     for unit in units {
-        if unit.lifetime.calls >= CALLS_MIN && unit.total.requests >= REQUESTS_MIN && unit.lifetime.seconds() >= SECONDS_MIN {
-            let without_digits = Vec::from_iter(unit.name.iter().copied().filter(|byte| !byte.is_ascii_digit()));
+        if unit.lifetime.calls < CALLS_MIN || unit.total.requests < REQUESTS_MIN {
+            continue;
+        }
+        let without_digits = Vec::from_iter(unit.name.iter().copied().filter(|byte| !byte.is_ascii_digit()));
+        let may_hold_timestamp = unit.name.len() - without_digits.len() >= TIMESTAMP_DIGITS;
+        if unit.lifetime.seconds() >= if may_hold_timestamp { TIMESTAMP_SECONDS_MIN } else { SECONDS_MIN } {
             all_series.entry(without_digits).or_default().push(unit);
         }
     }
@@ -77,6 +81,10 @@ fn unspreadable_work(series: &[&mut Unit<'_>]) -> f64 {
 const CALLS_MIN: usize = 3;
 const REQUESTS_MIN: f64 = 20.0;
 const SECONDS_MIN: f64 = 0.4;
+
+// A key with a whole timestamp may also stand for a fraction of a second.
+const TIMESTAMP_DIGITS: usize = 10;
+const TIMESTAMP_SECONDS_MIN: f64 = 0.02;
 
 /// Keys that are in use all the time reach a little more than 1, because their first and last calls differ.
 const FACTOR_MIN: f64 = 1.15;

@@ -143,12 +143,15 @@ fn fits_other_kinds(rules: &[Rule], members: &Members<'_>, workload: &Workload<'
         if own_patterns.contains(pattern.text.as_str()) || !rules.iter().any(|rule| rule.fits(name)) {
             continue;
         }
-        let suffix = pattern.text.strip_prefix(members.stem);
-        if suffix.unwrap_or(&pattern.text).contains(ID) {
+        let Some(suffix) = pattern.text.strip_prefix(members.stem) else { return true };
+        if suffix.contains(ID) {
             return true;
         }
-        // `cart:7:coupon` adds only one key to each cart. Other names may hold IDs that are too few to be recognised.
-        if suffix.is_none() || !members.stem.contains(ID) {
+        // `cart:7:coupon` adds only one key to each cart. But `stats:archive:may` may hold an ID that is too rare to be recognised.
+        if !members.stem.contains(ID) {
+            if suffix.bytes().filter(|byte| ends_field(*byte)).count() > 1 {
+                return true;
+            }
             other_patterns.insert(&pattern.text);
         }
     }

@@ -3,6 +3,7 @@
 use serde::Serialize;
 use weft_shards::topology::Mode;
 
+use crate::call::Kind;
 use crate::cure::Cure;
 use crate::differences::Differences;
 use crate::page::percent;
@@ -58,6 +59,8 @@ impl Findings<'_> {
         let published = self.differences.publish_share();
         if forecast.shards.len() == 1 {
             Some("One shard is one server, and needs no proxy.".to_owned())
+        } else if self.workload.calls.iter().all(|sampled| sampled.call.kind == Kind::Local) {
+            Some("None of these requests would reach a shard.".to_owned())
         } else if published > PUBLISH_SHARE_MAX {
             Some(format!(
                 "{} of the commands are PUBLISH. weft sends all messages through one shard, and in a cluster every node handles each of \

@@ -47,6 +47,7 @@ fn a_rule_leaves_out_a_kind_of_keys_that_was_seen_once() {
     let report = advice(&(for_users(CART) + "GET cart:archive:7"));
     assert_eq!(rules(&report), ["cart:{id}:items", "cart:{id}:total"]);
     assert_eq!(report["verdict"]["cured"]["crossing"], 0.0);
+    assert_eq!(rules(&advice(&(for_users(CART) + "GET cart:archive:may"))), rules(&report));
 
     let counters = for_users("MULTI; INCR user:count; SADD user:names $; EXEC");
     assert_eq!(rules(&advice(&counters)), ["user:*"]);
@@ -100,6 +101,15 @@ fn a_table_with_an_index_is_not_taken_for_a_queue() {
     let insert = "EVALSHA a 2 order:next order:all; @lua INCR order:next; @lua HSET order:$ a 1; @lua SADD order:all $";
     assert_eq!(advice(&for_users(&format!("{insert}; HGETALL order:1$; HGETALL order:2$")))["cures"], json!([]));
     assert_eq!(advice_at(storing("order:$"), &for_users(insert))["cures"], json!([]));
+}
+
+#[test]
+fn a_few_named_accounts_are_not_grouped() {
+    let name = |number: usize| ["ada", "bob", "eve", "kim", "lee", "max", "sam", "tom", "uma", "zoe"][number % 10];
+    let transfers = String::from_iter((0..100).map(|turn| format!("SMOVE account:{} account:{} a;", name(turn), name(turn / 10))));
+    let report = advice(&(transfers + &for_users("GET page:$; GET page:%")));
+    assert_eq!(report["cures"], json!([]));
+    assert_eq!(report["rejected"][0]["affinity"], json!(["account:*"]));
 }
 
 #[test]

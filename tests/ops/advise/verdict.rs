@@ -81,7 +81,7 @@ fn published_messages_are_not_sent_to_a_cluster() {
 fn a_hot_key_may_be_named_after_the_time() {
     let for_six_seconds = |command: fn(u32) -> String| verdict(&String::from_iter((0..6000).map(|millis| command(millis) + ";")));
     let by_time: [fn(u32) -> String; 3] = [
-        |millis| format!("INCR hits:{}", 1_700_000_000 + millis / 1000),
+        |millis| format!("INCR hits:{}", 1_700_000_000 + millis / 100),
         |millis| format!("INCR hits:2023-11-14T22:13:2{}:all", millis / 1000),
         |millis| format!("MGET hits:{} hits:{}", millis / 1000, millis / 1000 + 1),
     ];
