@@ -103,6 +103,11 @@ impl Affinity {
         self.rules.iter().find_map(|rule| rule.group(key))
     }
 
+    /// The rules, in the order in which they are tried.
+    pub fn rules(&self) -> &[Rule] {
+        &self.rules
+    }
+
     /// Whether there is any rule.
     pub fn has_rules(&self) -> bool {
         !self.rules.is_empty()

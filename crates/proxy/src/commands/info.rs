@@ -90,6 +90,7 @@ impl InfoCommand {
                 .to_owned(),
             count: map.shards().len(),
             topology: if map.mode() == Mode::Cluster { "cluster" } else { "static" },
+            affinity: map.affinity().clone(),
         }
     }
 

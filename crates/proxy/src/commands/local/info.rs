@@ -16,6 +16,7 @@ mod tests;
 use std::time::{Duration, Instant};
 
 use weft_redis::resp::{Proto, ReplyWriter};
+use weft_shards::affinity::Affinity;
 use weft_shards::config::Isolation;
 use weft_shards::metrics::{ProcessUsage, Snapshot};
 use weft_shards::topology::ProxyId;
@@ -105,6 +106,8 @@ pub(crate) struct ShardsFacts {
     pub(crate) count: usize,
     /// `cluster` or `static`.
     pub(crate) topology: &'static str,
+    /// The rules that place keys on them.
+    pub(crate) affinity: Affinity,
 }
 
 /// The first shard's lines about the modules that all shards have, from the `INFO modules` of each. Any key may need them.

@@ -195,6 +195,7 @@ fn weft(text: &mut Text, facts: &Facts<'_>) {
     text.field("isolation", isolation(facts.server.isolation));
     text.field("topology", facts.shards.topology);
     text.field("shards", facts.shards.count);
+    text.field("affinity", Vec::from_iter(facts.shards.affinity.rules().iter().map(ToString::to_string)).join(" "));
     text.field("workers", facts.server.workers);
     text.field("process_memory", facts.usage.resident);
     text.field("process_memory_human", HumanBytes(facts.usage.resident));

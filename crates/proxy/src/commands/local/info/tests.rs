@@ -25,8 +25,13 @@ fn replied(proto: Proto, names: &[&str], metrics: &Snapshot) -> String {
         workers: 2,
         isolation: Isolation::Strict,
     };
-    let shards =
-        ShardsFacts { redis_version: "7.0.15".to_owned(), maxmemory_policy: "noeviction".to_owned(), count: 3, topology: "static" };
+    let shards = ShardsFacts {
+        redis_version: "7.0.15".to_owned(),
+        maxmemory_policy: "noeviction".to_owned(),
+        count: 3,
+        topology: "static",
+        affinity: Affinity::default(),
+    };
     let facts = Facts {
         is_cluster: false,
         modules: "",
