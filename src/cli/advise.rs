@@ -1,7 +1,7 @@
 //! The arguments of `weft advise`, and its input.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, Read, Write as _};
+use std::io::{Read, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -50,14 +50,7 @@ impl AdviseArgs {
     }
 
     fn read(&self, input: impl Read) -> Result<Report> {
-        let mut input = BufReader::new(input);
-        let mut log = Log::default();
-        while let bytes @ [_, ..] = input.fill_buf()? {
-            let len = bytes.len();
-            log.read(bytes)?;
-            input.consume(len);
-        }
-        self.report(log)
+        self.report(weft_ops::read_log(input)?)
     }
 
     fn listen(&self) -> Result<Report> {
@@ -72,13 +65,10 @@ impl AdviseArgs {
              Listening to {server} for {} s, and writing nothing. Ctrl-C ends it sooner.\n",
             self.seconds
         );
-        let mut log = Log::default();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let listening = weft_ops::listen(server, &upstream, Duration::from_secs(self.seconds), &mut log);
-        let early_end = runtime.block_on(listening).with_context(|| format!("cannot listen to {server}"))?;
-        let mut report = self.report(log).with_context(|| server.to_string())?;
-        report.notes.splice(..0, early_end.map(str::to_owned));
-        Ok(report)
+        let listening = weft_ops::listen(server, &upstream, Duration::from_secs(self.seconds));
+        let log = runtime.block_on(listening).with_context(|| format!("cannot listen to {server}"))?;
+        self.report(log).with_context(|| server.to_string())
     }
 
     fn report(&self, log: Log) -> Result<Report> {

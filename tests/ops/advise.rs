@@ -1,7 +1,10 @@
 //! `weft advise`: what it finds in logs, and how it listens.
 
 mod next_steps;
+mod prices;
 mod rules;
+mod saved;
+mod sources;
 mod verdict;
 
 use std::io::Write as _;
@@ -45,6 +48,11 @@ fn of_text(text: &str) -> Value {
 
 fn advice(commands: &str) -> Value {
     of_text(&log(commands))
+}
+
+#[track_caller]
+fn must_note(report: &Value, words: &str) {
+    assert!(report["notes"].to_string().contains(words), "no note says `{words}`: {}", report["notes"]);
 }
 
 const CART: &str = "MULTI; HSET cart:$:items a 1; INCR cart:$:total; EXEC";
@@ -146,24 +154,6 @@ fn a_token_without_digits_is_not_shown() {
     let report = advice("GET userProfileSettings:qXbTzKwmRfYcHdLs");
     assert_eq!(report["shapes"][0]["keys"][0], "userProfileSettings:{id}");
     assert!(!report.to_string().contains("qXbT"), "{report}");
-}
-
-#[test]
-fn a_log_may_be_as_people_save_it() {
-    let text = log(r#"GET a; MULTI; SET b \x00\"\\; SET c 1; EXEC; GET d"#);
-    for saved in [format!("OK\n{text}\n^C\n"), format!("\u{feff}OK\r\n{}", text.replace('\n', "\r\n")), text.trim_end().to_owned()] {
-        assert_eq!(of_text(&saved), of_text(&text));
-    }
-    assert_eq!(of_text(&format!("{}^C\n", text.trim_end())), of_text(&text));
-    for cut in text.find('\n').unwrap()..text.trim_end().rfind('\n').unwrap() {
-        assert_eq!(of_text(&text[..cut])["requests"], 1, "{}", &text[..cut]);
-        assert!(of_text(&text[cut..])["shapes"].to_string().contains(r#"["d"]"#), "{}", &text[cut..]);
-    }
-    assert_eq!(advice(&format!("SET large {} EX 5; GET large", "x".repeat(3 << 20)))["requests"], 2);
-    for wrong in ["secret", "1.5 [0 a] \"SET\" \"secret", "1.5 [0 a] \"GET\" secret", "1.5 \"secret\"", "1.5 [0 a] \"\\secret\""] {
-        let error = analysed(format!("OK\r\n{text}{wrong}\n{text}").as_bytes(), Mode::Static).unwrap_err();
-        assert!(error.starts_with("line 8 ") && !error.contains("secret"), "{error}");
-    }
 }
 
 #[test]
@@ -273,6 +263,7 @@ fn it_leaves_when_it_falls_behind() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let advise = listening(listener.local_addr().unwrap(), None);
     let (mut stream, _) = listener.accept().unwrap();
+    drop(listener);
     stream.write_all(b"+OK\r\n").unwrap();
     // Lines that the server wrote a microsecond apart arrive ever later.
     let mut micros = 0;

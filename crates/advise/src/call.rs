@@ -25,13 +25,25 @@ pub(super) struct Call {
     pub(super) scripts: usize,
     /// How many commands its scripts have called.
     pub(super) script_commands: usize,
-    /// How many calls of its client the server has read together with it, and before it.
-    pub(super) pipeline_position: u16,
+    /// How many messages it publishes from a script or a transaction.
+    pub(super) messages: usize,
+    pub(super) burst: Burst,
     pub(super) is_transaction: bool,
     pub(super) is_watched: bool,
     /// `multi_key: split` applies to it.
     pub(super) is_splittable: bool,
     pub(super) sets_expiry: bool,
+}
+
+/// The calls that a client had in flight together, including the one that this describes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Burst {
+    pub(super) calls: u16,
+    pub(super) reads: u16,
+    /// Its scripts, transactions and commands of several keys.
+    pub(super) atomic_calls: u16,
+    /// How many round trips it takes to keep the default order without locks.
+    pub(super) steps: u16,
 }
 
 /// Plans with the same price. A transaction has the last kind of any of its commands.
@@ -74,6 +86,7 @@ impl Call {
             keys.len() > 1 && kind != Kind::Watch && plan_with(MultiKey::Split).is_some_and(|plan| plan.way() == Way::Split);
         self.add_command(kind, if is_script { script_name(spec, request).into() } else { spec.name.into() });
         self.scripts += usize::from(is_script);
+        self.messages += usize::from(self.is_transaction && spec.name == "publish");
         self.sets_expiry |= match spec.name {
             "set" => request.argc() > 4,
             name => matches!(name, "setex" | "psetex" | "expire" | "pexpire" | "expireat" | "pexpireat"),
@@ -101,6 +114,14 @@ impl Call {
         } else {
             self.key_count += 1;
             self.keys.push(key);
+        }
+    }
+
+    /// Makes this transaction depend on the keys of `watch`.
+    pub(super) fn add_watch(&mut self, watch: &Self) {
+        self.is_watched = true;
+        for key in &watch.keys {
+            self.add_key(key.clone());
         }
     }
 

@@ -1,16 +1,16 @@
-//! What a call costs the servers, by the project's recorded benchmarks, which are built in.
+//! What a call costs the servers, by the instruction counts that `make cost` has recorded.
 //!
-//! Each call is priced as the measured operation that takes the same way through weft, scaled by its participants, keys and commands. The
-//! numbers in this file only describe those operations. All times are on the scale of `sidecars.json`. The other tables may come from
-//! other machines, so they give only ratios.
+//! Each call is priced as the counted operation that takes the same way through weft, scaled by its participants, keys and commands. The
+//! counts leave out the kernel, so each round trip adds [`ROUND_TRIP`]. Calls that reach a shard together share their round trips and some
+//! of their instructions. A sidecar batches only the calls of one pipeline, while a tier also batches those of different clients.
+
+mod counts;
 
 use std::ops::{Add, AddAssign, Mul};
-use std::sync::LazyLock;
 
-use serde_json::Value;
 use weft_shards::topology::Mode;
 
-use crate::call::{Call, Kind};
+use crate::call::{Burst, Call, Kind};
 
 /// The shards' CPU time in µs, or a multiple of one server's.
 #[derive(Clone, Copy, Debug, Default, serde::Serialize)]
@@ -30,180 +30,264 @@ pub(super) struct Span {
     /// Whether a script uses a key outside the groups of its declared ones. It then runs again, on copies.
     pub(super) leaves_groups: bool,
     pub(super) is_split: bool,
+    /// Whether `pipeline_order` is `none`.
+    pub(super) is_unordered: bool,
 }
 
-/// The measurements for one kind of shards.
+/// The prices for one kind of shards. Private methods count in instructions.
 pub(super) struct Costs {
     mode: Mode,
-    read: Plain,
-    write: Plain,
-    transfer: Measured,
-    script: Measured,
-    /// The EXEC of a transfer after WATCH.
-    watched_exec: Cpu,
-    /// What part of that remains at one participant.
-    local_watch_share: f64,
-    /// What a script at one participant takes beyond a SET, for its start and its guard.
-    script_guard: f64,
-    /// For each command that a script calls.
-    script_command: f64,
-    /// To lock one more key, and to store its command.
-    staged_key: f64,
 }
 
-/// GET and MGET, or SET and MSET.
-struct Plain {
-    one: Measured,
-    pipelined: Measured,
-    many: Measured,
-    split: Measured,
-}
-
+/// The instructions of an operation that is sent alone, and of one in a full batch.
 #[derive(Clone, Copy)]
-struct Measured {
-    /// On one server, without weft.
-    direct: f64,
-    sharded: Cpu,
+struct Price {
+    alone: f64,
+    batched: f64,
+}
+
+/// The counted operation of one key that a call is most like.
+#[derive(Clone, Copy)]
+enum Operation {
+    Get,
+    Set,
+    /// A MULTI of two commands.
+    Count,
+    /// A script that calls one command.
+    Limit,
+}
+
+/// How the calls of a burst keep their order.
+#[derive(Clone, Copy, PartialEq)]
+enum Order {
+    /// The burst is sent in so many parts, each after the replies to the one before.
+    Steps(f64),
+    /// The burst locks all its keys, runs at all shards at once, and releases them.
+    Locks,
 }
 
 impl Costs {
-    /// `None` if a table lacks a row.
-    pub(super) fn of(mode: Mode) -> Option<&'static Self> {
-        static ALL: LazyLock<[Option<Costs>; 2]> = LazyLock::new(|| [Mode::Static, Mode::Cluster].map(Costs::read));
-        ALL.iter().flatten().find(|costs| costs.mode == mode)
+    pub(super) fn of(mode: Mode) -> Self {
+        Self { mode }
     }
 
-    /// On one server, without weft.
+    /// The time of `call` on one server without weft, in µs.
     pub(super) fn direct(&self, call: &Call) -> f64 {
-        let plain = self.plain(call);
-        let first = if call.pipeline_position == 0 { plain.one } else { plain.pipelined };
-        first.direct + self.further_work(call)
+        let batch = f64::from(call.burst.calls.max(1));
+        (Operation::of(call).direct().at(batch) + ROUND_TRIP / batch + further_work(call)) * INSTRUCTION_MICROS
     }
 
+    /// The time of `call` at all shards together.
     pub(super) fn sharded(&self, call: &Call, span: &Span) -> Cpu {
-        let asking_each = self.read.one.sharded * span.shards;
+        Cpu { sidecars: self.through_weft(call, span, 1.0), tier: self.through_weft(call, span, TIER_BATCH) } * INSTRUCTION_MICROS
+    }
+
+    /// `clients` is the number of clients whose requests share a round trip.
+    fn through_weft(&self, call: &Call, span: &Span, clients: f64) -> f64 {
+        let asking_each = self.plain(Operation::Get, clients) * span.shards;
         match call.kind {
-            Kind::Local if !call.is_watched => Cpu::default(),
+            Kind::Local if !call.is_watched => 0.0,
             Kind::Everywhere | Kind::Watch => asking_each,
             // weft looks at the keys before it waits, and again when it is woken.
-            Kind::Blocking if span.participants > 1.0 => asking_each * 2.0 + self.transfer.sharded * (span.participants / PAIR),
-            Kind::Blocking => asking_each * 2.0 + self.write.one.sharded,
-            _ if span.participants > 1.0 || span.leaves_groups => self.crossing(call, span),
-            _ => self.local(call, span),
+            Kind::Blocking if span.participants > 1.0 => asking_each * 2.0 + self.commit(span, clients),
+            Kind::Blocking => asking_each * 2.0 + self.plain(Operation::Set, clients),
+            _ if span.participants > 1.0 || span.leaves_groups => self.crossing(call, span, clients) + self.messages(call, span, clients),
+            _ => self.local(call, span, clients) + self.messages(call, span, clients),
         }
     }
 
-    fn local(&self, call: &Call, span: &Span) -> Cpu {
-        let plain = self.plain(call);
-        let first = if call.is_watched {
-            self.watched_exec * self.local_watch_share
-        } else {
-            // A pipeline pays a round trip for its first call at each shard.
-            let chance_of_first = (1.0 - 1.0 / span.all_shards).powi(call.pipeline_position.into());
-            plain.one.sharded * chance_of_first + plain.pipelined.sharded * (1.0 - chance_of_first)
-        };
-        let mut work = self.further_work(call) + self.script_guard * call.scripts as f64;
-        if call.has_undeclared_keys() && span.all_shards > 1.0 {
-            // The sandbox checks each command, and reads a key twice before it is written.
-            let written = call.keys.iter().filter(|key| key.is_written).count();
-            work += self.script_command * (call.script_commands + 2 * written) as f64;
-        }
-        first + Cpu::both(work)
-    }
-
-    fn crossing(&self, call: &Call, span: &Span) -> Cpu {
-        let keys = call.key_count as f64;
-        let plain = self.plain(call);
-        if call.kind == Kind::Computed && !span.is_split {
-            // Participants and copied keys are taken to share a tier's cost equally. A key that is not used is only locked.
-            let unused = call.keys.iter().filter(|key| !key.is_used).count() as f64;
-            let Cpu { sidecars, tier } = self.script.sharded;
-            let work = tier * f64::midpoint(span.participants, keys - unused) / PAIR + self.staged_key * unused + self.further_work(call);
-            return Cpu { sidecars: work + (sidecars - tier).max(0.0) * span.participants / PAIR, tier: work };
-        }
-        let staged = Cpu::both(self.staged_key * (keys.max(call.commands as f64) - span.participants).max(0.0));
+    fn local(&self, call: &Call, span: &Span, clients: f64) -> f64 {
+        let operation = Operation::of(call);
+        let work = further_work(call) + self.sandbox(call, span);
         if call.is_watched {
-            return self.watched_exec * (span.participants / PAIR) + staged;
+            // Only on static shards do the keys of the counted loop share a participant.
+            return work + Self::of(Mode::Static).watched_exec(&counts::WATCH_LOOP_ON_ONE_SERVER) + ROUND_TRIP;
         }
-        let alone = if call.is_transaction && call.kind > Kind::Read {
-            self.transfer.sharded * (span.participants / PAIR) + staged
-        } else if call.kind > Kind::Read && self.mode == Mode::Cluster && !span.is_split {
-            plain.many.sharded * (span.participants / MANY_KEYS) + staged
+        let Burst { calls, reads, .. } = call.burst;
+        match Order::of(call, span) {
+            Order::Steps(steps) => {
+                // Reads and writes travel on different connections, so they share no round trip.
+                let alike = if call.kind == Kind::Read { reads } else { calls - reads };
+                work + self.plain(operation, span.batch(f64::from(alike) / steps).max(clients))
+            }
+            Order::Locks => {
+                let batch = span.batch(calls.into());
+                work + self.locked(operation).at(batch) + LOCKED_ROUND_TRIPS * ROUND_TRIP / batch.max(clients)
+            }
+        }
+    }
+
+    fn crossing(&self, call: &Call, span: &Span, clients: f64) -> f64 {
+        let keys = call.key_count as f64;
+        let batch = span.batch(call.burst.atomic_calls.into()).max(clients);
+        if span.is_split {
+            // Each part checks the locks of its keys, as a SET does.
+            let further_parts = self.price(Operation::Set).batched * (span.participants - span.shards).max(0.0);
+            return self.plain(Operation::Set, batch) * span.shards + further_parts + further_work(call);
+        }
+        if call.kind == Kind::Computed {
+            // Participants and copied keys are taken to share the count equally. A key that is not used is only locked.
+            let unused = call.keys.iter().filter(|key| !key.is_used).count() as f64;
+            let copying = self.count(&counts::SCRIPT) * f64::midpoint(span.participants, keys - unused) / PAIR;
+            return copying + staged_key() * unused + further_work(call) + COPIES_ROUND_TRIPS * ROUND_TRIP * span.shards / clients;
+        }
+        let two_round_trips = 2.0 * ROUND_TRIP * span.shards;
+        let staged = staged_key() * (keys.max(call.commands as f64) - span.participants).max(0.0);
+        if call.is_watched {
+            self.watched_exec(&counts::WATCH_LOOP) * span.participants / PAIR + staged + two_round_trips
+        } else if call.kind > Kind::Read {
+            self.commit(span, batch) + staged
         } else {
-            // A tier shares its round trips, so its cost is that of the keys. What sidecars pay beyond that is for each shard.
-            let Cpu { sidecars, tier } = if span.is_split { plain.split.sharded } else { plain.many.sharded };
-            let of_keys = tier * keys / MANY_KEYS;
-            Cpu { sidecars: of_keys + (sidecars - tier).max(0.0) * span.shards / f64::from(MEASURED_SHARDS), tier: of_keys }
-        };
-        // A sidecar batches a pipeline as a tier does its clients.
-        if call.pipeline_position == 0 { alone } else { Cpu::both(alone.tier) }
+            // Shards and keys are taken to share the count of a snapshot equally.
+            self.count(&counts::MGET_OF_TEN) * f64::midpoint(span.shards / PAIR, keys / MANY_KEYS) + two_round_trips / batch
+        }
     }
 
-    /// What any server does for `call` beyond one command of one key.
-    fn further_work(&self, call: &Call) -> f64 {
-        let plain = self.plain(call);
-        let key = (plain.many.direct - plain.one.direct).max(0.0) / (MANY_KEYS - 1.0);
-        plain.pipelined.direct * call.commands.saturating_sub(1) as f64
-            + key * call.key_count.saturating_sub(call.commands) as f64
-            + self.script_command * call.script_commands as f64
+    /// An operation that takes no locks, with its share of a round trip.
+    fn plain(&self, operation: Operation, batch: f64) -> f64 {
+        self.price(operation).at(batch) + ROUND_TRIP / batch
     }
 
-    fn plain(&self, call: &Call) -> &Plain {
-        if call.kind > Kind::Read { &self.write } else { &self.read }
+    /// A two-phase commit of one key at each participant.
+    fn commit(&self, span: &Span, batch: f64) -> f64 {
+        let transfer = Price { alone: self.count(&counts::TRANSFER), batched: self.count(&counts::TRANSFER_PIPELINED) };
+        transfer.at(batch) * span.participants / PAIR + 2.0 * ROUND_TRIP * span.shards / batch
     }
 
-    fn read(mode: Mode) -> Option<Self> {
-        let sidecars: Value = serde_json::from_str(include_str!("../../../benches/results/sidecars.json")).ok()?;
-        let proxies: Value = serde_json::from_str(include_str!("../../../benches/results/latest.json")).ok()?;
-        let counts: Value = serde_json::from_str(include_str!("../../../benches/results/cost.json")).ok()?;
-        let shards = if mode == Mode::Cluster { "cluster" } else { "static" };
+    /// The EXEC of a counted loop, which also watches and reads two keys.
+    fn watched_exec(&self, whole_loop: &[u32]) -> f64 {
+        self.count(whole_loop) - 2.0 * PAIR * self.count(&counts::GET)
+    }
 
-        let time = |work: &str, shards: &str, target: &str, has_many: bool| {
-            let mut rows = sidecars["rows"].as_array()?.iter().filter(|row| row["work"] == work && row["is_distant"] == false);
-            let row =
-                rows.find(|row| row["shards"] == shards && row["target"] == target && (row["proxies"].as_u64() > Some(1)) == has_many);
-            row?["shard_cpu_us"].as_f64()
-        };
-        let measured = |work: &str| {
-            let sharded = Cpu { sidecars: time(work, shards, WEFT, true)?, tier: time(work, shards, WEFT, false)? };
-            Some(Measured { direct: time(work, "server", DIRECT, false)?, sharded })
-        };
-        let at_depth = |work: &str, target: &str, depth: u8| {
-            let workload = format!("{work}-p{depth}");
-            let cell = proxies["cells"].as_array()?.iter().find(|cell| cell["workload"] == workload && cell["target"] == target)?;
-            cell["figures"]["shard_cpu_us_per_operation"]["median"].as_f64()
-        };
-        let plain = |work: &str| {
-            let one = measured(work)?;
-            let ratio = |target| Some(at_depth(work, target, 16)? / at_depth(work, target, 1)?);
-            let pipelined = Measured { direct: one.direct * ratio(DIRECT)?, sharded: Cpu::both(one.sharded.tier * ratio(WEFT)?) };
-            Some(Plain { one, pipelined, many: measured(&format!("m{work}"))?, split: measured(&format!("m{work}-split"))? })
-        };
-        let instructions = |work: &str, shards: &str| {
-            counts["shards"].as_array()?.iter().find(|row| row["name"] == format!("{work}, {shards}"))?["instructions"].as_f64()
-        };
+    /// What the sandbox adds to the scripts of `call`. Setting it up and logging the written keys are taken to cost the same in `job`.
+    fn sandbox(&self, call: &Call, span: &Span) -> f64 {
+        if !needs_sandbox(call, span) {
+            return 0.0;
+        }
+        let written = call.keys.iter().filter(|key| key.is_written).count() as f64;
+        let of_job = self.count(&counts::JOB_SANDBOXED) - self.count(&counts::JOB);
+        of_job * f64::midpoint(call.scripts as f64, written / JOB_KEYS)
+    }
 
-        let instruction = time("script", "static", WEFT, false)? / instructions("script", "static")?;
-        Some(Self {
-            mode,
-            read: plain("get")?,
-            write: plain("set")?,
-            transfer: measured("transfer")?,
-            script: measured("script")?,
-            // The measured loop also watches and reads at both shards.
-            watched_exec: measured("watch")?.sharded + measured("get")?.sharded * (-2.0 * PAIR),
-            local_watch_share: instructions("WATCH loop on one server", "static")? / instructions("WATCH loop", "static")?,
-            script_guard: (instructions("limit", shards)? - instructions("SET", shards)?).max(0.0) * instruction,
-            script_command: (instructions("job", "static")? - instructions("limit", "static")?) / JOB_COMMANDS * instruction,
-            staged_key: time("mset", "static", WEFT, false)? / MANY_KEYS,
-        })
+    /// A script or a transaction stores its messages at its shard. weft fetches them, and publishes them at the shard of all messages.
+    fn messages(&self, call: &Call, span: &Span, clients: f64) -> f64 {
+        if call.messages == 0 || span.all_shards == 1.0 {
+            return 0.0;
+        }
+        (2.0 * script_command() + self.count(&counts::SET)) * call.messages as f64 + ROUND_TRIP / clients
+    }
+
+    fn price(&self, operation: Operation) -> Price {
+        let price = |alone: &[u32], batched: &[u32]| Price { alone: self.count(alone), batched: self.count(batched) };
+        match operation {
+            Operation::Get => price(&counts::GET, &counts::GET_PIPELINED),
+            Operation::Set => price(&counts::SET, &counts::SET_PIPELINED),
+            Operation::Count => price(&counts::COUNT, &counts::COUNT_PIPELINED_UNORDERED),
+            Operation::Limit => price(&counts::LIMIT, &counts::LIMIT_PIPELINED_UNORDERED),
+        }
+    }
+
+    /// The price of `operation` in a burst that locks its keys.
+    fn locked(&self, operation: Operation) -> Price {
+        let limit = self.count(&counts::LIMIT_PIPELINED);
+        let count = self.count(&counts::COUNT_PIPELINED);
+        let batched = match operation {
+            Operation::Get => (self.count(&counts::WEB_PIPELINED) - limit * WEB_SCRIPT_SHARE) / (1.0 - WEB_SCRIPT_SHARE),
+            Operation::Set => self.price(Operation::Set).batched + count - self.price(Operation::Count).batched,
+            Operation::Count => count,
+            Operation::Limit => limit,
+        };
+        // Locking and releasing at one shard take two scripts, as one participant of a transfer does.
+        let alone = self.price(operation).alone + self.count(&counts::TRANSFER) / PAIR;
+        Price { alone: alone.max(batched), batched }
+    }
+
+    fn count(&self, row: &[u32]) -> f64 {
+        row[usize::from(self.mode == Mode::Cluster)].into()
     }
 }
 
-impl Cpu {
-    fn both(time: f64) -> Self {
-        Self { sidecars: time, tier: time }
+impl Span {
+    /// How many of so many `calls` like this one a shard gets, if it gets any.
+    fn batch(&self, calls: f64) -> f64 {
+        let chance = (self.shards / self.all_shards).min(1.0);
+        if calls > 1.0 { calls * chance / (1.0 - (1.0 - chance).powf(calls)) } else { 1.0 }
     }
+}
+
+impl Price {
+    /// The instructions of each operation in a batch of this size, whose fixed cost they share.
+    fn at(self, batch: f64) -> f64 {
+        let unshared = (FULL_BATCH / batch - 1.0).max(0.0) / (FULL_BATCH - 1.0);
+        self.batched + (self.alone - self.batched) * unshared
+    }
+}
+
+impl Operation {
+    fn of(call: &Call) -> Self {
+        if call.scripts > 0 {
+            Self::Limit
+        } else if call.is_transaction {
+            Self::Count
+        } else if call.kind > Kind::Read {
+            Self::Set
+        } else {
+            Self::Get
+        }
+    }
+
+    /// Its price on one server without weft.
+    fn direct(self) -> Price {
+        let price = |alone, batched| Price { alone: one_redis(alone), batched: one_redis(batched) };
+        match self {
+            Self::Get => price(counts::GET, counts::GET_PIPELINED),
+            Self::Set => price(counts::SET, counts::SET_PIPELINED),
+            Self::Count => price(counts::COUNT, counts::COUNT_PIPELINED),
+            Self::Limit => price(counts::LIMIT, counts::LIMIT_PIPELINED),
+        }
+    }
+}
+
+impl Order {
+    fn of(call: &Call, span: &Span) -> Self {
+        if span.is_unordered || span.all_shards == 1.0 {
+            return Self::Steps(1.0);
+        }
+        let steps = f64::from(call.burst.steps.max(1));
+        // weft cannot lock keys that it does not know, so a script in the sandbox waits for its turn.
+        if steps <= LOCKED_ROUND_TRIPS || needs_sandbox(call, span) { Self::Steps(steps) } else { Self::Locks }
+    }
+}
+
+/// MONITOR rarely shows the text of a script, so one that uses undeclared keys is taken to have no proof.
+fn needs_sandbox(call: &Call, span: &Span) -> bool {
+    call.has_undeclared_keys() && span.all_shards > 1.0
+}
+
+/// The instructions that any server spends on `call` beyond its [`Operation`].
+fn further_work(call: &Call) -> f64 {
+    let (single, many) = if call.kind > Kind::Read { (Operation::Set, counts::MSET_OF_TEN) } else { (Operation::Get, counts::MGET_OF_TEN) };
+    let key = (one_redis(many) - single.direct().alone) / (MANY_KEYS - 1.0);
+    let counted_commands = if call.is_transaction { 2 } else { 1 };
+    single.direct().batched * call.commands.saturating_sub(counted_commands) as f64
+        + key * call.key_count.saturating_sub(call.commands) as f64
+        + Operation::Limit.direct().batched * call.scripts.saturating_sub(1) as f64
+        + script_command() * call.script_commands.saturating_sub(call.scripts) as f64
+}
+
+/// The instructions of each further command that a script calls.
+fn script_command() -> f64 {
+    (one_redis(counts::JOB) - one_redis(counts::LIMIT)) / JOB_COMMANDS
+}
+
+/// The instructions to lock one more key at a participant, and to store its command.
+fn staged_key() -> f64 {
+    let costs = Costs::of(Mode::Static);
+    (costs.count(&counts::MSET_OF_TEN) - costs.count(&counts::TRANSFER)) / (MANY_KEYS - PAIR)
+}
+
+fn one_redis([_, _, count]: [u32; 3]) -> f64 {
+    count.into()
 }
 
 impl Add for Cpu {
@@ -228,8 +312,19 @@ impl Mul<f64> for Cpu {
     }
 }
 
-const DIRECT: &str = "direct";
-const WEFT: &str = "weft-strict";
+/// The time of one instruction, and the kernel's work for one round trip in instructions. Together they give the 9 µs of a GET at a busy
+/// server in the benchmark of sidecars. They depend on the machine, but not on weft.
+const INSTRUCTION_MICROS: f64 = 0.0003;
+const ROUND_TRIP: f64 = 25_000.0;
+
+/// How many clients of a busy tier share a round trip. In the same benchmark, this gives the time of a GET through one weft.
+const TIER_BATCH: f64 = 5.0;
+/// How many requests of a counted pipeline each shard gets.
+const FULL_BATCH: f64 = 32.0;
+
+/// The round trips to each shard for a burst that locks its keys, and for a call that runs on copies.
+const LOCKED_ROUND_TRIPS: f64 = 3.0;
+const COPIES_ROUND_TRIPS: f64 = 4.0;
 
 pub(super) const MEASURED_SHARDS: u16 = 3;
 /// The keys of a measured transfer, and its participants.
@@ -238,3 +333,7 @@ const PAIR: f64 = 2.0;
 const MANY_KEYS: f64 = 10.0;
 /// How many more commands the script `job` calls than `limit`, on average.
 const JOB_COMMANDS: f64 = 4.5;
+/// The keys that `job` writes.
+const JOB_KEYS: f64 = 4.0;
+/// The share of `limit` among the requests of `web`. The others are GETs.
+const WEB_SCRIPT_SHARE: f64 = 0.1;

@@ -17,7 +17,7 @@ use crate::workload::{Sampled, Workload};
 /// The shards that a forecast is for.
 pub(super) struct Target {
     pub(super) map: SlotMap,
-    costs: &'static Costs,
+    costs: Costs,
 }
 
 /// What the user would change.
@@ -87,9 +87,9 @@ struct Outcome {
 }
 
 impl Target {
-    /// So many shards with even shares of the slots. `None` if there are no measurements.
+    /// So many shards with even shares of the slots. `None` if no map can have that many.
     pub(super) fn new(mode: Mode, count: u16) -> Option<Self> {
-        Some(Self { map: even_map(mode, count.max(1))?, costs: Costs::of(mode)? })
+        Some(Self { map: even_map(mode, count.max(1))?, costs: Costs::of(mode) })
     }
 }
 
@@ -175,6 +175,7 @@ impl<'a> Forecast<'a> {
                 all_shards: self.shards.len() as f64,
                 leaves_groups,
                 is_split: plan.splits && call.is_splittable,
+                is_unordered: plan.unordered,
             };
             let cost = target.costs.sharded(call, &span) * (weight * chance);
             total.sharded += cost;

@@ -2,14 +2,15 @@
 //!
 //! 1. [`Log`] cuts the input into lines, and `traffic` joins them to calls. It keeps a random sample, so memory is bounded.
 //! 2. `workload` numbers the keys of the sample, and `pattern` finds their IDs.
-//! 3. `forecast` places the keys by the proxy's own routing, and prices each call by the measurements in `cost`.
+//! 3. `forecast` places the keys by the proxy's own routing, and prices each call by the instruction counts in `cost`.
 //! 4. `grouping` proposes groups of keys, and `rules` writes their rules. `cure` keeps those that save time and cause no `crowding`.
-//! 5. [`Report`] is the result, with its `verdict` and `next_steps`. `page` prints it.
+//! 5. [`Report`] is the result, with its `caveats`, `verdict` and `next_steps`. `page` prints it.
 //!
 //! Only names of commands and keys get past the first step, so no later one can show a value or a password. The same input always gives
 //! the same report.
 
 mod call;
+mod caveats;
 mod cost;
 mod crowding;
 mod cure;
@@ -27,6 +28,7 @@ mod rules;
 mod script;
 mod source;
 mod traffic;
+mod unwrap;
 mod verdict;
 mod workload;
 

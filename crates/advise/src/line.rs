@@ -9,21 +9,49 @@ use weft_redis::resp::Request;
 pub(super) struct Line<'a> {
     /// By the server's clock.
     pub(super) time: Duration,
+    /// Whether the time has microseconds. Some tools show only milliseconds.
+    pub(super) has_exact_time: bool,
     pub(super) db: u32,
-    /// An address, or `lua`.
+    /// An address, or [`SCRIPT_CLIENT`]. It is empty if the server shows none.
     pub(super) client: &'a [u8],
     pub(super) request: Request,
     /// Whether the text ended inside the last argument.
     pub(super) is_cut: bool,
 }
 
+impl Line<'_> {
+    /// Whether other clients may have the same address.
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.client.is_empty() || self.client.starts_with(b"unix:") || self.client.ends_with(b":0")
+    }
+
+    pub(super) fn is_from_loopback(&self) -> bool {
+        self.client.starts_with(b"127.") || self.client.starts_with(b"[::1]")
+    }
+
+    /// About when the server went on with its work. It takes the time first, and then escapes the arguments byte by byte.
+    pub(super) fn end_time(&self) -> Duration {
+        self.time + ESCAPE_TIME * self.request.bytes().len().min(READ_BYTES) as u32
+    }
+
+    pub(super) fn with_client(&self, client: &'static [u8]) -> Line<'static> {
+        Line { client, request: self.request.clone(), ..*self }
+    }
+}
+
 /// Reads `text`, or tells what it lacks. `words` is a buffer to use again.
 pub(super) fn parse<'a>(text: &'a [u8], words: &mut Vec<u8>) -> Result<Line<'a>, &'static str> {
-    let (time, rest) = split(text, b' ').ok_or(TIME)?;
-    let time = parse_time(time).ok_or(TIME)?;
+    let (time, rest) = split(text.strip_prefix(b"+").unwrap_or(text), b' ').ok_or(TIME)?;
+    let (seconds, fraction) = split(time, b'.').ok_or(TIME)?;
+    let time = parse_time(seconds, fraction).ok_or(TIME)?;
     let (origin, mut rest) = rest.split_at(memchr::memchr(b'"', rest).ok_or(COMMAND)?);
-    let origin = origin.trim_ascii().strip_prefix(b"[").and_then(|origin| origin.strip_suffix(b"]")).ok_or(ORIGIN)?;
-    let (db, client) = split(origin, b' ').ok_or(ORIGIN)?;
+    let (db, client) = match origin.trim_ascii() {
+        [b'[', origin @ .., b']'] => split(origin, b' ').ok_or(ORIGIN)?,
+        // Before 2.6, Redis showed no client, and no database 0.
+        [b'(', b'd', b'b', b' ', db @ .., b')'] => (db, &[][..]),
+        [] if seconds.len() == UNIX_TIME_DIGITS => (&b"0"[..], &[][..]),
+        _ => return Err(ORIGIN),
+    };
     let db = number(db).ok_or(ORIGIN)?;
 
     words.clear();
@@ -37,15 +65,7 @@ pub(super) fn parse<'a>(text: &'a [u8], words: &mut Vec<u8>) -> Result<Line<'a>,
         rest = after.unwrap_or_default().trim_ascii_start();
     }
     let args: SmallVec<[&[u8]; 16]> = ranges.into_iter().map(|range| &words[range]).collect();
-    Ok(Line { time, db, client, request: Request::new(&args), is_cut })
-}
-
-/// Whether `text` may be a line that ends before its command.
-pub(super) fn is_head(text: &[u8]) -> bool {
-    match split(text, b' ') {
-        Some((time, origin)) => parse_time(time).is_some() && origin.starts_with(b"[") && !origin.contains(&b'"'),
-        None => text.iter().all(|byte| byte.is_ascii_digit() || *byte == b'.'),
-    }
+    Ok(Line { time, has_exact_time: fraction.len() >= MICROS_DIGITS, db, client, request: Request::new(&args), is_cut })
 }
 
 /// Appends the argument at the start of `text` to `out`. Returns what follows its closing quote, if it has one.
@@ -71,8 +91,7 @@ fn unquote<'a>(mut text: &'a [u8], out: &mut Vec<u8>) -> Result<Option<&'a [u8]>
     Ok(None)
 }
 
-fn parse_time(text: &[u8]) -> Option<Duration> {
-    let (seconds, fraction) = split(text, b'.')?;
+fn parse_time(seconds: &[u8], fraction: &[u8]) -> Option<Duration> {
     let missing_digits = 9_usize.checked_sub(fraction.len())?;
     Some(Duration::new(number(seconds)?.into(), number(fraction)? * 10_u32.pow(missing_digits as u32)))
 }
@@ -85,6 +104,17 @@ fn split(text: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
     let at = memchr::memchr(separator, text)?;
     Some((&text[..at], &text[at + 1..]))
 }
+
+/// The client of the commands that a script calls.
+pub(super) const SCRIPT_CLIENT: &[u8] = b"lua";
+
+/// The time that a fast server takes to escape one byte.
+const ESCAPE_TIME: Duration = Duration::from_nanos(20);
+/// A server reads so much at once, so a longer request does not arrive together with the next.
+const READ_BYTES: usize = 16 << 10;
+
+const UNIX_TIME_DIGITS: usize = 10;
+const MICROS_DIGITS: usize = 6;
 
 const TIME: &str = "a time such as 1700000000.123456";
 const ORIGIN: &str = "a database and a client such as [0 10.0.0.1:50000]";

@@ -1,37 +1,47 @@
 //! Cuts the output of MONITOR into lines, as a server sends it or as people save it.
 //!
-//! Only the first and the last line may be incomplete. Any other odd line is an error, because skipping it could hide the requests that
-//! matter. No error repeats the line, which may hold a value.
+//! A line that cannot be read is skipped, and the report says how many were. The input is refused only if they are the majority. No message
+//! repeats a line, because it may hold a value.
 
 use std::time::Duration;
 
+use weft_redis::command;
 use weft_shards::topology::Mode;
 
-use crate::line;
+use crate::call::keys_of;
+use crate::line::{self, Line};
 use crate::report::{Report, ReportError};
 use crate::source::Source;
 use crate::traffic::Traffic;
+use crate::unwrap;
 
 /// What has been read of MONITOR's output.
 #[derive(Default)]
 pub struct Log {
-    source: Source,
+    /// Where the lines come from. The reader may add to it until it asks for the report.
+    pub source: Source,
     traffic: Traffic,
     /// The present line, up to [`LINE_BYTES_MAX`].
     text: Vec<u8>,
     words: Vec<u8>,
-    ended_lines: u64,
     /// Whether a carriage return has ended the last line, so that a line feed ends no other.
     is_after_return: bool,
-    /// The error of an incomplete line, which counts if another one follows.
-    cut: Option<LogError>,
+    ended_lines: u64,
+    read_lines: u64,
+    /// The read lines that end inside a value.
+    cut_lines: u64,
+    skipped: Option<LogError>,
 }
 
-/// A line that MONITOR has not written.
+/// The lines that MONITOR has not written. They are an error if they are most of the input.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("line {line} is not as `redis-cli monitor` writes it: expected {expected}")]
+#[error(
+    "line {first} is not as `redis-cli monitor` writes it: expected {expected}. Most lines cannot be read ({count}). Save a log with \
+     `redis-cli monitor > FILE`, or keep only its lines with `grep '] \"' FILE | weft advise --from -`"
+)]
 pub struct LogError {
-    line: u64,
+    count: u64,
+    first: u64,
     expected: &'static str,
 }
 
@@ -41,18 +51,21 @@ impl Log {
         Self { source, ..Self::default() }
     }
 
-    /// Reads the next `bytes`, which may end anywhere.
+    /// Reads the next `bytes`, which may end anywhere. Fails early if a long input has no line of MONITOR at all.
     pub fn read(&mut self, mut bytes: &[u8]) -> Result<(), LogError> {
         while let Some(end) = memchr::memchr2(b'\r', b'\n', bytes) {
             self.append(&bytes[..end]);
             if !(self.is_after_return && self.text.is_empty() && bytes[end] == b'\n') {
-                self.end_line()?;
+                self.end_line();
             }
             self.is_after_return = bytes[end] == b'\r';
             bytes = &bytes[end + 1..];
         }
         self.append(bytes);
-        Ok(())
+        match self.skipped {
+            Some(skipped) if self.read_lines == 0 && skipped.count > LEADING_SKIPS_MAX => Err(skipped),
+            _ => Ok(()),
+        }
     }
 
     /// The time of the latest request, by the server's clock.
@@ -60,55 +73,84 @@ impl Log {
         self.traffic.time
     }
 
+    /// Drops the incomplete last line, for a listener that stops in the middle of one.
+    pub fn drop_partial_line(&mut self) {
+        self.text.clear();
+    }
+
     /// Ends the log, and analyses it for so many `shards`. Without a number, the report proposes one.
     pub fn report(mut self, mode: Mode, shards: Option<u16>) -> Result<Report, ReportError> {
-        self.end_line()?;
-        Report::new(self.traffic, &self.source, mode, shards)
+        self.end_line();
+        if let Some(skipped) = self.skipped
+            && skipped.count > self.read_lines
+        {
+            return Err(skipped.into());
+        }
+        let mut report = Report::new(self.traffic, &self.source, mode, shards)?;
+        match self.skipped {
+            Some(LogError { count: 1, first, .. }) => {
+                report.notes.push(format!("Skipped 1 line that is incomplete or not from MONITOR: line {first}."));
+            }
+            Some(LogError { count, first, .. }) => {
+                report.notes.push(format!("Skipped {count} lines that are incomplete or not from MONITOR. The first is line {first}."));
+            }
+            None => {}
+        }
+        if self.cut_lines > 0 {
+            report.notes.push(format!("{} of the lines ended inside a value, so any keys after that are missing.", self.cut_lines));
+        }
+        Ok(report)
     }
 
     fn append(&mut self, bytes: &[u8]) {
         let room = LINE_BYTES_MAX - self.text.len();
-        self.text.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        if memchr::memchr(0, bytes).is_none() {
+            self.text.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        } else {
+            // MONITOR writes only printable ASCII. So dropping the zero bytes decodes UTF-16, in either byte order.
+            self.text.extend(bytes.iter().filter(|byte| **byte != 0).take(room));
+        }
     }
 
-    fn end_line(&mut self) -> Result<(), LogError> {
+    fn end_line(&mut self) {
         self.ended_lines += 1;
-        let result = self.take_line();
+        if let Err(expected) = self.take_line() {
+            self.skipped.get_or_insert(LogError { count: 0, first: self.ended_lines, expected }).count += 1;
+        }
         self.text.clear();
-        result
     }
 
-    fn take_line(&mut self) -> Result<(), LogError> {
-        let error = |expected| LogError { line: self.ended_lines, expected };
-        if let Some((_, expected)) = OTHER_FORMATS.iter().find(|(magic, _)| self.text.starts_with(magic)) {
-            return Err(error(expected));
+    fn take_line(&mut self) -> Result<(), &'static str> {
+        let unwrapped;
+        let line = match line::parse(self.text.trim_ascii(), &mut self.words) {
+            // `grep --color` puts its escape sequences inside the quotes, where they would pass for text.
+            Ok(line) if memchr::memchr(b'\x1b', &self.text).is_none() => line,
+            _ => {
+                unwrapped = unwrap::line(&self.text);
+                if unwrap::is_remark(&unwrapped) {
+                    return Ok(());
+                }
+                line::parse(&unwrapped, &mut self.words)?
+            }
+        };
+        if line.is_cut && self.text.len() < LINE_BYTES_MAX && !is_cut_after_keys(&line) {
+            return Err("a closing quote");
         }
-        let text = self.text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.text).trim_ascii();
-        let text = text.strip_prefix(b"+").unwrap_or(text);
-        let text = text.strip_suffix(b"^C").unwrap_or(text);
-        if text.is_empty() || text == b"OK" || REMARKS.iter().any(|remark| text.starts_with(remark)) {
-            return Ok(());
-        }
-        if let Some(cut) = self.cut {
-            return Err(cut);
-        }
-        match line::parse(text, &mut self.words) {
-            Ok(line) if line.is_cut && self.text.len() < LINE_BYTES_MAX => self.cut = Some(error("a closing quote")),
-            Ok(line) => self.traffic.add(&line),
-            Err(_) if self.ended_lines == 1 && text.ends_with(b"\"") => {}
-            Err(expected) if line::is_head(text) => self.cut = Some(error(expected)),
-            Err(expected) => return Err(error(expected)),
-        }
+        self.cut_lines += u64::from(line.is_cut);
+        self.read_lines += 1;
+        self.traffic.add(line);
         Ok(())
     }
+}
+
+/// Whether the incomplete last argument of `line` follows its keys. Skipping such lines would hide the writes of a log that was shortened.
+fn is_cut_after_keys(line: &Line<'_>) -> bool {
+    let Ok(spec) = command::lookup(&line.request) else { return false };
+    let last_key = keys_of(spec, &line.request).iter().map(|key| key.index as usize).max();
+    last_key.is_some_and(|index| index + 1 < line.request.argc())
 }
 
 /// The rest of a longer line is skipped. It is nearly always part of a value.
 const LINE_BYTES_MAX: usize = 2 << 20;
 
-/// What redis-cli and a terminal add.
-const REMARKS: [&[u8]; 4] = [b"Warning: Using a password", b"Error: Server closed the connection", b"Error: Connection reset", b"^C"];
-
-const OTHER_FORMATS: [(&[u8], &str); 3] =
-    [(b"\x1f\x8b", "text, but found gzip; use `zcat FILE | weft advise --from -`"), (b"\xff\xfe", NOT_UTF_16), (b"\xfe\xff", NOT_UTF_16)];
-const NOT_UTF_16: &str = "UTF-8, but found UTF-16; use `iconv -f UTF-16 -t UTF-8 FILE | weft advise --from -`";
+const LEADING_SKIPS_MAX: u64 = 100_000;

@@ -7,6 +7,7 @@ use weft_shards::affinity::yaml;
 use weft_shards::topology::Mode;
 
 use crate::call::Kind;
+use crate::caveats::notes;
 use crate::cost::{Cpu, MEASURED_SHARDS};
 use crate::crowding::Crowding;
 use crate::cure::{Cure, Remedy, Trial};
@@ -45,15 +46,15 @@ pub struct Report {
 /// Why there is no report.
 #[derive(Debug, thiserror::Error)]
 pub enum ReportError {
-    /// The last line is wrong.
+    /// Most lines cannot be read.
     #[error(transparent)]
     Line(#[from] LogError),
     /// There is nothing to judge by.
     #[error("no request was seen; listen while the application is busy")]
     Empty,
-    /// weft was built with incomplete tables.
-    #[error("this build lacks measurements in benches/results")]
-    Unmeasured,
+    /// No slot map can be made for this number of shards.
+    #[error("cannot plan for {0} shards")]
+    Shards(u16),
 }
 
 #[derive(Debug, Serialize)]
@@ -121,7 +122,7 @@ impl Report {
         let cores = |micros: f64| (seconds >= RATE_SECONDS_MIN).then(|| micros / 1e6 / seconds);
 
         let in_force = Plan { rules: if mode == Mode::Static { source.rules.clone() } else { Vec::new() }, ..Plan::default() };
-        let target_of = |shards| Target::new(mode, shards).ok_or(ReportError::Unmeasured);
+        let target_of = |shards| Target::new(mode, shards).ok_or(ReportError::Shards(shards));
         let mut shards = wanted_shards.unwrap_or(MEASURED_SHARDS);
         let mut cure = Cure::find(&workload, &target_of(shards)?, &in_force);
         // More shards make more calls cross, which may ask for more shards again.
@@ -153,7 +154,7 @@ impl Report {
             cured: Outlook::of(&cured),
             busiest: busiest(&workload, &cured),
         };
-        let mut notes = notes(&traffic, &workload);
+        let mut notes = notes(&traffic, source, &workload);
         if let Some(unknown) = unknown {
             let remedy = if source.kind == SourceKind::Log { " With --upstream, weft asks the server for them." } else { "" };
             notes.push(format!("The verdict is uncertain, because the keys of {} are not known.{remedy}", unknown.names));
@@ -300,7 +301,7 @@ fn shapes(workload: &Workload<'_>, forecast: &Forecast<'_>) -> Vec<Shape> {
 
 fn pipelines(workload: &Workload<'_>) -> Option<Difference> {
     let plain_writes = workload.calls.iter().filter(|sampled| sampled.call.kind == Kind::Write && !sampled.call.is_transaction);
-    let calls: f64 = plain_writes.filter(|sampled| sampled.call.pipeline_position > 0).map(|sampled| sampled.weight).sum();
+    let calls: f64 = plain_writes.filter(|sampled| sampled.call.burst.calls > 1).map(|sampled| sampled.weight).sum();
     let reason = "those for different shards may take effect out of order, unless pipeline_order is all";
     (calls > 0.0).then(|| Difference { commands: vec!["pipelined writes".to_owned()], calls: calls as u64, refused: false, reason })
 }
@@ -319,20 +320,6 @@ fn config(cures: &[Advice], plan: &Plan) -> Vec<String> {
     lines
 }
 
-fn notes(traffic: &Traffic, workload: &Workload<'_>) -> Vec<String> {
-    let mut notes = Vec::new();
-    if workload.requests < REQUESTS_MIN {
-        notes.push("These are few requests to judge by. Listen for longer, at a busy time.".to_owned());
-    }
-    if traffic.has_late_script_lines {
-        notes.push("The commands of scripts came apart from their calls, as from a weft. They were matched by their keys.".to_owned());
-    }
-    if traffic.has_socket_transactions {
-        notes.push("MONITOR does not tell the clients of a unix socket apart, so a transaction may include others' commands.".to_owned());
-    }
-    notes
-}
-
 /// The part of a core that a proposed shard uses, which leaves room for peaks.
 pub(super) const SHARD_LOAD: f64 = 0.6;
 const PROPOSED_SHARDS_MAX: u16 = 64;
@@ -342,7 +329,6 @@ const PROPOSALS_MAX: usize = 3;
 const CHANCE_FACTOR: f64 = 1.3;
 
 const RATE_SECONDS_MIN: f64 = 0.1;
-const REQUESTS_MIN: f64 = 1_000.0;
 
 const SHAPES_MAX: usize = 10;
 const TELLING_PATTERNS_MAX: usize = 4;

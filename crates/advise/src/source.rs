@@ -1,30 +1,32 @@
-//! What is known of the server whose requests a log shows.
+//! What is known about the origin of a log, apart from its lines.
 
 use weft_shards::affinity::Rule;
 
-/// The origin of a log.
-#[derive(Default)]
+/// The server that was heard. The default describes a saved log, whose server is unknown.
+#[derive(Debug, Default)]
 pub struct Source {
-    /// What kind of server it is.
+    /// The role of the server.
     pub kind: SourceKind,
-    /// The affinity rules in force, if it is a weft.
+    /// The affinity rules in force, if the server is a weft.
     pub rules: Vec<Rule>,
-    /// A uniform sample of the names of its keys. Empty if it was not asked.
+    /// A uniform sample of the names of its keys. It is empty if the server was not asked.
     pub keyspace: Vec<Box<[u8]>>,
+    /// What the reader of the input could not hear or find out. The report begins with these sentences.
+    pub notes: Vec<&'static str>,
 }
 
-/// The kinds of [`Source`].
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+/// The role of a server, which decides how much of the traffic it sees.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SourceKind {
-    /// A saved log, of any server.
+    /// Unknown, because the lines come from a file.
     #[default]
     Log,
     /// A primary outside a cluster.
     Server,
-    /// A replica, which does not see its primary's reads.
+    /// A replica, which sees only the effects of its primary's writes, and its own clients.
     Replica,
-    /// One node of a cluster.
+    /// A primary of a Redis Cluster, which sees only the requests for its slots.
     ClusterNode,
-    /// A weft.
+    /// A weft, which sees only its own clients.
     Weft,
 }

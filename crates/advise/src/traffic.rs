@@ -3,6 +3,9 @@
 //! Redis shows a script's commands right after its call. weft hears them from its shards, and shows them later, among other lines. Once a
 //! log has shown that, a command belongs to the recent script whose keys are most like its own.
 
+mod anonymous;
+mod pipeline;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -10,9 +13,11 @@ use foldhash::HashMap;
 use weft_redis::command::{self, CommandSpec, Handling, LookupError};
 use weft_redis::slot::hash_tag;
 
+use self::anonymous::AnonymousClients;
+use self::pipeline::{BURST_CALLS_MAX, Pipeline};
 use crate::call::{Call, Key, Kind, keys_of, printable};
 use crate::differences::Differences;
-use crate::line::Line;
+use crate::line::{Line, SCRIPT_CLIENT};
 
 /// All lines so far, in bounded memory.
 #[derive(Default)]
@@ -22,9 +27,14 @@ pub(super) struct Traffic {
     pub(super) time: Option<Duration>,
     pub(super) duration: Duration,
     pub(super) has_late_script_lines: bool,
-    /// Clients of a unix socket all have one address, so their transactions may mix.
-    pub(super) has_socket_transactions: bool,
+    pub(super) has_anonymous_clients: bool,
+    pub(super) has_several_clients: bool,
+    pub(super) has_exact_times: bool,
+    anonymous: AnonymousClients,
     last: LastLine,
+    pipeline: Pipeline,
+    /// The calls of the present burst, except for those in `scripts`.
+    burst_calls: Vec<Call>,
     open: OpenTransactions,
     /// The latest calls with scripts, whose commands may still follow.
     scripts: VecDeque<Call>,
@@ -38,7 +48,8 @@ pub(super) struct Traffic {
 struct LastLine {
     client: Vec<u8>,
     is_script: bool,
-    pipeline_position: u16,
+    /// When the server went on after it, or after the latest command of its script.
+    end_time: Option<Duration>,
 }
 
 /// What clients have sent since WATCH or MULTI.
@@ -58,23 +69,27 @@ struct Sample {
 }
 
 impl Traffic {
-    pub(super) fn add(&mut self, line: &Line<'_>) {
-        let spec = match command::lookup(&line.request) {
-            Ok(spec) => Some(spec),
-            Err(LookupError::Unknown | LookupError::UnknownSubcommand(_)) => None,
-            // No server shows such a command, so the line was cut between two arguments.
-            Err(LookupError::WrongArity(_)) => return,
-        };
-        self.differences.note(spec, line);
-        if line.client == b"lua" {
-            self.add_of_script(spec, line);
+    pub(super) fn add(&mut self, line: Line<'_>) {
+        if line.client != SCRIPT_CLIENT {
+            let previous = self.time.replace(line.time).unwrap_or(line.time);
+            self.duration += line.time.saturating_sub(previous).min(SILENCE_MAX);
+            self.has_exact_times |= line.has_exact_time;
+        }
+        if self.anonymous.owns(&line) {
+            self.has_anonymous_clients = true;
+            for line in self.anonymous.add(line) {
+                self.add_in_order(&line);
+            }
         } else {
-            self.add_of_client(spec, line);
+            self.release_anonymous();
+            self.add_in_order(&line);
         }
     }
 
     /// The sampled calls, each with the number of calls that it stands for. Transactions without an EXEC are left out.
     pub(super) fn take_sample(&mut self) -> Vec<(Call, f64)> {
+        self.release_anonymous();
+        self.end_burst();
         while let Some(call) = self.scripts.pop_front() {
             self.sample(call);
         }
@@ -86,16 +101,43 @@ impl Traffic {
         weighted
     }
 
+    fn release_anonymous(&mut self) {
+        for line in self.anonymous.release() {
+            self.add_in_order(&line);
+        }
+    }
+
+    fn add_in_order(&mut self, line: &Line<'_>) {
+        let spec = match command::lookup(&line.request) {
+            Ok(spec) => Some(spec),
+            Err(LookupError::Unknown | LookupError::UnknownSubcommand(_)) => None,
+            // No server shows such a command, so the line was cut between two arguments.
+            Err(LookupError::WrongArity(_)) => return,
+        };
+        self.differences.note(spec, line);
+        if line.client == SCRIPT_CLIENT {
+            self.add_of_script(spec, line);
+        } else {
+            self.add_of_client(spec, line);
+        }
+    }
+
+    /// Ends the present burst, unless `line` continues it.
+    fn follow_pipeline(&mut self, line: &Line<'_>, is_queued: bool) {
+        let previous_end = self.last.end_time.replace(line.end_time());
+        let is_same_client = self.last.client == line.client;
+        self.has_several_clients |= line.is_anonymous() || previous_end.is_some() && !is_same_client;
+        let pause = line.time.saturating_sub(previous_end.unwrap_or_default());
+        // The pause after MULTI includes the queueing of all its commands, so only the one before it counts.
+        if !is_same_client || !is_queued && !self.pipeline.continues_with(line, pause) {
+            self.end_burst();
+            line.client.clone_into(&mut self.last.client);
+        }
+    }
+
     fn add_of_client(&mut self, spec: Option<&'static CommandSpec>, line: &Line<'_>) {
         let mut open = self.open.take(line.client);
-        let gap = line.time.saturating_sub(self.time.replace(line.time).unwrap_or(line.time));
-        self.duration += gap.min(SILENCE_MAX);
-        if self.last.client != line.client || gap > PIPELINE_GAP {
-            self.last.pipeline_position = 0;
-            line.client.clone_into(&mut self.last.client);
-        } else if !open.is_transaction {
-            self.last.pipeline_position = self.last.pipeline_position.saturating_add(1);
-        }
+        self.follow_pipeline(line, open.is_transaction);
         self.last.is_script = spec.is_some_and(|spec| spec.handling == Handling::Script);
 
         let add_to = |call: &mut Call| match spec {
@@ -103,12 +145,15 @@ impl Traffic {
             None => call.add_command(Kind::Write, printable(line.request.arg(0)).into()),
         };
         match spec.map_or("", |spec| spec.name) {
-            "multi" => {
-                open.is_transaction = true;
-                open.pipeline_position = self.last.pipeline_position;
-                self.has_socket_transactions |= line.client.starts_with(b"unix:");
-            }
+            // The log lacks the end of the previous transaction.
+            "multi" if open.is_transaction => open = Call { is_transaction: true, ..Call::default() },
+            "multi" => open.is_transaction = true,
             "exec" if open.is_transaction => {
+                if line.is_anonymous()
+                    && let Some(watch) = self.anonymous.take_watch(&open)
+                {
+                    open.add_watch(&watch);
+                }
                 for condition in spec.iter().flat_map(|spec| keys_of(spec, &line.request)) {
                     open.add_key(Key::of(&line.request, condition, line.db));
                 }
@@ -117,15 +162,14 @@ impl Traffic {
             "exec" | "discard" | "reset" => return,
             _ if open.is_transaction => add_to(&mut open),
             name => {
-                let mut call = Call { pipeline_position: self.last.pipeline_position, ..Call::default() };
+                let mut call = Call::default();
                 add_to(&mut call);
-                if name == "watch" {
-                    open.is_watched = true;
-                    for key in &call.keys {
-                        open.add_key(key.clone());
-                    }
-                } else if name == "unwatch" {
-                    open = Call::default();
+                match name {
+                    "watch" if line.is_anonymous() => self.anonymous.add_watch(&call),
+                    "watch" => open.add_watch(&call),
+                    "unwatch" if line.is_anonymous() => self.anonymous.drop_watch(),
+                    "unwatch" => open = Call::default(),
+                    _ => {}
                 }
                 self.end(call);
             }
@@ -138,7 +182,12 @@ impl Traffic {
         let mut keys = Vec::from_iter(found.into_iter().map(|key| Key { is_declared: false, ..Key::of(&line.request, key, line.db) }));
         let first = keys.first().map_or(&[][..], |key| &key.name);
         let mut open = self.open.take(&self.last.client);
-        self.has_late_script_lines |= self.time.is_some() && !self.last.is_script || open.scripts == 0 && self.is_of_earlier_script(first);
+        self.has_late_script_lines |=
+            self.last.end_time.is_some() && !self.last.is_script || open.scripts == 0 && self.is_of_earlier_script(first);
+        // The lines of a weft's shards arrive at any time, so they do not show when a script has ended.
+        if self.last.is_script && !self.has_late_script_lines {
+            self.last.end_time = Some(line.end_time());
+        }
         let caller = if open.scripts > 0 {
             Some(&mut open)
         } else if self.has_late_script_lines {
@@ -157,6 +206,7 @@ impl Traffic {
                 keys.retain(|key| !caller.declared().any(|name| differs_only_in_digits(name, &key.name)));
             }
             caller.script_commands += 1;
+            caller.messages += usize::from(spec.is_some_and(|spec| spec.name == "publish"));
             for key in keys {
                 caller.add_key(key);
             }
@@ -172,14 +222,30 @@ impl Traffic {
 
     fn end(&mut self, mut call: Call) {
         call.at = self.duration;
+        if self.pipeline.burst.calls == BURST_CALLS_MAX {
+            self.end_burst();
+        }
+        self.pipeline.add(&call);
         if call.scripts == 0 {
-            return self.sample(call);
+            return self.burst_calls.push(call);
         }
         self.scripts.push_back(call);
         if self.scripts.len() > RECENT_SCRIPTS
             && let Some(oldest) = self.scripts.pop_front()
         {
             self.sample(oldest);
+        }
+    }
+
+    /// Tells each call of the present burst how large that has become.
+    fn end_burst(&mut self) {
+        let burst = std::mem::take(&mut self.pipeline).burst;
+        let scripts = usize::from(burst.calls) - self.burst_calls.len();
+        for call in self.scripts.iter_mut().rev().take(scripts) {
+            call.burst = burst;
+        }
+        while let Some(call) = self.burst_calls.pop() {
+            self.sample(Call { burst, ..call });
         }
     }
 
@@ -240,10 +306,8 @@ fn differs_only_in_digits(one: &[u8], other: &[u8]) -> bool {
 /// Over ten thousand usual calls even after a halving, so that a share is right within a point.
 const KEPT_BYTES_MAX: usize = 6 << 20;
 
-const RECENT_SCRIPTS: usize = 64;
-
-/// No client gets a reply and sends its next request as quickly.
-const PIPELINE_GAP: Duration = Duration::from_micros(15);
+/// The scripts of one burst must all be among the recent ones.
+const RECENT_SCRIPTS: usize = BURST_CALLS_MAX as usize;
 
 /// A longer gap is taken for the seam between two logs.
 const SILENCE_MAX: Duration = Duration::from_secs(60);

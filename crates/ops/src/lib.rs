@@ -12,4 +12,4 @@ pub mod reshard;
 
 pub use copier::Reading;
 pub use declare_lost::declare_lost;
-pub use listen::listen;
+pub use listen::{listen, read_log};

@@ -1,44 +1,75 @@
-//! Listens to a server's MONITOR for `weft advise`. It sends nothing else but AUTH.
+//! The input of `weft advise`: a server's MONITOR, or a saved log. All commands that it sends are read-only.
 //!
 //! A server keeps what its monitor has not read, by default without a limit. So the listener leaves as soon as it falls behind.
 
+mod connection;
+mod saved;
+mod survey;
+
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use anyhow::{Context as _, Result};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt as _};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use weft_advise::Log;
-use weft_redis::resp::Request;
 use weft_shards::config::UpstreamConfig;
 use weft_shards::node_addr::NodeAddr;
-use weft_shards::transport::{ShardStream, dial, dns};
+use weft_shards::transport::dns;
 
-/// Reads into `log` for `duration`, or until Ctrl-C. Returns why it has left earlier, if it has.
-pub async fn listen(server: &NodeAddr, upstream: &UpstreamConfig, duration: Duration, log: &mut Log) -> Result<Option<&'static str>> {
+use self::connection::Connection;
+pub use self::saved::read_log;
+use self::survey::Survey;
+
+/// Listens to `server` for `duration`, or until Ctrl-C.
+pub async fn listen(server: &NodeAddr, upstream: &UpstreamConfig, duration: Duration) -> Result<Log> {
     dns::prefetch(std::slice::from_ref(server)).await;
     let mut interrupts = signal(SignalKind::interrupt())?;
     let patience = upstream.connect_timeout + upstream.reply_timeout;
-    let mut stream = timeout(patience, monitor(server, upstream)).await.ok().context("it does not answer")??;
+    let connection = timeout(patience, Connection::open(server, upstream)).await.ok().context(SILENT)??;
+    // The survey asks its questions before and after MONITOR, so they do not count as traffic.
+    let mut survey = Survey::new(server, upstream);
+    let mut log = Log::of(survey.describe().await);
+    let stream = timeout(patience, connection.monitor()).await.ok().context(SILENT)??;
+    let early_end = tokio::select! {
+        reason = follow(stream, &mut log) => Some(reason?),
+        () = sleep(duration) => None,
+        _ = interrupts.recv() => None,
+    };
+    log.drop_partial_line();
+    if let Some(reason) = early_end {
+        log.source.notes.insert(0, reason);
+    }
+    survey.sample_keys(&mut log.source).await;
+    Ok(log)
+}
+
+/// Reads `stream` into `log` for as long as it can, and returns why it has stopped.
+async fn follow(mut stream: impl AsyncBufRead + Unpin, log: &mut Log) -> Result<&'static str> {
     let start = Instant::now();
     // The two clocks differ by an unknown amount. The line that came quickest shows it best.
     let mut least_delay = f64::INFINITY;
     loop {
         let read = tokio::select! {
+            biased;
             read = stream.fill_buf() => read,
-            () = sleep_until(start + duration) => return Ok(None),
-            _ = interrupts.recv() => return Ok(None),
+            () = sleep(SILENCE) => {
+                // The server has no backlog. If its next line is late, a slow command has delayed it.
+                least_delay = f64::INFINITY;
+                continue;
+            }
         };
-        let Ok(bytes @ [_, ..]) = read else { return Ok(Some("The server closed the connection early.")) };
+        let Ok(bytes @ [_, ..]) = read else { return Ok("The server closed the connection early.") };
         let time_before = log.time();
         let len = bytes.len();
         log.read(bytes)?;
         stream.consume(len);
         if let Some(time) = log.time().filter(|time| Some(*time) != time_before) {
             let delay = start.elapsed().as_secs_f64() - time.as_secs_f64();
-            least_delay = least_delay.min(delay);
+            let is_clock_set_back = Some(time + SILENCE) < time_before;
+            least_delay = if is_clock_set_back { delay } else { least_delay.min(delay) };
             if delay - least_delay > LAG_MAX.as_secs_f64() {
-                return Ok(Some("weft advise fell behind the server, and left early to spare its memory."));
+                return Ok("weft advise fell behind the server, and left early to spare its memory.");
             }
         }
         // The runtime looks at its timers and signals only between tasks.
@@ -46,33 +77,8 @@ pub async fn listen(server: &NodeAddr, upstream: &UpstreamConfig, duration: Dura
     }
 }
 
-async fn monitor(server: &NodeAddr, upstream: &UpstreamConfig) -> Result<BufReader<ShardStream>> {
-    let mut stream = BufReader::with_capacity(READ_BYTES, dial(server, upstream).await?.secure().await?);
-    if let Some(login) = upstream.credentials.login() {
-        let password = login.password.expose();
-        let words = Vec::from_iter(["AUTH"].into_iter().chain(login.username.as_deref()).chain([&*password]));
-        // The reply is not shown: a server that lacks a command repeats its arguments.
-        if call(&mut stream, &words).await? != "+OK" {
-            bail!("it refuses the user or the password; correct WEFT_UPSTREAM_PASSWORD, or unset it if the server needs none");
-        }
-    }
-    let reply = call(&mut stream, &["MONITOR"]).await?;
-    match reply.strip_prefix('-') {
-        None if reply == "+OK" => Ok(stream),
-        None => bail!("it does not answer like Redis; for TLS, write rediss://"),
-        Some(error) if error.starts_with("NOAUTH") => bail!("it needs a password; set WEFT_UPSTREAM_PASSWORD"),
-        Some(error) => bail!("it refuses MONITOR: {error}"),
-    }
-}
-
-/// The first line of the reply to `words`.
-async fn call(stream: &mut BufReader<ShardStream>, words: &[&str]) -> Result<String> {
-    stream.write_all(Request::new(words).bytes()).await?;
-    let mut line = Vec::new();
-    stream.take(REPLY_BYTES_MAX).read_until(b'\n', &mut line).await?;
-    Ok(String::from_utf8_lossy(&line).replace(char::is_control, ""))
-}
+const SILENT: &str = "it does not answer";
 
 const LAG_MAX: Duration = Duration::from_secs(2);
-const READ_BYTES: usize = 64 << 10;
-const REPLY_BYTES_MAX: u64 = 512;
+/// A server that has lines to send does not pause this long, unless a command blocks it.
+const SILENCE: Duration = Duration::from_millis(500);

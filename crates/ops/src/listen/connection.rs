@@ -1,0 +1,64 @@
+//! A connection to a server that need not be fit to be a shard. It sends no handshake but AUTH.
+
+use anyhow::{Result, bail, ensure};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use weft_redis::resp::{ReplyScanner, Request, Value};
+use weft_shards::config::UpstreamConfig;
+use weft_shards::node_addr::NodeAddr;
+use weft_shards::transport::{ShardStream, dial};
+
+pub(super) struct Connection(BufReader<ShardStream>);
+
+impl Connection {
+    pub(super) async fn open(server: &NodeAddr, upstream: &UpstreamConfig) -> Result<Self> {
+        let stream = dial(server, upstream).await?.secure().await?;
+        let mut this = Self(BufReader::with_capacity(READ_BYTES, stream));
+        if let Some(login) = upstream.credentials.login() {
+            let password = login.password.expose();
+            let words = Vec::from_iter(["AUTH"].into_iter().chain(login.username.as_deref()).chain([&*password]));
+            // The reply is not shown: a server that lacks a command repeats its arguments.
+            if this.status(&words).await? != "+OK" {
+                bail!("it refuses the user or the password; correct WEFT_UPSTREAM_PASSWORD, or unset it if the server needs none");
+            }
+        }
+        Ok(this)
+    }
+
+    /// Sends MONITOR, and returns the stream of its lines.
+    pub(super) async fn monitor(mut self) -> Result<BufReader<ShardStream>> {
+        let reply = self.status(&["MONITOR"]).await?;
+        match reply.strip_prefix('-') {
+            None if reply == "+OK" => Ok(self.0),
+            None => bail!("it does not answer like Redis; for TLS, write rediss://"),
+            Some(error) if error.starts_with("NOAUTH") => bail!("it needs a password; set WEFT_UPSTREAM_PASSWORD"),
+            Some(error) => bail!("it refuses MONITOR: {error}"),
+        }
+    }
+
+    /// The reply to `words`, which may be an error reply.
+    pub(super) async fn call(&mut self, words: &[&str]) -> Result<Value> {
+        self.0.write_all(Request::new(words).bytes()).await?;
+        let mut scanner = ReplyScanner::new();
+        let mut reply = Vec::new();
+        loop {
+            ensure!(self.0.read_buf(&mut reply).await? > 0, "the server closed the connection");
+            ensure!(reply.len() <= REPLY_BYTES_MAX, "the reply is too long");
+            if scanner.scan(&reply)?.is_some() {
+                return Ok(Value::parse(&reply.into())?);
+            }
+        }
+    }
+
+    /// The first line of the reply to `words`, from a peer that may not speak Redis's protocol.
+    async fn status(&mut self, words: &[&str]) -> Result<String> {
+        self.0.write_all(Request::new(words).bytes()).await?;
+        let mut line = Vec::new();
+        (&mut self.0).take(STATUS_BYTES_MAX).read_until(b'\n', &mut line).await?;
+        Ok(String::from_utf8_lossy(&line).replace(char::is_control, ""))
+    }
+}
+
+const READ_BYTES: usize = 64 << 10;
+const STATUS_BYTES_MAX: u64 = 512;
+/// The longest usual reply, that to COMMAND, has some hundred kilobytes.
+const REPLY_BYTES_MAX: usize = 4 << 20;

@@ -1,0 +1,53 @@
+//! Reads a saved log, which may be compressed. Its first bytes tell the format, so this also works for a pipe.
+
+use std::io::{BufRead as _, BufReader, ErrorKind, Read};
+
+use anyhow::{Result, bail};
+use flate2::read::MultiGzDecoder;
+use weft_advise::Log;
+
+/// Reads what `redis-cli monitor` has written, as text or compressed with gzip or zstd.
+pub fn read_log(mut input: impl Read) -> Result<Log> {
+    let mut start = Vec::new();
+    input.by_ref().take(MAGIC_BYTES_MAX).read_to_end(&mut start)?;
+    if let Some((_, format, command)) = OTHER_FORMATS.iter().find(|(magic, ..)| start.starts_with(magic)) {
+        bail!("it is compressed with {format}; use `{command} FILE | weft advise --from -`");
+    }
+    let input = start.as_slice().chain(input);
+    if start.starts_with(GZIP) {
+        read_text(MultiGzDecoder::new(input))
+    } else if start.starts_with(ZSTD) {
+        read_text(zstd::Decoder::new(input)?)
+    } else {
+        read_text(input)
+    }
+}
+
+fn read_text(input: impl Read) -> Result<Log> {
+    let mut input = BufReader::new(input);
+    let mut log = Log::default();
+    loop {
+        let bytes = match input.fill_buf() {
+            Ok([]) => return Ok(log),
+            Ok(bytes) => bytes,
+            // Ctrl-C ends both commands of `redis-cli monitor | gzip`, which leaves such a file.
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof && log.time().is_some() => {
+                log.source.notes.push("The compressed file is incomplete. It was read as far as it goes.");
+                log.drop_partial_line();
+                return Ok(log);
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let len = bytes.len();
+        log.read(bytes)?;
+        input.consume(len);
+    }
+}
+
+const MAGIC_BYTES_MAX: u64 = 4;
+const GZIP: &[u8] = b"\x1f\x8b";
+const ZSTD: &[u8] = b"\x28\xb5\x2f\xfd";
+
+/// The first bytes of a format, its name, and the command that unpacks it.
+const OTHER_FORMATS: [(&[u8], &str, &str); 3] =
+    [(b"PK\x03\x04", "zip", "unzip -p"), (b"BZh", "bzip2", "bzcat"), (b"\xfd7zX", "xz", "xzcat")];

@@ -1,0 +1,156 @@
+//! Asks a server what MONITOR does not show: its role, its affinity rules, the keys of its commands, and a sample of its keyspace.
+//!
+//! A user may have the right to nothing but MONITOR. So no failure here ends the command; the report says what is missing instead.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use tokio::time::timeout;
+use weft_advise::{Source, SourceKind};
+use weft_redis::command;
+use weft_redis::resp::Value;
+use weft_shards::affinity::{RULES_MAX, Rule};
+use weft_shards::config::UpstreamConfig;
+use weft_shards::node_addr::NodeAddr;
+use weft_shards::route::is_internal;
+
+use super::connection::Connection;
+
+pub(super) struct Survey<'a> {
+    server: &'a NodeAddr,
+    upstream: &'a UpstreamConfig,
+    /// Whether the first questions have timed out, so that more would only cost time.
+    is_silent: bool,
+}
+
+impl<'a> Survey<'a> {
+    pub(super) fn new(server: &'a NodeAddr, upstream: &'a UpstreamConfig) -> Self {
+        Self { server, upstream, is_silent: false }
+    }
+
+    /// Describes the server, and adds its commands to those that this process knows.
+    pub(super) async fn describe(&mut self) -> Source {
+        let mut info = String::new();
+        let questions = async {
+            let mut connection = Connection::open(self.server, self.upstream).await?;
+            info = text(&connection.call(&["INFO"]).await?);
+            learn(&connection.call(&["COMMAND"]).await?);
+            anyhow::Ok(())
+        };
+        self.is_silent = timeout(TIME_MAX, questions).await.is_err();
+        source_of(&info)
+    }
+
+    /// Fills in the keyspace of `source`.
+    pub(super) async fn sample_keys(&self, source: &mut Source) {
+        if self.is_silent || !matches!(timeout(TIME_MAX, self.scan_databases(&mut source.keyspace)).await, Ok(Ok(()))) {
+            source.notes.push(NO_KEYSPACE);
+        }
+    }
+
+    /// Each database contributes in proportion to its size.
+    async fn scan_databases(&self, names: &mut Vec<Box<[u8]>>) -> Result<()> {
+        let mut connection = Connection::open(self.server, self.upstream).await?;
+        let info = text(&connection.call(&["INFO", "keyspace"]).await?);
+        let mut databases = Vec::from_iter(info.lines().filter_map(database_size).take(DATABASES_MAX));
+        if databases.is_empty() {
+            databases.push(("0", 1.0));
+        }
+        let total: f64 = databases.iter().map(|(_, keys)| keys).sum();
+        for (number, keys) in databases {
+            if number != "0" {
+                ensure!(connection.call(&["SELECT", number]).await?.error().is_none(), "SELECT has failed");
+            }
+            let wanted = (SAMPLE_KEYS * keys / total).ceil() as usize;
+            names.extend(scan(&mut connection, wanted).await?);
+        }
+        Ok(())
+    }
+}
+
+/// Up to `wanted` names. SCAN walks a hash table, so the first keys that it returns are a random sample.
+async fn scan(connection: &mut Connection, wanted: usize) -> Result<Vec<Box<[u8]>>> {
+    let mut names = Vec::new();
+    let mut cursor = "0".to_owned();
+    for _ in 0..SCANS_MAX {
+        let reply = connection.call(&["SCAN", &cursor, "COUNT", SCAN_COUNT]).await?;
+        let Some([next, page]) = reply.items() else { bail!("SCAN has failed") };
+        for name in page.items().context("SCAN has no list of keys")?.iter().filter_map(Value::text) {
+            if names.len() < wanted && !is_internal(name) {
+                names.push(name[..name.len().min(NAME_BYTES_MAX)].into());
+            }
+        }
+        cursor = text(next);
+        if cursor == "0" || names.len() == wanted {
+            break;
+        }
+    }
+    Ok(names)
+}
+
+/// Interprets the reply to INFO, which is empty if the server gave none.
+fn source_of(info: &str) -> Source {
+    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    let mut source = Source { kind: SourceKind::Server, ..Source::default() };
+    if field("weft_version").is_some() {
+        source.kind = SourceKind::Weft;
+        match field("affinity").and_then(parse_rules) {
+            Some(rules) => source.rules = rules,
+            None => source.notes.push(NO_RULES),
+        }
+        if field("topology") == Some("cluster") {
+            source.notes.push(WEFT_OF_CLUSTER);
+        }
+    } else if matches!(field("role"), Some("slave" | "replica")) {
+        source.kind = SourceKind::Replica;
+    } else if field("cluster_enabled") == Some("1") {
+        source.kind = SourceKind::ClusterNode;
+    } else if field("role").is_none() {
+        source.notes.push(NO_ROLE);
+    } else if field("connected_slaves").is_some_and(|count| count != "0") {
+        source.notes.push(HAS_REPLICAS);
+    }
+    source
+}
+
+fn parse_rules(text: &str) -> Option<Vec<Rule>> {
+    text.split_whitespace().take(RULES_MAX).map(|rule| rule.parse().ok()).collect()
+}
+
+/// Learns the commands in the reply to COMMAND. Before 7.0 a row has no key specs, and its command would seem to have no keys.
+fn learn(rows: &Value) {
+    let first = rows.items().and_then(<[Value]>::first).and_then(Value::items);
+    if first.is_some_and(|columns| columns.len() > KEY_SPECS_COLUMN) {
+        command::learn(rows);
+    }
+}
+
+/// The number of the database and of its keys in a line such as `db0:keys=5,expires=0`.
+fn database_size(line: &str) -> Option<(&str, f64)> {
+    let (number, fields) = line.strip_prefix("db")?.split_once(":keys=")?;
+    let keys: u64 = fields.split(',').next()?.parse().ok()?;
+    Some((number, keys as f64))
+}
+
+/// The text of `reply`, or nothing if it is an error.
+fn text(reply: &Value) -> String {
+    reply.text().map(|text| String::from_utf8_lossy(text).into_owned()).unwrap_or_default()
+}
+
+/// For the questions before MONITOR, and again for those after it.
+const TIME_MAX: Duration = Duration::from_secs(5);
+
+const KEY_SPECS_COLUMN: usize = 8;
+
+/// A kind of key with a share of 0.5 % appears about ten times.
+const SAMPLE_KEYS: f64 = 2_000.0;
+const DATABASES_MAX: usize = 64;
+const SCAN_COUNT: &str = "250";
+const SCANS_MAX: usize = 100;
+const NAME_BYTES_MAX: usize = 256;
+
+const NO_ROLE: &str = "INFO did not show the server's role. If it is a replica or a node of a cluster, it sees only a part of the traffic.";
+const NO_RULES: &str = "This weft does not report its affinity rules. Requests that they keep together count as crossing here.";
+const NO_KEYSPACE: &str = "SCAN failed, so a rule may also match stored keys that no request has used.";
+const HAS_REPLICAS: &str = "If clients also read from this server's replicas, those reads were not heard.";
+const WEFT_OF_CLUSTER: &str = "The shards of this weft are a Redis Cluster. Only the forecast with --cluster applies to them.";
