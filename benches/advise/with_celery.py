@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import warnings
 
 from celery import Celery  # type: ignore[import-not-found]
 
@@ -18,6 +19,7 @@ def square(number: int) -> int:
 task = app.task(square, name="square")
 
 if sys.argv[2] == "worker":
+    warnings.filterwarnings("ignore", "You're running the worker with superuser privileges")
     app.worker_main(["worker", "--pool=solo", "--loglevel=error", "--without-mingle"])
 else:
     worker = subprocess.Popen([sys.executable, __file__, sys.argv[1], "worker"], stdout=subprocess.DEVNULL)
