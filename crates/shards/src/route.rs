@@ -5,7 +5,6 @@ mod merge;
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 
-use smallvec::SmallVec;
 use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, KeyError, KeyRef, Keys};
 use weft_redis::resp::{Request, error_reply};
 use weft_redis::slot::Slot;
@@ -201,13 +200,13 @@ impl Located {
     pub fn into_keys(self) -> Vec<(KeyRef, Place)> {
         match self {
             Self::One(place, keys) => keys.iter().map(|key| (*key, place)).collect(),
-            Self::Several(keys) => keys.into_vec(),
+            Self::Several(keys) => keys,
         }
     }
 }
 
 /// Keys, and the place of each.
-pub type PlacedKeys = SmallVec<[(KeyRef, Place); 4]>;
+pub type PlacedKeys = Vec<(KeyRef, Place)>;
 
 /// Finds the keys of `request`, and the participants that they belong to.
 ///
@@ -247,9 +246,16 @@ fn locate_all(map: &SlotMap, db: u32, request: &Request, keys: Keys) -> Result<L
         return Ok(Located::One(Place::of(map, db, b"").ok_or(RouteError::Unowned)?, keys));
     };
     let place = place_of(first)?;
-    for key in rest {
-        if place_of(key)? != place {
-            return keys.iter().map(|key| Ok((*key, place_of(key)?))).collect::<Result<_, _>>().map(Located::Several);
+    for (index, key) in (1..).zip(rest) {
+        let other = place_of(key)?;
+        if other != place {
+            let mut placed = Vec::with_capacity(keys.len());
+            placed.extend(keys[..index].iter().map(|key| (*key, place)));
+            placed.push((*key, other));
+            for key in &rest[index..] {
+                placed.push((*key, place_of(key)?));
+            }
+            return Ok(Located::Several(placed));
         }
     }
     Ok(Located::One(place, keys))

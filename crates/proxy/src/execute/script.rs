@@ -89,7 +89,7 @@ impl Executor {
                 Ok(Route::Several(keys)) => keys,
                 Err(error) => return Err(ExecError::Rejected(error.text(routed.spec))),
             };
-            let command = CrossShardCommand::new(routed.spec, request, self.db, keys.into_vec());
+            let command = CrossShardCommand::new(routed.spec, request, self.db, keys);
             return self.compute(command.hiding(run.hidden).repeating(&run.draws)).await;
         }
     }

@@ -172,7 +172,8 @@ pub fn elements(frame: &Bytes) -> Result<Option<Vec<Bytes>>, ReplyError> {
             }
             Head::Elements { start, count } => {
                 at += start;
-                let mut parts = Vec::new();
+                // The count is not verified yet, so it must not decide the size of a large allocation.
+                let mut parts = Vec::with_capacity(count.min(128) as usize);
                 for _ in 0..count {
                     let end = next(at)?;
                     parts.push(frame.slice(at..end));

@@ -29,14 +29,14 @@ impl Request {
         // With the exact size, `Bytes` needs no second allocation.
         let size: usize = args.iter().map(|arg| arg.as_ref().len()).map(|len| head_len(len) + len + 2).sum();
         let mut bytes = Vec::with_capacity(head_len(args.len()) + size);
-        let mut ranges = Args::with_capacity(args.len());
+        let mut ranges = Args::from_elem((0, 0), args.len());
         write_head(&mut bytes, b'*', args.len());
-        for arg in args {
+        for (arg, range) in args.iter().zip(&mut ranges) {
             let arg = arg.as_ref();
             write_head(&mut bytes, b'$', arg.len());
             let start = bytes.len() as u32;
             bytes.extend_from_slice(arg);
-            ranges.push((start, bytes.len() as u32));
+            *range = (start, bytes.len() as u32);
             bytes.extend_from_slice(b"\r\n");
         }
         Self { bytes: bytes.into(), args: ranges }

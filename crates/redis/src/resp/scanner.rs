@@ -147,13 +147,13 @@ pub(super) fn head(frame: &[u8], searched: usize) -> Result<Head, ReplyError> {
     }
 }
 
-/// The length of the complete frame at the start of `bytes` if it is of one of the most frequent kinds: a bulk string, `OK`, `QUEUED`, an
-/// integer. `None` means any other frame, complete or not.
+/// The length of the complete frame at the start of `bytes` if it is of one of the most frequent kinds: a bulk string or its null, `OK`,
+/// `QUEUED`, an integer. `None` means any other frame, complete or not.
 #[inline(always)]
 fn plain(bytes: &[u8]) -> Option<usize> {
     match bytes {
         [b'$', rest @ ..] => {
-            let (len, head) = line::length(rest)?;
+            let Some((len, head)) = line::length(rest) else { return rest.starts_with(b"-1\r\n").then_some(5) };
             let end = 1 + head + len as usize;
             (bytes.get(end..end + 2)? == b"\r\n").then_some(end + 2)
         }

@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 
 use bytes::Bytes;
 use weft_redis::command::{KeyRef, Keys, SplitKind};
-use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements};
+use weft_redis::resp::{Proto, ReplyScanner, ReplyWriter, Request, Value, elements, write_head};
 
 use super::Placed;
 use crate::route::{Reach, Routed};
@@ -43,10 +43,14 @@ impl Parts {
         self.commands.get().cloned().unwrap_or_else(|| self.divide())
     }
 
-    /// Merges the `replies` to the parts into one reply, in pieces that are not copied. If a part has failed, its error is the reply.
+    /// Merges the `replies` to the parts into one reply, in pieces. Large values are not copied. If a part has failed, its error is the
+    /// reply.
     pub fn merge(&self, replies: &[Bytes], proto: Proto) -> Vec<Bytes> {
         if let Some(error) = replies.iter().find(|reply| reply.first() == Some(&b'-')) {
             return vec![error.clone()];
+        }
+        if let Some(reply) = self.copy_values(replies) {
+            return vec![reply];
         }
         let mut head = Vec::new();
         let mut writer = ReplyWriter::new(&mut head, proto);
@@ -70,6 +74,29 @@ impl Parts {
         pieces
     }
 
+    /// Copies the values of an MGET into one buffer, which costs less than a slice for each. `None` unless `replies` are small arrays.
+    fn copy_values(&self, replies: &[Bytes]) -> Option<Bytes> {
+        let size: usize = replies.iter().map(Bytes::len).sum();
+        if self.kind != SplitKind::Values || size > COPIED_BYTES_MAX {
+            return None;
+        }
+        let part_of_key = self.part_of_key.get()?;
+        let mut unread = Vec::with_capacity(replies.len());
+        for reply in replies {
+            let array = reply.strip_prefix(b"*")?;
+            unread.push(&array[array.iter().position(|byte| *byte == b'\n')? + 1..]);
+        }
+        let mut scanner = ReplyScanner::new();
+        let mut out = Vec::with_capacity(size);
+        write_head(&mut out, b'*', part_of_key.len());
+        for part in part_of_key {
+            let values = &mut unread[*part];
+            let len = scanner.scan(values).ok()??;
+            out.extend_from_slice(values.split_off(..len)?);
+        }
+        Some(out.into())
+    }
+
     /// Makes at least one part for each participant. Many keys at one place become several parts, so that none keeps a shard for long.
     fn divide(&self) -> Vec<Routed> {
         let Placed { spec, request, keys, .. } = &self.whole;
@@ -77,8 +104,10 @@ impl Parts {
         // The sort is stable: of a key that is named twice, the later value has to win.
         let mut by_place = Vec::from_iter(0..keys.len());
         by_place.sort_by_key(|at| keys[*at].1);
-        let same_place = by_place.chunk_by(|one, next| keys[*one].1 == keys[*next].1);
-        let mut shares = Vec::from_iter(same_place.flat_map(|same| same.chunks(PART_KEYS_MAX)));
+        let mut shares = Vec::with_capacity(keys.len().min(FEW_KEYS));
+        for same_place in by_place.chunk_by(|one, next| keys[*one].1 == keys[*next].1) {
+            shares.extend(same_place.chunks(PART_KEYS_MAX));
+        }
         // The parts keep the order of the client's keys.
         shares.sort_unstable_by_key(|share| share[0]);
 
@@ -88,7 +117,8 @@ impl Parts {
         if self.kind.has_key_count() {
             key_counts.extend(shares.iter().map(|share| share.len().to_string()));
         }
-        let mut args: Vec<&[u8]> = vec![if self.needs_absent_keys() { b"MSET" } else { request.arg(0) }];
+        let mut args: Vec<&[u8]> = Vec::with_capacity(2 * FEW_KEYS);
+        args.push(if self.needs_absent_keys() { b"MSET" } else { request.arg(0) });
         for share in shares {
             let mut refs = Keys::with_capacity(share.len());
             args.truncate(1);
@@ -121,6 +151,12 @@ fn integer(reply: &Bytes) -> Option<i64> {
         _ => None,
     }
 }
+
+/// The values of larger replies are not copied.
+const COPIED_BYTES_MAX: usize = 4 * 1024;
+
+/// Dividing a command with so many keys grows no vector.
+const FEW_KEYS: usize = 16;
 
 /// The most keys in one part. A snapshot watches a part on one connection, and the cost of WATCH grows with the square of its keys.
 pub const PART_KEYS_MAX: usize = 128;

@@ -79,7 +79,7 @@ impl Planner<'_> {
     pub fn by_keys(self, pending: Pending) -> Result<Plan, Box<Refusal>> {
         match route::locate(self.map, self.db, pending.spec, &pending.request) {
             Ok(Located::One(place, keys)) => Ok(Plan::OneShard(Routed::new(pending.spec, pending.request, place, keys))),
-            Ok(Located::Several(keys)) => self.across_shards(self.placed(pending, keys.into_vec())),
+            Ok(Located::Several(keys)) => self.across_shards(self.placed(pending, keys)),
             Err(error) => self.irregular(pending, error),
         }
     }
