@@ -503,6 +503,7 @@ impl Hold {
         let keeps_watch = !watch.is_empty() && !watch.covers(parts.keys());
         let mut members = Vec::with_capacity(parts.len());
         for (place, part) in parts {
+            give_way().await;
             give_way_after(part.commands.len()).await;
             // They are sorted by place.
             let Ok(at) = self.batches.binary_search_by_key(place, |(held, _)| *held) else { return Ok(None) };

@@ -179,7 +179,7 @@ fn head(request: &impl Frame) -> &[u8] {
     request.pieces().first().map_or(&[], |piece| piece)
 }
 
-/// Hot: most requests are steps of weft's own, which are known by their first bytes.
+/// Hot: most requests are steps of weft's own or parts of an MGET, which are known by their first bytes.
 #[inline(always)]
 fn needs_delimiter(request: &[u8]) -> bool {
     let ([_, _, b'\r', _, words @ ..] | [_, _, _, b'\r', _, words @ ..]) = request else { return needs_by_table(request) };
@@ -188,7 +188,7 @@ fn needs_delimiter(request: &[u8]) -> bool {
     }
     let is = |name: &[u8]| words.starts_with(name);
     let is_own = is(b"$5\r\nMULTI") || is(b"$4\r\nEXEC") || is(b"$6\r\nEXISTS") || is(b"$5\r\nWATCH") || is(b"$4\r\nPTTL");
-    !is_own && needs_by_table(request)
+    !is_own && !is(b"$4\r\nMGET") && needs_by_table(request)
 }
 
 #[inline]

@@ -11,11 +11,17 @@ thread_local! {
 /// Lets other tasks run if none could for a while. A command over thousands of keys calls this before each step, because otherwise the
 /// worker's other clients would wait for all of them. It costs next to nothing for a command with few steps.
 pub async fn give_way() {
-    give_way_after(1).await;
+    count(1).await;
 }
 
-/// Like [`give_way`], after so many `steps` at once.
+/// Like [`give_way`], after so many `steps` at once. A few steps do not count, so that a small command never yields.
 pub async fn give_way_after(steps: usize) {
+    if steps >= STEPS {
+        count(steps).await;
+    }
+}
+
+async fn count(steps: usize) {
     let (before, since) = TURN.get();
     let steps = before + steps;
     TURN.set((steps % STEPS, since));

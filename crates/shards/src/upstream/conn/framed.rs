@@ -210,7 +210,10 @@ impl FramedStream {
             match if self.input.is_empty() { 0 } else { self.scanner.needed() } {
                 needed if self.input.len() + needed < LARGE_BYTES => {
                     let before = self.input.capacity();
-                    self.input.reserve(READ_BYTES.max(needed));
+                    // While the caller still has earlier replies, more room would need a new buffer. Half as much will do then.
+                    if !self.input.try_reclaim(READ_BYTES.max(needed)) && before - self.input.len() < needed.max(READ_BYTES / 2) {
+                        self.input.reserve(READ_BYTES.max(needed));
+                    }
                     if self.input.capacity() > before {
                         room.arrived += self.input.capacity();
                     }
@@ -310,7 +313,7 @@ const LARGE_BYTES: usize = 64 * 1024;
 const READ_BYTES: usize = 8 * 1024;
 
 /// Reading so many replies keeps no other client waiting.
-const FEW_REPLIES: usize = 8;
+const FEW_REPLIES: usize = 32;
 
 /// The replies to one pipeline seldom come so far apart.
 const STALL: Duration = Duration::from_millis(20);
