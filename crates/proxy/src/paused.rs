@@ -25,7 +25,7 @@ use weft_shards::threshold::Threshold;
 use weft_shards::upstream::{Leased, Node, Upstreams};
 use weft_txn::path::is_redirect;
 use weft_txn::protocol::snapshot::{Found, Snapshot};
-use weft_txn::{Engine, ExecError, part};
+use weft_txn::{Engine, ExecError};
 
 use crate::clients::pause;
 
@@ -76,8 +76,7 @@ impl Detours {
         for (conn, positions) in conns.iter_mut().zip(sites.values()) {
             let (mut snapshot, mut requests) = (Snapshot::default(), Vec::new());
             for read in positions.iter().map(|position| &reads[*position]) {
-                let batch = part::batch(part::participant(&map, read.place)?, map.affinity(), [read].into_iter(), &[], proto);
-                snapshot.add(&batch, &mut requests);
+                snapshot.add_commands(read.place, map.affinity(), [read].into_iter(), &mut requests);
             }
             conn.set_watching(true);
             let values = snapshot.values(ask_primary(conn, &requests).await?.1).ok()?;

@@ -159,7 +159,11 @@ impl Command {
     }
 
     /// The client's replies to `commands`, from the replies to the staged commands; `None` if some are missing.
-    pub(super) fn restore_all(commands: &[Self], replies: Vec<Bytes>) -> Option<Vec<Bytes>> {
+    pub(super) fn restore_all(commands: &[Self], mut replies: Vec<Bytes>) -> Option<Vec<Bytes>> {
+        if let ([command], [reply]) = (commands, &mut replies[..]) {
+            *reply = command.restore(std::mem::take(reply));
+            return Some(replies);
+        }
         let mut restored = Vec::with_capacity(commands.len());
         // Prepare may have staged revivals before the commands.
         let revivals = if replies.len() > 1 { replies.len().checked_sub(Self::staged_len(commands))? } else { 0 };
@@ -324,6 +328,7 @@ pub(crate) fn string(text: &[u8], mut write: impl FnMut(&[u8])) {
 }
 
 /// The head of a msgpack string, `fixstr` or `str 32`.
+#[inline(always)]
 pub(super) fn string_head(len: usize, write: impl FnOnce(&[u8])) {
     let [a, b, c, d] = (len as u32).to_be_bytes();
     if len < STR_BYTES_MIN { write(&[0xa0 | d]) } else { write(&[0xdb, a, b, c, d]) }

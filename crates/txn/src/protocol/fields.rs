@@ -2,18 +2,23 @@
 //!
 //! Each argument costs a server some 1,300 instructions, and Lua takes as many to read a number from it. A packed field costs a fifth.
 
-use smallvec::SmallVec;
-
 use super::batch::{array, string_head};
 use super::{KeyLock, Participant, internal_keys};
 
 /// Values that a script gets from one `cmsgpack.unpack`, in their order.
-#[derive(Default)]
-pub(crate) struct Fields(SmallVec<[u8; 256]>);
+pub(crate) struct Fields(Vec<u8>);
+
+impl Default for Fields {
+    /// Reserves room for a usual prepare. One allocation costs less than appending a few fields to a `SmallVec`.
+    fn default() -> Self {
+        Self(Vec::with_capacity(256))
+    }
+}
 
 impl Fields {
     pub(crate) fn text(&mut self, text: &[u8]) -> &mut Self {
-        self.joined(&[text])
+        string_head(text.len(), |head| self.0.extend_from_slice(head));
+        self.put(text)
     }
 
     pub(super) fn number(&mut self, number: u64) -> &mut Self {
@@ -44,8 +49,10 @@ impl Fields {
 
     /// The name of weft's key of `kind`, with the `rest` of its name.
     pub(super) fn name(&mut self, at: &Participant, kind: &[u8], rest: &[u8]) -> &mut Self {
-        let [open, tag, close] = internal_keys::tag(at);
-        self.joined(&[internal_keys::PREFIX, open, tag, close, kind, rest])
+        let name = internal_keys::Name::new(at.slot(), kind, rest);
+        string_head(name.len(), |head| self.0.extend_from_slice(head));
+        name.append_to(&mut self.0);
+        self
     }
 
     /// The prefix of weft's names, and how many of `keys` are exclusive.
@@ -57,11 +64,7 @@ impl Fields {
         &self.0
     }
 
-    fn joined(&mut self, parts: &[&[u8]]) -> &mut Self {
-        string_head(parts.iter().map(|part| part.len()).sum(), |head| _ = self.put(head));
-        parts.iter().fold(self, |fields, part| fields.put(part))
-    }
-
+    #[inline(always)]
     fn put(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.extend_from_slice(bytes);
         self

@@ -84,7 +84,7 @@ impl FromStr for TxnId {
         let mut next = || fields.next().unwrap_or(Err(Malformed));
         let (proxy, incarnation, sequence, start_ms) = (next()?, next()?, next()?, next()?);
         let id = Self { proxy, incarnation: incarnation.try_into().map_err(|_| Malformed)?, sequence, start_ms };
-        if id.to_string() == text { Ok(id) } else { Err(Malformed) }
+        if id.name().as_bytes() == text.as_bytes() { Ok(id) } else { Err(Malformed) }
     }
 }
 

@@ -156,31 +156,61 @@ pub fn replication_probe(participant: &Participant) -> Bytes {
 
 /// Writes the key of `kind` with the `rest` of its name as an argument, without building the key first.
 pub(crate) fn write(out: &mut FrameWriter, participant: &Participant, kind: &[u8], rest: &[u8]) {
-    let slot = if let Participant::Slot(slot, _) = participant { Some(*slot) } else { None };
-    out.args(|out| write_name(out, slot, kind, rest));
+    out.args(|out| write_name(out, participant.slot(), kind, rest));
 }
 
 /// Hot: the same in `slot`, or at a static shard.
 #[inline(always)]
 pub(super) fn write_name(out: &mut Vec<u8>, slot: Option<Slot>, kind: &[u8], rest: &[u8]) {
-    // Copying a fixed number of bytes and cutting some off needs no call.
-    let (mut prefix, mut len) = (*b"__weft:{....}...", PREFIX.len());
-    if let Some((tag, tag_len)) = slot.map(Slot::padded_tag) {
-        prefix[8..12].copy_from_slice(&tag);
-        len += 2 + tag_len;
-    }
-    write_head(out, b'$', len + kind.len() + rest.len());
-    let end = out.len() + len;
-    out.extend_from_slice(&prefix);
-    out.truncate(end);
-    out.extend_from_slice(kind);
-    out.extend_from_slice(rest);
+    let name = Name::new(slot, kind, rest);
+    write_head(out, b'$', name.len());
+    name.append_to(out);
     out.extend_from_slice(b"\r\n");
 }
 
 fn internal(participant: &Participant, kind: &[u8], rest: &[u8]) -> Bytes {
-    let [open, tag, close] = tag(participant);
-    [PREFIX, open, tag, close, kind, rest].concat().into()
+    let name = Name::new(participant.slot(), kind, rest);
+    // With the exact size, `Bytes` needs no second allocation.
+    let mut out = Vec::with_capacity(name.len());
+    out.extend_from_slice(&name.prefix[..name.prefix_len]);
+    out.extend_from_slice(kind);
+    out.extend_from_slice(rest);
+    out.into()
+}
+
+/// The name of an internal key, in the parts from which it is encoded.
+pub(super) struct Name<'a> {
+    prefix: [u8; 16],
+    prefix_len: usize,
+    kind: &'a [u8],
+    rest: &'a [u8],
+}
+
+impl<'a> Name<'a> {
+    #[inline(always)]
+    pub(super) fn new(slot: Option<Slot>, kind: &'a [u8], rest: &'a [u8]) -> Self {
+        let mut name = Self { prefix: *b"__weft:{....}...", prefix_len: PREFIX.len(), kind, rest };
+        if let Some((tag, tag_len)) = slot.map(Slot::padded_tag) {
+            name.prefix[8..12].copy_from_slice(&tag);
+            name.prefix_len += 2 + tag_len;
+        }
+        name
+    }
+
+    #[inline(always)]
+    pub(super) fn len(&self) -> usize {
+        self.prefix_len + self.kind.len() + self.rest.len()
+    }
+
+    #[inline(always)]
+    pub(super) fn append_to(&self, out: &mut Vec<u8>) {
+        // Copying a fixed number of bytes and cutting some off needs no call.
+        let end = out.len() + self.prefix_len;
+        out.extend_from_slice(&self.prefix);
+        out.truncate(end);
+        out.extend_from_slice(self.kind);
+        out.extend_from_slice(self.rest);
+    }
 }
 
 /// The hash tag that puts a key into the slot of `participant`.

@@ -52,12 +52,7 @@ impl LockKeys {
 
     /// `WATCH` of the locks, then their check. In this order a new lock is either found or breaks the watch.
     pub fn watch_and_look(&self) -> [Request; 2] {
-        [self.watch_with(&[]), self.exists()]
-    }
-
-    /// `WATCH` of `keys` and the locks.
-    pub fn watch_with(&self, keys: &[KeyLock]) -> Request {
-        named(b"WATCH", keys.iter().map(|lock| &lock.key).chain(self.watched()))
+        [named(b"WATCH", self.watched()), self.exists()]
     }
 
     fn watched(&self) -> impl Iterator<Item = &Bytes> {

@@ -11,7 +11,8 @@ use weft_shards::route::{Place, Reach, Routed};
 use weft_shards::topology::{Mode, SlotMap};
 
 use super::condition::RevivalLimits;
-use super::{Batch, Command, Condition, KeyLock, Kind, LockMode, Participant, ReRead, fits_script, internal_keys};
+use super::internal_keys::WILDCARD;
+use super::{Batch, Command, Condition, KeyLock, Kind, LockMode, Participant, ReRead, fits_script};
 
 /// One participant's share of a transaction.
 #[derive(Clone, Debug, Default)]
@@ -61,7 +62,7 @@ impl Part {
                 _ if revival.is_some() => LockMode::Exclusive,
                 _ => LockMode::Shared,
             };
-            locks.extend(with_group(affinity, key.clone(), mode, LockMode::Shared));
+            locks.extend(with_group(affinity, key.clone(), mode));
             batch.conditions.push(Condition { revival, ..condition.clone() });
         }
         locks.append(&mut batch.keys);
@@ -137,25 +138,42 @@ pub fn batch<'a>(
     proto: Proto,
 ) -> Batch {
     let mut keys = Vec::with_capacity(commands.size_hint().0 + watched.len());
-    let mut hold = |key: Bytes, mode: LockMode, as_group: LockMode| keys.extend(with_group(affinity, key, mode, as_group));
-    watched.iter().for_each(|key| hold(key.clone(), LockMode::Shared, LockMode::Shared));
-    let commands = commands
-        .map(|routed| {
-            let as_group = match routed.reach {
-                Reach::Groups | Reach::All => LockMode::Exclusive,
-                Reach::Keys => LockMode::Shared,
-            };
-            if routed.reach == Reach::All {
-                hold(Bytes::from_static(internal_keys::WILDCARD), LockMode::Exclusive, as_group);
-            }
-            for key in &routed.keys {
-                let mode = if key.access == Access::Write { LockMode::Exclusive } else { LockMode::Shared };
-                hold(routed.request.arg_bytes(key.index as usize), mode, as_group);
-            }
-            Command { request: routed.request.clone(), kind: kind(routed, proto) }
-        })
-        .collect();
-    Batch::new(participant, strongest(keys), commands)
+    for key in watched {
+        keys.extend(with_group(affinity, key.clone(), LockMode::Shared));
+    }
+    let mut staged = Vec::with_capacity(commands.size_hint().0);
+    for routed in commands {
+        keys.reserve(routed.keys.len());
+        for_each_lock(affinity, routed, |name, mode| {
+            let is_of_wildcard = routed.reach == Reach::All && WILDCARD.starts_with(name);
+            let key = if is_of_wildcard { Bytes::from_static(&WILDCARD[..name.len()]) } else { routed.request.bytes().slice_ref(name) };
+            keys.push(KeyLock { key, mode });
+        });
+        staged.push(Command { request: routed.request.clone(), kind: kind(routed, proto) });
+    }
+    Batch::new(participant, strongest(keys), staged)
+}
+
+/// Calls `lock` for each name that `routed` has to lock, as [`batch`] explains. A name may come several times. It is a slice of the
+/// request, or a prefix of the wildcard.
+pub(super) fn for_each_lock<'a>(affinity: &Affinity, routed: &'a Routed, mut lock: impl FnMut(&'a [u8], LockMode)) {
+    let group_mode = match routed.reach {
+        Reach::Groups | Reach::All => LockMode::Exclusive,
+        Reach::Keys => LockMode::Shared,
+    };
+    let mut lock_with_group = |name: &'a [u8], mode| {
+        if let Some(group) = affinity.group(name) {
+            lock(group, group_mode);
+        }
+        lock(name, mode);
+    };
+    if routed.reach == Reach::All {
+        lock_with_group(WILDCARD, LockMode::Exclusive);
+    }
+    for key in &routed.keys {
+        let mode = if key.access == Access::Write { LockMode::Exclusive } else { LockMode::Shared };
+        lock_with_group(routed.request.arg(key.index as usize), mode);
+    }
 }
 
 /// The locks on `keys`, exclusive if the flag is true, for a transaction that uses no other key of their groups.
@@ -163,13 +181,13 @@ pub fn locks(affinity: &Affinity, keys: impl IntoIterator<Item = (Bytes, bool)>)
     let mode = |written| if written { LockMode::Exclusive } else { LockMode::Shared };
     let keys = keys.into_iter();
     let mut locks = Vec::with_capacity(keys.size_hint().0);
-    locks.extend(keys.flat_map(|(key, written)| with_group(affinity, key, mode(written), LockMode::Shared)));
+    locks.extend(keys.flat_map(|(key, written)| with_group(affinity, key, mode(written))));
     strongest(locks)
 }
 
-/// The lock on the group of `key`, if it has one, then the lock on `key`.
-fn with_group(affinity: &Affinity, key: Bytes, mode: LockMode, as_group: LockMode) -> impl Iterator<Item = KeyLock> + use<> {
-    let group = affinity.group(&key).map(|group| KeyLock { key: key.slice_ref(group), mode: as_group });
+/// The shared lock on the group of `key`, if it has one, then the lock on `key`.
+fn with_group(affinity: &Affinity, key: Bytes, mode: LockMode) -> impl Iterator<Item = KeyLock> + use<> {
+    let group = affinity.group(&key).map(|group| KeyLock { key: key.slice_ref(group), mode: LockMode::Shared });
     group.into_iter().chain([KeyLock { key, mode }])
 }
 

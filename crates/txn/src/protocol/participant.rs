@@ -26,6 +26,15 @@ pub enum Participant {
 }
 
 impl Participant {
+    /// Its slot, if it is of a cluster.
+    #[inline]
+    pub(crate) fn slot(&self) -> Option<Slot> {
+        match self {
+            Self::Slot(slot, _) => Some(*slot),
+            Self::Shard { .. } => None,
+        }
+    }
+
     /// Writes its text form. Every transaction needs it, and a format string takes several times as long.
     fn write(&self, out: &mut impl Write) -> fmt::Result {
         let (name, mark, number) = match self {
