@@ -2,6 +2,8 @@
 //!
 //! All of them were requested before it begins, and none is answered before it ends. So its moment lies within each of them. It is tried
 //! once. If a key changes, a shard is slow or the values are large, each reader takes a snapshot of its own.
+//!
+//! Waiting for other readers costs a task and a turn of the event loop. So a worker stops doing that while its reads do not overlap.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -17,6 +19,7 @@ use weft_shards::metrics::Counter;
 use weft_shards::route::Routed;
 use weft_shards::threshold::Threshold;
 use weft_shards::upstream::reply_room::{self, ReplyRoom};
+use weft_shards::ways::Optimization;
 
 use super::{Effort, Snapshots};
 use crate::outcome::ExecError;
@@ -26,6 +29,10 @@ use crate::policy::Sharing;
 pub(super) struct Readers {
     waiting: RefCell<Vec<Reader>>,
     sharing: Cell<Sharing>,
+    /// Each running read holds a clone.
+    running: Rc<()>,
+    /// How many reads in a row have begun while no other was running.
+    lone_reads: Cell<u8>,
 }
 
 struct Reader {
@@ -37,7 +44,20 @@ struct Reader {
 
 impl Default for Readers {
     fn default() -> Self {
-        Self { waiting: RefCell::default(), sharing: Cell::new(Sharing::FULL) }
+        Self { waiting: RefCell::default(), sharing: Cell::new(Sharing::FULL), running: Rc::default(), lone_reads: Cell::new(0) }
+    }
+}
+
+impl Readers {
+    /// Counts a read as running, until the caller drops the result.
+    fn begin(&self) -> Rc<()> {
+        let is_alone = Rc::strong_count(&self.running) == 1;
+        self.lone_reads.update(|count| if is_alone { count.saturating_add(1) } else { 0 });
+        Rc::clone(&self.running)
+    }
+
+    fn should_share(&self) -> bool {
+        self.sharing.get().readers() > 1 && Optimization::SharedSnapshots.is_taken(self.lone_reads.get() <= LONE_READS_MAX)
     }
 }
 
@@ -50,26 +70,27 @@ impl Snapshots {
         let is_small = commands.iter().map(|command| command.keys.len()).sum::<usize>() <= KEYS_MAX
             && commands.iter().map(|command| command.request.bytes().len()).sum::<usize>() <= REQUEST_BYTES_MAX;
         if !is_small {
-            return Box::pin(self.read(commands, proto)).await;
+            return self.read(commands, proto).await;
         }
-        let (commands, (answer, answered)) = (Rc::new(commands), oneshot::channel());
-        self.enter(Reader { commands: Rc::clone(&commands), proto, answer });
-        let replies = match answered.await {
+        let _running = self.readers.begin();
+        let shared = if self.readers.should_share() { self.share(commands, proto).await } else { Err(commands) };
+        let replies = match shared {
             Ok(replies) => replies,
-            Err(_) => Box::pin(self.read(Rc::unwrap_or_clone(commands), proto)).await?,
+            Err(commands) => self.read(commands, proto).await?,
         };
         self.readers.sharing.update(|sharing| sharing.after_read(replies.iter().map(Bytes::len).sum()));
         Ok(replies)
     }
 
-    fn enter(self: &Rc<Self>, reader: Reader) {
-        if self.readers.sharing.get().readers() < 2 {
-            return;
-        }
+    /// Returns the replies from a shared snapshot, or gives `commands` back if the reader has to go on alone.
+    async fn share(self: &Rc<Self>, commands: Vec<Routed>, proto: Proto) -> Result<Vec<Bytes>, Vec<Routed>> {
         if self.readers.waiting.borrow().is_empty() {
             self.shards.spawn(Rc::clone(self).gather());
         }
-        self.readers.waiting.borrow_mut().push(reader);
+        let commands = Rc::new(commands);
+        let (answer, answered) = oneshot::channel();
+        self.readers.waiting.borrow_mut().push(Reader { commands: Rc::clone(&commands), proto, answer });
+        answered.await.map_err(|_| Rc::unwrap_or_clone(commands))
     }
 
     /// Divides the readers among snapshots, when the worker has read what its other clients have sent.
@@ -156,6 +177,9 @@ impl ReplyRoom for SmallRoom {
 /// A larger read fills its connections by itself.
 const KEYS_MAX: usize = 64;
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
+
+/// After so many reads that overlapped with no other, the next one does not wait for others.
+const LONE_READS_MAX: u8 = 8;
 
 const REPLY_BYTES_MAX: usize = 512 * 1024;
 
