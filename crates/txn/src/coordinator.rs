@@ -6,26 +6,25 @@
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt as _;
 use futures::future::{FusedFuture as _, FutureExt as _, join_all};
-use futures::stream::FuturesUnordered;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Instrument as _;
-use weft_redis::resp::Proto;
+use weft_redis::resp::{Proto, parse_integer};
 use weft_shards::metrics::Counter;
 
 use self::anchor::Anchors;
 use crate::one_phase;
 use crate::outcome::{ExecError, Executed};
 use crate::protocol::condition::Deadline;
-use crate::protocol::part::{Part, Parts, in_order};
+use crate::protocol::part::{Part, Parts};
 use crate::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, Unmet, condition, participants_text};
 use crate::shards::target::Attempt;
 use crate::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
@@ -36,9 +35,11 @@ use crate::wait::{Admission, BRIEFLY, EarlyRelease, GiveUp, Poll, Stake, Wait, W
 
 pub(super) mod anchor;
 mod attempts;
+mod in_flight;
 mod pending;
 
 pub(super) use attempts::Attempts;
+use in_flight::InFlight;
 use pending::PendingStep;
 
 /// Makes the only attempt of `members`, which are in the order of `parts`. It uses up their holds and watches, so only the caller can try
@@ -163,8 +164,13 @@ async fn first_unmet(waits: &Waits, parts: &Parts, unchecked: &[bool], found: Un
 /// The replies in `outcome`, if all are integers.
 fn integers_of(outcome: &Outcome) -> Option<SmallVec<[i64; 8]>> {
     let Outcome::Committed(replies) = outcome else { return None };
-    let integer = |reply: &Bytes| std::str::from_utf8(reply.strip_prefix(b":")?).ok()?.trim_end().parse().ok();
-    replies.iter().flatten().flatten().map(integer).collect()
+    let mut integers = SmallVec::new();
+    for of_participant in replies.iter().flatten() {
+        for reply in of_participant {
+            integers.push(parse_integer(reply.strip_prefix(b":")?.trim_ascii_end())?);
+        }
+    }
+    Some(integers)
 }
 
 /// The counter for an attempt's outcome.
@@ -282,7 +288,8 @@ impl Driver {
         };
         let mut deferred = self.defer(&mut actions);
         let mut queue = VecDeque::new();
-        let mut steps = FuturesUnordered::new();
+        let slots = [pin!(None), pin!(None), pin!(None)];
+        let mut steps = InFlight::new(slots);
         let mut under_way = 0;
         let mut patience = pin!(tokio::time::sleep(self.waits.shards.config.patience).map(|()| Event::Impatient).fuse());
         loop {
@@ -308,14 +315,14 @@ impl Driver {
             while under_way < STEPS_AT_ONCE
                 && let Some(pending) = queue.pop_front()
             {
-                let size = pending.members().len();
-                under_way += size;
+                under_way += pending.members().len();
                 // Once the client has its answer, a reshard may move the keys.
-                steps.push(self.carry_out(pending, machine.is_voting() && tell.is_some()).map(move |results| (size, results)));
+                let voting = machine.is_voting() && tell.is_some();
+                steps.push(|| self.carry_out(pending, voting));
             }
             let results = tokio::select! {
                 biased;
-                Some((size, results)) = steps.next() => {
+                Some((size, results)) = poll_fn(|cx| steps.poll_next(cx)) => {
                     under_way -= size;
                     results
                 }
@@ -406,12 +413,14 @@ impl Driver {
         self.waits.recovery.note_torn(&self.terms, &lost).await;
     }
 
-    /// Carries out `pending`. Once the attempt has stopped `voting`, it prepares no participant any more.
-    async fn carry_out(&self, pending: PendingStep, voting: bool) -> SmallVec<[StepResult; 1]> {
+    /// Carries out `pending`, and returns the number of its participants with the results. Once the attempt has stopped `voting`, it
+    /// prepares no participant any more.
+    async fn carry_out(&self, pending: PendingStep, voting: bool) -> (usize, SmallVec<[StepResult; 1]>) {
+        let size = pending.members().len();
         if !voting && pending.prepares() {
-            return pending.members().iter().map(|at| StepResult::Event(unreachable(*at, Step::Prepare))).collect();
+            return (size, pending.members().iter().map(|at| StepResult::Event(unreachable(*at, Step::Prepare))).collect());
         }
-        smallvec![StepResult::Event(match pending {
+        let event = match pending {
             PendingStep::Send(at, step, refused) => {
                 let member = &self.members[at];
                 if let Some(refused) = refused {
@@ -421,8 +430,9 @@ impl Driver {
             }
             // Waits and bundles are rare: boxed, so that not every step reserves room for one.
             PendingStep::Wait(at, locked) => Box::pin(self.wait(at, locked)).await,
-            PendingStep::Bundle(step, members) => return Box::pin(self.send_bundle(step, &members)).await,
-        })]
+            PendingStep::Bundle(step, members) => return (size, Box::pin(self.send_bundle(step, &members)).await),
+        };
+        (size, SmallVec::from_buf([StepResult::Event(event)]))
     }
 
     async fn send_bundle(&self, step: Step, members: &[usize]) -> SmallVec<[StepResult; 1]> {
@@ -474,8 +484,13 @@ fn replies_of(parts: &Parts, replies: Vec<Option<Vec<Bytes>>>) -> Result<Execute
     if !expected().eq(replies.iter().map(|replies| replies.as_ref().map_or(0, Vec::len))) {
         return Err(ExecError::TxnPending);
     }
-    let positions = parts.values().flat_map(|part| part.commands.iter().map(|(position, _)| *position));
-    Ok(Executed::Replies(in_order(expected().sum(), positions.zip(replies.into_iter().flatten().flatten()))))
+    let mut ordered = vec![Bytes::new(); expected().sum()];
+    for (part, replies) in parts.values().zip(replies) {
+        for ((position, _), reply) in part.commands.iter().zip(replies.unwrap_or_default()) {
+            ordered[*position] = reply;
+        }
+    }
+    Ok(Executed::Replies(ordered))
 }
 
 /// A transaction of more commands lets the worker serve its other clients before each of its longer loops.

@@ -77,7 +77,10 @@ impl Shards {
 
     /// Runs `task` until it ends, or the worker does.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) -> AbortHandle {
-        self.tasks.borrow_mut().spawn_local(task)
+        let mut tasks = self.tasks.borrow_mut();
+        // Free a task that has ended, so that the allocator can hand its memory to the new one.
+        tasks.try_join_next();
+        tasks.spawn_local(task)
     }
 
     /// Which ways the servers allowed at the last tick.
