@@ -254,10 +254,8 @@ fn is_valid(kind: u8, text: &[u8]) -> bool {
         b'+' | b'-' => true,
         b':' => line::integer(text).is_some(),
         b'#' => matches!(text, b"t" | b"f"),
-        b'(' => {
-            let digits = text.strip_prefix(b"-").unwrap_or(text);
-            !digits.is_empty() && digits.iter().all(u8::is_ascii_digit)
-        }
+        // A script can return any line as a big number. That must not close a connection which other clients share.
+        b'(' => true,
         b',' => double(text).is_some(),
         _ => false,
     }

@@ -38,7 +38,7 @@ fn all_bytes_before_a_delimiter_are_one_frame() {
         ("+OK\r\n$999999\r\n", "+OK  $999999\r\n"),
         ("-ERR a\nb\r\n", "-ERR a b\r\n"),
         ("*1\r\n+a\r\n*2\r\n:1\r\n", malformed),
-        ("(x\r\n", malformed),
+        ("#x\r\n", malformed),
     ] {
         for step in [1, 7, 1000] {
             let alone = format!("{sent}-ERR unknown command '@'\r\n:7\r\n");
