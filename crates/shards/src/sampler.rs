@@ -32,7 +32,7 @@ pub fn sample(spec: &CommandSpec, request: &Request, upstreams: &Upstreams, coun
 /// That is the shard whose slow reply explains much of the time. If none does, they are all shards that have a key of the requests.
 pub fn awaited_shards(requests: &[Request], begun: Instant, upstreams: &Upstreams) -> Vec<String> {
     let map = upstreams.map();
-    let mut shards = Vec::new();
+    let mut shards: SmallVec<[ShardId; 8]> = SmallVec::new();
     for request in requests {
         let Ok(spec) = command::lookup(request) else { continue };
         for_each_key(spec, request, &map, |_, shard| {
@@ -41,13 +41,15 @@ pub fn awaited_shards(requests: &[Request], begun: Instant, upstreams: &Upstream
             }
         });
     }
-    // A command without keys may have gone to any shard.
-    let candidates = map.ids().filter(|shard| shards.is_empty() || shards.contains(shard));
-    let slowest = candidates.filter_map(|shard| Some((upstreams.primary(shard)?.longest_wait_since(begun), shard))).max();
-    if let Some((waited, shard)) = slowest
-        && waited > begun.elapsed() / 4
-    {
-        shards = vec![shard];
+    if shards.len() != 1 {
+        // A command without keys may have gone to any shard.
+        let candidates = map.ids().filter(|shard| shards.is_empty() || shards.contains(shard));
+        let slowest = candidates.filter_map(|shard| Some((upstreams.primary(shard)?.longest_wait_since(begun), shard))).max();
+        if let Some((waited, shard)) = slowest
+            && waited > begun.elapsed() / 4
+        {
+            shards = SmallVec::from_slice(&[shard]);
+        }
     }
     shards.into_iter().filter_map(|shard| Some(map.shard(shard)?.name.clone())).collect()
 }

@@ -19,13 +19,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use weft_redis::command::{Flags, is_plain_set};
 use weft_redis::resp::{ReplyWriter, Request};
 use weft_shards::route::Routed;
 use weft_shards::sampler::awaited_shards;
 use weft_shards::upstream::Upstreams;
 
-use crate::clients::state::ClientShared;
+use crate::clients::state::{ClientShared, PeerAddr};
 
 /// The slow log of the process.
 #[derive(Debug)]
@@ -52,9 +53,48 @@ struct Entry {
     /// Since 1970.
     time: Duration,
     took: Duration,
-    args: Vec<Bytes>,
-    address: String,
+    args: CutArgs,
+    wait: LongestWait,
+    address: PeerAddr,
     name: Bytes,
+}
+
+/// What took most of a command's time. An overloaded proxy logs every request, so only SLOWLOG GET makes a text of it.
+#[derive(Debug)]
+struct LongestWait {
+    time: Duration,
+    reason: &'static str,
+    shards: Vec<String>,
+}
+
+impl LongestWait {
+    fn text(&self) -> String {
+        let shards = match &self.shards[..] {
+            [] => String::new(),
+            [shard] => format!("(shard {shard}) "),
+            shards => format!("(shards {}) ", shards.join(", ")),
+        };
+        format!("... {shards}({} us for {})", micros(self.time), self.reason)
+    }
+}
+
+/// The arguments of an entry. They are copied, so that the log does not keep the client's whole request.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CutArgs {
+    bytes: Vec<u8>,
+    ends: SmallVec<[u32; 8]>,
+}
+
+impl CutArgs {
+    fn push(&mut self, arg: &[u8]) {
+        self.bytes.extend_from_slice(arg);
+        self.ends.push(self.bytes.len() as u32);
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let starts = std::iter::once(&0).chain(&self.ends);
+        starts.zip(&self.ends).map(|(start, end)| &self.bytes[*start as usize..*end as usize])
+    }
 }
 
 impl Default for SlowLog {
@@ -133,9 +173,10 @@ impl SlowLog {
             reply.integer(entry.id);
             reply.integer(i64::try_from(entry.time.as_secs()).unwrap_or(i64::MAX));
             reply.integer(micros(entry.took));
-            reply.array(entry.args.len());
+            reply.array(entry.args.ends.len() + 1);
             entry.args.iter().for_each(|arg| reply.bulk(arg));
-            reply.bulk(entry.address.as_bytes());
+            reply.bulk(entry.wait.text().as_bytes());
+            reply.bulk(entry.address.to_string().as_bytes());
             reply.bulk(&entry.name);
         }
     }
@@ -146,13 +187,14 @@ impl SlowLog {
         slower_than >= 0 && micros(took) >= slower_than
     }
 
-    fn add(&self, took: Duration, args: Vec<Bytes>, client: &ClientShared) {
-        let (address, name) = (client.peer().addr.to_string(), client.name());
+    fn add(&self, took: Duration, args: CutArgs, wait: LongestWait, client: &ClientShared) {
+        let address = client.peer().addr;
+        let name = client.name();
         let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut log = self.lock();
         let id = log.next_id;
         log.next_id += 1;
-        log.entries.push_front(Entry { id, time, took, args, address, name });
+        log.entries.push_front(Entry { id, time, took, args, wait, address, name });
         let max = log.max;
         log.entries.truncate(max);
     }
@@ -168,7 +210,7 @@ pub(crate) enum Words {
     Command(Request),
     Transaction {
         /// MULTI, the queued commands and EXEC, already cut.
-        args: Vec<Bytes>,
+        args: CutArgs,
         /// The queued commands, until their shards are known.
         queued: Vec<Request>,
     },
@@ -217,41 +259,40 @@ impl Drop for Answered {
         let until_answer = self.answered.saturating_duration_since(self.begun);
         // Several waits may have been at the same time.
         let for_locks = self.for_locks.min(until_answer);
-        let shards = match &self.shards[..] {
-            [shard] => format!("(shard {shard}) "),
-            shards if (2..=SHARDS_MAX).contains(&shards.len()) => format!("(shards {}) ", shards.join(", ")),
-            _ => String::new(),
+        let for_shards = until_answer - for_locks;
+        let for_client = took.saturating_sub(until_answer);
+        let wait = if for_locks >= for_shards.max(for_client) {
+            LongestWait { time: for_locks, reason: "a lock", shards: Vec::new() }
+        } else if for_shards >= for_client {
+            let shards = if self.shards.len() <= SHARDS_MAX { std::mem::take(&mut self.shards) } else { Vec::new() };
+            LongestWait { time: for_shards, reason: "a shard", shards }
+        } else {
+            LongestWait { time: for_client, reason: "the client", shards: Vec::new() }
         };
-        let waits = [
-            (for_locks, "a lock", ""),
-            (until_answer - for_locks, "a shard", &shards),
-            (took.saturating_sub(until_answer), "the client", ""),
-        ];
-        let longest = waits.into_iter().rev().max_by_key(|(time, ..)| *time);
-        let mut args = match &self.words {
-            Words::Command(request) => cut(std::iter::once(request)),
-            Words::Transaction { args, .. } => args.clone(),
+        let args = match &mut self.words {
+            Words::Command(request) => cut(std::iter::once(&*request)),
+            Words::Transaction { args, .. } => std::mem::take(args),
         };
-        args.extend(longest.map(|(time, what, names)| Bytes::from(format!("... {names}({} us for {what})", micros(time)))));
-        self.log.add(took, args, &self.client);
+        self.log.add(took, args, wait, &self.client);
     }
 }
 
 /// The arguments of `requests` one after the other, as Redis cuts them for its log.
-pub(crate) fn cut<'a>(requests: impl Iterator<Item = &'a Request> + Clone) -> Vec<Bytes> {
+pub(crate) fn cut<'a>(requests: impl Iterator<Item = &'a Request> + Clone) -> CutArgs {
     let count: usize = requests.clone().map(Request::argc).sum();
     let shown = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
-    let args = requests.flat_map(|request| (0..request.argc()).map(move |index| (request, index))).take(shown);
-    let mut cut: Vec<Bytes> = args
-        .map(|(request, index)| match request.arg(index) {
-            _ if is_secret(request, index) => Bytes::from_static(b"(redacted)"),
-            // Copied, so that the log does not keep the client's whole request.
-            arg if arg.len() <= ARG_BYTES_MAX => Bytes::copy_from_slice(arg),
-            arg => [&arg[..ARG_BYTES_MAX], format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX).as_bytes()].concat().into(),
-        })
-        .collect();
+    let mut cut = CutArgs { bytes: Vec::with_capacity(ARG_BYTES_MAX), ends: SmallVec::new() };
+    for request in requests {
+        for index in 0..request.argc().min(shown - cut.ends.len()) {
+            match request.arg(index) {
+                _ if is_secret(request, index) => cut.push(b"(redacted)"),
+                arg if arg.len() <= ARG_BYTES_MAX => cut.push(arg),
+                arg => cut.push(&[&arg[..ARG_BYTES_MAX], format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX).as_bytes()].concat()),
+            }
+        }
+    }
     if count > shown {
-        cut.push(format!("... ({} more arguments)", count - shown).into());
+        cut.push(format!("... ({} more arguments)", count - shown).as_bytes());
     }
     cut
 }
@@ -285,6 +326,10 @@ const ARG_BYTES_MAX: usize = 128;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn cut<'a>(requests: impl Iterator<Item = &'a Request> + Clone) -> Vec<Bytes> {
+        super::cut(requests).iter().map(Bytes::copy_from_slice).collect()
+    }
 
     #[test]
     fn arguments_are_cut_as_redis_cuts_them() {
