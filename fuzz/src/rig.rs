@@ -214,7 +214,7 @@ fn step(request: &Request) -> String {
         Some(Script::Abort | Script::Inspect | Script::Show) => "*1\r\n$4\r\ngone\r\n",
         // The latter leave everything to be done alone.
         Some(Script::Standing | Script::Close | Script::Prepares | Script::PreparesFull | Script::Commits | Script::Aborts) => "*0\r\n",
-        Some(Script::Holds | Script::Unlocks | Script::Lists | Script::Absent) => "*0\r\n",
+        Some(Script::Held | Script::Holds | Script::Unlocks | Script::Lists | Script::Absent) => "*0\r\n",
         Some(Script::Open | Script::Flush) => "+OK\r\n",
         Some(Script::Keyspace) => "*2\r\n$32\r\ndb0:keys=1,expires=0,avg_ttl=0\r\n\r\n*0\r\n",
         Some(Script::Forget | Script::Forgets | Script::Resolving | Script::Tear | Script::Closed) => ":1\r\n",

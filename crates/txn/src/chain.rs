@@ -13,6 +13,7 @@
 
 mod flight;
 mod guarded;
+pub mod held;
 mod requests;
 mod single;
 mod step;
@@ -284,4 +285,4 @@ fn stopped(stop: Stop) -> Attempt<Option<Vec<LinkResult>>> {
 pub const CLIENT_MARK: &str = ":__weft:client";
 
 /// Other clients of the shard wait until a chain has ended.
-const LINKS_MAX: usize = 64;
+pub const LINKS_MAX: usize = 64;

@@ -45,7 +45,7 @@ use weft_shards::route::{Place, Routed, Site};
 use weft_shards::topology::ShardId;
 use weft_shards::upstream::{UpstreamError, give_way, give_way_after, read_node};
 
-use self::bundles::Bundle;
+use self::bundles::{Bundle, Bundling, Release};
 use crate::coordinator;
 use crate::failpoint::{self, Deed, Moment};
 use crate::outcome::{ExecError, Executed, require};
@@ -66,6 +66,9 @@ pub struct Hold {
     waits: Rc<Waits>,
     terms: Terms,
     batches: Rc<[(Place, Batch)]>,
+    bundling: Bundling,
+    /// See [`Release::is_intact`].
+    is_intact: bool,
     latched: Option<LatchGuard>,
     /// The task that renews the lease.
     renewal: Option<AbortHandle>,
@@ -108,7 +111,20 @@ impl Hold {
     ///
     /// # Errors
     /// See [`ExecError`]; nothing is held then.
-    pub(super) async fn of_locks(waits: &Rc<Waits>, keys: Vec<(Place, Vec<KeyLock>)>, mut deadline: Instant) -> Result<Self, ExecError> {
+    pub(super) fn of_locks(
+        waits: &Rc<Waits>,
+        keys: Vec<(Place, Vec<KeyLock>)>,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Self, ExecError>> {
+        Self::acquire(waits, keys, Bundling::ManySlots, deadline)
+    }
+
+    async fn acquire(
+        waits: &Rc<Waits>,
+        keys: Vec<(Place, Vec<KeyLock>)>,
+        bundling: Bundling,
+        mut deadline: Instant,
+    ) -> Result<Self, ExecError> {
         let batches = batches(&waits.shards, keys)?;
         let count = batches.iter().map(|(_, batch)| batch.keys.len()).sum();
         give_way_after(count).await;
@@ -128,6 +144,8 @@ impl Hold {
                 waits: Rc::clone(waits),
                 terms,
                 batches: Rc::clone(&batches),
+                bundling,
+                is_intact: false,
                 latched: None,
                 renewal: None,
                 renewed: Rc::new(Instant::now().into()),
@@ -154,6 +172,7 @@ impl Hold {
                     latched.earn_early_releases();
                 }
                 hold.renewed.set(Instant::now());
+                hold.is_intact = true;
                 hold.keep();
                 return Ok(hold);
             }
@@ -210,6 +229,7 @@ impl Hold {
         if !self.batches.iter().all(|placed| is_among(&wanted, placed)) || self.waits.shards.is_ill(places.clone(), Need::Votes) {
             return Ok(false);
         }
+        self.is_intact = false;
         self.batches = wanted;
         self.keep();
         let stake = Stake::LocksOutOfOrder { tid: self.terms.tid, setbacks: self.setbacks };
@@ -246,7 +266,7 @@ impl Hold {
                 // Where the attempt has waited, only the participant's own answer tells whether it is free.
                 Taking::From(at) => self.take_from(at, blocked.as_ref().is_some_and(|blocked| blocked.at == at)).await,
                 Taking::Release(_) => {
-                    give_back(&self.waits, self.terms.tid, Rc::clone(&self.batches)).await;
+                    give_back(&self.waits, self.to_release(), Rc::clone(&self.batches)).await;
                     // Requests behind a hold that has waited pause between their polls, and would miss a gap of one round trip.
                     if blocked.take_if(|blocked| blocked.from > 0).is_some() {
                         tokio::time::sleep(BRIEFLY).await;
@@ -313,21 +333,21 @@ impl Hold {
             if refused.get() {
                 return Ok(());
             }
-            let taken = match bundles::hold(&self.waits.shards, &self.terms, &bundle).await {
+            let taken = match bundles::hold(&self.waits.shards, &self.terms, &bundle, self.bundling).await {
                 Ok(rest) => join_all(rest.iter().map(|batch| self.take(batch))).await.into_iter().collect(),
                 Err(error) => Err(Obstacle::Failed(error)),
             };
             refused.set(refused.get() || taken.is_err());
             taken
         };
-        each_bundle(&self.waits.shards, batches, take).await.into_iter().collect()
+        each_bundle(&self.waits.shards, batches, self.bundling, take).await.into_iter().collect()
     }
 
     /// Asks the participant number `at`, `alone` or with those that follow it at its node. Returns up to which number the keys are held.
     async fn take_from(&self, at: usize, alone: bool) -> Result<usize, Obstacle> {
         let mut bundle = bundles::in_order(&self.waits.shards.upstreams.map(), &self.batches, at);
         bundle.truncate(if alone { 1 } else { usize::MAX });
-        let rest = bundles::hold(&self.waits.shards, &self.terms, &bundle).await.map_err(Obstacle::Failed)?;
+        let rest = bundles::hold(&self.waits.shards, &self.terms, &bundle, Bundling::ManySlots).await.map_err(Obstacle::Failed)?;
         // A server may run no bundle at all, so the next participants are asked alone, too.
         for batch in rest {
             self.take(batch).await?;
@@ -529,10 +549,11 @@ impl Hold {
         // The transaction has its place in the order, so keys that it only read can be released.
         let (written, read): (Vec<_>, Vec<_>) = self.batches.iter().cloned().partition(|(place, _)| parts.contains_key(place));
         self.batches = written.into();
-        self.waits.shards.spawn(give_back(&self.waits, self.terms.tid, read.into()));
+        self.waits.shards.spawn(give_back(&self.waits, self.to_release(), read.into()));
         if members.is_empty() {
             return Ok(Some(Executed::Replies(Vec::new())));
         }
+        self.is_intact = false;
         let mut admission = self.latched.take().map(Admission::of_hold);
         // It has all locks, so a key that is found has outlived them. But its expiry may come before another's, which meets a condition.
         let is_timed = !self.has_probed && parts.len() > 1 && condition::are_opposed(part::conditions(parts));
@@ -556,6 +577,10 @@ impl Hold {
         executed
     }
 
+    fn to_release(&self) -> Release {
+        Release { tid: self.terms.tid, bundling: self.bundling, is_intact: self.is_intact }
+    }
+
     /// Releases all keys, and returns when that is done, unless a shard is ill.
     pub async fn release(mut self) {
         if self.waits.shards.is_ill(self.batches.iter().map(|(place, _)| place), Need::Replies) {
@@ -563,7 +588,7 @@ impl Hold {
         }
         self.renewal.take().inspect(AbortHandle::abort);
         let batches = std::mem::replace(&mut self.batches, Rc::new([]));
-        give_back(&self.waits, self.terms.tid, batches).await;
+        give_back(&self.waits, self.to_release(), batches).await;
     }
 }
 
@@ -571,7 +596,7 @@ impl Drop for Hold {
     fn drop(&mut self) {
         self.renewal.take().inspect(AbortHandle::abort);
         if !self.batches.is_empty() {
-            let release = give_back(&self.waits, self.terms.tid, Rc::clone(&self.batches));
+            let release = give_back(&self.waits, self.to_release(), Rc::clone(&self.batches));
             self.waits.shards.spawn(release);
         }
     }
@@ -607,24 +632,29 @@ async fn renew(shards: &Shards, terms: &Terms, batches: &[(Place, Batch)]) {
 }
 
 /// Releases the keys of `batches` that `tid` holds. A shard that does not answer keeps the locks until their lease is over.
-fn give_back(waits: &Rc<Waits>, tid: TxnId, batches: Rc<[(Place, Batch)]>) -> impl Future<Output = ()> + 'static {
+fn give_back(waits: &Rc<Waits>, release: Release, batches: Rc<[(Place, Batch)]>) -> impl Future<Output = ()> + 'static {
     let waits = Rc::clone(waits);
     async move {
         let unlock = async |batch: &Batch| {
             give_way().await;
             let target = waits.shards.target(&batch.participant, None)?;
-            target.eval(Proto::Resp2, Script::Unlock, &unlock::request(tid, &batch.participant, &batch.keys)).await.ok()
+            target.eval(Proto::Resp2, Script::Unlock, &unlock::request(release.tid, &batch.participant, &batch.keys)).await.ok()
         };
-        each_bundle(&waits.shards, &batches, async |bundle| {
-            join_all(bundles::unlock(&waits.shards, tid, bundle).await.into_iter().map(&unlock)).await
+        each_bundle(&waits.shards, &batches, release.bundling, async |bundle| {
+            join_all(bundles::unlock(&waits.shards, release, bundle).await.into_iter().map(&unlock)).await
         })
         .await;
     }
 }
 
 /// The results of `step` for each bundle of `batches`. Only some are under way at once, so that others do not wait for all of them.
-async fn each_bundle<'a, T>(shards: &Shards, batches: &'a [(Place, Batch)], step: impl AsyncFn(Bundle<'a>) -> T) -> Vec<T> {
-    let bundles = bundles::in_turn(&shards.upstreams.map(), batches);
+async fn each_bundle<'a, T>(
+    shards: &Shards,
+    batches: &'a [(Place, Batch)],
+    bundling: Bundling,
+    step: impl AsyncFn(Bundle<'a>) -> T,
+) -> Vec<T> {
+    let bundles = bundles::in_turn(&shards.upstreams.map(), batches, bundling);
     let largest = bundles.iter().map(Vec::len).max().unwrap_or(1);
     stream::iter(bundles).map(|bundle| step(bundle)).buffered(STEPS_AT_ONCE / largest).collect().await
 }

@@ -18,8 +18,8 @@ fn calls(step: &str, terms: &Terms, batch: &Batch) -> [Pieces; 2] {
         "prepare" => [prepare::request(terms, batch, "run", false), prepares(Requires::Free)],
         "prepare-held" => [prepare::request(terms, batch, "run", true), prepares(Requires::Held)],
         "commit" => [commit::request(tid, at, keys, terms.kept_reply_bytes_max, false), bundle::commits(terms, &[batch])],
-        "abort" => [abort::request(tid, at, keys), bundle::releases(Script::Aborts, tid, &[batch])],
-        _ => [unlock::request(tid, at, keys), bundle::releases(Script::Unlocks, tid, &[batch])],
+        "abort" => [abort::request(tid, at, keys), bundle::aborts(tid, &[batch])],
+        _ => [unlock::request(tid, at, keys), bundle::unlocks(tid, &[batch], step == "unlock-intact")],
     }
 }
 
@@ -58,6 +58,7 @@ fn a_bundle_leaves_the_same_keys_as_a_step_alone() {
                 "prepare abort commit",
                 "hold prepare-held commit",
                 "hold unlock prepare-held",
+                "hold unlock-intact unlock-intact prepare-held",
             ] {
                 let [alone, bundled] = [0, 1].map(|entry| {
                     shard.run("FLUSHALL");
@@ -97,6 +98,7 @@ fn a_bundle_respects_locks_doors_and_records_and_nothing_else() {
                 ("x:b", true, true),
                 ("x:a", false, false),
                 ("s:a", false, true),
+                ("x:__weft:s:a", true, false),
                 ("x:__weft:", false, false),
                 (&format!("t:{tid}"), false, false),
             ] {
@@ -110,6 +112,27 @@ fn a_bundle_respects_locks_doors_and_records_and_nothing_else() {
                 });
                 assert_eq!(taken, [to_write, to_read], "{step} beside {name}");
             }
+        }
+    });
+}
+
+#[test]
+fn a_bundle_leaves_the_locks_of_other_transactions() {
+    on_each(|mut shard| {
+        for (keys, is_taken_away) in [("x:d s:c", false), ("x:a s:c", true)] {
+            shard.run("FLUSHALL");
+            let [own, other] = [shard.begin(0), shard.begin(0)].map(|tid| shard.terms(tid));
+            let held = batch("x:a x:b s:c", &[]);
+            assert!(takes(&mut shard, "hold", &other, &batch(keys, &[])));
+            let expected = contents(&mut shard);
+            shard.run("FLUSHALL");
+            assert!(takes(&mut shard, "hold", &own, &held));
+            if is_taken_away {
+                shard.call(&unlock::request(own.tid, &held.participant, &[]));
+            }
+            assert!(takes(&mut shard, "hold", &other, &batch(keys, &[])));
+            assert_eq!(shard.call(&bundle::unlocks(own.tid, &[&held], true)), "*1\r\n:1\r\n");
+            assert_eq!(contents(&mut shard), expected, "{keys}");
         }
     });
 }

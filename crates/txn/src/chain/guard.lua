@@ -7,6 +7,8 @@
 -- - `db`: the baton's database, if the script may select another one.
 -- - `is_probe`: the call only shows that the script could run.
 -- - `may_end`: the chain may end behind this link. It does if the link takes over 10 ms, or its reply has over 256 KiB.
+--   A link that passes no baton shares the awaited one with later links, and deletes it after such a reply.
+-- If `holder` is true, the link is alone under a hold. The guard then has no keys, and `locks` packs the lock set, the holder and the locks.
 -- MONITOR hides calls that are spelt like these.
 -- luacheck: globals KEYS ARGV
 return (function(script)
@@ -16,9 +18,16 @@ return (function(script)
   local token, _, locks, holder, awaited, passed, db, is_probe, may_end = cmsgpack.unpack(args[#args])
   args[#args] = nil
   if holder ~= nil then
-    baton, keys[#keys] = keys[#keys], nil
-    if awaited and call('gET', baton) ~= awaited then return { ok = token } end
-    if holder and call('sISMEMBER', keys[#keys], holder) ~= 1 then return { ok = token .. ' lost' } end
+    if holder == true then
+      local names = { cmsgpack.unpack(locks) }
+      if call('sISMEMBER', names[1], names[2]) ~= 1 then return { ok = token .. ' lost' } end
+      if call('eXISTS', unpack(names, 3)) ~= 0 then return { ok = token } end
+      locks = nil
+    else
+      baton, keys[#keys] = keys[#keys], nil
+      if awaited and call('gET', baton) ~= awaited then return { ok = token } end
+      if holder and call('sISMEMBER', keys[#keys], holder) ~= 1 then return { ok = token .. ' lost' } end
+    end
   end
   if locks then
     if holder or call('eXISTS', keys[#keys]) ~= 0 then
@@ -32,7 +41,7 @@ return (function(script)
   if is_probe then return call('sET', baton, passed) end
 
   local clock, begun
-  if may_end then
+  if passed and may_end then
     -- Since Redis 7.2, TIME stands still during a script. Since 7.4 there is `os.clock`.
     local system = rawget(_G, 'os')
     clock = system and system.clock or function()
@@ -68,8 +77,8 @@ return (function(script)
       local marked, count = string.gsub(failure, '^%-?' .. code, '%0 ' .. token)
       if count > 0 then return { err = marked } end
     end
-  elseif passed then
-    if may_end then
+  elseif baton then
+    if may_end and type(reply) ~= 'number' then
       -- A step of plain commands has left out some of its links.
       if type(reply) == 'table' and rawget(reply, 'is_cut') then return reply end
       -- Each element counts, so this also ends in a table that contains itself.
@@ -82,8 +91,12 @@ return (function(script)
         end
         return room
       end
-      if clock() - begun > 0.01 or room_after(reply, 262144) < 0 then return reply end
+      if room_after(reply, 262144) < 0 then
+        if not passed then call('dEL', baton) end
+        return reply
+      end
     end
+    if not passed or may_end and clock() - begun > 0.01 then return reply end
     -- The baton is written last: after its first write, a script cannot be killed, and a full server lets it write more.
     if db then call('sELECT', db) end
     call('sET', baton, passed)

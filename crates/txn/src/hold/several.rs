@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use weft_shards::route::Place;
 
 use super::Hold;
+use super::bundles::Bundling;
 use crate::protocol::{KeyLock, TxnId};
 use crate::shards::health::Need;
 use crate::wait::{BRIEFLY, Waits};
@@ -25,7 +26,7 @@ impl Hold {
         let (shards, mut deadline) = (&waits.shards, Instant::now() + waits.shards.config.lock_wait_timeout);
         let places = sets.iter().flatten().map(|(place, _)| place);
         timeout_at(Instant::now() + shards.config.lease / 2, shards.admit(places, Need::Replies, &mut deadline)).await.ok()?.ok()?;
-        let take = async |index: usize| Some((index, Self::of_locks(waits, sets[index].clone(), deadline).await.ok()?));
+        let take = async |index: usize| Some((index, Self::acquire(waits, sets[index].clone(), Bundling::Always, deadline).await.ok()?));
         let (start, mut taking, mut holds) = (Instant::now(), (0..sets.len()).map(&take).collect::<FuturesUnordered<_>>(), BTreeMap::new());
         let mut end = start + shards.config.lease / 2;
         while let Some(taken) = timeout_at(end, taking.next()).await.ok()? {

@@ -3,11 +3,12 @@
 //! A server accepts declared keys of one slot only. So these scripts declare none, and no server can redirect them. Each leaves out the
 //! slots where something stands in the way, and changes nothing there.
 
-use weft_redis::resp::{FrameWriter, Pieces};
+use weft_redis::resp::{FrameWriter, Pieces, Proto};
 
 use super::fields::Fields;
+use super::internal_keys::{EXCLUSIVE, GATE, HOLDS, RECORD, SHARED};
 use super::script::{Locks, Names, Script};
-use super::{Batch, Participant, Terms, TxnId, Unmet, condition, internal_keys, prepare, record};
+use super::{Batch, KeyLock, Participant, Terms, TxnId, Unmet, batch, condition, internal_keys, prepare, record};
 
 /// What a bundle of prepares requires of its participants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,17 +54,111 @@ pub fn prepares(script: Script, batches: &[&Batch], terms: &[&Terms], run_id: &s
 
 /// The hold of the keys of several batches at one shard, in their order.
 pub fn holds(terms: &Terms, batches: &[&Batch]) -> Pieces {
-    call(Script::Holds, &to_lock(terms), terms.tid, batches, Locks::All)
+    let mut probe = Fields::default();
+    for lock in batches.iter().flat_map(|batch| &batch.keys) {
+        probe.text(&lock.key).text(b"");
+    }
+    let tid = terms.tid.name();
+    let mut call = Script::Holds.begin(0, 1 + batches.len(), size_of_locks(batches));
+    call.arg(to_lock(terms).packed(&probe).bytes());
+    for Batch { participant: at, keys, .. } in batches {
+        let mut listed = Fields::default();
+        write_own_locks(listed.list(keys.len()), at, keys);
+        let exclusive = keys.iter().filter(|lock| lock.is_exclusive()).count();
+        let mut fields = Fields::default();
+        fields.name(at, GATE, b"").name(at, HOLDS, b"").number(keys.len() as u64).number(exclusive as u64).packed(&listed);
+        // These are the names that `locks.obstacle` checks in `lua/lib/locks.lua`.
+        for lock in KeyLock::exclusive_first(keys) {
+            fields.name(at, EXCLUSIVE, &lock.key);
+        }
+        fields.name(at, RECORD, tid.as_bytes());
+        fields.name(at, EXCLUSIVE, &internal_keys::beginning(at));
+        fields.name(at, SHARED, &internal_keys::waiters(at));
+        for lock in keys {
+            if lock.is_exclusive() {
+                fields.name(at, SHARED, &lock.key);
+            } else {
+                fields.name(at, EXCLUSIVE, &internal_keys::shared_lock(at, &lock.key));
+            }
+        }
+        call.arg(fields.bytes());
+    }
+    call.finish()
+}
+
+/// The unlock of several batches at one shard. `is_intact`: `tid` has taken exactly their locks, and has sent no prepare.
+pub fn unlocks(tid: TxnId, batches: &[&Batch], is_intact: bool) -> Pieces {
+    let mut call = Script::Unlocks.begin(0, 1 + batches.len(), size_of_locks(batches));
+    call.arg(of(tid).flag(is_intact).bytes());
+    for Batch { participant: at, keys, .. } in batches {
+        let exclusive = keys.iter().filter(|lock| lock.is_exclusive()).count();
+        let mut fields = Fields::default();
+        fields.name(at, GATE, b"").name(at, HOLDS, b"").number(exclusive as u64);
+        write_own_locks(&mut fields, at, keys);
+        call.arg(fields.bytes());
+    }
+    call.finish()
+}
+
+fn write_own_locks(fields: &mut Fields, at: &Participant, keys: &[KeyLock]) {
+    for lock in KeyLock::exclusive_first(keys) {
+        fields.name(at, if lock.is_exclusive() { EXCLUSIVE } else { SHARED }, &lock.key);
+    }
+}
+
+/// Plain commands of one participant, of which at least one writes.
+pub(crate) struct HeldChain {
+    pub(crate) batch: Batch,
+    /// How many of the commands each link has.
+    pub(crate) lengths: Vec<usize>,
+}
+
+impl HeldChain {
+    /// Whether Lua's stack, which holds 8,000 values, has room for its fields twice.
+    pub(crate) fn fits(&self) -> bool {
+        self.batch.keys.len() + self.batch.commands.iter().map(|command| 3 + command.request.argc()).sum::<usize>() <= 3900
+    }
+}
+
+/// The request that runs `chains` at one shard, where `holder` holds their keys.
+pub(crate) fn held_chains(holder: TxnId, chains: &[HeldChain], proto: Proto) -> Pieces {
+    let size = chains.iter().map(|chain| SLOT_BYTES * chain.lengths.len()).sum();
+    let mut call = Script::Held.begin(0, 1 + chains.len(), size);
+    call.arg(of(holder).text(batch::proto(proto)).bytes());
+    for HeldChain { batch, lengths } in chains {
+        let mut commands = batch.commands.iter();
+        let mut fields = Fields::default();
+        let written = batch.keys.iter().filter(|lock| lock.is_exclusive());
+        fields.name(&batch.participant, GATE, b"").number(written.clone().count() as u64);
+        for lock in written {
+            fields.name(&batch.participant, SHARED, &lock.key);
+        }
+        for length in lengths {
+            fields.number(*length as u64);
+            for command in commands.by_ref().take(*length) {
+                fields.number(command.request.argc() as u64).text(command.kind.letter());
+                for word in command.request.args_from(0) {
+                    fields.text(word);
+                }
+            }
+        }
+        call.arg(fields.bytes());
+    }
+    call.finish()
+}
+
+fn size_of_locks(batches: &[&Batch]) -> usize {
+    batches.iter().map(|batch| SLOT_BYTES + 2 * HEAD_BYTES * batch.keys.len()).sum()
 }
 
 /// The commit of several batches at one shard.
 pub fn commits(terms: &Terms, batches: &[&Batch]) -> Pieces {
-    call(Script::Commits, of(terms.tid).number(terms.kept_reply_bytes_max.into()), terms.tid, batches, Locks::Own)
+    call(Script::Commits, of(terms.tid).number(terms.kept_reply_bytes_max.into()), terms.tid, batches)
 }
 
-/// The abort or unlock of several batches at one shard, as `script` says.
-pub fn releases(script: Script, tid: TxnId, batches: &[&Batch]) -> Pieces {
-    call(script, &of(tid), tid, batches, if script == Script::Aborts { Locks::Own } else { Locks::All })
+/// The abort of several batches at one shard.
+pub fn aborts(tid: TxnId, batches: &[&Batch]) -> Pieces {
+    call(Script::Aborts, &of(tid), tid, batches)
 }
 
 /// The request to forget committed transactions, each at one slot of a shard. [`forget::answer`](super::forget::answer) reads the answer.
@@ -80,10 +175,10 @@ pub fn forgets(records: &[(&Participant, TxnId)], is_vouched: bool) -> Pieces {
 }
 
 /// The call of `script` with `fields` for all slots, and then those of each.
-fn call(script: Script, fields: &Fields, tid: TxnId, batches: &[&Batch], locks: Locks) -> Pieces {
+fn call(script: Script, fields: &Fields, tid: TxnId, batches: &[&Batch]) -> Pieces {
     let mut call = script.begin(0, 1 + batches.len(), SLOT_BYTES * batches.len());
     call.arg(fields.bytes());
-    batches.iter().for_each(|batch| write_slot(&mut call, Names::of(tid, batch, locks), b""));
+    batches.iter().for_each(|batch| write_slot(&mut call, Names::of(tid, batch, Locks::Own), b""));
     call.finish()
 }
 

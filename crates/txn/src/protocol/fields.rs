@@ -44,11 +44,14 @@ impl Fields {
 
     /// Begins a list of the next `len` fields.
     pub(crate) fn list(&mut self, len: usize) -> &mut Self {
-        self.put(&array(len))
+        match u16::try_from(len) {
+            Ok(short @ ..16) => self.put(&[0x90 | short as u8]),
+            _ => self.put(&array(len)),
+        }
     }
 
     /// The name of weft's key of `kind`, with the `rest` of its name.
-    pub(super) fn name(&mut self, at: &Participant, kind: &[u8], rest: &[u8]) -> &mut Self {
+    pub(crate) fn name(&mut self, at: &Participant, kind: &[u8], rest: &[u8]) -> &mut Self {
         let name = internal_keys::Name::new(at.slot(), kind, rest);
         string_head(name.len(), |head| self.0.extend_from_slice(head));
         name.append_to(&mut self.0);

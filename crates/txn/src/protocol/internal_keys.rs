@@ -20,7 +20,8 @@ pub const WILDCARD: &[u8] = b"__weft:a";
 pub(super) const EXCLUSIVE: &[u8] = b"x:";
 pub(crate) const SHARED: &[u8] = b"s:";
 pub(super) const RECORD: &[u8] = b"t:";
-pub(super) const GATE: &[u8] = b"g";
+pub(super) const HOLDS: &[u8] = b"h";
+pub(crate) const GATE: &[u8] = b"g";
 pub(super) const PROBE: &[u8] = b"w:";
 pub(super) const LEDGER: &[u8] = b"r";
 
@@ -105,7 +106,7 @@ pub fn ledger(participant: &Participant) -> Bytes {
 
 /// The list of holds: a hash from each transaction that has locks without a record to their names. DBSIZE uses it.
 pub fn holds(participant: &Participant) -> Bytes {
-    internal(participant, b"h", b"")
+    internal(participant, HOLDS, b"")
 }
 
 /// The set of the transactions that resolvers have committed here. A flush keeps their records.

@@ -123,6 +123,8 @@ scripts! {
     Absent = "absent", "no-writes,allow-cross-slot-keys";
     /// Asks whether a hold's lease still runs.
     Leased = "leased", "no-writes";
+    /// Runs plain commands at many participants under a hold.
+    Held = "held", "allow-cross-slot-keys";
 }
 
 impl Script {

@@ -151,7 +151,7 @@ async fn call(shards: &Shards, target: &Target, step: Step, in_order: bool, memb
     };
     let request = |script| match script {
         Script::Commits => bundle::commits(terms, &batches),
-        Script::Aborts => bundle::releases(script, terms.tid, &batches),
+        Script::Aborts => bundle::aborts(terms.tid, &batches),
         _ => bundle::prepares(script, &batches, &each, &first.run_id(shards), requires),
     };
     let mut script = match step {

@@ -1,14 +1,41 @@
--- hold for a bundle of slots. Answers 1 for each slot whose locks it has taken, and stops at the first refusal.
--- ARGV: the packed fields below, then those of each slot.
-local clock, rights, steps = require('clock'), require('rights'), require('steps')
-local tid, start, lease = cmsgpack.unpack(ARGV[1])
+-- hold for a bundle of participants. Answers 1 for each participant whose locks it has taken. It stops where any key exists that could be
+-- an obstacle, and leaves it to `hold.lua` to look closer.
+-- ARGV: the packed fields below, then the packed parameters of `hold` for each participant.
+-- `probe` has the packed arguments of an MSET of all the client's keys: a server checks the rights only to declared keys by itself.
+local clock = require('clock')
+local call, try, decode = redis.call, redis.pcall, cmsgpack.unpack
+local tid, start, lease, probe = decode(ARGV[1])
 
 local now, lease_end = clock.lease(start, lease)
-local attempt = { tid = tid, lease_end = lease_end }
+if not now or not redis.acl_check_cmd('MSET', decode(probe)) then return {} end
+local owner = tid .. ' ' .. lease_end
+
+-- `listed` is the packed list of the `count` locks to take, of which the first ones are `exclusive`. The remaining parameters must not
+-- exist, and begin with those exclusive locks. Unpacking a list costs nearly as much as a command, so only shared locks need that.
+local function hold(lock_set, holds, count, exclusive, listed, ...)
+  -- The server refuses this EXISTS if the slot is elsewhere, or moves key by key.
+  if try('EXISTS', ...) ~= 0 then return false end
+  if exclusive == 1 then
+    call('MSET', (...), owner)
+  elseif exclusive > 1 then
+    local words = { ... }
+    for i = exclusive, 1, -1 do words[2 * i - 1], words[2 * i] = words[i], owner end
+    call('MSET', unpack(words, 1, 2 * exclusive))
+  end
+  -- Watches of the lock set must notice new locks, even if tid has been left in it.
+  if call('SADD', lock_set, tid) == 0 then
+    call('SREM', lock_set, tid)
+    call('SADD', lock_set, tid)
+  end
+  local taken = count > exclusive and decode(listed)
+  for i = exclusive + 1, count do call('HSET', taken[i], tid, lease_end) end
+  try('HSET', holds, tid, listed)
+  return true
+end
+
 local answers = {}
-for at = 2, now and #ARGV or 0 do
-  local prefix, exclusive, _, names = steps.slot(cmsgpack.unpack(ARGV[at]))
-  if not rights.may_write(names) or steps.hold(attempt, names, prefix, exclusive) then break end
+for at = 2, #ARGV do
+  if not hold(decode(ARGV[at])) then break end
   answers[at - 1] = 1
 end
 return answers

@@ -9,18 +9,9 @@ function steps.slot(prefix, exclusive, about, ...)
   return prefix, exclusive, about, { ... }
 end
 
--- Takes the locks without a record, or renews them. Returns the answer if it refuses.
--- `attempt` has `tid`, `lease_end`, and `is_held` if tid must have the locks already.
-function steps.hold(attempt, names, prefix, exclusive)
-  local refusal = locks.obstacle(names, prefix, exclusive, attempt.tid, attempt.is_held)
-  if refusal then return refusal end
-  locks.take(names, exclusive, attempt.tid, attempt.lease_end, nil, attempt.is_held)
-  -- The list of holds names the locks that no record names, so that they can be counted.
-  redis.pcall('HSET', prefix .. 'h', attempt.tid, cmsgpack.pack(locks.taken(names, exclusive)))
-end
-
 -- Takes the locks and writes the record. Returns the answer if it refuses.
--- `attempt` is as for a hold. It also has `now`, and may have a `deadline` with `due` and `life` (`condition.rs`).
+-- `attempt` has `tid`, `now`, `lease_end`, and `is_held` if tid must have the locks already.
+-- It may have a `deadline` with `due` and `life` (`condition.rs`).
 -- `part` has the record's `about` and `batch`, and may have `conditions`.
 function steps.prepare(attempt, names, prefix, exclusive, part)
   local refusal = locks.obstacle(names, prefix, exclusive, attempt.tid, attempt.is_held)
@@ -107,8 +98,13 @@ end
 -- Deletes the locks of tid, which has no prepared record: those that the list of holds names, or else those among `names`. Returns their
 -- number.
 function steps.unlock(names, prefix, tid)
-  local list, first, last, count = names, 2, 1 + (#names - 2) / 3 * 2, 0
-  redis.call('SREM', names[#names], tid)
+  return steps.unlock_among(names, 2, 1 + (#names - 2) / 3 * 2, prefix, tid)
+end
+
+-- The same, with list[first..last] in place of the locks among `names`.
+function steps.unlock_among(list, first, last, prefix, tid)
+  local count = 0
+  redis.call('SREM', prefix .. 'g', tid)
   local listed = redis.pcall('HGET', prefix .. 'h', tid)
   if type(listed) == 'string' then
     list = cmsgpack.unpack(listed)
