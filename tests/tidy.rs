@@ -102,7 +102,7 @@ const LAYERS: &[(&str, &str)] = &[
         "state backoff schedule placement task::closing task::socket context admission::departed forward::apart forward::overtake \
          forward::replica_reads forward::script Session permission admission submit forward multi connection run_exclusive dispatch task",
     ),
-    ("crates/proxy/src/session/schedule/", "profile components contention pace share planned job round unit held again"),
+    ("crates/proxy/src/session/schedule/", "profile predecessors components contention pace share planned job round unit held again"),
 ];
 
 const PROXY: &str = "crates/proxy/src/";

@@ -7,6 +7,9 @@
 //! could then see the later one without it. It must never take effect after that.
 //!
 //! The model stands in for `session/schedule`, and runs none of its code. A commit is one step here, which the main model justifies.
+//! `reads` covers the reads that take no lock.
+
+mod reads;
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 

@@ -2,6 +2,7 @@
 
 mod direct;
 mod fate;
+mod held;
 mod large_reads;
 mod messages;
 
@@ -284,7 +285,7 @@ fn a_release_that_a_shard_leaves_unanswered_holds_up_no_later_request() {
     let (mut client, keys) = (weft.client(), keys(&shards, "k", 12));
     // The shard has the script before one of its connections stalls.
     (0..2).for_each(|_| client.must_nil(&format!("EVAL_RO {READ} 1 {}", keys[2])));
-    proxy.set(Way::Requests, format!("EVALSHA\r\n$40\r\n{}", Script::Unlock.sha1()), Fault::Hold);
+    proxy.set(Way::Requests, format!("EVALSHA\r\n$40\r\n{}", Script::Unlocks.sha1()), Fault::Hold);
     // A slow group may give up and release its keys first. Shared locks that stay do not stop the same reads then.
     let requests = keys.iter().map(|key| if shards.shard_of(key) == 2 { format!("EVAL_RO {READ} 1 {key}") } else { format!("INCR {key}") });
     assert_eq!(pipeline(&mut client, requests)[9..], [Reply::Integer(1), Reply::Integer(1), Reply::Nil]);

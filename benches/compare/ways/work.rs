@@ -71,6 +71,10 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         }
         "chains" => vec![one_connection("64 scripts of one key in flight, 1 ms away", EvalSha(A), Draw::HotKey)],
         "held_pipelines" => vec![one_connection("64 scripts of a key each in flight, 1 ms away", EvalSha(A), Draw::Apart(3))],
+        "unlocked_reads" => {
+            let steps: Vec<Step> = [EvalSha(A)].into_iter().chain((1..10).map(Get)).collect();
+            vec![work("60 requests in flight: nine GETs to one script", &[&steps], Draw::Apart(3)).pipelined(6).through(1, 1).in_cluster()]
+        }
         "repeats_together" => {
             let sets = work("pipelines of 64 SETs on 200 keys, beside transactions, 1 ms away", &[&[Set(A)]], Draw::FewKeys);
             vec![sets.pipelined(64).beside(80, TWO_SETS).through(2, 8).distant()]
@@ -108,6 +112,7 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "parking" => &["parked_watch"],
         "chains" => &["chain"],
         "held_pipelines" => &["held_pipeline"],
+        "unlocked_reads" => &["unlocked_read"],
         "repeats_together" => &["repeated_together"],
         "convoys" => &["convoy"],
         "turnstiles" => &["turnstile"],

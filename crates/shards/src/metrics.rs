@@ -419,6 +419,8 @@ counters! {
     WayChain = "weft_ways_total" r#"way="chain""#;
     /// Groups of a client's requests that have kept their order under locks.
     WayHeldPipeline = "weft_ways_total" r#"way="held_pipeline""#;
+    /// Reads of such groups that have needed no lock.
+    WayUnlockedRead = "weft_ways_total" r#"way="unlocked_read""#;
     /// Always 0. Dashboards for weft 0.3.0 may ask for it.
     WayComputedPipeline = "weft_ways_total" r#"way="computed_pipeline""#;
     /// Plain commands that had met a lock or a redirect went again in one step.

@@ -52,6 +52,8 @@ optimizations! {
     Chains = "chains";
     /// A connection's requests for several participants keep their order by locks, and run at once.
     HeldPipelines = "held_pipelines";
+    /// The reads among these requests take a snapshot instead of locks.
+    UnlockedReads = "unlocked_reads";
     /// The commands of a pipeline that has met a lock are sent again together.
     RepeatsTogether = "repeats_together";
     /// The commands that wait for a key follow the first write that gets through.

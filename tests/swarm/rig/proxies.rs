@@ -258,7 +258,7 @@ fn forced(world: &World, rng: &mut Rng) -> String {
 }
 
 /// The release does not start with these switches.
-const UNKNOWN_TO_RELEASE: &[&str] = &["direct_calls", "watch_at_once"];
+const UNKNOWN_TO_RELEASE: &[&str] = &["direct_calls", "unlocked_reads", "watch_at_once"];
 
 const TINY_LIMITS: [(&str, u64); 9] = [
     ("transactions.queue_commands_max", 3),

@@ -1,7 +1,7 @@
 //! The scheduler of one connection: it runs many scripts, transactions and commands over shards at once, in the order that the client is owed.
 //!
 //! A request that the fast path cannot send becomes a [`Job`], and so does every request behind it. Each has its entry in the window at
-//! once, so the order of replies is not this module's concern. Jobs begin when the fast path has nothing in flight.
+//! once, so the order of replies is not this module's concern. Jobs run when the fast path has nothing in flight.
 //!
 //! **Guarantee:** a request fails, waits for a shard, or is applied only for its own reasons, or to keep its order. Only writes across
 //! participants share a commit, so these succeed or fail together.
@@ -12,7 +12,7 @@
 //! | module | job |
 //! |---|---|
 //! | `pace` | how many jobs may be in flight |
-//! | `planned`, `profile`, `round`, `components` | choose the next round by the [rule](crate::order) |
+//! | `planned`, `profile`, `round`, `predecessors`, `components` | choose the next round by the [rule](crate::order) |
 //! | `unit`, `held` | run a round: without locks, or under them |
 //! | `again` | runs requests of the fast path that have met a lock |
 //! | `contention` | which keys are better left unlocked |
@@ -27,11 +27,13 @@ mod held;
 mod job;
 mod pace;
 mod planned;
+mod predecessors;
 mod profile;
 mod round;
 mod share;
 mod unit;
 
+use std::mem::replace;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -39,11 +41,14 @@ use std::time::Instant;
 use futures::StreamExt as _;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
+use tokio::sync::oneshot;
+use weft_shards::config::PipelineOrder;
 use weft_shards::upstream::overload::on_behalf_of;
 use weft_shards::ways::Optimization;
 use weft_txn::with_lock_time;
 
 pub(crate) use self::contention::Contention;
+use self::held::EarlierReads;
 pub(crate) use self::job::Job;
 use self::job::Stage;
 pub(crate) use self::pace::{Pace, Permit};
@@ -70,6 +75,15 @@ pub(crate) struct Schedule {
     weight: usize,
     /// A job has come or a unit has ended since the last round was chosen.
     has_changed: bool,
+    head_start: HeadStart,
+}
+
+/// The first group may take its locks while the reads before it are still on the fast path, which saves it a round trip.
+enum HeadStart {
+    Possible,
+    /// The group runs no job until this tells it that the reads are answered.
+    Taken(oneshot::Sender<()>),
+    Over,
 }
 
 struct Entry {
@@ -80,7 +94,17 @@ struct Entry {
 
 impl Schedule {
     pub(crate) fn new(window: Rc<Window>, claim: Rc<Claim>, pace: Rc<Pace>) -> Self {
-        Self { window, claim, pace, jobs: Vec::new(), rounds: Vec::new(), units_begun: 0, weight: 0, has_changed: false }
+        Self {
+            window,
+            claim,
+            pace,
+            jobs: Vec::new(),
+            rounds: Vec::new(),
+            units_begun: 0,
+            weight: 0,
+            has_changed: false,
+            head_start: HeadStart::Possible,
+        }
     }
 
     pub(crate) fn push(&mut self, job: Job) {
@@ -125,8 +149,29 @@ impl Schedule {
         self.jobs.iter().rev().all(|entry| classes.contains(entry.job.profile.class))
     }
 
+    /// Whether the fast path is far enough for a round to begin.
+    pub(crate) fn may_begin(&self) -> bool {
+        self.window.is_settled() || matches!(self.head_start, HeadStart::Possible) && !self.window.has_writes()
+    }
+
+    /// Drops a group that waits for earlier reads, and with it its locks. The session is about to repeat a read, which may need those keys.
+    pub(crate) fn cancel_head_start(&mut self) {
+        if let HeadStart::Taken(_) = replace(&mut self.head_start, HeadStart::Over) {
+            self.rounds.clear();
+            self.end_units(&[self.units_begun]);
+        }
+    }
+
     /// Lets the rounds go on. Returns whether a new one might begin.
     pub(crate) fn poll_rounds(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.window.is_again() {
+            self.cancel_head_start();
+        } else if self.window.is_settled()
+            && let HeadStart::Taken(group) = replace(&mut self.head_start, HeadStart::Over)
+        {
+            // The group may have given up.
+            let _ = group.send(());
+        }
         let mut ended = Vec::new();
         for round in &mut self.rounds {
             while let Poll::Ready(Some(unit)) = round.poll_next_unpin(cx) {
@@ -134,6 +179,7 @@ impl Schedule {
             }
         }
         if !ended.is_empty() {
+            ended.sort_unstable();
             self.end_units(&ended);
         }
         if self.due_messages().next().is_some() {
@@ -144,7 +190,7 @@ impl Schedule {
 
     fn end_units(&mut self, ended: &[u64]) {
         for Entry { job, unit } in &mut self.jobs {
-            if unit.take_if(|unit| ended.contains(unit)).is_some() && job.stage.get() == Stage::Running {
+            if unit.take_if(|unit| ended.binary_search(unit).is_ok()).is_some() && job.stage.get() == Stage::Running {
                 job.stage.set(Stage::Waiting);
             }
         }
@@ -157,7 +203,12 @@ impl Schedule {
     pub(crate) fn begin_round(&mut self, executor: Executor, contention: &Rc<Contention>, placement: u64, running: Running) {
         let services = &executor.services;
         let for_messages = self.unit_for_messages();
-        if for_messages.is_none() && self.rounds.is_empty() && self.jobs.first().is_some_and(|entry| is_exclusive(placement, &entry.job)) {
+        let is_early = matches!(self.head_start, HeadStart::Possible) && !self.window.is_settled();
+        if !is_early
+            && for_messages.is_none()
+            && self.rounds.is_empty()
+            && self.jobs.first().is_some_and(|entry| is_exclusive(placement, &entry.job))
+        {
             let ticket = self.jobs[0].job.ticket;
             self.remove(|entry| entry.job.ticket == ticket);
             return self.window.run_again(ticket);
@@ -167,13 +218,25 @@ impl Schedule {
             RoundPolicy { order: services.config.pipeline_order, is_strict: services.is_strict(), group_max: contention.group_max(now) };
         let round = match for_messages {
             Some(unit) => Round::Free(vec![unit]),
-            None => policy.next(&self.candidates(placement), |number| may_lock(services, contention, &self.jobs[number].job, now)),
+            None => {
+                policy.next(&self.candidates(placement, policy.order), |number| may_lock(services, contention, &self.jobs[number].job, now))
+            }
         };
         let is_held = matches!(round, Round::Held(_));
         let units = match round {
             Round::Free(units) => units,
             Round::Held(group) => vec![group],
         };
+        let mut earlier = None;
+        if is_early {
+            if !is_held || !self.jobs[0].job.profile.writes {
+                self.head_start = HeadStart::Over;
+                return;
+            }
+            let (sender, receiver) = oneshot::channel();
+            self.head_start = HeadStart::Taken(sender);
+            earlier = Some(receiver);
+        }
         if units.is_empty() {
             self.has_changed = false;
             return;
@@ -186,7 +249,7 @@ impl Schedule {
             is_held,
             _running: running,
         });
-        let round = units.iter().map(|numbers| self.begin_unit(numbers, Rc::clone(&runner))).collect();
+        let round = units.iter().map(|numbers| self.begin_unit(numbers, Rc::clone(&runner), earlier.take())).collect();
         self.rounds.push(round);
     }
 
@@ -208,10 +271,10 @@ impl Schedule {
     }
 
     /// The first jobs, as many as may be in flight together.
-    fn candidates(&self, placement: u64) -> Vec<Waiting<'_>> {
+    fn candidates(&self, placement: u64, order: PipelineOrder) -> Vec<Waiting<'_>> {
         // Replies pile up behind a first job that waits.
         let count_max = if self.window.buffered() > pace::REPLY_BYTES_MAX { 1 } else { JOBS_MAX };
-        let mut candidates = Vec::new();
+        let mut candidates = Vec::with_capacity(self.jobs.len().min(count_max));
         let mut keys = 0;
         let mut load = 0;
         let mut only_reads = true;
@@ -228,11 +291,15 @@ impl Schedule {
             // The messages of an EXEC begin only when they are due. Until then they just hold up later messages.
             let is_running = unit.is_some() || job.is_exec && job.profile.is_message();
             candidates.push(Waiting { number, profile: &job.profile, is_running, unit_max: job.unit_max.get() });
+            // No job can begin behind a running one that all have to follow.
+            if is_running && job.profile.class.followers(order).is_all() {
+                break;
+            }
         }
         candidates
     }
 
-    fn begin_unit(&mut self, numbers: &[usize], runner: Rc<Runner>) -> LocalBoxFuture<'static, u64> {
+    fn begin_unit(&mut self, numbers: &[usize], runner: Rc<Runner>, earlier: Option<EarlierReads>) -> LocalBoxFuture<'static, u64> {
         self.units_begun += 1;
         let unit = self.units_begun;
         let mut jobs = Vec::with_capacity(numbers.len());
@@ -243,7 +310,7 @@ impl Schedule {
             jobs.push(Rc::clone(&entry.job));
         }
         let work = async move {
-            runner.run(&jobs).await;
+            runner.run(&jobs, earlier).await;
             unit
         };
         Box::pin(on_behalf_of(Rc::<Window>::clone(&self.window), with_lock_time(work)))
@@ -261,10 +328,10 @@ struct Runner {
 }
 
 impl Runner {
-    async fn run(&self, jobs: &[Rc<Job>]) {
+    async fn run(&self, jobs: &[Rc<Job>], earlier: Option<EarlierReads>) {
         let begun = Instant::now();
         if self.is_held {
-            Box::pin(held::run(&self.executor, jobs, &self.claim, &self.contention)).await;
+            Box::pin(held::run(&self.executor, jobs, &self.claim, &self.contention, earlier)).await;
         } else {
             let unit = Unit::new(&self.executor, jobs, &self.claim);
             unit.supervise(unit.run()).await;

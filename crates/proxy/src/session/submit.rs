@@ -199,7 +199,7 @@ impl Session {
         let before = schedule.len();
         let is_killed = self.client.is_killed();
         while schedule.poll_rounds(cx)
-            && (is_killed || self.window.is_settled() && !self.window.is_again() && self.window.room_again() != Room::None)
+            && (is_killed || schedule.may_begin() && !self.window.is_again() && self.window.room_again() != Room::None)
             && let Poll::Ready(running) = self.context.barrier.poll_enter(cx)
         {
             if is_killed {

@@ -208,8 +208,10 @@ const AGAIN_MAX: usize = 256;
 impl Downstream {
     fn poll(&mut self, session: &mut Session, cx: &mut Context<'_>) -> Poll<FastPathExit> {
         let polled = self.poll_fast(session, cx);
-        if session.pipeline.schedule.is_some() && polled.is_pending() {
-            session.poll_schedule(cx);
+        match &mut session.pipeline.schedule {
+            Some(_) if polled.is_pending() => session.poll_schedule(cx),
+            Some(schedule) => schedule.cancel_head_start(),
+            None => {}
         }
         let present = self.input.len() + session.buffered();
         session.client.shared().set_buffered(present);

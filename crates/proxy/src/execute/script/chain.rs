@@ -4,8 +4,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use weft_redis::resp::error_reply;
-use weft_txn::ExecError;
-use weft_txn::chain::{ChainKind, ChainTerms, Form, Link, LinkResult};
+use weft_txn::chain::{ChainKind, ChainTerms, Form, Link, LinkResult, held};
+use weft_txn::{ExecError, TxnId};
 
 use super::call::{Outcome, ScriptCall, Strayed};
 use crate::execute::Executor;
@@ -36,7 +36,7 @@ impl Chained<'_> {
         }
     }
 
-    fn call(&self) -> Option<&ScriptCall> {
+    pub(crate) fn call(&self) -> Option<&ScriptCall> {
         match self {
             Self::Commands(_) => None,
             Self::Script(call) => Some(call),
@@ -72,6 +72,33 @@ impl Executor {
             }
         }
         Ok(ran)
+    }
+
+    /// Sends `calls` of one participant once. They have no key in common, and `holder` holds their keys. Returns the client's replies as
+    /// [`held::run_scripts`] does.
+    pub(crate) async fn run_held(&self, calls: &[&ScriptCall], holder: TxnId) -> Result<Vec<Option<Bytes>>, ExecError> {
+        let cache = &self.services.scripts.cache;
+        let shard = calls[0].routed.place.shard;
+        if cache.running.is_long_at(shard, self.begun) {
+            return Ok(Vec::new());
+        }
+        let _running = calls[0].begin_running(&cache.running);
+        let sent = Instant::now();
+        let links = Vec::from_iter(calls.iter().map(|call| &call.link));
+        let mut replies = held::run_scripts(&self.services.engine.shards, &links, holder, self.proto).await?;
+        if replies.iter().any(Option::is_some) {
+            cache.running.note_progress(shard, Instant::now());
+        }
+        for (call, entry) in calls.iter().zip(&mut replies) {
+            let Some(reply) = entry.take() else { continue };
+            if is_by_text(call.routed.spec) {
+                cache.resent.confirm(&call.script.digest, sent);
+            }
+            if let Outcome::Answered(answer) = call.read(self, &[reply], sent) {
+                *entry = Some(answer.reply);
+            }
+        }
+        Ok(replies)
     }
 
     /// Sends `chain` until its first link has run. Returns the shard's replies for each link that has, or none if a client has flushed a

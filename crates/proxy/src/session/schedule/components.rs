@@ -2,12 +2,11 @@
 //!
 //! One hold must have all keys of a component. So a component with a write across participants commits as a whole.
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashMapExt as _};
 
 use super::profile::{Profile, UnitKind};
 
 /// The components of the requests so far, which are numbered in their order.
-#[derive(Default)]
 pub(super) struct Components {
     nodes: Vec<Node>,
     /// The first request with each key.
@@ -28,10 +27,15 @@ bitflags::bitflags! {
         const TRANSACTION = 1;
         const SCRIPT = 1 << 1;
         const READ = 1 << 2;
+        const WRITE = 1 << 3;
     }
 }
 
 impl Components {
+    pub(super) fn with_capacity(requests: usize) -> Self {
+        Self { nodes: Vec::with_capacity(requests), users: HashMap::with_capacity(requests) }
+    }
+
     /// Adds a request, and returns the contents of its component.
     pub(super) fn add(&mut self, profile: &Profile) -> Contents {
         let number = self.nodes.len();
@@ -39,6 +43,7 @@ impl Components {
         contents.set(Contents::TRANSACTION, matches!(profile.unit_kind, UnitKind::TwoPhase(_)));
         contents.set(Contents::SCRIPT, profile.is_script);
         contents.set(Contents::READ, !profile.writes);
+        contents.set(Contents::WRITE, profile.writes);
         self.nodes.push(Node { parent: number, contents });
         for key in &profile.keys {
             let user = *self.users.entry(*key).or_insert(number);

@@ -17,6 +17,8 @@ pub(crate) struct Contention {
     last_wait: Cell<Option<Instant>>,
     /// After a failure: the limit of groups, since when it holds, and the time in which it doubles.
     limit: Cell<Option<(usize, Instant, Duration)>>,
+    /// Groups lock the keys of their reads until then, because a snapshot has failed.
+    locks_reads_until: Cell<Option<Instant>>,
 }
 
 impl Contention {
@@ -47,6 +49,16 @@ impl Contention {
     pub(super) fn note_failure(&self, size: usize, lost: Duration, now: Instant) {
         self.note_wait(now);
         self.limit.set(Some(((size / 2).max(1), now, (32 * lost).clamp(UNUSED / 16, UNUSED / 2))));
+    }
+
+    /// Notes that the snapshot of a group has failed, by which it has `lost` so much time.
+    pub(super) fn note_failed_snapshot(&self, lost: Duration, now: Instant) {
+        self.locks_reads_until.set(Some(now + (16 * lost).min(UNUSED)));
+    }
+
+    /// Whether a group should try to read without locks.
+    pub(super) fn allows_snapshot(&self, now: Instant) -> bool {
+        self.locks_reads_until.get().is_none_or(|until| until <= now)
     }
 
     /// How many requests a group may have.

@@ -1,33 +1,37 @@
 //! Runs a group of jobs in their order, over several participants, by two-phase locking (protocol §7).
 //!
 //! 1. The group locks all of its keys. No other client can then see in which order its jobs run, so only jobs with a common key still have
-//!    to run in order.
+//!    to run in order. If many reads share no key with a write, they take a `snapshot` instead of locks.
 //! 2. Its writes across participants commit as one transaction, with the writes that share their keys. That goes first, because a refusal
 //!    releases its locks. Nothing of the group has run then, and the jobs go on separately.
 //! 3. Each shard runs the other jobs as chains, and releases their keys by itself. They write no record, and need no other shard.
 //!
-//! `layout` divides the jobs, and `results` answers them. `crates/models/pipeline.rs` checks the rules.
+//! `layout` divides the jobs, `shard` runs the chains, and `results` answers. `crates/models/pipeline.rs` checks the rules.
 
 mod layout;
 mod results;
+mod shard;
+mod snapshot;
 
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use futures::future::{join, join_all};
+use futures::future::{join, join_all, maybe_done};
+use tokio::sync::oneshot;
 use tokio::task::{spawn_local, yield_now};
 use tokio::time::timeout;
 use weft_shards::metrics::Counter;
 use weft_shards::route::Routed;
 use weft_shards::threshold::Threshold;
-use weft_shards::upstream::reply_room::ReplyRoom as _;
-use weft_txn::chain::{self, ChainKind, Form};
 use weft_txn::hold::Hold;
 use weft_txn::part::Parts;
-use weft_txn::{ExecError, Executed, TxnId, Unmet, condition, lock_time, part};
+use weft_txn::{ExecError, Executed, Unmet, condition, lock_time, part};
 
-use self::layout::{Chain, Layout, ShardChains};
+use self::layout::{Layout, Reads, ShardChains};
 use self::results::{Portion, Results};
+use self::shard::HeldShard;
+use self::snapshot::Snapshot;
 use super::contention::Contention;
 use super::job::{Job, Stage};
 use super::planned::key_id;
@@ -36,20 +40,32 @@ use super::share::Share;
 use super::unit::{Unit, mark_exclusive};
 use crate::clients::budget::Claim;
 use crate::execute::Executor;
-use crate::execute::script::chain::Chained;
 
-/// Runs the jobs of a group. Those that it leaves unanswered have changed nothing.
-pub(super) async fn run(executor: &Executor, jobs: &[Rc<Job>], claim: &Rc<Claim>, contention: &Rc<Contention>) {
+/// Resolves when the fast path has answered the reads that came before a group. The group only takes its locks until then.
+pub(super) type EarlierReads = oneshot::Receiver<()>;
+
+/// Runs the jobs of a group. Those that it leaves unanswered have changed nothing. If there are `earlier` reads, the first job must write.
+pub(super) async fn run(
+    executor: &Executor,
+    jobs: &[Rc<Job>],
+    claim: &Rc<Claim>,
+    contention: &Rc<Contention>,
+    earlier: Option<EarlierReads>,
+) {
     let begun = Instant::now();
     let mut is_late = false;
     // If all reads see one snapshot, their order does not matter. A snapshot usually needs no locks.
-    if jobs.iter().all(|job| job.is_plain_read()) {
+    let only_reads = jobs.iter().all(|job| job.is_plain_read());
+    if only_reads {
         let unit = Unit::new(executor, jobs, claim);
         is_late = timeout(SNAPSHOT_PATIENCE.duration(), unit.supervise(Box::pin(unit.try_snapshot()))).await.is_err();
     }
     if jobs[0].stage.get() == Stage::Running && !is_late {
         let unit = Unit::new(executor, jobs, claim);
-        attempt(&unit, contention, Conditions::Assumed).await;
+        let reads = if !only_reads && contention.allows_snapshot(begun) { Reads::Unlocked } else { Reads::Locked };
+        if attempt(&unit, contention, Conditions::Assumed, reads, earlier).await == Attempt::Postponed {
+            return;
+        }
         if unit.has_unmet.get() {
             Box::pin(run_met_conditions(&unit, contention)).await;
         }
@@ -63,29 +79,39 @@ pub(super) async fn run(executor: &Executor, jobs: &[Rc<Job>], claim: &Rc<Claim>
 
 /// Runs the jobs whose conditions hold, after a transaction of `unit` has found that some do not.
 pub(super) async fn run_met_conditions(unit: &Unit<'_>, contention: &Rc<Contention>) {
-    attempt(unit, contention, Conditions::ReadFirst).await;
+    attempt(unit, contention, Conditions::ReadFirst, Reads::Locked, None).await;
     mark_exclusive(unit.jobs);
 }
 
-async fn attempt(unit: &Unit<'_>, contention: &Rc<Contention>, conditions: Conditions) {
+/// How an attempt of a group has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    /// The jobs have run as far as they could.
+    Made,
+    /// No job has run, because earlier reads were slow or the snapshot has failed. The same jobs may form the next group.
+    Postponed,
+}
+
+async fn attempt(
+    unit: &Unit<'_>,
+    contention: &Rc<Contention>,
+    conditions: Conditions,
+    reads: Reads,
+    earlier: Option<EarlierReads>,
+) -> Attempt {
     let Unit { executor, jobs, .. } = *unit;
     let services = &executor.services;
     if !services.engine.shards.may_lock(jobs.iter().flat_map(|job| job.places())) {
-        return;
+        return Attempt::Made;
     }
-    let group = Group {
-        executor,
-        contention,
-        jobs,
-        share: &unit.share,
-        layout: Layout::of(jobs, &services.upstreams.map()),
-        results: Results::new(jobs),
-        conditions,
-    };
+    let layout = Layout::of(jobs, &services.upstreams.map(), reads);
+    let group = Group { executor, contention, jobs, share: &unit.share, layout, results: Results::new(jobs), conditions };
+    let mut attempt = Attempt::Made;
     let work = async {
         // Blocked clients are served only after the release, because they need the same keys.
-        match services.blocking.writing(&mut { jobs }, async |_| group.run().await).await {
-            Ok(()) | Err(ExecError::LockWait) => {}
+        match services.blocking.writing(&mut { jobs }, async |_| group.run(earlier).await).await {
+            Ok(ended) => attempt = ended,
+            Err(ExecError::LockWait) => {}
             Err(ExecError::Unmet(_) | ExecError::Late) => unit.has_unmet.set(true),
             Err(_) => mark_exclusive(jobs),
         }
@@ -95,6 +121,7 @@ async fn attempt(unit: &Unit<'_>, contention: &Rc<Contention>, conditions: Condi
         join(work, group.results.answer_in_order(executor, &unit.share)).await;
     };
     unit.supervise(Box::pin(answered)).await;
+    attempt
 }
 
 /// One attempt of a group.
@@ -127,11 +154,43 @@ struct Judged<'a> {
 }
 
 impl Group<'_> {
-    /// Takes the locks, commits the transaction, and runs the chains. After an error, no job has run.
-    async fn run(&self) -> Result<(), ExecError> {
+    /// Takes the locks and the snapshot, and then runs the other jobs. After an error, no job has run.
+    async fn run(&self, earlier: Option<EarlierReads>) -> Result<Attempt, ExecError> {
         let begun = Instant::now();
-        let mut holds = self.hold().await.ok_or(ExecError::LockWait)?;
-        let patience = 4 * begun.elapsed() + RELEASE_PATIENCE.duration();
+        let snapshot = Snapshot { jobs: self.jobs, reads: &self.layout.unlocked, share: self.share };
+        let (locked, when_locked) = oneshot::channel();
+        let mut reading = pin!(maybe_done(snapshot.read(self.executor, when_locked)));
+        let mut holding = pin!(self.hold());
+        let holds = tokio::select! {
+            biased;
+            holds = &mut holding => holds,
+            () = &mut reading => holding.await,
+        };
+        let holds = holds.ok_or(ExecError::LockWait)?;
+        // From here on, the group must not keep its locks for a slow shard that only reads need.
+        let patience = 4 * begun.elapsed() + PATIENCE.duration();
+        if let Some(earlier) = earlier
+            && timeout(patience, earlier).await != Ok(Ok(()))
+        {
+            release(holds, patience).await;
+            return Ok(Attempt::Postponed);
+        }
+        // A snapshot that has ended no longer listens.
+        let _ = locked.send(());
+        let _ = timeout(patience, &mut reading).await;
+        let Some(replies) = reading.take_output().flatten() else {
+            release(holds, patience).await;
+            self.contention.note_failed_snapshot(begun.elapsed(), Instant::now());
+            return Ok(Attempt::Postponed);
+        };
+        snapshot.note(replies, &self.results);
+        self.executor.services.counts.add(Counter::WayUnlockedRead, self.layout.unlocked.len() as u64);
+        self.run_locked(holds, patience).await?;
+        Ok(Attempt::Made)
+    }
+
+    /// Commits the transaction, and runs the chains.
+    async fn run_locked(&self, mut holds: Vec<Hold>, patience: Duration) -> Result<(), ExecError> {
         let Some(mut transaction) = holds.split_off(self.layout.shards.len()).pop() else {
             self.run_shards(holds, patience).await;
             return Ok(());
@@ -140,7 +199,7 @@ impl Group<'_> {
         let judged = match timeout(lease, self.judge_conditions(&mut transaction)).await.unwrap_or(Err(ExecError::LockWait)) {
             Ok(judged) => judged,
             Err(error) => {
-                join_all(holds.into_iter().chain([transaction]).map(|hold| release(hold, patience))).await;
+                release(holds.into_iter().chain([transaction]), patience).await;
                 return Err(error);
             }
         };
@@ -150,7 +209,7 @@ impl Group<'_> {
         match committed {
             Ok(Ok(())) => self.run_shards(holds, patience).await,
             Ok(Err(refusal)) => {
-                join_all(holds.into_iter().map(|hold| release(hold, patience))).await;
+                release(holds, patience).await;
                 return Err(refusal);
             }
             // The chains must not keep their keys for a shard that has failed under the transaction. If that is refused after all, its
@@ -266,61 +325,28 @@ impl Group<'_> {
     }
 
     async fn run_shards(&self, holds: Vec<Hold>, patience: Duration) {
-        let shards = self.layout.shards.values().zip(holds).map(|(chains, hold)| async move {
-            join_all(chains.in_order().into_iter().map(|chain| self.run_chain(chain, hold.tid()))).await;
-            release(hold, patience).await;
+        // Without contention the next round need not wait for the release, because its hold follows on the same connection.
+        let awaits_release = self.contention.is_recent(Instant::now());
+        let shards = self.layout.shards.values().zip(holds).map(|(shard, hold)| async move {
+            HeldShard { executor: self.executor, results: &self.results, share: self.share, holder: hold.tid() }.run(&shard.chains).await;
+            if awaits_release {
+                release([hold], patience).await;
+            }
         });
         join_all(shards).await;
-    }
-
-    /// Sends `chain` until all links have a result, or one cannot run under the locks of `holder`.
-    async fn run_chain(&self, chain: &Chain<'_>, holder: TxnId) {
-        let mut next = 0;
-        let mut form = Form::Digest;
-        let mut has_large_reads = false;
-        while next < chain.links.len() {
-            let rest = &chain.links[next..];
-            let count = if form == Form::Bare || has_large_reads { 1 } else { chain::reach(rest.iter().map(Chained::link)) };
-            let may_drop = !has_large_reads && !self.share.is_for_reads() && !rest[..count].iter().any(|link| link.link().writes());
-            let sent = Box::pin(self.executor.advance(&rest[..count], ChainKind::Held(holder), form));
-            let round_trip = async { if may_drop { self.share.try_reads(count, sent).await } else { Some(sent.await) } };
-            // The keys stay locked, so reads whose replies were dropped can go again, one at a time.
-            let Some(result) = self.results.in_turn(chain.portions[next].job, has_large_reads, round_trip).await else {
-                has_large_reads = true;
-                continue;
-            };
-            match result {
-                Ok(ran) => {
-                    for (result, messages) in ran.results.into_iter().zip(ran.messages) {
-                        self.results.note_messages(&chain.portions[next], messages);
-                        self.results.note(&chain.portions[next], result.map_err(ExecError::Unmet));
-                        next += 1;
-                    }
-                    // The script used a key that the analysis had not predicted.
-                    if ran.strayed.is_some() {
-                        return;
-                    }
-                }
-                Err(ExecError::LockWait) => return,
-                // The server may refuse one link only, or only the MULTI around them.
-                Err(ExecError::Refused(_)) if form != Form::Bare => form = Form::Bare,
-                Err(error) => {
-                    for portion in &chain.portions[next..next + count] {
-                        self.results.note(portion, Err(error.clone()));
-                    }
-                    next += count;
-                }
-            }
-        }
+        // A dropped hold is released by another task, which has to send first.
+        yield_now().await;
     }
 }
 
-/// Releases `hold`, and waits at most `patience` for that. The shard may have failed, and must not hold up the next round.
-async fn release(hold: Hold, patience: Duration) {
-    drop(timeout(patience, spawn_local(hold.release())).await);
+/// Releases `holds`, and waits at most `patience` for that. A shard may have failed, and must not hold up the next round.
+async fn release(holds: impl IntoIterator<Item = Hold>, patience: Duration) {
+    let releases = join_all(holds.into_iter().map(|hold| spawn_local(hold.release())));
+    drop(timeout(patience, releases).await);
 }
 
-const RELEASE_PATIENCE: Threshold = Threshold::from_millis(50);
+/// How long a group waits for a shard that it can do without, beyond a few round trips.
+const PATIENCE: Threshold = Threshold::from_millis(50);
 
 /// A snapshot that takes longer probably waits for a shard or a key that only some of its reads need.
 /// By then a silent shard counts as unhealthy, so the next group leaves it out.

@@ -9,6 +9,7 @@
 use weft_shards::config::PipelineOrder;
 
 use super::components::{Components, Contents};
+use super::predecessors::{EarlierRequests, Predecessors};
 use super::profile::{Profile, UnitKind};
 
 /// An unfinished request.
@@ -41,14 +42,6 @@ pub(super) struct RoundPolicy {
     pub(super) group_max: usize,
 }
 
-/// Where the requests are that one request must follow.
-enum Predecessors {
-    None,
-    /// All are in the unit with this index.
-    InUnit(usize),
-    Elsewhere,
-}
-
 impl RoundPolicy {
     /// The next round of `requests`. `may_lock` says by its number whether a request's keys may be locked to keep the order.
     pub(super) fn next(self, requests: &[Waiting<'_>], may_lock: impl Fn(usize) -> bool) -> Round {
@@ -70,8 +63,8 @@ impl RoundPolicy {
 
     /// As many of the first `requests` as can be a held group. The messages among them are left to follow it.
     fn group<'a>(self, requests: &[Waiting<'a>], may_lock: impl Fn(usize) -> bool) -> Vec<Waiting<'a>> {
-        let mut group: Vec<Waiting<'a>> = Vec::new();
-        let mut components = Components::default();
+        let mut group: Vec<Waiting<'a>> = Vec::with_capacity(requests.len());
+        let mut components = Components::with_capacity(requests.len());
         let mut has_left_message = false;
         for request in requests {
             let profile = request.profile;
@@ -97,8 +90,9 @@ impl RoundPolicy {
         let mut rest = group.to_vec();
         let mut round_trips = 0;
         while !rest.is_empty() && round_trips <= HELD_ROUND_TRIPS {
-            let round = self.units(&rest).concat();
-            let begun = rest.extract_if(.., |request| round.contains(&request.number));
+            let mut round = self.units(&rest).concat();
+            round.sort_unstable();
+            let begun = rest.extract_if(.., |request| round.binary_search(&request.number).is_ok());
             round_trips += begun.map(|request| request.profile.unit_kind.round_trips()).fold(1, usize::max);
         }
         round_trips > HELD_ROUND_TRIPS
@@ -107,10 +101,10 @@ impl RoundPolicy {
     /// The units that can begin now. A request can if all that it must follow is in its own unit.
     fn units(self, requests: &[Waiting<'_>]) -> Vec<Vec<usize>> {
         let mut units: Vec<Vec<Waiting<'_>>> = Vec::new();
-        let mut unit_of = Vec::with_capacity(requests.len());
+        let mut earlier = EarlierRequests::new(self.order);
         for request in requests {
             let new = units.len();
-            let chosen = match self.predecessors(request.profile, requests, &unit_of) {
+            let chosen = match earlier.predecessors(request.profile) {
                 _ if request.is_running => None,
                 // At one participant, units share a connection anyway.
                 Predecessors::None if request.profile.unit_kind.place().is_some() => Some(new),
@@ -125,33 +119,9 @@ impl RoundPolicy {
                 None if request.profile.class.followers(self.order).is_all() => break,
                 None => {}
             }
-            unit_of.push(chosen);
+            earlier.add(request.profile, chosen);
         }
         units.iter().map(|unit| numbers(unit)).collect()
-    }
-
-    /// `unit_of` has an entry for each of the `requests` before `later`.
-    fn predecessors(self, later: &Profile, requests: &[Waiting<'_>], unit_of: &[Option<usize>]) -> Predecessors {
-        let mut common = None;
-        for (earlier, unit) in requests.iter().zip(unit_of).rev() {
-            if !self.follows(earlier.profile, later) {
-                continue;
-            }
-            if unit.is_none() || common.is_some() && common != *unit {
-                return Predecessors::Elsewhere;
-            }
-            common = *unit;
-        }
-        common.map_or(Predecessors::None, Predecessors::InUnit)
-    }
-
-    /// Whether `later` must take effect after `earlier`.
-    fn follows(self, earlier: &Profile, later: &Profile) -> bool {
-        let is_ordered = self.order != PipelineOrder::None;
-        earlier.class.followers(self.order).contains(later.class)
-            || earlier.publishes && later.publishes
-            || is_ordered && earlier.unit_kind.place().is_some() && earlier.unit_kind.place() == later.unit_kind.place()
-            || earlier.keys.iter().any(|key| later.keys.contains(key))
     }
 
     fn may_join(self, request: &Waiting<'_>, unit: &[Waiting<'_>]) -> bool {

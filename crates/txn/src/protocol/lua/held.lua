@@ -4,9 +4,35 @@
 -- ARGV: the packed fields below, then the packed parameters of `run_chain` for each chain.
 local commands, rights = require('commands'), require('rights')
 local holder, proto = cmsgpack.unpack(ARGV[1])
--- The linker would define these anew for each link.
-local _, _, run_all = commands.run, rights.denial, commands.run_all
-local replies, bytes = {}, 0
+local run, denial = commands.run, rights.denial
+local replies, reply_count, bytes = {}, 0, 0
+
+-- Runs the link at args[at], and returns the position behind it. Returns nil and runs nothing if the server would refuse a command.
+local function run_link(args, at)
+  local count, behind = args[at], at + 1
+  for i = 1, count do
+    local first = behind + 2
+    behind = first + args[behind]
+    -- The first command needs this check only if it fails, because nothing has run by then.
+    if i > 1 and denial(args, first, behind - 1) then return end
+  end
+  behind = at + 1
+  for i = 1, count do
+    local first = behind + 2
+    behind = first + args[behind]
+    local reply = run(args[first - 1], args, first, behind - 1, proto)
+    local kind = type(reply)
+    if kind == 'table' then
+      if i == 1 and reply.err and denial(args, first, behind - 1) then return end
+      bytes = bytes + #cmsgpack.pack(reply)
+    elseif kind == 'string' then
+      bytes = bytes + #reply
+    end
+    reply_count = reply_count + 1
+    replies[reply_count] = reply
+  end
+  return behind
+end
 
 -- The remaining parameters are `share_count` shared locks, and then the links. A link is the number of its commands, and these as for
 -- guarded. Nested lists would take twice as long to unpack.
@@ -16,13 +42,8 @@ local function run_chain(lock_set, share_count, ...)
   if redis.pcall('EXISTS', unpack(args, 1, share_count)) ~= 0 or redis.pcall('SISMEMBER', lock_set, holder) ~= 1 then return false end
   local at = share_count + 1
   while args[at] do
-    local before = #replies
-    at = bytes < 262144 and run_all(args, at + 1, args[at], proto, replies)
+    at = bytes < 262144 and run_link(args, at)
     if not at then return false end
-    for i = before + 1, #replies do
-      local kind = type(replies[i])
-      if kind ~= 'number' then bytes = bytes + #(kind == 'string' and replies[i] or cmsgpack.pack(replies[i])) end
-    end
   end
   return true
 end

@@ -1,10 +1,13 @@
-//! Divides the jobs of a held group into its transaction and its chains, which have no key in common.
+//! Divides the jobs of a held group into its transaction, its chains and its snapshot, which have no key in common.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use foldhash::HashMap;
+use smallvec::SmallVec;
 use weft_shards::route::Place;
 use weft_shards::topology::{ShardId, SlotMap};
+use weft_shards::ways::Optimization;
 use weft_txn::chain::Link;
 use weft_txn::part::{self, Parts};
 
@@ -18,66 +21,102 @@ pub(super) struct Layout<'a> {
     /// The jobs of the transaction.
     pub(super) staged: Vec<Portion>,
     pub(super) shards: BTreeMap<ShardId, ShardChains<'a>>,
+    /// The reads of the snapshot, which take no locks.
+    pub(super) unlocked: Vec<Portion>,
     /// How many of the client's commands are in the chains, with MULTI and EXEC.
     pub(super) chained_commands: u64,
 }
 
+/// How a group treats the reads that share no key with its writes and scripts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reads {
+    Locked,
+    /// They form a snapshot, if they are enough to pay for its round trip.
+    Unlocked,
+}
+
 /// The chains of one shard, which share a hold.
 #[derive(Default)]
-pub(super) struct ShardChains<'a>(BTreeMap<ChainName, Chain<'a>>);
+pub(super) struct ShardChains<'a> {
+    /// In the order of their first jobs, so that few replies have to wait in memory for earlier ones.
+    pub(super) chains: Vec<Chain<'a>>,
+    indices: HashMap<ChainName, usize>,
+}
 
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct ChainName {
     place: Place,
     /// A script that fails ends its chain, so each component with scripts has its own.
     component: Option<usize>,
 }
 
-#[derive(Default)]
 pub(super) struct Chain<'a> {
+    pub(super) place: Place,
     pub(super) links: Vec<Chained<'a>>,
     /// For each link.
-    pub(super) portions: Vec<Portion>,
+    pub(super) portions: SmallVec<[Portion; 1]>,
 }
 
 impl<'a> Layout<'a> {
-    pub(super) fn of(jobs: &'a [Rc<Job>], map: &SlotMap) -> Self {
-        let mut components = Components::default();
+    pub(super) fn of(jobs: &'a [Rc<Job>], map: &SlotMap, reads: Reads) -> Self {
+        let mut components = Components::with_capacity(jobs.len());
         for job in jobs {
             components.add(&job.profile);
         }
+        let is_independent_read = |number| !components.contents(number).intersects(Contents::WRITE | Contents::SCRIPT);
+        let read_count = (0..jobs.len()).filter(|number| is_independent_read(*number)).count();
+        let pays = read_count >= UNLOCKED_READS_MIN && 2 * read_count >= jobs.len();
+        let has_snapshot = reads == Reads::Unlocked && Optimization::UnlockedReads.is_taken(pays);
         let mut layout = Self::default();
         for (number, job) in jobs.iter().enumerate() {
             let contents = components.contents(number);
+            let whole = Portion { job: number, positions: (0..job.commands().count()).collect() };
             if contents.contains(Contents::TRANSACTION) {
-                layout.staged.push(Portion { job: number, positions: (0..job.commands().count()).collect() });
-                continue;
-            }
-            layout.chained_commands += if job.is_exec { job.commands().count() as u64 + 2 } else { 1 };
-            let component = contents.contains(Contents::SCRIPT).then(|| components.root(number));
-            for (place, part) in part::divide(job.commands().cloned().collect()) {
-                let (positions, commands) = part.commands.into_iter().unzip();
-                let shard = layout.shards.entry(place.followed(map).shard).or_default();
-                let chain = shard.0.entry(ChainName { place, component }).or_default();
-                chain.links.push(job.link_of(commands));
-                chain.portions.push(Portion { job: number, positions });
+                layout.staged.push(whole);
+            } else if has_snapshot && is_independent_read(number) {
+                layout.unlocked.push(whole);
+            } else {
+                let component = contents.contains(Contents::SCRIPT).then(|| components.root(number));
+                layout.add_to_chains(job, whole, component, map);
             }
         }
         layout
     }
+
+    fn add_to_chains(&mut self, job: &'a Job, whole: Portion, component: Option<usize>, map: &SlotMap) {
+        self.chained_commands += if job.is_exec { whole.positions.len() as u64 + 2 } else { 1 };
+        let mut push = |place: Place, link, portion| {
+            self.shards.entry(place.followed(map).shard).or_default().push(ChainName { place, component }, link, portion);
+        };
+        match (job.profile.unit_kind.place(), &job.call) {
+            (Some(place), Some(call)) => push(place, Chained::Script(call), whole),
+            (Some(place), None) => push(place, job.link_of(job.commands().cloned().collect()), whole),
+            (None, _) => {
+                for (place, part) in part::divide(job.commands().cloned().collect()) {
+                    let (positions, commands) = part.commands.into_iter().unzip();
+                    push(place, job.link_of(commands), Portion { job: whole.job, positions });
+                }
+            }
+        }
+    }
 }
 
 impl<'a> ShardChains<'a> {
-    /// By their first jobs, so that few replies have to wait in memory for earlier ones.
-    pub(super) fn in_order(&self) -> Vec<&Chain<'a>> {
-        let mut chains = Vec::from_iter(self.0.values());
-        chains.sort_unstable_by_key(|chain| chain.portions[0].job);
-        chains
-    }
-
     /// All that their hold must cover.
     pub(super) fn parts(&self) -> Parts {
-        let links = || self.0.values().flat_map(|chain| &chain.links).map(Chained::link);
+        let links = || self.chains.iter().flat_map(|chain| &chain.links).map(Chained::link);
         part::divide_if(links().flat_map(Link::commands).cloned().collect(), links().flat_map(Link::conditions).cloned())
     }
+
+    fn push(&mut self, name: ChainName, link: Chained<'a>, portion: Portion) {
+        let index = *self.indices.entry(name).or_insert(self.chains.len());
+        if index == self.chains.len() {
+            self.chains.push(Chain { place: name.place, links: Vec::with_capacity(1), portions: SmallVec::new() });
+        }
+        self.chains[index].links.push(link);
+        self.chains[index].portions.push(portion);
+    }
 }
+
+/// The locks of fewer reads cost the shards less than a snapshot does.
+const UNLOCKED_READS_MIN: usize = 8;

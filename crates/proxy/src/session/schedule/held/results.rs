@@ -8,6 +8,7 @@ use std::mem::take;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use tokio::sync::{Notify, watch};
 use weft_txn::{ExecError, combine_writes};
 
@@ -31,6 +32,8 @@ pub(super) struct Results<'a> {
 #[derive(Default)]
 struct Gathered {
     replies: Vec<Bytes>,
+    /// How many commands the job has.
+    count: usize,
     /// How many commands have neither a reply nor an error.
     missing: usize,
     error: Option<ExecError>,
@@ -55,7 +58,7 @@ impl Gathered {
 pub(super) struct Portion {
     pub(super) job: usize,
     /// Their positions among the job's commands.
-    pub(super) positions: Vec<usize>,
+    pub(super) positions: SmallVec<[usize; 2]>,
 }
 
 impl<'a> Results<'a> {
@@ -63,7 +66,7 @@ impl<'a> Results<'a> {
         let mut gathered = Vec::with_capacity(jobs.len());
         for job in jobs {
             let missing = job.commands().count();
-            gathered.push(Gathered { replies: vec![Bytes::new(); missing], missing, ..Gathered::default() });
+            gathered.push(Gathered { count: missing, missing, ..Gathered::default() });
         }
         Self {
             jobs,
@@ -96,11 +99,16 @@ impl<'a> Results<'a> {
     pub(super) fn note(&self, portion: &Portion, result: Result<Vec<Bytes>, ExecError>) {
         let writes = self.jobs[portion.job].profile.writes;
         let gathered = &mut self.gathered.borrow_mut()[portion.job];
-        gathered.is_split_write = writes && portion.positions.len() < gathered.replies.len();
+        gathered.is_split_write = writes && portion.positions.len() < gathered.count;
         gathered.missing -= portion.positions.len();
         gathered.may_have_written |= writes && result.as_ref().err().is_none_or(ExecError::may_be_applied);
         match result {
+            Ok(replies) if replies.len() == gathered.count => {
+                self.early_bytes.update(|bytes| bytes + replies.iter().map(Bytes::len).sum::<usize>());
+                gathered.replies = replies;
+            }
             Ok(replies) => {
+                gathered.replies.resize(gathered.count, Bytes::new());
                 for (position, reply) in portion.positions.iter().zip(replies) {
                     self.early_bytes.update(|bytes| bytes + reply.len());
                     gathered.replies[*position] = reply;
