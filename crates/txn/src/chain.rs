@@ -23,11 +23,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::command::is_unbounded_read;
-use weft_redis::resp::{EXEC, MULTI, Proto};
+use weft_redis::resp::{EXEC, MULTI, Proto, Request};
 use weft_shards::metrics::Counter;
 use weft_shards::route::{Place, Routed};
 use weft_shards::topology::{OutputLimit, Tenure};
-use weft_shards::upstream::{call, call_dedicated, call_written, needs_own_conn, overflow};
+use weft_shards::upstream::{Node, call, call_dedicated, call_written, needs_own_conn, overflow};
 use weft_shards::ways::Optimization;
 
 use self::flight::Flight;
@@ -228,9 +228,14 @@ fn load_elsewhere(waits: &Waits, scripts: &[&Guarded], place: Place, proto: Prot
     for load in scripts.iter().filter_map(|script| script.load_if_due()) {
         let others = map.ids().filter(|shard| *shard != place.shard && waits.shards.is_well(*shard));
         for node in others.filter_map(|shard| waits.shards.upstreams.primary(shard)) {
-            drop(call_written(&node.chains(place.db, proto), 3, |out| out.extend([&MULTI[..], load.bytes(), &EXEC].concat())));
+            send_load(&node, &load, place, proto);
         }
     }
+}
+
+/// Sends the request that loads a script, and does not wait for the reply.
+fn send_load(node: &Node, load: &Request, place: Place, proto: Proto) {
+    drop(call_written(&node.chains(place.db, proto), 3, |out| out.extend([&MULTI[..], load.bytes(), &EXEC].concat())));
 }
 
 /// Makes one round trip. Its result is `None` if the reply to the first link was [withheld](Stop::Withheld).
@@ -258,7 +263,12 @@ async fn send(target: &Target, flight: &Flight<'_>, terms: ChainTerms, writes: b
         Err(error) => return lost(error, writes),
     };
     match executed {
-        Attempt::Done(replies) => flight.read(&replies).map(Some).map_or_else(stopped, Attempt::Done),
+        Attempt::Done(replies) => {
+            if let Some(script) = flight.missing_script(&replies) {
+                send_load(node, &script.load(), target.place, terms.proto);
+            }
+            flight.read(&replies).map(Some).map_or_else(stopped, Attempt::Done)
+        }
         Attempt::Redirected(redirect) => {
             node.tenure().into_iter().for_each(Tenure::doubt);
             Attempt::Redirected(redirect)

@@ -7,7 +7,7 @@ const POP: &str = "EVAL return(redis.call('LPOP',KEYS[1])) 1";
 const MEMORY: u64 = 256 << 20;
 
 /// So many replies of this size do not fit into weft's memory together.
-const READS: usize = 40;
+const READS: usize = 56;
 const SIZE: usize = 5_000_000;
 
 fn must_receive_large(client: &mut Client) {
@@ -24,7 +24,7 @@ fn must_receive_large(client: &mut Client) {
 
 /// Lets weft expect small replies to `requests`.
 fn warm_up(client: &mut Client, requests: &[String]) {
-    for _ in 0..3 {
+    for _ in 0..7 {
         pipeline(client, requests.to_vec());
     }
 }
@@ -32,7 +32,7 @@ fn warm_up(client: &mut Client, requests: &[String]) {
 #[test]
 fn a_pop_keeps_its_job_before_reads_of_any_kind() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
-    let weft = setup(&shards, "transactions").within(MEMORY).start();
+    let weft = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).within(MEMORY).start();
     for (grow, read) in [
         ("XADD {q}v * f", "XREAD STREAMS {q}v 0"),
         ("SET {q}v", "EVAL_RO return(redis.call('GET',KEYS[1])) 1 {q}v"),
@@ -58,10 +58,12 @@ fn a_read_that_can_never_fit_fails_alone() {
     let weft = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).set("transactions.lock_wait_timeout_ms", 10);
     let weft = weft.within(MEMORY).start();
     let mut client = weft.client();
+    // This loads weft's script for plain commands, without which the chain would end before the read.
+    pipeline(&mut client, ["MULTI; LPOP jobs; EXEC; GET value".to_owned()]);
     let requests = [format!("{POP} jobs; GET value; {POP} jobs")];
     warm_up(&mut client, &requests);
     client.must_int("RPUSH jobs first second", 2);
-    client.must_int("SETRANGE value 199999999 x", 200_000_000);
+    client.must_int("SETRANGE value 219999999 x", 220_000_000);
     send(&mut client, requests);
     assert_eq!(client.receive(), "first".into());
     assert!(matches!(client.receive(), Reply::Error(_)));
@@ -72,7 +74,7 @@ fn a_read_that_can_never_fit_fails_alone() {
 fn a_group_that_holds_its_keys_answers_reads_that_have_grown() {
     for (mode, grow, read) in [(Mode::Static, "XADD log * f", "XREAD STREAMS log 0"), (Mode::Cluster, "SET {log}v", "GET {log}v")] {
         let shards = Shards::start(mode, Flavor::Redis, 3);
-        let weft = setup(&shards, "transactions").within(MEMORY).start();
+        let weft = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).within(MEMORY).start();
         let mut client = weft.client();
         let queues = keys(&shards, "jobs", 6);
         let mut requests = Vec::from_iter(queues.iter().map(|queue| format!("{POP} {queue}")));
@@ -88,14 +90,14 @@ fn a_group_that_holds_its_keys_answers_reads_that_have_grown() {
         for _ in 0..READS {
             must_receive_large(&mut client);
         }
-        assert_eq!(client.receive(), Reply::Integer(4));
+        assert_eq!(client.receive(), Reply::Integer(8));
     }
 }
 
 #[test]
 fn writes_that_are_sent_again_after_a_lock_keep_their_replies() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
-    let weft = setup(&shards, "transactions").within(MEMORY).start();
+    let weft = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).within(MEMORY).start();
     let [mut client, mut other] = [weft.client(), weft.client()];
     let [count, value] = ["count", "value"].map(|name| shards.key_on(0, name));
     let mut requests = vec![format!("INCR {count}"); 23];
@@ -106,7 +108,7 @@ fn writes_that_are_sent_again_after_a_lock_keep_their_replies() {
     eventually(PATIENCE, "the first write waits", || statistic(&mut other, "lock_waits") > 0);
     shards.servers()[0].client().must_ok(&["SET", &value, &"x".repeat(SIZE)]);
     shards.unlock(&count, OWNER);
-    for number in 70..93 {
+    for number in 162..185 {
         assert_eq!(client.receive(), Reply::Integer(number));
     }
     for _ in 0..READS {
@@ -117,7 +119,7 @@ fn writes_that_are_sent_again_after_a_lock_keep_their_replies() {
 #[test]
 fn a_batch_with_a_delimiter_is_split_among_its_requests() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
-    let weft = setup(&shards, "transactions").within(MEMORY).start();
+    let weft = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).within(MEMORY).start();
     let mut client = weft.client();
     let mut requests = vec!["LPOP {q}jobs".to_owned()];
     requests.extend(vec!["GET {q}value".to_owned(); READS]);
@@ -150,4 +152,17 @@ fn reads_between_scripts_keep_the_form_of_their_replies() {
             assert_eq!(pipeline(&mut client, requests.clone()), pipeline(&mut connect(shards.servers()[0].address()), requests.clone()));
         }
     }
+}
+
+#[test]
+fn reads_between_scripts_share_their_round_trip_at_a_new_server() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let weft = setup(&shards, "transactions").set("isolation", "relaxed").start();
+    let mut client = weft.client();
+    // The first pipelines load scripts, and a slow link ends its chain.
+    eventually(PATIENCE, "the pipeline takes few chains", || {
+        let before = shards.servers()[0].calls("exec");
+        pipeline(&mut client, vec![format!("{POP} jobs; GET value; ZRANGE ranks 0 -1 WITHSCORES"); 16]);
+        shards.servers()[0].calls("exec") - before < 8
+    });
 }

@@ -97,6 +97,14 @@ impl<'a> Flight<'a> {
         Ok(ran)
     }
 
+    /// A script of weft's that the server lacks by these `replies`. If its step is not the first, no retry would bring its text.
+    pub(super) fn missing_script(&self, replies: &[Bytes]) -> Option<&'a Guarded> {
+        self.steps[1..].iter().find_map(|sent| match sent.step.work {
+            Work::Commands { script, .. } if replies[sent.positions.start].starts_with(b"-NOSCRIPT") => Some(script),
+            _ => None,
+        })
+    }
+
     fn read_step(&self, step: &Step<'_>, replies: &[Bytes]) -> Result<LinkResult, Stop> {
         let last = replies.len() - 1;
         match step.work {

@@ -69,7 +69,12 @@ impl Guarded {
             return None;
         }
         *spread = Some(Instant::now());
-        Some(Request::new(&[&b"EVAL"[..], &self.text, b"0"]))
+        Some(self.load())
+    }
+
+    /// The same request at any time.
+    pub(super) fn load(&self) -> Request {
+        Request::new(&[&b"EVAL"[..], &self.text, b"0"])
     }
 
     /// What the script would have answered without the guard, from the `reply` to a call with `token`.
