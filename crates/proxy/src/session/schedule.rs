@@ -356,7 +356,11 @@ fn may_lock(services: &Services, contention: &Contention, job: &Job, now: Instan
     }
     let shards = &services.engine.shards;
     let locks_anyway = matches!(job.profile.unit_kind, UnitKind::TwoPhase(_));
-    job.places().all(|place| shards.is_well(place.shard))
+    let are_well = match job.profile.unit_kind.place() {
+        Some(place) => shards.is_well(place.shard),
+        None => job.places().all(|place| shards.is_well(place.shard)),
+    };
+    are_well
         && (!shards.abilities().evicts || job.is_plain_read() || shards.may_lock(job.places()))
         && (locks_anyway || !job.profile.keys.iter().any(|key| contention.is_popular(*key, now)))
 }

@@ -18,7 +18,7 @@ use weft_txn::chain::Link;
 use weft_txn::{Condition, ExecError};
 
 use super::pace::{self, Sample};
-use super::planned::Planned;
+use super::planned::{Planned, for_each_key};
 use super::profile::{Profile, UnitKind};
 use crate::blocking::wake::{Effect, Writer};
 use crate::errors;
@@ -35,7 +35,7 @@ pub(crate) struct Job {
     pub(super) conditions: Vec<Condition>,
     pub(super) is_exec: bool,
     /// Set for a script of one participant.
-    pub(super) call: Option<ScriptCall>,
+    pub(super) call: Option<Box<ScriptCall>>,
     pub(super) profile: Profile,
     /// The key under which the [pace](super::pace) records it, unless its reply is certainly small.
     pub(super) pace_key: Option<u64>,
@@ -83,17 +83,18 @@ impl Job {
     ) -> Option<Self> {
         let is_exec = conditions.is_some();
         let conditions = conditions.unwrap_or_default();
-        let key_count = plans.iter().flat_map(Plan::keys).count() + conditions.len();
+        let mut key_count = conditions.len();
+        for_each_key(&plans, |_| key_count += 1);
         let bytes: usize = plans.iter().filter_map(Plan::request).map(|(_, request)| request.bytes().len()).sum();
         if key_count > KEYS_MAX || bytes > BYTES_MAX {
             return None;
         }
         let way = if is_exec { Way::of_transaction(&plans, conditions.iter().map(|condition| &condition.place)) } else { plans[0].way() };
         let call = match &plans[..] {
-            [Plan::OneShard(script)] if script.is_script() && !is_exec => ScriptCall::new(executor, script),
+            [Plan::OneShard(script)] if script.is_script() && !is_exec => ScriptCall::new(executor, script).map(Box::new),
             _ => None,
         };
-        let profile = Planned { way, plans: &plans, conditions: &conditions, is_exec, call: call.as_ref() }.profile(executor)?;
+        let profile = Planned { way, plans: &plans, conditions: &conditions, is_exec, call: call.as_deref() }.profile(executor)?;
         Some(Self {
             pace_key: if profile.is_message() { None } else { pace_key(&plans) },
             needs_vet: Cell::new(is_exec && plans.iter().any(|plan| plan.message().is_some())),
@@ -187,7 +188,7 @@ impl Job {
 
     /// The name of its command, if its keys are at several participants.
     fn cross_shard_name(&self) -> Option<&'static str> {
-        if self.profile.class != Class::ATOMIC || !route::are_several(self.places()) {
+        if self.profile.class != Class::ATOMIC || self.call.is_some() || !route::are_several(self.places()) {
             return None;
         }
         let (spec, _) = self.plans.first()?.request()?;
@@ -245,6 +246,7 @@ impl Job {
             });
         }
         match result {
+            Ok(replies) if !self.is_exec && matches!(self.plans[..], [Plan::OneShard(_)]) => self.finish(&replies),
             Ok(replies) => self.answer(&mut replies.into_iter()),
             Err(error) => self.fail(&error, &services.upstreams),
         }

@@ -34,9 +34,19 @@ impl Planned<'_> {
         }
         let unit_kind = self.unit_kind(executor)?;
         let map = executor.services.upstreams.map();
-        let used = || self.plans.iter().flat_map(Plan::keys).map(|(_, name)| name);
-        let checked = || self.conditions.iter().map(|condition| &condition.key[..]);
-        let mut keys: SmallVec<[u64; 4]> = used().chain(checked()).map(|name| key_id(&map, name)).collect();
+        let mut keys = SmallVec::<[u64; 4]>::new();
+        let mut used = SmallVec::new();
+        for_each_key(self.plans, |name| {
+            let key = key_id(&map, name);
+            keys.push(key);
+            used.push(if self.call.is_some() { key } else { name_id(name) });
+        });
+        let mut checked = Vec::new();
+        for condition in self.conditions {
+            let key = key_id(&map, &condition.key);
+            keys.push(key);
+            checked.extend([name_id(&condition.key), key]);
+        }
         keys.dedup();
         let writes = match self.call {
             Some(call) => call.link.writes(),
@@ -54,8 +64,8 @@ impl Planned<'_> {
         Some(Profile {
             class,
             unit_kind,
-            used: if self.call.is_some() { keys.clone() } else { used().map(name_id).collect() },
-            checked: checked().flat_map(|name| [name_id(name), key_id(&map, name)]).collect(),
+            used,
+            checked,
             keys,
             writes,
             is_script: self.call.is_some(),
@@ -97,6 +107,21 @@ impl Planned<'_> {
     fn shard_bits(&self) -> u64 {
         let places = self.plans.iter().flat_map(Plan::places).chain(self.conditions.iter().map(|condition| &condition.place));
         places.fold(0, |bits, place| bits | 1 << (place.shard.index() % 64))
+    }
+}
+
+/// Calls `visit` with each key of `plans`. Most plans are one command, whose keys are much cheaper to walk than those of any plan.
+pub(super) fn for_each_key(plans: &[Plan], mut visit: impl FnMut(&[u8])) {
+    for plan in plans {
+        if let Plan::OneShard(command) = plan {
+            for name in command.key_names() {
+                visit(name);
+            }
+        } else {
+            for (_, name) in plan.keys() {
+                visit(name);
+            }
+        }
     }
 }
 

@@ -87,6 +87,9 @@ impl RoundPolicy {
 
     /// Whether the requests of `group` would take longer as units.
     fn saves_round_trips(self, group: &[Waiting<'_>]) -> bool {
+        if self.rounds_min(group) > HELD_ROUND_TRIPS {
+            return true;
+        }
         let mut rest = group.to_vec();
         let mut round_trips = 0;
         while !rest.is_empty() && round_trips <= HELD_ROUND_TRIPS {
@@ -96,6 +99,20 @@ impl RoundPolicy {
             round_trips += begun.map(|request| request.profile.unit_kind.round_trips()).fold(1, usize::max);
         }
         round_trips > HELD_ROUND_TRIPS
+    }
+
+    /// A lower bound for the rounds of `group` as units: the length of a sequence in which each request has to wait for the one before it.
+    fn rounds_min(self, group: &[Waiting<'_>]) -> usize {
+        let mut rounds = 0;
+        let mut last: Option<&Profile> = None;
+        for request in group {
+            let next = request.profile;
+            if last.is_none_or(|last| last.class.followers(self.order).contains(next.class) && last.unit_kind != next.unit_kind) {
+                rounds += 1;
+                last = Some(next);
+            }
+        }
+        rounds
     }
 
     /// The units that can begin now. A request can if all that it must follow is in its own unit.
