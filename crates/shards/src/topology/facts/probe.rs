@@ -135,7 +135,8 @@ fn clients_commands() -> impl Iterator<Item = &'static CommandSpec> {
         spec.subcommands.is_empty()
             && !matches!(spec.handling, Handling::Local | Handling::Disabled(_) | Handling::Later(_) | Handling::Refused(_))
     };
-    command::all().filter(is_passed_on).filter(|spec| rights::names(true).all(|right| right != spec.name))
+    let rights = Vec::from_iter(rights::names(true));
+    command::all().filter(is_passed_on).filter(move |spec| !rights.contains(&spec.name))
 }
 
 async fn ask(connection: &MultiplexedConnection, is_clustered: bool, before: Option<&Probed>) -> Option<Probed> {
