@@ -1,7 +1,7 @@
 -- Runs a script as a link of a chain, unless a lock is in its way or an earlier link has not run. The script's text follows as the argument.
 -- It does not see the last of ARGV, which has the packed fields below, nor the last of KEYS: the lock set, and then the baton.
 -- - `token` marks the guard's own answers. The next field is for MONITOR. A link without keys has no further field.
--- - `locks`: the packed list of the locks that must be free. A lone link has no further field, and no baton.
+-- - `locks`: the packed list of the locks that must be free. A lone link ends with nil here, and has no baton.
 -- - `holder`: the transaction that holds the keys.
 -- - `awaited`, `passed`: the baton's value before and after this link.
 -- - `db`: the baton's database, if the script may select another one.
@@ -15,8 +15,15 @@ return (function(script)
   local call, keys, args, baton = redis.pcall, KEYS, ARGV, nil
   -- A call without arguments only brings the text.
   if #args == 0 then return end
-  local token, _, locks, holder, awaited, passed, db, is_probe, may_end = cmsgpack.unpack(args[#args])
+  local fields = args[#args]
   args[#args] = nil
+  local token, _, locks, holder, awaited, passed, db, is_probe, may_end
+  -- Unpacking costs nearly as much as a command, and a lone link needs no field while its participant has no lock. 0xc0 is a packed nil.
+  if string.byte(fields, -1) == 0xc0 and call('eXISTS', keys[#keys]) == 0 then
+    keys[#keys] = nil
+  else
+    token, _, locks, holder, awaited, passed, db, is_probe, may_end = cmsgpack.unpack(fields)
+  end
   if holder ~= nil then
     if holder == true then
       local names = { cmsgpack.unpack(locks) }
@@ -30,7 +37,7 @@ return (function(script)
     end
   end
   if locks then
-    if holder or call('eXISTS', keys[#keys]) ~= 0 then
+    if holder ~= false or call('eXISTS', keys[#keys]) ~= 0 then
       locks = cmsgpack.unpack(locks)
       for first = 1, #locks, 4000 do
         if call('eXISTS', unpack(locks, first, math.min(first + 3999, #locks))) ~= 0 then return { ok = token } end
@@ -65,6 +72,7 @@ return (function(script)
     return { text, string.match(position, ':(%d+): $'), raised.ignore_error_stats_update }
   end)
   if not has_returned then
+    token = cmsgpack.unpack(fields)
     -- Lua calls no handler when it runs out of memory.
     if type(reply) ~= 'table' then reply = { 'ERR ' .. reply } end
     local text = string.gsub(string.match(reply[1], '^%Z*'), '[\r\n]', ' ')
@@ -72,6 +80,7 @@ return (function(script)
   end
   local failure = type(reply) == 'table' and rawget(reply, 'err')
   if type(failure) == 'string' then
+    token = cmsgpack.unpack(fields)
     -- From the server these errors say that nothing has run, so the script's get a mark.
     for _, code in ipairs({ 'NOSCRIPT', 'MOVED', 'ASK', 'TRYAGAIN', 'CLUSTERDOWN', 'READONLY' }) do
       local marked, count = string.gsub(failure, '^%-?' .. code, '%0 ' .. token)

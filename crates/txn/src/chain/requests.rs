@@ -113,6 +113,7 @@ impl<'a> Requests<'a> {
         fields.packed(&list);
         let lock_set = internal_keys::gate(&self.participant);
         if is_lone {
+            fields.nil();
             return vec![lock_set];
         }
         let awaited = self.baton.clone();

@@ -68,7 +68,7 @@ impl SingleCall {
 
     fn write(&self, out: &mut Vec<u8>, affinity: &Affinity, call: &Routed) {
         let mut fields = Fields::default();
-        fields.text(&self.token).text(CLIENT_MARK.as_bytes()).packed(&lock::pack_against(affinity, call));
+        fields.text(&self.token).text(CLIENT_MARK.as_bytes()).packed(&lock::pack_against(affinity, call)).nil();
         write_head(out, b'*', call.request.argc() + 2);
         write_word(out, b"EVALSHA");
         write_word(out, self.script.digest.as_bytes());

@@ -32,6 +32,10 @@ impl Fields {
         self.put(&[0xc2 | u8::from(flag)])
     }
 
+    pub(crate) fn nil(&mut self) -> &mut Self {
+        self.put(&[0xc0])
+    }
+
     /// Begins a table of the next `len` pairs of a name and a value; at most 15.
     pub(super) fn table(&mut self, len: u8) -> &mut Self {
         self.put(&[0x80 | len])
