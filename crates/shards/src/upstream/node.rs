@@ -235,8 +235,11 @@ impl Node {
     /// Opens a connection on which all sessions send.
     #[cold]
     fn open(&self, db: u32, proto: Proto, role: Role) -> Rc<SharedConn> {
-        let link = self.link(db, proto);
-        let conn = SharedConn::open(link, if matches!(role, Role::Chains) { FlushPolicy::Immediate } else { FlushPolicy::Coalesce });
+        let mut link = self.link(db, proto);
+        if matches!(role, Role::Chains) {
+            link.handshake.role_check = None;
+        }
+        let conn = SharedConn::open(link, FlushPolicy::Coalesce);
         if self.is_left() {
             // It could never connect, and would keep its requests from the next server until the time-out.
             conn.close();
