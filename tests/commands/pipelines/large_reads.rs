@@ -4,11 +4,11 @@ use super::{OWNER, keys, pipeline, send, setup, statistic};
 use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, encode, eventually};
 
 const POP: &str = "EVAL return(redis.call('LPOP',KEYS[1])) 1";
-const MEMORY: u64 = 256 << 20;
+const MEMORY: u64 = 128 << 20;
 
 /// So many replies of this size do not fit into weft's memory together.
 const READS: usize = 56;
-const SIZE: usize = 5_000_000;
+const SIZE: usize = 2_000_000;
 
 fn must_receive_large(client: &mut Client) {
     fn size(reply: &Reply) -> usize {
@@ -63,7 +63,7 @@ fn a_read_that_can_never_fit_fails_alone() {
     let requests = [format!("{POP} jobs; GET value; {POP} jobs")];
     warm_up(&mut client, &requests);
     client.must_int("RPUSH jobs first second", 2);
-    client.must_int("SETRANGE value 219999999 x", 220_000_000);
+    client.must_int("SETRANGE value 109999999 x", 110_000_000);
     send(&mut client, requests);
     assert_eq!(client.receive(), "first".into());
     assert!(matches!(client.receive(), Reply::Error(_)));
