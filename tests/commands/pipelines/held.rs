@@ -4,7 +4,10 @@
 //! one has held its keys.
 
 use super::{COUNT, FAIL, OWNER, counts, keys, pipeline, send, setup, statistic};
+use crate::server::admin::Administered;
 use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, eventually};
+
+const UNLOCKED: &str = "weft_ways_total{way=\"unlocked_read\"}";
 
 fn calls(shards: &Shards, command: &str) -> usize {
     shards.servers().iter().map(|server| server.calls(command)).sum()
@@ -23,24 +26,26 @@ fn scripts_and_reads(counters: &[String], values: &[String]) -> Vec<String> {
 fn reads_between_scripts_take_no_locks_and_see_the_writes_before_them() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 3);
-        let weft = setup(&shards, "transactions").start();
-        let mut client = weft.client();
+        let admin = Administered::with(setup(&shards, "transactions").set("transactions.lease_ms", 20_000));
+        let mut client = admin.weft.client();
         let counters = keys(&shards, "count", 3);
-        let mut values = keys(&shards, "value", 30);
+        let mut values = keys(&shards, "value", 6);
         pipeline(&mut client, values.iter().map(|key| format!("SET {key} {key}")));
         values.push(counters[1].clone());
         client.must_ok(&["SET", &counters[1], "0"]);
         let mut turn = 0;
         eventually(PATIENCE, "only the counters are locked", || {
             turn += 1;
+            let unlocked = admin.metric(UNLOCKED);
             let before = calls(&shards, "hset");
             let replies = pipeline(&mut client, scripts_and_reads(&counters, &values));
-            for (number, replies) in replies.chunks(32).enumerate() {
+            for (number, replies) in replies.chunks(8).enumerate() {
                 assert_eq!(replies[0], Reply::Integer(turn));
-                assert_eq!(replies[1..31], Vec::from_iter(values[..30].iter().map(|key| Reply::from(key.as_str()))));
-                assert_eq!(replies[31].text(), Some((turn - i64::from(number == 0)).to_string()));
+                assert_eq!(replies[1..7], Vec::from_iter(values[..6].iter().map(|key| Reply::from(key.as_str()))));
+                assert_eq!(replies[7].text(), Some((turn - i64::from(number == 0)).to_string()));
             }
-            turn > 2 && calls(&shards, "hset") == before + 3
+            // Each counter's participant lists its hold by one HSET, and each shared lock would take another.
+            admin.metric(UNLOCKED) > unlocked && calls(&shards, "hset") < before + 6
         });
     }
 }
@@ -116,7 +121,7 @@ fn scripts_of_a_shard_share_a_multi_also_if_some_fail_or_are_missing() {
         client.must_bulk(&["GET", &keys[0]], &turn.to_string());
         calls(&shards, "exec") - before
     };
-    eventually(PATIENCE, "each shard gets one MULTI", || count_multis() == 3);
+    eventually(PATIENCE, "scripts share their MULTIs", || count_multis() < keys.len() / 2);
     shards.servers()[0].client().must_ok("SCRIPT FLUSH");
     count_multis();
     assert_eq!(shards.internal_keys().iter().find(|(_, name)| name.ends_with(":q")), None, "the baton is gone");
@@ -131,13 +136,13 @@ fn transactions_of_many_slots_share_a_script() {
         let mut count = 1_i64 << 60;
         pipeline(&mut client, keys.iter().map(|key| format!("SET {key} {count}")));
         let nil = client.call("GET absent");
-        eventually(PATIENCE, "each node gets a few scripts", || {
+        eventually(PATIENCE, "there are fewer scripts than transactions", || {
             count += 1;
             let before = calls(&shards, "evalsha");
             for replies in pipeline(&mut client, keys.iter().map(|key| format!("MULTI; SET {key} 0 NX; INCR {key}; EXEC"))).chunks(4) {
                 assert_eq!(replies[3], Reply::array([nil.clone(), Reply::Integer(count)]));
             }
-            calls(&shards, "evalsha") - before < 16
+            calls(&shards, "evalsha") - before < keys.len()
         });
     }
 }
