@@ -13,6 +13,10 @@ pub(super) fn line(saved: &[u8]) -> Vec<u8> {
     {
         return string.trim_ascii().into();
     }
+    // A CSV export doubles each quote, including the one before the command's name.
+    if matches!(&text[quote..], [b'"', b'"', letter, ..] if letter.is_ascii_alphabetic()) {
+        return csv_field(text);
+    }
     // A terminal echoes Ctrl-C, and may print its prompt right after it.
     if let Some(last_quote) = memchr::memrchr(b'"', text)
         && text[last_quote..].starts_with(b"\"^C")
@@ -25,6 +29,19 @@ pub(super) fn line(saved: &[u8]) -> Vec<u8> {
 /// Whether `text` is empty, or a message that belongs to an ordinary run of `redis-cli monitor`.
 pub(super) fn is_remark(text: &[u8]) -> bool {
     matches!(text, b"" | b"OK" | b"+OK") || REMARKS.iter().any(|remark| text.starts_with(remark))
+}
+
+/// Decodes a quoted CSV field. `text` starts after its opening quote, and may go on with other fields.
+fn csv_field(text: &[u8]) -> Vec<u8> {
+    let mut field = Vec::with_capacity(text.len());
+    let mut bytes = text.iter().copied();
+    while let Some(byte) = bytes.next() {
+        if byte == b'"' && bytes.next() != Some(b'"') {
+            break;
+        }
+        field.push(byte);
+    }
+    field
 }
 
 /// `text` without colours, byte order marks and typographic characters.

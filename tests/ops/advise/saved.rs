@@ -127,3 +127,10 @@ fn no_damage_to_a_line_costs_the_report() {
     }
     assert!(json!(analysed(&text, Mode::Static).unwrap())["requests"].as_u64().unwrap() >= 1200);
 }
+
+#[test]
+fn a_csv_export_gives_the_same_report() {
+    let plain = log(&for_users(r#"MSET cart:$:items  cart:$:note a,\"b\""#));
+    let export = String::from_iter(plain.lines().map(|line| format!("\"redis\",\"{}\",\"stdout\"\r\n", line.replace('"', "\"\""))));
+    assert_eq!(of_text(&export), of_text(&plain));
+}
