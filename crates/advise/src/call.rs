@@ -91,6 +91,10 @@ impl Call {
             "set" => request.argc() > 4,
             name => matches!(name, "setex" | "psetex" | "expire" | "pexpire" | "expireat" | "pexpireat"),
         };
+        // A sharded channel belongs to one slot, so a busy one limits the shards as a hot key does.
+        if spec.name == "spublish" && !self.is_transaction {
+            self.add_key(Key::new(request.arg(1), 0));
+        }
         for key in keys {
             let key = Key::of(request, key, db);
             self.add_key(if is_script { Key { is_used: false, is_written: false, ..key } } else { key });

@@ -222,8 +222,10 @@ fn price_of_groups(bond: &Bond, crowding: &Crowding) -> String {
 fn remark_on_chance(cure: &Cure<'_>, uncured: &Forecast<'_>, cured: &Forecast<'_>) -> Option<&'static str> {
     let differs = |real: Cpu, average: Cpu| real.sidecars.max(average.sidecars) > CHANCE_FACTOR * real.sidecars.min(average.sidecars);
     let average_uncured = cure.taken.first().map_or(cure.forecast.total, |trial| trial.before);
-    let is_by_chance =
-        differs(uncured.total.sharded, average_uncured.sharded) || differs(cured.busiest_shard(), cure.forecast.busiest_shard());
+    let hides_gain = !cure.taken.is_empty() && cured.total.sharded.sidecars >= uncured.total.sharded.sidecars;
+    let is_by_chance = hides_gain
+        || differs(uncured.total.sharded, average_uncured.sharded)
+        || differs(cured.busiest_shard(), cure.forecast.busiest_shard());
     is_by_chance.then_some(
         " The table shows where a few busy keys happen to fall. That changes with their names and the number of shards, so the verdict \
          and the cure assume an average placement.",

@@ -4,7 +4,7 @@ use serde::Serialize;
 use weft_shards::topology::Mode;
 
 use crate::call::Kind;
-use crate::cure::Cure;
+use crate::cure::{Cure, Remedy};
 use crate::differences::Differences;
 use crate::page::percent;
 use crate::workload::Workload;
@@ -124,6 +124,9 @@ impl Findings<'_> {
             if self.mode == Mode::Cluster && self.differences.has_databases() {
                 conditions.push("For databases other than 0, use static shards or a cluster of Valkey 9.".to_owned());
             }
+        }
+        if choice == Choice::ClusterWithTags && self.cure.taken.iter().any(|trial| matches!(trial.remedy, Remedy::Tags(_))) {
+            conditions.push("Rename keys first, as the cure shows: until then a cluster would refuse some requests.".to_owned());
         }
         if choice == Choice::ClusterWithTags && self.differences.keyspace_share() > 0.0 {
             conditions.push("In a cluster, clients must send commands such as SCAN, KEYS and FLUSHDB to every node.".to_owned());

@@ -106,3 +106,32 @@ fn an_empty_name_can_be_seen() {
     let page = page(&for_users("EVALSHA a 2  query:$; @lua SET query:$ 1"));
     assert!(page.contains(r#"The busiest key, "", is"#) && page.contains(r#""" query:{id}"#), "{page}");
 }
+
+#[test]
+fn one_sharded_channel_cannot_be_spread() {
+    for commands in ["SPUBLISH news $", "SPUBLISH {news}:$ a"] {
+        let verdict = verdict(&for_users(commands));
+        assert_eq!(verdict["choice"], "one_server", "{verdict}");
+        assert!(verdict["busiest"]["name"].as_str().unwrap().contains("news"), "{verdict}");
+    }
+}
+
+#[test]
+fn a_verdict_for_a_cluster_says_if_keys_need_new_names() {
+    for (commands, needs_names) in [("MULTI; INCR cart:$; INCR user:$; EXEC", true), ("MULTI; INCR cart:{$}; INCR user:{$}; EXEC", false)] {
+        let verdict = verdict(&for_users(commands));
+        assert_eq!(verdict["choice"], "cluster_with_tags", "{verdict}");
+        assert_eq!(verdict["reason"].as_str().unwrap().contains("Rename keys first"), needs_names, "{verdict}");
+    }
+}
+
+#[test]
+fn a_cure_without_a_gain_in_the_table_is_explained() {
+    // The two queues happen to be on the same one of three shards.
+    let commands = "MULTI; SADD queues default; LPUSH queue:default a; EXEC; BRPOP queue:critical queue:default 2;";
+    let report = advice(&(for_users(commands) + &reads()));
+    assert_eq!(report["cures"][0]["affinity"], json!(["queue:*"]), "{report}");
+    let verdict = &report["verdict"];
+    assert_eq!(verdict["cured"]["crossing"], verdict["uncured"]["crossing"], "{verdict}");
+    assert!(verdict["reason"].as_str().unwrap().contains("average placement"), "{verdict}");
+}
