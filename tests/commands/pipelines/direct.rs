@@ -151,3 +151,19 @@ fn a_replica_runs_no_script_even_if_that_would_only_read() {
     assert!(matches!(&reply, Reply::Error(text) if !text.starts_with("UNKNOWN")), "{reply:?}");
     assert_eq!(server.calls("strlen"), before);
 }
+
+#[test]
+fn a_killed_script_names_its_own_line() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let weft = setup(&shards, "transactions").start();
+    let mut server = shards.servers()[1].client();
+    server.must_ok("CONFIG SET busy-reply-threshold 10");
+    let mut client = weft.client();
+    let script = "\n\nwhile ARGV[1] do end";
+    let key = shards.key_on(1, "k");
+    client.must_nil(&["EVAL", script, "1", &key]);
+    client.send(&["EVAL", script, "1", &key, "spin"]);
+    eventually(PATIENCE, "the script is killed", || server.call("SCRIPT KILL") == Reply::ok());
+    let digest = sha1_smol::Sha1::from(script).digest();
+    client.must_receive(format!("-ERR Script killed by user with SCRIPT KILL... script: {digest}, on @user_script:3.\r\n"));
+}

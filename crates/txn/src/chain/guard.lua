@@ -76,7 +76,10 @@ return (function(script)
     -- Lua calls no handler when it runs out of memory.
     if type(reply) ~= 'table' then reply = { 'ERR ' .. reply } end
     local text = string.gsub(string.match(reply[1], '^%Z*'), '[\r\n]', ' ')
-    error({ err = text .. ' ' .. token .. ':' .. (reply[2] or 1), ignore_error_stats_update = reply[3] })
+    local marked = { err = text .. ' ' .. token .. ':' .. (reply[2] or 1), ignore_error_stats_update = reply[3] }
+    -- After SCRIPT KILL each new line raises an error, also in the server's handler, and that would replace this one.
+    if string.find(text, '^ERR Script killed by user') then return marked end
+    error(marked)
   end
   local failure = type(reply) == 'table' and rawget(reply, 'err')
   if type(failure) == 'string' then

@@ -94,18 +94,20 @@ impl Guarded {
         if !has_run && let Some(redirect) = Redirect::parse(reply) {
             return Err(Stop::Redirected(redirect));
         }
-        let unmarked = with_own_line(reply, &mark).unwrap_or_else(|| replace(reply, mark.as_bytes(), b""));
+        let unmarked = with_own_line(reply, &mark, &self.inner).unwrap_or_else(|| replace(reply, mark.as_bytes(), b""));
         Ok(replace(&unmarked, self.digest.as_bytes(), self.inner.as_bytes()))
     }
 }
 
 /// Restores an `error` that the guard has raised again: `text mark:7 script: …:1.` becomes `text script: …:7.`
-fn with_own_line(error: &[u8], mark: &str) -> Option<Bytes> {
+fn with_own_line(error: &[u8], mark: &str, digest: &str) -> Option<Bytes> {
     let (text, rest) = error.split_at(memmem::find(error, mark.as_bytes())?);
     let rest = rest[mark.len()..].strip_prefix(b":")?;
     let (line, origin) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_digit()).count());
     let restored = match memmem::rfind(origin, b"@user_script:") {
         Some(at) => [text, &origin[..at], b"@user_script:", line, b".\r\n"].concat(),
+        // The guard has returned the error of a killed script.
+        None if origin == b"\r\n" => [text, b" script: ", digest.as_bytes(), b", on @user_script:", line, b".\r\n"].concat(),
         None => [text, origin].concat(),
     };
     Some(restored.into())
