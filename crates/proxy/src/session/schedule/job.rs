@@ -37,7 +37,7 @@ pub(crate) struct Job {
     /// Set for a script of one participant.
     pub(super) call: Option<Box<ScriptCall>>,
     pub(super) profile: Profile,
-    /// The key under which the [pace](super::pace) records it, unless its reply is certainly small.
+    /// The key under which the [pace] records it, unless its reply is certainly small.
     pub(super) pace_key: Option<u64>,
     /// The most jobs that a unit with it may have. Set after a larger unit has met a lock.
     pub(super) unit_max: Cell<Option<usize>>,
