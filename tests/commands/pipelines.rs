@@ -297,21 +297,27 @@ fn a_release_that_a_shard_leaves_unanswered_holds_up_no_later_request() {
 fn pipelines_of_several_wefts_share_a_popular_key() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
     let wefts = [(); 3].map(|()| Administered::with(setup(&shards, "transactions")));
-    std::thread::scope(|scope| {
-        for (number, admin) in wefts.iter().enumerate() {
-            let (mut client, mut keys) = (admin.weft.client(), keys(&shards, &format!("w{number}-"), 24));
-            keys[12] = "popular".to_owned();
-            scope.spawn(move || {
-                for turn in 1..=20 {
-                    let mut replies = pipeline(&mut client, counts(&keys));
-                    assert!(matches!(replies.remove(12), Reply::Integer(_)));
-                    assert_eq!(replies, vec![Reply::Integer(turn); 23]);
-                }
-            });
-        }
+    let mut turns = 0;
+    // After a group has failed to get its locks, pipelines go without any for up to a few seconds.
+    eventually(PATIENCE, "a pipeline holds its keys", || {
+        std::thread::scope(|scope| {
+            for (number, admin) in wefts.iter().enumerate() {
+                let mut client = admin.weft.client();
+                let mut keys = keys(&shards, &format!("w{number}-"), 24);
+                keys[12] = "popular".to_owned();
+                scope.spawn(move || {
+                    for turn in turns + 1..=turns + 20 {
+                        let mut replies = pipeline(&mut client, counts(&keys));
+                        assert!(matches!(replies.remove(12), Reply::Integer(_)));
+                        assert_eq!(replies, vec![Reply::Integer(turn); 23]);
+                    }
+                });
+            }
+        });
+        turns += 20;
+        wefts[0].weft.client().must_bulk("GET popular", &(3 * turns).to_string());
+        wefts.iter().any(|admin| admin.metric("weft_ways_total{way=\"held_pipeline\"}") > 0.0)
     });
-    wefts[0].weft.client().must_bulk("GET popular", "60");
-    assert!(wefts.iter().any(|admin| !admin.answer("GET /metrics").1.contains("way=\"held_pipeline\"} 0")));
 }
 
 #[test]
