@@ -73,7 +73,7 @@ impl<'a> Flight<'a> {
                 return Err(Stop::Refused(answer));
             }
         }
-        let mut ran = Vec::new();
+        let mut ran = Vec::with_capacity(self.steps.iter().map(|sent| sent.step.links.len()).sum());
         for SentStep { step, positions } in &self.steps {
             let mut replies = match self.read_step(step, &replies[positions.clone()]) {
                 Ok(Ok(replies)) => replies.into_iter(),

@@ -62,10 +62,10 @@ pub fn holds(terms: &Terms, batches: &[&Batch]) -> Pieces {
     let mut call = Script::Holds.begin(0, 1 + batches.len(), size_of_locks(batches));
     call.arg(to_lock(terms).packed(&probe).bytes());
     for Batch { participant: at, keys, .. } in batches {
-        let mut listed = Fields::default();
+        let mut listed = Fields::for_names(1 + keys.len());
         write_own_locks(listed.list(keys.len()), at, keys);
         let exclusive = keys.iter().filter(|lock| lock.is_exclusive()).count();
-        let mut fields = Fields::default();
+        let mut fields = Fields::for_names(6 + 3 * keys.len());
         fields.name(at, GATE, b"").name(at, HOLDS, b"").number(keys.len() as u64).number(exclusive as u64).packed(&listed);
         // These are the names that `locks.obstacle` checks in `lua/lib/locks.lua`.
         for lock in KeyLock::exclusive_first(keys) {
@@ -92,7 +92,7 @@ pub fn unlocks(tid: TxnId, batches: &[&Batch], is_intact: bool) -> Pieces {
     call.arg(of(tid).flag(is_intact).bytes());
     for Batch { participant: at, keys, .. } in batches {
         let exclusive = keys.iter().filter(|lock| lock.is_exclusive()).count();
-        let mut fields = Fields::default();
+        let mut fields = Fields::for_names(2 + keys.len());
         fields.name(at, GATE, b"").name(at, HOLDS, b"").number(exclusive as u64);
         write_own_locks(&mut fields, at, keys);
         call.arg(fields.bytes());

@@ -16,6 +16,11 @@ impl Default for Fields {
 }
 
 impl Fields {
+    /// Reserves room for so many names of a usual length.
+    pub(super) fn for_names(count: usize) -> Self {
+        Self(Vec::with_capacity(32 * count))
+    }
+
     pub(crate) fn text(&mut self, text: &[u8]) -> &mut Self {
         string_head(text.len(), |head| self.0.extend_from_slice(head));
         self.put(text)

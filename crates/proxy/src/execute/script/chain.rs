@@ -18,7 +18,6 @@ pub(crate) enum Chained<'a> {
 }
 
 /// The links of a chain that have run.
-#[derive(Default)]
 pub(crate) struct Ran {
     /// The client's replies, for each link.
     pub(crate) results: Vec<LinkResult>,
@@ -56,7 +55,7 @@ impl Executor {
     pub(crate) async fn advance(&self, chain: &[Chained<'_>], kind: ChainKind, form: Form) -> Result<Ran, ExecError> {
         let begun = Instant::now();
         let all = self.send_chain(chain, kind, form).await?;
-        let mut ran = Ran::default();
+        let mut ran = Ran { results: Vec::with_capacity(all.len()), messages: Vec::with_capacity(all.len()), strayed: None };
         if all.is_empty() {
             ran.push(Ok(vec![format!("-{}\r\n", error_reply::NOSCRIPT).into()]), Vec::new());
         }

@@ -162,6 +162,8 @@ impl<'a> Results<'a> {
     }
 
     fn take_complete(&self, first: usize) -> Vec<Gathered> {
-        self.gathered.borrow_mut()[first..].iter_mut().take_while(|gathered| gathered.missing == 0).map(take).collect()
+        let unanswered = &mut self.gathered.borrow_mut()[first..];
+        let count = unanswered.iter().take_while(|gathered| gathered.missing == 0).count();
+        unanswered[..count].iter_mut().map(take).collect()
     }
 }
