@@ -253,6 +253,9 @@ impl Actor<'_> {
     /// EXEC.
     fn together(&mut self, commands: &[Vec<String>], keys: Option<Vec<String>>) -> Option<Reply> {
         let Some(keys) = keys else { return self.exec(commands) };
+        if self.number.is_multiple_of(2) {
+            return self.call(&[proven_call(commands)]).pop();
+        }
         let words = commands.iter().flat_map(|command| std::iter::once(command.len().to_string()).chain(command.iter().cloned()));
         let head = ["EVAL".to_owned(), SCRIPT.to_owned(), keys.len().to_string()];
         self.call(&[head.into_iter().chain(keys).chain(words).collect()]).pop()
@@ -352,6 +355,24 @@ const SCRIPT: &str = "local at, replies = 1, {} \
         at = past + 1 \
     end \
     return replies";
+
+/// An EVAL of `commands` with one key each. Its text shows all keys, so weft needs no sandbox, and can send it on the fast path.
+fn proven_call(commands: &[Vec<String>]) -> Vec<String> {
+    let mut keys = Vec::new();
+    let mut arguments = Vec::new();
+    let mut calls = Vec::new();
+    for command in commands {
+        let mut words = Vec::new();
+        for (position, word) in command.iter().enumerate() {
+            let (table, name) = if position == 1 { (&mut keys, "KEYS") } else { (&mut arguments, "ARGV") };
+            table.push(word.clone());
+            words.push(format!("{name}[{}]", table.len()));
+        }
+        calls.push(format!("redis.call({})", words.join(", ")));
+    }
+    let head = vec!["EVAL".to_owned(), format!("return {{{}}}", calls.join(", ")), keys.len().to_string()];
+    [head, keys, arguments].concat()
+}
 
 /// The average number of operations between two changes of the proxy.
 const STAY: u32 = 30;
