@@ -113,7 +113,7 @@ bench-advise: ## Hold the time and memory of `weft advise` for ten million lines
 	cargo build --release --bin weft
 	@benches/advise/speed.py --weft $(TARGET_DIR)/release/weft $(ARGS)
 
-bench-forecast: ## Follow `weft advise` for eight applications, and hold its forecast against a measurement; ARGS='--only bank' narrows it
+bench-forecast: ## Follow `weft advise` for nine applications, and hold its forecast against a measurement; ARGS='--only bank' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli
 	@tests/setup.sh --servers
 	@tests/applications/setup.sh $(TARGET_DIR)/applications

@@ -7,7 +7,7 @@ requests is weft's count, divided by the requests of the first run. CPU time inc
 same servers take in as long a time without clients.
 
 It fails if a share is off by more than five points, the CPU time by more than a factor of two, or a rule is not the expected one.
-The held-out applications have a table of their own. Do not use them to tune the prices.
+The held-out applications have a table of their own. Do not use them to tune the rules or the prices.
 """
 
 import argparse
@@ -68,8 +68,9 @@ def applications(packages: Path) -> dict[str, Application]:
         "bank-cluster": replace(bank, is_cluster=True),
         "web": web,
         "web-as-it-is": replace(web, follows_advice=False),
-        "sidekiq": Application(["ruby", "with_sidekiq.rb"], 3_000, is_held_out=True),
+        "sidekiq": Application(["ruby", "with_sidekiq.rb"], 3_000, ["queue:*"]),
         "bee-queue": Application([*node, "with_bee_queue.js"], 3_000, is_held_out=True),
+        "limits": Application([packages / "venv/bin/python", "with_limits.py"], 15_000, is_held_out=True),
     }
 
 
