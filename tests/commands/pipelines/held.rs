@@ -1,13 +1,16 @@
 //! Pipelines that lock their keys: their requests share what they can, and many reads take no lock.
 //!
 //! A pipeline that does not get its locks quickly goes without any. So each test checks the replies of every pipeline, and goes on until
-//! one has held its keys.
+//! one has held its keys. Each such failure also halves the next groups, so the tests that need a whole pipeline in one group are timed.
 
 use super::{COUNT, FAIL, OWNER, counts, keys, pipeline, send, setup, statistic};
 use crate::server::admin::Administered;
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, eventually};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, eventually};
 
-const UNLOCKED: &str = "weft_ways_total{way=\"unlocked_read\"}";
+/// A weft whose groups take a snapshot even at few participants.
+fn with_snapshots(shards: &Shards) -> Setup {
+    setup(shards, "transactions").env("WEFT_WAYS", "unlocked_reads=on")
+}
 
 fn calls(shards: &Shards, command: &str) -> usize {
     shards.servers().iter().map(|server| server.calls(command)).sum()
@@ -26,26 +29,44 @@ fn scripts_and_reads(counters: &[String], values: &[String]) -> Vec<String> {
 fn reads_between_scripts_take_no_locks_and_see_the_writes_before_them() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 3);
-        let admin = Administered::with(setup(&shards, "transactions").set("transactions.lease_ms", 20_000));
-        let mut client = admin.weft.client();
+        let weft = with_snapshots(&shards).start();
+        let mut client = weft.client();
         let counters = keys(&shards, "count", 3);
-        let mut values = keys(&shards, "value", 6);
+        let mut values = keys(&shards, "value", 30);
         pipeline(&mut client, values.iter().map(|key| format!("SET {key} {key}")));
         values.push(counters[1].clone());
         client.must_ok(&["SET", &counters[1], "0"]);
         let mut turn = 0;
         eventually(PATIENCE, "only the counters are locked", || {
             turn += 1;
-            let unlocked = admin.metric(UNLOCKED);
             let before = calls(&shards, "hset");
             let replies = pipeline(&mut client, scripts_and_reads(&counters, &values));
-            for (number, replies) in replies.chunks(8).enumerate() {
+            for (number, replies) in replies.chunks(32).enumerate() {
                 assert_eq!(replies[0], Reply::Integer(turn));
-                assert_eq!(replies[1..7], Vec::from_iter(values[..6].iter().map(|key| Reply::from(key.as_str()))));
-                assert_eq!(replies[7].text(), Some((turn - i64::from(number == 0)).to_string()));
+                assert_eq!(replies[1..31], Vec::from_iter(values[..30].iter().map(|key| Reply::from(key.as_str()))));
+                assert_eq!(replies[31].text(), Some((turn - i64::from(number == 0)).to_string()));
             }
-            // Each counter's participant lists its hold by one HSET, and each shared lock would take another.
-            admin.metric(UNLOCKED) > unlocked && calls(&shards, "hset") < before + 6
+            turn > 2 && calls(&shards, "hset") == before + 3
+        });
+    }
+}
+
+#[test]
+fn reads_spend_a_round_trip_on_a_snapshot_only_at_many_participants() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let admin = Administered::with(setup(&shards, "transactions"));
+        let mut client = admin.weft.client();
+        let requests = scripts_and_reads(&keys(&shards, "count", 3), &keys(&shards, "value", 12));
+        let mut turn = 0;
+        eventually(PATIENCE, "pipelines hold their keys", || {
+            turn += 1;
+            let mut replies = pipeline(&mut client, requests.clone());
+            replies.retain(|reply| *reply != Reply::Nil);
+            assert_eq!(replies, vec![Reply::Integer(turn); 3]);
+            let held = admin.metric("weft_ways_total{way=\"held_pipeline\"}");
+            let unlocked = admin.metric("weft_ways_total{way=\"unlocked_read\"}");
+            held > 8.0 && (unlocked > 0.0) == (mode == Mode::Cluster)
         });
     }
 }
@@ -54,7 +75,7 @@ fn reads_between_scripts_take_no_locks_and_see_the_writes_before_them() {
 fn a_read_sees_what_was_written_before_an_earlier_script_had_its_lock() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
     let proxy = FaultProxy::start(shards.servers()[0].address());
-    let weft = setup(&shards, "transactions").through(&proxy, &shards.servers()[0]).start();
+    let weft = with_snapshots(&shards).through(&proxy, &shards.servers()[0]).start();
     let [mut client, mut direct] = [weft.client(), shards.servers()[1].client()];
     let value = shards.key_on(1, "value");
     let requests = scripts_and_reads(&keys(&shards, "count", 3), &vec![value.clone(); 4]);
@@ -80,7 +101,7 @@ fn no_script_passes_a_read_that_meets_a_lock() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 3);
         for is_first in [true, false] {
-            let weft = setup(&shards, "transactions").start();
+            let weft = with_snapshots(&shards).start();
             let [mut client, mut other] = [weft.client(), weft.client()];
             let counters = keys(&shards, &format!("count-{is_first}"), 6);
             let values = keys(&shards, "value", 6);
@@ -121,7 +142,7 @@ fn scripts_of_a_shard_share_a_multi_also_if_some_fail_or_are_missing() {
         client.must_bulk(&["GET", &keys[0]], &turn.to_string());
         calls(&shards, "exec") - before
     };
-    eventually(PATIENCE, "scripts share their MULTIs", || count_multis() < keys.len() / 2);
+    eventually(PATIENCE, "each shard gets one MULTI", || count_multis() == 3);
     shards.servers()[0].client().must_ok("SCRIPT FLUSH");
     count_multis();
     assert_eq!(shards.internal_keys().iter().find(|(_, name)| name.ends_with(":q")), None, "the baton is gone");
@@ -136,13 +157,13 @@ fn transactions_of_many_slots_share_a_script() {
         let mut count = 1_i64 << 60;
         pipeline(&mut client, keys.iter().map(|key| format!("SET {key} {count}")));
         let nil = client.call("GET absent");
-        eventually(PATIENCE, "there are fewer scripts than transactions", || {
+        eventually(PATIENCE, "each node gets a few scripts", || {
             count += 1;
             let before = calls(&shards, "evalsha");
             for replies in pipeline(&mut client, keys.iter().map(|key| format!("MULTI; SET {key} 0 NX; INCR {key}; EXEC"))).chunks(4) {
                 assert_eq!(replies[3], Reply::array([nil.clone(), Reply::Integer(count)]));
             }
-            calls(&shards, "evalsha") - before < keys.len()
+            calls(&shards, "evalsha") - before < 16
         });
     }
 }

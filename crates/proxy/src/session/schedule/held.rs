@@ -1,7 +1,7 @@
 //! Runs a group of jobs in their order, over several participants, by two-phase locking (protocol §7).
 //!
 //! 1. The group locks all of its keys. No other client can then see in which order its jobs run, so only jobs with a common key still have
-//!    to run in order. If many reads share no key with a write, they take a `snapshot` instead of locks.
+//!    to run in order. Reads of many participants that share no key with a write take a `snapshot` instead of locks.
 //! 2. Its writes across participants commit as one transaction, with the writes that share their keys. That goes first, because a refusal
 //!    releases its locks. Nothing of the group has run then, and the jobs go on separately.
 //! 3. Each shard runs the other jobs as chains, and releases their keys by itself. They write no record, and need no other shard.

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 use smallvec::SmallVec;
 use weft_shards::route::Place;
 use weft_shards::topology::{ShardId, SlotMap};
 use weft_shards::ways::Optimization;
-use weft_txn::chain::Link;
 use weft_txn::part::{self, Parts};
 
 use super::results::Portion;
@@ -31,7 +30,7 @@ pub(super) struct Layout<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reads {
     Locked,
-    /// They form a snapshot, if they are enough to pay for its round trip.
+    /// They form a snapshot, if that saves enough to pay for its round trip.
     Unlocked,
 }
 
@@ -64,8 +63,8 @@ impl<'a> Layout<'a> {
             components.add(&job.profile);
         }
         let is_independent_read = |number| !components.contents(number).intersects(Contents::WRITE | Contents::SCRIPT);
-        let read_count = (0..jobs.len()).filter(|number| is_independent_read(*number)).count();
-        let pays = read_count >= UNLOCKED_READS_MIN && 2 * read_count >= jobs.len();
+        let independent_reads = || (0..jobs.len()).filter(|number| is_independent_read(*number)).map(|number| &*jobs[number]);
+        let pays = 2 * independent_reads().count() >= jobs.len() && have_many_participants(independent_reads());
         let has_snapshot = reads == Reads::Unlocked && Optimization::UnlockedReads.is_taken(pays);
         let mut layout = Self::default();
         for (number, job) in jobs.iter().enumerate() {
@@ -104,8 +103,16 @@ impl<'a> Layout<'a> {
 impl<'a> ShardChains<'a> {
     /// All that their hold must cover.
     pub(super) fn parts(&self) -> Parts {
-        let links = || self.chains.iter().flat_map(|chain| &chain.links).map(Chained::link);
-        part::divide_if(links().flat_map(Link::commands).cloned().collect(), links().flat_map(Link::conditions).cloned())
+        let mut parts = Parts::new();
+        for chain in &self.chains {
+            let part = parts.entry(chain.place).or_default();
+            part.commands.reserve(chain.links.len());
+            for link in chain.links.iter().map(Chained::link) {
+                part.commands.extend(link.commands().iter().cloned().enumerate());
+                part.conditions.extend_from_slice(link.conditions());
+            }
+        }
+        parts
     }
 
     fn push(&mut self, name: ChainName, link: Chained<'a>, portion: Portion) {
@@ -118,5 +125,17 @@ impl<'a> ShardChains<'a> {
     }
 }
 
-/// The locks of fewer reads cost the shards less than a snapshot does.
-const UNLOCKED_READS_MIN: usize = 8;
+fn have_many_participants<'a>(reads: impl Iterator<Item = &'a Job>) -> bool {
+    let mut participants = HashSet::default();
+    for place in reads.flat_map(Job::places) {
+        participants.insert(place);
+        if participants.len() == SNAPSHOT_PARTICIPANTS_MIN {
+            return true;
+        }
+    }
+    false
+}
+
+/// Locks cost much for each participant, and little for each further key there. At fewer participants, they take about as much CPU time as
+/// a snapshot, and one round trip less.
+const SNAPSHOT_PARTICIPANTS_MIN: usize = 8;
