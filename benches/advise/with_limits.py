@@ -5,15 +5,17 @@ from concurrent.futures import ThreadPoolExecutor
 
 from limits import parse, storage, strategies  # type: ignore[import-not-found]
 
+PORT, HITS = map(int, sys.argv[1:])
 STRATEGIES = ["fixed-window", "moving-window", "sliding-window-counter"]
 USERS = 200
 LIMIT = parse("20/day")
 
+store = storage.storage_from_string(f"redis://127.0.0.1:{PORT}")
+
 
 def work(strategy: str) -> None:
-    port, hits = sys.argv[1:]
-    limiter = strategies.STRATEGIES[strategy](storage.storage_from_string(f"redis://127.0.0.1:{port}"))
-    for number in range(int(hits) // len(STRATEGIES)):
+    limiter = strategies.STRATEGIES[strategy](store)
+    for number in range(HITS // len(STRATEGIES)):
         turn, user = divmod(number, USERS)
         is_granted = limiter.hit(LIMIT, strategy, str(user))
         assert is_granted == (turn < LIMIT.amount), (strategy, turn, user)
