@@ -88,12 +88,16 @@ impl Costs {
         match call.kind {
             Kind::Local if !call.is_watched => 0.0,
             Kind::Everywhere | Kind::Watch => asking_each,
-            // weft looks at the keys before it waits, and again when it is woken.
-            Kind::Blocking if span.participants > 1.0 => asking_each * 2.0 + self.commit(span, clients),
-            Kind::Blocking => asking_each * 2.0 + self.plain(Operation::Set, clients),
+            Kind::Blocking if span.participants > 1.0 => self.looking(call, asking_each) + self.commit(span, clients),
+            Kind::Blocking => self.looking(call, asking_each) + self.plain(Operation::Set, clients),
             _ if span.participants > 1.0 || span.leaves_groups => self.crossing(call, span, clients) + self.messages(call, span, clients),
             _ => self.local(call, span, clients) + self.messages(call, span, clients),
         }
+    }
+
+    /// What a blocking `call` spends before it takes an element. Each look asks every shard, with one command for each key.
+    fn looking(&self, call: &Call, asking_each: f64) -> f64 {
+        BLOCKING_LOOKS * (asking_each + self.price(Operation::Get).batched * call.key_count as f64)
     }
 
     fn local(&self, call: &Call, span: &Span, clients: f64) -> f64 {
@@ -325,6 +329,8 @@ const FULL_BATCH: f64 = 32.0;
 /// The round trips to each shard for a burst that locks its keys, and for a call that runs on copies.
 const LOCKED_ROUND_TRIPS: f64 = 3.0;
 const COPIES_ROUND_TRIPS: f64 = 4.0;
+/// How often weft looks at the keys of a blocking call: before it waits, when it is woken, and for the next waiter.
+const BLOCKING_LOOKS: f64 = 3.0;
 
 pub(super) const MEASURED_SHARDS: u16 = 3;
 /// The keys of a measured transfer, and its participants.
