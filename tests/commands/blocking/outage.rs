@@ -87,6 +87,23 @@ fn a_shard_that_refuses_writes_hides_no_other_keys() {
 }
 
 #[test]
+fn the_keys_of_a_shard_count_as_soon_as_it_accepts_writes_again() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let weft = Weft::setup(&shards).set("workers", 1).start();
+        let [empty, queue] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        let [mut client, mut direct] = [weft.client(), shards.servers()[1].client()];
+        for keys in [format!("{queue} {empty}"), format!("{empty} {queue}")] {
+            direct.must_ok("CONFIG SET min-replicas-to-write 1");
+            client.must_err(&format!("BLPOP {queue} 0"), "NOREPLICAS");
+            direct.must_ok("CONFIG SET min-replicas-to-write 0");
+            client.must_int(&format!("RPUSH {queue} job"), 1);
+            client.must_reply(&format!("BLPOP {keys} 0.01"), Reply::array([queue.as_str(), "job"]));
+        }
+    }
+}
+
+#[test]
 fn no_pop_goes_to_a_shard_that_has_frozen_a_moment_ago() {
     for mode in Mode::ALL {
         must_avoid_the_last_shard(mode, |server| server.process().pause(), |server| server.process().resume());

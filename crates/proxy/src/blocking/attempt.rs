@@ -86,7 +86,7 @@ impl<'a> Attempt<'a> {
 
     /// Runs the non-blocking form. If a shard fails meanwhile and nothing was taken, runs it again without that shard's keys.
     async fn try_healthy_keys(&mut self) -> Result<Option<Bytes>, ExecError> {
-        self.skip_unhealthy_keys();
+        self.skip_unhealthy_keys().await;
         loop {
             // A command without keys is sent all the same, so that the server reports what is wrong with it.
             if !self.is_usable.is_empty() && !self.is_usable.contains(&true) {
@@ -102,7 +102,7 @@ impl<'a> Attempt<'a> {
                 Err(ExecError::Unreachable | ExecError::Refused(_)) => self.refresh_health().await,
                 _ => return result,
             }
-            if !self.skip_unhealthy_keys() {
+            if !self.skip_unhealthy_keys().await {
                 return result;
             }
             self.client.streams_digest = None;
@@ -117,14 +117,17 @@ impl<'a> Attempt<'a> {
     /// Excludes the keys of unhealthy shards from this attempt. Returns whether it has excluded a further key.
     ///
     /// If no key is on a healthy shard, the keys stay whose server still answers. The client then gets that server's error.
-    fn skip_unhealthy_keys(&mut self) -> bool {
+    async fn skip_unhealthy_keys(&mut self) -> bool {
         let store = self.store;
         let form = &self.client.form;
-        let has_healthy_key = form.keys.iter().any(|key| store.is_healthy(key));
+        let usable = form.keys.iter().zip(&self.is_usable).filter_map(|(key, is_usable)| is_usable.then_some(key));
+        let recovered = store.recovered_shards(usable).await;
+        let is_healthy = |key: &Bytes| store.is_healthy(key) || store.place(key).is_some_and(|place| recovered.contains(&place.shard));
+        let has_healthy_key = form.keys.iter().any(is_healthy);
         let cannot_move = form.destination().is_some_and(|key| store.is_stalled(&key));
         let mut has_changed = false;
         for (key, is_usable) in form.keys.iter().zip(&mut self.is_usable) {
-            let is_unhealthy = if has_healthy_key { !store.is_healthy(key) } else { store.is_stalled(key) };
+            let is_unhealthy = if has_healthy_key { !is_healthy(key) } else { store.is_stalled(key) };
             if *is_usable && (is_unhealthy || cannot_move) {
                 *is_usable = false;
                 has_changed = true;

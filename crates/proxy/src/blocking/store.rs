@@ -14,8 +14,10 @@ use futures::future::join_all;
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request, error_reply};
 use weft_shards::config::Isolation;
+use weft_shards::metrics::Health;
 use weft_shards::plan::{Pending, Way};
 use weft_shards::route::{self, Place, Route, RouteError, Routed};
+use weft_shards::topology::ShardId;
 use weft_shards::upstream::{Node, write_node};
 use weft_txn::protocol::gate;
 use weft_txn::{Condition, ExecError, Executed};
@@ -153,16 +155,34 @@ impl<'a> Store<'a> {
     /// The probe is a write that changes nothing, so it also detects a server that has paused writes. Its errors are ignored, because the
     /// pop that follows meets them too.
     pub(super) async fn probe(self, keys: &[Bytes]) -> Result<(), ExecError> {
+        self.accepting_shards(keys).await.map(drop).ok_or(ExecError::Unreachable)
+    }
+
+    /// The shards of `keys` that count as unhealthy because of a recent refusal, but accept writes again.
+    pub(super) async fn recovered_shards(self, keys: impl Iterator<Item = &Bytes>) -> Vec<ShardId> {
+        let has_refused = |node: Rc<Node>| node.health() == Health::Unable && !node.is_stalled();
+        let doubtful = Vec::from_iter(keys.filter(|key| self.primary(key).is_some_and(has_refused)).cloned());
+        if doubtful.is_empty() {
+            return Vec::new();
+        }
+        Box::pin(self.accepting_shards(&doubtful)).await.unwrap_or_default()
+    }
+
+    /// Probes the shards of `keys`, and returns those that accept the write. `None` if one of them is stalled.
+    async fn accepting_shards(self, keys: &[Bytes]) -> Option<Vec<ShardId>> {
         let slots: BTreeMap<_, _> = keys.iter().filter_map(|key| self.place(key)).map(|place| (place.shard, place.slot)).collect();
         let probes = slots.into_iter().map(|(shard, slot)| async move {
-            let Some(node) = self.blocking.upstreams.primary(shard) else { return };
-            let reply = write_node(&node, 0, Proto::Resp2, &gate::empty_write(slot), &mut None).await;
-            if reply.is_ok_and(|reply| !reply.starts_with(b"-") || is_wrong_type(&reply)) {
-                self.blocking.counts.count_try("hdel");
+            let node = self.blocking.upstreams.primary(shard)?;
+            let reply = write_node(&node, 0, Proto::Resp2, &gate::empty_write(slot), &mut None).await.ok()?;
+            if reply.starts_with(b"-") && !is_wrong_type(&reply) {
+                return None;
             }
+            self.blocking.counts.count_try("hdel");
+            Some(shard)
         });
         let is_stalled = || keys.iter().any(|key| self.is_stalled(key));
-        cancel_if(is_stalled, join_all(probes)).await.map(drop).ok_or(ExecError::Unreachable)
+        let accepted = cancel_if(is_stalled, join_all(probes)).await?;
+        Some(accepted.into_iter().flatten().collect())
     }
 
     /// Waits until the server of each of `keys` has answered recently, or is known to be stalled.
