@@ -160,7 +160,7 @@ impl Session {
     fn job(&self, plan: Plan) -> Option<Job> {
         let context = &self.context;
         let placement = context.barrier.placement();
-        let Mode::Multi(queue) = &self.mode else { return Job::new(&self.executor(), &self.window, vec![plan], None, placement) };
+        let Mode::Multi(queue) = &self.mode else { return Job::new(&self.executor(), &self.window, [plan].into(), None, placement) };
         let is_plain = self.watched.keys.is_none() && !context.monitor.is_any();
         let is_ready = !queue.is_aborted && queue.placement == placement;
         if !is_plain || !is_ready || queue.bytes > REQUEST_BYTES_MAX {

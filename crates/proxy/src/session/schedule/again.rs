@@ -35,7 +35,7 @@ pub(crate) async fn together(executor: &Executor, window: &Rc<Window>, claim: &R
     let job = |(ticket, request)| {
         let pending = Pending { spec: command::lookup(&request).ok()?, request };
         let plan = executor.planner(&executor.services.upstreams.map()).by_keys(pending).ok()?;
-        let mut job = Job::new(executor, window, vec![plan], None, placement)?;
+        let mut job = Job::new(executor, window, [plan].into(), None, placement)?;
         job.ticket = ticket;
         job.stage.set(Stage::Running);
         (matches!(job.profile.unit_kind, UnitKind::Chained(_)) && job.call.is_none()).then(|| Rc::new(job))

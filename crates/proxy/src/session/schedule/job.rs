@@ -31,7 +31,7 @@ use crate::window::Window;
 /// A command, or the commands of an EXEC.
 pub(crate) struct Job {
     pub(super) way: Way,
-    pub(super) plans: Vec<Plan>,
+    pub(super) plans: SmallVec<[Plan; 1]>,
     pub(super) conditions: Vec<Condition>,
     pub(super) is_exec: bool,
     /// Set for a script of one participant.
@@ -77,7 +77,7 @@ impl Job {
     pub(crate) fn new(
         executor: &Executor,
         window: &Rc<Window>,
-        plans: Vec<Plan>,
+        plans: SmallVec<[Plan; 1]>,
         conditions: Option<Vec<Condition>>,
         placement: u64,
     ) -> Option<Self> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use foldhash::{HashMap, HashSet};
+use foldhash::HashMap;
 use smallvec::SmallVec;
 use weft_shards::route::Place;
 use weft_shards::topology::{ShardId, SlotMap};
@@ -64,7 +64,7 @@ impl<'a> Layout<'a> {
         }
         let is_independent_read = |number| !components.contents(number).intersects(Contents::WRITE | Contents::SCRIPT);
         let independent_reads = || (0..jobs.len()).filter(|number| is_independent_read(*number)).map(|number| &*jobs[number]);
-        let pays = 2 * independent_reads().count() >= jobs.len() && have_many_participants(independent_reads());
+        let pays = have_many_participants(independent_reads()) && 2 * independent_reads().count() >= jobs.len();
         let has_snapshot = reads == Reads::Unlocked && Optimization::UnlockedReads.is_taken(pays);
         let mut layout = Self::default();
         for (number, job) in jobs.iter().enumerate() {
@@ -126,9 +126,11 @@ impl<'a> ShardChains<'a> {
 }
 
 fn have_many_participants<'a>(reads: impl Iterator<Item = &'a Job>) -> bool {
-    let mut participants = HashSet::default();
+    let mut participants = Vec::with_capacity(SNAPSHOT_PARTICIPANTS_MIN);
     for place in reads.flat_map(Job::places) {
-        participants.insert(place);
+        if !participants.contains(&place) {
+            participants.push(place);
+        }
         if participants.len() == SNAPSHOT_PARTICIPANTS_MIN {
             return true;
         }
