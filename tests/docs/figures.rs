@@ -9,13 +9,32 @@ fn its_headline_is_of_one_run() {
     let record = Record::read("one-connection");
     let seconds = record.0["settings"]["seconds"].as_f64().unwrap();
     assert!(seconds >= 2.0, "rounds of {seconds} s are too short for the headline");
-    let titles = ["scripts of one key", "jobs of BullMQ with a hash tag", "MGETs of three keys", "transfers in MULTI"];
-    let rows = titles.map(|title| line(title, ["direct", "twemproxy", "transactions"].map(|column| record.thousands(title, column))));
-    let intro = format!(
-        "One client with 64 requests in flight, three shards 1 ms away, and rounds of {seconds} s.\n{}, by `make bench`.",
-        record.measured()
-    );
-    must_show("headline", &table(&intro, &line("Thousands per second", ["One Redis, no proxy", "twemproxy", "weft"]), rows));
+    let orders = [
+        ("GET", "within a shard"),
+        ("SET", "within a shard"),
+        ("script of one key", "across shards"),
+        ("MGET on three shards", "across shards"),
+        ("transfer in MULTI", "across shards"),
+    ];
+    let mut unpipelined = Vec::new();
+    let mut pipelined = Vec::new();
+    for (title, order) in orders {
+        unpipelined.push(line(title, ["direct", "twemproxy", "transactions"].map(|column| record.thousands(title, false, column))));
+        let rates = ["direct", "twemproxy", "none", "transactions"].map(|column| record.thousands(title, true, column));
+        pipelined.push(line(title, rates.into_iter().chain([order.to_owned()])));
+    }
+    let intro = "Thousands of requests per second from 48 clients that wait for each reply:";
+    let unpipelined = table(intro, &line("", ["One Redis", "twemproxy", "weft"]), unpipelined);
+    let intro = "From one client with 64 requests in flight, 1 ms from the servers:";
+    let head = line("", ["One Redis", "twemproxy", "weft, unordered", "weft, default", "The default keeps order"]);
+    let pipelined = table(intro, &head, pipelined);
+    must_show("headline", &format!("{unpipelined}\n{pipelined}\n{}, by `make bench ARGS=one-connection`.\n", record.measured()));
+}
+
+#[test]
+fn its_plot_of_capacity_names_its_run() {
+    let plot = "![The capacity of 2 to 16 shards with 0 to 20 % transfers](benches/results/capacity.svg)";
+    must_show("capacity plot", &format!("{plot}\n\n{}, by `make bench-capacity`.\n", Record::read("capacity").measured()));
 }
 
 #[test]
@@ -68,8 +87,9 @@ fn its_sidecars_are_those_on_record() {
 fn its_rates_of_one_connection_are_those_on_record() {
     let record = Record::read("one-connection");
     let columns = ["direct", "twemproxy", "envoy", "transactions", "all", "none"];
-    let titles = record.rows().filter(|row| row["column"] == "direct").map(|row| row["title"].as_str().unwrap());
-    let rows = titles.map(|title| line(title, columns.map(|column| record.thousands(title, column))));
+    let titles =
+        record.rows().filter(|row| row["column"] == "direct" && row["is_pipelined"] == true).map(|row| row["title"].as_str().unwrap());
+    let rows = titles.map(|title| line(title, columns.map(|column| record.thousands(title, true, column))));
     let head = line("thousands per second", ["one server", "twemproxy", "Envoy", "`transactions`", "`all`", "`none`"]);
     must_show("one connection", &table(&record.origin("bench ARGS='one-connection "), &head, rows));
 }
@@ -95,16 +115,21 @@ fn its_idle_wefts_are_those_on_record() {
 }
 
 #[test]
-fn its_numbers_of_shards_follow_from_their_cpu_time() {
-    let record = Record::read("sidecars");
-    let cpu = |work, place| record.figure(work, place, SHARD_CPU);
-    let row = |title: &str, cost: &dyn Fn(Place) -> Option<f64>| {
-        line(title, PLACES[1..].iter().map(|(_, place)| number(cost(*place).zip(cost(PLACES[0].1)).map(|(ours, alone)| ours / alone))))
-    };
-    let rows = [("0 %", "mix-0"), ("5 %", "mix-5"), ("100 %", "transfer")].map(|(title, work)| row(title, &|place| cpu(work, place)));
-    let head = line("Transfers", PLACES[1..].iter().map(|(title, _)| *title));
-    let intro = format!("The shards' total CPU time, as a multiple of one server's for the same load. Measured with {}:", record.build());
-    must_show("shards needed", &table(&intro, &head, rows));
+fn its_capacities_are_those_on_record() {
+    let record = Record::read("capacity");
+    let shard_counts = [2, 4, 8, 16];
+    let mut lines = Vec::new();
+    for (deployment, wefts) in [("shared tier", 1), ("sidecars", 16)] {
+        for percent in [0, 1, 5, 20] {
+            let capacities = shard_counts.map(|shards| {
+                let row = record.rows().find(|row| row["wefts"] == wefts && row["transfer_percent"] == percent && row["shards"] == shards);
+                number(row.unwrap()["capacity"]["median"].as_f64())
+            });
+            lines.push(line(&format!("{deployment}, {percent} % transfers"), capacities));
+        }
+    }
+    let head = line("Capacity, if one Redis has 1", shard_counts.map(|count| format!("{count} shards")));
+    must_show("capacities", &table(&record.origin("bench-capacity ARGS='"), &head, lines));
 }
 
 #[test]
@@ -192,9 +217,9 @@ impl Record {
         format!("`{}`", self.0["machine"]["versions"]["weft-strict"].as_str().unwrap())
     }
 
-    /// A rate of one connection.
-    fn thousands(&self, title: &str, column: &str) -> String {
-        thousands(self.rows().find(|row| row["title"] == title && row["column"] == column))
+    /// A rate of one pipelined connection, or of many clients.
+    fn thousands(&self, title: &str, is_pipelined: bool, column: &str) -> String {
+        thousands(self.rows().find(|row| row["title"] == title && row["is_pipelined"] == is_pipelined && row["column"] == column))
     }
 
     fn rows(&self) -> impl Iterator<Item = &Value> {
