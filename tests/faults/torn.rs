@@ -111,10 +111,11 @@ fn further_losses_of_parts_and_notes_count_no_more() {
     }
 }
 
-#[test]
-fn a_span_begins_where_the_promoted_replica_ends() {
+/// Of two forgotten transactions, the replica lacks the second. After `fail_over`, the listed span must cover only that one.
+#[track_caller]
+fn must_list_what_the_replica_lacks(fail_over: impl FnOnce(&mut Lagging)) {
     let mut servers = Lagging::start(Mode::Cluster, Flavor::Redis);
-    let weft = unprotected(&servers).set("sweep.interval_ms", 200).set("sweep.committed_age_ms", 6_000).start();
+    let weft = unprotected(&servers).set("workers", 1).set("sweep.interval_ms", 200).set("sweep.committed_age_ms", 6_000).start();
     pay(&weft, &keys(&servers.shards, 2, "safe"));
     await_forgetting(&servers.shards, 1);
     servers.lag.set(FOR_EVER);
@@ -122,9 +123,76 @@ fn a_span_begins_where_the_promoted_replica_ends() {
     pay(&weft, &keys(&servers.shards, 2, "lost"));
     let during = before..=now_ms();
     await_forgetting(&servers.shards, 1);
-    lose_primary(&mut servers);
+    fail_over(&mut servers);
     let spans = eventually_some(PATIENCE, "the span is listed", || spans(&weft));
     assert!(matches!(spans[..], [ends] if ends.iter().all(|end| during.contains(end))), "{spans:?}, {during:?}");
+}
+
+#[test]
+fn a_span_begins_where_the_promoted_replica_ends() {
+    must_list_what_the_replica_lacks(lose_primary);
+}
+
+/// Restarts `node` as a primary that reports the cluster as down. That usually lasts two seconds. Here it lasts until the node is
+/// replaced, because it knows no owner of one of its slots.
+fn restart_while_down(node: &mut Server, options: &[&str]) {
+    node.client().must_ok("CLUSTER DELSLOTS 1");
+    node.client().must_ok("CLUSTER SAVECONFIG");
+    node.restart_with(&[&["--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000"], options].concat());
+}
+
+/// Returns when the slow log of `node` shows that weft has asked for the origin of its data.
+fn await_question(node: &Server) {
+    let question = Reply::array(["INFO", "server", "persistence", "replication"]);
+    let is_question = |entry: &Reply| entry.items().is_some_and(|fields| fields.contains(&question));
+    eventually(PATIENCE, "weft asks the restarted node", || node.client().call("SLOWLOG GET -1").items().unwrap().iter().any(is_question));
+}
+
+/// weft meets the restarted primary before it learns that the replica, which has not heard of the restart, is promoted.
+fn restart_and_replace(servers: &mut Lagging, has_file: &str) {
+    let port = servers.lag.address().port().to_string();
+    restart_while_down(servers.shards.server(0), &["--cluster-announce-port", &port, "--appendonly", has_file]);
+    await_question(&servers.shards.servers()[0]);
+    servers.replica.client().must_ok("CLUSTER FAILOVER TAKEOVER");
+}
+
+#[test]
+fn a_replaced_node_that_restarts_empty_does_not_widen_the_span() {
+    must_list_what_the_replica_lacks(|servers| restart_and_replace(servers, "no"));
+}
+
+#[test]
+fn a_replaced_node_that_restarts_with_a_file_does_not_widen_the_span() {
+    must_list_what_the_replica_lacks(|servers| restart_and_replace(servers, "yes"));
+}
+
+#[test]
+fn a_failover_that_follows_a_restart_while_the_cluster_is_down_leaves_no_span() {
+    let mut shards = Shards::start_with(Mode::Cluster, Flavor::Redis, 3, &["--appendonly", "yes", "--repl-diskless-sync-delay", "0"]);
+    let replica = shards.replica_of(0, Flavor::Redis);
+    let mut weft = setup(&shards).seeded_by_all(&shards).set("workers", 1).start();
+    pay(&weft, &keys(&shards, 2, "k"));
+    for shard in 0..2 {
+        await_forgetting(&shards, shard);
+    }
+
+    restart_while_down(shards.server(0), &[]);
+    let restarted = &shards.servers()[0];
+    eventually(PATIENCE, "the replica has the new history", || {
+        replication(&replica, "master_replid") == replication(restarted, "master_replid")
+    });
+    restarted.client().must_ok("SLOWLOG RESET");
+    await_question(restarted);
+    replica.client().must_ok("CLUSTER FAILOVER TAKEOVER");
+    let set = format!("SET {} 1", shards.key_on(0, "later"));
+    eventually(PATIENCE, "the replica serves", || weft.client().call(&set) == Reply::ok());
+
+    // The span of a real loss shows that weft has judged all that came before.
+    let emptied = shards.servers()[1].client().call("CLUSTER MYID").text().unwrap();
+    shards.server(1).restart_with(&["--appendonly", "no"]);
+    let is_reported = |line: &str| line.contains("cannot vouch") && line.contains(&emptied);
+    eventually(PATIENCE, "the second shard's span is logged", || weft.process().log().lines().any(is_reported));
+    assert_eq!(counted(&weft, "txn_unvouched_spans"), 1);
 }
 
 #[test]

@@ -15,6 +15,9 @@
 //!
 //! Only the server itself can tell that it is the same process, or has its file. Its successor names just a replication ID. So a worker
 //! asks as soon as the process knows of the new history, before a failover replaces that server too.
+//!
+//! A node of a cluster restarts as a primary even if its replica has replaced it meanwhile. It reports the cluster as down until it has
+//! heard from the other nodes. So a trail stays with its old history while the new primary says that.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +25,7 @@ use futures::future::join_all;
 use weft_redis::resp::{Proto, Request, Value};
 use weft_shards::metrics::Counter;
 use weft_shards::node_addr::NodeAddr;
-use weft_shards::topology::ShardId;
+use weft_shards::topology::{Mode, ShardId};
 
 use super::Recovery;
 use crate::protocol::tear::{self, Span};
@@ -44,6 +47,8 @@ struct Trail {
     history: String,
     since: Instant,
     run_id: String,
+    /// The replication ID that the server has taken later, with all of its data, while the cluster was down.
+    later_history: Option<String>,
     /// One of the server's participants.
     at: Participant,
     /// When the last stretch was added. A successor comes later.
@@ -64,6 +69,7 @@ struct Origin {
     info: String,
     /// The histories before its own, and up to which offset it has each.
     ancestry: Vec<(String, u64)>,
+    is_cluster_down: bool,
 }
 
 impl Origin {
@@ -81,13 +87,19 @@ impl Origin {
         self.field("master_replid2").bytes().any(|digit| digit != b'0')
     }
 
+    /// Whether it is the server of `trail`, and has begun a new history with all of its data.
+    fn has_kept_data(&self, trail: &Trail) -> bool {
+        let has_own_data = self.field("run_id") == trail.run_id || self.field("aof_enabled") == "1";
+        has_own_data && !self.has_predecessor()
+    }
+
     /// The `stretch` of `trail` in the offsets of this server, if it has its transactions.
     fn inherit(&self, trail: &Trail, stretch: Stretch) -> Option<Stretch> {
         if let Some(reach) = self.reach_in(&trail.history) {
             return (stretch.offset <= reach).then_some(stretch);
         }
-        let has_own_data = self.field("run_id") == trail.run_id || self.field("aof_enabled") == "1";
-        (has_own_data && !self.has_predecessor()).then_some(Stretch { offset: 0, ..stretch })
+        let has_later_history = trail.later_history.as_ref().is_some_and(|history| self.reach_in(history).is_some());
+        (has_later_history || self.has_kept_data(trail)).then_some(Stretch { offset: 0, ..stretch })
     }
 }
 
@@ -114,6 +126,7 @@ impl Recovery {
             history,
             since,
             run_id,
+            later_history: None,
             at: at.clone(),
             extended: Instant::now(),
             stretches,
@@ -138,8 +151,8 @@ impl Recovery {
         let has_ended =
             |trail: &mut Trail| self.shards.topology.replication().with(&trail.address, |server| server.since) != Some(trail.since);
         let ended: Vec<Trail> = self.trails.borrow_mut().all.extract_if(.., has_ended).collect();
-        for trail in ended.into_iter().filter(|trail| !self.shards.is_removed(&trail.at)) {
-            if self.hand_on(&trail).await.is_none() {
+        for mut trail in ended.into_iter().filter(|trail| !self.shards.is_removed(&trail.at)) {
+            if self.hand_on(&mut trail).await.is_none() {
                 self.trails.borrow_mut().all.push(trail);
             }
         }
@@ -153,18 +166,25 @@ impl Recovery {
     }
 
     /// Hands `trail` on to the successor of its server, and reports what that one may lack. `None` if that cannot be told yet.
-    async fn hand_on(&self, trail: &Trail) -> Option<()> {
+    async fn hand_on(&self, trail: &mut Trail) -> Option<()> {
         let map = self.shards.upstreams.map();
         let since = |shard| self.shards.topology.replication().with(&map.shard(shard)?.address, |server| server.since);
         // The worker's map follows that of the process a moment later.
         let owner = part::place(&map, &trail.at).map(|place| place.shard).filter(|owner| since(*owner).is_some())?;
         let newer = map.ids().filter(|shard| since(*shard) > Some(trail.extended));
         let origins = join_all(newer.map(async |shard| Some((shard, self.unless_silent(shard, self.origin(shard)).await?)))).await;
-        let (shard, origin) = match successor(&origins, &trail.history, map.shard_named(&trail.shard), owner) {
+        let histories: Vec<&str> = std::iter::once(trail.history.as_str()).chain(trail.later_history.as_deref()).collect();
+        let (shard, origin) = match successor(&origins, &histories, map.shard_named(&trail.shard), owner) {
             Successor::Found(shard, origin) => (shard, origin),
             Successor::Unknown => return None,
             Successor::Nobody => return Some(()),
         };
+        if origin.is_cluster_down {
+            if origin.has_kept_data(trail) {
+                trail.later_history = Some(origin.field("master_replid").to_owned());
+            }
+            return None;
+        }
         let at = self.shards.first_participant(shard)?;
         let mut lacking = Vec::new();
         for stretch in &trail.stretches {
@@ -190,9 +210,19 @@ impl Recovery {
     }
 
     async fn origin(&self, shard: ShardId) -> Option<Origin> {
-        let info = Request::new(&["INFO", "server", "persistence", "replication"]);
-        let reply = self.shards.one_shard(shard, &info, 0, Proto::Resp2).await.ok()?;
-        let mut origin = Origin { info: String::from_utf8_lossy(Value::parse(&reply).ok()?.text()?).into_owned(), ancestry: Vec::new() };
+        // The state comes first: a node that has found its cluster knows its true role from then on.
+        let mut requests = Vec::new();
+        if self.shards.upstreams.map().mode() == Mode::Cluster {
+            requests.push(Request::new(&["CLUSTER", "INFO"]));
+        }
+        requests.push(Request::new(&["INFO", "server", "persistence", "replication"]));
+        let replies = self.shards.pipeline(shard, &requests, 0, Proto::Resp2).await.ok()?;
+        let (info, state) = replies.split_last()?;
+        let mut origin = Origin {
+            info: String::from_utf8_lossy(Value::parse(info).ok()?.text()?).into_owned(),
+            ancestry: Vec::new(),
+            is_cluster_down: state.first().is_some_and(|state| String::from_utf8_lossy(state).contains("cluster_state:fail")),
+        };
         if let Ok(next @ 1..) = origin.field("second_repl_offset").parse::<u64>() {
             origin.ancestry = self.shards.topology.replication().ancestry(origin.field("master_replid2"), next - 1);
         }
@@ -210,11 +240,12 @@ enum Successor<'a> {
     Nobody,
 }
 
-/// The successor of the server that had `history`, among the `origins` of all newer primaries. `namesake` has the name of its shard now,
+/// The successor of the server that had `histories`, among the `origins` of all newer primaries. `namesake` has the name of its shard now,
 /// and `owner` has one of its participants.
-fn successor<'a>(origins: &'a [Option<(ShardId, Origin)>], history: &str, namesake: Option<ShardId>, owner: ShardId) -> Successor<'a> {
+fn successor<'a>(origins: &'a [Option<(ShardId, Origin)>], histories: &[&str], namesake: Option<ShardId>, owner: ShardId) -> Successor<'a> {
     let answered = || origins.iter().flatten();
-    if let Some((shard, origin)) = answered().find(|(shard, origin)| origin.reach_in(history).is_some() || namesake == Some(*shard)) {
+    let is_heir = |origin: &Origin| histories.iter().any(|history| origin.reach_in(history).is_some());
+    if let Some((shard, origin)) = answered().find(|(shard, origin)| is_heir(origin) || namesake == Some(*shard)) {
         return Successor::Found(*shard, origin);
     }
     // The participant may have moved to a shard that has had a failover of its own. So its owner is only the last resort.
@@ -254,12 +285,13 @@ mod tests {
 
     #[test]
     fn the_new_owner_of_a_slot_is_no_successor_while_another_primary_may_be() {
-        let promoted =
-            |shard, from: &str| Some((shard, Origin { info: format!("master_replid2:{from}"), ancestry: vec![(from.to_owned(), 100)] }));
+        let promoted = |shard, from: &str| {
+            Some((shard, Origin { info: format!("master_replid2:{from}"), ancestry: vec![(from.to_owned(), 100)], is_cluster_down: false }))
+        };
         let [heir, owner] = [0, 1].map(ShardId::new);
-        assert!(matches!(successor(&[None, promoted(owner, "b")], "a", None, owner), Successor::Unknown));
+        assert!(matches!(successor(&[None, promoted(owner, "b")], &["a"], None, owner), Successor::Unknown));
         let both = [promoted(heir, "a"), promoted(owner, "b")];
-        assert!(matches!(successor(&both, "a", None, owner), Successor::Found(shard, _) if shard == heir));
-        assert!(matches!(successor(&both, "unseen", None, owner), Successor::Found(shard, _) if shard == owner));
+        assert!(matches!(successor(&both, &["a"], None, owner), Successor::Found(shard, _) if shard == heir));
+        assert!(matches!(successor(&both, &["unseen"], None, owner), Successor::Found(shard, _) if shard == owner));
     }
 }
