@@ -87,6 +87,23 @@ fn a_shard_that_refuses_writes_hides_no_other_keys() {
 }
 
 #[test]
+fn xread_gets_the_entries_of_a_shard_that_refuses_only_writes() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let weft = Weft::setup(&shards).set("workers", 1).start();
+        let [empty, stream] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        let [mut client, mut direct] = [weft.client(), shards.servers()[1].client()];
+        client.must_bulk(&format!("XADD {stream} 1 job 1"), "1-0");
+        let entries = direct.call(&format!("XREAD STREAMS {stream} 0"));
+        direct.must_ok("CONFIG SET min-replicas-to-write 1");
+        for keys in [format!("{stream} {empty}"), format!("{empty} {stream}")] {
+            client.must_err(&format!("BLPOP {} 0", shards.key_on(1, "queue")), "NOREPLICAS");
+            client.must_reply(&format!("XREAD BLOCK 10 STREAMS {keys} 0 0"), entries.clone());
+        }
+    }
+}
+
+#[test]
 fn the_keys_of_a_shard_count_as_soon_as_it_accepts_writes_again() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::Redis, 3);

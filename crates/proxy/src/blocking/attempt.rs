@@ -121,7 +121,7 @@ impl<'a> Attempt<'a> {
         let store = self.store;
         let form = &self.client.form;
         let usable = form.keys.iter().zip(&self.is_usable).filter_map(|(key, is_usable)| is_usable.then_some(key));
-        let recovered = store.recovered_shards(usable).await;
+        let recovered = store.recovered_shards(usable, self.client.is_xread()).await;
         let is_healthy = |key: &Bytes| store.is_healthy(key) || store.place(key).is_some_and(|place| recovered.contains(&place.shard));
         let has_healthy_key = form.keys.iter().any(is_healthy);
         let cannot_move = form.destination().is_some_and(|key| store.is_stalled(&key));

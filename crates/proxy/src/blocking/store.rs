@@ -158,14 +158,25 @@ impl<'a> Store<'a> {
         self.accepting_shards(keys).await.map(drop).ok_or(ExecError::Unreachable)
     }
 
-    /// The shards of `keys` that count as unhealthy because of a recent refusal, but accept writes again.
-    pub(super) async fn recovered_shards(self, keys: impl Iterator<Item = &Bytes>) -> Vec<ShardId> {
+    /// The shards of `keys` that count as unhealthy because of a recent refusal, but can serve a command now. If the command
+    /// `is_read`, a shard need not accept writes for that.
+    pub(super) async fn recovered_shards(self, keys: impl Iterator<Item = &Bytes>, is_read: bool) -> Vec<ShardId> {
         let has_refused = |node: Rc<Node>| node.health() == Health::Unable && !node.is_stalled();
         let doubtful = Vec::from_iter(keys.filter(|key| self.primary(key).is_some_and(has_refused)).cloned());
         if doubtful.is_empty() {
             return Vec::new();
         }
+        if is_read {
+            return Box::pin(self.readable_shards(&doubtful)).await;
+        }
         Box::pin(self.accepting_shards(&doubtful)).await.unwrap_or_default()
+    }
+
+    /// Reads one of `keys` at each of their shards, and returns the shards that do not refuse that.
+    async fn readable_shards(self, keys: &[Bytes]) -> Vec<ShardId> {
+        let samples: BTreeMap<_, _> = keys.iter().filter_map(|key| Some((self.place(key)?.shard, key))).collect();
+        let reads = samples.into_iter().map(async |(shard, key)| self.type_hint(key).await?.starts_with(b"+").then_some(shard));
+        join_all(reads).await.into_iter().flatten().collect()
     }
 
     /// Probes the shards of `keys`, and returns those that accept the write. `None` if one of them is stalled.
