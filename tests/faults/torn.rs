@@ -133,6 +133,26 @@ fn a_span_begins_where_the_promoted_replica_ends() {
     must_list_what_the_replica_lacks(lose_primary);
 }
 
+#[test]
+fn a_span_is_listed_once_while_two_nodes_have_its_note() {
+    let mut shards = Shards::cluster(Flavor::Redis, 2);
+    let weft = setup(&shards).set("workers", 1).start();
+    pay(&weft, &keys(&shards, 2, "k"));
+    for shard in 0..2 {
+        await_forgetting(&shards, shard);
+    }
+    shards.server(0).restart();
+    let listed = eventually_some(PATIENCE, "the span is listed", || spans(&weft));
+
+    let [mut owner, mut other] = [0, 1].map(|shard| shards.servers()[shard].client());
+    let note = owner.call("KEYS __weft:*t:*").items().unwrap()[0].text().unwrap();
+    let Reply::Integer(slot) = owner.call(&format!("CLUSTER KEYSLOT {note}")) else { panic!("{note} has no slot") };
+    let id = owner.call("CLUSTER MYID").text().unwrap();
+    other.must_ok(&format!("CLUSTER SETSLOT {slot} IMPORTING {id}"));
+    owner.must_ok(&format!("MIGRATE 127.0.0.1 {} {note} 0 10000 COPY", shards.servers()[1].address().port()));
+    assert_eq!(spans(&weft), Some(listed));
+}
+
 /// Restarts `node` as a primary that reports the cluster as down. That usually lasts two seconds. Here it lasts until the node is
 /// replaced, because it knows no owner of one of its slots.
 fn restart_while_down(node: &mut Server, options: &[&str]) {

@@ -152,9 +152,11 @@ impl Recovery {
             }
         };
         let (map, spans) = (self.shards.upstreams.map(), RefCell::new(Vec::new()));
-        let is_torn = |shard: ShardId, record: Record| {
+        let is_torn = |at: &Participant, record: Record| {
             let span = Span::noted_in(&record);
-            spans.borrow_mut().extend(map.shard(shard).zip(span).map(|(shard, span)| (shard.name.clone(), span)));
+            // The scan can find a copy of the note at another node, such as a demoted primary that the map still lists.
+            let owner = part::place(&map, at).and_then(|place| map.shard(place.shard));
+            spans.borrow_mut().extend(owner.zip(span).map(|(shard, span)| (shard.name.clone(), span)));
             record.is_torn() && span.is_none()
         };
         let look = async |shard: ShardId| match scope {
@@ -166,7 +168,7 @@ impl Recovery {
                         scope == Scope::All || {
                             let record = self.inspect(tid, at).await;
                             oldest.borrow_mut().left_out |= record.is_none();
-                            record.is_some_and(|record| is_torn(shard, record))
+                            record.is_some_and(|record| is_torn(at, record))
                         }
                     };
                     let listed = join_all(records.map(async |(at, tid)| is_listed(&at, tid).await.then_some((at, tid)))).await;
