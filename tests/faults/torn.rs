@@ -216,6 +216,59 @@ fn a_failover_that_follows_a_restart_while_the_cluster_is_down_leaves_no_span() 
 }
 
 #[test]
+fn the_file_of_a_promoted_replica_proves_nothing() {
+    for mode in Mode::ALL {
+        let mut servers = Lagging::start(mode, Flavor::Redis);
+        if mode == Mode::Cluster {
+            let knows = |node: &Server| node.client().call("CLUSTER NODES").text().unwrap().contains("slave");
+            eventually(PATIENCE, "all nodes know the replica", || servers.shards.servers().iter().all(knows));
+        }
+        let mut weft = unprotected(&servers).set("sweep.interval_ms", 200).set("sweep.committed_age_ms", 6_000).start();
+        servers.lag.set(FOR_EVER);
+        pay(&weft, &keys(&servers.shards, 2, "lost"));
+        await_forgetting(&servers.shards, 1);
+
+        // weft meets the new primary only after a restart, when it no longer names the history that it has continued.
+        weft.process().pause();
+        lose_primary(&mut servers);
+        let role: &[&str] = if mode == Mode::Static { &["--replicaof", "no", "one"] } else { &[] };
+        servers.replica.restart_with(&[&["--appendonly", "yes"], role].concat());
+        weft.process().resume();
+        eventually(PATIENCE, "the span is listed", || spans(&weft).is_some());
+    }
+}
+
+#[test]
+fn a_file_that_is_turned_on_while_the_cluster_is_down_proves_nothing() {
+    let mut shards = Shards::cluster(Flavor::Redis, 2);
+    let weft = setup(&shards).set("workers", 1).start();
+    pay(&weft, &keys(&shards, 2, "k"));
+    for shard in 0..2 {
+        await_forgetting(&shards, shard);
+    }
+    restart_while_down(shards.server(0), &[]);
+    await_question(&shards.servers()[0]);
+    let mut restarted = shards.servers()[0].client();
+    restarted.must_ok("CONFIG SET appendonly yes");
+    restarted.must_ok("CLUSTER ADDSLOTS 1");
+    eventually(PATIENCE, "the span is listed", || spans(&weft).is_some());
+}
+
+#[test]
+fn a_span_is_listed_again_after_its_note_is_lost() {
+    let mut shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let weft = setup(&shards).set("workers", 1).start();
+    pay(&weft, &keys(&shards, 2, "k"));
+    for shard in 0..2 {
+        await_forgetting(&shards, shard);
+    }
+    shards.server(0).restart();
+    let listed = eventually_some(PATIENCE, "the span is listed", || spans(&weft));
+    shards.server(0).restart();
+    assert_eq!(eventually_some(PATIENCE, "the span is listed again", || spans(&weft)), listed);
+}
+
+#[test]
 fn a_restart_and_a_failover_that_lose_nothing_leave_no_span() {
     let mut shards = Shards::fixed_with(Flavor::Redis, 2, &["--appendonly", "yes", "--repl-diskless-sync-delay", "0"]);
     let address = FaultProxy::start(shards.servers()[0].address());

@@ -8,7 +8,7 @@
 //! | continues the old history, as a promoted replica or from a snapshot | all before its `second_repl_offset` |
 //! | continues a history that this process has seen continue the old one | all before the lower of the two offsets |
 //! | is the same process, which takes a new ID for its first replica | all |
-//! | has restarted with an append-only file | all, because records stay for longer than that file is behind |
+//! | is the same server, restarted with an append-only file | all, because records stay for longer than that file is behind |
 //! | is any other | nothing that weft can prove |
 //!
 //! The rest of the trail is logged, counted, and [noted](tear::span) at the shard.
@@ -17,7 +17,7 @@
 //! asks as soon as the process knows of the new history, before a failover replaces that server too.
 //!
 //! A node of a cluster restarts as a primary even if its replica has replaced it meanwhile. It reports the cluster as down until it has
-//! heard from the other nodes. So a trail stays with its old history while the new primary says that.
+//! heard from the other nodes. So a trail stays with its old history while the new primary says that, unless it is a promoted replica.
 
 use std::time::{Duration, Instant};
 
@@ -47,8 +47,12 @@ struct Trail {
     history: String,
     since: Instant,
     run_id: String,
+    /// The node IDs of its replicas in a cluster. One that restarts after its promotion names no earlier history, like a new node.
+    replicas: Vec<String>,
     /// The replication ID that the server has taken later, with all of its data, while the cluster was down.
     later_history: Option<String>,
+    /// Whether the server has lacked its data while the cluster was down. A file that it writes later proves nothing.
+    has_lost_data: bool,
     /// One of the server's participants.
     at: Participant,
     /// When the last stretch was added. A successor comes later.
@@ -65,8 +69,13 @@ struct Stretch {
 }
 
 /// What a primary's INFO says about the origin of its data.
+#[derive(Default)]
 struct Origin {
     info: String,
+    /// Whether it has the node ID or the address of the trail's server. The file of a promoted replica may be far behind.
+    is_same_server: bool,
+    /// Whether the cluster has listed it as a replica of that server.
+    was_replica: bool,
     /// The histories before its own, and up to which offset it has each.
     ancestry: Vec<(String, u64)>,
     is_cluster_down: bool,
@@ -89,7 +98,8 @@ impl Origin {
 
     /// Whether it is the server of `trail`, and has begun a new history with all of its data.
     fn has_kept_data(&self, trail: &Trail) -> bool {
-        let has_own_data = self.field("run_id") == trail.run_id || self.field("aof_enabled") == "1";
+        let has_own_file = self.is_same_server && self.field("aof_enabled") == "1" && !trail.has_lost_data;
+        let has_own_data = self.field("run_id") == trail.run_id || has_own_file;
         has_own_data && !self.has_predecessor()
     }
 
@@ -126,12 +136,22 @@ impl Recovery {
             history,
             since,
             run_id,
+            replicas: self.replicas_of(&shard.address, since).unwrap_or_default(),
             later_history: None,
+            has_lost_data: false,
             at: at.clone(),
             extended: Instant::now(),
             stretches,
         });
         Some(())
+    }
+
+    /// The node IDs of the replicas of the primary at `address`. `None` if the history that it has had `since` then has ended.
+    fn replicas_of(&self, address: &NodeAddr, since: Instant) -> Option<Vec<String>> {
+        self.shards.topology.replication().with(address, |server| {
+            let ids = server.roll.as_ref().map(|roll| roll.ids.clone()).unwrap_or_default();
+            (server.since == since).then_some(ids)
+        })?
     }
 
     /// Reports what the shards lack whenever one gets another history, for ever.
@@ -148,8 +168,11 @@ impl Recovery {
 
     /// Reports what the shards with another history may lack. It asks no other shard.
     async fn report_unvouched(&self) {
-        let has_ended =
-            |trail: &mut Trail| self.shards.topology.replication().with(&trail.address, |server| server.since) != Some(trail.since);
+        let has_ended = |trail: &mut Trail| {
+            let Some(replicas) = self.replicas_of(&trail.address, trail.since) else { return true };
+            trail.replicas = replicas;
+            false
+        };
         let ended: Vec<Trail> = self.trails.borrow_mut().all.extract_if(.., has_ended).collect();
         for mut trail in ended.into_iter().filter(|trail| !self.shards.is_removed(&trail.at)) {
             if self.hand_on(&mut trail).await.is_none() {
@@ -172,16 +195,19 @@ impl Recovery {
         // The worker's map follows that of the process a moment later.
         let owner = part::place(&map, &trail.at).map(|place| place.shard).filter(|owner| since(*owner).is_some())?;
         let newer = map.ids().filter(|shard| since(*shard) > Some(trail.extended));
-        let origins = join_all(newer.map(async |shard| Some((shard, self.unless_silent(shard, self.origin(shard)).await?)))).await;
+        let origins = join_all(newer.map(async |shard| Some((shard, self.unless_silent(shard, self.origin(shard, trail)).await?)))).await;
         let histories: Vec<&str> = std::iter::once(trail.history.as_str()).chain(trail.later_history.as_deref()).collect();
         let (shard, origin) = match successor(&origins, &histories, map.shard_named(&trail.shard), owner) {
             Successor::Found(shard, origin) => (shard, origin),
             Successor::Unknown => return None,
             Successor::Nobody => return Some(()),
         };
-        if origin.is_cluster_down {
+        let is_promoted = !origin.is_same_server && origin.has_predecessor();
+        if origin.is_cluster_down && !is_promoted {
             if origin.has_kept_data(trail) {
                 trail.later_history = Some(origin.field("master_replid").to_owned());
+            } else if origin.is_same_server {
+                trail.has_lost_data = true;
             }
             return None;
         }
@@ -204,15 +230,20 @@ impl Recovery {
             );
             self.shards.counts.count(Counter::Unvouched);
             let tid = self.shards.terms(Proto::Resp2).tid;
-            self.trails.borrow_mut().unnoted.push((at.clone(), tear::span(tid, at, span)));
+            self.trails.borrow_mut().unnoted.push((at.clone(), tear::span(tid, at.clone(), span)));
+            // If the shard loses all of its data, it loses this note too. The next report must then cover this span again.
+            self.extend_trail(&at, Stretch { span, offset: 0 });
         }
         Some(())
     }
 
-    async fn origin(&self, shard: ShardId) -> Option<Origin> {
+    async fn origin(&self, shard: ShardId, trail: &Trail) -> Option<Origin> {
+        let map = self.shards.upstreams.map();
+        let primary = map.shard(shard)?;
+        let is_cluster = map.mode() == Mode::Cluster;
         // The state comes first: a node that has found its cluster knows its true role from then on.
         let mut requests = Vec::new();
-        if self.shards.upstreams.map().mode() == Mode::Cluster {
+        if is_cluster {
             requests.push(Request::new(&["CLUSTER", "INFO"]));
         }
         requests.push(Request::new(&["INFO", "server", "persistence", "replication"]));
@@ -220,6 +251,8 @@ impl Recovery {
         let (info, state) = replies.split_last()?;
         let mut origin = Origin {
             info: String::from_utf8_lossy(Value::parse(info).ok()?.text()?).into_owned(),
+            is_same_server: if is_cluster { primary.name == trail.shard } else { primary.address == trail.address },
+            was_replica: trail.replicas.contains(&primary.name),
             ancestry: Vec::new(),
             is_cluster_down: state.first().is_some_and(|state| String::from_utf8_lossy(state).contains("cluster_state:fail")),
         };
@@ -244,7 +277,7 @@ enum Successor<'a> {
 /// and `owner` has one of its participants.
 fn successor<'a>(origins: &'a [Option<(ShardId, Origin)>], histories: &[&str], namesake: Option<ShardId>, owner: ShardId) -> Successor<'a> {
     let answered = || origins.iter().flatten();
-    let is_heir = |origin: &Origin| histories.iter().any(|history| origin.reach_in(history).is_some());
+    let is_heir = |origin: &Origin| origin.was_replica || histories.iter().any(|history| origin.reach_in(history).is_some());
     if let Some((shard, origin)) = answered().find(|(shard, origin)| is_heir(origin) || namesake == Some(*shard)) {
         return Successor::Found(*shard, origin);
     }
@@ -286,7 +319,7 @@ mod tests {
     #[test]
     fn the_new_owner_of_a_slot_is_no_successor_while_another_primary_may_be() {
         let promoted = |shard, from: &str| {
-            Some((shard, Origin { info: format!("master_replid2:{from}"), ancestry: vec![(from.to_owned(), 100)], is_cluster_down: false }))
+            Some((shard, Origin { info: format!("master_replid2:{from}"), ancestry: vec![(from.to_owned(), 100)], ..Origin::default() }))
         };
         let [heir, owner] = [0, 1].map(ShardId::new);
         assert!(matches!(successor(&[None, promoted(owner, "b")], &["a"], None, owner), Successor::Unknown));

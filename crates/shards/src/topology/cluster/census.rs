@@ -154,10 +154,8 @@ impl Census {
     pub(in crate::topology) fn rolls(&self) -> impl Iterator<Item = (&NodeAddr, Roll)> {
         self.report.shards.iter().filter_map(|reported| {
             let addresses = reported.followers().filter_map(|id| Some(self.members.get(id)?.address.clone())).collect();
-            Some((
-                &self.members.get(&reported.primary)?.address,
-                Roll { replicas: reported.followers().count(), addresses, ..Roll::default() },
-            ))
+            let ids: Vec<String> = reported.followers().cloned().collect();
+            Some((&self.members.get(&reported.primary)?.address, Roll { replicas: ids.len(), addresses, ids, ..Roll::default() }))
         })
     }
 

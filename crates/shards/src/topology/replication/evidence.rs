@@ -25,6 +25,8 @@ pub struct Roll {
     pub unreached: usize,
     /// Where the replicas are, as far as they tell. A sentinel also lists the address that a tool announces, but has no answer from there.
     pub addresses: BTreeSet<NodeAddr>,
+    /// The node IDs of the replicas, in a cluster.
+    pub ids: Vec<String>,
     /// They have just chosen this primary, so they have heard from it.
     pub is_elected: bool,
     /// Since when no majority of them answers.
