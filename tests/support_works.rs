@@ -43,6 +43,20 @@ fn a_cluster_redirects_to_the_node_that_has_the_key() {
 }
 
 #[test]
+fn each_further_replica_of_a_shard_is_online_when_it_is_returned() {
+    // Without pings the stream stands still, so WAIT counts all earlier replicas at once.
+    let shards = Shards::fixed_with(Flavor::Redis, 1, &["--repl-ping-replica-period", "3600"]);
+    let mut primary = shards.servers()[0].client();
+    let mut replicas = Vec::new();
+    for _ in 0..3 {
+        replicas.push(shards.follower_of(0));
+        let info = primary.call("INFO replication").text().unwrap();
+        assert_eq!(info.matches("state=online").count(), replicas.len(), "{info}");
+        eventually(PATIENCE, "all have acknowledged the whole stream", || primary.call("WAIT 0 1") == (replicas.len() as i64).into());
+    }
+}
+
+#[test]
 fn no_two_tests_get_the_same_cluster() {
     let clusters = [(); 5].map(|()| Shards::cluster(Flavor::Redis, 1));
     for shards in &clusters {

@@ -169,7 +169,12 @@ impl Shards {
         let mut primary = self.servers[index].client();
         primary.must_ok("CONFIG SET repl-diskless-sync-delay 0");
         let replica = Server::start(Flavor::Redis, &["--replicaof", "127.0.0.1", &self.servers[index].address().port().to_string()]);
-        eventually(PATIENCE, "the replica is online", || primary.call("WAIT 1 100") == 1.into());
+        // WAIT counts the shard's earlier replicas too, so only the list tells that this one is online.
+        let entry = format!("port={},state=online", replica.address().port());
+        eventually(PATIENCE, "the replica is online", || {
+            let is_confirmed = matches!(primary.call("WAIT 1 100"), Reply::Integer(1..));
+            is_confirmed && primary.call("INFO replication").text().is_some_and(|info| info.contains(&entry))
+        });
         replica
     }
 

@@ -49,7 +49,6 @@ fn a_remembered_reader_is_not_taken_for_a_hidden_replica_when_another_dies() {
     let _kept = shards.follower_of(0);
     let mut dying = shards.follower_of(0);
     let reader = tool(primary, 0, 0);
-    eventually(PATIENCE, "all are online", || primary.client().call("INFO replication").text().unwrap().matches("=online").count() == 3);
     let (sentinel, port, _folder) = partition::start_sentinel(free_port(), &primary.address().port().to_string(), 2, &[]);
     drop(reader);
     dying.process().kill();
