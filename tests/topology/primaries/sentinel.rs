@@ -60,7 +60,8 @@ fn a_remembered_reader_is_not_taken_for_a_hidden_replica_when_another_dies() {
 
     let wire = FaultProxy::start(([127, 0, 0, 1], port).into());
     let named = format!("sentinel: {{master: m, sentinels: ['{}']}}", wire.address());
-    let weft = patient(Weft::setup(&shards)).naming(primary, &named).start();
+    // The test waits for two of weft's questions, which are five seconds apart. So a busy machine must not make one time out.
+    let weft = patient(Weft::setup(&shards)).set("upstream.connect_timeout_ms", 10_000).naming(primary, &named).start();
     let mut client = weft.client();
     let write = format!("MSET {} 1 {} 1", shards.key_on(0, "k"), shards.key_on(1, "k"));
     eventually(PATIENCE, "the sentinel vouches for the primary", || client.call(&write) == Reply::ok());
