@@ -124,6 +124,8 @@ fn wrong_values_are_rejected() {
         ("config.workers=2", "use shared.workers"),
         ("upstream.url=redis://:sesame@redis:6379", "upstream.passwordSecret"),
         ("upstream.caSecret.name=ca", "rediss://"),
+        ("upstream.url=rediss://redis:6379,config.topology.cluster.seeds[0]=redis:6379", "config.upstream.tls"),
+        ("upstream.url=redis://shop@redis:6379,config.topology.cluster.seeds[0]=redis:6379", "config.upstream.username"),
         ("shared.passwordSecret.name=", "clients must log in"),
     ] {
         let output = template().args(["--set", value]).output().unwrap();

@@ -111,6 +111,8 @@ weft-tls: {name: {{ quote .certificateSecret.name }}, files: {tls_cert_file: tls
   {{- if and $hasTls (regexMatch "^(redis|valkey)://" $values.upstream.url) }}
     {{- fail "for TLS, upstream.url must begin with rediss://" }}
   {{- end }}
+{{- else if regexMatch "(rediss|valkeys)://|@" $values.upstream.url }}
+  {{- fail "config.topology replaces upstream.url: remove the URL, and set config.upstream.tls or config.upstream.username instead" }}
 {{- end }}
 {{- with $values.shared }}
   {{- if and .enabled (not .passwordSecret.name) (not .aclSecret.name) }}
