@@ -175,10 +175,13 @@ fn a_held_write_waits_for_a_lock_that_stands_in_for_a_watch() {
     let weft = setup(&shards, "transactions").through(&proxy, &shards.servers()[0]).start();
     let [mut client, mut other, mut direct] = [weft.client(), weft.client(), shards.servers()[0].client()];
     for (prefix, shape) in [("script", format!("EVAL {COUNT} 1 @")), ("multi", "MULTI; INCR @; EXEC".to_owned())] {
-        let keys = keys(&shards, prefix, 9);
-        let requests = Vec::from_iter(keys.iter().map(|key| shape.replace('@', key)));
-        let share = format!("__weft:s:{}", keys[3]);
+        let mut turn = 0;
         eventually(PATIENCE, "a pipeline holds its keys", || {
+            // Each turn needs new keys: once weft has found a key locked, it keeps that key out of groups for half a minute.
+            turn += 1;
+            let keys = keys(&shards, &format!("{prefix}{turn}-"), 9);
+            let requests = Vec::from_iter(keys.iter().map(|key| shape.replace('@', key)));
+            let share = format!("__weft:s:{}", keys[3]);
             pipeline(&mut client, requests.clone());
             client.must_ok(&["SET", &keys[3], "0"]);
             proxy.set_any_after(0, Way::Requests, &[":__weft:client", "INCR"], Fault::Hold);
