@@ -1,6 +1,6 @@
 //! The work that suits each optimization best, chosen by its trigger: data only.
 
-use crate::operation::Step::{AddJob, Eval, EvalSha, Exec, Get, MGet, Multi, QueuedGet, Set};
+use crate::operation::Step::{AddJob, EvalSha, Exec, Get, MGet, Multi, QueuedGet, Set};
 use crate::operation::{A, B, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
 
 /// What the clients do, and where.
@@ -90,7 +90,6 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
             let readers = work("transactions that read one key, 5 % SETs of it, 1 ms away", READ_AND_SET, Draw::HotKey);
             vec![readers.beside(5, &[&[Set(A)]]).through(4, CLIENTS).longest_wait()]
         }
-        "early_release" => vec![work("script on the same two keys, 1 ms away", &[&[Eval]], Draw::HotPair).through(2, CLIENTS).distant()],
         "proofs" => vec![work("a queue's script under one hash tag", &[&[AddJob]], Draw::TwoShards)],
         "direct_calls" => vec![work("a rate limiter's script", &[&[EvalSha(A)]], Draw::TwoShards)],
         _ => Vec::new(),
@@ -116,7 +115,6 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "repeats_together" => &["repeated_together"],
         "convoys" => &["convoy"],
         "turnstiles" => &["turnstile"],
-        "early_release" => &["early_release"],
         "proofs" => &["proven_call"],
         "direct_calls" => &["direct_call"],
         _ => &[],

@@ -429,7 +429,7 @@ counters! {
     WayConvoy = "weft_ways_total" r#"way="convoy""#;
     /// A writer has stopped new shared locks on its keys.
     WayTurnstile = "weft_ways_total" r#"way="turnstile""#;
-    /// A hold passed its latches on before commit.
+    /// Always 0. Dashboards for weft 0.5.0 may ask for it.
     WayEarlyRelease = "weft_ways_total" r#"way="early_release""#;
     /// The undeclared keys of a script's call were provably in the groups of its keys.
     WayProvenCall = "weft_ways_total" r#"way="proven_call""#;

@@ -60,8 +60,6 @@ optimizations! {
     Convoys = "convoys";
     /// A writer that waits stops new readers of other proxies.
     Turnstiles = "turnstiles";
-    /// A hold with a long queue behind it passes its latches on before commit.
-    EarlyRelease = "early_release";
     /// A script whose undeclared keys are provably in the groups of its keys needs no sandbox.
     Proofs = "proofs";
     /// Proven scripts, and pipelined MULTIs of one participant, are sent like plain writes.
@@ -112,8 +110,17 @@ fn parse(text: &str) -> Result<(u32, u32), &str> {
 }
 
 /// Optimizations of earlier versions. Their switches are accepted, and do nothing.
-const RETIRED: &[&str] =
-    &["last_agent", "adoption", "early_replies", "scriptless", "corking", "computed_pipelines", "ordered_first", "tracked_reads"];
+const RETIRED: &[&str] = &[
+    "last_agent",
+    "adoption",
+    "early_replies",
+    "scriptless",
+    "corking",
+    "computed_pipelines",
+    "ordered_first",
+    "tracked_reads",
+    "early_release",
+];
 
 static ON: AtomicU32 = AtomicU32::new(0);
 static OFF: AtomicU32 = AtomicU32::new(0);
@@ -126,7 +133,7 @@ mod tests {
     fn a_list_names_optimizations_and_their_settings() {
         assert_eq!(parse(""), Ok((0, 0)));
         assert_eq!(parse("groups=on,gate=off"), Ok((Optimization::Groups.bit(), Optimization::Gate.bit())));
-        assert_eq!(parse("last_agent=on,adoption=off,tracked_reads=on,ordered_first=off"), Ok((0, 0)));
+        assert_eq!(parse("last_agent=on,adoption=off,tracked_reads=on,ordered_first=off,early_release=on"), Ok((0, 0)));
         for wrong in ["groups", "groups=yes", "turbo=on"] {
             assert_eq!(parse(&format!("gate=off,{wrong}")), Err(wrong));
         }

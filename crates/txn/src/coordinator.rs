@@ -31,7 +31,7 @@ use crate::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
 use crate::step::bundle::{self, StepResult};
 use crate::step::{ParticipantDriver, STEPS_AT_ONCE, unreachable};
 use crate::wait::lock_time::part_of_command;
-use crate::wait::{Admission, BRIEFLY, EarlyRelease, GiveUp, Poll, Stake, Wait, Waits};
+use crate::wait::{Admission, BRIEFLY, GiveUp, Poll, Stake, Wait, Waits};
 
 pub(super) mod anchor;
 mod attempts;
@@ -54,9 +54,7 @@ pub(super) async fn exec_once(
     waits.shards.refuse_unconfirmable(parts.keys()).await?;
     // A watch is consumed or renewed by its prepare, so that must be sent whatever the others answer.
     let first = waits.shards.doubted(parts.keys()).filter(|_| !members.iter().any(ParticipantDriver::rests_on_reads));
-    let early_release = admission.as_ref().and_then(Admission::early_release);
-    waits.shards.counts.add(Counter::WayEarlyRelease, u64::from(early_release.is_some()));
-    let started = Driver::new(waits, terms, members, Order::Parallel, None, first).start(early_release);
+    let started = Driver::new(waits, terms, members, Order::Parallel, None, first).start();
     match started.finish(waits, parts, admission).await? {
         Attempted::Executed(executed) => Ok(Some(executed)),
         Attempted::Aborted(Setback::Moving) => {
@@ -253,14 +251,14 @@ impl Driver {
     }
 
     /// Starts the attempt in a task of its own.
-    fn start(self, early_release: Option<EarlyRelease>) -> Started {
+    fn start(self) -> Started {
         let shards = Rc::clone(&self.waits.shards);
         let (tell, told) = oneshot::channel();
         // While it waits for a shard in doubt, the keys at the others are free.
         let lease = if self.first.is_some() { shards.config.lease / 8 } else { shards.config.lease };
         let span = tracing::debug_span!("txn", tid = %self.terms.tid);
         // Boxed, because spawning moves a future several times. With the allocation first, it is built in place.
-        shards.spawn(part_of_command(Box::into_pin(Box::write(Box::new_uninit(), self.run(tell, early_release)))).instrument(span));
+        shards.spawn(part_of_command(Box::into_pin(Box::write(Box::new_uninit(), self.run(tell)))).instrument(span));
         Started { told, lease }
     }
 
@@ -280,7 +278,7 @@ impl Driver {
     }
 
     /// Runs the state machine to its end.
-    async fn run(self, tell: oneshot::Sender<ClientOutcome>, early_release: Option<EarlyRelease>) {
+    async fn run(self, tell: oneshot::Sender<ClientOutcome>) {
         let mut tell = Some(tell);
         let (mut machine, mut actions) = match &self.anchors {
             Some(anchors) => Coordinator::anchored(self.terms.tid, anchors.are(), self.order),
@@ -301,12 +299,6 @@ impl Driver {
             }
             if !self.act(actions, &mut tell, &mut queue) {
                 return;
-            }
-            // The next request wakes before the connections do, so on this worker it leaves in the same write as the commits.
-            if let Some(early_release) = &early_release
-                && machine.is_decided()
-            {
-                early_release.release();
             }
             if under_way == 0 && queue.is_empty() {
                 queue.extend(deferred.drain(..).map(|at| PendingStep::Send(at, Step::Prepare, None)));

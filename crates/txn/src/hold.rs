@@ -93,8 +93,8 @@ enum Obstacle {
 
 /// How far a hold has come with its keys.
 enum Taken {
-    /// It has all of them. It is `contested` if it has met a lock of another proxy.
-    All { contested: bool },
+    /// It has all of them.
+    All,
     /// The participant with this number has the lock of a [stuck](GiveUp::Stuck) owner.
     Stuck { at: usize, owner: TxnId },
 }
@@ -167,10 +167,7 @@ impl Hold {
                 }
             };
             hold.latched = latched;
-            if let Ok(Taken::All { contested }) = taken {
-                if contested && let Some(latched) = &hold.latched {
-                    latched.earn_early_releases();
-                }
+            if let Ok(Taken::All) = taken {
                 hold.renewed.set(Instant::now());
                 hold.is_intact = true;
                 hold.keep();
@@ -261,7 +258,7 @@ impl Hold {
         let mut blocked: Option<Blocked> = None;
         loop {
             let taken = match step {
-                Taking::Held => return Ok(Taken::All { contested }),
+                Taking::Held => return Ok(Taken::All),
                 Taking::All => self.take_at_once().await.map(|()| self.batches.len()),
                 // Where the attempt has waited, only the participant's own answer tells whether it is free.
                 Taking::From(at) => self.take_from(at, blocked.as_ref().is_some_and(|blocked| blocked.at == at)).await,
@@ -554,7 +551,7 @@ impl Hold {
             return Ok(Some(Executed::Replies(Vec::new())));
         }
         self.is_intact = false;
-        let mut admission = self.latched.take().map(Admission::of_hold);
+        let mut admission = self.latched.take().map(Admission::from);
         // It has all locks, so a key that is found has outlived them. But its expiry may come before another's, which meets a condition.
         let is_timed = !self.has_probed && parts.len() > 1 && condition::are_opposed(part::conditions(parts));
         let terms = Terms { proto, deadline: is_timed.then(|| self.waits.shards.deadline()), ..self.terms.clone() };

@@ -12,7 +12,7 @@
 //! | [`driver`], [`shard_keys`] | carry that out |
 //! | [`latch`] | queues the requests of this process that use the same keys |
 //! | [`permits`] | queues the transactions over the same shards |
-//! | [`admission`] | passes latches on, so that a long queue gets a longer turn at the shards |
+//! | [`admission`] | the latches and the permit that a running transaction holds |
 //! | [`convoy`] | lets queued commands of one participant pass together |
 //! | [`turnstile`] | lets a request pass transactions whose locks overlap without a gap |
 //! | [`lock_time`] | adds up how long a command has waited |
@@ -36,7 +36,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_shards::metrics::Counter;
 
-pub(super) use self::admission::{Admission, EarlyRelease};
+pub(super) use self::admission::Admission;
 use self::convoy::Position;
 pub(super) use self::driver::Wait;
 use self::key_timer::LatchedKeys;

@@ -237,6 +237,7 @@ const RETIRED_WAYS: &[&str] = &[
     "computed_pipeline",
     "ordered_first",
     "tracked_read",
+    "early_release",
 ];
 
 /// `lock_wait_timeout_ms`, `patience_ms` and `reply_timeout_ms` of all wefts in `world`.

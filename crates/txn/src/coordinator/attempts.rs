@@ -54,7 +54,7 @@ impl<'a> Attempts<'a> {
             let is_doubtful = doubted.is_some();
             let members = self.members().await?;
             let terms = waits.shards.terms_of(self.parts, self.proto);
-            let started = Driver::new(waits, terms, members, self.order, Some(self.deadline), doubted).start(None);
+            let started = Driver::new(waits, terms, members, self.order, Some(self.deadline), doubted).start();
             let setback = match started.finish(waits, self.parts, &mut self.admission).await? {
                 Attempted::Executed(executed) => return Ok(executed),
                 Attempted::Aborted(setback) => setback,

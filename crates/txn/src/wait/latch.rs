@@ -56,8 +56,6 @@ struct Latch {
 #[derive(Default)]
 struct Queue {
     entries: VecDeque<QueueEntry>,
-    /// How many [early releases](super::admission) are left before other proxies get their turn.
-    early_releases: usize,
 }
 
 /// A waiter in the queue. The other end is in [`Waiting`].
@@ -374,31 +372,6 @@ impl LatchGuard {
         Ok(())
     }
 
-    /// Notes that the keys were won from another proxy. The turn of this one now lasts for a part of each queue.
-    pub(crate) fn earn_early_releases(&self) {
-        self.for_each_queue(|queue| queue.early_releases = EARLY_RELEASES_MAX.min(queue.entries.len() / QUEUED_PER_EARLY_RELEASE));
-    }
-
-    /// Uses up an early release. False if no queue has one left.
-    pub(super) fn spend_early_release(&self) -> bool {
-        let mut had_one = false;
-        self.for_each_queue(|queue| {
-            had_one |= queue.early_releases > 0;
-            queue.early_releases = queue.early_releases.saturating_sub(1);
-        });
-        had_one
-    }
-
-    /// Calls `change` for the queues of its exclusive latches.
-    fn for_each_queue(&self, mut change: impl FnMut(&mut Queue)) {
-        for want in self.owned.iter().filter(|want| want.exclusive) {
-            let mut stripe = self.latches.stripe(want.number);
-            if let Some(queue) = stripe.get_mut(&want.number).and_then(|latch| latch.queue.as_deref_mut()) {
-                change(queue);
-            }
-        }
-    }
-
     /// Hands the exclusive latches to a *convoy*: all waiters that may follow, at once. For a write that has just found its keys unlocked.
     pub(super) fn lead(self, turnstile: Option<&Arc<Turnstile>>) {
         for want in self.owned.iter().filter(|want| want.exclusive) {
@@ -445,12 +418,6 @@ impl Drop for Waiting<'_> {
         }
     }
 }
-
-/// Luck decides which proxy gets the next turn. If a queue needs several turns, that luck evens out.
-const QUEUED_PER_EARLY_RELEASE: usize = 8;
-
-/// An overloaded proxy must not keep the others waiting.
-const EARLY_RELEASES_MAX: usize = 32;
 
 /// Separates the number of a key's WATCH queue from that of its latch.
 const LINE: &str = "line";

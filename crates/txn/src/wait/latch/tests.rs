@@ -189,21 +189,3 @@ async fn a_convoy_takes_all_followers_along_and_keeps_the_latch_until_the_last_h
     drop((must_hold(&mut late), other));
     must_be_empty(&latches);
 }
-
-#[test]
-fn a_turn_lasts_for_an_eighth_of_the_queue_up_to_a_limit() {
-    for (queued, early_releases) in [(7, 0), (24, 3), (400, EARLY_RELEASES_MAX)] {
-        let latches = Arc::new(Latches::default());
-        let both = wanted(&[1, 2], &[]);
-        let mut latched = must_hold(&mut take(&latches, &both));
-        let mut turns = Vec::from_iter((0..queued).map(|_| take(&latches, &both)));
-        turns.iter_mut().for_each(must_wait);
-        assert!(!latched.spend_early_release(), "no other proxy wants the keys");
-        latched.earn_early_releases();
-        for (number, turn) in turns.iter_mut().enumerate() {
-            assert_eq!(latched.spend_early_release(), number < early_releases, "{number} of {queued}");
-            drop(latched);
-            latched = must_hold(turn);
-        }
-    }
-}
