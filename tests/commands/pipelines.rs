@@ -1,5 +1,6 @@
 //! One connection with many requests in flight: they share their round trips, keep their order, and each has its own fate.
 
+mod clock;
 mod direct;
 mod fate;
 mod held;
@@ -140,6 +141,7 @@ fn requests_of_each_kind_share_their_round_trips() {
     let kinds = [
         format!("EVAL {COUNT} 1 @"),
         format!("EVAL {COUNT} 1 same"),
+        "EVAL return(redis.call('TIME')) 1 @".to_owned(),
         format!("EVAL {TAGGED} 1 {{@}}id {{@}}"),
         "MULTI; INCR @; PTTL @; EXEC".to_owned(),
         "MULTI; INCR @; EXEC IFNE @ 0".to_owned(),

@@ -8,6 +8,8 @@
 //! If weft has no memory for that reply, the writes in it lose theirs. So a read that may be large runs beside writes only in weft's own
 //! script, which withholds a large reply and ends the chain there. Any other such read goes in a chain without writes.
 //!
+//! Since Redis 7.2, a server stops its clock during a MULTI. So a script that may read the clock is always the first link of its chain.
+//!
 //! **Guarantee:** the links that have run are the first ones. The others have changed nothing. Of a
 //! [transaction](ChainKind::Transaction), all links run or none does.
 
@@ -46,6 +48,7 @@ pub struct Link {
     conditions: Vec<Condition>,
     script: Option<Arc<Guarded>>,
     writes: bool,
+    reads_clock: bool,
     /// How many of its first commands must run in Lua beside the writes of other links, so that the size of their replies is checked.
     /// `None` if that is impossible.
     checked_commands: Option<usize>,
@@ -62,16 +65,17 @@ impl Link {
         // Under a tight output limit, a server may close the connection even for replies that the script lets pass.
         let may_overflow = count > 0 && !writes && overflow::limit() == OutputLimit::Tight;
         let can_check = !may_overflow && commands[..count].iter().all(is_exact_in_lua);
-        Self { commands, conditions, script: None, writes, checked_commands: can_check.then_some(count) }
+        Self { commands, conditions, script: None, writes, reads_clock: false, checked_commands: can_check.then_some(count) }
     }
 
     /// The `call` of a client's script, and the command that fetches its `notes`.
-    pub fn of_script(script: Arc<Guarded>, call: Routed, notes: Option<Routed>, writes: bool) -> Self {
+    pub fn of_script(script: Arc<Guarded>, call: Routed, notes: Option<Routed>, writes: bool, reads_clock: bool) -> Self {
         Self {
             commands: [call].into_iter().chain(notes).collect(),
             conditions: Vec::new(),
             script: Some(script),
             writes,
+            reads_clock,
             checked_commands: writes.then_some(0),
         }
     }
@@ -89,6 +93,11 @@ impl Link {
     /// Whether it may change data.
     pub fn writes(&self) -> bool {
         self.writes
+    }
+
+    /// Whether it is a script that may read the server's clock.
+    pub fn reads_clock(&self) -> bool {
+        self.reads_clock
     }
 }
 
@@ -160,17 +169,21 @@ fn is_exact_in_lua(command: &Routed) -> bool {
 /// How many of `links` fit in one chain. A link with a read whose size cannot be checked shares no chain with another link that writes.
 /// That includes a read-only script, which could not pass the baton either.
 pub fn reach<'a>(links: impl Iterator<Item = &'a Link>) -> usize {
+    let links_max = if Optimization::Chains.is_allowed() { LINKS_MAX } else { 1 };
+    let mut count = 0;
     let mut has_write = false;
     let mut has_unchecked = false;
-    let fits = |link: &&Link| {
+    for link in links.take(links_max) {
         let is_unchecked = link.checked_commands.is_none();
-        let conflicts = has_write && is_unchecked || has_unchecked && link.writes;
+        let may_lose_replies = has_write && is_unchecked || has_unchecked && link.writes;
+        if may_lose_replies || link.reads_clock && count > 0 {
+            break;
+        }
         has_write |= link.writes;
         has_unchecked |= is_unchecked;
-        !conflicts
-    };
-    let links_max = if Optimization::Chains.is_allowed() { LINKS_MAX } else { 1 };
-    links.take(links_max).take_while(fits).count()
+        count += 1;
+    }
+    count
 }
 
 /// Sends `links` until the first has run. Returns the replies of those that have, or none if the server lacks the first one's script.

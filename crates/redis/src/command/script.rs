@@ -151,6 +151,11 @@ impl Analysis {
         self.may_call_one_of(PUBLISHING, call)
     }
 
+    /// Whether `call` may read the server's clock to the microsecond.
+    pub fn may_read_clock(&self, call: &Request) -> bool {
+        self.may_call_one_of(&["time", "info"], Some(call))
+    }
+
     /// The command that a call with these KEYS and ARGV amounts to, if the script is like `return redis.call('SET', KEYS[1], ARGV[1])`.
     pub fn only_call(&self, keys: &[&[u8]], args: &[&[u8]]) -> Option<(&'static CommandSpec, Request)> {
         let words = self.only_call.as_ref()?.iter().map(|piece| word(piece, keys, args)).collect::<Option<Vec<_>>>()?;

@@ -26,9 +26,10 @@ pub fn is_commands(link: &Link, proto: Proto) -> bool {
     link.script.is_none() && link.writes && link.conditions.is_empty() && survives_lua
 }
 
-/// Whether [`run_scripts`] takes `link`. A script that may not write could not stop the others after a large reply.
+/// Whether [`run_scripts`] takes `link`. A script that may not write could not stop the others after a large reply. One that reads
+/// the clock needs a MULTI of its own.
 pub fn is_script(link: &Link) -> bool {
-    link.script.is_some() && link.writes && link.commands.len() == 1
+    link.script.is_some() && link.writes && !link.reads_clock && link.commands.len() == 1
 }
 
 /// Runs `chains` of plain commands in one database of one shard. Returns the replies to the first commands, which form whole links.

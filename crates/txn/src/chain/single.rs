@@ -25,13 +25,14 @@ pub struct SingleCall {
     script: Arc<Guarded>,
     /// Random letters that mark the guard's own answers.
     token: [u8; 16],
+    reads_clock: bool,
 }
 
 impl SingleCall {
-    /// A new call of `script`.
-    pub fn new(script: Arc<Guarded>) -> Self {
+    /// A new call of `script`. `reads_clock` says whether it may read the server's clock.
+    pub fn new(script: Arc<Guarded>, reads_clock: bool) -> Self {
         let bits = fastrand::u64(..);
-        Self { script, token: std::array::from_fn(|digit| b'a' + (bits >> (4 * digit) & 0xf) as u8) }
+        Self { script, token: std::array::from_fn(|digit| b'a' + (bits >> (4 * digit) & 0xf) as u8), reads_clock }
     }
 
     /// Sends it with the keys and arguments of `call`, and returns the connection. `sink` gets the reply under `ticket`.
@@ -46,6 +47,10 @@ impl SingleCall {
     ) -> Rc<SharedConn> {
         let conn = node.chains(call.place.db, proto);
         let write = |out: &mut Vec<u8>| self.write(out, affinity, call);
+        if self.reads_clock {
+            // A server stops its clock during a MULTI, so the script would read the same time as the calls before it.
+            conn.end_multi();
+        }
         match node.role_check() {
             // A static shard that has become a replica would run the script up to its first write. A cluster's node redirects it.
             Some(check) => conn.send_in_multi(sink, ticket, check, write),

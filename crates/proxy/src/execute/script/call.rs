@@ -201,7 +201,8 @@ impl ScriptCall {
         let publishes = may_publish(text, &routed.request);
         // Without notes its server publishes at once, which no lock can hide.
         let is_confined = is_confined && (!publishes || notes.is_some() || services.scripts.cache.is_sharded());
-        let link = Link::of_script(Arc::clone(&chained.guarded), command, notes, writes);
+        let reads_clock = chained.analysis.may_read_clock(&routed.request);
+        let link = Link::of_script(Arc::clone(&chained.guarded), command, notes, writes, reads_clock);
         Ok(Self { script, routed, hidden, token, link, is_confined, publishes })
     }
 

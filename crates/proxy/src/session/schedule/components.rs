@@ -52,6 +52,11 @@ impl Components {
         self.contents(number)
     }
 
+    /// Whether a request so far shares a key with `profile`.
+    pub(super) fn has_key_of(&self, profile: &Profile) -> bool {
+        profile.keys.iter().any(|key| self.users.contains_key(key))
+    }
+
     /// The first request of the component of the request `number`.
     pub(super) fn root(&self, mut number: usize) -> usize {
         while self.nodes[number].parent != number {

@@ -69,6 +69,7 @@ impl Planned<'_> {
             keys,
             writes,
             is_script: self.call.is_some(),
+            reads_clock: self.call.is_some_and(|call| call.link.reads_clock()),
             publishes,
             is_confined: self.call.is_none_or(|call| call.is_confined),
         })

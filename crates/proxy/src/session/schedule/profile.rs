@@ -17,6 +17,8 @@ pub(super) struct Profile {
     pub(super) writes: bool,
     /// It is a script of one participant.
     pub(super) is_script: bool,
+    /// It is such a script, and may read its server's clock. So it cannot follow another request in a chain.
+    pub(super) reads_clock: bool,
     /// It is a message, or a script that may publish one.
     pub(super) publishes: bool,
     /// The locks of its keys and their groups certainly hide all that it does.
@@ -66,6 +68,7 @@ impl Profile {
             checked: Vec::new(),
             writes: true,
             is_script: false,
+            reads_clock: false,
             publishes: true,
             is_confined: true,
         }

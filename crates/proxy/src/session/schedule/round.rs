@@ -75,6 +75,10 @@ impl RoundPolicy {
             if group.len() == self.group_max || request.unit_max.is_some() || !profile.is_confined || !may_lock(request.number) {
                 break;
             }
+            // The group would keep all of its locks for one more round trip with each such script.
+            if profile.reads_clock && components.has_key_of(profile) {
+                break;
+            }
             let passes_message = has_left_message && profile.publishes;
             let delays_first = group.first().is_some_and(|first| profile.demand() > first.profile.demand());
             if passes_message || delays_first || depends_on_any(profile, &group) || !can_run_held(profile, components.add(profile)) {
@@ -147,6 +151,7 @@ impl RoundPolicy {
         // A chain checks each condition after the commands before it. Any other unit checks all conditions first.
         let is_chain = matches!(profile.unit_kind, UnitKind::Chained(_));
         profile.unit_kind == first.profile.unit_kind
+            && !profile.reads_clock
             && profile.demand() <= first.profile.demand()
             && unit.len() < self.unit_max(first).min(self.unit_max(request))
             && (is_chain || !depends_on_any(profile, unit))
@@ -204,7 +209,7 @@ mod tests {
                 b'R' => (Class::READ, chained),
                 b'W' => (Class::WRITE, chained),
                 b'P' => (Class::PUSH, chained),
-                b'S' => (Class::ATOMIC, chained),
+                b'S' | b'C' => (Class::ATOMIC, chained),
                 b'T' => (Class::ATOMIC, UnitKind::TwoPhase(shard.into())),
                 _ => (Class::MESSAGE, UnitKind::Message),
             };
@@ -215,7 +220,8 @@ mod tests {
                 used: smallvec::SmallVec::new(),
                 checked: Vec::new(),
                 writes: kind != b'R',
-                is_script: kind == b'S',
+                is_script: matches!(kind, b'S' | b'C'),
+                reads_clock: kind == b'C',
                 publishes: kind == b'M',
                 is_confined: true,
             }
@@ -254,6 +260,13 @@ mod tests {
             ("T0a T1b W0a R0c R0a", Round::Held(vec![0, 1, 2, 3])),
             ("T0a T1b S0c T0c", Round::Held(vec![0, 1, 2])),
         ] {
+            assert_eq!(plan(PipelineOrder::Transactions, words, |_| true), expected, "{words}");
+        }
+    }
+
+    #[test]
+    fn a_script_that_reads_the_clock_follows_no_request_in_a_chain() {
+        for (words, expected) in [("C0a S0a C0a", free(&[&[0, 1]])), ("C0a C0b C0c C0d C0a", Round::Held(vec![0, 1, 2, 3]))] {
             assert_eq!(plan(PipelineOrder::Transactions, words, |_| true), expected, "{words}");
         }
     }

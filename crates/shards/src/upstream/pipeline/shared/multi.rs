@@ -42,6 +42,11 @@ impl SharedConn {
             }
         })
     }
+
+    /// Makes the next request of [`send_in_multi`](Self::send_in_multi) begin a new MULTI.
+    pub fn end_multi(&self) {
+        self.state.borrow_mut().join_multi();
+    }
 }
 
 impl State {
