@@ -152,9 +152,6 @@ fn requests_of_each_kind_share_their_round_trips() {
         "MGET @a @b @c".to_owned(),
         "SET @ 1; GET @".to_owned(),
         "SET @ 1; PUBLISH news @".to_owned(),
-        "MULTI; SET @ 1; PUBLISH news @; EXEC".to_owned(),
-        "MULTI; PUBLISH news @; DECR @a; INCR @b; EXEC".to_owned(),
-        "MULTI; PUBLISH news @; PUBLISH other @; EXEC".to_owned(),
         "SET @ 1; LPUSH queue @".to_owned(),
     ];
     for mode in Mode::ALL {

@@ -35,13 +35,13 @@ impl Class {
     }
 
     /// The classes of later requests that take effect after one of this class, whatever their keys.
-    ///
-    /// Nothing waits for a message. It travels to its subscribers on other connections, so later writes can be faster at one server too.
     #[inline(always)]
     pub(crate) fn followers(self, order: PipelineOrder) -> Self {
         match (order, self) {
-            (PipelineOrder::None, _) | (_, Self::MESSAGE) => Self::empty(),
-            (PipelineOrder::Transactions, Self::READ) => Self::ATOMIC,
+            (PipelineOrder::None, _) => Self::empty(),
+            // Messages keep their order among themselves by sharing a connection.
+            (PipelineOrder::All, Self::MESSAGE) => Self::MESSAGE.complement(),
+            (PipelineOrder::Transactions, Self::READ | Self::MESSAGE) => Self::ATOMIC,
             (PipelineOrder::Transactions, Self::PUSH) => Self::ATOMIC.union(Self::MESSAGE),
             (PipelineOrder::Transactions, Self::WRITE) => Self::ATOMIC.union(Self::MESSAGE).union(Self::PUSH),
             (PipelineOrder::Transactions | PipelineOrder::All, _) => Self::all(),

@@ -82,3 +82,56 @@ fn a_transaction_publishes_although_its_client_is_killed_while_it_runs() {
     assert_eq!(subscriber.receive(), Reply::array(["message", "news", "yes"]));
     other.must_bulk("GET count", "1");
 }
+
+#[test]
+fn a_transaction_without_keys_obeys_its_conditions() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 3);
+        for order in ORDERS {
+            let weft = setup(&shards, order).start();
+            let mut client = weft.client();
+            let mut subscriber = subscribe(weft.client());
+            client.must_ok("SET lease successor");
+            for command in ["PUBLISH news no", "SPUBLISH news no", "PING", "SELECT 0", "DBSIZE"] {
+                for condition in ["IFEQ lease me", "IFNE lease successor", "NX lease", "XX absent"] {
+                    let replies = pipeline(&mut client, [format!("MULTI; {command}; EXEC {condition}; GET other")]);
+                    assert_eq!(replies[2], Reply::NilArray, "{mode:?}, {order}, {command}, {condition}");
+                }
+            }
+            pipeline(&mut client, ["MULTI; PUBLISH news yes; EXEC XX lease; PUBLISH news end".to_owned()]);
+            assert_eq!(heard(&mut subscriber), [Reply::array(["message", "news", "yes"])]);
+        }
+    }
+}
+
+#[test]
+fn a_later_write_does_not_overtake_a_message() {
+    const TELL: &str = "redis.call('INCR',KEYS[1])redis.call('PUBLISH','news','ready')";
+    for mode in Mode::ALL {
+        let shards = Shards::start_with(mode, Flavor::Redis, 3, &["--notify-keyspace-events", "K$"]);
+        // The first shard has both the channel and the flag, so a subscriber there hears in which order they have arrived.
+        let flag = shards.key_on(0, "flag");
+        let mut subscriber = subscribe(shards.servers()[0].client());
+        subscriber.call(&format!("SUBSCRIBE __keyspace@0__:{flag}"));
+        let far = shards.key_on(1, "far");
+        for order in ["transactions", "all"] {
+            let weft = setup(&shards, order).start();
+            let mut client = weft.client();
+            let mut requests = vec![
+                format!("MULTI; INCR {{{flag}}}near; PUBLISH news ready; EXEC; SET {flag} 1"),
+                format!("MULTI; PUBLISH news ready; EXEC; SET {flag} 1"),
+                format!("EVAL {TELL} 1 {{{flag}}}near; SET {flag} 1"),
+                format!("EVAL {TELL} 1 {far}; SET {flag} 1"),
+                format!("MULTI; INCR {far}; EXEC; PUBLISH news ready; MULTI; SET {flag} 1; EXEC"),
+            ];
+            if order == "all" {
+                requests.push(format!("INCR {far}; PUBLISH news ready; SET {flag} 1"));
+            }
+            for request in requests {
+                pipeline(&mut client, vec![request.clone(); 10]);
+                let texts = Vec::from_iter((0..20).map(|_| subscriber.receive().items().unwrap()[2].text().unwrap()));
+                assert_eq!(texts, ["ready", "set"].repeat(10), "{mode:?}, {order}, {request}");
+            }
+        }
+    }
+}

@@ -110,18 +110,12 @@ impl Schedule {
     pub(crate) fn push(&mut self, job: Job) {
         self.weight += job.weight;
         self.has_changed = true;
-        let job = Rc::new(job);
-        let publisher = job.publisher();
-        self.jobs.push(Entry { job, unit: None });
-        if let Some(publisher) = publisher {
-            self.push(publisher);
-        }
+        self.jobs.push(Entry { job: Rc::new(job), unit: None });
     }
 
-    /// Drops the jobs that have not begun, after their client was killed. A transaction that has begun still publishes its messages.
+    /// Drops the jobs that have not begun, after their client was killed.
     pub(crate) fn abandon(&mut self) {
-        let has_begun = |job: &Rc<Job>| job.stage.get() == Stage::Running || job.is_answered();
-        self.remove(|entry| entry.unit.is_none() && !entry.job.transaction.as_ref().is_some_and(has_begun));
+        self.remove(|entry| entry.unit.is_none());
     }
 
     fn remove(&mut self, is_over: impl FnMut(&mut Entry) -> bool) {
@@ -202,10 +196,10 @@ impl Schedule {
     /// Begins the next round, if there is one, or hands the first job to the window to run exclusively.
     pub(crate) fn begin_round(&mut self, executor: Executor, contention: &Rc<Contention>, placement: u64, running: Running) {
         let services = &executor.services;
-        let for_messages = self.unit_for_messages();
+        let messages = Vec::from_iter(self.due_messages());
         let is_early = matches!(self.head_start, HeadStart::Possible) && !self.window.is_settled();
         if !is_early
-            && for_messages.is_none()
+            && messages.is_empty()
             && self.rounds.is_empty()
             && self.jobs.first().is_some_and(|entry| is_exclusive(placement, &entry.job))
         {
@@ -216,11 +210,10 @@ impl Schedule {
         let now = Instant::now();
         let policy =
             RoundPolicy { order: services.config.pipeline_order, is_strict: services.is_strict(), group_max: contention.group_max(now) };
-        let round = match for_messages {
-            Some(unit) => Round::Free(vec![unit]),
-            None => {
-                policy.next(&self.candidates(placement, policy.order), |number| may_lock(services, contention, &self.jobs[number].job, now))
-            }
+        let round = if messages.is_empty() {
+            policy.next(&self.candidates(placement, policy.order), |number| may_lock(services, contention, &self.jobs[number].job, now))
+        } else {
+            Round::Free(vec![messages])
         };
         let is_held = matches!(round, Round::Held(_));
         let units = match round {
@@ -253,19 +246,9 @@ impl Schedule {
         self.rounds.push(round);
     }
 
-    /// The messages that are due, or else the transactions whose messages have to be vetted.
-    fn unit_for_messages(&self) -> Option<Vec<usize>> {
-        let mut unit = Vec::from_iter(self.due_messages());
-        if unit.is_empty() {
-            let first = self.jobs.iter().take(JOBS_MAX).enumerate();
-            unit.extend(first.filter(|(_, Entry { job, .. })| job.needs_vet.get() && job.stage.get() == Stage::Waiting).map(|(at, _)| at));
-        }
-        Some(unit).filter(|unit| !unit.is_empty())
-    }
-
     /// The messages before which all jobs are answered. They do not wait for the end of a group, whose later replies wait for theirs.
     fn due_messages(&self) -> impl Iterator<Item = usize> {
-        let is_ready = |job: &Job| job.profile.is_message() && job.stage.get() == Stage::Waiting && !job.needs_vet.get();
+        let is_ready = |job: &Job| job.profile.is_message() && job.stage.get() == Stage::Waiting;
         let unanswered = self.jobs.iter().enumerate().filter(|(_, entry)| !entry.job.is_answered());
         unanswered.map_while(move |(number, entry)| is_ready(&entry.job).then_some(number)).take(JOBS_MAX)
     }
@@ -285,11 +268,10 @@ impl Schedule {
             if !only_reads && let Some(kind) = job.pace_key {
                 load += self.pace.load(kind);
             }
-            if keys > KEYS_MAX || load > pace::CAPACITY || is_exclusive(placement, job) || job.needs_vet.get() {
+            if keys > KEYS_MAX || load > pace::CAPACITY || is_exclusive(placement, job) {
                 break;
             }
-            // The messages of an EXEC begin only when they are due. Until then they just hold up later messages.
-            let is_running = unit.is_some() || job.is_exec && job.profile.is_message();
+            let is_running = unit.is_some();
             candidates.push(Waiting { number, profile: &job.profile, is_running, unit_max: job.unit_max.get() });
             // No job can begin behind a running one that all have to follow.
             if is_running && job.profile.class.followers(order).is_all() {

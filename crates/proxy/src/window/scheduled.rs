@@ -48,17 +48,6 @@ impl Window {
         }
     }
 
-    /// Counts the `bytes` of a reply that a job keeps until it is complete.
-    pub(crate) fn count_partial_reply(&self, bytes: usize) {
-        self.inner.borrow_mut().buffered += bytes;
-    }
-
-    /// Undoes [`count_partial_reply`](Self::count_partial_reply).
-    pub(crate) fn forget_partial_reply(&self, bytes: usize) {
-        let mut inner = self.inner.borrow_mut();
-        inner.buffered = inner.buffered.saturating_sub(bytes);
-    }
-
     /// Counts a job of the command `name` that has crossed shards.
     pub(crate) fn count_cross_shard(&self, name: &'static str) {
         self.inner.borrow().counts.count_cross_shard(name);

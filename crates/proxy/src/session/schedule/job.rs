@@ -1,9 +1,6 @@
 //! A request in the schedule. It owns all that it needs to run and to be answered.
-//!
-//! An EXEC with both keys and messages becomes two jobs, because messages go to another shard, and later requests need not wait for them.
-//! The first job runs the commands with keys. If that succeeds, its *publisher* sends the messages, and answers the client.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -11,7 +8,7 @@ use smallvec::SmallVec;
 use weft_redis::command::{Handling, returns_data};
 use weft_redis::resp::{Proto, ReplyWriter};
 use weft_shards::metrics::Counter;
-use weft_shards::plan::{Pending, Plan, Way};
+use weft_shards::plan::{Plan, Way};
 use weft_shards::route::{self, Place, Routed};
 use weft_shards::upstream::Upstreams;
 use weft_txn::chain::Link;
@@ -42,12 +39,6 @@ pub(crate) struct Job {
     /// The most jobs that a unit with it may have. Set after a larger unit has met a lock.
     pub(super) unit_max: Cell<Option<usize>>,
     pub(super) stage: Cell<Stage>,
-    /// It is an EXEC whose messages a shard might forbid, which would abort it. It must not run until the shard has been asked.
-    pub(super) needs_vet: Cell<bool>,
-    /// Set for a publisher: the job with the commands of its EXEC.
-    pub(super) transaction: Option<Rc<Self>>,
-    /// The pieces of its reply while that waits for its publisher, with `None` for each message.
-    partial_reply: RefCell<Vec<Option<Bytes>>>,
     /// The [placement](weft_shards::topology::Moves::placement) by which it was routed.
     pub(super) placement: u64,
     /// The memory that it needs while it runs.
@@ -96,10 +87,7 @@ impl Job {
         };
         let profile = Planned { way, plans: &plans, conditions: &conditions, is_exec, call: call.as_deref() }.profile(executor)?;
         Some(Self {
-            pace_key: if profile.is_message() { None } else { pace_key(&plans) },
-            needs_vet: Cell::new(is_exec && plans.iter().any(|plan| plan.message().is_some())),
-            transaction: None,
-            partial_reply: RefCell::default(),
+            pace_key: pace_key(&plans),
             way,
             plans,
             conditions,
@@ -116,37 +104,9 @@ impl Job {
         })
     }
 
-    /// Its publisher, if it needs one.
-    pub(super) fn publisher(self: &Rc<Self>) -> Option<Self> {
-        self.has_publisher().then(|| Self {
-            way: Way::Proxy,
-            plans: self.plans.iter().filter(|plan| plan.message().is_some()).cloned().collect(),
-            conditions: Vec::new(),
-            is_exec: true,
-            call: None,
-            profile: Profile::of_messages(),
-            pace_key: None,
-            unit_max: Cell::new(None),
-            stage: Cell::new(Stage::Waiting),
-            needs_vet: Cell::new(false),
-            transaction: Some(Rc::clone(self)),
-            partial_reply: RefCell::default(),
-            placement: self.placement,
-            // It keeps the first job in memory.
-            weight: self.weight,
-            ticket: self.ticket,
-            window: Rc::clone(&self.window),
-            proto: self.proto,
-        })
-    }
-
-    fn has_publisher(&self) -> bool {
-        self.is_exec && !self.profile.is_message() && self.messages().next().is_some()
-    }
-
-    /// Whether it is a script or an EXEC that may publish.
+    /// Whether it is a script, or an EXEC with one, that may publish.
     pub(crate) fn publishes_inside(&self) -> bool {
-        self.profile.publishes && self.profile.class == Class::ATOMIC || self.is_exec && self.messages().next().is_some()
+        self.profile.publishes_inside()
     }
 
     /// Whether a snapshot can answer it.
@@ -163,11 +123,7 @@ impl Job {
     }
 
     pub(super) fn is_answered(&self) -> bool {
-        match &self.transaction {
-            // A transaction that fails answers the client itself.
-            Some(transaction) => transaction.is_answered() && transaction.partial_reply.borrow().is_empty(),
-            None => matches!(self.stage.get(), Stage::Answered { .. }),
-        }
+        matches!(self.stage.get(), Stage::Answered { .. })
     }
 
     /// What the pace can learn from it.
@@ -179,6 +135,12 @@ impl Job {
     /// Its commands for participants.
     pub(super) fn commands(&self) -> impl Iterator<Item = &Routed> + Clone {
         self.plans.iter().flat_map(Plan::commands)
+    }
+
+    /// The same for a way of running them that checks no conditions.
+    pub(super) fn unconditional_commands(&self) -> impl Iterator<Item = &Routed> {
+        assert!(self.conditions.is_empty(), "the commands of a transaction never run without its conditions");
+        self.commands()
     }
 
     /// The places of its keys.
@@ -195,45 +157,22 @@ impl Job {
         Some(if self.is_exec { "exec" } else { spec.name })
     }
 
-    /// Its PUBLISH and SPUBLISH commands.
-    pub(super) fn messages(&self) -> impl Iterator<Item = &Pending> {
-        self.plans.iter().filter_map(Plan::message)
-    }
-
     /// Answers it with as many of `replies` as it has commands.
     pub(super) fn answer(&self, replies: &mut impl Iterator<Item = Bytes>) {
         let mut pieces = Vec::with_capacity(self.plans.len() + 1);
         if self.is_exec {
             pieces.push(self.written(|reply| reply.array(self.plans.len())));
         }
-        let mut partial = Vec::new();
         for plan in &self.plans {
             match plan {
                 Plan::Parts(_, parts) => {
                     pieces.extend(parts.merge(&Vec::from_iter(replies.by_ref().take(parts.commands().len())), self.proto))
                 }
                 Plan::Reply(reply) => pieces.push(reply.clone()),
-                Plan::Proxy(_) if self.has_publisher() => partial.extend(pieces.drain(..).map(Some).chain([None])),
                 _ => pieces.extend(replies.next()),
             }
         }
-        if partial.is_empty() {
-            return self.finish(&pieces);
-        }
-        partial.extend(pieces.into_iter().map(Some));
-        let bytes = partial.iter().flatten().map(Bytes::len).sum();
-        self.mark_answered(bytes);
-        self.window.count_partial_reply(bytes);
-        self.partial_reply.replace(partial);
-    }
-
-    /// Answers it with as many of `results` as it has messages.
-    pub(super) fn answer_messages(&self, results: &mut impl Iterator<Item = Result<Bytes, ExecError>>, upstreams: &Upstreams) {
-        let mut replies = results.map(|result| result.unwrap_or_else(|error| self.written(|reply| errors::exec(reply, &error, upstreams))));
-        let Some(transaction) = &self.transaction else { return self.answer(&mut replies) };
-        let partial = transaction.partial_reply.take();
-        self.window.forget_partial_reply(partial.iter().flatten().map(Bytes::len).sum());
-        self.finish(&Vec::from_iter(partial.into_iter().filter_map(|piece| piece.or_else(|| replies.next()))));
+        self.finish(&pieces);
     }
 
     /// Answers it after it has run among others, where the engine counts no transaction of one participant.
@@ -259,16 +198,12 @@ impl Job {
     }
 
     fn finish(&self, pieces: &[Bytes]) {
-        self.mark_answered(pieces.iter().map(Bytes::len).sum());
-        self.window.answer(self.ticket, pieces);
-    }
-
-    fn mark_answered(&self, reply_bytes: usize) {
-        let answered = Stage::Answered { reply_bytes };
+        let answered = Stage::Answered { reply_bytes: pieces.iter().map(Bytes::len).sum() };
         assert_eq!(self.stage.replace(answered), Stage::Running, "a job is answered once, by the round that has it");
         if let Some(name) = self.cross_shard_name() {
             self.window.count_cross_shard(name);
         }
+        self.window.answer(self.ticket, pieces);
     }
 
     fn written(&self, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Bytes {

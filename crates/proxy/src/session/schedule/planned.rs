@@ -29,7 +29,7 @@ pub(super) struct Planned<'a> {
 impl Planned<'_> {
     /// `None` if the request has to run exclusively.
     pub(super) fn profile(&self, executor: &Executor) -> Option<Profile> {
-        if !self.plans.is_empty() && self.plans.iter().all(|plan| plan.message().is_some()) {
+        if !self.is_exec && self.plans[0].message().is_some() {
             return Some(Profile::of_messages());
         }
         let unit_kind = self.unit_kind(executor)?;
@@ -133,7 +133,8 @@ fn can_be_scheduled(plan: &Plan) -> bool {
         Plan::Parts(..) | Plan::Streams(..) | Plan::Move(_) | Plan::Copies(_) => true,
         // Only the session counts the errors inside the reply to an EXEC.
         Plan::Reply(reply) => !reply.starts_with(b"-"),
-        _ => plan.message().is_some(),
+        // This includes a queued PUBLISH. It goes to its shard after the commands with keys, and later requests have to wait for it.
+        _ => false,
     }
 }
 

@@ -86,6 +86,11 @@ impl Profile {
         self.unit_kind == UnitKind::Message
     }
 
+    /// Whether it has a script that may publish. weft sends such messages only when the shard has answered the script's unit.
+    pub(super) fn publishes_inside(&self) -> bool {
+        self.publishes && !self.is_message()
+    }
+
     pub(super) fn has_conditions(&self) -> bool {
         !self.checked.is_empty()
     }

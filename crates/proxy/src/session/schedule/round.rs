@@ -11,6 +11,7 @@ use weft_shards::config::PipelineOrder;
 use super::components::{Components, Contents};
 use super::predecessors::{EarlierRequests, Predecessors};
 use super::profile::{Profile, UnitKind};
+use crate::order::Class;
 
 /// An unfinished request.
 #[derive(Clone, Copy)]
@@ -79,12 +80,15 @@ impl RoundPolicy {
             if profile.reads_clock && components.has_key_of(profile) {
                 break;
             }
-            let passes_message = has_left_message && profile.publishes;
+            let passes_message = has_left_message && Class::MESSAGE.followers(self.order).contains(profile.class);
             let delays_first = group.first().is_some_and(|first| profile.demand() > first.profile.demand());
             if passes_message || delays_first || depends_on_any(profile, &group) || !can_run_held(profile, components.add(profile)) {
                 break;
             }
             group.push(*request);
+            if profile.publishes_inside() {
+                break;
+            }
         }
         group
     }
@@ -150,7 +154,9 @@ impl RoundPolicy {
         let profile = request.profile;
         // A chain checks each condition after the commands before it. Any other unit checks all conditions first.
         let is_chain = matches!(profile.unit_kind, UnitKind::Chained(_));
+        let passes_message = self.order != PipelineOrder::None && unit[unit.len() - 1].profile.publishes_inside();
         profile.unit_kind == first.profile.unit_kind
+            && !passes_message
             && !profile.reads_clock
             && profile.demand() <= first.profile.demand()
             && unit.len() < self.unit_max(first).min(self.unit_max(request))
@@ -198,7 +204,6 @@ mod tests {
     use weft_shards::topology::ShardId;
 
     use super::*;
-    use crate::order::Class;
 
     /// Each word is a request: a letter for its kind, a digit for its shard, and a letter for its key.
     fn plan(order: PipelineOrder, words: &str, may_lock: impl Fn(usize) -> bool) -> Round {
@@ -209,7 +214,7 @@ mod tests {
                 b'R' => (Class::READ, chained),
                 b'W' => (Class::WRITE, chained),
                 b'P' => (Class::PUSH, chained),
-                b'S' | b'C' => (Class::ATOMIC, chained),
+                b'S' | b'C' | b'N' => (Class::ATOMIC, chained),
                 b'T' => (Class::ATOMIC, UnitKind::TwoPhase(shard.into())),
                 _ => (Class::MESSAGE, UnitKind::Message),
             };
@@ -220,9 +225,9 @@ mod tests {
                 used: smallvec::SmallVec::new(),
                 checked: Vec::new(),
                 writes: kind != b'R',
-                is_script: matches!(kind, b'S' | b'C'),
+                is_script: matches!(kind, b'S' | b'C' | b'N'),
                 reads_clock: kind == b'C',
-                publishes: kind == b'M',
+                publishes: matches!(kind, b'M' | b'N'),
                 is_confined: true,
             }
         };
@@ -241,7 +246,7 @@ mod tests {
             (PipelineOrder::Transactions, "S0a S0b R0c S0a W0d", free(&[&[0, 1, 2, 3, 4]])),
             (PipelineOrder::Transactions, "S0a R1b W2c R1d", free(&[&[0]])),
             (PipelineOrder::Transactions, "W1a P0q W2b P0q W1c M0- P0q", free(&[&[0, 4], &[2]])),
-            (PipelineOrder::Transactions, "S0a S1b M0- S2c S0d", Round::Held(vec![0, 1, 3, 4])),
+            (PipelineOrder::Transactions, "S0a S1b S2c M0- W0d S1e", Round::Held(vec![0, 1, 2, 4])),
             (PipelineOrder::Transactions, "M0- S0a S1b S2c S0d", free(&[&[0]])),
             (PipelineOrder::Transactions, "T0a S1b T1c", Round::Held(vec![0, 1, 2])),
             (PipelineOrder::All, "W0a R1b W2c R0d", Round::Held(vec![0, 1, 2, 3])),
@@ -267,6 +272,13 @@ mod tests {
     #[test]
     fn a_script_that_reads_the_clock_follows_no_request_in_a_chain() {
         for (words, expected) in [("C0a S0a C0a", free(&[&[0, 1]])), ("C0a C0b C0c C0d C0a", Round::Held(vec![0, 1, 2, 3]))] {
+            assert_eq!(plan(PipelineOrder::Transactions, words, |_| true), expected, "{words}");
+        }
+    }
+
+    #[test]
+    fn nothing_runs_together_with_an_earlier_script_that_publishes() {
+        for (words, expected) in [("S0a N0a W0a", free(&[&[0, 1]])), ("S0a S1b S2c N0d W1e", Round::Held(vec![0, 1, 2, 3]))] {
             assert_eq!(plan(PipelineOrder::Transactions, words, |_| true), expected, "{words}");
         }
     }

@@ -8,10 +8,8 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tokio::time::timeout;
 use weft_redis::command::returns_data;
 use weft_shards::metrics::Counter;
-use weft_shards::threshold::Threshold;
 use weft_shards::upstream::reply_room::{self, ReplyRoom as _};
 use weft_txn::chain::{self, ChainKind, Form};
 use weft_txn::{ExecError, Executed};
@@ -20,10 +18,10 @@ use super::job::{Job, Stage};
 use super::profile::UnitKind;
 use super::share::{READ_BYTES_MAX, Share};
 use crate::clients::budget::Claim;
+use crate::errors;
 use crate::execute::script::chain::{Chained, Ran};
 use crate::execute::{Executor, Preconditions, Work};
 use crate::paused::or_detour;
-use crate::{errors, queue};
 
 /// Jobs of one client in their order, while they run.
 pub(super) struct Unit<'a> {
@@ -63,14 +61,13 @@ impl<'a> Unit<'a> {
         }
     }
 
-    /// Runs the jobs, which all have the same [`UnitKind`], or all need to be vetted.
+    /// Runs the jobs, which all have the same [`UnitKind`].
     pub(super) async fn run(&self) {
         let services = &self.executor.services;
         let is_shared = self.jobs.len() > 1;
         let needs_replicas =
             services.config.transactions.wait.is_required() && self.jobs.iter().any(|job| job.is_exec && job.profile.writes);
         match self.jobs[0].profile.unit_kind {
-            _ if self.jobs[0].needs_vet.get() => Box::pin(self.vet()).await,
             UnitKind::Message => Box::pin(self.publish()).await,
             _ if self.jobs.iter().any(|job| job.call.is_some()) => Box::pin(self.chain()).await,
             UnitKind::Chained(_) if is_shared && self.needs_chain() => Box::pin(self.chain()).await,
@@ -94,7 +91,7 @@ impl<'a> Unit<'a> {
     /// Runs plain commands of one participant, unless they would have to wait. Then they go on in smaller units.
     pub(super) async fn try_once(&self) {
         let Executor { services, proto, .. } = self.executor;
-        let commands = Vec::from_iter(self.jobs.iter().flat_map(|job| job.commands()).cloned());
+        let commands = Vec::from_iter(self.jobs.iter().flat_map(|job| job.unconditional_commands()).cloned());
         match services.blocking.writing(&mut { self.jobs }, async |_| Box::pin(services.engine.try_batch(&commands, *proto)).await).await {
             Ok(replies) if self.may_hide_refusal(&replies) => mark_exclusive(self.jobs),
             Ok(replies) => {
@@ -133,7 +130,7 @@ impl<'a> Unit<'a> {
 
     /// Runs reads as one snapshot, unless that would need locks.
     pub(super) async fn try_snapshot(&self) {
-        let reads = Vec::from_iter(self.jobs.iter().flat_map(|job| job.commands()).cloned());
+        let reads = Vec::from_iter(self.jobs.iter().flat_map(|job| job.unconditional_commands()).cloned());
         match self.executor.services.engine.snapshots.try_read(reads, self.executor.proto).await.transpose() {
             Some(Ok(replies)) if self.may_hide_refusal(&replies) => {}
             Some(replies) => self.conclude(replies),
@@ -172,21 +169,11 @@ impl<'a> Unit<'a> {
 
     async fn publish(&self) {
         let Executor { services, proto, .. } = self.executor;
-        let messages = Vec::from_iter(self.jobs.iter().flat_map(|job| job.messages()).map(|message| message.request.clone()));
-        let mut results = services.pubsub.publish(&messages, *proto).await.into_iter();
-        for job in self.jobs {
-            job.answer_messages(&mut results, &services.upstreams);
-        }
-    }
-
-    /// Asks the shards whether they allow the messages of these transactions. If one does not, or is slow, each asks again by itself.
-    async fn vet(&self) {
-        let vetted = queue::vet(&self.executor.services.engine.shards, self.jobs.iter().flat_map(|job| job.messages()));
-        if !matches!(timeout(VET_PATIENCE.duration(), vetted).await, Ok(Ok(()))) {
-            mark_exclusive(self.jobs);
-        }
-        for job in self.jobs {
-            job.needs_vet.set(false);
+        let messages = self.jobs.iter().filter_map(|job| job.plans[0].message());
+        let requests = Vec::from_iter(messages.map(|message| message.request.clone()));
+        let results = services.pubsub.publish(&requests, *proto).await;
+        for (job, result) in self.jobs.iter().zip(results) {
+            self.deliver(job, result);
         }
     }
 
@@ -277,6 +264,3 @@ fn counter(job: &Job) -> Option<Counter> {
         _ => None,
     }
 }
-
-/// A shard that takes longer has probably failed, and only some of the transactions may need it.
-const VET_PATIENCE: Threshold = Threshold::from_millis(1000);

@@ -28,7 +28,7 @@ impl Snapshot<'_> {
         }
         let jobs = || self.reads.iter().map(|read| &self.jobs[read.job]);
         let mut commands = Vec::with_capacity(self.reads.len());
-        commands.extend(jobs().flat_map(|job| job.commands()).cloned());
+        commands.extend(jobs().flat_map(|job| job.unconditional_commands()).cloned());
         let read = Box::pin(executor.services.engine.snapshots.try_read_after(&commands, executor.proto, locked));
         let replies = self.share.try_reads(REPLY_BYTES_MAX / READ_BYTES_MAX, read).await??;
         // The reads went without MULTI, so an error may be a refusal that has to abort an EXEC.
