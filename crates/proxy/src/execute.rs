@@ -52,6 +52,8 @@ pub(crate) struct Executor {
     pub(crate) noloop_client: Option<u64>,
     /// When its requests began to run.
     pub(crate) begun: Instant,
+    /// Set for an EXEC that has a PUBLISH before a script. The session then sends the messages of both in the order of the commands.
+    pub(crate) deferred_notes: Option<Box<notes::DeferredNotes>>,
 }
 
 /// The parts of a worker that running a request needs.

@@ -98,6 +98,24 @@ impl Queue {
         })
     }
 
+    /// Whether a script or a function follows a PUBLISH or an SPUBLISH.
+    pub(crate) fn has_script_after_message(&self) -> bool {
+        let rest = self.plans.iter().skip_while(|plan| plan.message().is_none());
+        rest.filter_map(Plan::request).any(|(spec, _)| spec.handling == Handling::Script)
+    }
+
+    /// Routes its messages to `place`, so that they run in that server's MULTI. Returns them.
+    pub(crate) fn route_messages_to(&mut self, place: Place) -> Vec<Request> {
+        let mut messages = Vec::new();
+        for plan in &mut self.plans {
+            if let Some(Pending { spec, request }) = plan.message() {
+                messages.push(request.clone());
+                *plan = Plan::OneShard(Routed::new(spec, request.clone(), place, command::Keys::new()));
+            }
+        }
+        messages
+    }
+
     /// Whether any of the commands has keys.
     pub(crate) fn names_keys(&self) -> bool {
         self.plans.iter().any(|plan| plan.db().is_some())

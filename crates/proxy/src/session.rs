@@ -181,6 +181,7 @@ impl Session {
             caller: self.caller(),
             noloop_client: self.client.profile.tracking.filter(|terms| terms.noloop).map(|_| self.client.id()),
             begun: Instant::now(),
+            deferred_notes: None,
         }
     }
 

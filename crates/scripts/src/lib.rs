@@ -220,7 +220,8 @@ impl Computations {
     }
 
     /// Carries out `commands` in order as one transaction, if no key of `watch` has changed. Also returns the messages that their scripts
-    /// have published. An error that names undeclared keys leaves the watch and the locks for the next try, which continues `search`.
+    /// have published, each with the index of its command. An error that names undeclared keys leaves the watch and the locks for the next
+    /// try, which continues `search`.
     ///
     /// # Errors
     /// See [`ExecError`].
@@ -230,7 +231,7 @@ impl Computations {
         search: &mut Search,
         watch: &mut Option<Watch>,
         proto: Proto,
-    ) -> Result<(Executed, Vec<[Bytes; 3]>), ExecError> {
+    ) -> Result<(Executed, Vec<(usize, [Bytes; 3])>), ExecError> {
         let start = Instant::now();
         let mut steps = Steps::of(commands, search)?;
         let (mut holds, mut tries, mut rounds) = (watch.is_some() || steps.write() || steps.search.needs_locks(), 0, 0);

@@ -23,8 +23,8 @@ use crate::{Computations, CrossShardCommand, Round, Search, Setback, room};
 pub(super) struct Steps<'a> {
     steps: Vec<Step>,
     pub(super) search: &'a mut Search,
-    /// The messages that the scripts have published in the last round.
-    pub(super) messages: Vec<[Bytes; 3]>,
+    /// The messages that the scripts have published in the last round, each with the index of the client's command.
+    pub(super) messages: Vec<(usize, [Bytes; 3])>,
 }
 
 enum Step {
@@ -115,10 +115,15 @@ impl<'a> Steps<'a> {
 
     /// The replies to the client's commands, unless another round is needed. Keeps the messages of `worked`.
     pub(super) fn replies(&mut self, computations: &Computations, worked: &Worked, proto: Proto) -> Round<Vec<Bytes>> {
-        self.messages = worked.notes.values().flat_map(|notes| notes.messages.iter().cloned()).collect();
+        self.messages.clear();
         let (mut rest, mut own) = (&worked.replies[..], Vec::with_capacity(self.steps.len()));
         // The steps behind a SORT without a reply have not seen its effect, but they will probably read the same keys.
-        for step in &mut self.steps {
+        for (index, step) in self.steps.iter_mut().enumerate() {
+            if matches!(step, Step::Plain(_))
+                && let Some(notes) = worked.notes.get(&(worked.replies.len() - rest.len()))
+            {
+                self.messages.extend(notes.messages.iter().map(|message| (index, message.clone())));
+            }
             let some = rest.split_off(..step.commands()).ok_or(ExecError::Unreachable)?;
             own.extend(if let Step::Sort(sorting) = step { sorting.end(computations, some, proto)? } else { some.first().cloned() });
         }

@@ -135,3 +135,34 @@ fn a_later_write_does_not_overtake_a_message() {
         }
     }
 }
+
+#[test]
+fn the_messages_of_a_transaction_and_of_its_scripts_keep_their_order() {
+    const TELL: &str = "redis.call('PUBLISH','news',ARGV[1])";
+    for (mode, count) in [(Mode::Static, 1), (Mode::Static, 3), (Mode::Cluster, 3)] {
+        let shards = Shards::start(mode, Flavor::Redis, count);
+        let weft = setup(&shards, "transactions").start();
+        let mut client = weft.client();
+        let mut subscriber = subscribe(weft.client());
+        let library = format!("#!lua name=lib\nredis.register_function('tell', function(KEYS, ARGV) {TELL} end)");
+        client.must_bulk(&["FUNCTION", "LOAD", &library], "lib");
+        for script in [format!("EVAL {TELL} 1 {{a}}"), format!("EVAL {TELL} 2 a b"), "FCALL tell 1 a".to_owned()] {
+            for other in ["PING", "MSET a 1 b 2 c 3", "RENAME a b", "GET {a}"] {
+                let request = format!("MULTI; PUBLISH news 1; {other}; {script} 2; PUBLISH news 3; {script} 4; EXEC; PUBLISH news end");
+                pipeline(&mut client, [request.clone()]);
+                let expected = ["1", "2", "3", "4"].map(|text| Reply::array(["message", "news", text]));
+                assert_eq!(heard(&mut subscriber), expected, "{mode:?}, {count}, {request}");
+            }
+        }
+        if mode == Mode::Static {
+            let request = format!("MULTI; PUBLISH news 1; SET a 1; SELECT 1; EVAL {TELL} 1 a 2; SELECT 0; EXEC; PUBLISH news end");
+            pipeline(&mut client, [request]);
+            assert_eq!(heard(&mut subscriber), ["1", "2"].map(|text| Reply::array(["message", "news", text])), "two databases, {count}");
+        }
+        let other = setup(&shards, "transactions").start();
+        let _more = [&weft, &weft, &other, &other, &other].map(|weft| subscribe(weft.client()));
+        let replies = pipeline(&mut client, [format!("MULTI; PUBLISH news 1; EVAL {TELL} 0 2; EXEC; PUBLISH news end")]);
+        assert_eq!(replies[3], Reply::Array(vec![Reply::Integer(6), Reply::Nil]), "{mode:?}, {count}");
+        assert_eq!(heard(&mut subscriber), ["1", "2"].map(|text| Reply::array(["message", "news", text])), "{mode:?}, {count}");
+    }
+}

@@ -141,7 +141,7 @@ impl Executor {
             }
         }
         let search = Search::on(preconditions.conditions.clone());
-        self.services.compute(search, commands, &mut preconditions.watch, self.proto, self.caller.clone()).await
+        self.services.compute(search, commands, &mut preconditions.watch, self).await
     }
 
     /// Lets some shard refuse a malformed `command`.

@@ -73,10 +73,9 @@ impl PubSub {
     /// The replies to `messages`, each a PUBLISH or SPUBLISH. Those for one shard go together, in their order.
     pub(crate) async fn publish(&self, messages: &[Request], proto: Proto) -> Vec<Result<Bytes, ExecError>> {
         let (mut results, mut shards) = (vec![Err(ExecError::Unreachable); messages.len()], BTreeMap::<ShardId, Vec<usize>>::new());
-        for (number, topic) in messages.iter().map(topic_of).enumerate() {
-            // If a shard does not confirm, its subscriber gets an error, and no message.
-            let _ = tokio::time::timeout(self.upstreams.config().reply_timeout, self.hub.census().all_hear(&topic)).await;
-            self.place_of(&topic).into_iter().for_each(|place| shards.entry(place.shard).or_default().push(number));
+        for (number, message) in messages.iter().enumerate() {
+            self.wait_for_subscribers(message).await;
+            self.place_of(&topic_of(message)).into_iter().for_each(|place| shards.entry(place.shard).or_default().push(number));
         }
         let published =
             shards.iter().map(|(shard, numbers)| self.publish_at(*shard, numbers.iter().map(|at| messages[*at].clone()).collect(), proto));
@@ -86,6 +85,23 @@ impl PubSub {
             .zip(join_all(published).await.into_iter().flatten())
             .for_each(|(number, result)| results[*number] = result);
         results
+    }
+
+    /// Waits until the shards have confirmed the subscriptions that should hear `message`.
+    pub(crate) async fn wait_for_subscribers(&self, message: &Request) {
+        // If a shard does not confirm, its subscriber gets an error, and no message.
+        let _ = tokio::time::timeout(self.upstreams.config().reply_timeout, self.hub.census().all_hear(&topic_of(message))).await;
+    }
+
+    /// How many receivers are missing from the reply of `shard`, which has published `message` as a part of a transaction.
+    pub(crate) async fn uncounted_receivers(&self, message: &Request, shard: ShardId) -> i64 {
+        let topic = topic_of(message);
+        let census = self.hub.census();
+        let own = census.excess(&topic).as_ref().map_or(0, Excess::receivers);
+        let own_markers = census.excess_subscribers(&topic);
+        let Ok(answer) = self.engine.shards.one_shard(shard, &markers(&topic), 0, Proto::Resp2).await else { return own };
+        let all_markers = self.markers(&topic, &counts(&answer)).await;
+        own + (all_markers - own_markers).max(0)
     }
 
     async fn publish_at(&self, shard: ShardId, messages: Vec<Request>, proto: Proto) -> Vec<Result<Bytes, ExecError>> {

@@ -29,10 +29,10 @@ use super::submit::REQUEST_BYTES_MAX;
 use crate::clients::state::Queued;
 use crate::commands::local;
 use crate::errors;
-use crate::execute::{Preconditions, Work};
+use crate::execute::{Executor, Preconditions, Work};
 use crate::order::Class;
 use crate::queue::{Queue, vet};
-use crate::window::{RequestClass, Shape, Window};
+use crate::window::{RequestClass, Shape, Window, add_receivers};
 
 impl Session {
     /// MULTI, DISCARD, EXEC, WATCH, UNWATCH.
@@ -355,11 +355,15 @@ impl Session {
             watch.add_wildcard();
         }
         let own_scripts = context.services.scripts.preload(&queue).await;
+        let mut executor = self.executor();
+        if queue.has_script_after_message() {
+            Box::pin(self.keep_message_order(&mut queue, way, &mut executor)).await;
+        }
         let executed = if let Some(broken) = broken {
             broken
         } else {
             let plans = SmallVec::<[&Plan; 8]>::from_iter(&queue.plans);
-            self.executor().run(Work { way, plans: &plans, is_scheduled: false }, Some(&mut Preconditions { conditions, watch })).await
+            executor.run(Work { way, plans: &plans, is_scheduled: false }, Some(&mut Preconditions { conditions, watch })).await
         };
         if let Some(mut contention_hint) = contention_hint {
             contention_hint.set_broken(matches!(executed, Ok(Executed::WatchBroken)));
@@ -373,7 +377,7 @@ impl Session {
         let slow = context.clients.slow_log.is_slow(begun.elapsed()).then(|| queue.words());
         match executed {
             Ok(Executed::Replies(replies)) => {
-                self.exec_replies(queue, replies).await;
+                self.exec_replies(queue, replies, &executor).await;
             }
             Ok(Executed::WatchBroken) => {
                 context.counts.count(Counter::WatchAborts);
@@ -387,8 +391,24 @@ impl Session {
         carried_out
     }
 
+    /// Keeps the messages of the scripts in `queue` from overtaking an earlier PUBLISH.
+    async fn keep_message_order(&self, queue: &mut Queue, way: Way, executor: &mut Executor) {
+        // A read-only script cannot publish, and a transaction that only reads may run more than once.
+        let script = queue.plans.iter().flat_map(Plan::commands).find(|command| command.is_script() && command.writes());
+        match script.map(|script| script.place) {
+            // A single server publishes the messages of scripts at once, so it has to publish the others too.
+            Some(place) if way != Way::Copies && self.context.upstreams.map().is_one_server() => {
+                for message in queue.route_messages_to(place) {
+                    self.context.services.pubsub.wait_for_subscribers(&message).await;
+                }
+            }
+            _ => executor.deferred_notes = Some(Box::default()),
+        }
+    }
+
     /// Writes EXEC's array. `replies` are those of the shards' commands, in the order of the plans.
-    async fn exec_replies(&mut self, queue: Queue, replies: Vec<Bytes>) {
+    async fn exec_replies(&mut self, queue: Queue, replies: Vec<Bytes>, executor: &Executor) {
+        let reply_count = replies.len();
         let mut replies = replies.into_iter();
         // Messages that arrive meanwhile go after the array.
         let _messages = self.window.withhold();
@@ -406,7 +426,14 @@ impl Session {
                     let _ = replies.next();
                     Box::pin(self.run_plan(Ok(plan))).await;
                 }
+                Plan::OneShard(message) if matches!(message.spec.name, "publish" | "spublish") => {
+                    let uncounted = Box::pin(executor.services.pubsub.uncounted_receivers(&message.request, message.place.shard)).await;
+                    self.window.reply_with(replies.next().map(|reply| add_receivers(&reply, uncounted)));
+                }
                 _ => self.window.reply_with(replies.next()),
+            }
+            if executor.deferred_notes.is_some() {
+                Box::pin(executor.pass_on_deferred(reply_count - replies.len())).await;
             }
         }
     }

@@ -4,14 +4,13 @@
 //! An EVALSHA whose script weft does not have gets a server's answer to an unknown script. The text of a function comes from a shard.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use weft_redis::command::{self, Keys};
-use weft_redis::resp::{Proto, error_reply};
+use weft_redis::resp::error_reply;
+use weft_scripts::sandbox;
 use weft_scripts::sandbox::notes::Notes;
-use weft_scripts::sandbox::{self, Caller};
 use weft_scripts::{CrossShardCommand, Search};
 use weft_shards::config::MultiKey;
 use weft_shards::route::{self, Place};
@@ -27,7 +26,7 @@ use crate::scripts::{is_by_text, is_function, is_loaded_by};
 impl Executor {
     /// Runs one `command` on copies.
     pub(crate) async fn compute(&self, command: CrossShardCommand) -> Result<Bytes, ExecError> {
-        match self.services.compute(Search::default(), vec![command], &mut None, self.proto, self.caller.clone()).await? {
+        match self.services.compute(Search::default(), vec![command], &mut None, self).await? {
             Executed::Replies(mut replies) => replies.pop().ok_or(ExecError::Unreachable),
             // Nothing is watched.
             Executed::WatchBroken => Err(ExecError::LockWait),
@@ -36,15 +35,14 @@ impl Executor {
 }
 
 impl Services {
-    /// Runs `commands` as one transaction, and wakes the clients that wait for the keys that they write. Scripts are held to the rights of
-    /// `caller`.
+    /// Runs `commands` as one transaction, and wakes the clients that wait for the keys that they write. Scripts run for the client of
+    /// `executor`.
     pub(crate) async fn compute(
         &self,
         search: Search,
         mut commands: Vec<CrossShardCommand>,
         watch: &mut Option<Watch>,
-        proto: Proto,
-        caller: Option<Arc<Caller>>,
+        executor: &Executor,
     ) -> Result<Executed, ExecError> {
         for command in &mut commands {
             let shard = command.keys.first().map(|(_, place)| place.shard);
@@ -60,12 +58,12 @@ impl Services {
                 }
             }
             command.is_monitored = self.monitor.is_any();
-            command.caller = caller.clone().filter(|_| command.is_script());
+            command.caller = executor.caller.clone().filter(|_| command.is_script());
         }
         let running = self.running(&commands);
         let evals = commands.iter().filter(|command| is_by_text(command.spec));
         let evals = Vec::from_iter(evals.map(|command| (command.spec, command.request.clone())));
-        let run = async |commands: &mut Vec<_>| self.compute_finding_keys(search, commands, watch, proto, caller.as_deref()).await;
+        let run = async |commands: &mut Vec<_>| self.compute_finding_keys(search, commands, watch, executor).await;
         let (executed, unshared) = tokio::join!(
             self.blocking.writing(&mut commands, run),
             self.scripts.find_unshared(evals.iter().map(|(spec, request)| (*spec, request))),
@@ -83,8 +81,7 @@ impl Services {
         mut search: Search,
         commands: &mut [CrossShardCommand],
         watch: &mut Option<Watch>,
-        proto: Proto,
-        caller: Option<&Caller>,
+        executor: &Executor,
     ) -> Result<Executed, ExecError> {
         let (begun, patience) = (Instant::now(), self.config.transactions.patience);
         let mut runs = 0;
@@ -93,7 +90,7 @@ impl Services {
             // A run with stand-ins cannot count, so every other run has none.
             self.allow_guesses(commands, runs >= PLAIN_RUNS && runs % 2 == 0);
             runs += 1;
-            match self.computations.compute(commands.to_vec(), &mut search, watch, proto).await {
+            match self.computations.compute(commands.to_vec(), &mut search, watch, executor.proto).await {
                 Err(ExecError::Undeclared) if runs > RUNS_OWED && begun.elapsed() >= patience => {
                     break Err(ExecError::Rejected(error_reply::undeclared_time_limit(patience)));
                 }
@@ -126,7 +123,7 @@ impl Services {
         }
         let executed = match computed {
             Ok((Executed::Replies(replies), messages)) => {
-                self.pass_on(messages, caller).await;
+                executor.pass_on_or_defer(messages).await;
                 Ok(Executed::Replies(replies))
             }
             Ok((executed, _)) => Ok(executed),

@@ -217,10 +217,10 @@ impl Executor {
             if call.script.is_new && is_loaded_by(&answer.reply) {
                 services.scripts.share(spec, request).await;
             }
+            messages.extend(answer.messages.into_iter().map(|message| (read.len(), message)));
             read.push(answer.reply);
-            messages.extend(answer.messages);
         }
-        services.pass_on(messages, self.caller.as_deref()).await;
+        self.pass_on_or_defer(messages).await;
         Ok(read)
     }
 }
