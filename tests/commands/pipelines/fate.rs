@@ -226,6 +226,27 @@ fn a_prepare_that_outlasts_its_lease_fails_no_transaction_for_a_condition() {
 }
 
 #[test]
+fn a_slow_transaction_with_an_expiring_condition_keeps_no_other_key_locked() {
+    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let proxy = FaultProxy::start(shards.servers()[0].address());
+    let patient = setup(&shards, "transactions").set("upstream.reply_timeout_ms", 60_000).set("transactions.patience_ms", 600_000);
+    let weft = patient.through(&proxy, &shards.servers()[0]).start();
+    let mut client = weft.client();
+    let lease = shards.key_on(1, "lease");
+    client.must_ok(&["SET", &lease, "me", "EX", "300"]);
+    let keys = keys(&shards, "k", 6);
+    let request = |keys: &[String]| format!("MULTI; APPEND {} mark; INCR {}; EXEC IFEQ {lease} me; INCR {}", keys[0], keys[1], keys[2]);
+    proxy.set(Way::Requests, "mark", Fault::Hold);
+    send(&mut client, keys.chunks(3).map(request));
+    proxy.must_spring();
+    weft.client().must_int(&["INCR", &keys[2]], 1);
+    proxy.release();
+    let replies = receive(&mut client, 10);
+    assert_eq!(replies[3..5], [Reply::array([4_i64, 1]), Reply::Integer(2)]);
+    assert_eq!(replies[8..], [Reply::array([4_i64, 1]), Reply::Integer(1)]);
+}
+
+#[test]
 fn a_request_waits_for_no_lock_of_a_later_one() {
     let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
     let weft = setup(&shards, "transactions").start();

@@ -88,7 +88,7 @@ pub(super) async fn run_met_conditions(unit: &Unit<'_>, contention: &Rc<Contenti
 enum Attempt {
     /// The jobs have run as far as they could.
     Made,
-    /// No job has run, because earlier reads were slow or the snapshot has failed. The same jobs may form the next group.
+    /// No job has run, because earlier reads were slow, the snapshot has failed, or a job had to leave. The jobs may form the next group.
     Postponed,
 }
 
@@ -149,8 +149,8 @@ enum Conditions {
 struct Judged<'a> {
     met: Vec<&'a Portion>,
     unmet: Vec<(&'a Portion, Unmet)>,
-    /// A key may expire before the prepare checks it, so chains that write have to wait for the outcome.
-    may_expire: bool,
+    /// Their conditions are met, but a key may expire before the prepare checks it.
+    expiring: Vec<&'a Portion>,
 }
 
 impl Group<'_> {
@@ -185,15 +185,14 @@ impl Group<'_> {
         };
         snapshot.note(replies, &self.results);
         self.executor.services.counts.add(Counter::WayUnlockedRead, self.layout.unlocked.len() as u64);
-        self.run_locked(holds, patience).await?;
-        Ok(Attempt::Made)
+        self.run_locked(holds, patience).await
     }
 
     /// Commits the transaction, and runs the chains.
-    async fn run_locked(&self, mut holds: Vec<Hold>, patience: Duration) -> Result<(), ExecError> {
+    async fn run_locked(&self, mut holds: Vec<Hold>, patience: Duration) -> Result<Attempt, ExecError> {
         let Some(mut transaction) = holds.split_off(self.layout.shards.len()).pop() else {
             self.run_shards(holds, patience).await;
-            return Ok(());
+            return Ok(Attempt::Made);
         };
         let lease = self.executor.services.config.transactions.lease;
         let judged = match timeout(lease, self.judge_conditions(&mut transaction)).await.unwrap_or(Err(ExecError::LockWait)) {
@@ -203,10 +202,17 @@ impl Group<'_> {
                 return Err(error);
             }
         };
+        // If a condition failed after a chain has written, the transaction's other jobs could not go again in their order. Nor may the
+        // chains keep their keys locked until a slow shard has voted. So these jobs run outside any group.
+        if !judged.expiring.is_empty() {
+            for portion in &judged.expiring {
+                self.jobs[portion.job].unit_max.set(Some(1));
+            }
+            release(holds.into_iter().chain([transaction]), patience).await;
+            return Ok(Attempt::Postponed);
+        }
         let mut commit = Box::pin(self.commit(transaction, &judged));
-        // If a condition failed after a chain has written, the transaction's other jobs could not go again in their order.
-        let committed = if judged.may_expire { Ok((&mut commit).await) } else { timeout(lease, &mut commit).await };
-        match committed {
+        match timeout(lease, &mut commit).await {
             Ok(Ok(())) => self.run_shards(holds, patience).await,
             Ok(Err(refusal)) => {
                 release(holds, patience).await;
@@ -216,7 +222,7 @@ impl Group<'_> {
             // jobs are like those of a lost hold.
             Err(_) => drop(join(commit, self.run_shards(holds, patience)).await),
         }
-        Ok(())
+        Ok(Attempt::Made)
     }
 
     /// Takes a hold for each shard with chains, and a last one for the transaction.
@@ -282,12 +288,14 @@ impl Group<'_> {
         let replies = hold.probe(&conditions).await?.ok_or(ExecError::LockWait)?;
         let commit_max = services.config.transactions.lease + services.config.transactions.patience;
         let fields_expire = services.engine.shards.abilities().expire_fields;
-        let may_expire = chains_write && condition::may_end_within(&conditions, &replies, commit_max, fields_expire);
-        let mut judged = Judged { may_expire, ..Judged::default() };
+        let mut judged = Judged::default();
         let mut replies = replies.into_iter();
         for portion in staged {
-            match condition::first_unmet(&self.jobs[portion.job].conditions, &mut replies).map_err(ExecError::Refused)? {
+            let conditions = &self.jobs[portion.job].conditions;
+            let may_expire = condition::may_end_within(conditions, replies.as_slice(), commit_max, fields_expire);
+            match condition::first_unmet(conditions, &mut replies).map_err(ExecError::Refused)? {
                 Some(unmet) => judged.unmet.push((portion, unmet)),
+                None if may_expire && chains_write => judged.expiring.push(portion),
                 None => judged.met.push(portion),
             }
         }
