@@ -99,7 +99,7 @@ const LAYERS: &[(&str, &str)] = &[
     // Only the modules after the type `Session` may see it.
     (
         "crates/proxy/src/session/",
-        "state backoff schedule placement task::closing task::socket context admission::departed forward::apart forward::overtake \
+        "state backoff schedule placement task::closing task::socket context forward::apart forward::overtake \
          forward::replica_reads forward::script Session permission admission submit forward multi connection run_exclusive dispatch task",
     ),
     ("crates/proxy/src/session/schedule/", "profile predecessors components contention pace share planned job round unit held again"),

@@ -183,6 +183,43 @@ fn departed_clients_of_a_frozen_shard_take_bounded_memory_and_cost_other_shards_
 }
 
 #[test]
+fn departed_writers_of_a_paused_shard_count_with_their_memory_and_stop_no_read() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let setup = patient(&shards).set("limits.clients_bytes_max", 16 << 20).set("upstream.reply_timeout_ms", 600_000);
+        let admin = Administered::with(setup.set("workers", 1));
+        let [key, log] = ["k", "log"].map(|name| shards.key_on(1, name));
+        let healthy = shards.key_on(0, "k");
+        let mut reader = admin.weft.client();
+        reader.must_ok(&["SET", &key, "value"]);
+        let refuses_writes = |client: &mut Client| {
+            client.must_ok("MULTI");
+            let reply = client.call(&["RPUSH", &log, "x"]);
+            client.must_ok("DISCARD");
+            matches!(reply, Reply::Error(text) if text.starts_with("UNAVAILABLE"))
+        };
+
+        shards.servers()[1].client().must_ok("CLIENT PAUSE 600000 WRITE");
+        for _ in 0..700 {
+            send_and_close(&admin.weft, &encode(&["RPUSH", &log, &"x".repeat(100)]));
+        }
+        eventually(PATIENCE, "weft finds the shard stalled", || admin.has_problem("unhealthy"));
+        assert!(!refuses_writes(&mut reader), "{mode:?}: 700 small writes fit in 8 MiB");
+
+        eventually(PATIENCE, "large writes use up the budget", || {
+            send_and_close(&admin.weft, &encode(&["RPUSH", &log, &"x".repeat(12_000)]).repeat(4));
+            refuses_writes(&mut reader)
+        });
+        reader.must_bulk(&["GET", &key], "value");
+        reader.must_int(&["EXISTS", &key, &healthy], 1);
+        reader.must_bulk(&["EVAL_RO", "return redis.call('GET', KEYS[1])", "1", &key], "value");
+        reader.must_ok("MULTI");
+        reader.must_queue(&["GET", &key]);
+        reader.must_reply("EXEC", Reply::array(["value"]));
+    }
+}
+
+#[test]
 fn behind_a_lock_only_the_departed_clients_beyond_the_budget_are_shed() {
     let shards = Shards::fixed(Flavor::Redis, 2);
     let admin = Administered::with(patient(&shards).set("limits.clients_bytes_max", 16 << 20).set("workers", 1));

@@ -7,7 +7,8 @@
 //! When it is used up, two things keep it from growing:
 //!
 //! - New requests for a shard that does not answer are [refused](Departed::refuses). That applies to all clients, because any of them may
-//!   close next, and a request cannot be taken back from the buffer of a shared connection.
+//!   close next, and a request cannot be taken back from the buffer of a shared connection. A shard that only pauses its writes still
+//!   gets the reads of connected clients, on other connections.
 //! - The newest departed clients whose backlog has stopped moving are shed.
 //!
 //! Neither affects a client whose shards answer and whose keys are free.
@@ -158,7 +159,11 @@ impl Departed {
             return;
         }
         // A request is copied into the buffer of its connection.
-        let bytes = SESSION_BYTES + 2 * (undispatched + window.unanswered_bytes()) + window.buffered();
+        let mut bytes = SESSION_BYTES + 2 * (undispatched + window.unanswered_bytes()) + window.buffered();
+        let is_all_forwarded = undispatched == 0 && !window.is_settled() && !window.is_again();
+        if !is_all_forwarded && entry.claim.strong_count() > 0 {
+            bytes += FUTURE_BYTES;
+        }
         // The lower bound limits the number of sessions. The upper one keeps a single large request from using up the budget.
         let bytes_max = self.budget.departed_max();
         let bytes = bytes.max(bytes_max / self.clients_max()).min(bytes_max / 4);
@@ -187,8 +192,11 @@ fn shed_newest(sessions: &[Entry], mut excess: usize, now: Instant) {
     }
 }
 
-/// The memory of a session and of the future of a request that waits.
-const SESSION_BYTES: usize = 16 * 1024;
+/// The resident memory of a session whose requests are all on the fast path.
+const SESSION_BYTES: usize = 5 * 1024;
+
+/// What a request adds that runs outside the fast path. A script's future is the largest.
+const FUTURE_BYTES: usize = 14 * 1024;
 
 /// How many sessions are checked for each one that begins.
 const SESSIONS_PER_ARRIVAL: usize = 16;

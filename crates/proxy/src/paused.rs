@@ -20,6 +20,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request};
+use weft_shards::metrics::Health;
+use weft_shards::plan::Plan;
 use weft_shards::route::{Place, Routed, Site};
 use weft_shards::threshold::Threshold;
 use weft_shards::upstream::{Leased, Node, Upstreams};
@@ -88,6 +90,14 @@ impl Detours {
             conn.set_watching(false);
         }
         Some(replies)
+    }
+
+    /// Whether a server of `plans` is known to hold its shared connections back, while it answers on others. A read then begins with the
+    /// detour.
+    pub(crate) fn is_pause_known(&self, plans: &[&Plan]) -> bool {
+        let is_paused = |node: &Node| node.is_stalled() && node.health() == Health::Unable;
+        let is_needed = |shard| plans.iter().flat_map(|plan| plan.places()).any(|place| place.shard == shard);
+        self.upstreams.map().ids().any(|shard| self.upstreams.with_primary(shard, is_paused) == Some(true) && is_needed(shard))
     }
 
     /// Whether the server of `place` holds clients back.

@@ -42,7 +42,7 @@ impl Administered {
     }
 
     /// Whether the metrics have the problem `name`. Unlike the console, a scrape starts no check.
-    fn has_problem(&self, name: &str) -> bool {
+    pub(crate) fn has_problem(&self, name: &str) -> bool {
         let series = format!("weft_problem{{problem=\"{name}\",");
         self.answer("GET /metrics").1.lines().find(|line| line.starts_with(&series)).expect(name).ends_with(" 1")
     }

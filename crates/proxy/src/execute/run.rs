@@ -56,6 +56,11 @@ impl Executor {
             ([Plan::Malformed(command)], None) => Box::pin(self.ask_for_error(command)).await,
             (_, preconditions) if may_bypass_pause(work, preconditions.as_deref()) => {
                 let is_exec = preconditions.is_some();
+                if services.detours.is_pause_known(plans)
+                    && let Some(executed) = Box::pin(self.read_during_pause(plans, is_exec)).await
+                {
+                    return Ok(executed);
+                }
                 return or_detour(pin!(self.run_in_engine(work, preconditions)), async || {
                     self.read_during_pause(plans, is_exec).await.map(Ok)
                 })

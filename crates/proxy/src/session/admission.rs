@@ -1,6 +1,6 @@
 //! Hot path: decides whether a request runs, and answers those that do not: unknown commands, wrong arguments, lacking rights.
 
-mod departed;
+pub(super) mod departed;
 
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
@@ -8,7 +8,6 @@ use std::time::Instant;
 use tracing::level_filters::LevelFilter;
 use weft_redis::command::{self, CommandSpec, Handling, LookupError};
 use weft_redis::resp::{Proto, ProtocolError, ReplyWriter, Request, error_reply};
-use weft_shards::metrics::Counter;
 use weft_shards::plan::Pending;
 use weft_shards::sampler;
 
@@ -127,19 +126,6 @@ impl Session {
     /// Whether the client has subscriptions in RESP2, which leaves it few commands.
     fn is_listening(&self) -> bool {
         self.client.proto() == Proto::Resp2 && self.client.profile.subscriptions.any()
-    }
-
-    /// Answers `pending` with `UNAVAILABLE` if it would add to the backlog of departed clients. Returns whether it did.
-    #[cold]
-    pub(super) fn refuse_for_departed(&mut self, pending: &Pending) -> bool {
-        let context = &self.context;
-        if !departed::refuses(&context.sockets.departed, &context.upstreams, pending) {
-            return false;
-        }
-        context.counts.count(Counter::Shed);
-        let text = errors::naming(error_reply::UPSTREAM_UNAVAILABLE, &context.upstreams.failing());
-        self.refuse_in_transaction(pending.spec, &text);
-        true
     }
 
     /// Refuses a command with `text`, so that it is not queued. As in Redis, an EXEC that fails for any reason ends the transaction.

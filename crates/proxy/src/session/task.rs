@@ -30,6 +30,7 @@ use weft_txn::with_lock_time;
 
 use self::socket::is_filled;
 use super::Session;
+use super::admission::departed::Verdict;
 use super::schedule::again::{self, Together};
 use super::state::{Mode, Step};
 use crate::blocking::Blocked;
@@ -463,12 +464,15 @@ impl Downstream {
                     Weight::default()
                 };
             }
+            let mut verdict = Verdict::Admit;
             if session.context.clients.registry.may_hold() {
                 if session.is_paused(&pending, is_new) {
                     session.intake.stalled = Some(Box::new(pending));
                     return DispatchResult::Paused;
                 }
-                if is_new && session.refuse_for_departed(&pending) {
+                verdict = session.judge_for_departed(&pending);
+                if is_new && verdict == Verdict::Refuse {
+                    session.refuse_for_departed(&pending);
                     continue;
                 }
             }
@@ -487,7 +491,8 @@ impl Downstream {
                 }
             }
             session.intake.has_more_input = !self.input.is_empty();
-            match session.dispatch(pending) {
+            let step = if verdict == Verdict::Detour { Step::Exclusive(pending) } else { session.dispatch(pending) };
+            match step {
                 Step::Handled => {}
                 Step::Exclusive(pending) if session.is_idle() => return DispatchResult::Exclusive(pending),
                 Step::Exclusive(pending) | Step::Stalled(pending) => {

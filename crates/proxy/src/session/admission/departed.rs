@@ -1,24 +1,59 @@
 //! Refuses requests for a shard that does not answer, while [departed clients](crate::departed) have used up their budget.
 
 use weft_redis::command::{self, Handling, Keys};
+use weft_redis::resp::error_reply;
+use weft_shards::metrics::{Counter, Health};
 use weft_shards::plan::Pending;
 use weft_shards::topology::{ShardId, SlotMap};
-use weft_shards::upstream::Upstreams;
+use weft_shards::upstream::Node;
 
-use crate::departed::Departed;
+use crate::errors;
 use crate::pubsub::hub::home_slot;
 use crate::pubsub::publish::topic_of;
+use crate::session::Session;
 
-/// Whether `pending` would add to the backlog of departed clients, and is to be refused.
-pub(super) fn refuses(departed: &Departed, upstreams: &Upstreams, pending: &Pending) -> bool {
-    if !departed.is_exhausted() {
-        return false;
+/// What becomes of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::session) enum Verdict {
+    Admit,
+    /// It is a read that its shards may still answer. It runs exclusively, where it takes a [detour](crate::paused) around the shared
+    /// connection of a paused shard. On the fast path it would stay in that connection's buffer.
+    Detour,
+    Refuse,
+}
+
+impl Session {
+    /// Decides whether `pending` would add to the backlog of departed clients.
+    #[cold]
+    pub(in crate::session) fn judge_for_departed(&self, pending: &Pending) -> Verdict {
+        let departed = &self.context.sockets.departed;
+        if !departed.is_exhausted() {
+            return Verdict::Admit;
+        }
+        let upstreams = &self.context.upstreams;
+        let shards = shards_of(&upstreams.map(), pending);
+        let stalled = Vec::from_iter(shards.iter().filter(|shard| departed.refuses(upstreams, **shard)));
+        // A healthy key may serve a blocking command. A WATCH must guard its healthy keys, because the client may have sent EXEC already.
+        let is_watch = pending.spec.name == "watch";
+        let uses_healthy_keys = is_watch || command::may_wait(pending.spec, &pending.request);
+        if stalled.is_empty() || uses_healthy_keys && stalled.len() < shards.len() {
+            return Verdict::Admit;
+        }
+        if is_watch || self.may_replicate(pending) || self.window.is_closed_by_client() {
+            return Verdict::Refuse;
+        }
+        let answers_reads =
+            |shard: &ShardId| matches!(upstreams.with_primary(*shard, Node::health), Some(Health::Healthy | Health::Unable));
+        if self.forwarding.replica_reads.is_some() || stalled.into_iter().all(answers_reads) { Verdict::Detour } else { Verdict::Refuse }
     }
-    let shards = shards_of(&upstreams.map(), pending);
-    let refusing = shards.iter().filter(|shard| departed.refuses(upstreams, **shard)).count();
-    // A healthy key may serve a blocking command. A WATCH must guard its healthy keys, because the client may have sent EXEC already.
-    let uses_healthy_keys = pending.spec.name == "watch" || command::may_wait(pending.spec, &pending.request);
-    refusing > 0 && (!uses_healthy_keys || refusing == shards.len())
+
+    /// Answers `pending` with `UNAVAILABLE`, and counts it as shed.
+    #[cold]
+    pub(in crate::session) fn refuse_for_departed(&mut self, pending: &Pending) {
+        self.context.counts.count(Counter::Shed);
+        let text = errors::naming(error_reply::UPSTREAM_UNAVAILABLE, &self.context.upstreams.failing());
+        self.refuse_in_transaction(pending.spec, &text);
+    }
 }
 
 /// The shards that `pending` is known to need. One may be named several times.
