@@ -5,6 +5,7 @@
 
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 MINUTES := 20
+PORT := 6380
 # What cargo gets for tests that need a quick weft, and for those that do not. .ci/run has other values.
 export OPTIMIZED ?= --config=tests/optimized.toml
 export UNOPTIMIZED ?=
@@ -24,10 +25,10 @@ help: ## Print this list
 
 # A build without optimisation and TLS takes a fraction of the time that a release takes. The same with a release:
 #   cargo build --release && target/release/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
-run: ## Start three shards and weft in front of them, show a transfer across shards, serve until Ctrl-C
+run: ## Start three shards and weft in front of them, show a transfer across shards, serve on PORT=6380 until Ctrl-C
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo build --profile demo --bin weft --no-default-features
-	@exec $(TARGET_DIR)/demo/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
+	@exec $(TARGET_DIR)/demo/weft dev --shards 3 --listen 127.0.0.1:$(PORT) --demo
 
 test: ## Run every test; ARGS='name -- --nocapture' goes to cargo test
 	@deploy/need.sh cargo cc redis-server redis-cli

@@ -16,6 +16,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use redis::AsyncConnectionConfig;
 use redis::aio::MultiplexedConnection;
+use weft_proxy::server::Ports;
 use weft_shards::config::{Config, Endpoint, ListenConfig, Running};
 use weft_shards::topology::Mode;
 
@@ -42,29 +43,39 @@ pub struct DevOptions {
 
 /// Starts the shards, and serves in front of them until weft is told to stop.
 pub fn run(options: &DevOptions) -> anyhow::Result<()> {
-    let listen = options.listen;
-    for address in std::iter::once(listen).chain(options.admin) {
+    for address in std::iter::once(options.listen).chain(options.admin) {
         anyhow::ensure!(address.ip().is_loopback(), "{address} is open to other machines; `weft dev` listens on loopback only");
     }
+    // The demonstration writes to whichever server has the port, so this process has to own it first.
+    let mut ports = Ports::new()?;
+    let mut endpoints = ListenConfig { workers: options.workers, ..ListenConfig::default() };
+    let listen = bind(&mut ports, options.listen, endpoints.worker_count().get(), "`--listen PORT`, or `make run PORT=…`")?;
+    endpoints.endpoints = vec![Endpoint::Ip(listen)];
+    let admin = options.admin.map(|address| bind(&mut ports, address, 1, "`--admin PORT`")).transpose()?;
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("no runtime")?;
     let shard_options = ShardOptions { count: options.count, mode: options.mode, server: options.server.clone(), arguments: Vec::new() };
     let shards = runtime.block_on(Shards::start(&shard_options))?;
     println!("{} is serving on {}", shards.server().display(), list(&shards));
-    if let Some(admin) = options.admin {
+    if let Some(admin) = admin {
         println!("the console is at http://{admin}/");
     }
-    let endpoints = ListenConfig { endpoints: vec![Endpoint::Ip(listen)], workers: options.workers, ..ListenConfig::default() };
-    let config = Config { listen: endpoints, admin: options.admin, has_temporary_shards: true, ..Config::with_topology(shards.topology()) };
+    let config = Config { listen: endpoints, admin, has_temporary_shards: true, ..Config::with_topology(shards.topology()) };
     let set_log_level = crate::telemetry::init(&config.log);
     let companion = {
         let accounts = options.demo.then(|| demo::accounts(&shards));
         thread::spawn(move || runtime.block_on(demo::accompany(listen, accounts)))
     };
-    weft_proxy::server::run(Running::new(config, None, set_log_level), false)?;
+    ports.run(Running::new(config, None, set_log_level), false)?;
     match companion.join() {
         Ok(outcome) => outcome,
         Err(_) => anyhow::bail!("the demonstration stopped half way"),
     }
+}
+
+/// Takes `address`. The error names the `option` that chooses another one.
+fn bind(ports: &mut Ports, address: SocketAddr, threads: usize, option: &str) -> anyhow::Result<SocketAddr> {
+    ports.bind(address, threads).map_err(|error| anyhow::anyhow!("cannot listen on {address}: {error}; choose another port by {option}"))
 }
 
 /// A connection to a shard or to weft. The library's own time-outs would end it when the machine stalls for half a second.

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 mod connections;
+mod dev;
 mod hand_over;
 mod kubernetes;
 mod leaving;

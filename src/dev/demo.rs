@@ -2,11 +2,10 @@
 //! of two writes. Afterwards the accounts are read directly from the shards, not through weft.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, ensure};
 use redis::aio::MultiplexedConnection;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use weft_redis::slot::Slot;
 use weft_shards::node_addr::NodeAddr;
 use weft_shards::topology::share;
@@ -108,21 +107,10 @@ async fn show(when: &str, accounts: &[Account]) -> anyhow::Result<i64> {
     Ok(total)
 }
 
+/// weft listens already, so the PING waits in its socket until it serves.
 async fn must_serve(listen: SocketAddr) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        let error = match connect(&listen.to_string()).await {
-            Ok(mut weft) => match redis::cmd("PING").query_async::<String>(&mut weft).await {
-                Ok(_) => return Ok(()),
-                Err(error) => anyhow::Error::from(error),
-            },
-            Err(error) => error,
-        };
-        if Instant::now() >= deadline {
-            bail!("weft does not serve on {listen}: {error:#}");
-        }
-        sleep(POLL).await;
-    }
+    let mut weft = connect(&listen.to_string()).await?;
+    redis::cmd("PING").exec_async(&mut weft).await.with_context(|| format!("weft does not serve on {listen}"))
 }
 
 const TELLERS: usize = 4;
@@ -130,8 +118,6 @@ const TRANSFERS: usize = 50;
 /// Far more than the transfers of the other tellers can cause. A limit on time would depend on the load of the machine.
 const RETRIES_MAX: u64 = 10_000;
 const OPENING_BALANCE: i64 = 100;
-const PATIENCE: Duration = Duration::from_secs(20);
-const POLL: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
 mod tests {

@@ -29,7 +29,7 @@ fn every_command_line_is_understood() {
         ("Makefile", "/demo/weft "),
     ];
     for (path, beginning) in places {
-        let text = read(path);
+        let text = read(path).replace("$(PORT)", "6380");
         let line = text.lines().find(|line| line.contains(beginning)).unwrap_or_else(|| panic!("{path} starts weft: {beginning}"));
         let arguments = line.split_once(beginning).unwrap().1.split_whitespace();
         let parsed = Cli::try_parse_from(std::iter::once("weft").chain(arguments));

@@ -21,6 +21,8 @@ mod startup;
 mod users;
 mod worker;
 
+use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -114,12 +116,40 @@ impl Stop {
 /// When the shards cannot be used or the port cannot be bound. Both happen before any client is served. Also when requests
 /// do not end at the stop.
 pub fn run(running: Arc<Running>, takes_over: bool) -> Result<()> {
-    let sockets = ListeningSockets::passed()?;
-    runtime()?.block_on(async {
-        let mut signals = Signals::handle(Some(&running))?;
-        let startup = Startup::begin(running.current(), takes_over, sockets)?;
-        serve(running, startup, async || signals.stopped().await).await
-    })
+    Ports::new()?.run(running, takes_over)
+}
+
+/// Ports that the process owns before it has its configuration.
+pub struct Ports(ListeningSockets);
+
+impl Ports {
+    /// Those that systemd passes. No other thread may run yet.
+    ///
+    /// # Errors
+    /// One of them is not a listening socket.
+    pub fn new() -> Result<Self> {
+        ListeningSockets::passed().map(Self)
+    }
+
+    /// Listens on `address` with a socket for each of `threads`. Returns the address for the configuration, which differs for port 0.
+    ///
+    /// # Errors
+    /// The kernel refuses the address, usually because another process listens there.
+    pub fn bind(&mut self, address: SocketAddr, threads: usize) -> io::Result<SocketAddr> {
+        self.0.reserve(address, threads)
+    }
+
+    /// Like [`run`], on these ports where the configuration names them.
+    ///
+    /// # Errors
+    /// As [`run`].
+    pub fn run(self, running: Arc<Running>, takes_over: bool) -> Result<()> {
+        runtime()?.block_on(async {
+            let mut signals = Signals::handle(Some(&running))?;
+            let startup = Startup::begin(running.current(), takes_over, self.0)?;
+            serve(running, startup, async || signals.stopped().await).await
+        })
+    }
 }
 
 /// Like [`run`], for a configuration without a file, which `discovery` completes by asking the servers. Until then `provisional` counts.

@@ -78,6 +78,18 @@ impl ListeningSockets {
         }
     }
 
+    /// Binds `count` sockets to `address` now, for a later call of [`ip`](Self::ip). Returns the address with the port that they have got.
+    ///
+    /// # Errors
+    /// As [`ip`](Self::ip).
+    pub(super) fn reserve(&mut self, address: SocketAddr, count: usize) -> io::Result<SocketAddr> {
+        if self.inherited.iter().any(|listening| listening.is_lent && listening.address() == Some(address)) {
+            return Ok(address);
+        }
+        self.inherited.extend(bind_ip(address, count, false)?.into_iter().map(Listening::own));
+        Ok(self.inherited.last().and_then(Listening::address).unwrap_or(address))
+    }
+
     /// The inherited socket at `path`, or else a new one.
     ///
     /// # Errors
