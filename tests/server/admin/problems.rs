@@ -41,7 +41,7 @@ impl Administered {
         report["findings"].take()
     }
 
-    /// Whether the metrics have the problem `name`. Unlike the console, a scrape starts no check.
+    /// Whether the metrics have the problem `name`. Unlike the console, a scrape starts no check at once.
     pub(crate) fn has_problem(&self, name: &str) -> bool {
         let series = format!("weft_problem{{problem=\"{name}\",");
         self.answer("GET /metrics").1.lines().find(|line| line.starts_with(&series)).expect(name).ends_with(" 1")
@@ -232,4 +232,28 @@ fn pipelines_that_lock_only_for_their_order() {
     let unordered = Administered::with(Weft::setup(&shards).set("pipeline_order", "none"));
     send_pipeline(&unordered);
     assert_eq!(unordered.metric("weft_pipeline_locked_commands_total"), 0.0);
+}
+
+#[test]
+fn a_node_that_finds_its_cluster_down_is_in_every_scrape() {
+    let shards = Shards::cluster_with(Flavor::Redis, 2, &["--cluster-require-full-coverage", "no"]);
+    let admin = Administered::start(&shards);
+    // Only this node minds the slot that it has dropped, so the other one keeps weft ready.
+    let mut node = shards.servers()[0].client();
+    node.must_ok("CONFIG SET cluster-require-full-coverage yes");
+    node.must_ok("CLUSTER DELSLOTS 1");
+    let mut client = admin.weft.client();
+    let write = format!("SET {} 1", shards.key_on(0, "k"));
+    eventually(PATIENCE, "the node refuses writes", || client.call(&write) != Reply::ok());
+    eventually(PATIENCE, "a scrape has the problem", || admin.has_problem("cluster_down"));
+    client.must_err(&write, "UNAVAILABLE");
+    assert!(admin.has_problem("cluster_down"));
+}
+
+#[test]
+fn scrapes_show_a_problem_that_no_client_has_met() {
+    let shards = Shards::fixed(Flavor::Redis, 2);
+    let admin = Administered::start(&shards);
+    shards.servers()[1].client().must_ok("CONFIG SET min-replicas-to-write 1");
+    eventually(3 * PATIENCE, "a scrape has the problem", || admin.has_problem("min_replicas"));
 }

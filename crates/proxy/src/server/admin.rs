@@ -164,7 +164,10 @@ async fn answer(stage: &Stage, console: &Arc<Console>, caller: Caller<'_>, metho
             probe(Err("stopping: clients are served until `shutdown_delay_ms` has passed".to_owned()))
         }
         (_, Stage::Serving(shared) | Stage::Stopping(shared)) => match path {
-            "/metrics" => (StatusCode::OK, exposition::CONTENT_TYPE, exposition::text(shared, &console.status)),
+            "/metrics" => {
+                console.status.checks.note_scrape();
+                (StatusCode::OK, exposition::CONTENT_TYPE, exposition::text(shared, &console.status))
+            }
             "/livez" | "/healthz" => probe(liveness(shared)),
             "/readyz" => probe(readiness(shared)),
             _ => match console::file(path) {

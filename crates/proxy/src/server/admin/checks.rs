@@ -2,10 +2,10 @@
 //!
 //! The checks open connections, and a shard may have thousands of wefts. So a weft runs them often only while it has a reason:
 //!
-//! | checks | while the console is open | after a symptom or during an alert | otherwise |
-//! |---|---|---|---|
-//! | whether the shards can commit | every 5 s | every 30 s | hourly |
-//! | the thorough ones, and the notes of torn transactions | every minute | every 5 minutes | hourly |
+//! | checks | while the console is open | after a symptom or during an alert | while its metrics are scraped | otherwise |
+//! |---|---|---|---|---|
+//! | whether the shards can commit | every 5 s | every 30 s | every 30 s | hourly |
+//! | the thorough ones, and the notes of torn transactions | every minute | every 5 minutes | every 5 minutes | hourly |
 
 use std::time::{Duration, Instant};
 
@@ -26,6 +26,8 @@ pub(super) struct Checks {
     losses: watch::Sender<Losses>,
     /// When a console last asked for its data.
     viewed: watch::Sender<Option<Instant>>,
+    /// When the metrics were last scraped.
+    scraped: watch::Sender<Option<Instant>>,
 }
 
 impl Checks {
@@ -37,6 +39,11 @@ impl Checks {
     /// Notes that a console is open.
     pub(super) fn note_view(&self) {
         self.viewed.send_replace(Some(Instant::now()));
+    }
+
+    /// Notes that the metrics are scraped. Alerts then depend on the checks, also for a problem that no client has met yet.
+    pub(super) fn note_scrape(&self) {
+        self.scraped.send_replace(Some(Instant::now()));
     }
 
     pub(super) fn findings(&self) -> Vec<Finding> {
@@ -56,10 +63,10 @@ impl Checks {
             let is_troubled = symptoms != checked || has_alert(&self.commits.borrow());
             if is_moving_keys(shared) {
                 self.commits.send_replace(Vec::new());
-            } else if schedule.is_due(self.is_viewed(), is_troubled) {
+            } else if schedule.is_due(self.audience(), is_troubled) {
                 self.commits.send_replace(doctor::commits(shared.running.current(), &shared.topology).await);
                 checked = symptoms;
-                schedule.note_run();
+                schedule.note_run(is_troubled);
             }
         }
     }
@@ -71,7 +78,7 @@ impl Checks {
             let is_troubled = has_alert(&self.thorough.borrow()) || library_counts_differ(shared);
             if is_moving_keys(shared) {
                 self.thorough.send_replace(Vec::new());
-            } else if schedule.is_due(self.is_viewed(), is_troubled) {
+            } else if schedule.is_due(self.audience(), is_troubled) {
                 if let Some(losses) = ask_for_losses(shared).await {
                     self.losses.send_replace(losses);
                 }
@@ -79,45 +86,64 @@ impl Checks {
                 // The control plane notices much sooner when a shard is back.
                 findings.retain(|finding| finding.name != UNREACHABLE.name);
                 self.thorough.send_replace(findings);
-                schedule.note_run();
+                schedule.note_run(is_troubled);
             }
         }
     }
 
-    fn is_viewed(&self) -> bool {
-        self.viewed.borrow().is_some_and(|at| at.elapsed() < VIEW_LASTS)
+    fn audience(&self) -> Audience {
+        if self.viewed.borrow().is_some_and(|at| at.elapsed() < VIEW_LASTS) {
+            Audience::Console
+        } else if self.scraped.borrow().is_some_and(|at| at.elapsed() < SCRAPE_LASTS) {
+            Audience::Scraper
+        } else {
+            Audience::Nobody
+        }
     }
+}
+
+/// Who reads the results.
+enum Audience {
+    Console,
+    Scraper,
+    Nobody,
 }
 
 /// When one group of checks runs next.
 struct Schedule {
     pause_if_viewed: Duration,
-    pause_if_troubled: Duration,
+    /// The pause during trouble, and for a scraper.
+    pause_for_alerts: Duration,
+    started: Instant,
     last_run: Option<Instant>,
-    routine_run: Instant,
+    /// Whether the last run was made during trouble. If not, the first symptom starts a run at once.
+    was_troubled: bool,
+    /// Shortens the routine pause at random, so that wefts which started together do not ask together.
+    jitter: f64,
 }
 
 impl Schedule {
-    fn new(pause_if_viewed: Duration, pause_if_troubled: Duration) -> Self {
-        Self { pause_if_viewed, pause_if_troubled, last_run: None, routine_run: next_routine_run() }
+    fn new(pause_if_viewed: Duration, pause_for_alerts: Duration) -> Self {
+        let jitter = 1.0 - fastrand::f64() / 4.0;
+        Self { pause_if_viewed, pause_for_alerts, started: Instant::now(), last_run: None, was_troubled: false, jitter }
     }
 
-    fn is_due(&self, is_viewed: bool, is_troubled: bool) -> bool {
-        let pause = self.last_run.map_or(Duration::MAX, |at| at.elapsed());
-        (is_viewed && pause >= self.pause_if_viewed)
-            || (is_troubled && pause >= self.pause_if_troubled)
-            || Instant::now() >= self.routine_run
+    fn is_due(&self, audience: Audience, is_troubled: bool) -> bool {
+        let pause = self.last_run.unwrap_or(self.started).elapsed();
+        if is_troubled && (!self.was_troubled || pause >= self.pause_for_alerts) {
+            return true;
+        }
+        match audience {
+            Audience::Console => self.last_run.is_none() || pause >= self.pause_if_viewed,
+            Audience::Scraper => pause >= self.pause_for_alerts.mul_f64(self.jitter),
+            Audience::Nobody => pause >= ROUTINE_PAUSE.mul_f64(self.jitter),
+        }
     }
 
-    fn note_run(&mut self) {
+    fn note_run(&mut self, is_troubled: bool) {
         self.last_run = Some(Instant::now());
-        self.routine_run = next_routine_run();
+        self.was_troubled = is_troubled;
     }
-}
-
-/// The time is random, so that wefts which started together do not ask together.
-fn next_routine_run() -> Instant {
-    Instant::now() + ROUTINE_PAUSE.mul_f64(0.5 + fastrand::f64() / 2.0)
 }
 
 /// Figures that change when a shard may have begun to refuse writes.
@@ -162,12 +188,23 @@ async fn ask_for_losses(shared: &Shared) -> Option<Losses> {
 }
 
 /// The errors with which a shard that answers refuses writes.
-const REFUSALS: [Counter; 4] = [Counter::ErrorOom, Counter::ErrorMisconf, Counter::ErrorNoReplicas, Counter::TwoPhaseRefused];
+const REFUSALS: [Counter; 7] = [
+    Counter::ErrorClusterDown,
+    Counter::ErrorLoading,
+    Counter::ErrorReadOnly,
+    Counter::ErrorOom,
+    Counter::ErrorMisconf,
+    Counter::ErrorNoReplicas,
+    Counter::TwoPhaseRefused,
+];
 
 const POLL: Duration = Duration::from_secs(1);
 const ROUTINE_PAUSE: Duration = Duration::from_secs(3600);
 
 /// An open console asks every two seconds.
 const VIEW_LASTS: Duration = Duration::from_secs(5);
+
+/// Prometheus takes a series for stale after this time, so scrapers come more often.
+const SCRAPE_LASTS: Duration = Duration::from_secs(300);
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(30);
