@@ -383,3 +383,37 @@ fn every_weft_lists_the_span_of_a_shard_that_has_restarted_empty() {
     weft.client().must_ok("FLUSHALL");
     assert_eq!(spans(&weft), None);
 }
+
+fn is_list_complete(weft: &Weft) -> bool {
+    weft.client().call("WEFT TXN LIST TORN").items().unwrap()[1] == Reply::Integer(1)
+}
+
+/// A cluster in which a node has lost a forgotten transaction, its coordinator, and another weft. Neither has a reason to ask that node.
+fn lose_unnoticed() -> (Shards, [Weft; 2]) {
+    let mut shards = Shards::cluster(Flavor::Redis, 2);
+    let wefts = [(); 2].map(|()| setup(&shards).believing_its_map().start());
+    pay(&wefts[0], &keys(&shards, 2, "k"));
+    for shard in 0..2 {
+        await_forgetting(&shards, shard);
+    }
+    assert!(wefts.iter().all(is_list_complete));
+    shards.server(1).restart();
+    eventually(PATIENCE, "the cluster is up again", || shards.agree());
+    (shards, wefts)
+}
+
+#[test]
+fn the_list_is_complete_only_when_a_loss_has_had_time_to_be_noted() {
+    let (_shards, [coordinator, other]) = lose_unnoticed();
+    assert!(!is_list_complete(&other));
+    assert!(!is_list_complete(&coordinator));
+    eventually(3 * PATIENCE, "the list is complete again", || is_list_complete(&other));
+    assert_eq!(spans(&other).map(|spans| spans.len()), Some(1));
+}
+
+#[test]
+fn a_weft_that_stops_reports_a_loss_that_it_has_not_noticed_yet() {
+    let (_shards, [mut coordinator, other]) = lose_unnoticed();
+    assert_eq!(coordinator.terminate().code(), Some(0));
+    assert_eq!(spans(&other).map(|spans| spans.len()), Some(1));
+}

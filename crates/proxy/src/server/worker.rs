@@ -94,6 +94,9 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
     }
     sessions.shutdown().await;
     context.engine.shards.finish().await;
+    if *shared.stop.borrow() != Stop::Now {
+        context.engine.recovery.report_last_losses().await;
+    }
     ensure!(aborted == 0, "stopped although the requests of {aborted} clients had not ended");
     Ok(())
 }

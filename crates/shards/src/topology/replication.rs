@@ -48,6 +48,8 @@ struct Known {
     breaks: VecDeque<RangeInclusive<Instant>>,
     /// The first report of each of the last histories. A server names only the one before its own.
     lineage: VecDeque<Report>,
+    /// When a worker last failed to find out or to note what a break has lost.
+    unreported: Option<Instant>,
 }
 
 /// One primary.
@@ -239,6 +241,17 @@ impl Replication {
         let end = known.breaks.iter().map(RangeInclusive::end).filter(|end| **end <= since).max();
         let mut own = known.breaks.iter().filter(|doubtful| Some(doubtful.end()) == end);
         *during.start() < since && own.any(|doubtful| doubtful.start() <= during.end())
+    }
+
+    /// Notes that a worker cannot report yet what a shard has lost with its history.
+    pub fn note_unreported_loss(&self) {
+        self.lock().unreported = Some(Instant::now());
+    }
+
+    /// When a shard last got another history, or a worker last had a loss that it could not report.
+    pub fn last_doubt(&self) -> Option<Instant> {
+        let known = self.lock();
+        known.breaks.back().map(|doubtful| *doubtful.end()).max(known.unreported)
     }
 
     /// A receiver that is told whenever a shard has got another history.

@@ -243,7 +243,10 @@ impl Recovery {
                     entry.participants.iter_mut().for_each(|(_, reached)| *reached = None);
                     journal.enter(entry);
                 }
-                Checked::Later => journal.kept.push_back(entry),
+                Checked::Later => {
+                    self.shards.topology.replication().note_unreported_loss();
+                    journal.kept.push_back(entry);
+                }
             }
         }
     }

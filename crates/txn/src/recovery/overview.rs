@@ -10,7 +10,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -40,7 +40,7 @@ pub enum Scope {
 /// The transactions whose records were found.
 #[derive(Clone, Debug)]
 pub struct Overview {
-    /// Every shard was scanned to its end, and no transaction was left out.
+    /// Every shard was scanned to its end, and no transaction was left out. For [`Scope::Torn`], no loss waits to be noted either.
     pub complete: bool,
     /// Sorted by age, the oldest first.
     pub transactions: Vec<TxnView>,
@@ -178,15 +178,22 @@ impl Recovery {
                 self.walk_records(shard, visit).await
             }
         };
-        let looks = join_all(map.ids().map(look));
+        let looks = futures::future::join(join_all(map.ids().map(look)), async { scope != Scope::Torn || self.are_losses_noted().await });
         let looked = tokio::time::timeout(LOOK_TIME_MAX, looks).await;
         let Oldest { left_out, found, .. } = oldest.into_inner();
-        let complete = !left_out && looked.is_ok_and(|shards| shards.iter().all(Option::is_some));
+        let complete = !left_out && looked.is_ok_and(|(shards, are_noted)| are_noted && shards.iter().all(Option::is_some));
         let sightings = stream::iter(found.into_iter().map(|((_, tid), homes)| self.sight(tid, homes)));
         let mut transactions: Vec<TxnView> = sightings.buffered(SIGHTED_AT_ONCE).collect().await;
         transactions.retain(|view| scope != Scope::Prepared || view.lease_left_ms().is_some());
         transactions.retain(|view| view.records().all(|record| Span::noted_in(record).is_none()));
         Overview { complete, transactions, unvouched: merged(spans.take()) }
+    }
+
+    /// Whether each primary still has the history that this process knows, and all proxies have had time to note what earlier ones lost.
+    async fn are_losses_noted(&self) -> bool {
+        let begun = Instant::now();
+        let have_told = self.refresh_histories().await;
+        have_told && self.shards.topology.replication().last_doubt().is_none_or(|doubt| doubt + REPORT_TIME <= begun)
     }
 
     /// The state of `tid`; `None` if no shard has a record of it.
@@ -311,6 +318,9 @@ impl Oldest {
 
 /// How long a scan for keys may take.
 const LOOK_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Only the proxy that has deleted a transaction's records can report its loss. An idle one takes 30 s to notice a new history.
+const REPORT_TIME: Duration = Duration::from_secs(35);
 
 /// How many transactions are looked up at the same time.
 const SIGHTED_AT_ONCE: usize = 16;

@@ -25,6 +25,7 @@ use futures::future::join_all;
 use weft_redis::resp::{Proto, Request, Value};
 use weft_shards::metrics::Counter;
 use weft_shards::node_addr::NodeAddr;
+use weft_shards::threshold::Threshold;
 use weft_shards::topology::{Mode, ShardId};
 
 use super::Recovery;
@@ -166,6 +167,31 @@ impl Recovery {
         }
     }
 
+    /// Asks each primary for its history, which an idle process seldom does. Returns whether all have told it.
+    pub(super) async fn refresh_histories(&self) -> bool {
+        let look = async |shard| {
+            let node = self.shards.upstreams.primary(shard)?;
+            // The endpoint of a managed service may never tell one.
+            let has_history = self.shards.topology.replication().with(node.address(), |server| server.history().is_some())?;
+            (!has_history || self.shards.look_at(&node).await).then_some(())
+        };
+        let looks = join_all(self.shards.upstreams.map().ids().map(|shard| self.unless_silent(shard, look(shard)))).await;
+        let have_told = looks.iter().all(Option::is_some);
+        if !have_told {
+            self.shards.topology.request_refresh();
+        }
+        have_told
+    }
+
+    /// Looks for losses once more before the worker stops, because its trails end with it.
+    pub async fn report_last_losses(&self) {
+        if self.trails.borrow().all.is_empty() {
+            return;
+        }
+        let _ = tokio::time::timeout(LAST_LOOK.duration(), self.refresh_histories()).await;
+        let _ = tokio::time::timeout(LAST_LOOK.duration(), self.report_unvouched()).await;
+    }
+
     /// Reports what the shards with another history may lack. It asks no other shard.
     async fn report_unvouched(&self) {
         let has_ended = |trail: &mut Trail| {
@@ -176,6 +202,7 @@ impl Recovery {
         let ended: Vec<Trail> = self.trails.borrow_mut().all.extract_if(.., has_ended).collect();
         for mut trail in ended.into_iter().filter(|trail| !self.shards.is_removed(&trail.at)) {
             if self.hand_on(&mut trail).await.is_none() {
+                self.shards.topology.replication().note_unreported_loss();
                 self.trails.borrow_mut().all.push(trail);
             }
         }
@@ -183,6 +210,7 @@ impl Recovery {
         for (at, note) in unnoted.into_iter().filter(|(at, _)| !self.shards.is_removed(at)) {
             let noted = async { tear::answer(&self.shards.target(&at, None)?.eval(Proto::Resp2, Script::Tear, &note).await.ok()?) };
             if noted.await.is_none() {
+                self.shards.topology.replication().note_unreported_loss();
                 self.trails.borrow_mut().unnoted.push((at, note));
             }
         }
@@ -307,6 +335,9 @@ fn add(stretches: &mut Vec<Stretch>, new: Stretch) {
 }
 
 const STRETCHES_MAX: usize = 64;
+
+/// How long a worker that stops waits for a silent shard.
+const LAST_LOOK: Threshold = Threshold::from_millis(500);
 
 /// The pauses between the tries to hand a trail on, or to leave a note.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
