@@ -90,6 +90,14 @@ fn transactions_stay_whole_when_a_primary_is_cut_off_and_replaced() {
 }
 
 #[test]
+fn wefts_follow_the_forced_failovers_of_newer_servers() {
+    for server in ["Redis8", "Valkey"] {
+        let tally = must_hold(&World::named(1, &format!("{server},Cluster,Replicas,Transactions,Failover")), Length::Thorough);
+        assert!(tally.of(Count::ForcedFailovers) > 0, "no failover is forced\n{tally}");
+    }
+}
+
+#[test]
 fn an_ill_shard_holds_up_no_bystander() {
     let tally = must_hold(&World::named(26, "SeveralWefts,Partition,Outage"), Length::Usual);
     assert!(tally.of(Count::Prompt) > 0, "no bystander is judged\n{tally}");

@@ -102,6 +102,24 @@ fn a_dead_primary_makes_weft_ask_for_its_successor() {
 }
 
 #[test]
+fn a_forced_failover_counts_before_the_cluster_has_marked_the_old_primary_as_failed() {
+    const PATIENT: [&str; 2] = ["--cluster-node-timeout", "600000"];
+    for flavor in [Flavor::Redis8, Flavor::Valkey] {
+        let mut shards = Shards::cluster_with(flavor, 3, &PATIENT);
+        let replica = shards.replica_with(1, flavor, &PATIENT);
+        let running = setup(&shards).start();
+        shards.server(1).process().kill();
+        replica.client().must_ok("CLUSTER FAILOVER FORCE");
+        let mset = format!("MSET {} 1", keys(&shards, 3, "k").join(" 1 "));
+        for weft in [running, setup(&shards).start()] {
+            let mut client = weft.client();
+            eventually(PATIENCE, "weft uses the new primary", || client.call(&mset) == Reply::ok());
+            replica.client().must_int(&["DEL", &shards.key_on(1, "k")], 1);
+        }
+    }
+}
+
+#[test]
 fn commands_without_keys_follow_a_failover() {
     let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
     let replica = shards.replica_of(0, Flavor::Redis);

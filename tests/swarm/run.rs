@@ -43,7 +43,7 @@ fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>
     for turn in 0.. {
         let has_worked = tally.of(Count::Operations) >= OPERATIONS || began.elapsed() > 6 * PLAY;
         let has_played = began.elapsed() > PLAY && turn >= rounds && has_worked;
-        let is_rich = tally.has_each_operation() || tally.of(Count::Elections) > 0;
+        let is_rich = tally.has_each_operation() || tally.of(Count::Elections) > 0 || tally.of(Count::ForcedFailovers) > 0;
         let number = match length {
             Length::Usual if has_played => break,
             Length::Thorough if has_played && (is_rich || began.elapsed() > 80 * PLAY) => break,
@@ -109,6 +109,7 @@ fn round<'w>(rig: &mut Rig<'w>, stage: Stage<'w>, programs: Option<&mut orders::
     };
     tally.count(Count::Prompt, stage.prompt.load(Ordering::Relaxed) as usize);
     tally.count(Count::Elections, std::mem::take(&mut rig.servers.elections));
+    tally.count(Count::ForcedFailovers, std::mem::take(&mut rig.servers.forced_failovers));
     let (number, mut findings) = (stage.round, stage.into_findings());
     if findings.first().is_some_and(|first| first.kind == Kind::Rig) {
         // What is still broken then is no fault of weft's.

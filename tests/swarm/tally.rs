@@ -44,6 +44,8 @@ pub(crate) enum Count {
     OwnFates,
     /// Primaries that sentinels or nodes replaced by themselves.
     Elections,
+    /// Forced failovers in clusters of newer servers, which the wefts had to follow before the old primary was marked as failed.
+    ForcedFailovers,
 }
 
 impl Tally {

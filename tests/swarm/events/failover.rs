@@ -9,7 +9,7 @@ use crate::support::{PATIENCE, Reply, Server, eventually};
 use crate::swarm::finding::{Finding, Kind, catching};
 use crate::swarm::rig::{ask, info, insist};
 use crate::swarm::world::Event::{Backup, WeftKilled};
-use crate::swarm::world::Feature::{Cluster, Name, NoWait, Sentinel, With};
+use crate::swarm::world::Feature::{Cluster, Earlier, Name, NoWait, Redis8, Sentinel, Valkey, With};
 
 impl Conductor<'_, '_> {
     /// Afterwards the former primary is the replica.
@@ -149,9 +149,9 @@ impl Conductor<'_, '_> {
         self.meanwhile()?;
         let (servers, port) = (&mut self.rig.servers, new.port().to_string());
         if self.stage.world.has(Cluster) {
-            insist(&servers.replicas[shard], "CLUSTER FAILOVER TAKEOVER");
-            servers.shards.server(shard).restart();
-            return Ok(());
+            let forced = self.force_failover(shard);
+            self.rig.servers.shards.server(shard).restart();
+            return forced;
         }
         if let Some((_, sentinel)) = servers.sentinel {
             eventually(3 * PATIENCE, "the sentinel has promoted the replica", || {
@@ -167,6 +167,30 @@ impl Conductor<'_, '_> {
         }
         servers.shards.server(shard).restart_with(&["--replicaof", "127.0.0.1", &port]);
         Ok(())
+    }
+
+    /// Promotes the replica of a dead node. Often the wefts then have to find it while the cluster still takes the dead node for healthy.
+    fn force_failover(&mut self, shard: usize) -> Result<(), Finding> {
+        // Within another event, a weft may be paused or dead. Version 0.5.0 waits until the cluster has marked the node as failed.
+        let stays_dead = self.open.len() == 1 && !self.stage.world.has(Earlier) && self.rng.u8(..3) > 0;
+        let servers = &mut self.rig.servers;
+        insist(&servers.replicas[shard], "CLUSTER FAILOVER TAKEOVER");
+        if !stays_dead {
+            return Ok(());
+        }
+        servers.forced_failovers += usize::from(self.stage.world.has_any(&[Redis8, Valkey]));
+        let set_node_timeout = |millis: u32| {
+            for node in servers.shards.servers().iter().chain(&servers.replicas) {
+                ask(node.address(), &format!("CONFIG SET cluster-node-timeout {millis}"));
+            }
+        };
+        set_node_timeout(60_000);
+        let replid = info(servers.replicas[shard].address(), "replication", "master_replid");
+        let found = catching(Kind::Late, || {
+            eventually(PATIENCE, "each weft finds the promoted replica", || self.rig.proxies.know_history(&replid))
+        });
+        set_node_timeout(5_000);
+        found
     }
 }
 

@@ -36,6 +36,8 @@ pub(crate) struct Servers<'a> {
     parties: Option<Parties>,
     /// How often sentinels or nodes have replaced a primary by themselves.
     pub(crate) elections: usize,
+    /// See `Count::ForcedFailovers`.
+    pub(crate) forced_failovers: usize,
     /// Has the wefts' file of hosts, and the files of the sentinel and of `weft reshard`.
     pub(crate) folder: TempDir,
 }
@@ -81,7 +83,18 @@ impl<'a> Servers<'a> {
             wires.push(FaultProxy::start_at(([127, 0, 0, 2], wires[0].address().port()).into(), replicas[0].address()));
             std::fs::write(folder.path().join("hosts"), "127.0.0.1 shard.test\n").unwrap();
         }
-        let mut this = Self { world, shards, replicas, wires: Arc::new(wires), lags, sentinel: None, parties: None, elections: 0, folder };
+        let mut this = Self {
+            world,
+            shards,
+            replicas,
+            wires: Arc::new(wires),
+            lags,
+            sentinel: None,
+            parties: None,
+            elections: 0,
+            forced_failovers: 0,
+            folder,
+        };
         this.parties = world.has_network().then(|| Parties::start(world, &mut this));
         this.heal();
         if world.has(Sentinel) && !world.has_network() {

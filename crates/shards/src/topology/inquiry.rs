@@ -372,12 +372,20 @@ pub(super) async fn ask_facts(connection: &mut MultiplexedConnection, mode: Mode
 
 pub(super) async fn ask_view(upstream: &UpstreamConfig, connection: MultiplexedConnection, node: &NodeAddr) -> Result<View, AskError> {
     let (shards, info) = join(ask_cluster::<Value>(&connection, "SHARDS"), ask_cluster::<String>(&connection, "INFO")).await;
-    let report = match shards {
+    let mut report = match shards {
         Ok(reply) => discovery::from_shards(&reply, node, upstream.at(node).tls.is_some())?,
         Err(error) if error.is_io_error() => return Err(error.into()),
         // The command is denied or renamed, as in some managed services.
         Err(_) => discovery::from_slots(&ask_cluster(&connection, "SLOTS").await?, node)?,
     };
+    if report.is_ambiguous() {
+        match ask_cluster(&connection, "SLOTS").await {
+            Ok(reply) => report = report.settle_by(&discovery::from_slots(&reply, node)?),
+            Err(error) if error.is_io_error() => return Err(error.into()),
+            // The command is denied, so the healthiest primary counts.
+            Err(_) => {}
+        }
+    }
     Ok(View { cluster_epoch: info.map_or(0, |info| epoch_of(&info)), report })
 }
 

@@ -9,6 +9,8 @@
 //! - A node whose address another one has taken is reported without any.
 //! - A primary stays the owner of its slots while it fails, because no other node may serve them.
 //! - CLUSTER SHARDS names a node's port for TLS beside the other one, and CLUSTER SLOTS the port of the kind that it was asked on.
+//! - Since Redis 7.2, CLUSTER SHARDS lists a dead primary in one shard with the replica that has replaced it. It does not say which of them
+//!   serves, and may give the dead one's slots, which are none. CLUSTER SLOTS [decides](Report::settle_by) then.
 //! - Replicas that are not online are left out of the map.
 //! - Primaries without slots are kept, because an ASK may lead there, unless they have failed or have no address. A failed one whose
 //!   replica took over stays in the cluster's memory until it comes back. It must not block commands for every shard.
@@ -42,6 +44,8 @@ pub(in crate::topology) struct Report {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::topology) struct ReportedShard {
     pub(in crate::topology) primary: String,
+    /// Further nodes that CLUSTER SHARDS lists as its primaries.
+    other_primaries: Vec<String>,
     replicas: Vec<String>,
     /// The replicas that are not online. A node that is cut off may think so of the one that is about to replace it.
     offline: Vec<String>,
@@ -81,6 +85,27 @@ impl Report {
         let owners = known.shards.iter().filter(|reported| !reported.ranges.is_empty());
         let named = owners.clone().filter(|reported| self.nodes.contains_key(&reported.primary));
         2 * self.shared_with(known) > known.nodes.len() || 2 * named.count() > owners.count()
+    }
+
+    /// Whether a shard has several primaries, so that its owner and its slots may be wrong.
+    pub(in crate::topology) fn is_ambiguous(&self) -> bool {
+        self.shards.iter().any(|shard| !shard.other_primaries.is_empty())
+    }
+
+    /// Replaces each shard that has several primaries by what `slots`, the same node's reply to CLUSTER SLOTS, says about these.
+    pub(in crate::topology) fn settle_by(mut self, slots: &Self) -> Self {
+        let ambiguous = Vec::from_iter(self.shards.extract_if(.., |shard| !shard.other_primaries.is_empty()));
+        for listed in ambiguous {
+            let is_listed = |owner: &&ReportedShard| owner.primary == listed.primary || listed.other_primaries.contains(&owner.primary);
+            let owners = Vec::from_iter(slots.shards.iter().filter(is_listed).cloned());
+            match &owners[..] {
+                [] => self.shards.push(listed),
+                // The listed replicas stay, because CLUSTER SLOTS leaves out those that are not online.
+                [owner] => self.shards.push(ReportedShard { replicas: listed.replicas, offline: listed.offline, ..owner.clone() }),
+                _ => self.shards.extend(owners),
+            }
+        }
+        self.sorted()
     }
 
     fn sorted(mut self) -> Self {
@@ -124,6 +149,7 @@ pub(in crate::topology) fn from_slots(reply: &Value, asked: &NodeAddr) -> Result
         report.nodes.insert(primary.clone(), address);
         report.shards.push(ReportedShard {
             primary,
+            other_primaries: Vec::new(),
             replicas: replicas.iter().map(|(id, _)| id.clone()).collect(),
             offline: Vec::new(),
             ranges: vec![range],
@@ -180,7 +206,8 @@ fn reported_shard(nodes: &[Node], ranges: Vec<RangeInclusive<u16>>) -> Option<Re
         let replicas = nodes.iter().filter(|node| !node.primary && online == (node.health == Health::Online && node.address.is_some()));
         replicas.map(|node| node.id.clone()).collect()
     };
-    Some(ReportedShard { primary: primary.id.clone(), replicas: ids(true), offline: ids(false), ranges })
+    let other_primaries = nodes.iter().filter(|node| node.primary && node.id != primary.id).map(|node| node.id.clone()).collect();
+    Some(ReportedShard { primary: primary.id.clone(), other_primaries, replicas: ids(true), offline: ids(false), ranges })
 }
 
 /// One node of `CLUSTER SLOTS`: endpoint, port, id, metadata.

@@ -149,6 +149,20 @@ fn the_primary_is_the_healthiest_and_a_failed_one_keeps_its_slots() {
 }
 
 #[test]
+fn cluster_slots_decides_between_two_primaries_of_a_shard() {
+    let owner = Value::Array(vec![Value::Nil, Value::Int(2), Value::BulkString(b"id2".into())]);
+    let slots = super::from_slots(&Value::Array(vec![Value::Array(vec![Value::Int(0), Value::Int(16383), owner])]), &node(9)).unwrap();
+    for (listed_slots, health) in [(&[][..], "online"), (&[0, 16383], "online"), (&[], "fail")] {
+        let nodes = [(Value::Nil, "master", health), (Value::Nil, "master", "online"), (Value::Nil, "replica", "online")];
+        let report = super::from_shards(&shard_of(listed_slots, &nodes), &node(9), false).unwrap();
+        assert!(report.is_ambiguous());
+        let map = as_named(report.settle_by(&slots));
+        assert_eq!((map.covered(), map.shards().len()), (16384, 1));
+        assert_eq!((&map.shards()[0].address, &map.shards()[0].replicas[..]), (&node(2), &[node(3)][..]));
+    }
+}
+
+#[test]
 fn a_failed_primary_whose_slots_another_took_over_is_no_shard() {
     let primary = |health| shard_of(&[], &[(Value::Nil, "master", health)]);
     for (health, shards) in [("online", 1), ("loading", 1), ("fail", 0)] {
