@@ -8,6 +8,7 @@
 
 mod account;
 mod commands;
+mod equivalence;
 mod limits;
 mod listings;
 mod normal;

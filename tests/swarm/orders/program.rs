@@ -1,6 +1,7 @@
 //! Small random programs: a few clients at the same time, with a few keys on different shards.
 
 mod pipelines;
+mod sessions;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,6 +14,7 @@ use super::templates::{COPIES, GROWTH, KEYLESS, KEYS, PLAIN_WRITES, QUEUES, SCRI
 use crate::swarm::world::Feature::*;
 use crate::swarm::world::{Feature, World};
 pub(super) use pipelines::Piped;
+pub(super) use sessions::{Session, shared_keys};
 
 /// A random program of several clients.
 #[derive(Default)]

@@ -1,0 +1,213 @@
+//! No optimization changes an answer.
+//!
+//! The same generated [sessions](Session) go to a weft with all optimizations off, to one with all forced on, and to a plain server. Their
+//! replies, the final data and the messages that a subscriber hears must agree. A plain server cannot judge the conditions of EXEC, so
+//! rounds with conditions compare only the two wefts. `WEFT_SEED` chooses other requests.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::SystemTime;
+
+use fastrand::Rng;
+use weft_shards::ways::Optimization;
+
+use super::commands::{Command, GENERIC, LIBRARY, split_exec};
+use super::normal::{all_normal, normal};
+use super::program::{Piped, Session, shared_keys};
+use crate::server::admin::Administered;
+use crate::support::{Client, Flavor, Mode, Process, Reply, Server, Shards, Weft, encode};
+use crate::swarm::world::World;
+
+#[test]
+fn no_optimization_changes_an_answer_on_static_shards() {
+    must_agree(Mode::Static, &["gated_read", "batched_write"]);
+}
+
+#[test]
+fn no_optimization_changes_an_answer_on_a_cluster() {
+    must_agree(Mode::Cluster, &["run", "prepare_bundled", "commit_bundled"]);
+}
+
+/// The labels of `weft_ways_total` for the batches that both topologies have.
+const BATCHES: [&str; 8] =
+    ["shared_snapshot", "group", "chain", "held_pipeline", "unlocked_read", "repeated_together", "convoy", "direct_call"];
+
+/// How many clients send how many requests each, and how many of these in one write.
+const LOADS: [(usize, usize, usize); 4] = [(1, 12, 1), (1, 48, usize::MAX), (12, 4, 1), (4, 16, usize::MAX)];
+
+/// For each setting of `pipeline_order`.
+const ROUNDS: usize = 40;
+
+fn must_agree(mode: Mode, own_batches: &[&str]) {
+    let seed = std::env::var("WEFT_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let mut rng = Rng::with_seed(seed);
+    let shards = Shards::start(mode, Flavor::Redis, 3);
+    let mut plain = Server::start(Flavor::Redis, &[]);
+    set_up(plain.client());
+    let features = if mode == Mode::Cluster { "Cluster,Scripts,Transactions,OddBytes" } else { "Scripts,Transactions,OddBytes" };
+    // In a world of mixed versions only the codes of errors count. weft does not imitate each version's wording.
+    let any_wording = World::named(seed, &format!("{features},Mixed"));
+    let mut unreached = [&BATCHES, own_batches].concat();
+
+    for order in ["transactions", "all", "none"] {
+        let [mut off, mut on] = ["off", "on"].map(|switch| start(&shards, order, switch));
+        for (round, (clients, length, depth)) in LOADS.into_iter().cycle().take(ROUNDS).enumerate() {
+            let has_conditions = rng.u8(..3) == 0;
+            let world = World::named(seed, &format!("{features}{}", if has_conditions { ",Conditions" } else { "" }));
+            let sessions = Session::draw(&world, &shared_keys(&world, &mut rng), clients, length, &mut rng);
+            let context = format!("WEFT_SEED={seed}, order {order}, round {round}");
+
+            let reference = run(off.weft.address(), off.weft.process(), &sessions, depth);
+            let optimized = run(on.weft.address(), on.weft.process(), &sessions, depth);
+            compare(&sessions, [&reference, &optimized], &world, &format!("{context}, optimizations off and on"));
+            if !has_conditions {
+                let expected = run(plain.address(), plain.process(), &sessions, depth);
+                compare(&sessions, [&expected, &reference], &any_wording, &format!("{context}, a plain server and weft"));
+            }
+        }
+        unreached.retain(|way| on.metric(&format!("weft_ways_total{{way=\"{way}\"}}")) == 0.0);
+    }
+    assert!(unreached.is_empty(), "no request has taken {unreached:?}");
+}
+
+/// A weft with the same `switch` for every optimization. It has one worker, so that all clients can share a batch.
+fn start(shards: &Shards, order: &str, switch: &str) -> Administered {
+    let ways = Vec::from_iter(Optimization::ALL.iter().map(|way| format!("{}={switch}", way.name())));
+    let admin = Administered::with(Weft::setup(shards).set("workers", 1).set("pipeline_order", order).env("WEFT_WAYS", &ways.join(",")));
+    set_up(admin.weft.client());
+    admin
+}
+
+fn set_up(mut client: Client) {
+    client.must_ok("ACL SETUSER restricted on nopass ~* &* +@all -append -lpush -hdel -srem -zincrby -mset -echo");
+    client.must_bulk(&["FUNCTION", "LOAD", "REPLACE", LIBRARY], "swarm");
+    assert!(matches!(client.call(&["SCRIPT", "LOAD", GENERIC]), Reply::Bulk(_)));
+}
+
+/// What can be seen of one session's run.
+#[derive(Default)]
+struct Observed {
+    /// For each request. A transaction has the reply to its EXEC.
+    replies: Vec<Reply>,
+    /// The reads that show the final data, and their replies.
+    data: Vec<(Command, Reply)>,
+    messages: Vec<Reply>,
+}
+
+/// Runs all `sessions` at once, each with `depth` requests in flight. Deletes their keys afterwards.
+fn run(address: SocketAddr, process: &Process, sessions: &[Session], depth: usize) -> Vec<Observed> {
+    let mut subscriber = Client::connect(address);
+    subscriber.call("PSUBSCRIBE *");
+    let mut clients = Vec::from_iter(sessions.iter().map(|session| connect(address, session)));
+    let mut observed = Vec::from_iter(sessions.iter().map(|_| Observed::default()));
+    for turn in 0.. {
+        let due = Vec::from_iter(sessions.iter().map(|session| session.requests.chunks(depth).nth(turn).unwrap_or_default()));
+        if due.iter().all(|requests| requests.is_empty()) {
+            break;
+        }
+        // When the process resumes, it finds the requests of all clients at once, however fast this machine is.
+        process.pause();
+        for (at, client) in clients.iter_mut().enumerate() {
+            let commands = due[at].iter().flat_map(commands_of);
+            client.send_raw(Vec::from_iter(commands.flat_map(|command| encode(&words(&command, &sessions[at])[..]))));
+        }
+        process.resume();
+        for (at, client) in clients.iter_mut().enumerate() {
+            for request in due[at] {
+                let mut replies = Vec::from_iter(commands_of(request).iter().map(|_| client.receive()));
+                observed[at].replies.extend(replies.pop());
+            }
+        }
+    }
+
+    let mut reader = Client::connect(address);
+    let mut channels = heard(&mut subscriber, &mut reader);
+    for (session, observed) in sessions.iter().zip(&mut observed) {
+        observed.messages = channels.remove(&session.keys[0]).unwrap_or_default();
+        observed.data = read_data(&mut reader, session);
+    }
+    let deletions = Vec::from_iter(sessions.iter().flat_map(|session| &session.keys).map(|key| encode(&[b"DEL", &key[..]])));
+    reader.send_raw(deletions.concat());
+    assert!(deletions.iter().all(|_| matches!(reader.receive(), Reply::Integer(_))));
+    observed
+}
+
+fn connect(address: SocketAddr, session: &Session) -> Client {
+    let mut client = if session.resp3 { Client::connect_resp3(address) } else { Client::connect(address) };
+    if session.is_restricted {
+        client.must_ok("AUTH restricted any");
+    }
+    client
+}
+
+/// The messages of each channel. Ends the subscription, so that the next run does not count it.
+fn heard(subscriber: &mut Client, publisher: &mut Client) -> BTreeMap<Vec<u8>, Vec<Reply>> {
+    publisher.must_int("PUBLISH end now", 1);
+    let mut channels = BTreeMap::<_, Vec<_>>::new();
+    while !channels.contains_key(&b"end"[..]) {
+        let message = subscriber.receive();
+        let Some([_, _, Reply::Bulk(channel), text]) = message.items() else { panic!("{message:?} is no message") };
+        channels.entry(channel.clone()).or_default().push(text.clone());
+    }
+    subscriber.call("PUNSUBSCRIBE");
+    channels
+}
+
+fn read_data(reader: &mut Client, session: &Session) -> Vec<(Command, Reply)> {
+    const READS: [&str; 8] =
+        ["PTTL _", "GET _", "LRANGE _ 0 -1", "HGETALL _", "SMEMBERS _", "ZRANGE _ 0 -1 WITHSCORES", "XRANGE _ - +", "XINFO GROUPS _"];
+    let keys = 0..session.comparable_keys().len();
+    let reads = Vec::from_iter(keys.flat_map(|key| READS.map(|read| Command::of(&read.replace('_', &format!("_{key}"))))));
+    reader.send_raw(Vec::from_iter(reads.iter().flat_map(|read| encode(&words(read, session)[..]))));
+    reads.into_iter().map(|read| (read, reader.receive())).collect()
+}
+
+/// Checks that two `runs` of `sessions` agree, in the normal form of `world`.
+fn compare(sessions: &[Session], runs: [&[Observed]; 2], world: &World, context: &str) {
+    let now = SystemTime::now();
+    for (at, session) in sessions.iter().enumerate() {
+        let runs = runs.map(|run| &run[at]);
+        for (number, request) in session.requests.iter().enumerate() {
+            let [left, right] = runs.map(|run| match (request, run.replies[number].clone()) {
+                (Piped::One(command), reply) => normal(command, reply, world, now),
+                (Piped::Transaction(commands), Reply::Array(replies)) => all_normal(split_exec(commands).0, replies, world, now),
+                (Piped::Transaction(_), refusal) => normal(&Command::of("EXEC"), refusal, world, now),
+            });
+            assert_eq!(left, right, "{context}: the last reply of\n{}", shown(session, number + 1));
+        }
+        for (number, (read, _)) in runs[0].data.iter().enumerate() {
+            let [left, right] = runs.map(|run| normal(read, run.data[number].1.clone(), world, now));
+            assert_eq!(left, right, "{context}: {} after\n{}", line(read, session), shown(session, usize::MAX));
+        }
+        assert_eq!(runs[0].messages, runs[1].messages, "{context}: the messages of\n{}", shown(session, usize::MAX));
+    }
+}
+
+/// The commands of `request` on the wire.
+fn commands_of(request: &Piped) -> Vec<Command> {
+    match request {
+        Piped::One(command) => vec![command.clone()],
+        Piped::Transaction(commands) => {
+            let (queued, exec) = split_exec(commands);
+            [&[Command::of("MULTI")], queued, &[exec.cloned().unwrap_or_else(|| Command::of("EXEC"))]].concat()
+        }
+    }
+}
+
+fn words(command: &Command, session: &Session) -> Vec<Vec<u8>> {
+    command.spelt(&session.keys, |life| life)
+}
+
+fn line(command: &Command, session: &Session) -> String {
+    words(command, session).join(&b' ').escape_ascii().to_string()
+}
+
+/// The first `count` requests of `session`, one on each line.
+fn shown(session: &Session, count: usize) -> String {
+    let mut text = format!("RESP3: {}, restricted user: {}\n", session.resp3, session.is_restricted);
+    for request in session.requests.iter().take(count) {
+        text += &Vec::from_iter(commands_of(request).iter().map(|command| line(command, session))).join("; ");
+        text.push('\n');
+    }
+    text
+}
