@@ -120,6 +120,20 @@ fn a_forced_failover_counts_before_the_cluster_has_marked_the_old_primary_as_fai
 }
 
 #[test]
+fn a_failed_primary_without_a_replica_stays_the_owner_of_its_keys() {
+    let mut shards = Shards::cluster_with(Flavor::Redis8, 3, &["--cluster-require-full-coverage", "no", "--cluster-node-timeout", "1500"]);
+    shards.server(2).process().kill();
+    let knows = |node: &Server| node.client().call("CLUSTER NODES").text().unwrap().contains("master,fail ");
+    eventually(PATIENCE, "the cluster marks the node as failed", || shards.servers()[..2].iter().all(knows));
+    let weft = setup(&shards).start();
+    let mut client = weft.client();
+    client.must_err("DBSIZE", "UNAVAILABLE");
+    client.must_err("KEYS *", "UNAVAILABLE");
+    client.must_err(&["GET", &shards.key_on(2, "k")], "UNAVAILABLE");
+    client.must_nil(&["GET", &shards.key_on(0, "k")]);
+}
+
+#[test]
 fn commands_without_keys_follow_a_failover() {
     let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
     let replica = shards.replica_of(0, Flavor::Redis);

@@ -372,21 +372,28 @@ pub(super) async fn ask_facts(connection: &mut MultiplexedConnection, mode: Mode
 
 pub(super) async fn ask_view(upstream: &UpstreamConfig, connection: MultiplexedConnection, node: &NodeAddr) -> Result<View, AskError> {
     let (shards, info) = join(ask_cluster::<Value>(&connection, "SHARDS"), ask_cluster::<String>(&connection, "INFO")).await;
-    let mut report = match shards {
-        Ok(reply) => discovery::from_shards(&reply, node, upstream.at(node).tls.is_some())?,
+    let report = match shards {
+        Ok(reply) => read_shards(&reply, &connection, node, upstream.at(node).tls.is_some()).await?,
         Err(error) if error.is_io_error() => return Err(error.into()),
         // The command is denied or renamed, as in some managed services.
         Err(_) => discovery::from_slots(&ask_cluster(&connection, "SLOTS").await?, node)?,
     };
-    if report.is_ambiguous() {
-        match ask_cluster(&connection, "SLOTS").await {
-            Ok(reply) => report = report.settle_by(&discovery::from_slots(&reply, node)?),
-            Err(error) if error.is_io_error() => return Err(error.into()),
-            // The command is denied, so the healthiest primary counts.
-            Err(_) => {}
-        }
-    }
     Ok(View { cluster_epoch: info.map_or(0, |info| epoch_of(&info)), report })
+}
+
+/// Reads the `reply` of `node` to CLUSTER SHARDS, and asks for CLUSTER SLOTS too if it leaves a doubt.
+async fn read_shards(reply: &Value, connection: &MultiplexedConnection, node: &NodeAddr, is_tls: bool) -> Result<Report, AskError> {
+    let report = discovery::from_shards(reply, node, is_tls, None)?;
+    if !report.is_doubtful() {
+        return Ok(report);
+    }
+    let owners = match ask_cluster(connection, "SLOTS").await {
+        Ok(slots) => discovery::from_slots(&slots, node)?,
+        Err(error) if error.is_io_error() => return Err(error.into()),
+        // The command is denied, so there is nothing better.
+        Err(_) => return Ok(report),
+    };
+    Ok(discovery::from_shards(reply, node, is_tls, Some(&owners))?)
 }
 
 async fn ask_cluster<T: FromRedisValue>(connection: &MultiplexedConnection, subject: &str) -> Result<T, RedisError> {

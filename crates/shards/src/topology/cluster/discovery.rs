@@ -10,7 +10,8 @@
 //! - A primary stays the owner of its slots while it fails, because no other node may serve them.
 //! - CLUSTER SHARDS names a node's port for TLS beside the other one, and CLUSTER SLOTS the port of the kind that it was asked on.
 //! - Since Redis 7.2, CLUSTER SHARDS lists a dead primary in one shard with the replica that has replaced it. It does not say which of them
-//!   serves, and may give the dead one's slots, which are none. CLUSTER SLOTS [decides](Report::settle_by) then.
+//!   serves, and may give the dead one's slots, which are none. Redis 8 also lists no slots for a failed primary without a successor.
+//!   CLUSTER SLOTS decides in [both cases](Report::is_doubtful).
 //! - Replicas that are not online are left out of the map.
 //! - Primaries without slots are kept, because an ASK may lead there, unless they have failed or have no address. A failed one whose
 //!   replica took over stays in the cluster's memory until it comes back. It must not block commands for every shard.
@@ -19,6 +20,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use redis::Value;
+use weft_redis::slot::SLOT_COUNT;
 
 use crate::node_addr::NodeAddr;
 use crate::topology::slot_map::{Mode, Shard, SlotMap};
@@ -38,14 +40,14 @@ pub(in crate::topology) struct Report {
     pub(in crate::topology) nodes: BTreeMap<String, Option<NodeAddr>>,
     /// In the order of their first slots. Nodes report them in any order, so this makes two reports comparable.
     pub(in crate::topology) shards: Vec<ReportedShard>,
+    /// A shard is listed with several primaries.
+    has_rival_primaries: bool,
 }
 
 /// A shard, by the IDs of its nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::topology) struct ReportedShard {
     pub(in crate::topology) primary: String,
-    /// Further nodes that CLUSTER SHARDS lists as its primaries.
-    other_primaries: Vec<String>,
     replicas: Vec<String>,
     /// The replicas that are not online. A node that is cut off may think so of the one that is about to replace it.
     offline: Vec<String>,
@@ -87,25 +89,9 @@ impl Report {
         2 * self.shared_with(known) > known.nodes.len() || 2 * named.count() > owners.count()
     }
 
-    /// Whether a shard has several primaries, so that its owner and its slots may be wrong.
-    pub(in crate::topology) fn is_ambiguous(&self) -> bool {
-        self.shards.iter().any(|shard| !shard.other_primaries.is_empty())
-    }
-
-    /// Replaces each shard that has several primaries by what `slots`, the same node's reply to CLUSTER SLOTS, says about these.
-    pub(in crate::topology) fn settle_by(mut self, slots: &Self) -> Self {
-        let ambiguous = Vec::from_iter(self.shards.extract_if(.., |shard| !shard.other_primaries.is_empty()));
-        for listed in ambiguous {
-            let is_listed = |owner: &&ReportedShard| owner.primary == listed.primary || listed.other_primaries.contains(&owner.primary);
-            let owners = Vec::from_iter(slots.shards.iter().filter(is_listed).cloned());
-            match &owners[..] {
-                [] => self.shards.push(listed),
-                // The listed replicas stay, because CLUSTER SLOTS leaves out those that are not online.
-                [owner] => self.shards.push(ReportedShard { replicas: listed.replicas, offline: listed.offline, ..owner.clone() }),
-                _ => self.shards.extend(owners),
-            }
-        }
-        self.sorted()
+    /// Whether CLUSTER SHARDS may have left out some slots, or named the wrong owner.
+    pub(in crate::topology) fn is_doubtful(&self) -> bool {
+        self.has_rival_primaries || self.covered() < usize::from(SLOT_COUNT)
     }
 
     fn sorted(mut self) -> Self {
@@ -117,7 +103,14 @@ impl Report {
 }
 
 /// Reads the reply to `CLUSTER SHARDS` from the node `asked`. `is_tls` says which of a node's two ports to use.
-pub(in crate::topology) fn from_shards(reply: &Value, asked: &NodeAddr, is_tls: bool) -> Result<Report, DiscoveryError> {
+///
+/// If `owners` has that node's reply to CLUSTER SLOTS, it decides which primaries have which slots.
+pub(in crate::topology) fn from_shards(
+    reply: &Value,
+    asked: &NodeAddr,
+    is_tls: bool,
+    owners: Option<&Report>,
+) -> Result<Report, DiscoveryError> {
     let fail = |what| DiscoveryError { command: "CLUSTER SHARDS", what };
     let mut report = Report::default();
     for entry in items(reply).ok_or(fail("not an array"))? {
@@ -126,8 +119,12 @@ pub(in crate::topology) fn from_shards(reply: &Value, asked: &NodeAddr, is_tls: 
         let ranges = pairs.iter().map(|[first, last]| range(first, last)).collect::<Option<Vec<_>>>().ok_or(fail("not a slot range"))?;
         let nodes = items(field(entry, "nodes").ok_or(fail("no nodes"))?).ok_or(fail("nodes are not an array"))?;
         let nodes = nodes.iter().map(|node| Node::of_shards(node, asked, is_tls)).collect::<Option<Vec<_>>>().ok_or(fail("not a node"))?;
-        // A shard that lost its last node is reported without a primary. Its slots then have no owner.
-        report.shards.extend(reported_shard(&nodes, ranges));
+        report.has_rival_primaries |= nodes.iter().filter(|node| node.primary).count() > 1;
+        match owners {
+            Some(owners) => report.shards.extend(owned_shards(&nodes, owners)),
+            // A shard that lost its last node is reported without a primary. Its slots then have no owner.
+            None => report.shards.extend(reported_shard(&nodes, ranges)),
+        }
         report.nodes.extend(nodes.into_iter().map(|node| (node.id, node.address)));
     }
     Ok(report.sorted())
@@ -149,7 +146,6 @@ pub(in crate::topology) fn from_slots(reply: &Value, asked: &NodeAddr) -> Result
         report.nodes.insert(primary.clone(), address);
         report.shards.push(ReportedShard {
             primary,
-            other_primaries: Vec::new(),
             replicas: replicas.iter().map(|(id, _)| id.clone()).collect(),
             offline: Vec::new(),
             ranges: vec![range],
@@ -202,12 +198,31 @@ impl Node {
 fn reported_shard(nodes: &[Node], ranges: Vec<RangeInclusive<u16>>) -> Option<ReportedShard> {
     let is_gone = |node: &Node| ranges.is_empty() && (node.health == Health::Failed || node.address.is_none());
     let primary = nodes.iter().filter(|node| node.primary && !is_gone(node)).min_by_key(|node| node.health)?;
-    let ids = |online: bool| {
-        let replicas = nodes.iter().filter(|node| !node.primary && online == (node.health == Health::Online && node.address.is_some()));
-        replicas.map(|node| node.id.clone()).collect()
-    };
-    let other_primaries = nodes.iter().filter(|node| node.primary && node.id != primary.id).map(|node| node.id.clone()).collect();
-    Some(ReportedShard { primary: primary.id.clone(), other_primaries, replicas: ids(true), offline: ids(false), ranges })
+    Some(shard_of(&primary.id, nodes, ranges))
+}
+
+/// Those of `nodes` that are among the `owners` of slots, or else their primary without slots.
+fn owned_shards(nodes: &[Node], owners: &Report) -> Vec<ReportedShard> {
+    let listed = Vec::from_iter(owners.shards.iter().filter(|owner| nodes.iter().any(|node| node.id == owner.primary)));
+    match listed[..] {
+        [] => Vec::from_iter(reported_shard(nodes, Vec::new())),
+        // The replicas come from `nodes`, because CLUSTER SLOTS leaves out those that are not online.
+        [owner] => vec![shard_of(&owner.primary, nodes, owner.ranges.clone())],
+        _ => listed.into_iter().cloned().collect(),
+    }
+}
+
+/// The shard of `primary`, with the replicas among `nodes`.
+fn shard_of(primary: &str, nodes: &[Node], ranges: Vec<RangeInclusive<u16>>) -> ReportedShard {
+    let mut shard = ReportedShard { primary: primary.to_owned(), replicas: Vec::new(), offline: Vec::new(), ranges };
+    for node in nodes.iter().filter(|node| !node.primary && node.id != primary) {
+        if node.health == Health::Online && node.address.is_some() {
+            shard.replicas.push(node.id.clone());
+        } else {
+            shard.offline.push(node.id.clone());
+        }
+    }
+    shard
 }
 
 /// One node of `CLUSTER SLOTS`: endpoint, port, id, metadata.

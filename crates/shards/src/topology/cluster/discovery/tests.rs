@@ -16,7 +16,7 @@ macro_rules! captured {
 
 /// As a client without TLS reads it.
 fn from_shards(reply: &Value, asked: &NodeAddr) -> Result<SlotMap, DiscoveryError> {
-    super::from_shards(reply, asked, false).map(as_named)
+    super::from_shards(reply, asked, false, None).map(as_named)
 }
 
 fn from_slots(reply: &Value, asked: &NodeAddr) -> Result<SlotMap, DiscoveryError> {
@@ -154,9 +154,9 @@ fn cluster_slots_decides_between_two_primaries_of_a_shard() {
     let slots = super::from_slots(&Value::Array(vec![Value::Array(vec![Value::Int(0), Value::Int(16383), owner])]), &node(9)).unwrap();
     for (listed_slots, health) in [(&[][..], "online"), (&[0, 16383], "online"), (&[], "fail")] {
         let nodes = [(Value::Nil, "master", health), (Value::Nil, "master", "online"), (Value::Nil, "replica", "online")];
-        let report = super::from_shards(&shard_of(listed_slots, &nodes), &node(9), false).unwrap();
-        assert!(report.is_ambiguous());
-        let map = as_named(report.settle_by(&slots));
+        let reply = shard_of(listed_slots, &nodes);
+        assert!(super::from_shards(&reply, &node(9), false, None).unwrap().is_doubtful());
+        let map = as_named(super::from_shards(&reply, &node(9), false, Some(&slots)).unwrap());
         assert_eq!((map.covered(), map.shards().len()), (16384, 1));
         assert_eq!((&map.shards()[0].address, &map.shards()[0].replicas[..]), (&node(2), &[node(3)][..]));
     }
