@@ -63,7 +63,7 @@ fn setup(shards: &Shards) -> Setup {
 
 /// Two or three static shards.
 fn static_shards(count: usize) -> Shards {
-    Shards::start(Mode::Static, Flavor::Redis, count)
+    Shards::start(Mode::Static, Flavor::main(), count)
 }
 
 /// A key on each of the first `count` shards.

@@ -8,7 +8,7 @@ use crate::support::{Flavor, Mode, PATIENCE, Process, Reply, Server, Shards, Wef
 
 #[test]
 fn a_server_can_be_paused_killed_and_started_again() {
-    for flavor in Flavor::ALL {
+    for flavor in Flavor::usual() {
         let mut server = Server::start(flavor, &["--databases", "4"]);
         let mut client = server.client();
         client.must_ok("SET k v");
@@ -30,7 +30,7 @@ fn a_server_can_be_paused_killed_and_started_again() {
 
 #[test]
 fn a_cluster_redirects_to_the_node_that_has_the_key() {
-    for flavor in Flavor::ALL {
+    for flavor in Flavor::usual() {
         let shards = Shards::cluster(flavor, 3);
         for (index, server) in shards.servers().iter().enumerate() {
             let key = shards.key_on(index, "k");
@@ -45,7 +45,7 @@ fn a_cluster_redirects_to_the_node_that_has_the_key() {
 #[test]
 fn each_further_replica_of_a_shard_is_online_when_it_is_returned() {
     // Without pings the stream stands still, so WAIT counts all earlier replicas at once.
-    let shards = Shards::fixed_with(Flavor::Redis, 1, &["--repl-ping-replica-period", "3600"]);
+    let shards = Shards::fixed_with(Flavor::main(), 1, &["--repl-ping-replica-period", "3600"]);
     let mut primary = shards.servers()[0].client();
     let mut replicas = Vec::new();
     for _ in 0..3 {
@@ -58,7 +58,7 @@ fn each_further_replica_of_a_shard_is_online_when_it_is_returned() {
 
 #[test]
 fn no_two_tests_get_the_same_cluster() {
-    let clusters = [(); 5].map(|()| Shards::cluster(Flavor::Redis, 1));
+    let clusters = [(); 5].map(|()| Shards::cluster(Flavor::main(), 1));
     for shards in &clusters {
         shards.servers()[0].client().must_int("INCR visits", 1);
     }
@@ -67,7 +67,7 @@ fn no_two_tests_get_the_same_cluster() {
 #[test]
 fn a_proxy_answers_is_paused_and_ends_when_asked_to() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let mut weft = Weft::setup(&shards).set("limits.clients_max", 100).set("isolation", "relaxed").start();
         for index in 0..2 {
             let key = shards.key_on(index, "k");
@@ -112,7 +112,7 @@ fn logging(line: &str, folder: &Path) -> Process {
 
 #[test]
 fn a_client_compares_exact_bytes_and_decodes_resp3() {
-    let server = Server::start(Flavor::Redis, &[]);
+    let server = Server::start(Flavor::main(), &[]);
     let mut client = server.client();
     client.send_raw("MULTI\r\nINCR n\r\n*2\r\n$3\r\nGET\r\n$1\r\nx\r\nEXEC\r\n");
     client.must_receive("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:1\r\n$-1\r\n");

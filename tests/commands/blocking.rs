@@ -26,7 +26,7 @@ fn until_blocked(client: &mut Client, count: i64) {
 /// Runs `test` with three keys on three shards, through one proxy, in every mode.
 fn everywhere(test: impl Fn(&Weft, [&str; 3])) {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::start(&shards);
         let keys = [0, 1, 2].map(|index| shards.key_on(index, "k"));
         test(&weft, keys.each_ref().map(String::as_str));
@@ -54,7 +54,7 @@ fn a_pop_waits_for_the_first_of_its_keys_on_any_shard() {
 
 #[test]
 fn a_wrong_time_out_is_refused_in_the_words_of_the_shards() {
-    for flavor in [Flavor::Redis, Flavor::Valkey] {
+    for flavor in Flavor::usual() {
         let shards = Shards::fixed(flavor, 2);
         let weft = Weft::start(&shards);
         let (mut client, mut direct) = (weft.client(), shards.servers()[0].client());
@@ -138,7 +138,7 @@ fn a_writer_is_answered_when_all_are_served_who_waited_for_it() {
 
 #[test]
 fn a_writer_waits_for_a_chain_that_began_before_it_had_its_answer() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let [a, b, c] = [0, 1, 2].map(|index| shards.key_on(index, "k"));
     let [near, far] = [0, 2].map(|index| FaultProxy::start(shards.servers()[index].address()));
     let weft = Weft::setup(&shards).through(&near, &shards.servers()[0]).through(&far, &shards.servers()[2]).start();
@@ -246,8 +246,8 @@ fn a_group_of_consumers_waits() {
 
 #[test]
 fn what_a_plain_server_answers_at_once_weft_answers_in_the_same_bytes() {
-    let server = Server::start(Flavor::Redis, &[]);
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let server = Server::start(Flavor::main(), &[]);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::start(&shards);
     let pairs = [(server.client(), weft.client()), (Client::connect_resp3(server.address()), weft.client_resp3())];
     for (mut plain, mut through) in pairs {
@@ -347,7 +347,7 @@ fn who_comes_first_is_served_first() {
 #[test]
 fn nothing_is_lost_or_given_twice_by_two_proxies_whose_clients_come_and_go() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let proxies = [Weft::start(&shards), Weft::start(&shards)];
         let keys = [0, 1, 2].map(|index| shards.key_on(index, "queue"));
         let mut writer = proxies[0].client();
@@ -419,7 +419,7 @@ fn a_client_that_waits_can_be_released_and_what_it_sent_behind_is_carried_out() 
 
 #[test]
 fn many_who_wait_cost_no_connections() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::start(&shards);
     let mut other = weft.client();
     let clients: Vec<Client> = (0..300)
@@ -482,7 +482,7 @@ fn later_servers_end_that_waiting_in_their_own_words() {
 
 #[test]
 fn who_comes_to_a_stream_first_looks_before_it_is_taken_away() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let proxy = FaultProxy::start(shards.servers()[0].address());
     let weft = Weft::setup(&shards).through(&proxy, &shards.servers()[0]).set("workers", 1).start();
     let (mut waiter, mut writer, mut other, mut server) = (weft.client(), weft.client(), weft.client(), shards.servers()[0].client());

@@ -7,7 +7,7 @@ const ENDLESS: [&str; 2] = ["EVAL", "while true do end"];
 /// Runs `test` with a proxy before two shards, while an endless script runs on one of them. The script declares a key on shard `key`, if
 /// there is one.
 fn with_endless_script(key: Option<usize>, test: impl FnOnce(&Shards, &mut Client)) {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let (mut stuck, mut client) = (weft.client(), weft.client());
     client.must_ok("CONFIG SET busy-reply-threshold 10");
@@ -26,7 +26,7 @@ fn with_endless_script(key: Option<usize>, test: impl FnOnce(&Shards, &mut Clien
 fn a_weft_that_starts_meanwhile_can_kill_it() {
     let library = "#!lua name=endless\nredis.register_function('endless', function() while true do end end)";
     for (call, kill) in [([ENDLESS[0], ENDLESS[1], "0"], "SCRIPT KILL"), (["FCALL", "endless", "0"], "FUNCTION KILL")] {
-        let shards = Shards::fixed_with(Flavor::Redis, 2, &["--busy-reply-threshold", "10"]);
+        let shards = Shards::fixed_with(Flavor::main(), 2, &["--busy-reply-threshold", "10"]);
         Weft::start(&shards).client().must_bulk(&["FUNCTION", "LOAD", library], "endless");
         let [mut stuck, mut other] = [0, 0].map(|shard| shards.servers()[shard].client());
         stuck.send(&call);
@@ -63,7 +63,7 @@ fn what_it_may_touch_is_neither_queued_nor_carried_out() {
 
 #[test]
 fn one_over_several_shards_stops_the_one_that_it_runs_on_and_can_be_killed() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let (mut stuck, mut client) = (weft.client(), weft.client());
     // Longer than the first run, which counts its steps and ends by itself.

@@ -8,7 +8,7 @@ use crate::support::{Client, Flavor, Reply, Server};
 #[test]
 fn the_table_is_what_the_servers_say_of_their_commands() {
     let mut told = Told::default();
-    for flavor in Flavor::ALL {
+    for flavor in Flavor::usual() {
         let server = Server::start(flavor, &[]);
         told.hear(flavor, &server.client().call("COMMAND"));
     }
@@ -22,7 +22,7 @@ fn the_table_is_what_the_servers_say_of_their_commands() {
 
 #[test]
 fn keys_are_where_redis_finds_them() {
-    keys_are_where_the_server_finds_them(Flavor::Redis);
+    keys_are_where_the_server_finds_them(Flavor::Redis7);
 }
 
 #[test]

@@ -135,7 +135,7 @@ fn nothing_is_left_where_it_was_computed_and_too_much_is_refused() {
 fn members_that_many_clients_move_about_are_neither_lost_nor_doubled() {
     const MEMBERS: usize = 20;
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let wefts = [Weft::start(&shards), Weft::start(&shards)];
         let keys: Vec<String> = (0..3).map(|shard| shards.key_on(shard, "members")).collect();
         let all: Vec<String> = (0..MEMBERS).map(|member| member.to_string()).collect();
@@ -193,7 +193,7 @@ pub(super) fn all_or_nothing_of(
     before_and_after: [[Reply; 2]; 2],
 ) {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let survivor = Weft::setup(&shards).set("transactions.lease_ms", 500).start();
         for (failpoint, carried_out) in [
             ("before-prepare:1", Some(false)),
@@ -228,7 +228,7 @@ fn pfmerge_without_a_source_makes_its_key_where_that_belongs() {
 
 #[test]
 fn an_error_names_no_copy_although_the_server_has_changed_the_name() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let (weft, [a, b]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
     let mut client = weft.client();
     for (odd, shown) in [("\0x", ""), ("\r\nx", "  x")] {

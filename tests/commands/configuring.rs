@@ -23,7 +23,7 @@ fn must_be_everywhere(shards: &Shards, parameter: &str, value: &str) {
 
 #[test]
 fn a_parameter_about_data_is_set_on_every_shard_and_no_other_is() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("limits.clients_max", 77).start();
     let mut client = weft.client();
     client.must_ok(&["CONFIG", "SET", "hash-max-listpack-entries", "7", "maxclients", "77", "LFU-decay-time", "3", "save", "3000 5"]);
@@ -60,7 +60,7 @@ fn a_parameter_about_data_is_set_on_every_shard_and_no_other_is() {
 
 #[test]
 fn what_weft_decides_itself_changes_at_once_for_this_weft() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let (mut weft, other) = (Weft::start(&shards), Weft::start(&shards));
     let (mut first, mut second) = (weft.client(), weft.client());
     second.must_bulk("PING x", "x");
@@ -93,7 +93,7 @@ fn what_weft_decides_itself_changes_at_once_for_this_weft() {
 
 #[test]
 fn what_one_shard_refuses_is_taken_back_on_the_others() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     for (server, entries) in shards.servers().iter().zip(["5", "6", "7"]) {
         server.client().must_ok(&["CONFIG", "SET", "list-max-listpack-size", entries]);
     }
@@ -113,7 +113,7 @@ fn what_one_shard_refuses_is_taken_back_on_the_others() {
 
 #[test]
 fn nothing_is_set_while_a_shard_is_away() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     shards.server(1).process().kill();
@@ -123,7 +123,7 @@ fn nothing_is_set_while_a_shard_is_away() {
 
 #[test]
 fn whoever_allows_eviction_may_have_it() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("transactions.allow_eviction", true).start();
     weft.client().must_ok("CONFIG SET maxmemory-policy allkeys-lru");
     must_be_everywhere(&shards, "maxmemory-policy", "allkeys-lru");
@@ -131,7 +131,7 @@ fn whoever_allows_eviction_may_have_it() {
 
 #[test]
 fn several_patterns_are_answered_together_and_each_parameter_once() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut resp3 = weft.client_resp3();
     let Reply::Map(pairs) = resp3.call("CONFIG GET maxmemory MAXMEMORY* bind *of key-load-delay") else { panic!("a map") };
@@ -162,7 +162,7 @@ fn several_patterns_are_answered_together_and_each_parameter_once() {
 
 #[test]
 fn a_setting_that_one_shard_has_lost_is_reported_as_lost() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let events = "notify-keyspace-events";
@@ -181,7 +181,7 @@ fn a_setting_that_one_shard_has_lost_is_reported_as_lost() {
 #[test]
 fn a_setting_that_half_or_most_of_the_shards_have_lost_is_reported_as_lost() {
     for count in [2, 3] {
-        let mut shards = Shards::fixed(Flavor::Redis, count);
+        let mut shards = Shards::fixed(Flavor::main(), count);
         let admin = Administered::with(Weft::setup(&shards));
         let mut client = admin.weft.client();
         client.must_ok("CONFIG SET maxmemory-samples 7");
@@ -194,7 +194,7 @@ fn a_setting_that_half_or_most_of_the_shards_have_lost_is_reported_as_lost() {
 
         // A server with a new replication ID, as for its first replica, has lost nothing.
         let kept = &shards.servers()[0];
-        let _replica = Server::start(Flavor::Redis, &["--replicaof", "127.0.0.1", &kept.address().port().to_string()]);
+        let _replica = Server::start(Flavor::main(), &["--replicaof", "127.0.0.1", &kept.address().port().to_string()]);
         let info = || kept.client().call("INFO replication").text().unwrap();
         eventually(PATIENCE, "the replica has connected", || info().contains("connected_slaves:1"));
         let replid = info().lines().find_map(|line| line.strip_prefix("master_replid:")).unwrap().to_owned();

@@ -171,7 +171,7 @@ fn random_calls_act_as_on_a_plain_server(mode: Mode, flavor: Flavor, small_bytes
     let mut clients = [Client::connect, Client::connect_resp3].map(|connect| [bench.weft.address(), bench.alone.address()].map(connect));
     for seed in seeds(60) {
         let (mut rng, kind) = (Rng::with_seed(seed * 3 + flavor as u64), TYPES[seed as usize % TYPES.len()]);
-        let own = [kind.2, if kind == TYPES[0] && flavor != Flavor::Redis { EXPIRING_FIELDS } else { "" }].concat();
+        let own = [kind.2, if kind == TYPES[0] && flavor != Flavor::Redis7 { EXPIRING_FIELDS } else { "" }].concat();
         let (length, templates) = ([12, 60, 200][rng.usize(..3)], [&own[..], OTHERS].map(|all| Vec::from_iter(all.split(';'))));
         bench.fill(kind, length as usize);
         for turn in 0..4 {
@@ -194,7 +194,7 @@ fn random_calls_act_as_on_a_plain_server(mode: Mode, flavor: Flavor, small_bytes
 
 #[test]
 fn random_calls_act_as_on_redis_7() {
-    random_calls_act_as_on_a_plain_server(Mode::Static, Flavor::Redis, "0");
+    random_calls_act_as_on_a_plain_server(Mode::Static, Flavor::main(), "0");
 }
 
 #[test]
@@ -224,7 +224,7 @@ const ODD: [&str; 9] = ["math.ceil(-0.4)", "0.1", "1/3", "-2.5", "1e8", "1e15", 
 /// The scripts declare some of their keys, pass numbers as such, and scan.
 #[test]
 fn random_scripts_that_find_their_keys_act_as_on_a_plain_server() {
-    for (mode, flavor) in [(Mode::Cluster, Flavor::Redis), (Mode::Static, Flavor::Redis8), (Mode::Static, Flavor::Valkey)] {
+    for (mode, flavor) in [(Mode::Cluster, Flavor::Redis7), (Mode::Static, Flavor::Redis8), (Mode::Static, Flavor::Valkey)] {
         let bench = Bench::start(mode, flavor, "");
         let mut clients = [bench.weft.client(), bench.alone.client()];
         for seed in seeds(24) {
@@ -262,7 +262,7 @@ fn random_scripts_that_find_their_keys_act_as_on_a_plain_server() {
 
 #[test]
 fn no_call_with_a_rule_moves_a_large_value_even_after_a_write() {
-    let (bench, mut rng) = (Bench::start(Mode::Static, Flavor::Redis, ""), Rng::with_seed(1));
+    let (bench, mut rng) = (Bench::start(Mode::Static, Flavor::main(), ""), Rng::with_seed(1));
     let (mut client, mut plain) = (bench.weft.client(), bench.alone.client());
     for kind in TYPES {
         bench.fill(kind, LARGE);
@@ -282,7 +282,7 @@ fn no_call_with_a_rule_moves_a_large_value_even_after_a_write() {
 
 #[test]
 fn a_key_that_a_script_does_not_use_is_only_locked() {
-    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    let bench = Bench::start(Mode::Static, Flavor::main(), "");
     let ([a, b, _], mut client, mut shard) = (&bench.keys, bench.weft.client(), bench.shards.servers()[0].client());
     let call = |which| ["EVAL", "return redis.call('INCR', KEYS[0 + ARGV[1]])", "2", a, b, which];
     client.must_ok(&["SET", a, "7"]);
@@ -296,7 +296,7 @@ fn a_key_that_a_script_does_not_use_is_only_locked() {
 
 #[test]
 fn loops_end_although_an_excerpt_lacks_their_elements() {
-    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    let bench = Bench::start(Mode::Static, Flavor::main(), "");
     bench.fill(TYPES[2], LARGE);
     let drain = "local last while redis.call('LLEN', KEYS[1]) > 59900 do last = redis.call('LPOP', KEYS[1]) end return last";
     assert_eq!(bench.weft.client().call(&["EVAL", drain, "2", &bench.keys[0], &bench.keys[1]]), "e102".into());
@@ -344,7 +344,7 @@ fn what_depends_on_chance_or_time_commits_as_the_script_saw_it() {
 
 #[test]
 fn only_a_write_that_counts_breaks_a_watch() {
-    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    let bench = Bench::start(Mode::Static, Flavor::main(), "");
     let mut watcher = bench.weft.client();
     bench.fill(TYPES[0], LARGE);
     watcher.must_int(&["EXPIRE", &bench.keys[0], "1000"], 1);
@@ -359,7 +359,7 @@ fn only_a_write_that_counts_breaks_a_watch() {
 
 #[test]
 fn a_commit_after_the_expiry_of_a_large_key_leaves_it_whole_or_gone() {
-    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    let bench = Bench::start(Mode::Static, Flavor::main(), "");
     let ([a, b, _], mut client) = (&bench.keys, bench.weft.client());
     for (then, length) in [("", 0), ("redis.call('PERSIST', KEYS[1])", 1001)] {
         bench.fill(TYPES[0], 1000);
@@ -376,7 +376,7 @@ fn a_commit_after_the_expiry_of_a_large_key_leaves_it_whole_or_gone() {
 
 #[test]
 fn a_refused_read_has_the_error_that_a_script_gets() {
-    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    let bench = Bench::start(Mode::Static, Flavor::main(), "");
     bench.fill(TYPES[3], 3000);
     let templates = ["ZRANK K E WITHSCORE", "ZRANK L E WITHSCORE", "ZLEXCOUNT K x y", "HGETALL K", "HTTL K FIELDS 1 E"];
     let calls = templates.map(|template| bench.draw(template, (3000, 8), 0, &mut Rng::with_seed(0)));
@@ -385,7 +385,7 @@ fn a_refused_read_has_the_error_that_a_script_gets() {
 
 #[test]
 fn without_the_rights_for_an_excerpt_the_whole_value_serves() {
-    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    let bench = Bench::start(Mode::Static, Flavor::main(), "");
     bench.fill(TYPES[4], 3000);
     bench.shards.servers().iter().for_each(|server| server.client().must_ok("ACL SETUSER default -xrange -xgroup -memory"));
     let calls = ["XTRIM K MAXLEN 2990", "XACK K g 1-0"].map(|template| bench.draw(template, (3000, 8), 0, &mut Rng::with_seed(0)));
@@ -407,7 +407,7 @@ fn a_field_that_expires_during_the_call_does_not_stay() {
 
 #[test]
 fn a_rough_trim_keeps_to_its_limit_and_to_the_nodes_of_large_entries() {
-    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    let bench = Bench::start(Mode::Static, Flavor::main(), "");
     bench.fill(("XADD K #-0 f #", "", ""), LARGE);
     assert_eq!(bench.eval_cheaply("return redis.call('XTRIM', KEYS[1], 'MINID', '~', 59000, 'LIMIT', 100)"), 100.into());
     bench.fill((&format!("XADD K #-0 f {}", "v".repeat(5000)), "", ""), 90);
@@ -416,7 +416,7 @@ fn a_rough_trim_keeps_to_its_limit_and_to_the_nodes_of_large_entries() {
 
 #[test]
 fn a_full_shard_takes_a_script_whose_first_write_frees_memory() {
-    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    let bench = Bench::start(Mode::Static, Flavor::main(), "");
     bench.fill(TYPES[2], 5000);
     bench.shards.servers()[0].client().must_ok("CONFIG SET maxmemory 1");
     assert_eq!(bench.eval_cheaply("redis.call('LPOP', KEYS[1], 5) return redis.call('LPUSH', KEYS[1], 'a')"), 5000.into());
@@ -427,7 +427,7 @@ fn a_full_shard_takes_a_script_whose_first_write_frees_memory() {
 
 #[test]
 fn an_endless_script_that_only_reads_can_be_killed() {
-    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    let bench = Bench::start(Mode::Static, Flavor::main(), "");
     bench.shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG SET busy-reply-threshold 50"));
     for length in [3, 2000] {
         bench.fill(TYPES[0], length);
@@ -441,7 +441,7 @@ fn an_endless_script_that_only_reads_can_be_killed() {
 
 #[test]
 fn an_intersection_with_a_small_set_runs_once() {
-    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    let bench = Bench::start(Mode::Static, Flavor::main(), "");
     bench.fill(TYPES[1], 2000);
     bench.weft.client().must_int(&["SINTERCARD", "2", &bench.keys[0], &bench.keys[2]], 3);
     let stats = String::from_iter(bench.shards.servers().iter().map(|server| server.client().call("INFO commandstats").text().unwrap()));
@@ -451,7 +451,7 @@ fn an_intersection_with_a_small_set_runs_once() {
 /// In Redis 7.0, MEMORY USAGE of a hash table that is growing takes time in proportion to its length.
 #[test]
 fn a_long_hash_or_set_is_neither_measured_nor_copied() {
-    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    let bench = Bench::start(Mode::Static, Flavor::main(), "");
     for (kind, read) in [(TYPES[0], "HEXISTS"), (TYPES[1], "SISMEMBER")] {
         bench.fill(kind, 10_000);
         let script = format!("return redis.call('{read}', KEYS[1], 'e7') + redis.call('{read}', KEYS[2], 'e9')");
@@ -465,7 +465,7 @@ fn a_long_hash_or_set_is_neither_measured_nor_copied() {
 /// Without those members, no count would be above 0. With them, each is 0 less than once in a billion runs.
 #[test]
 fn a_pick_may_be_a_member_that_the_call_has_added_or_picked() {
-    let bench = Bench::start(Mode::Static, Flavor::Redis, "");
+    let bench = Bench::start(Mode::Static, Flavor::main(), "");
     bench.fill(TYPES[1], 1500);
     let script = "local new, seen, again, own = {}, {}, 0, 0 for n = 1, 300 do new[n] = 'new' .. n end \
         for _, member in ipairs(redis.call('SRANDMEMBER', KEYS[1], 200)) do seen[member] = 1 end \

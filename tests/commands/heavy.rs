@@ -14,7 +14,7 @@ pub(super) fn must_peak_below(shards: &Shards, bytes: u64) {
 #[test]
 fn a_sparse_bitmap_moves_within_the_memory_of_its_shards() {
     for mode in Mode::ALL {
-        let shards = Shards::start_with(mode, Flavor::Redis, 2, &["--maxmemory", "36mb"]);
+        let shards = Shards::start_with(mode, Flavor::main(), 2, &["--maxmemory", "36mb"]);
         let (weft, [a, b]) = (Weft::start(&shards), [0, 1].map(|at| shards.key_on(at, "k")));
         let (mut client, beside) = (weft.client(), shards.key_on(1, "other"));
         client.must_int(&["SETBIT", &a, "160000000", "1"], 0);

@@ -34,7 +34,7 @@ fn set(names: impl IntoIterator<Item = String>) -> BTreeSet<String> {
 #[test]
 fn a_scan_returns_every_key_that_stays_while_others_come_and_go() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         let staying = set((0..500).map(|number| format!("stays{number}")));
@@ -61,7 +61,7 @@ fn a_scan_returns_every_key_that_stays_while_others_come_and_go() {
 
 #[test]
 fn a_scan_takes_the_options_of_redis_and_refuses_what_redis_refuses() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     for number in 0..20 {
@@ -117,7 +117,7 @@ fn counting_naming_and_choosing_see_all_shards_and_one_database() {
 #[test]
 fn what_a_dead_proxy_left_decided_is_found_and_its_records_are_not() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let (here, there) = (shards.key_on(0, "k"), shards.key_on(1, "k"));
         let mut dying = Weft::setup(&shards).set("transactions.lease_ms", 300).env("WEFT_FAILPOINT", "before-commit").start();
         let mut client = dying.client();
@@ -147,7 +147,7 @@ fn what_a_dead_proxy_left_decided_is_found_and_its_records_are_not() {
 #[test]
 fn a_large_database_is_counted_without_wefts_own_keys() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         // On a busy machine, filling a node blocks it for seconds. The other node must not take it for dead.
         shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG SET cluster-node-timeout 60000"));
         // Nor must weft, whose patience with a silent shard is half a lease.
@@ -171,7 +171,7 @@ fn a_large_database_is_counted_without_wefts_own_keys() {
 #[test]
 fn locks_without_a_record_are_not_counted() {
     for (mode, others) in Mode::ALL.into_iter().flat_map(|mode| [(mode, 0), (mode, 25_000)]) {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let (here, there) = (shards.key_on(0, "k"), shards.key_on(1, "k"));
         let mut dying = Weft::setup(&shards).set("transactions.lease_ms", 60_000).env("WEFT_FAILPOINT", "after-hold").start();
         shards.servers().iter().for_each(|server| server.client().must_ok(&format!("DEBUG POPULATE {others}")));
@@ -188,7 +188,7 @@ fn locks_without_a_record_are_not_counted() {
 
 #[test]
 fn a_large_database_is_counted_when_locks_without_a_record_are_gone() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("transactions.lease_ms", 60_000).start();
     let (mut client, mut shard) = (weft.client(), shards.servers()[0].client());
     shard.must_ok("DEBUG POPULATE 150000");
@@ -204,7 +204,7 @@ fn a_large_database_is_counted_when_locks_without_a_record_are_gone() {
 #[test]
 fn a_small_database_is_counted_where_keys_is_forbidden() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         shards.servers().iter().for_each(|server| server.client().must_ok("ACL SETUSER default -keys"));
         let weft = Weft::start(&shards);
         let mut client = weft.client();
@@ -215,7 +215,7 @@ fn a_small_database_is_counted_where_keys_is_forbidden() {
 
 #[test]
 fn a_transaction_may_ask_about_all_keys_but_not_drop_them() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let key = shards.key_on(1, "k");
@@ -230,13 +230,13 @@ fn a_transaction_may_ask_about_all_keys_but_not_drop_them() {
     client.must_err("EXEC", "EXECABORT");
     client.must_bulk(&format!("GET {key}"), "v");
     client.must_err("SWAPDB 0 1", "ERR 'swapdb' is refused by weft");
-    let cluster = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let cluster = Shards::start(Mode::Cluster, Flavor::main(), 3);
     Weft::start(&cluster).client().must_err("SWAPDB 0 1", "ERR SWAPDB is not allowed in cluster mode");
 }
 
 #[test]
 fn a_transaction_drops_all_keys_if_it_names_none() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let keys = [0, 1].map(|index| shards.key_on(index, "k"));
@@ -260,7 +260,7 @@ fn a_transaction_drops_all_keys_if_it_names_none() {
 
 #[test]
 fn databases_of_a_single_shard_change_places_when_nothing_is_prepared_in_any() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 200).set("transactions.lease_ms", 60_000).start();
     let (mut client, mut other) = (weft.client(), weft.client());
     client.must_ok("SET k zero");
@@ -295,7 +295,7 @@ fn databases_of_a_single_shard_change_places_when_nothing_is_prepared_in_any() {
 
 #[test]
 fn a_shard_that_is_gone_is_an_error_and_not_a_smaller_keyspace() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     client.must_int("DBSIZE", 0);
@@ -310,7 +310,7 @@ fn a_shard_that_is_gone_is_an_error_and_not_a_smaller_keyspace() {
 #[test]
 fn one_scan_with_a_large_count_finds_a_few_keys() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let (weft, keys) = (Weft::start(&shards), [0, 2].map(|shard| shards.key_on(shard, "k")));
         let mut client = weft.client();
         keys.iter().for_each(|key| client.must_ok(&["SET", key, "v"]));

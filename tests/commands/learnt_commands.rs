@@ -130,7 +130,7 @@ fn no_shard_answers_for_an_index_or_keeps_state_of_all() {
         (Mode::Cluster, 2, &alone, false),
         (Mode::Cluster, 2, &together, true),
     ] {
-        let shards = Shards::start_with(mode, Flavor::Redis, count, options);
+        let shards = Shards::start_with(mode, Flavor::main(), count, options);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         for name in ["ft.create", "ft.search", "ft.aggregate"] {
@@ -145,7 +145,7 @@ fn no_shard_answers_for_an_index_or_keeps_state_of_all() {
 
 #[test]
 fn an_unknown_option_of_xread_reaches_one_server_with_all_streams() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let (weft, [x, y]) = (Weft::start(&shards), [0, 1].map(|shard| shards.key_on(shard, "k")));
     for (name, options) in [("xread", "COUNT 9"), ("xread", "BLOCK 10"), ("xreadgroup", "GROUP g c")] {
         let calls = || shards.servers().iter().map(|server| server.calls(name)).sum::<usize>();

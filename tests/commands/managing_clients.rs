@@ -16,7 +16,7 @@ fn until_held(client: &mut Client, count: usize) {
 
 #[test]
 fn a_client_is_killed_whatever_it_is_doing() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let [a, b] = [0, 1].map(|index| shards.key_on(index, "k"));
     let mut other = weft.client();
@@ -53,7 +53,7 @@ fn a_client_is_killed_whatever_it_is_doing() {
 
 #[test]
 fn a_killed_client_is_gone_though_the_shard_has_not_answered_it() {
-    let mut shards = Shards::fixed(Flavor::Redis, 1);
+    let mut shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::setup(&shards).set("upstream.reply_timeout_ms", 600_000).start();
     let mut other = weft.client();
     for command in ["GET k", "SET k 1"] {
@@ -75,7 +75,7 @@ fn a_killed_client_is_gone_though_the_shard_has_not_answered_it() {
 
 #[test]
 fn clients_are_killed_by_address_and_by_kind_and_the_one_who_asks_is_spared() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::start(&shards);
     let mut other = weft.client();
     let mut victim = weft.client();
@@ -99,7 +99,7 @@ fn clients_are_killed_by_address_and_by_kind_and_the_one_who_asks_is_spared() {
 
 #[test]
 fn while_writes_are_paused_reads_go_on() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let [a, b] = [0, 1].map(|index| shards.key_on(index, "k"));
     let (mut operator, mut other) = (weft.client(), weft.client());
@@ -141,7 +141,7 @@ fn while_writes_are_paused_reads_go_on() {
 
 #[test]
 fn while_all_is_paused_everything_waits_until_it_ends_by_itself() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::start(&shards);
     let (mut operator, mut other) = (weft.client(), weft.client());
     assert!(other.answers());
@@ -156,7 +156,7 @@ fn while_all_is_paused_everything_waits_until_it_ends_by_itself() {
 
 #[test]
 fn filters_select_the_clients_that_valkey_selects() {
-    let (shards, valkey) = (Shards::fixed(Flavor::Redis, 1), crate::support::Server::start(Flavor::Valkey, &[]));
+    let (shards, valkey) = (Shards::fixed(Flavor::main(), 1), crate::support::Server::start(Flavor::Valkey, &[]));
     let weft = Weft::setup(&shards).set("workers", 1).start();
     let [ours, theirs] = [weft.address(), valkey.address()].map(|address| {
         let mut clients = [("a", "PING"), ("b", "SELECT 2"), ("c", "SUBSCRIBE news"), ("d", "CLIENT SETINFO LIB-NAME x")].map(|(name, command)| {

@@ -22,7 +22,7 @@ fn watch(weft: &Weft) -> Client {
 #[test]
 fn commands_of_all_clients_are_shown_as_redis_shows_them() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = Weft::start(&shards);
         // The result does not depend on which workers serve the two clients.
         for _ in 0..4 {
@@ -52,7 +52,7 @@ fn commands_of_all_clients_are_shown_as_redis_shows_them() {
 
 #[test]
 fn a_transaction_is_shown_when_it_is_carried_out() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let (mut monitor, mut client, mut other) = (watch(&weft), weft.client(), weft.client());
     let (a, b) = (shards.key_on(0, "a"), shards.key_on(1, "b"));
@@ -96,7 +96,7 @@ fn a_transaction_is_shown_when_it_is_carried_out() {
 #[test]
 fn what_scripts_call_is_shown_and_nothing_of_wefts_own() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         let library = "#!lua name=lib\nredis.register_function('put', function(keys, args) return redis.call('set', keys[1], args[1]) end)";
@@ -125,7 +125,7 @@ fn what_scripts_call_is_shown_and_nothing_of_wefts_own() {
 
 #[test]
 fn whoever_watches_may_stop_and_the_shards_are_left_alone() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let watched = || shards.servers().iter().filter(|server| lists(&mut server.client(), " flags=O ")).count();
     let (mut monitor, mut second, mut client) = (watch(&weft), watch(&weft), weft.client());
@@ -147,7 +147,7 @@ fn whoever_watches_may_stop_and_the_shards_are_left_alone() {
 
 #[test]
 fn who_does_not_read_what_it_is_shown_is_sent_away() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::setup(&shards).set("limits.client_output_bytes_max", 1 << 20).start();
     let (monitor, mut client) = (watch(&weft), weft.client());
     let value = "v".repeat(1 << 18);
@@ -164,7 +164,7 @@ fn lists(client: &mut Client, what: &str) -> bool {
 
 #[test]
 fn what_weft_calls_to_count_keys_or_to_probe_a_server_is_not_shown() {
-    let shards = Shards::cluster(Flavor::Redis, 2);
+    let shards = Shards::cluster(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let (mut monitor, mut client, key) = (watch(&weft), weft.client(), shards.key_on(0, "k"));
     client.must_int("DBSIZE", 0);

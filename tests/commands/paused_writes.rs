@@ -8,7 +8,7 @@ use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, S
 #[test]
 fn scripts_without_writes_pass_a_pause_of_weft() {
     for count in [1, 2] {
-        let shards = Shards::fixed(Flavor::Redis, count);
+        let shards = Shards::fixed(Flavor::main(), count);
         let weft = Weft::start(&shards);
         let (mut operator, mut client) = (weft.client(), weft.client());
         let digest = load(&mut operator);
@@ -34,7 +34,7 @@ fn scripts_without_writes_pass_a_pause_of_weft() {
 
 #[test]
 fn a_read_that_waits_for_a_handshake_opens_no_second_connection() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let wire = FaultProxy::start(shards.servers()[0].address());
     let weft = Weft::setup(&shards).set("workers", 1).through(&wire, &shards.servers()[0]).start();
     let mut client = weft.client();
@@ -68,7 +68,7 @@ fn long_pipelines_go_on_when_the_pause_of_a_valkey_ends() {
 
 #[test]
 fn reads_pass_the_writes_that_paused_shards_hold_back() {
-    for (mode, flavor) in [(Mode::Static, Flavor::Redis), (Mode::Static, Flavor::Valkey), (Mode::Cluster, Flavor::Redis)] {
+    for (mode, flavor) in [(Mode::Static, Flavor::main()), (Mode::Static, Flavor::Valkey), (Mode::Cluster, Flavor::main())] {
         let shards = Shards::start(mode, flavor, 3);
         let weft = patient(&shards);
         let [a, b] = [0, 1].map(|index| shards.key_on(index, "k"));
@@ -100,7 +100,7 @@ fn reads_pass_the_writes_that_paused_shards_hold_back() {
 
 #[test]
 fn at_a_paused_shard_locked_keys_and_scripts_that_write_still_wait() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = patient(&shards);
     let [locked, free] = ["locked", "free"].map(|name| shards.key_on(0, name));
     let (mut reader, mut writer, mut other) = (weft.client(), weft.client(), weft.client());

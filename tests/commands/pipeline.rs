@@ -197,7 +197,7 @@ impl<'a> Lock<'a> {
 /// The writes exceed one batch, so weft opens further connections for writes.
 #[test]
 fn each_of_many_pipelines_is_carried_out_in_its_order() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = Weft::start(&shards);
     std::thread::scope(|scope| {
         for number in 0..8 {
@@ -219,7 +219,7 @@ fn writes_take_another_connection_where_half_a_batch_waits_for_the_first_or_few_
     // A batch is 128 writes. weft takes another connection when 64 writes wait, also if all of them fit in the next batch. Or the first
     // batch was small: eight writes or fewer.
     for writes in [[20, 192, 1], [1, 1, 1]] {
-        let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+        let shards = Shards::start(Mode::Static, Flavor::main(), 1);
         let proxy = FaultProxy::start(shards.servers()[0].address());
         let weft = Weft::setup(&shards).through(&proxy, &shards.servers()[0]).set("workers", 1).start();
         let mut server = shards.servers()[0].client();
@@ -255,7 +255,7 @@ fn writes_take_another_connection_where_half_a_batch_waits_for_the_first_or_few_
 #[test]
 fn sets_that_leave_together_keep_their_place_and_share_an_error() {
     for isolation in ["strict", "relaxed"] {
-        let mut shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+        let mut shards = Shards::start(Mode::Static, Flavor::main(), 1);
         let weft = Weft::setup(&shards).set("isolation", isolation).start();
         let mut client = weft.client();
         let (ok, is) = (Reply::ok, |value: &str| Reply::from(value));
@@ -284,7 +284,7 @@ fn sets_that_leave_together_keep_their_place_and_share_an_error() {
 #[test]
 fn a_shards_refusal_of_one_write_fails_no_other_of_its_batch() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 1);
+        let shards = Shards::start(mode, Flavor::main(), 1);
         let weft = Weft::start(&shards);
         let mut direct = shards.servers()[0].client();
         let mut client = weft.client();

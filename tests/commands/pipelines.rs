@@ -76,10 +76,10 @@ fn random_request(rng: &mut fastrand::Rng, kinds: &[usize], keys: usize) -> Stri
 
 #[test]
 fn any_mixture_is_answered_as_by_one_server() {
-    let plain = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let plain = Shards::start(Mode::Static, Flavor::main(), 1);
     let (plain, mut rng) = (&plain.servers()[0], fastrand::Rng::with_seed(60));
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         for order in ORDERS {
             let weft = setup(&shards, order).start();
             [weft.client(), plain.client()].iter_mut().for_each(|client| client.must_ok("FLUSHALL"));
@@ -114,10 +114,10 @@ fn requests_with_steps_of_their_own_keep_the_order_of_their_keys() {
         client.must_bulk(&["FUNCTION", "LOAD", "REPLACE", &library], "lib");
         pipeline(&mut client, vec![turn.join("; "); 3])
     };
-    let plain = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let plain = Shards::start(Mode::Static, Flavor::main(), 1);
     let expected = run(plain.servers()[0].client());
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         for order in ["transactions", "none"] {
             let weft = setup(&shards, order).start();
             assert_eq!(run(weft.client()), expected, "{mode:?}, {order}");
@@ -127,7 +127,7 @@ fn requests_with_steps_of_their_own_keep_the_order_of_their_keys() {
 
 #[test]
 fn an_undeclared_key_keeps_its_order_at_a_single_server() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let weft = setup(&shards, "transactions").start();
     let (mut client, script) = (weft.client(), format!("EVAL {STRAY} 1 own other"));
     client.must_int(&script, 1);
@@ -155,7 +155,7 @@ fn requests_of_each_kind_share_their_round_trips() {
         "SET @ 1; LPUSH queue @".to_owned(),
     ];
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = setup(&shards, "transactions").start();
         let (mut client, mut direct) = (weft.client(), Vec::from_iter(shards.servers().iter().map(|server| server.client())));
         let mut writes = || direct.iter_mut().map(|shard| statistic(shard, "total_writes_processed")).sum::<u64>();
@@ -174,7 +174,7 @@ fn requests_of_each_kind_share_their_round_trips() {
 #[test]
 fn a_script_of_one_key_needs_no_watch_and_no_lock() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let (weft, server) = (setup(&shards, "transactions").start(), &shards.servers()[1]);
         let (mut client, call) = (weft.client(), format!("EVAL {COUNT} 1 {}", shards.key_on(1, "k")));
         client.must_int(&call, 1);
@@ -203,7 +203,7 @@ fn each_order_lets_pass_what_it_says() {
         (&queued_script, &queued_script, [false, false, true]),
     ];
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         for (column, order) in ORDERS.into_iter().enumerate() {
             let weft = setup(&shards, order).start();
             let [mut client, mut other] = [weft.client(), weft.client()];
@@ -231,7 +231,7 @@ fn each_order_lets_pass_what_it_says() {
 #[test]
 fn a_refusal_fails_its_own_request_only() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = setup(&shards, "all").start();
         let (mut client, keys) = (weft.client(), keys(&shards, "k", 9));
         pipeline(&mut client, counts(&keys));
@@ -261,7 +261,7 @@ fn a_refusal_fails_its_own_request_only() {
 
 #[test]
 fn a_shard_that_has_just_frozen_or_died_fails_no_request_of_another() {
-    let mut shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let mut shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let weft = setup(&shards, "transactions").start();
     let (mut client, keys) = (weft.client(), keys(&shards, "k", 12));
     pipeline(&mut client, counts(&keys));
@@ -278,7 +278,7 @@ fn a_shard_that_has_just_frozen_or_died_fails_no_request_of_another() {
 
 #[test]
 fn a_release_that_a_shard_leaves_unanswered_holds_up_no_later_request() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let proxy = FaultProxy::start(shards.servers()[2].address());
     let weft = setup(&shards, "transactions").through(&proxy, &shards.servers()[2]).set("upstream.reply_timeout_ms", 60_000).start();
     let (mut client, keys) = (weft.client(), keys(&shards, "k", 12));
@@ -294,7 +294,7 @@ fn a_release_that_a_shard_leaves_unanswered_holds_up_no_later_request() {
 
 #[test]
 fn pipelines_of_several_wefts_share_a_popular_key() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let wefts = [(); 3].map(|()| Administered::with(setup(&shards, "transactions")));
     let mut turns = 0;
     // After a group has failed to get its locks, pipelines go without any for up to a few seconds.
@@ -321,7 +321,7 @@ fn pipelines_of_several_wefts_share_a_popular_key() {
 
 #[test]
 fn commands_about_the_connection_keep_their_place_and_a_client_may_leave_at_once() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let weft = setup(&shards, "transactions").start();
     let (mut client, keys) = (weft.client(), keys(&shards, "k", 6));
     pipeline(&mut client, counts(&keys));
@@ -336,7 +336,7 @@ fn commands_about_the_connection_keep_their_place_and_a_client_may_leave_at_once
 #[test]
 fn commands_behind_one_that_meets_a_lock_still_share_their_round_trips() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let (weft, keys) = (setup(&shards, "transactions").start(), keys(&shards, "k", 2));
         let ([mut client, mut other], mut direct) = ([weft.client(), weft.client()], shards.servers()[0].client());
         for (command, count) in [("INCR", 1), ("GET", 0)] {
@@ -361,7 +361,7 @@ fn commands_behind_one_that_meets_a_lock_still_share_their_round_trips() {
 #[test]
 fn large_reads_behind_a_lock_are_not_fetched_over_and_over_and_free_their_memory() {
     const SIZE: u64 = 2 << 20;
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = setup(&shards, "transactions").within(256 << 20).start();
     let ([locked, large], value) = (["locked", "large"].map(|name| shards.key_on(0, name)), "v".repeat(SIZE as usize));
     let ([mut client, mut other], mut direct) = ([weft.client(), weft.client()], shards.servers()[0].client());
@@ -381,7 +381,7 @@ fn large_reads_behind_a_lock_are_not_fetched_over_and_over_and_free_their_memory
 
 #[test]
 fn commands_that_are_sent_again_wait_for_no_lock_of_a_later_one() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let admin = Administered::with(setup(&shards, "transactions"));
     let [first, free, last] = ["first", "free", "last"].map(|name| shards.key_on(0, name));
     let [mut client, mut other] = [admin.weft.client(), admin.weft.client()];
@@ -400,7 +400,7 @@ fn commands_that_are_sent_again_wait_for_no_lock_of_a_later_one() {
 
 #[test]
 fn a_message_behind_a_read_that_meets_a_lock_is_published_once() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let (weft, key) = (setup(&shards, "transactions").start(), shards.key_on(0, "k"));
     let [mut client, mut other] = [weft.client(), weft.client()];
     shards.lock(&key, OWNER, u64::MAX / 2);
@@ -415,7 +415,7 @@ fn a_message_behind_a_read_that_meets_a_lock_is_published_once() {
 #[test]
 fn requests_between_scripts_over_shards_run_as_they_are_and_one_kill_ends_a_script() {
     const SPIN: &str = "while(ARGV[1])do(tostring)(1)end";
-    let shards = Shards::start_with(Mode::Static, Flavor::Redis, 3, &["--busy-reply-threshold", "50"]);
+    let shards = Shards::start_with(Mode::Static, Flavor::main(), 3, &["--busy-reply-threshold", "50"]);
     let weft = setup(&shards, "transactions").start();
     let ([mut client, mut other], keys) = ([weft.client(), weft.client()], keys(&shards, "k", 6));
     let [first, second] = [0, 1].map(|at| format!("EVAL {MOVE} 2 {} {}", keys[at], keys[at + 1]));
@@ -431,7 +431,7 @@ fn requests_between_scripts_over_shards_run_as_they_are_and_one_kill_ends_a_scri
 
 #[test]
 fn a_large_value_is_gone_when_the_script_that_deleted_it_has_failed() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = setup(&shards, "transactions").start();
     let mut client = weft.client();
     // The second call goes in a chain.
@@ -444,7 +444,7 @@ fn a_large_value_is_gone_when_the_script_that_deleted_it_has_failed() {
 
 #[test]
 fn publish_counts_each_subscriber_of_another_weft() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let [one, other] = [(); 2].map(|()| setup(&shards, "transactions").start());
     let (mut publisher, mut subscribers) = (one.client(), Vec::new());
     for count in 1..=20 {
@@ -458,7 +458,7 @@ fn publish_counts_each_subscriber_of_another_weft() {
 
 #[test]
 fn a_script_that_has_run_exists_after_any_flush() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let [one, other] = [(); 2].map(|()| setup(&shards, "transactions").start());
     let (mut client, digest) = (one.client(), sha1_smol::Sha1::from(COUNT).digest().to_string());
     for (flush, count) in [("FLUSHALL", 1), ("FLUSHALL", 1), ("FLUSHDB", 1), ("SCRIPT FLUSH", 2)] {

@@ -50,7 +50,7 @@ fn malformed_input_is_answered_with_redis_text_and_the_connection_closed() {
 
 #[test]
 fn the_texts_for_malformed_input_are_redis_own() {
-    let server = Server::start(Flavor::Redis, &[]);
+    let server = Server::start(Flavor::main(), &[]);
     for (input, expected) in MALFORMED {
         let mut client = server.client();
         client.send_raw(input);
@@ -97,7 +97,7 @@ fn quit_answers_and_closes_behind_what_was_sent_before() {
 #[test]
 fn with_a_password_nothing_works_before_auth() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::setup(&shards).set("password", "secret").start();
         let mut client = Client::connect(weft.address());
         for command in ["GET x", "SET x 1", "MULTI", "CLIENT ID", "NOSUCH", "GET", "PING"] {

@@ -20,7 +20,7 @@ fn confirmation(word: &str, name: &str, count: i64) -> Reply {
 /// Runs `test` with two proxies and three channels on three shards, in every mode.
 fn everywhere(test: impl Fn(&[Weft; 2], [&str; 3])) {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let proxies = [Weft::start(&shards), Weft::start(&shards)];
         let names = [0, 1, 2].map(|index| shards.key_on(index, "news"));
         test(&proxies, names.each_ref().map(String::as_str));
@@ -30,7 +30,7 @@ fn everywhere(test: impl Fn(&[Weft; 2], [&str; 3])) {
 /// Celery reads a result's key after it has sent SUBSCRIBE, without a look at the confirmation, and then waits for the message.
 #[test]
 fn a_message_reaches_a_client_whose_subscription_is_on_its_way() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     for (subscribe, kind) in [("SUBSCRIBE news", "message"), ("PSUBSCRIBE n*", "pmessage")] {
         let proxy = FaultProxy::start(shards.servers()[0].address());
         let weft = Weft::setup(&shards).through(&proxy, &shards.servers()[0]).start();
@@ -52,7 +52,7 @@ fn a_message_reaches_a_client_whose_subscription_is_on_its_way() {
 /// One connection subscribes, another reads at once, and another host writes and publishes through its own weft.
 #[test]
 fn who_reads_a_key_behind_a_subscribe_finds_the_value_or_hears_of_it() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let proxy = FaultProxy::start(shards.servers()[0].address());
     let [weft, elsewhere] = [Weft::setup(&shards).through(&proxy, &shards.servers()[0]).start(), Weft::start(&shards)];
     let (mut reader, mut writer) = (weft.client(), elsewhere.client());
@@ -78,7 +78,7 @@ fn who_reads_a_key_behind_a_subscribe_finds_the_value_or_hears_of_it() {
 
 #[test]
 fn a_subscribe_that_no_shard_answers_delays_others_once_and_for_a_second() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("workers", 1).start();
     let (key, mut reader) = (shards.key_on(1, "k"), weft.client());
     reader.must_ok(&format!("SET {key} v"));
@@ -124,7 +124,7 @@ fn a_message_reaches_the_subscribers_of_every_proxy() {
 
 #[test]
 fn who_is_counted_as_a_receiver_hears_the_message_behind_the_confirmation() {
-    let mut shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let mut shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let weft = Weft::setup(&shards).set("workers", 1).start();
     let [mut listener, mut publisher, mut looker, mut other] = [(); 4].map(|()| weft.client());
     listener.must_ok("CLIENT SETNAME subscribe");
@@ -197,7 +197,7 @@ fn who_has_unsubscribed_is_not_counted() {
 
 #[test]
 fn a_shard_that_nobody_listens_to_any_more_is_no_reason_to_complain() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let mut weft = Weft::start(&shards);
     let mut client = weft.client();
     for command in ["SUBSCRIBE news", "UNSUBSCRIBE news"] {
@@ -216,9 +216,9 @@ fn a_shard_that_nobody_listens_to_any_more_is_no_reason_to_complain() {
 
 #[test]
 fn what_a_plain_server_answers_weft_answers_in_the_same_bytes() {
-    let server = Server::start(Flavor::Redis, &[]);
+    let server = Server::start(Flavor::main(), &[]);
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::start(&shards);
         let clients = [
             ([server.client(), server.client()], [weft.client(), weft.client()]),
@@ -325,7 +325,7 @@ fn who_is_told_of_a_write_finds_it() {
 
 #[test]
 fn many_channels_are_confirmed_in_time_that_grows_as_they_do() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::setup(&shards).set("workers", 1).start();
     let (mut client, mut other) = (weft.client(), weft.client());
     let names: Vec<String> = (0..20_000).map(|number| format!("user:{number}")).collect();
@@ -342,7 +342,7 @@ fn many_channels_are_confirmed_in_time_that_grows_as_they_do() {
 
 #[test]
 fn a_subscriber_that_does_not_read_is_disconnected() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("limits.client_output_bytes_max", 1024 * 1024).start();
     let (mut slow, mut publisher) = (weft.client(), weft.client());
     slow.must_reply("SUBSCRIBE a", confirmation("subscribe", "a", 1));
@@ -353,7 +353,7 @@ fn a_subscriber_that_does_not_read_is_disconnected() {
 
 #[test]
 fn a_shard_that_comes_back_is_listened_to_again() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let channel = shards.key_on(1, "news");
     // weft subscribes to channels on the first shard, and to a shard channel on the shard of its slot.
@@ -372,7 +372,7 @@ fn a_shard_that_comes_back_is_listened_to_again() {
 #[test]
 fn changes_of_keys_are_told_from_every_shard_without_wefts_own() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         for server in shards.servers() {
             server.client().must_ok("CONFIG SET notify-keyspace-events KEA");
         }
@@ -421,7 +421,7 @@ fn changes_of_keys_are_told_from_every_shard_without_wefts_own() {
 fn a_clients_message_on_a_channel_of_key_events_arrives_once_and_hides_no_event() {
     const CHANNEL: &str = "__keyevent@0__:set";
     for mode in Mode::ALL {
-        let shards = Shards::start_with(mode, Flavor::Redis, 3, &["--notify-keyspace-events", "E$"]);
+        let shards = Shards::start_with(mode, Flavor::main(), 3, &["--notify-keyspace-events", "E$"]);
         let weft = Weft::setup(&shards).set("workers", 1).start();
         let mut listeners = [counts::listener(&weft, "subscribe", CHANNEL), counts::listener(&weft, "psubscribe", "__keyevent@*:set")];
         let mut writer = weft.client();

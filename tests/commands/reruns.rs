@@ -40,7 +40,7 @@ fn contention_costs_a_script_that_finds_its_keys_no_runs() {
     const ORDER: &str = "local id = redis.call('INCR', KEYS[1]) redis.call('HSET', 'order:' .. id, 'state', 'new') return id";
     const CROSSWISE: &str = "return redis.call('INCR', KEYS[1]) - redis.call('INCR', ARGV[1])";
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let wefts = [0, 1].map(|_| Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 20_000).start());
         let keys = &[0, 1].map(|at| shards.key_on(at, "k"));
         std::thread::scope(|scope| {
@@ -63,7 +63,7 @@ fn contention_costs_a_script_that_finds_its_keys_no_runs() {
 
 #[test]
 fn no_run_on_missing_data_hangs_a_shard_or_fills_its_memory() {
-    let (shards, weft, [a, b, c]) = start(Mode::Static, Flavor::Redis);
+    let (shards, weft, [a, b, c]) = start(Mode::Static, Flavor::main());
     let mut client = weft.client();
     client.must_int(&["RPUSH", &c, "x"], 1);
     for spin in [
@@ -100,7 +100,7 @@ fn a_cursor_passes_between_scripts_and_plain_commands() {
     const MADE: &str = "redis.call('SUNIONSTORE', KEYS[2], KEYS[1]) local page = redis.call('SSCAN', KEYS[2], ARGV[1], 'COUNT', ARGV[2]) \
         redis.call('DEL', KEYS[2]) return page";
     let compact = ["--hash-max-listpack-entries", "4", "--zset-max-listpack-entries", "4"];
-    let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis, &compact), (Flavor::Valkey, &compact)]);
+    let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis7, &compact), (Flavor::Valkey, &compact)]);
     let (weft, [a, b]) = (Weft::start(&shards), [0, 1].map(|at| shards.key_on(at, "k")));
     let client = &mut weft.client();
     for (length, count) in [(40, "5"), (1500, "300")] {
@@ -171,7 +171,7 @@ fn chance_and_time_are_drawn_once() {
 
 #[test]
 fn elements_that_the_arguments_name_cost_no_run_each() {
-    let (_shards, weft, [a, b, _]) = start(Mode::Static, Flavor::Redis);
+    let (_shards, weft, [a, b, _]) = start(Mode::Static, Flavor::main());
     let numbers = Vec::from_iter((101..=150).map(|number: u32| number.to_string()));
     let (client, json) = (&mut weft.client(), format!("[{}]", numbers.join(",")));
     for (add, read) in [("HSET", "HGET"), ("SADD", "SISMEMBER"), ("ZADD", "ZSCORE")] {
@@ -202,7 +202,7 @@ fn a_stream_whose_dump_its_server_refuses_commits_whole() {
 
 #[test]
 fn an_intersection_changes_no_source() {
-    let (_shards, weft, [a, b, _]) = start(Mode::Static, Flavor::Redis);
+    let (_shards, weft, [a, b, _]) = start(Mode::Static, Flavor::main());
     let client = &mut weft.client();
     fill(client, "ZADD", &a, 2000);
     fill(client, "ZADD", &b, 50);
@@ -232,7 +232,7 @@ fn legal_lua_stays_legal() {
 
 #[test]
 fn no_text_travels_twice_and_a_forgotten_one_leaves_no_copy() {
-    let (shards, weft, [a, b, c]) = start(Mode::Cluster, Flavor::Redis);
+    let (shards, weft, [a, b, c]) = start(Mode::Cluster, Flavor::main());
     // Each worker sends a text once, so all calls stay on one connection.
     let mut client = weft.client();
     let mut call = || eval(&mut client, "return redis.call('INCR', ARGV[1])", &[&a, &b], &[&c]);

@@ -8,7 +8,7 @@ use crate::support::{Client, Flavor, Reply, Server, encode};
 
 #[test]
 fn exact_replies_survive_lua_on_redis() {
-    exact_replies_survive_lua(Flavor::Redis);
+    exact_replies_survive_lua(Flavor::Redis7);
 }
 
 #[test]

@@ -185,7 +185,7 @@ fn an_error_that_a_script_makes_up_is_no_redirect() {
 
 #[test]
 fn a_script_that_raises_what_a_server_says_of_a_call_that_has_not_run_runs_once() {
-    for flavor in Flavor::ALL {
+    for flavor in Flavor::usual() {
         let shards = Shards::fixed(flavor, 2);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
@@ -228,7 +228,7 @@ fn evalsha_finds_the_script_of_an_eval_before_it_after_a_flush_through_another_w
     const COUNT: &str = "return(redis.call('INCR',KEYS[1]))";
     let digest = sha1_smol::Sha1::from(COUNT).digest();
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let wefts = [Weft::start(&shards), Weft::start(&shards)];
         let [mut client, mut other] = wefts.each_ref().map(Weft::client);
         let [x, y] = [0, 1].map(|shard| shards.key_on(shard, "first"));
@@ -251,7 +251,7 @@ fn evalsha_finds_the_script_of_an_eval_before_it_after_a_flush_through_another_w
 #[test]
 fn every_kind_of_eval_after_a_flush_makes_its_script_known_to_other_wefts() {
     for (mode, count) in [(Mode::Static, 3), (Mode::Cluster, 3), (Mode::Static, 1)] {
-        let shards = Shards::start(mode, Flavor::Redis, count);
+        let shards = Shards::start(mode, Flavor::main(), count);
         let wefts = [Weft::start(&shards), Weft::start(&shards)];
         let [mut client, mut other] = wefts.each_ref().map(Weft::client);
         let x = shards.key_on(count - 1, "x");
@@ -281,7 +281,7 @@ fn every_kind_of_eval_after_a_flush_makes_its_script_known_to_other_wefts() {
 
 #[test]
 fn script_exists_reports_exactly_the_scripts_that_evalsha_can_run() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     for rejected in ["#!lua flags=nonsense\nreturn 1", "#!lua nonsense\nreturn 1", "#!js\nreturn 1"] {

@@ -411,7 +411,7 @@ fn two_counters_that_all_scripts_raise_are_never_apart() {
     const TURNS: usize = 20;
     let raise = "return {redis.call('INCR', KEYS[1]), redis.call('INCR', KEYS[2])}";
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let wefts = [0, 1].map(|_| Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 60_000).start());
         let [x, y] = [0, 1].map(|shard| shards.key_on(shard, "counter"));
         std::thread::scope(|scope| {

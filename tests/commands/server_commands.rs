@@ -13,7 +13,7 @@ fn digest(client: &mut Client) -> String {
 #[test]
 fn a_script_is_loaded_on_every_shard() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         let digest = digest(&mut client);
@@ -39,7 +39,7 @@ fn a_script_is_loaded_on_every_shard() {
 
 #[test]
 fn a_script_that_a_shard_forgot_is_given_back_to_it() {
-    for flavor in Flavor::ALL {
+    for flavor in Flavor::usual() {
         let mut shards = Shards::fixed(flavor, 2);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
@@ -62,7 +62,7 @@ fn a_script_that_a_shard_forgot_is_given_back_to_it() {
 
 #[test]
 fn a_script_that_says_noscript_itself_is_not_run_twice() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let body = "redis.call('incr', KEYS[1]) return redis.error_reply('NOSCRIPT no')";
@@ -74,7 +74,7 @@ fn a_script_that_says_noscript_itself_is_not_run_twice() {
 #[test]
 fn functions_are_the_same_on_every_shard() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         let library = "#!lua name=lib\nredis.register_function('twice', function(keys, args) return args[1] * 2 end)";
@@ -102,7 +102,7 @@ fn functions_are_the_same_on_every_shard() {
 
 #[test]
 fn weft_answers_like_a_single_server() {
-    let shards = Shards::cluster(Flavor::Redis, 3);
+    let shards = Shards::cluster(Flavor::main(), 3);
     let weft = Weft::setup(&shards).set("limits.clients_max", 77).start();
     let mut client = weft.client();
     for command in ["CLUSTER INFO", "CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES", "CLUSTER KEYSLOT k", "READONLY", "ASKING"] {
@@ -149,7 +149,7 @@ fn weft_answers_like_a_single_server() {
 
 #[test]
 fn what_was_called_is_told_of_all_shards_together() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let [a, b] = [0, 1].map(|index| shards.key_on(index, "k"));
@@ -205,7 +205,7 @@ fn calls(client: &mut Client, command: &str) -> i64 {
 #[test]
 fn sets_that_went_as_one_mset_are_told_as_sets() {
     for isolation in ["strict", "relaxed"] {
-        let mut shards = Shards::fixed(Flavor::Redis, 1);
+        let mut shards = Shards::fixed(Flavor::main(), 1);
         let weft = Weft::setup(&shards).set("workers", 1).set("isolation", isolation).start();
         let mut client = weft.client();
         let mut shard = shards.server(0).client();
@@ -225,7 +225,7 @@ fn sets_that_went_as_one_mset_are_told_as_sets() {
 
 #[test]
 fn an_mset_over_shards_is_told_once_for_each_of_them() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("workers", 1).start();
     let mut client = weft.client();
     let [a, b] = [0, 1].map(|index| shards.key_on(index, "k"));
@@ -237,7 +237,7 @@ fn an_mset_over_shards_is_told_once_for_each_of_them() {
 #[test]
 fn every_shard_saves_what_it_has() {
     for mode in Mode::ALL {
-        let mut shards = Shards::start(mode, Flavor::Redis, 2);
+        let mut shards = Shards::start(mode, Flavor::main(), 2);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         let keys = [0, 1].map(|index| shards.key_on(index, "k"));
@@ -260,7 +260,7 @@ fn every_shard_saves_what_it_has() {
 
 #[test]
 fn memory_is_that_of_all_shards() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let value = "v".repeat(1 << 20);
@@ -280,7 +280,7 @@ fn memory_is_that_of_all_shards() {
 
 #[test]
 fn waiting_asks_only_the_shards_that_were_written() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let _replica = shards.follower_of(0);
     let weft = Weft::start(&shards);
     let [safe, bare] = [0, 1].map(|shard| shards.key_on(shard, "k"));
@@ -318,7 +318,7 @@ fn waiting_asks_only_the_shards_that_were_written() {
 
 #[test]
 fn waiting_counts_no_more_replicas_than_an_earlier_write_has() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let _replicas = [0, 0, 1].map(|shard| shards.follower_of(shard));
     let weft = Weft::start(&shards);
     let [with_two, with_one] = [0, 1].map(|shard| shards.key_on(shard, "k"));
@@ -347,7 +347,7 @@ fn waiting_for_the_disk_asks_only_the_shards_that_were_written() {
 #[test]
 fn waiting_counts_the_replicas_of_the_shard_that_has_the_fewest() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         client.must_int("WAIT 1 50", 0);
@@ -361,7 +361,7 @@ fn waiting_counts_the_replicas_of_the_shard_that_has_the_fewest() {
         }
         let replica = |index: usize| {
             let port = shards.servers()[index].address().port().to_string();
-            Server::start(Flavor::Redis, &["--replicaof", "127.0.0.1", &port, "--repl-diskless-sync-delay", "0"])
+            Server::start(Flavor::main(), &["--replicaof", "127.0.0.1", &port, "--repl-diskless-sync-delay", "0"])
         };
         let (mut first, _second) = (replica(0), replica(1));
         eventually(PATIENCE, "both shards have a replica", || client.call("WAIT 1 500") == Reply::from(1));
@@ -377,13 +377,13 @@ fn waiting_counts_the_replicas_of_the_shard_that_has_the_fewest() {
 
 #[test]
 fn latencies_are_reset_on_every_shard() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     Weft::start(&shards).client().must_int("LATENCY RESET", 0);
 }
 
 #[test]
 fn tools_run_without_a_word() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::start(&shards);
     let port = weft.address().port().to_string();
     let run = |program: &str, args: &[&str]| -> String {
@@ -402,7 +402,7 @@ fn tools_run_without_a_word() {
 
 #[test]
 fn info_counts_a_transaction_that_finds_its_watch_broken_under_a_hold() {
-    let shards = Shards::cluster(Flavor::Redis, 2);
+    let shards = Shards::cluster(Flavor::main(), 2);
     let (weft, [x, y]) = (Weft::start(&shards), ["x", "y"].map(|prefix| shards.key_on(0, prefix)));
     let mut client = weft.client();
     // With two watched slots at a node, EXEC holds its keys first.
@@ -417,7 +417,7 @@ fn info_counts_a_transaction_that_finds_its_watch_broken_under_a_hold() {
 
 #[test]
 fn info_counts_transactions_as_they_ended() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let (mut client, mut other) = (weft.client(), weft.client());
     let (x, y) = (shards.key_on(0, "k"), shards.key_on(1, "k"));
@@ -450,7 +450,7 @@ fn info_counts_transactions_as_they_ended() {
 
 #[test]
 fn info_lists_the_modules_that_all_shards_have() {
-    for (other, is_listed) in [(Flavor::Valkey, true), (Flavor::Redis, false)] {
+    for (other, is_listed) in [(Flavor::Valkey, true), (Flavor::Redis7, false)] {
         let shards = Shards::mixed(Mode::Static, &[(Flavor::Valkey, &[]), (other, &[])]);
         let info = Weft::start(&shards).client().call("INFO modules").text().unwrap();
         assert_eq!(info.starts_with("# Modules\r\nmodule:name=lua,"), is_listed, "{info}");

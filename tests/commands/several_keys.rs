@@ -108,7 +108,7 @@ fn hundreds_of_sets_streams_and_counters_are_one_command_each() {
 #[test]
 fn the_reply_over_thousands_of_sets_or_streams_is_searched_once() {
     const KEYS: usize = 8_000;
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let names = |kind: &str| (0..KEYS).map(|number| format!("{kind}{number}")).collect::<Vec<_>>();
@@ -134,7 +134,7 @@ fn longest_watch(server: &Server) -> usize {
 
 #[test]
 fn a_computation_does_not_watch_all_of_its_keys_at_once() {
-    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000"]);
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000"]);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let each = |form: fn(usize) -> String| (0..1_000).map(form).collect::<Vec<_>>().join(" ");
@@ -154,7 +154,7 @@ fn a_computation_does_not_watch_all_of_its_keys_at_once() {
 #[test]
 fn many_keys_are_not_watched_by_one_connection() {
     // Redis 7.0 compares each key of a WATCH with all keys that the connection already watches. 20,000 keys keep it busy for a minute.
-    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000"]);
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--slowlog-log-slower-than", "0", "--slowlog-max-len", "100000"]);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let keys: Vec<String> = (0..3_000).map(|n| format!("k{n}")).collect();
@@ -179,7 +179,7 @@ fn many_keys_are_not_watched_by_one_connection() {
 #[test]
 fn more_keys_than_can_be_watched_are_read_under_locks() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         // One connection to each shard, for 1,024 keys.
         let weft = Weft::setup(&shards).set("upstream.leased_connections_max", 2).start();
         let mut client = weft.client();
@@ -271,7 +271,7 @@ fn xread_tells_that_one_of_its_keys_is_no_stream() {
 
 #[test]
 fn an_xread_of_many_streams_is_watched_in_parts() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let (mut client, mut direct) = (weft.client(), shards.servers()[0].client());
     let names: Vec<String> = (0..1000).map(|number| format!("s{number}")).collect();

@@ -21,7 +21,7 @@ fn entries(client: &mut Client) -> Vec<(i64, Vec<String>)> {
 #[test]
 fn commands_are_logged_as_their_clients_sent_them() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         let [one, other] = [0, 1].map(|index| shards.key_on(index, "k"));
@@ -66,7 +66,7 @@ fn commands_are_logged_as_their_clients_sent_them() {
 
 #[test]
 fn wrong_counts_are_refused_as_by_redis() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let weft = Weft::start(&shards);
     let (mut client, mut direct) = (weft.client(), shards.servers()[0].client());
     for command in ["SLOWLOG GET x", "SLOWLOG GET -2", "SLOWLOG GET 1 2", "SLOWLOG LEN 1", "SLOWLOG GET 0", "SLOWLOG NONE"] {
@@ -76,7 +76,7 @@ fn wrong_counts_are_refused_as_by_redis() {
 
 #[test]
 fn a_command_says_what_it_waited_for() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let keys = [shards.key_on(0, "k"), shards.key_on(1, "k")];
     let setup = Weft::setup(&shards).set("workers", 1).set("transactions.lease_ms", 60_000);
     let weft = setup.set("transactions.lock_wait_timeout_ms", 300).start();
@@ -127,7 +127,7 @@ fn a_command_says_what_it_waited_for() {
 
 #[test]
 fn an_entry_names_the_shard_that_was_slow() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let [one, other] = [0, 1].map(|index| shards.key_on(index, "k"));
     let weft = Weft::start(&shards);
     let mut client = weft.client();
@@ -147,7 +147,7 @@ fn an_entry_names_the_shard_that_was_slow() {
 
 #[test]
 fn the_shards_parameters_count_from_the_start() {
-    let shards = Shards::fixed_with(Flavor::Redis, 1, &["--slowlog-log-slower-than", "0", "--slowlog-max-len", "3"]);
+    let shards = Shards::fixed_with(Flavor::main(), 1, &["--slowlog-log-slower-than", "0", "--slowlog-max-len", "3"]);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     eventually(PATIENCE, "weft has read them", || {

@@ -26,7 +26,7 @@ fn weights_are_numbers_if_redis_takes_them_for_such() {
     on_each(|stage| {
         // Valkey parses numbers with its own code. Weights out of range are left out: Redis may then take the numbers after them for out of
         // range too.
-        if stage.flavor() == Flavor::Redis {
+        if stage.flavor() == Flavor::main() {
             for weight in ["0x10", "+4", "0x.8p3", "-Infinity", "nan", "5.", ".", "1e", "1_0", "--1", "0x", "0x1p", "00012"] {
                 agree(
                     stage,
@@ -161,7 +161,7 @@ fn thousands_of_elements_are_sorted_and_where_they_may_be_stored() {
 fn a_sort_sees_one_moment_and_stores_one() {
     const ELEMENTS: usize = 6;
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let wefts = [Weft::start(&shards), Weft::start(&shards)];
         let weights: Vec<String> = (0..ELEMENTS).map(|n| format!("w_{n}")).collect();
         let mut client = wefts[0].client();
@@ -224,7 +224,7 @@ fn a_sort_sees_one_moment_and_stores_one() {
 #[test]
 fn a_shard_that_is_known_to_have_all_keys_sorts_by_itself_unless_something_is_locked() {
     for count in [1, 3] {
-        let shards = Shards::fixed(Flavor::Redis, count);
+        let shards = Shards::fixed(Flavor::main(), count);
         let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 300).set("transactions.lease_ms", 60_000).start();
         let mut client = weft.client();
         client.must_int("RPUSH {t}list a b", 2);

@@ -6,7 +6,7 @@ use crate::support::{Client, Clock, Fault, FaultProxy, Flavor, Mode, PATIENCE, R
 /// Runs `test` with two proxies before three shards, in every mode.
 fn everywhere(test: impl Fn(&mut Shards, &[Weft; 2])) {
     for mode in Mode::ALL {
-        before(Shards::start(mode, Flavor::Redis, 3), &test);
+        before(Shards::start(mode, Flavor::main(), 3), &test);
     }
 }
 
@@ -253,7 +253,7 @@ fn with_noloop_a_client_that_prolongs_its_key_hears_only_of_the_changes_of_other
 
 #[test]
 fn with_noloop_a_change_right_before_or_behind_the_clients_own_script_is_told() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let server = &shards.servers()[0];
     let wire = FaultProxy::start(server.address());
     let weft = Weft::setup(&shards).through(&wire, server).start();
@@ -293,7 +293,7 @@ fn a_key_that_a_script_reads_without_declaring_it_is_tracked() {
         }
     };
     everywhere(test);
-    before(Shards::fixed(Flavor::Redis, 1), test);
+    before(Shards::fixed(Flavor::main(), 1), test);
 }
 
 #[test]
@@ -461,7 +461,7 @@ fn only_what_was_asked_for_is_kept_with_optin_and_optout() {
 
 #[test]
 fn when_there_are_too_many_keys_some_are_invalidated() {
-    let shards = Shards::start(Mode::ALL[0], Flavor::Redis, 2);
+    let shards = Shards::start(Mode::ALL[0], Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("limits.tracked_keys_max", 10).start();
     let mut keeper = keeper(&weft, "");
     for number in 0..25 {
@@ -540,7 +540,7 @@ fn each_transaction_of_a_pipeline_is_tracked_as_it_asks() {
 #[test]
 fn a_change_while_a_read_waits_is_told_behind_its_reply() {
     const OWNER: &str = "1-1-1-1";
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::setup(&shards).set("workers", 1).set("transactions.lock_wait_timeout_ms", 60_000).start();
     let mut writer = weft.client();
     let mut witness = keeper(&weft, "BCAST");

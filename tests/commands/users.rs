@@ -163,7 +163,7 @@ fn denials(client: &mut Client) -> Vec<Vec<Reply>> {
 
 #[track_caller]
 fn must_agree(shards: &Shards, lines: &str) {
-    let (plain, weft) = (Server::start(Flavor::Redis, &[]), Weft::start(shards));
+    let (plain, weft) = (Server::start(Flavor::main(), &[]), Weft::start(shards));
     let expected = answers(lines, || plain.client());
     for (expected, found) in expected.iter().zip(answers(lines, || weft.client())) {
         assert_eq!(*expected, found, "{:?}", shards.mode());
@@ -173,19 +173,19 @@ fn must_agree(shards: &Shards, lines: &str) {
 
 #[test]
 fn requests_are_held_to_the_rights_of_their_user_as_by_a_plain_server() {
-    must_agree(&Shards::fixed(Flavor::Redis, 3), RULES);
+    must_agree(&Shards::fixed(Flavor::main(), 3), RULES);
 }
 
 #[test]
 fn scripts_are_held_to_the_rights_of_their_caller_wherever_they_run() {
-    for shards in [Shards::fixed(Flavor::Redis, 3), Shards::fixed(Flavor::Redis, 1), Shards::cluster(Flavor::Redis, 3)] {
+    for shards in [Shards::fixed(Flavor::main(), 3), Shards::fixed(Flavor::main(), 1), Shards::cluster(Flavor::main(), 3)] {
         must_agree(&shards, SCRIPTS);
     }
 }
 
 #[test]
 fn a_change_of_the_rules_counts_for_clients_that_are_connected() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let (mut admin, mut app, mut listener) = (weft.client(), weft.client(), weft.client());
     admin.must_ok("ACL SETUSER app on nopass ~* &* +@all");
@@ -213,7 +213,7 @@ fn a_change_of_the_rules_counts_for_clients_that_are_connected() {
 
 #[test]
 fn users_are_read_from_their_file_and_saved_there() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("users.acl");
     std::fs::write(&file, "user app on >secret ~* +@all\nuser old on nopass ~* +@all\n").unwrap();
@@ -248,7 +248,7 @@ fn users_are_read_from_their_file_and_saved_there() {
 
 #[test]
 fn weft_does_not_start_with_a_wrong_file_of_users() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("users.acl");
     for (text, problem) in [
@@ -264,7 +264,7 @@ fn weft_does_not_start_with_a_wrong_file_of_users() {
 
 #[test]
 fn the_password_of_the_configuration_is_the_default_users() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::setup(&shards).set("password", "sesame").start();
     let mut client = weft.client();
     client.must_err("ACL WHOAMI", "NOAUTH");
@@ -368,7 +368,7 @@ fn a_command_without_categories_is_denied_to_a_user_with_any_denial_unless_a_rul
 
 #[test]
 fn one_newer_shard_is_enough_for_rules_and_questions_about_its_commands() {
-    let (old, new) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis8, 1));
+    let (old, new) = (Shards::fixed(Flavor::Redis7, 1), Shards::fixed(Flavor::Redis8, 1));
     let [first, second] = [&old, &new].map(|shards| shards.servers()[0].address());
     let topology = format!("{{static: {{shards: [{{name: old, address: \"{first}\"}}, {{name: new, address: \"{second}\"}}]}}}}");
     let start = || Weft::setup(&old).before(&topology).start();
@@ -455,7 +455,7 @@ fn a_blocked_client_takes_nothing_from_a_key_to_which_it_has_lost_the_right() {
 
 #[test]
 fn exec_without_authentication_is_aborted() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::setup(&shards).set("password", "secret").start();
     weft.client().must_err("EXEC", "EXECABORT Transaction discarded because of: NOAUTH");
 }

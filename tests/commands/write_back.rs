@@ -71,9 +71,9 @@ const LIBRARY: &str = "#!lua name=moves\nredis.register_function('move', functio
 fn between_servers_of_different_versions_values_arrive_in_both_directions() {
     // Redis and Valkey form no cluster together.
     for (mode, flavors) in [
-        (Mode::Static, &[Flavor::Redis, Flavor::Redis8, Flavor::Valkey][..]),
-        (Mode::Cluster, &[Flavor::Redis, Flavor::Redis8]),
-        (Mode::Cluster, &[Flavor::Redis, Flavor::Valkey]),
+        (Mode::Static, &[Flavor::Redis7, Flavor::Redis8, Flavor::Valkey][..]),
+        (Mode::Cluster, &[Flavor::Redis7, Flavor::Redis8]),
+        (Mode::Cluster, &[Flavor::Redis7, Flavor::Valkey]),
     ] {
         let shards = Shards::mixed(mode, &Vec::from_iter(flavors.iter().map(|flavor| (*flavor, &[][..]))));
         let weft = Weft::start(&shards);
@@ -90,9 +90,9 @@ fn between_servers_of_different_versions_values_arrive_in_both_directions() {
                 assert_eq!(run(&mut client, "RENAME X Y", &keys), Reply::ok(), "{fill}");
                 assert_eq!(run(&mut client, &format!("MULTI;{look};PEXPIRETIME X;EXEC"), &keys[1..]), before, "{fill}");
             }
-            if flavors[from] != Flavor::Redis {
+            if flavors[from] != Flavor::Redis7 {
                 run(&mut client, "DEL X Y;HSET X a 1 b 2;HPEXPIREAT X 9999999999999 FIELDS 1 b", &keys);
-                if flavors[to] == Flavor::Redis {
+                if flavors[to] == Flavor::Redis7 {
                     must_apply_nothing(&mut client, "RENAME X Y", &keys, "another version");
                 } else {
                     assert_eq!(run(&mut client, "RENAME X Y;HPEXPIRETIME Y FIELDS 2 a b", &keys), Reply::array([-1, 9_999_999_999_999]));
@@ -105,7 +105,7 @@ fn between_servers_of_different_versions_values_arrive_in_both_directions() {
 
 #[test]
 fn a_script_reads_a_key_of_an_older_server_and_writes_one_of_a_newer() {
-    let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis, &[]), (Flavor::Redis8, &[])]);
+    let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis7, &[]), (Flavor::Redis8, &[])]);
     let weft = Weft::start(&shards);
     let (mut client, keys) = (weft.client(), [0, 1].map(|shard| shards.key_on(shard, "k")));
     run(&mut client, "SADD X a;RPUSH Y most of the bytes", &keys);
@@ -124,7 +124,7 @@ fn a_script_restores_its_dump_of_a_large_value_from_another_version() {
 
 #[test]
 fn a_value_above_the_bulk_limit_of_a_server_is_refused_until_the_limit_is_raised() {
-    let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis, &[]), (Flavor::Redis, &["--proto-max-bulk-len", "1mb"])]);
+    let shards = Shards::mixed(Mode::Static, &[(Flavor::main(), &[]), (Flavor::main(), &["--proto-max-bulk-len", "1mb"])]);
     let weft = Weft::start(&shards);
     let (mut client, keys) = (weft.client(), [0, 1].map(|shard| shards.key_on(shard, "k")));
     for _ in 0..3 {
@@ -166,7 +166,7 @@ static SERIES: LazyLock<String> = LazyLock::new(|| {
 
 #[test]
 fn a_value_does_not_leave_for_a_server_without_its_module() {
-    let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis, &["--loadmodule", &SERIES]), (Flavor::Redis, &[])]);
+    let shards = Shards::mixed(Mode::Static, &[(Flavor::main(), &["--loadmodule", &SERIES]), (Flavor::main(), &[])]);
     let weft = Weft::start(&shards);
     let keys = [0, 1].map(|shard| shards.key_on(shard, "k"));
     shards.servers()[0].client().must_int(&["TS.ADD", &keys[0], "1", "5"], 1);
@@ -175,9 +175,9 @@ fn a_value_does_not_leave_for_a_server_without_its_module() {
 
 #[test]
 fn commands_of_modules_take_keys_of_several_shards() {
-    let alone = Server::start(Flavor::Redis, &["--loadmodule", &SERIES]);
+    let alone = Server::start(Flavor::main(), &["--loadmodule", &SERIES]);
     for mode in Mode::ALL {
-        let shards = Shards::start_with(mode, Flavor::Redis, 3, &["--loadmodule", &SERIES]);
+        let shards = Shards::start_with(mode, Flavor::main(), 3, &["--loadmodule", &SERIES]);
         let (weft, keys) = (Weft::start(&shards), [0, 1, 2].map(|shard| shards.key_on(shard, "k")));
         let mut clients = [weft.client(), alone.client()];
         for commands in [
@@ -200,7 +200,7 @@ fn commands_of_modules_take_keys_of_several_shards() {
 #[test]
 fn a_time_series_keeps_its_compaction_rules() {
     for mode in Mode::ALL {
-        let shards = Shards::start_with(mode, Flavor::Redis, 2, &["--loadmodule", &SERIES]);
+        let shards = Shards::start_with(mode, Flavor::main(), 2, &["--loadmodule", &SERIES]);
         let weft = Weft::start(&shards);
         let (mut client, source) = (weft.client(), shards.key_on(0, "k"));
         let keys = [source.clone(), shards.key_on(1, "k"), format!("{{{source}}}:compacted")];
@@ -277,7 +277,7 @@ fn on_later_servers_just_the_keys_that_were_written_break_their_watches() {
 
 #[test]
 fn a_script_loses_no_write_that_looks_like_an_earlier_one() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let (mut client, keys) = (weft.client(), [0, 1].map(|shard| shards.key_on(shard, "k")));
     assert_eq!(run(&mut client, &format!("SET X 1;{};GET X", as_script("SET X 2 NX GET;SET X 3 XX GET")), &keys), "3".into());
@@ -304,7 +304,7 @@ fn references_to_a_deleted_entry_stay_removed() {
 
 #[test]
 fn small_values_commit_as_the_commands_that_ran() {
-    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--notify-keyspace-events", "KA"]);
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--notify-keyspace-events", "KA"]);
     let (weft, keys) = (Weft::start(&shards), [0, 1].map(|shard| shards.key_on(shard, "k")));
     let (mut client, mut watcher) = (weft.client(), weft.client());
     for commands in computed("RPUSH X a b;LPOP X;XREADGROUP GROUP g c STREAMS Y >") {
@@ -319,7 +319,7 @@ fn small_values_commit_as_the_commands_that_ran() {
 
 #[test]
 fn a_key_gets_the_value_of_its_copy_where_commands_do_not_serve() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let (weft, keys) = (Weft::start(&shards), [0, 1].map(|shard| shards.key_on(shard, "k")));
     let mut client = weft.client();
     let long = "for n = 1, 3000 do redis.call('RPUSH', KEYS[1], ('x'):rep(30) .. n) redis.call('SREM', KEYS[2], n) end";

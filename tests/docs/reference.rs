@@ -58,7 +58,7 @@ fn it_has_every_metric() {
 
 /// `/metrics` of a weft that has a certificate, and has timed a transaction, run a script and waited for a lock.
 fn all_metrics() -> String {
-    let (shards, authority, (port, _reservation)) = (Shards::start(Mode::Static, Flavor::Redis, 2), Authority::new(), reserved_port());
+    let (shards, authority, (port, _reservation)) = (Shards::start(Mode::Static, Flavor::main(), 2), Authority::new(), reserved_port());
     authority.issue("weft");
     let setup = Weft::setup(&shards)
         .also_listening_on(&format!("tls:127.0.0.1:{port}"))

@@ -12,7 +12,7 @@ fn caches(mode: Mode, flavor: Flavor, policy: &str) -> Shards {
 #[test]
 fn only_what_depends_on_old_values_is_refused() {
     for mode in Mode::ALL {
-        let shards = caches(mode, Flavor::Redis, "allkeys-lru");
+        let shards = caches(mode, Flavor::main(), "allkeys-lru");
         let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
         let (mut client, a, b) = (weft.client(), &keys[0], &keys[1]);
         for name in ["DEL", "UNLINK"] {
@@ -39,7 +39,7 @@ fn only_what_depends_on_old_values_is_refused() {
 
 #[test]
 fn no_old_value_is_left_after_the_reply_whatever_is_evicted_before_commit() {
-    let shards = caches(Mode::Static, Flavor::Redis, "allkeys-lru");
+    let shards = caches(Mode::Static, Flavor::main(), "allkeys-lru");
     let wires = Vec::from_iter(shards.servers().iter().map(|server| FaultProxy::start(server.address())));
     let wired = shards.servers().iter().zip(&wires).fold(setup(&shards), |setup, (server, wire)| setup.through(wire, server));
     let (weft, keys) = (wired.start(), keys(&shards, 2, "k"));
@@ -62,7 +62,7 @@ fn no_old_value_is_left_after_the_reply_whatever_is_evicted_before_commit() {
 #[test]
 fn a_full_cache_that_evicts_at_random_has_the_new_value_or_none() {
     for mode in Mode::ALL {
-        let shards = caches(mode, Flavor::Redis, "allkeys-random");
+        let shards = caches(mode, Flavor::main(), "allkeys-random");
         let weft = setup(&shards).start();
         shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG SET maxmemory 6mb"));
         std::thread::scope(|scope| {
@@ -85,7 +85,7 @@ fn a_full_cache_that_evicts_at_random_has_the_new_value_or_none() {
 
 #[test]
 fn locks_and_records_are_the_last_to_go_by_frequency() {
-    for (mode, flavor) in [(Mode::Static, Flavor::Redis), (Mode::Cluster, Flavor::Redis8), (Mode::Cluster, Flavor::Valkey)] {
+    for (mode, flavor) in [(Mode::Static, Flavor::Redis7), (Mode::Cluster, Flavor::Redis8), (Mode::Cluster, Flavor::Valkey)] {
         let shards = caches(mode, flavor, "allkeys-lfu");
         let daring = || setup(&shards).set("transactions.allow_eviction", true).env("WEFT_WAYS", "bundles=on");
         let must_be_frequent = |kinds: &str| {

@@ -69,7 +69,7 @@ fn a_coordinator_that_dies_leaves_all_or_nothing_in_a_cluster() {
 }
 
 fn die_at_each_step(mode: Mode) {
-    let shards = Shards::start(mode, Flavor::Redis, 3);
+    let shards = Shards::start(mode, Flavor::main(), 3);
     let survivor = setup(&shards).start();
     for count in [2, 3] {
         for (failpoint, expected) in deaths(count) {
@@ -110,7 +110,7 @@ pub(super) fn must_be_all_or_nothing(survivor: &Weft, keys: &[String], expected:
 #[test]
 fn a_dead_coordinators_locks_are_gone_before_two_leases_are_over() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let keys = keys(&shards, 2, "k");
         // The default lease: long enough that a busy machine does not decide the test.
         let lease = Duration::from_secs(2);
@@ -138,7 +138,7 @@ fn hold(shards: &Shards, prefix: &str) -> (String, String) {
 #[test]
 fn a_coordinator_that_dies_while_it_gives_way_has_applied_nothing() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let survivor = setup(&shards).start();
         let (_, held) = hold(&shards, "held");
         // The third prepare belongs to the second attempt, which prepares one shard after the other.
@@ -160,7 +160,7 @@ fn a_coordinator_that_dies_while_it_gives_way_has_applied_nothing() {
 #[test]
 fn a_resolver_that_dies_is_taken_over_from() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let survivor = setup(&shards).start();
         let (_, held) = hold(&shards, "held");
         let moments = ["before-unlock", "after-unlock", "before-fence:1", "before-fence:2", "after-fence:1", "after-fence:2"];
@@ -200,7 +200,7 @@ fn a_resolver_that_dies_is_taken_over_from() {
 #[test]
 fn records_are_forgotten_by_the_coordinator_or_left_to_the_sweepers() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let keys = keys(&shards, 2, "k");
         let kinds = |shards: &Shards| left(shards, &[]).len();
         // The transactions run one after the other. The coordinator that stays alive leaves no records.

@@ -35,7 +35,7 @@ fn mget(shards: &Shards, weft: &Weft, value: &str, times: usize) -> (String, Rep
 #[test]
 fn reads_across_shards_never_wait_for_each_others_connections() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let mut weft = patient(&shards).set("upstream.leased_connections_max", 1).start();
         // Unlike MGETs, transactions share no snapshot.
         let reads = [0, 1, 2, 0].map(|index| format!("GET {}", shards.key_on(index, "k"))).join("; ");
@@ -48,7 +48,7 @@ fn reads_across_shards_never_wait_for_each_others_connections() {
 
 #[test]
 fn a_read_of_two_databases_does_not_wait_for_its_own_connection() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = patient(&shards).set("upstream.leased_connections_max", 1).start();
     let mut client = weft.client();
     client.must_ok("SET k v");
@@ -61,7 +61,7 @@ fn a_read_of_two_databases_does_not_wait_for_its_own_connection() {
 
 #[test]
 fn reads_with_memory_and_reads_with_connections_never_wait_for_each_other() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let mut weft = patient(&shards).set("upstream.leased_connections_max", 4).set("limits.clients_bytes_max", 1 << 20).start();
     // Each request claims memory for its keys before it has a connection, and more for its reply when it has one.
     for times in [100, 200] {
@@ -78,7 +78,7 @@ fn reads_with_memory_and_reads_with_connections_never_wait_for_each_other() {
 
 #[test]
 fn reads_and_watches_across_full_shards_never_wait_for_each_other() {
-    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--maxclients", "20"]);
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--maxclients", "20"]);
     let mut weft = patient(&shards).start();
     let (command, reply) = mget(&shards, &weft, "v", 33);
     for mut client in crowd(&mut weft, 100, &command) {
@@ -92,7 +92,7 @@ fn reads_and_watches_across_full_shards_never_wait_for_each_other() {
 
 #[test]
 fn a_watch_that_fails_at_one_shard_still_guards_the_keys_of_the_others() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 500).start();
     let keys = [0, 1].map(|index| shards.key_on(index, "k"));
     shards.server(0).process().kill();
@@ -106,7 +106,7 @@ fn a_watch_that_fails_at_one_shard_still_guards_the_keys_of_the_others() {
 
 #[test]
 fn a_crowd_asks_the_shards_about_all_keys_once() {
-    let shards = Shards::cluster(Flavor::Redis, 2);
+    let shards = Shards::cluster(Flavor::main(), 2);
     let mut weft = patient(&shards).start();
     weft.client().must_ok("SET k v");
     let server = &shards.servers()[0];
@@ -125,7 +125,7 @@ fn a_crowd_asks_the_shards_about_all_keys_once() {
 
 #[test]
 fn no_client_gets_a_count_from_before_its_request() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let proxy = FaultProxy::start(shards.servers()[0].address());
     let weft = patient(&shards).through(&proxy, &shards.servers()[0]).start();
     let [mut first, mut second] = [(); 2].map(|()| weft.client());

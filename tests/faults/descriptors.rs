@@ -6,7 +6,7 @@ use crate::support::{Client, Flavor, PATIENCE, Reply, Shards, Weft, eventually_s
 
 #[test]
 fn idle_clients_leave_descriptors_for_the_shards() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let mut weft = Weft::setup(&shards).with_descriptors(128).start();
     let mut first = weft.client();
     first.must_bulk("PING x", "x");
@@ -21,7 +21,7 @@ fn idle_clients_leave_descriptors_for_the_shards() {
 
 #[test]
 fn a_shard_that_takes_no_more_connections_is_tried_seldom_and_logged_once() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let setup = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 60_000);
     let mut weft = setup.set("transactions.lock_wait_timeout_ms", 60_000).start();
     let (mut clients, mut direct) = ([(); 10].map(|()| weft.client()), shards.servers()[0].client());

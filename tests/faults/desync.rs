@@ -212,7 +212,7 @@ fn no_server_repeats_a_line_break_in_a_command_that_has_no_delimiter() {
     let forms: Vec<Vec<&str>> = (1..=6)
         .flat_map(|count| (0..count).map(move |at| Vec::from_iter((0..count).map(|arg| if arg == at { TEXTS[0] } else { "1" }))))
         .collect();
-    for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
+    for flavor in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey] {
         let server = Server::start(flavor, &[]);
         let mut client = server.client();
         for spec in weft_redis::command::all() {

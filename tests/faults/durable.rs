@@ -63,7 +63,7 @@ fn counted(client: &mut Client, name: &str) -> u64 {
 
 #[test]
 fn exec_is_answered_when_replicas_have_it_and_not_before() {
-    let mut servers = Replicated::start(Flavor::Redis, &[]);
+    let mut servers = Replicated::start(Flavor::main(), &[]);
     let weft = servers.setup().set("transactions.wait_timeout_ms", 4900).start();
     let (keys, mut client) = (keys(&servers.shards, 2, "k"), weft.client());
     assert_eq!(exec(&mut client, increments(&keys)), integers([1, 1]));
@@ -86,7 +86,7 @@ fn exec_is_answered_when_replicas_have_it_and_not_before() {
 
 #[test]
 fn a_replica_that_has_died_while_weft_was_idle_is_missed_before_any_lock() {
-    let mut servers = Replicated::start(Flavor::Redis, &[]);
+    let mut servers = Replicated::start(Flavor::main(), &[]);
     let weft = servers.setup().set("transactions.wait_timeout_ms", 500).start();
     let (keys, mut client) = (keys(&servers.shards, 2, "k"), weft.client());
     eventually(PATIENCE, "the replicas confirm", || matches!(exec(&mut client, increments(&keys)), Reply::Array(_)));
@@ -99,7 +99,7 @@ fn a_replica_that_has_died_while_weft_was_idle_is_missed_before_any_lock() {
 
 #[test]
 fn with_too_few_replicas_the_error_says_committed_and_the_next_are_refused() {
-    let mut servers = Replicated::start(Flavor::Redis, &[]);
+    let mut servers = Replicated::start(Flavor::main(), &[]);
     let weft = servers.setup().set("transactions.wait_timeout_ms", 200).start();
     let keys = keys(&servers.shards, 2, "k");
     let (mut client, mut watcher) = (weft.client(), weft.client());
@@ -140,7 +140,7 @@ fn with_too_few_replicas_the_error_says_committed_and_the_next_are_refused() {
 #[test]
 fn without_any_replica_nothing_is_applied() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = setup(&shards).set("transactions.wait_replicas", 1).set("transactions.wait_timeout_ms", 100).start();
         let (keys, mut client) = (keys(&shards, 2, "k"), weft.client());
         for commands in [&keys[..], &keys[1..]] {
@@ -155,7 +155,7 @@ fn without_any_replica_nothing_is_applied() {
 
 #[test]
 fn replicas_are_counted_although_the_memory_is_full() {
-    let servers = Replicated::start(Flavor::Redis, &[]);
+    let servers = Replicated::start(Flavor::main(), &[]);
     let weft = servers.setup().start();
     let (keys, mut client) = (keys(&servers.shards, 2, "k"), weft.client());
     servers.shards.servers()[1].client().must_ok("CONFIG SET maxmemory 1");
@@ -193,21 +193,21 @@ fn a_file_on_disk_is_waited_for() {
 
 #[test]
 fn servers_without_a_file_refuse_who_waits_for_it() {
-    for flavor in Flavor::ALL {
+    for flavor in Flavor::usual() {
         let shards = Shards::fixed(flavor, 2);
         let mut weft = setup(&shards).set("transactions.wait_fsync", "primary").start();
         let (keys, mut client) = (keys(&shards, 2, "k"), weft.client());
         let refused = text(exec(&mut client, increments(&keys)));
         assert!(refused.starts_with("NOREPLICAS"), "{refused}");
         keys.iter().for_each(|key| client.must_nil(&format!("GET {key}")));
-        let reason = if flavor == Flavor::Redis { "unknown command 'WAITAOF'" } else { "appendonly is disabled" };
+        let reason = if flavor == Flavor::Redis7 { "unknown command 'WAITAOF'" } else { "appendonly is disabled" };
         assert!(weft.process().log().contains(reason));
     }
 }
 
 #[test]
 fn one_wait_serves_many_transactions() {
-    let mut servers = Replicated::start(Flavor::Redis, &[]);
+    let mut servers = Replicated::start(Flavor::main(), &[]);
     let weft = servers.setup().set("transactions.wait_timeout_ms", 4900).start();
     let mut clients: Vec<Client> = (0..32).map(|_| weft.client()).collect();
     let all = |clients: &mut Vec<Client>, servers: &Replicated| {
@@ -230,7 +230,7 @@ fn one_wait_serves_many_transactions() {
 
 #[test]
 fn records_are_forgotten_only_when_replicas_have_the_commits() {
-    let mut servers = Replicated::start(Flavor::Redis, &[]);
+    let mut servers = Replicated::start(Flavor::main(), &[]);
     let weft = servers.setup().set("transactions.wait_timeout_ms", 200).start();
     let (keys, mut client) = (keys(&servers.shards, 2, "k"), weft.client());
     eventually(PATIENCE, "the replicas confirm", || matches!(exec(&mut client, increments(&keys)), Reply::Array(_)));

@@ -16,8 +16,8 @@ struct Replicated {
 
 impl Replicated {
     fn start(count: usize) -> Self {
-        let shards = Shards::start(Mode::Cluster, Flavor::Redis, count);
-        let replicas = (0..count).map(|index| shards.replica_of(index, Flavor::Redis)).collect();
+        let shards = Shards::start(Mode::Cluster, Flavor::main(), count);
+        let replicas = (0..count).map(|index| shards.replica_of(index, Flavor::main())).collect();
         shards.servers().iter().for_each(must_have_a_replica);
         Self { shards, replicas }
     }
@@ -130,13 +130,13 @@ fn what_replicas_have_not_got_when_the_primary_dies_is_applied_nowhere() {
 
 #[test]
 fn a_clients_own_wait_counts_no_replica_of_a_primary_that_may_have_missed_its_writes() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
-    let replicas = [0, 1].map(|_| shards.replica_of(1, Flavor::Redis));
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
+    let replicas = [0, 1].map(|_| shards.replica_of(1, Flavor::main()));
     let (weft, mut shards) = (setup(&shards).start(), shards);
     let (mut client, mut other) = (weft.client(), weft.client());
     let key = shards.key_on(1, "k");
     // One shard has two replicas. Each other shard gets one too, since WAIT without a write counts at all shards.
-    let others = [0, 2].map(|index| shards.replica_of(index, Flavor::Redis));
+    let others = [0, 2].map(|index| shards.replica_of(index, Flavor::main()));
     eventually(PATIENCE, "every shard has a replica", || client.call("WAIT 1 500") == Reply::Integer(1));
     client.must_ok(&format!("SET {key} v"));
     client.must_int("WAIT 2 4000", 2);

@@ -6,7 +6,7 @@ use crate::support::{PATIENCE, eventually};
 
 #[test]
 fn redirects_are_followed_however_the_nodes_are_named() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     for (number, (kind, hostname, named)) in
         [("hostname", "", "?"), ("hostname", "localhost", "localhost"), ("unknown-endpoint", "localhost", "")].into_iter().enumerate()
     {

@@ -9,9 +9,9 @@ use crate::support::{Fault, FaultProxy, PATIENCE, Server, Way, eventually};
 /// A cluster of three primaries, the second of which has a replica. It holds a transaction that was prepared on two of them and abandoned,
 /// and a weft knows the topology from before the failover.
 fn left_prepared() -> (Shards, Server, Weft, Vec<String>) {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let keys = keys(&shards, 2, "k");
-    let replica = shards.replica_of(1, Flavor::Redis);
+    let replica = shards.replica_of(1, Flavor::main());
     let survivor = setup(&shards).start();
     let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
     send_transaction(&mut doomed.client(), increments(&keys));
@@ -55,11 +55,11 @@ fn a_prepared_transaction_survives_the_death_of_a_primary() {
 /// the primary applied it. The failover shows that no trace of it is left.
 #[test]
 fn a_part_that_a_failover_lost_in_the_middle_of_commit_is_applied_again() {
-    let mut shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let mut shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let keys = keys(&shards, 2, "k");
     let proxies: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
     shards.announce(&proxies);
-    let replica = shards.replica_of(1, Flavor::Redis);
+    let replica = shards.replica_of(1, Flavor::main());
     let follows = replica.client().call("INFO replication").text().unwrap();
     assert!(follows.contains(&format!("master_port:{}\r\n", proxies[1].address().port())), "{follows}");
     // A replica counts only when it has received data.
@@ -91,8 +91,8 @@ fn a_part_that_a_failover_lost_in_the_middle_of_commit_is_applied_again() {
 
 #[test]
 fn a_dead_primary_makes_weft_ask_for_its_successor() {
-    let mut shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
-    let (replica, key) = (shards.replica_of(1, Flavor::Redis), shards.key_on(1, "k"));
+    let mut shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
+    let (replica, key) = (shards.replica_of(1, Flavor::main()), shards.key_on(1, "k"));
     let weft = setup(&shards).believing_its_map().start();
     shards.server(1).process().kill();
     replica.client().must_ok("CLUSTER FAILOVER TAKEOVER");
@@ -135,8 +135,8 @@ fn a_failed_primary_without_a_replica_stays_the_owner_of_its_keys() {
 
 #[test]
 fn commands_without_keys_follow_a_failover() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
-    let replica = shards.replica_of(0, Flavor::Redis);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
+    let replica = shards.replica_of(0, Flavor::main());
     let [scripting, loading] = [(); 2].map(|()| setup(&shards).believing_its_map().start());
     replica.client().must_ok("CLUSTER FAILOVER");
     let is_demoted = || shards.servers()[0].client().call("INFO replication").text().unwrap().contains("master_link_status:up");

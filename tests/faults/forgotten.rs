@@ -70,7 +70,7 @@ fn a_function_in_a_transaction_runs_although_its_shard_forgets_its_scripts() {
 #[test]
 fn a_function_in_a_transaction_goes_by_its_digest_and_all_commands_run_or_none() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         let mut server = shards.servers()[shards.shard_of("{k}")].client();
@@ -177,7 +177,7 @@ fn the_forgetting_of_records_is_loaded_again() {
 #[test]
 fn a_watch_is_not_broken_by_scripts_that_shards_have_forgotten() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         // With more workers, another one could open a connection meanwhile, which would load the scripts.
         let weft = Weft::setup(&shards).set("workers", 1).start();
         let (mut client, mut other) = (weft.client(), weft.client());
@@ -225,7 +225,7 @@ fn an_exec_whose_script_is_forgotten_after_watch_answers_nil_only_after_a_write(
 
 #[test]
 fn a_script_over_shards_travels_once_and_again_when_it_is_forgotten() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let (weft, keys) = (Weft::start(&shards), keys(&shards, 2, "k"));
     let (mut client, text) = (weft.client(), "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])");
     let received = |server: &Server| -> usize {
@@ -244,7 +244,7 @@ fn a_script_over_shards_travels_once_and_again_when_it_is_forgotten() {
 
 #[test]
 fn a_loaded_script_that_needs_a_sandbox_runs_before_a_single_server() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let digest = client.call(&["SCRIPT", "LOAD", "return redis.call(unpack(ARGV))"]).text().unwrap();
@@ -253,7 +253,7 @@ fn a_loaded_script_that_needs_a_sandbox_runs_before_a_single_server() {
 
 #[test]
 fn a_flush_keeps_the_tombstone_that_refuses_a_late_prepare() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let (mut client, mut server, record) = (weft.client(), shards.servers()[0].client(), "__weft:t:1-1-1-1");
     server.call(&["EVAL", Script::Fence.text(), "1", record]);

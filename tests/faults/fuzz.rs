@@ -130,7 +130,7 @@ fn must_be_sound(weft: &mut Weft) {
 fn what_clients_send_harms_nobody_else() {
     let seed = seed();
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let mut weft = Weft::start(&shards);
         let over = AtomicBool::new(false);
         let (rounds, connections) = (AtomicU64::new(0), AtomicU64::new(0));
@@ -157,7 +157,7 @@ fn what_clients_send_harms_nobody_else() {
 #[test]
 fn what_shards_send_never_reaches_the_wrong_client() {
     let seed = seed();
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let proxy = FaultProxy::start(shards.servers()[1].address());
     let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 300).set("transactions.lease_ms", 300);
     let mut weft = setup.set("transactions.patience_ms", 1000).through(&proxy, &shards.servers()[1]).start();

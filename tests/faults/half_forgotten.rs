@@ -11,7 +11,7 @@ use super::*;
 use crate::support::{Fault, PATIENCE, Way, eventually};
 
 fn with_files(mode: Mode) -> Shards {
-    Shards::start_with(mode, Flavor::Redis, 2, &["--appendonly", "yes", "--appendfsync", "always"])
+    Shards::start_with(mode, Flavor::main(), 2, &["--appendonly", "yes", "--appendfsync", "always"])
 }
 
 /// Commits a transaction over the first `count` shards, and returns its keys. The records stay for five seconds.
@@ -64,7 +64,7 @@ fn a_shard_that_refuses_to_forget_is_no_witness_of_a_loss() {
 /// Plays a coordinator that has forgotten at the first shard, while the third refuses writes. Between the sweeper's two looks, the second
 /// shard gets the `command` for its record. Returns what is left after that.
 fn between_two_looks(command: impl Fn(&str) -> String) -> Vec<(usize, char)> {
-    let mut shards = Shards::start_with(Mode::Static, Flavor::Redis, 3, &["--appendonly", "yes", "--appendfsync", "always"]);
+    let mut shards = Shards::start_with(Mode::Static, Flavor::main(), 3, &["--appendonly", "yes", "--appendfsync", "always"]);
     let _sweeper = setup(&shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 120_000).start();
     let mut doomed = setup(&shards).start();
     commit(&doomed, &shards, 3);
@@ -92,7 +92,7 @@ fn a_shard_that_begins_to_refuse_while_the_sweeper_examines_it_is_no_witness() {
 #[test]
 fn a_missed_deletion_is_repeated_at_its_shard_alone_while_another_is_down() {
     for mode in Mode::ALL {
-        let mut shards = Shards::start_with(mode, Flavor::Redis, 3, &["--cluster-require-full-coverage", "no"]);
+        let mut shards = Shards::start_with(mode, Flavor::main(), 3, &["--cluster-require-full-coverage", "no"]);
         let weft = setup(&shards).set("sweep.interval_ms", 600_000).start();
         commit(&weft, &shards, 3);
         shards.servers()[1].client().must_ok("CONFIG SET min-replicas-to-write 1");
@@ -109,7 +109,7 @@ fn a_missed_deletion_is_repeated_at_its_shard_alone_while_another_is_down() {
 #[test]
 fn a_shard_that_hangs_keeps_no_other_from_forgetting() {
     for (mode, script) in [(Mode::Static, Script::Forget), (Mode::Cluster, Script::Forgets)] {
-        let wire = Wire::before(Shards::start(mode, Flavor::Redis, 3), |setup| setup.set("upstream.reply_timeout_ms", 60_000));
+        let wire = Wire::before(Shards::start(mode, Flavor::main(), 3), |setup| setup.set("upstream.reply_timeout_ms", 60_000));
         wire.proxy.set(Way::Requests, call_of(script), Fault::Hold);
         commit(&wire.weft, &wire.shards, 3);
         eventually(PATIENCE, "the others have forgotten", || left(&wire.shards, &[]) == [(1, 't')]);
@@ -120,7 +120,7 @@ fn a_shard_that_hangs_keeps_no_other_from_forgetting() {
 
 #[test]
 fn a_record_that_has_moved_with_its_slot_is_forgotten_there() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 2);
     let weft = setup(&shards).start();
     let keys = commit(&weft, &shards, 2);
     let moving = Move::begin(&shards, &keys[1], 1, 0);

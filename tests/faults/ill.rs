@@ -14,7 +14,7 @@ fn patient(shards: &Shards) -> Setup {
 
 /// Three shards. A cluster does not give a frozen node up.
 fn three(mode: Mode) -> Shards {
-    let shards = Shards::start(mode, Flavor::Redis, 3);
+    let shards = Shards::start(mode, Flavor::main(), 3);
     shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG SET cluster-node-timeout 120000"));
     shards
 }

@@ -112,7 +112,7 @@ fn fail_over(
     judge: fn(&[Weft; 2], &dyn Fn() -> Damage),
 ) {
     for _ in 0..std::env::var("WEFT_FAILOVERS").map_or(1, |count| count.parse().unwrap()) {
-        let mut servers = Lagging::start(mode, Flavor::Redis);
+        let mut servers = Lagging::start(mode, Flavor::main());
         let setup = if wait == "default" { servers.setup() } else { servers.setup().set("transactions.wait_replicas", wait) };
         let (wefts, tags) = ([setup.clone().start(), setup.start()], keys(&servers.shards, 3, "t"));
         servers.lag.set(Duration::from_millis(lag_ms));
@@ -208,7 +208,7 @@ fn without_waiting_other_lost_parts_are_listed() {
 
 /// The first shard restarts without the end of its append-only file.
 fn restart_from_an_older_file(mode: Mode, write: fn(&str) -> String, judge: fn(&[Weft; 2], &dyn Fn() -> Damage)) {
-    let mut shards = Shards::start_with(mode, Flavor::Redis, 3, &["--appendonly", "yes"]);
+    let mut shards = Shards::start_with(mode, Flavor::main(), 3, &["--appendonly", "yes"]);
     let (wefts, tags) = ([Weft::start(&shards), Weft::start(&shards)], keys(&shards, 3, "t"));
     let folder = shards.servers()[0].client().call("CONFIG GET dir").items().unwrap()[1].text().unwrap();
     let transfers = transfers(&wefts, &tags, write, |_| {
@@ -233,7 +233,7 @@ fn other_parts_that_a_restart_has_lost_are_listed() {
 
 /// The coordinator dies too, so another weft finds the loss by the record of the other shard.
 fn lose_with_the_coordinator(version: fn(Setup) -> Setup) {
-    let mut servers = Lagging::start(Mode::Static, Flavor::Redis);
+    let mut servers = Lagging::start(Mode::Static, Flavor::main());
     let (survivor, other) = (servers.setup().start(), version(servers.setup()).start());
     let mut doomed = version(servers.setup()).set("transactions.wait_replicas", 0).start();
     let keys = keys(&servers.shards, 2, "k");

@@ -73,7 +73,7 @@ fn every_command_waits_for_a_live_owner_and_comes_after_it() {
 #[test]
 fn every_command_settles_a_dead_owner_and_comes_after_it() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let other = setup(&shards).start();
         let left: Vec<_> = (0..COMMANDS.len())
             .map(|index| {

@@ -82,7 +82,7 @@ fn id(server: &Server) -> String {
 
 /// A cluster, and keys on two of its nodes. The weft asks for a new slot map only after a redirect.
 fn settled() -> (Shards, Weft, Vec<String>) {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let (weft, keys) = (setup(&shards).believing_its_map().start(), keys(&shards, 2, "k"));
     (shards, weft, keys)
 }
@@ -159,7 +159,7 @@ fn what_meets_a_slot_half_way_waits_until_it_has_moved() {
 #[test]
 fn a_script_runs_when_its_slot_is_all_in_one_place() {
     const RAISE_BOTH: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[1] .. ':undeclared')";
-    let mut shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let mut shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let proxies: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
     shards.announce(&proxies);
     let weft = setup(&shards).start();
@@ -193,7 +193,7 @@ fn a_script_runs_when_its_slot_is_all_in_one_place() {
 #[test]
 fn a_script_over_shards_whose_slot_begins_to_move_waits_until_it_has_moved() {
     const RAISE_BOTH: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
-    let mut shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let mut shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let proxies: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
     shards.announce(&proxies);
     let weft = setup(&shards).start();
@@ -355,7 +355,7 @@ fn a_transaction_that_is_prepared_moves_with_its_slot_when_that_moves_in_one_pie
 
 #[test]
 fn single_writes_go_on_while_their_slot_moves() {
-    for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
+    for flavor in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey] {
         let shards = Shards::cluster(flavor, 2);
         let weft = setup(&shards).start();
         let (mut client, key) = (weft.client(), shards.key_on(0, "k"));
@@ -419,7 +419,7 @@ fn a_slot_that_moves_between_two_queued_commands_gets_both() {
 /// The old node hears nothing of a key that did not exist there, and this weft's map is old.
 #[test]
 fn a_write_to_an_absent_watched_key_whose_slot_has_moved_is_not_overwritten() {
-    let shards = Shards::cluster(Flavor::Redis, 3);
+    let shards = Shards::cluster(Flavor::main(), 3);
     let other = setup(&shards).start();
     let script = "EVAL redis.call('set',KEYS[1],'mine')return(redis.call('incr',KEYS[2])) 2";
     let ways = ["SET X mine; SET Y 1", "SET Y 1; SET X mine", "SET Y 1", "SET Z 1", &format!("{script} X Z"), &format!("{script} Y Z")];
@@ -508,7 +508,7 @@ fn a_key_that_is_deleted_and_made_again_by_a_commit_survives_the_move_of_its_slo
 
 #[test]
 fn a_read_meets_a_lock_that_its_slot_has_brought_back_from_another_node() {
-    for (flavor, in_one_piece) in [(Flavor::Redis, false), (Flavor::Redis8, false), (Flavor::Valkey, false), (Flavor::Valkey, true)] {
+    for (flavor, in_one_piece) in [(Flavor::Redis7, false), (Flavor::Redis8, false), (Flavor::Valkey, false), (Flavor::Valkey, true)] {
         let shards = Shards::cluster(flavor, 2);
         let weft = Weft::setup(&shards).believing_its_map().set("transactions.lock_wait_timeout_ms", 500).start();
         let mut client = weft.client();

@@ -14,7 +14,7 @@ fn queue_script(client: &mut Client, keys: &[String]) {
 #[test]
 fn a_users_script_that_was_prepared_is_run_once_by_whoever_comes_next() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let keys = keys(&shards, 2, "k");
         for key in &keys {
             assert!(shards.servers()[shards.shard_of(key)].client().answers());

@@ -16,7 +16,7 @@ struct Congested {
 
 impl Congested {
     fn start(mode: Mode, isolation: &str) -> Self {
-        let mut shards = Shards::start(mode, Flavor::Redis, 2);
+        let mut shards = Shards::start(mode, Flavor::main(), 2);
         let wires: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
         if mode == Mode::Cluster {
             shards.announce(&wires);

@@ -34,11 +34,11 @@ impl Rig {
     /// The second shard may have a follower. That is a party too, since weft takes a replica for a tool if its port refuses connections.
     fn start_with(mode: Mode, replicas: usize, has_follower: bool) -> Self {
         let options = ["--repl-diskless-sync-delay", "0", "--cluster-node-timeout", "600000"];
-        let mut shards = Shards::start_with(mode, Flavor::Redis, 3, &options);
+        let mut shards = Shards::start_with(mode, Flavor::main(), 3, &options);
         let port = shards.servers()[0].address().port().to_string();
         let replica = |_| match mode {
-            Mode::Static => Server::start(Flavor::Redis, &["--replicaof", "127.0.0.1", &port]),
-            Mode::Cluster => shards.replica_with(0, Flavor::Redis, &options),
+            Mode::Static => Server::start(Flavor::main(), &["--replicaof", "127.0.0.1", &port]),
+            Mode::Cluster => shards.replica_with(0, Flavor::main(), &options),
         };
         let (mut replicas, (sentinel, _reserved)) = (Vec::from_iter((0..replicas).map(replica)), reserved_port());
         let bus = |server| (mode == Mode::Cluster).then(|| bus_port(server).parse().unwrap());
@@ -120,7 +120,7 @@ impl Rig {
 
 pub(crate) fn start_sentinel(port: u16, watched: &str, replicas: usize, environment: &[(String, String)]) -> (Process, u16, TempDir) {
     let folder = tempfile::tempdir().unwrap();
-    let (file, mut command) = (folder.path().join("sentinel.conf"), Command::new(Flavor::Redis.program()));
+    let (file, mut command) = (folder.path().join("sentinel.conf"), Command::new(Flavor::main().program()));
     let watch =
         format!("sentinel monitor m 127.0.0.1 {watched} 1\nsentinel down-after-milliseconds m 600000\nsentinel failover-timeout m 3000");
     std::fs::write(&file, format!("port {port}\nbind 127.0.0.1\n{watch}\n")).unwrap();

@@ -49,7 +49,7 @@ fn a_split_write_that_fails_everywhere_says_that_nothing_was_applied() {
 #[test]
 fn split_writes_that_hold_their_keys_together_say_that_they_are_partly_applied() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::setup(&shards).set("transactions.multi_key", "split").set("pipeline_order", "all").start();
         let pairs = Vec::from_iter((0..16).map(|number| [0, 2].map(|shard| shards.key_on(shard, &format!("k{number}-")))));
         let mut client = weft.client();
@@ -107,7 +107,7 @@ fn a_redirected_message_whose_reply_is_lost_is_not_published_again() {
 }
 
 fn start_split(mode: Mode) -> (Shards, Weft) {
-    let shards = Shards::start_with(mode, Flavor::Redis, 3, &["--cluster-require-full-coverage", "no"]);
+    let shards = Shards::start_with(mode, Flavor::main(), 3, &["--cluster-require-full-coverage", "no"]);
     let setup = Weft::setup(&shards).set("workers", 1).set("transactions.multi_key", "split");
     let weft = setup.set("transactions.lock_wait_timeout_ms", 300).start();
     (shards, weft)

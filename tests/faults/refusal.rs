@@ -169,7 +169,7 @@ fn a_commit_that_is_refused_for_longer_than_the_clients_patience_is_pending_and_
 fn a_shard_that_loads_its_data_gets_the_commit_when_it_has() {
     let slow = ["--key-load-delay", "150", "--loading-process-events-interval-bytes", "1024"];
     let options = [&["--appendonly", "yes", "--appendfsync", "always"][..], &slow].concat();
-    let mut wire = Wire::before(Shards::fixed_with(Flavor::Redis, 2, &options), |setup| setup);
+    let mut wire = Wire::before(Shards::fixed_with(Flavor::main(), 2, &options), |setup| setup);
     let mut shard = second(&wire.shards);
     let filler: Vec<u8> = (0..5000).flat_map(|number| encode(&format!("SET filler:{number} x"))).collect();
     shard.send_raw(filler);
@@ -218,7 +218,7 @@ fn refused_at_prepare(mode: Mode) {
 #[test]
 fn no_lock_is_taken_at_a_shard_without_scripts() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         shards.servers()[1].client().must_ok("ACL SETUSER default -@scripting");
         let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
         let (mut client, mset) = (weft.client(), format!("MSET {} 1 {} 2", keys[0], keys[1]));
@@ -233,7 +233,7 @@ fn no_lock_is_taken_at_a_shard_without_scripts() {
 #[test]
 fn a_read_is_not_refused_for_an_eviction_policy() {
     for mode in Mode::ALL {
-        let shards = Shards::start_with(mode, Flavor::Redis, 2, &["--maxmemory-policy", "allkeys-lru"]);
+        let shards = Shards::start_with(mode, Flavor::main(), 2, &["--maxmemory-policy", "allkeys-lru"]);
         let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
         let mut client = weft.client();
         keys.iter().for_each(|key| client.must_ok(&["XGROUP", "CREATE", key, "g", "0", "MKSTREAM"]));
@@ -282,7 +282,7 @@ fn blocking_pops_commit_although_the_memory_has_filled_since_prepare() {
     const POPS: &str = "BLPOP K0 Kl 1; BRPOP Kl 0; BZPOPMIN Kz 1; BZPOPMAX K0 Kz 0.5; BLMOVE Kl Km LEFT RIGHT 1; BRPOPLPUSH Kl Km 1; \
         BLMOVE Kl Km LEFT LEFT -1; BRPOPLPUSH Kz Km 1; BRPOPLPUSH K0 Km 1; BLMOVE K0 Km UP LEFT 1; XREAD BLOCK 01 STREAMS K0 0; \
         LRANGE Kl 0 -1; LRANGE Km 0 -1; ZRANGE Kz 0 -1";
-    for (flavor, protocol) in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey].into_iter().flat_map(|flavor| [(flavor, 2), (flavor, 3)]) {
+    for (flavor, protocol) in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey].into_iter().flat_map(|flavor| [(flavor, 2), (flavor, 3)]) {
         let (shards, alone) = (Shards::fixed(flavor, 2), Server::start(flavor, &[]));
         let (keys, proxy) = (keys(&shards, 2, "k"), FaultProxy::start(shards.servers()[1].address()));
         let weft = setup(&shards).through(&proxy, &shards.servers()[1]).start();
@@ -380,7 +380,7 @@ fn an_undecided_transaction_whose_shard_stays_away_is_unknown_and_settled_when_i
 
 #[test]
 fn a_slot_that_moves_key_by_key_holds_a_commit_back_until_it_has_moved() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let keys = keys(&shards, 2, "k");
     // The transaction is prepared and abandoned; no proxy has committed it yet.
     let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();

@@ -40,10 +40,10 @@ fn try_once(weft: SocketAddr, accounts: &[String], ids: &mut Vec<usize>, repeats
 
 fn must_apply_each_once(mode: Mode) {
     let count = std::env::var("WEFT_TRANSFERS").map_or(1_000, |count| count.parse().unwrap());
-    let mut shards = Shards::start(mode, Flavor::Redis, 3);
+    let mut shards = Shards::start(mode, Flavor::main(), 3);
     let replicas = [0, 1, 2].map(|index| match mode {
-        Mode::Cluster => shards.replica_of(index, Flavor::Redis),
-        Mode::Static => Server::start(Flavor::Redis, &["--replicaof", "127.0.0.1", &shards.servers()[index].address().port().to_string()]),
+        Mode::Cluster => shards.replica_of(index, Flavor::main()),
+        Mode::Static => Server::start(Flavor::main(), &["--replicaof", "127.0.0.1", &shards.servers()[index].address().port().to_string()]),
     });
     shards.servers().iter().for_each(must_have_a_replica);
     // A static shard has an address that leads to its present primary.

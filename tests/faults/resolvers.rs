@@ -9,7 +9,7 @@ use crate::support::{Fault, FaultProxy, PATIENCE, Way, eventually};
 /// A transaction that increments a key on each of two shards. Its coordinator is dead. Both shards have prepared it or, if `half`, only the
 /// first one.
 fn abandoned(mode: Mode, half: bool) -> (Shards, Vec<String>) {
-    let shards = Shards::start(mode, Flavor::Redis, 3);
+    let shards = Shards::start(mode, Flavor::main(), 3);
     let keys = keys(&shards, 2, "k");
     if half {
         // The second shard cannot prepare, because its writes are paused.
@@ -137,7 +137,7 @@ fn a_prepare_that_was_given_up_and_arrives_after_its_successor_is_refused() {
 #[test]
 fn a_record_of_another_version_is_left_alone_with_its_locks() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let keys = keys(&shards, 2, "k");
         let tid = TxnId { proxy: 7, incarnation: 1, sequence: 1, start_ms: 1 };
         // A resolver would take this record for a transaction prepared on the first shard only, and abort it with a fence on the second.

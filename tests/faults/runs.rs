@@ -35,7 +35,7 @@ fn script_calls(server: &Server) -> usize {
 
 #[test]
 fn a_pipeline_is_one_call_that_replicas_follow_also_after_the_script_was_forgotten() {
-    for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
+    for flavor in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey] {
         let shards = Shards::cluster(flavor, 2);
         let (weft, replica, node) = (Weft::start(&shards), shards.replica_of(0, flavor), &shards.servers()[0]);
         let (mut client, keys) = (weft.client(), many_keys(&shards));
@@ -53,7 +53,7 @@ fn a_pipeline_is_one_call_that_replicas_follow_also_after_the_script_was_forgott
 
 #[test]
 fn a_lock_holds_back_only_the_writes_to_its_key() {
-    let shards = Shards::cluster(Flavor::Redis, 2);
+    let shards = Shards::cluster(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", PATIENCE.as_millis()).start();
     let (mut client, mut direct, keys) = (weft.client(), shards.servers()[0].client(), many_keys(&shards));
     shards.lock(&keys[20], "1-1-1-1", 9_999_999_999_999);
@@ -67,7 +67,7 @@ fn a_lock_holds_back_only_the_writes_to_its_key() {
 
 #[test]
 fn sets_around_one_that_is_locked_or_denied_are_applied() {
-    for (flavor, proto) in [(Flavor::Redis, 2), (Flavor::Redis8, 3), (Flavor::Valkey, 3)] {
+    for (flavor, proto) in [(Flavor::Redis7, 2), (Flavor::Redis8, 3), (Flavor::Valkey, 3)] {
         let shards = Shards::cluster(flavor, 2);
         let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", PATIENCE.as_millis()).start();
         let (mut client, mut direct, mut keys) = (weft.client(), shards.servers()[0].client(), many_keys(&shards));

@@ -46,7 +46,7 @@ pub(super) fn replica(shards: &Shards, options: &[&str]) -> (Lag, Server) {
     let primary = &shards.servers()[0];
     let (lag, mut direct) = (Lag::start(primary.address()), primary.client());
     let before = direct.call("ROLE").items().unwrap()[2].items().unwrap().len();
-    let replica = Server::start(Flavor::Redis, &[&["--replicaof", "127.0.0.1", &lag.address().port().to_string()], options].concat());
+    let replica = Server::start(Flavor::main(), &[&["--replicaof", "127.0.0.1", &lag.address().port().to_string()], options].concat());
     must_have_a_replica(primary);
     eventually(PATIENCE, "the replica gets the stream", || {
         direct.call("INCR joined");
@@ -56,7 +56,7 @@ pub(super) fn replica(shards: &Shards, options: &[&str]) -> (Lag, Server) {
 }
 
 pub(super) fn unreplicated() -> Shards {
-    Shards::fixed_with(Flavor::Redis, 2, &["--repl-diskless-sync-delay", "0"])
+    Shards::fixed_with(Flavor::main(), 2, &["--repl-diskless-sync-delay", "0"])
 }
 
 /// No replica falls behind during a test.
@@ -200,7 +200,7 @@ fn a_server_without_wait_is_unprotected_and_serves() {
 
 #[test]
 fn records_stay_for_as_long_as_a_replica_lacks_the_commit() {
-    let mut servers = Lagging::start(Mode::Static, Flavor::Redis);
+    let mut servers = Lagging::start(Mode::Static, Flavor::main());
     let weft = servers.setup().start();
     let (keys, mut client) = (keys(&servers.shards, 3, "k"), weft.client());
     servers.lag.set(FOR_EVER);
@@ -247,7 +247,7 @@ fn unreplicated_commit(servers: &Lagging, commands: [String; 2]) -> Weft {
 
 #[test]
 fn a_lost_increment_is_not_applied_to_a_key_that_was_reset_since() {
-    let mut servers = Lagging::start(Mode::Cluster, Flavor::Redis);
+    let mut servers = Lagging::start(Mode::Cluster, Flavor::main());
     let keys = keys(&servers.shards, 2, "k");
     let weft = unreplicated_commit(&servers, [0, 1].map(|at| format!("INCRBY {} 5", keys[at])));
     servers.primary().kill();
@@ -260,7 +260,7 @@ fn a_lost_increment_is_not_applied_to_a_key_that_was_reset_since() {
 
 #[test]
 fn a_lost_part_that_only_read_is_no_loss() {
-    let mut servers = Lagging::start(Mode::Cluster, Flavor::Redis);
+    let mut servers = Lagging::start(Mode::Cluster, Flavor::main());
     let keys = keys(&servers.shards, 2, "k");
     let weft = unreplicated_commit(&servers, [format!("GET {}", keys[0]), format!("INCR {}", keys[1])]);
     servers.primary().kill();

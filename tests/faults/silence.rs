@@ -7,7 +7,7 @@ use crate::support::{Fault, FaultProxy, Flavor, PATIENCE, Reply, Shards, Way, We
 
 #[test]
 fn what_a_busy_shard_carries_out_is_waited_for() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::setup(&shards).set("upstream.reply_timeout_ms", 1000).set("workers", 1).start();
     let [mut writer, mut other, mut beside] = [(); 3].map(|()| weft.client());
     writer.must_ok("SET k 0");
@@ -25,7 +25,7 @@ fn what_a_busy_shard_carries_out_is_waited_for() {
 
 #[test]
 fn a_new_connection_to_a_busy_shard_is_waited_for() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::setup(&shards).set("upstream.connect_timeout_ms", 300).set("upstream.reply_timeout_ms", 2000).start();
     let ([mut client, mut other, mut writer], mut direct) = ([(); 3].map(|()| weft.client()), shards.servers()[0].client());
     // Longer than both time-outs.
@@ -41,7 +41,7 @@ fn a_new_connection_to_a_busy_shard_is_waited_for() {
 
 #[test]
 fn a_script_may_run_for_longer_than_a_reply_may_take() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::setup(&shards).set("upstream.reply_timeout_ms", 300).start();
     let (mut client, mut other) = (weft.client(), weft.client());
     client.must_ok("CONFIG SET busy-reply-threshold 100");
@@ -56,7 +56,7 @@ fn a_script_may_run_for_longer_than_a_reply_may_take() {
 
 #[test]
 fn a_connection_that_was_forgotten_on_its_way_costs_no_write() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let proxy = FaultProxy::start(shards.servers()[0].address());
     let weft = Weft::setup(&shards).through(&proxy, &shards.servers()[0]).set("workers", 1).start();
     let mut client = weft.client();
@@ -72,7 +72,7 @@ fn a_connection_that_was_forgotten_on_its_way_costs_no_write() {
 
 #[test]
 fn a_client_that_asks_for_nothing_is_sent_away_if_that_is_wanted() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::setup(&shards).set("limits.client_idle_timeout_ms", 1000).start();
     let [mut idle, mut waiting, mut listening] = [(); 3].map(|()| weft.client());
     idle.must_reply("CONFIG GET timeout", Reply::array(["timeout", "1"]));
@@ -88,7 +88,7 @@ fn a_client_that_asks_for_nothing_is_sent_away_if_that_is_wanted() {
 
 #[test]
 fn the_kernel_probes_idle_connections_to_clients_and_to_shards() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let (weft, shard) = (Weft::start(&shards), &shards.servers()[0]);
     let (mut client, mut direct) = (weft.client(), shard.client());
     // A shared connection, and a leased one.

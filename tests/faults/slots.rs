@@ -11,7 +11,7 @@ const KEYS: usize = 400;
 
 /// An MSET whose weft died at `failpoint`: its cluster, a surviving weft, and its keys.
 fn abandoned(failpoint: &str) -> (Shards, Weft, Vec<String>) {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let keys: Vec<String> = (0..KEYS).map(|number| format!("k{number}")).collect();
     let mut doomed = setup(&shards).env("WEFT_FAILPOINT", failpoint).start();
     let pairs: Vec<String> = keys.iter().map(|key| format!("{key} v")).collect();
@@ -61,7 +61,7 @@ fn what_was_prepared_in_some_of_many_slots_is_applied_in_none() {
 /// A cluster behind proxies, a weft that asks it for its map only when a redirect tells it to, and keys in hundreds of slots, each of them
 /// 1.
 fn counters() -> (Shards, Vec<FaultProxy>, Weft, Vec<String>) {
-    let mut shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let mut shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let proxies: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
     shards.announce(&proxies);
     let weft = setup(&shards).believing_its_map().start();
@@ -225,7 +225,7 @@ fn script_calls(shards: &Shards) -> usize {
 
 #[test]
 fn many_slots_are_held_prepared_and_released_in_few_requests() {
-    for flavor in Flavor::ALL {
+    for flavor in Flavor::usual() {
         let shards = Shards::start(Mode::Cluster, flavor, 3);
         let weft = Weft::setup(&shards).set("transactions.lease_ms", 60_000).start();
         let (mut client, keys) = (weft.client(), Vec::from_iter((0..KEYS).map(|number| format!("{{k{number}}}n"))));

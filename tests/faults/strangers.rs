@@ -40,7 +40,7 @@ fn the_doctor_counts_no_reader_as_a_replica() {
 
 #[test]
 fn a_tool_with_a_port_is_no_node_of_its_cluster() {
-    let (shards, (port, _reserved)) = (Shards::cluster(Flavor::Redis, 2), reserved_port());
+    let (shards, (port, _reserved)) = (Shards::cluster(Flavor::main(), 2), reserved_port());
     let mut tool = tool(&shards.servers()[0], port, EVERYTHING);
     let weft = Weft::start(&shards);
     eventually(PATIENCE, "a transaction does not wait", || {

@@ -17,7 +17,7 @@ fn sweeping(shards: &Shards, age_ms: u32) -> Setup {
 #[test]
 fn what_a_dead_proxy_left_is_finished_and_then_deleted() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let deaths = ["before-commit", "after-commit:3"];
         for failpoint in deaths {
             let mut doomed = setup(&shards).env("WEFT_FAILPOINT", failpoint).start();
@@ -140,7 +140,7 @@ pub(super) fn turns(server: &Server) -> Option<String> {
 #[test]
 fn what_a_dead_proxy_left_among_many_keys_is_found_without_a_scan() {
     for mode in Mode::ALL {
-        let shards = Shards::start_with(mode, Flavor::Redis, 2, &["--rename-command", "SCAN", ""]);
+        let shards = Shards::start_with(mode, Flavor::main(), 2, &["--rename-command", "SCAN", ""]);
         populate(&shards, 1_000);
         let deaths = ["before-commit", "after-commit:2"];
         for failpoint in deaths {
@@ -194,7 +194,7 @@ fn the_turns_go_when_a_shard_has_few_keys_again() {
 
 #[test]
 fn all_proxies_count_what_one_has_found_in_doubt() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 2);
     populate(&shards, 200);
     let (keys, mut doomed) = (keys(&shards, 2, "k"), setup(&shards).env("WEFT_FAILPOINT", "before-commit").start());
     send_transaction(&mut doomed.client(), increments(&keys));

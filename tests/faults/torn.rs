@@ -53,7 +53,7 @@ fn now_ms() -> i64 {
 
 #[test]
 fn a_new_primary_that_refuses_writes_gets_the_note_later() {
-    let mut servers = Lagging::start(Mode::Cluster, Flavor::Redis);
+    let mut servers = Lagging::start(Mode::Cluster, Flavor::main());
     let (mut weft, keys) = (unprotected(&servers).start(), keys(&servers.shards, 2, "k"));
     servers.replica.client().must_ok("CONFIG SET min-replicas-to-write 1");
     servers.lag.set(FOR_EVER);
@@ -69,7 +69,7 @@ fn a_new_primary_that_refuses_writes_gets_the_note_later() {
 
 #[test]
 fn a_resolver_names_the_keys_for_a_dead_coordinator() {
-    let mut servers = Lagging::start(Mode::Cluster, Flavor::Redis);
+    let mut servers = Lagging::start(Mode::Cluster, Flavor::main());
     let (weft, keys) = (unprotected(&servers).start(), keys(&servers.shards, 2, "k"));
     let mut doomed = unprotected(&servers).env("WEFT_FAILPOINT", "before-commit").start();
     servers.lag.set(FOR_EVER);
@@ -83,7 +83,7 @@ fn a_resolver_names_the_keys_for_a_dead_coordinator() {
 
 #[test]
 fn records_stay_for_a_replica_that_is_away() {
-    let mut servers = Lagging::start(Mode::Cluster, Flavor::Redis);
+    let mut servers = Lagging::start(Mode::Cluster, Flavor::main());
     let (weft, keys) = (unprotected(&servers).start(), keys(&servers.shards, 2, "k"));
     let mut primary = servers.shards.servers()[0].client();
     primary.must_ok("ACL SETUSER default -psync -sync");
@@ -114,7 +114,7 @@ fn further_losses_of_parts_and_notes_count_no_more() {
 /// Of two forgotten transactions, the replica lacks the second. After `fail_over`, the listed span must cover only that one.
 #[track_caller]
 fn must_list_what_the_replica_lacks(fail_over: impl FnOnce(&mut Lagging)) {
-    let mut servers = Lagging::start(Mode::Cluster, Flavor::Redis);
+    let mut servers = Lagging::start(Mode::Cluster, Flavor::main());
     let weft = unprotected(&servers).set("workers", 1).set("sweep.interval_ms", 200).set("sweep.committed_age_ms", 6_000).start();
     pay(&weft, &keys(&servers.shards, 2, "safe"));
     await_forgetting(&servers.shards, 1);
@@ -135,7 +135,7 @@ fn a_span_begins_where_the_promoted_replica_ends() {
 
 #[test]
 fn a_span_is_listed_once_while_two_nodes_have_its_note() {
-    let mut shards = Shards::cluster(Flavor::Redis, 2);
+    let mut shards = Shards::cluster(Flavor::main(), 2);
     let weft = setup(&shards).set("workers", 1).start();
     pay(&weft, &keys(&shards, 2, "k"));
     for shard in 0..2 {
@@ -188,8 +188,8 @@ fn a_replaced_node_that_restarts_with_a_file_does_not_widen_the_span() {
 
 #[test]
 fn a_failover_that_follows_a_restart_while_the_cluster_is_down_leaves_no_span() {
-    let mut shards = Shards::start_with(Mode::Cluster, Flavor::Redis, 3, &["--appendonly", "yes", "--repl-diskless-sync-delay", "0"]);
-    let replica = shards.replica_of(0, Flavor::Redis);
+    let mut shards = Shards::start_with(Mode::Cluster, Flavor::main(), 3, &["--appendonly", "yes", "--repl-diskless-sync-delay", "0"]);
+    let replica = shards.replica_of(0, Flavor::main());
     let mut weft = setup(&shards).seeded_by_all(&shards).set("workers", 1).start();
     pay(&weft, &keys(&shards, 2, "k"));
     for shard in 0..2 {
@@ -218,7 +218,7 @@ fn a_failover_that_follows_a_restart_while_the_cluster_is_down_leaves_no_span() 
 #[test]
 fn the_file_of_a_promoted_replica_proves_nothing() {
     for mode in Mode::ALL {
-        let mut servers = Lagging::start(mode, Flavor::Redis);
+        let mut servers = Lagging::start(mode, Flavor::main());
         if mode == Mode::Cluster {
             let knows = |node: &Server| node.client().call("CLUSTER NODES").text().unwrap().contains("slave");
             eventually(PATIENCE, "all nodes know the replica", || servers.shards.servers().iter().all(knows));
@@ -240,7 +240,7 @@ fn the_file_of_a_promoted_replica_proves_nothing() {
 
 #[test]
 fn a_file_that_is_turned_on_while_the_cluster_is_down_proves_nothing() {
-    let mut shards = Shards::cluster(Flavor::Redis, 2);
+    let mut shards = Shards::cluster(Flavor::main(), 2);
     let weft = setup(&shards).set("workers", 1).start();
     pay(&weft, &keys(&shards, 2, "k"));
     for shard in 0..2 {
@@ -256,7 +256,7 @@ fn a_file_that_is_turned_on_while_the_cluster_is_down_proves_nothing() {
 
 #[test]
 fn a_span_is_listed_again_after_its_note_is_lost() {
-    let mut shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let mut shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = setup(&shards).set("workers", 1).start();
     pay(&weft, &keys(&shards, 2, "k"));
     for shard in 0..2 {
@@ -270,7 +270,7 @@ fn a_span_is_listed_again_after_its_note_is_lost() {
 
 #[test]
 fn a_restart_and_a_failover_that_lose_nothing_leave_no_span() {
-    let mut shards = Shards::fixed_with(Flavor::Redis, 2, &["--appendonly", "yes", "--repl-diskless-sync-delay", "0"]);
+    let mut shards = Shards::fixed_with(Flavor::main(), 2, &["--appendonly", "yes", "--repl-diskless-sync-delay", "0"]);
     let address = FaultProxy::start(shards.servers()[0].address());
     let mut weft = setup(&shards).through(&address, &shards.servers()[0]).set("workers", 1).start();
     pay(&weft, &keys(&shards, 2, "k"));
@@ -282,7 +282,7 @@ fn a_restart_and_a_failover_that_lose_nothing_leave_no_span() {
     shards.server(0).process().kill();
     shards.server(0).restart();
     let port = shards.servers()[0].address().port().to_string();
-    let replica = Server::start(Flavor::Redis, &["--replicaof", "127.0.0.1", &port]);
+    let replica = Server::start(Flavor::main(), &["--replicaof", "127.0.0.1", &port]);
     let mut client = weft.client();
     let mset = format!("MSET {} 1", keys(&shards, 2, "later").join(" 1 "));
     eventually(PATIENCE, "weft waits for the replica", || client.call(&mset) == Reply::ok() && shards.servers()[0].calls("wait") > 0);
@@ -322,8 +322,8 @@ fn hand_over(old: &Server, new: &Server) {
 
 #[test]
 fn a_promoted_node_is_asked_for_its_history_at_once() {
-    let shards = Shards::cluster(Flavor::Redis, 3);
-    let replica = shards.replica_of(1, Flavor::Redis);
+    let shards = Shards::cluster(Flavor::main(), 3);
+    let replica = shards.replica_of(1, Flavor::main());
     let admin = Administered::with(setup(&shards).believing_its_map());
     hand_over(&shards.servers()[1], &replica);
     let promoted = format!(":{}@", replica.address().port());
@@ -338,8 +338,8 @@ fn a_promoted_node_is_asked_for_its_history_at_once() {
 
 #[test]
 fn a_weft_that_has_missed_a_primary_does_not_vouch_for_its_successor() {
-    let shards = Shards::cluster(Flavor::Redis, 3);
-    let (first, second) = (&shards.servers()[1], shards.replica_of(1, Flavor::Redis));
+    let shards = Shards::cluster(Flavor::main(), 3);
+    let (first, second) = (&shards.servers()[1], shards.replica_of(1, Flavor::main()));
     let mut weft = setup(&shards).start();
     let keys = keys(&shards, 2, "k");
     pay(&weft, &keys);
@@ -359,7 +359,7 @@ fn a_weft_that_has_missed_a_primary_does_not_vouch_for_its_successor() {
 
 /// Of two shards that restart, one has no file. Returns them when the note of its span is there.
 fn restart_after_forgetting() -> Shards {
-    let mut shards = Shards::fixed_with(Flavor::Redis, 2, &["--appendonly", "yes"]);
+    let mut shards = Shards::fixed_with(Flavor::main(), 2, &["--appendonly", "yes"]);
     let mut weft = setup(&shards).start();
     pay(&weft, &keys(&shards, 2, "k"));
     (0..2).for_each(|shard| await_forgetting(&shards, shard));
@@ -390,7 +390,7 @@ fn is_list_complete(weft: &Weft) -> bool {
 
 /// A cluster in which a node has lost a forgotten transaction, its coordinator, and another weft. Neither has a reason to ask that node.
 fn lose_unnoticed() -> (Shards, [Weft; 2]) {
-    let mut shards = Shards::cluster(Flavor::Redis, 2);
+    let mut shards = Shards::cluster(Flavor::main(), 2);
     let wefts = [(); 2].map(|()| setup(&shards).believing_its_map().start());
     pay(&wefts[0], &keys(&shards, 2, "k"));
     for shard in 0..2 {

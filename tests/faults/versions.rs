@@ -22,7 +22,7 @@ fn either_first(shards: &Shards) -> [[Setup; 2]; 2] {
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn a_release_finishes_a_transaction_with_conditions() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let release = setup(&shards).of(earlier()).start();
         for failpoint in ["after-prepare:3", "after-commit"] {
             // The first prepares of a new weft must keep their deadline, an eighth of the lease.
@@ -45,7 +45,7 @@ fn a_release_finishes_a_transaction_with_conditions() {
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn what_one_version_leaves_the_other_finishes() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         for (index, [doomed, survivor]) in either_first(&shards).into_iter().enumerate() {
             let survivor = survivor.start();
             let mut client = survivor.client();
@@ -68,7 +68,7 @@ fn what_one_version_leaves_the_other_finishes() {
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn keys_lie_where_the_other_version_looks_for_them() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         for (index, versions) in either_first(&shards).into_iter().enumerate() {
             let wefts = versions.map(Setup::start);
             let [mut writer, mut reader] = wefts.each_ref().map(Weft::client);
@@ -85,7 +85,7 @@ fn keys_lie_where_the_other_version_looks_for_them() {
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn transfers_through_both_versions_keep_the_sum() {
-    for (mode, flavor) in [(Mode::Static, Flavor::Redis), (Mode::Cluster, Flavor::Redis), (Mode::Static, Flavor::Valkey)] {
+    for (mode, flavor) in [(Mode::Static, Flavor::main()), (Mode::Cluster, Flavor::main()), (Mode::Static, Flavor::Valkey)] {
         let shards = Shards::start(mode, flavor, 3);
         let [versions, _] = either_first(&shards);
         let wefts = versions.map(Setup::start);
@@ -162,7 +162,7 @@ fn number(reply: &Reply) -> i64 {
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn the_earlier_version_takes_listed_holds_away() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let ([[ours, theirs], _], keys) = (either_first(&shards), keys(&shards, 2, "k"));
         let (mut doomed, earlier) = (ours.clone().env("WEFT_FAILPOINT", "after-hold:2").start(), theirs.start());
         doomed.client().send(&format!("SUNIONSTORE {} {}", keys[0], keys[1]));
@@ -185,7 +185,7 @@ fn the_earlier_version_brings_back_a_watched_key_that_has_expired_since_prepare(
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn the_earlier_version_follows_a_reshard_and_leads_one() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let [versions, _] = either_first(&shards);
     let wefts = versions.map(Setup::start);
     let mut clients = wefts.each_ref().map(Weft::client);
@@ -204,7 +204,7 @@ fn the_earlier_version_follows_a_reshard_and_leads_one() {
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn the_earlier_version_commits_a_script_over_large_values() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let ([[ours, theirs], _], keys) = (either_first(&shards), keys(&shards, 2, "k"));
         let (mut doomed, earlier) = (ours.env("WEFT_FAILPOINT", "before-commit").start(), theirs.start());
         for (at, add) in ["'SADD', KEYS[1]", "'XADD', KEYS[1], '*', 'f'"].iter().enumerate() {
@@ -225,7 +225,7 @@ fn the_earlier_version_commits_a_script_over_large_values() {
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn the_earlier_version_neither_counts_nor_deletes_the_turns_of_sweepers() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         sweep::populate(&shards, 200);
         let eager = setup(&shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100);
         let (ours, have_turns) = (eager.clone().start(), || shards.servers().iter().all(|server| sweep::turns(server).is_some()));
@@ -272,7 +272,7 @@ fn send_ones(client: &mut Client, keys: &[String], way: &str) {
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn a_coordinator_of_either_version_may_die_at_each_step_of_each_way() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         for (index, [doomed, survivor]) in either_first(&shards).into_iter().enumerate() {
             let survivor = survivor.start();
             for (way, (failpoint, is_applied)) in deaths() {
@@ -291,7 +291,7 @@ fn a_coordinator_of_either_version_may_die_at_each_step_of_each_way() {
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn a_resolver_of_either_version_may_die_at_each_step() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         for (index, [one, other]) in either_first(&shards).into_iter().enumerate() {
             for failpoint in ["after-fence", "before-commit", "after-commit"] {
                 let keys = keys(&shards, 3, &format!("{index}-{failpoint}-"));
@@ -312,7 +312,7 @@ fn a_resolver_of_either_version_may_die_at_each_step() {
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn the_earlier_version_follows_a_migration() {
-    let (source, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 2));
+    let (source, target) = (Shards::fixed(Flavor::main(), 1), Shards::fixed(Flavor::main(), 2));
     let theirs = setup(&source).of(earlier()).start();
     let mut client = theirs.client();
     client.must_ok("MSET a 1 b 2");

@@ -24,7 +24,7 @@ impl Wire {
 
     pub(super) fn with(mode: Mode, change: impl FnOnce(Setup) -> Setup) -> Self {
         let count = if mode == Mode::Cluster { 3 } else { 2 };
-        Self::before(Shards::start(mode, Flavor::Redis, count), change)
+        Self::before(Shards::start(mode, Flavor::main(), count), change)
     }
 
     pub(super) fn before(mut shards: Shards, change: impl FnOnce(Setup) -> Setup) -> Self {
@@ -252,7 +252,7 @@ fn a_read_whose_connection_is_lost_is_sent_again() {
 
 /// Two static shards that keep acknowledged writes over a SIGKILL.
 pub(super) fn durable_shards() -> Shards {
-    Shards::fixed_with(Flavor::Redis, 2, &["--appendonly", "yes", "--appendfsync", "always"])
+    Shards::fixed_with(Flavor::main(), 2, &["--appendonly", "yes", "--appendfsync", "always"])
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn a_shard_that_stops_answering_is_given_up_and_the_transaction_ends_when_it_is_
 /// With the server's own address in place of the proxy's, the other tests would test nothing.
 #[test]
 fn the_proxy_stands_between() {
-    let server = Server::start(Flavor::Redis, &[]);
+    let server = Server::start(Flavor::main(), &[]);
     let proxy = FaultProxy::start(server.address());
     let mut client = Client::connect(proxy.address());
     client.must_ok("SET k v");

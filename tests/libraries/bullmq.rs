@@ -32,7 +32,7 @@ fn no_job_is_lost_without_hash_tags_by_the_preset() {
 }
 
 fn must_work(tagged: &str, groups: [&str; 3], affinity: &str) {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let homes = groups.map(|group| shards.shard_of(group));
     assert!((0..3).all(|shard| homes.contains(&shard)), "{homes:?}");
     let mut proxies = [0, 1].map(|_| Weft::setup(&shards).set("affinity", affinity).start());

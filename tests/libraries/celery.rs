@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(180);
 
 #[test]
 fn every_job_runs_once_by_its_priority_while_a_proxy_dies_and_comes_back() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let [mut mortal, other] = [Weft::start(&shards), Weft::start(&shards)];
     let folder = tempfile::tempdir().unwrap();
     let act = |name: &str, weft: &Weft| {

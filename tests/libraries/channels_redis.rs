@@ -13,7 +13,7 @@ const PATIENCE: Duration = Duration::from_secs(180);
 
 #[test]
 fn every_message_arrives_once_with_the_preset() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let proxies = [0, 1].map(|_| Weft::setup(&shards).set("affinity", "[channels_redis]").start());
     let folder = tempfile::tempdir().unwrap();
     let mut command = venv("python");

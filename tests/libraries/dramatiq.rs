@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(180);
 
 #[test]
 fn every_job_runs_with_the_preset() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let proxies = [0, 1].map(|_| Weft::setup(&shards).set("affinity", "[dramatiq]").start());
     let folder = tempfile::tempdir().unwrap();
     let start = |act: &str, name: &str, weft: &Weft| {

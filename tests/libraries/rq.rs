@@ -71,7 +71,7 @@ struct Office {
 
 impl Office {
     fn open(mode: Mode) -> Self {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         Self { proxies: [Weft::start(&shards), Weft::start(&shards)], folder: tempfile::tempdir().unwrap(), _shards: shards }
     }
 

@@ -227,7 +227,7 @@ fn printed(advise: Child) -> Value {
 
 #[test]
 fn it_listens_to_a_server_with_a_password() {
-    let server = Server::start(Flavor::Redis, &[]);
+    let server = Server::start(Flavor::main(), &[]);
     let mut client = server.client();
     client.must_ok("CONFIG SET requirepass secret");
     for (password, error) in [(None, "set WEFT_UPSTREAM_PASSWORD"), (Some("wrong"), "refuses the user or the password")] {
@@ -246,7 +246,7 @@ fn it_listens_to_a_server_with_a_password() {
 
 #[test]
 fn it_listens_to_a_weft_until_ctrl_c() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let advise = listening(weft.address(), None);

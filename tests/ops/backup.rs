@@ -40,7 +40,7 @@ fn all_types_functions_and_scripts_go_from_redis_8_through_a_valkey_cluster_to_o
 
 #[test]
 fn all_databases_go_into_a_cluster_that_has_them() {
-    let (shards, target) = (Shards::fixed(Flavor::Redis, 2), Shards::cluster_with(Flavor::Valkey, 3, &["--cluster-databases", "16"]));
+    let (shards, target) = (Shards::fixed(Flavor::main(), 2), Shards::cluster_with(Flavor::Valkey, 3, &["--cluster-databases", "16"]));
     let (weft, operator) = (Weft::start(&shards), Operator::of(&shards));
     let mut client = weft.client();
     ["MSET a 0 b 0", "SELECT 9", "MSET a 9 c 9"].into_iter().for_each(|command| client.must_ok(command));
@@ -93,7 +93,7 @@ fn a_prepared_transaction_is_finished_from_the_backup_where_its_keys_lie_apart()
 
 #[test]
 fn a_transaction_of_many_slots_is_there_whole_or_not_at_all() {
-    let (shards, target) = (Shards::cluster(Flavor::Redis, 3), Shards::fixed(Flavor::Redis, 2));
+    let (shards, target) = (Shards::cluster(Flavor::main(), 3), Shards::fixed(Flavor::main(), 2));
     let cases = [("after-prepare:100", 0), ("before-commit", 200), ("after-commit:1", 200)];
     for (failpoint, _) in cases {
         abandon(&shards, failpoint, &[], &Vec::from_iter((0..200).map(|number| format!("INCR {failpoint}/{number}"))));
@@ -126,7 +126,7 @@ fn the_expiries_of_a_prepared_transaction_count_from_the_cut() {
 
 #[test]
 fn a_server_that_relies_on_snapshots_has_the_restore_in_one() {
-    let (shards, mut target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed_with(Flavor::Redis, 1, &["--save", "3600 1"]));
+    let (shards, mut target) = (Shards::fixed(Flavor::main(), 1), Shards::fixed_with(Flavor::main(), 1, &["--save", "3600 1"]));
     shards.servers()[0].client().must_ok("SET k v");
     let operator = Operator::of(&shards);
     operator.must_run(&format!("{BACKUP} b"));
@@ -137,7 +137,7 @@ fn a_server_that_relies_on_snapshots_has_the_restore_in_one() {
 
 #[test]
 fn a_restore_waits_for_a_replica_that_lags() {
-    let (shards, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 1));
+    let (shards, target) = (Shards::fixed(Flavor::main(), 1), Shards::fixed(Flavor::main(), 1));
     let (operator, mut replica) = (Operator::of(&shards), target.follower_of(0));
     shards.servers()[0].client().must_ok("SET k v");
     operator.must_run(&format!("{BACKUP} b"));

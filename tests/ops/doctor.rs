@@ -36,7 +36,7 @@ fn findings_with(shards: &Shards, settings: &str) -> Vec<String> {
 #[test]
 fn healthy_shards_pass_and_get_no_write() {
     for (mode, flavor) in
-        Mode::ALL.into_iter().flat_map(|mode| [Flavor::Redis, Flavor::Redis8, Flavor::Valkey].map(|flavor| (mode, flavor)))
+        Mode::ALL.into_iter().flat_map(|mode| [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey].map(|flavor| (mode, flavor)))
     {
         let shards = Shards::start(mode, flavor, 2);
         assert_eq!(findings(&shards), [""; 0], "{mode:?} {flavor:?}");
@@ -52,7 +52,7 @@ fn healthy_shards_pass_and_get_no_write() {
 #[test]
 fn a_shard_with_another_version_of_a_function_is_named() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let load = |shard: usize, version: i64| {
             let library = format!("#!lua name=shop\nredis.register_function('price', function() return {version} end)");
             shards.servers()[shard].client().must_bulk(&["FUNCTION", "LOAD", "REPLACE", &library], "shop");
@@ -71,7 +71,7 @@ fn a_shard_with_another_version_of_a_function_is_named() {
 
 #[test]
 fn an_address_is_enough() {
-    let mut shards = Shards::cluster(Flavor::Redis, 2);
+    let mut shards = Shards::cluster(Flavor::main(), 2);
     let url = format!("redis://{}", shards.servers()[0].address());
     let told = || String::from_utf8(Command::new(binary()).args(["doctor", "--upstream", &url]).output().unwrap().stdout).unwrap();
     for part in [": it has no replica\n  meaning: ", ": it has no append-only file\n", "weft can serve in front of 2 shards of Redis "] {
@@ -127,7 +127,7 @@ fn must_name(shards: &Shards, settings: &str, check: &str, cause: &str) {
 #[test]
 fn a_shard_that_takes_no_writes_is_fatal() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let mut client = shards.servers()[1].client();
         for (fault, cause) in [
             ("CONFIG SET maxmemory 1", "OOM"),
@@ -147,7 +147,7 @@ fn a_shard_that_takes_no_writes_is_fatal() {
 #[test]
 fn what_stops_or_slows_a_wait_is_named() {
     let synced = "transactions: {wait_fsync: primary}";
-    must_name(&Shards::fixed_with(Flavor::Redis, 1, &["--appendonly", "yes"]), synced, "fatal wait", "WAITAOF");
+    must_name(&Shards::fixed_with(Flavor::Redis7, 1, &["--appendonly", "yes"]), synced, "fatal wait", "WAITAOF");
     must_name(&Shards::fixed(Flavor::Redis8, 1), synced, "fatal wait", "appendonly");
     for mode in Mode::ALL {
         let shards = Shards::start_with(mode, Flavor::Redis8, 1, &["--appendonly", "yes", "--appendfsync", "always", "--io-threads", "2"]);
@@ -171,7 +171,7 @@ fn what_stops_or_slows_a_wait_is_named() {
 
 #[test]
 fn a_shard_without_scripts_is_logged_and_fails_the_probe_and_the_check() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     shards.servers()[1].client().must_ok("ACL SETUSER default -@scripting");
     assert_eq!(run(&shards, &["check", "--shards"]).status.code(), Some(1));
     let (mut administered, cause) =
@@ -202,7 +202,7 @@ fn a_server_whose_commands_differ_is_named_and_logged() {
     let common = ["--rename-command", "LCS", ""];
     let odd = [&common[..], &["--rename-command", "GETEX", "", "--rename-command", "GEOSEARCHSTORE", "secret"]].concat();
     let problem = "it lacks, has renamed or forbids commands that other shards have: geosearchstore, getex, incr, xinfo|groups";
-    for (mode, flavor) in [(Mode::Cluster, Flavor::Valkey), (Mode::Cluster, Flavor::Redis), (Mode::Static, Flavor::Redis8)] {
+    for (mode, flavor) in [(Mode::Cluster, Flavor::Valkey), (Mode::Cluster, Flavor::Redis7), (Mode::Static, Flavor::Redis8)] {
         let shards = Shards::mixed(mode, &[(flavor, &common[..]), (flavor, &odd[..])]);
         shards.servers()[1].client().must_ok("ACL SETUSER default -incr -xinfo|groups");
         assert_eq!(findings(&shards), [format!("warning commands: {problem}")], "{flavor:?}");
@@ -216,7 +216,7 @@ fn a_server_whose_commands_differ_is_named_and_logged() {
 
 #[test]
 fn a_server_that_restarts_without_a_command_is_logged() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let mut weft = Weft::start(&shards);
     shards.server(1).process().kill();
     shards.server(1).restart_with(&["--rename-command", "GETEX", "other"]);
@@ -226,7 +226,7 @@ fn a_server_that_restarts_without_a_command_is_logged() {
 
 #[test]
 fn an_older_server_lacks_only_the_newer_commands_and_modules() {
-    let found = findings(&Shards::mixed(Mode::Static, &[(Flavor::Redis, &[]), (Flavor::Redis8, &[])]));
+    let found = findings(&Shards::mixed(Mode::Static, &[(Flavor::Redis7, &[]), (Flavor::Redis8, &[])]));
     let [commands, modules, _versions] = &found[..] else { panic!("{found:?}") };
     assert!(commands.contains(" hexpire,") && !commands.contains(" zrank"), "{commands}");
     assert_eq!(modules, "warning commands: it lacks modules that other shards have: vectorset");
@@ -245,7 +245,7 @@ fn it_asks_for_the_rights_of_the_manual() {
 
 #[test]
 fn a_server_that_withholds_the_pause_can_have_no_backup() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     shards.servers()[1].client().must_ok("ACL SETUSER default -client|pause");
     assert_eq!(findings(&shards), ["warning backup: it refuses CLIENT PAUSE"]);
 }

@@ -69,7 +69,7 @@ fn streams_with_random_histories_are_copied_between_all_servers() {
 
 #[test]
 fn what_a_server_adjusts_in_a_copy_is_no_difference() {
-    let content = Peer::start(Flavor::Redis).make("XGROUP CREATE k g 5 MKSTREAM ENTRIESREAD 9");
+    let content = Peer::start(Flavor::main()).make("XGROUP CREATE k g 5 MKSTREAM ENTRIESREAD 9");
     let mut target = Peer::start(Flavor::Redis8);
     target.build(&content);
     assert_eq!(target.content("copy").comparable(0), content.comparable(0));
@@ -120,7 +120,7 @@ fn must_copy(script: &str, peers: &mut [Peer]) {
             target.build(&content);
             assert_eq!(target.observe("copy"), seen, "{case}");
             assert_eq!(target.content("copy").comparable(0), expected, "{case}");
-            if flavor == Flavor::Redis || flavor == target.flavor {
+            if flavor == Flavor::Redis7 || flavor == target.flavor {
                 let reply = target.client.call(&[&b"RESTORE"[..], b"copy", b"0", &dump, b"REPLACE"]);
                 // XTRIM MINID can leave a node with only deleted entries. Redis 8.8 refuses that even in its own DUMP.
                 assert!(reply == Reply::ok() || target.flavor == Flavor::Redis8 && script.contains("MINID"), "{reply:?} from {case}");
@@ -234,5 +234,5 @@ fn portable(reply: Reply) -> Reply {
     }
 }
 
-const FLAVORS: [Flavor; 3] = [Flavor::Redis, Flavor::Redis8, Flavor::Valkey];
+const FLAVORS: [Flavor; 3] = [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey];
 const DELIVERED: &str = "XADD k 1 a 1; XGROUP CREATE k g 0; XGROUP CREATECONSUMER k g d; XREADGROUP GROUP g c STREAMS k >";

@@ -10,7 +10,7 @@ use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, Operator, PATIENCE
 #[test]
 fn commands_wait_for_shards_that_stall_for_less_than_the_reply_timeout() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let operator =
             Operator::with(&format!("upstream: {{connect_timeout_ms: 100, reply_timeout_ms: 20000}}\ntopology: {}", shards.topology()));
         for args in ["check --shards", "doctor", "backup --to saved --hold-ms 5000", "restore --from saved"] {
@@ -25,7 +25,7 @@ fn commands_wait_for_shards_that_stall_for_less_than_the_reply_timeout() {
 #[test]
 fn the_demonstration_outlasts_shards_that_stall() {
     let operator = Operator::with("");
-    let args = format!("dev --demo --listen {} --server {}", free_port(), Flavor::Redis.program().display());
+    let args = format!("dev --demo --listen {} --server {}", free_port(), Flavor::main().program().display());
     let mut dev = operator.until(&args, "serving address");
     let log = dev.log();
     let (_, addresses) = log.lines().find_map(|line| line.split_once(" is serving on ")).unwrap();
@@ -40,7 +40,7 @@ fn the_demonstration_outlasts_shards_that_stall() {
 
 #[test]
 fn a_signal_ends_a_command_that_is_the_first_process_of_its_container() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     for (signal, code) in [(Signal::TERM, 143), (Signal::INT, 130)] {
         let wire = FaultProxy::start(shards.servers()[0].address());
         wire.set(Way::Requests, "weft-backup", Fault::Hold);

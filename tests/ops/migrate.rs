@@ -38,7 +38,7 @@ struct Scene {
 impl Scene {
     fn start(mode: Mode) -> Self {
         let durable = ["--appendonly", "yes"];
-        let (source, target) = (Shards::fixed_with(Flavor::Redis, 1, &durable), Shards::start_with(mode, Flavor::Redis, 3, &durable));
+        let (source, target) = (Shards::fixed_with(Flavor::main(), 1, &durable), Shards::start_with(mode, Flavor::main(), 3, &durable));
         let (weft, operator) = (Weft::start(&source), Operator::of(&source));
         fill(&mut weft.client());
         Self { mover: operator.until(&to(&target), FOLLOWS), weft, operator, source, target }
@@ -53,7 +53,7 @@ fn directly(shards: &Shards, command: &str) -> Reply {
 #[test]
 fn keys_go_there_back_and_there_again_and_no_client_notices() {
     for (flavor, count, mode, way) in
-        WAYS.into_iter().flat_map(|way| [(Flavor::Redis, 1, Mode::Cluster, way), (Flavor::Redis8, 2, Mode::Static, way)])
+        WAYS.into_iter().flat_map(|way| [(Flavor::Redis7, 1, Mode::Cluster, way), (Flavor::Redis8, 2, Mode::Static, way)])
     {
         let (mut source, target) = (Shards::fixed(flavor, count), Shards::start(mode, Flavor::Valkey, 3));
         let (operator, wefts) = (Operator::of(&source), [0, 1].map(|_| Weft::start(&source)));
@@ -181,7 +181,7 @@ fn a_write_that_bypasses_weft_is_reported_and_an_expiry_is_not() {
 
 #[test]
 fn a_migration_whose_mover_has_died_is_a_problem() {
-    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::Redis, 1));
+    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::main(), 1));
     let operator = Operator::of(&source);
     // With this clock, the mover's last report is over a minute old at once.
     let clock = Clock::ahead_by(-100);

@@ -103,7 +103,7 @@ pub(crate) fn while_counting(wefts: &[&Weft], change: impl FnOnce()) {
 
 #[test]
 fn a_shard_comes_and_another_goes_and_no_client_notices() {
-    for (flavor, isolation) in [(Flavor::Redis, "strict"), (Flavor::Valkey, "relaxed")] {
+    for (flavor, isolation) in [(Flavor::main(), "strict"), (Flavor::Valkey, "relaxed")] {
         let (mut shards, new) = (Shards::fixed(flavor, 2), Server::start(flavor, &[]));
         let setup = Weft::setup(&shards).set("isolation", isolation);
         let wefts = [setup.clone().start(), setup.clone().start()];
@@ -126,7 +126,7 @@ fn a_shard_comes_and_another_goes_and_no_client_notices() {
 
 #[test]
 fn subscribers_whose_channel_gets_another_shard_can_be_disconnected() {
-    let (shards, new) = (Shards::fixed(Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
+    let (shards, new) = (Shards::fixed(Flavor::main(), 2), Server::start(Flavor::main(), &[]));
     let weft = Weft::setup(&shards).set("subscriber_gap", "disconnect").start();
     let [mut moved, mut notified, mut stayed] = std::array::from_fn(|_| weft.client());
     moved.call(&["SSUBSCRIBE", &moving("news")]);
@@ -142,7 +142,7 @@ fn subscribers_whose_channel_gets_another_shard_can_be_disconnected() {
 
 #[test]
 fn what_clients_have_begun_before_goes_on_afterwards() {
-    let (shards, new) = (Shards::fixed(Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
+    let (shards, new) = (Shards::fixed(Flavor::main(), 2), Server::start(Flavor::main(), &[]));
     let weft = Weft::start(&shards);
     let [mut client, mut queued, mut blocked, mut kept, mut lost, mut subscriber] = std::array::from_fn(|_| weft.client());
     let ([a, b, list, watched], far) = (["a", "b", "list", "watched"].map(moving), key_in(9000..10000, "far"));
@@ -196,7 +196,7 @@ pub(crate) fn scan_on(client: &mut Client, mut page: Reply) -> BTreeSet<String> 
 
 #[test]
 fn a_single_server_grows_with_its_databases_expiries_groups_scripts_and_functions() {
-    let (shards, new) = (Shards::fixed(Flavor::Redis, 1), Server::start(Flavor::Redis, &[]));
+    let (shards, new) = (Shards::fixed(Flavor::main(), 1), Server::start(Flavor::main(), &[]));
     let setup = Weft::setup(&shards).set("affinity", "[\"app:{user}:*\"]");
     let weft = setup.clone().start();
     let (mut client, sum) =
@@ -211,7 +211,7 @@ fn a_single_server_grows_with_its_databases_expiries_groups_scripts_and_function
     must_reshard(&weft, &add(&new));
     client.must_int(&["EVAL", sum, "0"], 1275);
     let digest = client.call(&["SCRIPT", "LOAD", sum]).text().unwrap();
-    let third = Server::start(Flavor::Redis, &[]);
+    let third = Server::start(Flavor::main(), &[]);
     must_reshard(&weft, &format!("--remove s0 --add third={}", third.address()));
 
     // Its file lists only the server that is gone, which leads to the others.
@@ -226,7 +226,7 @@ fn a_single_server_grows_with_its_databases_expiries_groups_scripts_and_function
 
 #[test]
 fn a_parked_watch_whose_key_moves_counts_as_lost() {
-    let (shards, new) = (Shards::fixed(Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
+    let (shards, new) = (Shards::fixed(Flavor::main(), 2), Server::start(Flavor::main(), &[]));
     let administered = crate::server::admin::Administered::with(Weft::setup(&shards).set("workers", 1).env("WEFT_WAYS", "parking=on"));
     let mut clients = Vec::from_iter((0..12).map(|_| administered.weft.client()));
     for (key, client) in clients.iter_mut().enumerate() {

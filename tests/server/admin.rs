@@ -72,7 +72,7 @@ pub(crate) fn metric_at(address: SocketAddr, name: &str) -> f64 {
 #[test]
 fn metrics_tell_what_clients_and_transactions_do() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let administered = Administered::start(&shards);
         let [one, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
         let mut client = administered.weft.client();
@@ -95,7 +95,7 @@ fn metrics_tell_what_clients_and_transactions_do() {
 /// One command in 32 is timed: of those that run alone, a random one.
 #[test]
 fn latencies_are_told_by_command() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let administered = Administered::start(&shards);
     let [one, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     let mut client = administered.weft.client();
@@ -115,7 +115,7 @@ fn latencies_are_told_by_command() {
 
 #[test]
 fn commands_that_alternate_are_both_timed() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let administered = Administered::start(&shards);
     let mut client = administered.weft.client();
     for _ in 0..3200 {
@@ -129,7 +129,7 @@ fn commands_that_alternate_are_both_timed() {
 
 #[test]
 fn phases_and_waits_for_locks_are_timed() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let administered = Administered::with(Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 2000));
     let [one, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     let mut client = administered.weft.client();
@@ -145,7 +145,7 @@ fn phases_and_waits_for_locks_are_timed() {
 /// Prometheus's own client reads what weft writes.
 #[test]
 fn metrics_are_in_prometheus_format() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let administered = Administered::start(&shards);
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("metrics");
@@ -158,7 +158,7 @@ fn metrics_are_in_prometheus_format() {
 
 #[test]
 fn the_alert_rules_are_about_metrics_that_there_are() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let (authority, (port, _reservation)) = (Authority::new(), reserved_port());
     authority.issue("weft");
     let setup = Weft::setup(&shards).also_listening_on(&format!("tls:127.0.0.1:{port}")).set("tls_auth_clients", "no");
@@ -173,7 +173,7 @@ fn the_alert_rules_are_about_metrics_that_there_are() {
 
 #[test]
 fn the_dashboard_shows_metrics_that_there_are() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let administered = Administered::start(&shards);
     let mut client = administered.weft.client();
     client.must_int(&["DEL", &shards.key_on(0, "k"), &shards.key_on(1, "k")], 0);
@@ -206,7 +206,7 @@ fn assert_told(expression: &str, metrics: &str) {
 #[test]
 fn it_is_ready_while_any_shard_answers() {
     for mode in Mode::ALL {
-        let mut shards = Shards::start(mode, Flavor::Redis, 2);
+        let mut shards = Shards::start(mode, Flavor::main(), 2);
         let administered = Administered::start(&shards);
         eventually(PATIENCE, "it is ready", || administered.answer("GET /readyz") == (200, "ready\n".to_owned()));
         // Otherwise the last node of the cluster would soon stop serving.
@@ -229,7 +229,7 @@ fn it_is_ready_while_any_shard_answers() {
 
 #[test]
 fn it_is_not_ready_while_it_stops() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let mut administered = Administered::start(&shards);
     let mut busy = administered.weft.client();
     busy.must_ok("MULTI");
@@ -245,7 +245,7 @@ fn it_is_not_ready_while_it_stops() {
 
 #[test]
 fn metrics_and_probes_are_only_read() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let administered = Administered::start(&shards);
     assert_eq!(administered.answer("GET /other").0, 404);
     assert_eq!(["POST /metrics", "POST /", "POST /console.json", "DELETE /transactions/1"].map(|ask| administered.answer(ask).0), [405; 4]);

@@ -28,7 +28,7 @@ fn info_number(server: &mut Client, field: &str) -> usize {
 
 #[test]
 fn idle_connections_of_other_databases_close_only_near_the_limit_of_a_server() {
-    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--databases", &DATABASES.to_string()]);
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--databases", &DATABASES.to_string()]);
     let [mut tight, mut roomy] = [0, 1].map(|shard| shards.servers()[shard].client());
     tight.must_ok("CONFIG SET maxclients 150");
     let weft = with_databases(&shards).start();
@@ -43,7 +43,7 @@ fn idle_connections_of_other_databases_close_only_near_the_limit_of_a_server() {
 
 #[test]
 fn idle_connections_of_other_databases_close_before_descriptors_run_out() {
-    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--databases", &DATABASES.to_string()]);
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--databases", &DATABASES.to_string()]);
     let weft = with_databases(&shards).with_descriptors(200).start();
     for shard in 0..2 {
         visit_databases(&mut weft.client(), &shards.key_on(shard, "k"));

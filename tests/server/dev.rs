@@ -6,7 +6,7 @@ use crate::support::{Flavor, Server, binary, reserved_port};
 
 #[test]
 fn a_taken_port_stops_it_before_it_starts_or_writes_anything() {
-    let other = Server::start(Flavor::Redis, &[]);
+    let other = Server::start(Flavor::main(), &[]);
     let taken = other.address().port().to_string();
     let (free, _reservation) = reserved_port();
     let free = free.to_string();

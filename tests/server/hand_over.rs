@@ -26,7 +26,7 @@ fn answer(mut stream: impl Read + Write, request: &str) -> std::io::Result<Strin
 
 #[test]
 fn no_client_that_connects_notices_it() {
-    let (shards, folder) = (Shards::start(Mode::Static, Flavor::Redis, 2), tempfile::tempdir().unwrap());
+    let (shards, folder) = (Shards::start(Mode::Static, Flavor::main(), 2), tempfile::tempdir().unwrap());
     let (port, _reservation) = reserved_port();
     let admin = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let setup = replaceable(&shards, folder.path()).set("admin", admin);
@@ -78,7 +78,7 @@ fn no_client_that_connects_notices_it() {
 
 #[test]
 fn the_old_weft_answers_a_probe_that_it_has_accepted() {
-    let (shards, folder) = (Shards::start(Mode::Static, Flavor::Redis, 1), tempfile::tempdir().unwrap());
+    let (shards, folder) = (Shards::start(Mode::Static, Flavor::main(), 1), tempfile::tempdir().unwrap());
     let (port, _reservation) = reserved_port();
     let admin = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let setup = replaceable(&shards, folder.path()).set("admin", admin);
@@ -95,7 +95,7 @@ fn the_old_weft_answers_a_probe_that_it_has_accepted() {
 
 #[test]
 fn a_weft_that_cannot_serve_leaves_the_port_to_the_old_one() {
-    let (shards, folder) = (Shards::start(Mode::Static, Flavor::Redis, 1), tempfile::tempdir().unwrap());
+    let (shards, folder) = (Shards::start(Mode::Static, Flavor::main(), 1), tempfile::tempdir().unwrap());
     let setup = replaceable(&shards, folder.path());
     // Where no weft serves, it starts as always.
     UnixListener::bind(folder.path().join("next")).unwrap();
@@ -116,7 +116,7 @@ fn a_weft_that_cannot_serve_leaves_the_port_to_the_old_one() {
 
 #[test]
 fn of_several_successors_the_last_one_serves() {
-    let (shards, folder) = (Shards::start(Mode::Static, Flavor::Redis, 1), tempfile::tempdir().unwrap());
+    let (shards, folder) = (Shards::start(Mode::Static, Flavor::main(), 1), tempfile::tempdir().unwrap());
     let setup = replaceable(&shards, folder.path());
     let mut weft = setup.clone().start();
     let mut others = [weft.hand_over_to(setup.clone()), weft.hand_over_to(setup)];
@@ -132,7 +132,7 @@ fn of_several_successors_the_last_one_serves() {
 
 #[test]
 fn a_socket_of_systemd_keeps_clients_waiting_while_no_weft_runs() {
-    let (shards, folder) = (Shards::start(Mode::Static, Flavor::Redis, 1), tempfile::tempdir().unwrap());
+    let (shards, folder) = (Shards::start(Mode::Static, Flavor::main(), 1), tempfile::tempdir().unwrap());
     let path = folder.path().join("clients");
     let (ip, unix) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap(), UnixListener::bind(&path).unwrap());
     let address = ip.local_addr().unwrap();

@@ -40,7 +40,7 @@ fn kustomize() -> Manifests {
 
 /// Writes through the sidecar, reads through the shared tier, and takes a backup.
 fn must_serve_a_cluster(manifests: &Manifests) {
-    let shards = Shards::cluster(Flavor::Redis, 2);
+    let shards = Shards::cluster(Flavor::main(), 2);
     for server in shards.servers() {
         server.client().must_ok("CONFIG SET requirepass secret-of-redis");
     }

@@ -8,7 +8,7 @@ use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, S
 #[test]
 fn requests_of_each_kind_run_after_a_reset_behind_a_lock() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = patient(&shards).set("workers", 2).env("WEFT_ROVING", "1").start();
         let [locked, free] = [0, 1].map(|shard| shards.key_on(shard, "k"));
         let mut watcher = weft.client();
@@ -32,7 +32,7 @@ fn requests_of_each_kind_run_after_a_reset_behind_a_lock() {
 
 #[test]
 fn a_write_runs_whose_client_closes_while_its_host_subscribes() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let wire = FaultProxy::start(shards.servers()[0].address());
     let weft = patient(&shards).through(&wire, &shards.servers()[0]).start();
     let mut subscriber = weft.client();
@@ -48,7 +48,7 @@ fn a_write_runs_whose_client_closes_while_its_host_subscribes() {
 
 #[test]
 fn what_a_client_leaves_in_a_pause_is_shed_counted_and_logged() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let mut admin = Administered::with(patient(&shards));
     let mut operator = admin.weft.client();
     operator.must_int("RPUSH jobs one", 1);
@@ -65,7 +65,7 @@ fn what_a_client_leaves_in_a_pause_is_shed_counted_and_logged() {
 
 #[test]
 fn a_pop_takes_nothing_that_was_pushed_after_its_client_had_left() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = patient(&shards).start();
     let [locked, jobs] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     let mut watcher = weft.client();
@@ -83,7 +83,7 @@ fn a_pop_takes_nothing_that_was_pushed_after_its_client_had_left() {
 
 #[test]
 fn the_requests_of_a_killed_client_are_counted() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let admin = Administered::with(patient(&shards));
     let mut operator = admin.weft.client();
     operator.must_ok("CLIENT PAUSE 600000 WRITE");
@@ -98,7 +98,7 @@ fn the_requests_of_a_killed_client_are_counted() {
 
 #[test]
 fn a_stop_outlasts_its_patience_for_requests_that_were_sent_and_not_for_clients() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut weft = patient(&shards).set("transactions.patience_ms", 100).start();
     let mut undecided = weft.client();
     undecided.must_ok("MULTI");
@@ -117,7 +117,7 @@ fn a_stop_outlasts_its_patience_for_requests_that_were_sent_and_not_for_clients(
 
 #[test]
 fn a_stop_does_not_wait_for_one_time_out_after_the_other() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut weft = Weft::setup(&shards).set("transactions.patience_ms", 100).set("transactions.lock_wait_timeout_ms", 500).start();
     shards.lock("k", OWNER, FOR_EVER);
     send_and_reset(&weft, &format!("CLIENT REPLY OFF\r\n{}", "INCR k\r\n".repeat(2000)));
@@ -127,7 +127,7 @@ fn a_stop_does_not_wait_for_one_time_out_after_the_other() {
 
 #[test]
 fn a_stop_is_clean_that_disconnects_a_paused_client_which_waits_for_its_reply() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut weft = Weft::setup(&shards).set("transactions.patience_ms", 100).set("transactions.lock_wait_timeout_ms", 100).start();
     let mut client = weft.client();
     client.send_raw("CLIENT PAUSE 600000 WRITE\r\nINCR k\r\n");
@@ -140,7 +140,7 @@ fn a_stop_is_clean_that_disconnects_a_paused_client_which_waits_for_its_reply() 
 #[test]
 fn departed_clients_of_a_frozen_shard_take_bounded_memory_and_cost_other_shards_nothing() {
     for mode in Mode::ALL {
-        let mut shards = Shards::start_with(mode, Flavor::Redis, 2, &["--cluster-node-timeout", "600000"]);
+        let mut shards = Shards::start_with(mode, Flavor::main(), 2, &["--cluster-node-timeout", "600000"]);
         let setup = patient(&shards).set("limits.clients_bytes_max", 16 << 20).set("upstream.reply_timeout_ms", 600_000);
         let mut weft = setup.set("workers", 1).start();
         let [frozen, healthy] = [1, 0].map(|shard| shards.key_on(shard, "k"));
@@ -185,7 +185,7 @@ fn departed_clients_of_a_frozen_shard_take_bounded_memory_and_cost_other_shards_
 #[test]
 fn departed_writers_of_a_paused_shard_count_with_their_memory_and_stop_no_read() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let setup = patient(&shards).set("limits.clients_bytes_max", 16 << 20).set("upstream.reply_timeout_ms", 600_000);
         let admin = Administered::with(setup.set("workers", 1));
         let [key, log] = ["k", "log"].map(|name| shards.key_on(1, name));
@@ -221,7 +221,7 @@ fn departed_writers_of_a_paused_shard_count_with_their_memory_and_stop_no_read()
 
 #[test]
 fn behind_a_lock_only_the_departed_clients_beyond_the_budget_are_shed() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let admin = Administered::with(patient(&shards).set("limits.clients_bytes_max", 16 << 20).set("workers", 1));
     let mut watcher = admin.weft.client();
     shards.lock("k", OWNER, FOR_EVER);
@@ -240,7 +240,7 @@ fn behind_a_lock_only_the_departed_clients_beyond_the_budget_are_shed() {
 
 #[test]
 fn departed_clients_leave_their_places_to_others() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = patient(&shards).set("limits.clients_max", 40).set("workers", 1).start();
     shards.lock("k", OWNER, FOR_EVER);
     for _ in 0..100 {

@@ -32,7 +32,7 @@ fn allow_descriptors() {
 #[test]
 fn an_idle_client_costs_little() {
     allow_descriptors();
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let mut weft = Weft::setup(&shards).set("limits.clients_max", 20_000).start();
     let mut clients = Vec::new();
     let grow = |clients: &mut Vec<Client>, weft: &Weft, count: usize| {
@@ -55,7 +55,7 @@ fn an_idle_client_costs_little() {
 
 #[test]
 fn what_a_burst_has_needed_is_given_back() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut weft = Weft::start(&shards);
     weft.client().must_ok(&["SET", "k", &"v".repeat(1000)]);
     let mut clients: Vec<Client> = (0..200).map(|_| weft.client()).collect();
@@ -72,7 +72,7 @@ fn what_a_burst_has_needed_is_given_back() {
 
 #[test]
 fn a_queued_command_keeps_no_more_than_itself() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut weft = Weft::setup(&shards).set("workers", 1).start();
     let mut other = weft.client();
     let mut clients: Vec<Client> = (0..400).map(|_| weft.client()).collect();
@@ -93,7 +93,7 @@ fn a_queued_command_keeps_no_more_than_itself() {
 #[test]
 fn blocked_clients_need_no_connections_of_their_own() {
     allow_descriptors();
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     // Connecting may take long while so many clients send requests.
     let mut weft = Weft::setup(&shards).set("limits.clients_max", 20_000).set("upstream.connect_timeout_ms", 60_000).start();
     let count = many() / 2;
@@ -131,7 +131,7 @@ fn blocked_clients_need_no_connections_of_their_own() {
 #[test]
 fn a_queue_without_end_is_refused() {
     const COMMANDS: usize = 100_000;
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     for (setting, value, size) in [("transactions.queue_bytes_max", 8 * MIB, 1000), ("transactions.queue_commands_max", 65_536, 1)] {
         let mut weft = Weft::setup(&shards).set(setting, value).start();
         let mut client = weft.client();
@@ -186,7 +186,7 @@ fn push(mut stream: &TcpStream, bytes: &[u8]) -> usize {
 
 #[test]
 fn who_does_not_read_replies_is_not_read_from() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut weft = Weft::setup(&shards).set("limits.client_output_bytes_max", 2 * MIB).start();
     // The key is so long that the sockets cannot hold all requests.
     let (mut client, key, value) = (weft.client(), "k".repeat(200), "v".repeat(1000));
@@ -202,7 +202,7 @@ fn who_does_not_read_replies_is_not_read_from() {
 
 #[test]
 fn a_client_may_write_all_of_a_pipeline_before_it_reads_anything() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let (weft, value) = (Weft::start(&shards), "v".repeat(1500));
     let mut client = weft.client();
     let pipeline: Vec<u8> =
@@ -216,7 +216,7 @@ fn a_client_may_write_all_of_a_pipeline_before_it_reads_anything() {
 #[test]
 fn who_reads_gets_more_than_it_may_leave_unread() {
     const SIZE: usize = 1 << 20;
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let mut weft = Weft::setup(&shards).set("limits.client_output_bytes_max", 8 * MIB).start();
     let mut client = weft.client();
     let keys = [0, 1].map(|shard| shards.key_on(shard, "k"));
@@ -246,7 +246,7 @@ fn what_clients_do_not_read_is_bounded_for_all_together() {
 #[track_caller]
 fn unread(workers: usize) {
     const SIZE: usize = 8 << 20;
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut weft = Weft::setup(&shards).set("workers", workers).set("limits.clients_bytes_max", 16 * MIB).start();
     let mut other = weft.client();
     let value = Reply::Bulk(vec![b'v'; SIZE]);
@@ -264,7 +264,7 @@ fn unread(workers: usize) {
 #[test]
 fn with_little_memory_large_values_wait_for_each_other() {
     const SIZE: usize = 16 << 20;
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::setup(&shards).within(256 * MIB).start();
     let value = vec![b'v'; SIZE];
     thread::scope(|scope| {
@@ -281,7 +281,7 @@ fn with_little_memory_large_values_wait_for_each_other() {
 
 #[test]
 fn subscribers_that_do_not_read_are_bounded_together() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut weft = Weft::setup(&shards).set("limits.clients_bytes_max", 32 * MIB).start();
     let before = weft.process().memory();
     let mut silent: Vec<Client> = (0..8).map(|_| weft.client()).collect();
@@ -298,7 +298,7 @@ fn subscribers_that_do_not_read_are_bounded_together() {
 
 #[test]
 fn writes_to_a_shard_that_does_not_take_them_are_not_gathered() {
-    let mut shards = Shards::fixed(Flavor::Redis, 1);
+    let mut shards = Shards::fixed(Flavor::main(), 1);
     // The limit is for each connection, and each of the two workers may use several. Without it, the clients take 40 MiB.
     let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 60_000).set("upstream.pending_bytes_max", MIB);
     let mut weft = setup.start();
@@ -327,7 +327,7 @@ fn writes_to_a_shard_that_does_not_take_them_are_not_gathered() {
 #[test]
 fn a_value_of_a_hundred_megabytes_is_in_memory_once_and_then_no_more() {
     const SIZE: usize = 100 << 20;
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     // Long time limits, since a shard may be busy with the value for a while.
     let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 60_000).set("transactions.lease_ms", 60_000);
     let mut weft = setup.set("transactions.patience_ms", 60_000).start();
@@ -371,7 +371,7 @@ fn a_value_of_a_hundred_megabytes_is_in_memory_once_and_then_no_more() {
 #[test]
 fn large_requests_of_many_clients_wait_for_each_other() {
     const SIZE: usize = 16 << 20;
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut weft = Weft::setup(&shards).set("limits.clients_bytes_max", 32 * MIB).start();
     weft.client().must_ok("SET k v");
     let before = weft.process().memory();
@@ -393,7 +393,7 @@ fn large_requests_of_many_clients_wait_for_each_other() {
 
 #[test]
 fn a_request_beyond_all_bounds_ends_the_connection() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut weft = Weft::setup(&shards).set("limits.client_query_bytes_max", MIB).start();
     let before = weft.process().memory();
     let mut client = weft.client();

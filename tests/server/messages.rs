@@ -102,7 +102,7 @@ fn a_compressed_file_is_not_called_damaged() {
 
 #[test]
 fn the_file_and_config_set_know_the_same_log_levels() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     for (own, of_redis) in [("error", "nothing"), ("warn", "warning"), ("info", "notice")] {
@@ -115,7 +115,7 @@ fn the_file_and_config_set_know_the_same_log_levels() {
 
 #[test]
 fn acl_and_pem_files_from_windows_are_read() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let authority = Authority::new();
     let (certificate, key) = authority.certificate();
     let operator = Operator::with(&format!(
@@ -142,7 +142,7 @@ fn acl_and_pem_files_from_windows_are_read() {
 
 #[test]
 fn options_override_the_file_and_pass_the_same_checks() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let operator = Operator::with(&format!("topology: {}\nlisten: 7\nadmin: 8", shards.topology()));
     must_refuse(&operator, &format!("{CHECK} --listen 9,0.0.0.0:10"), "--listen: 0.0.0.0:10 is open to other machines");
     must_refuse(&operator, &format!("{CHECK} --admin 7"), "--admin: it overlaps");
@@ -159,7 +159,7 @@ fn options_override_the_file_and_pass_the_same_checks() {
 
 #[test]
 fn the_rules_that_a_reshard_prints_can_be_copied_into_the_file() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let _weft = Weft::start(&shards);
     let operator = Operator::of(&shards);
     for (option, line) in [("--affinity", r#"affinity: ["cart:{id}:*"]"#), ("--remove-affinity", "affinity: []")] {
@@ -182,7 +182,7 @@ fn a_guessed_command_for_serving_is_not_taken_for_restore() {
 
 #[test]
 fn a_backup_tells_its_time_as_a_date() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let operator = Operator::of(&shards);
     operator.must_run("backup --hold-ms 5000 --to b");
     let printed = operator.must_run("backup --verify b");

@@ -34,7 +34,7 @@ fn described_user() -> String {
 /// Undoing a script's writes takes other commands for each type, size and command, which no short list of work reaches.
 #[test]
 fn the_manual_grants_each_command_that_the_sandbox_of_scripts_names() {
-    let (server, user) = (Server::start(Flavor::Redis, &[]), described_user());
+    let (server, user) = (Server::start(Flavor::main(), &[]), described_user());
     let granted = Vec::from_iter(user.split(" +").filter_map(|right| right.split('|').next()));
     let mut client = server.client();
     for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/crates/scripts/src/sandbox/lua")).unwrap() {
@@ -51,7 +51,7 @@ fn the_manual_grants_each_command_that_the_sandbox_of_scripts_names() {
 fn the_user_that_the_manual_describes_may_do_all_that_weft_does() {
     let user = described_user();
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let allow = |clients: &str| {
             let words = clients.split("; ").filter_map(|command| command.split(' ').next()).filter(|word| !["WEFT", ""].contains(word));
             let more: String = words.map(|word| format!(" +{}", word.to_lowercase())).collect();

@@ -28,7 +28,7 @@ fn until_moved(weft: &Weft, count: u64, mut step: impl FnMut(usize)) {
 
 #[test]
 fn a_client_that_moves_is_answered_in_order_and_keeps_all_that_it_has_said_of_itself() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let weft = roving(&shards);
     let mut client = weft.client_resp3();
     client.must_ok("SELECT 3");
@@ -55,7 +55,7 @@ fn a_client_that_moves_is_answered_in_order_and_keeps_all_that_it_has_said_of_it
 
 #[test]
 fn clients_that_always_have_something_in_flight_move_too() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let weft = roving(&shards);
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -87,7 +87,7 @@ fn clients_that_always_have_something_in_flight_move_too() {
 
 #[test]
 fn who_watches_or_queues_stays_until_exec_and_transactions_are_whole() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let weft = roving(&shards);
     let [from, to] = [0, 1].map(|index| shards.key_on(index, "account"));
     let mut client = weft.client();
@@ -112,7 +112,7 @@ fn who_watches_or_queues_stays_until_exec_and_transactions_are_whole() {
 
 #[test]
 fn news_for_another_client_find_it_wherever_it_has_moved_to() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let weft = roving(&shards);
     let (mut told, mut keeper, mut writer) = (weft.client_resp3(), weft.client(), weft.client());
     let Reply::Integer(id) = told.call("CLIENT ID") else { panic!("an id") };
@@ -133,7 +133,7 @@ fn news_for_another_client_find_it_wherever_it_has_moved_to() {
 
 #[test]
 fn few_clients_are_with_one_worker() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let weft = Weft::setup(&shards).set("spread", "packed").start();
     let mut clients: Vec<Client> = (0..16).map(|_| weft.client()).collect();
     clients.iter_mut().for_each(|client| client.must_nil("GET k"));

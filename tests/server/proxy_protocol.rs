@@ -22,7 +22,7 @@ fn answer(address: SocketAddr, parts: &[&[u8]]) -> String {
 
 #[test]
 fn clients_have_the_addresses_that_the_header_names() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let (port, _reservation) = reserved_port();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let mut weft = Weft::setup(&shards).also_listening_on(&format!("proxy:{address}")).start();
@@ -55,7 +55,7 @@ fn clients_have_the_addresses_that_the_header_names() {
 
 #[test]
 fn tls_begins_behind_the_header() {
-    let (shards, authority) = (Shards::start(Mode::Static, Flavor::Redis, 1), Authority::new());
+    let (shards, authority) = (Shards::start(Mode::Static, Flavor::main(), 1), Authority::new());
     authority.issue("weft");
     let (port, _reservation) = reserved_port();
     let setup = Weft::setup(&shards).also_listening_on(&format!("proxy:tls:127.0.0.1:{port}")).set("tls_auth_clients", "no");

@@ -25,7 +25,7 @@ fn reload(client: &mut Client) -> [Vec<String>; 2] {
 
 #[test]
 fn a_reload_changes_what_can_change_and_names_the_rest() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let mut weft = Weft::setup(&shards).set("password", "one").start();
     let mut client = weft.client();
     client.must_ok("AUTH one");
@@ -52,7 +52,7 @@ fn a_reload_changes_what_can_change_and_names_the_rest() {
 
 #[test]
 fn a_broken_file_changes_nothing_and_is_logged() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let mut weft = Weft::start(&shards);
     weft.rewrite(Weft::setup(&shards).set("limits.clients_max", "Tr0ub4dor"));
     let mut client = weft.client();
@@ -69,7 +69,7 @@ fn a_broken_file_changes_nothing_and_is_logged() {
 
 #[test]
 fn signals_that_do_not_stop_weft_leave_it_running() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let mut weft = Weft::start(&shards);
     for (signal, said) in [(Signal::HUP, "was reloaded"), (Signal::USR1, "SIGUSR1 does nothing"), (Signal::USR2, "SIGUSR2 does nothing")] {
         weft.process().signal(signal);
@@ -80,7 +80,7 @@ fn signals_that_do_not_stop_weft_leave_it_running() {
 
 #[test]
 fn a_password_file_counts_as_it_is_now() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str, password: &str| {
         let path = folder.path().join(name);
@@ -109,7 +109,7 @@ fn a_password_file_counts_as_it_is_now() {
 
 #[test]
 fn a_second_weft_on_a_port_is_refused() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let weft = Weft::start(&shards);
     let mut second = Weft::setup(&shards).also_listening_on(&format!("\"{}\"", weft.address())).begin();
     assert_eq!(second.process().must_exit().code(), Some(1));
@@ -120,7 +120,7 @@ fn a_second_weft_on_a_port_is_refused() {
 
 #[test]
 fn weft_listens_on_several_addresses_and_a_unix_socket() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("weft.sock");
     let mut weft = Weft::setup(&shards).also_listening_on(&format!("unix:{}", path.display())).start();
@@ -142,7 +142,7 @@ fn weft_listens_on_several_addresses_and_a_unix_socket() {
 
 #[test]
 fn the_log_names_the_version_and_says_once_what_repeats() {
-    let mut shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let mut shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let mut weft = Weft::setup(&shards).set("password", "sesame").start();
     let file = weft.folder().join("proxy.yaml");
     let log = weft.process().log();

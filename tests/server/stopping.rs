@@ -11,7 +11,7 @@ use crate::support::{Client, Flavor, Mode, PATIENCE, Process, Reply, Server, Sha
 #[test]
 fn what_is_not_answered_was_not_carried_out() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let mut weft = Weft::start(&shards);
         let answered: Vec<AtomicU32> = (0..12).map(|_| AtomicU32::new(0)).collect();
         let keys = |number: usize| [0, 1].map(|shard| shards.key_on(shard, &format!("{number}:")));
@@ -51,7 +51,7 @@ fn is_answered(client: &mut Client, commands: &[String]) -> bool {
 
 #[test]
 fn a_transaction_is_waited_for_and_nothing_else() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let mut weft = Weft::start(&shards);
     let [one, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     let (mut idle, mut waiting, mut listening, mut busy) = (weft.client(), weft.client(), weft.client(), weft.client());
@@ -73,7 +73,7 @@ fn a_transaction_is_waited_for_and_nothing_else() {
 
 #[test]
 fn a_second_signal_waits_for_nobody() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let mut weft = Weft::setup(&shards).set("transactions.patience_ms", 600_000).start();
     let (mut idle, mut busy) = (weft.client(), weft.client());
     busy.must_ok("MULTI");
@@ -115,7 +115,7 @@ fn must_count_exactly(shard: &Server, wefts: &mut [Weft], retries: &[u32], mut r
 
 #[test]
 fn redis_py_loses_and_repeats_nothing_while_its_weft_restarts() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     must_count_exactly(&shards.servers()[0], &mut [Weft::start(&shards)], &[1000], |wefts, _| {
         assert_eq!(wefts[0].terminate().code(), Some(0));
         wefts[0].start_again();
@@ -124,7 +124,7 @@ fn redis_py_loses_and_repeats_nothing_while_its_weft_restarts() {
 
 #[test]
 fn redis_py_loses_and_repeats_nothing_while_two_wefts_restart_one_after_the_other() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     must_count_exactly(&shards.servers()[0], &mut [Weft::start(&shards), Weft::start(&shards)], &[10], |wefts, round| {
         let weft = &mut wefts[round % 2];
         assert_eq!(weft.terminate().code(), Some(0));
@@ -134,7 +134,7 @@ fn redis_py_loses_and_repeats_nothing_while_two_wefts_restart_one_after_the_othe
 
 #[test]
 fn redis_py_needs_no_retry_for_a_new_connection_while_a_weft_takes_over() {
-    let (shards, folder) = (Shards::start(Mode::Static, Flavor::Redis, 1), tempfile::tempdir().unwrap());
+    let (shards, folder) = (Shards::start(Mode::Static, Flavor::main(), 1), tempfile::tempdir().unwrap());
     let setup = Weft::setup(&shards).set("hand_over", folder.path().join("next").display());
     let mut before = Vec::new();
     must_count_exactly(&shards.servers()[0], &mut [setup.clone().start()], &[0, 3], |wefts, _| {

@@ -160,7 +160,7 @@ fn node_uses_a_cluster_by_tls_alone() {
 
 #[test]
 fn a_renewed_certificate_counts_without_a_restart() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut secured = Secured::start(Authority::new(), Weft::setup(&shards));
     let mut client = secured.client().unwrap();
     let (before, (certificate, key)) = (client.certificate(), secured.authority.certificate());
@@ -178,7 +178,7 @@ fn a_renewed_certificate_counts_without_a_restart() {
 
 #[test]
 fn what_is_wrong_with_a_client_is_told_once() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut secured = Secured::start(Authority::new(), Weft::setup(&shards).set("workers", 1));
     for _ in 0..3 {
         let mut plain = Client::try_connect(secured.address).unwrap();
@@ -195,7 +195,7 @@ fn what_is_wrong_with_a_client_is_told_once() {
 
 #[test]
 fn a_stop_ends_connections_as_tls_wants_it() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let mut secured = Secured::start(Authority::new(), Weft::setup(&shards));
     let (mut idle, mut busy) = (secured.client().unwrap(), secured.client().unwrap());
     let silent = TcpStream::connect(secured.address).unwrap();
@@ -231,7 +231,7 @@ fn a_node_that_answers_late_need_not_greet_another_connection() {
 
 #[test]
 fn a_subscriber_that_reads_late_gets_shared_messages_whole_and_in_order() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let secured = Secured::start(Authority::new(), Weft::setup(&shards).set("workers", 1));
     let mut listener = secured.client().unwrap();
     assert_eq!(listener.call("SUBSCRIBE news").unwrap(), "*3");

@@ -153,7 +153,7 @@ fn must_exec(client: &mut Client, key: &str) {
 
 #[test]
 fn open_connections_of_every_kind_send_a_new_token() {
-    for (mode, flavor) in [(Mode::Static, Flavor::Redis), (Mode::Cluster, Flavor::Valkey)] {
+    for (mode, flavor) in [(Mode::Static, Flavor::main()), (Mode::Cluster, Flavor::Valkey)] {
         let service = Service::start(mode, flavor, &[]);
         clients_notice_nothing(&service, |work| {
             let long = "t".repeat(4000);
@@ -209,7 +209,7 @@ fn a_refused_token_in_a_pipeline_shifts_no_reply() {
 
 #[test]
 fn a_subscriber_goes_on_before_servers_without_resp3() {
-    let service = Service::start(Mode::Static, Flavor::Redis, &["--rename-command", "HELLO", ""]);
+    let service = Service::start(Mode::Static, Flavor::main(), &["--rename-command", "HELLO", ""]);
     let mut subscriber = service.weft.client();
     subscriber.call("SUBSCRIBE news");
     service.accept("second");

@@ -41,7 +41,7 @@ impl Started {
 #[test]
 fn it_finds_out_whether_the_address_is_a_cluster() {
     for (mode, count, topology) in [(Mode::Static, 1, "topology:static"), (Mode::Cluster, 3, "topology:cluster")] {
-        let shards = Shards::start(mode, Flavor::Redis, count);
+        let shards = Shards::start(mode, Flavor::main(), count);
         shards.servers().iter().for_each(|server| server.client().must_ok("ACL SETUSER app on >p@ss ~* &* +@all"));
         let address = shards.servers()[0].address();
         let by_option = Started::with(&["--upstream", &format!("redis://app@{address}")], &[("WEFT_UPSTREAM_PASSWORD", "p@ss")]);
@@ -64,7 +64,7 @@ fn it_speaks_tls_to_the_seed_that_answers() {
 
 #[test]
 fn it_waits_for_its_server_until_a_signal() {
-    let mut shards = Shards::fixed(Flavor::Redis, 1);
+    let mut shards = Shards::fixed(Flavor::main(), 1);
     shards.server(0).process().kill();
     let [mut stopped, patient] = [(); 2].map(|()| Started::with(&["--upstream", &shards.servers()[0].address().to_string()], &[]));
     eventually(PATIENCE, "both wait", || [&stopped, &patient].iter().all(|weft| weft.process.log().contains("waiting for the server")));
@@ -76,7 +76,7 @@ fn it_waits_for_its_server_until_a_signal() {
 
 #[test]
 fn an_error_names_its_option_or_variable_and_no_password() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let (_others, [a, b]) = (Weft::start(&shards), [0, 1].map(|shard| shards.servers()[shard].address()));
     for (args, variable, told) in [
         (format!("redis://:secret@{a}"), None, "--upstream: other users can read a password"),
@@ -102,7 +102,7 @@ fn an_error_names_its_option_or_variable_and_no_password() {
 
 #[test]
 fn every_command_takes_the_options_and_the_variables() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let [source, target] = [0, 1].map(|shard| shards.servers()[shard].address());
     let mut clients = [0, 1].map(|shard| shards.servers()[shard].client());
     for client in &mut clients {
@@ -145,8 +145,8 @@ fn file_of(shards: &str) -> String {
 
 #[test]
 fn a_later_file_is_told_the_name_of_the_sidecars_shard() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
-    let spare = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let spare = Shards::fixed(Flavor::main(), 1);
     let [old, new] = [&shards, &spare].map(|shards| shards.servers()[0].address());
     Started::with(&["--upstream", &old.to_string()], &[]).must_serve(&shards);
     for address in [old.to_string(), format!("localhost:{}", old.port())] {
@@ -158,7 +158,7 @@ fn a_later_file_is_told_the_name_of_the_sidecars_shard() {
 #[test]
 fn sidecars_follow_a_change_whose_file_has_another_name_for_their_server() {
     for commands in [&["reshard --hold-ms 5000 --add b=NEW"][..], &["migrate --switch --hold-ms 5000 --to b=NEW", "migrate --finish"]] {
-        let shards = Shards::fixed(Flavor::Redis, 2);
+        let shards = Shards::fixed(Flavor::main(), 2);
         let [old, new] = [0, 1].map(|shard| shards.servers()[shard].address().to_string());
         let connect = |weft: &Started| eventually_some(PATIENCE, "weft listens", || Client::try_connect(weft.address).ok());
         let running = Started::with(&["--upstream", &old], &[]);
@@ -191,7 +191,7 @@ fn dev_serves_the_admin_port() {
 
 #[test]
 fn no_error_repeats_a_password_of_the_command_line() {
-    let (shards, file) = (Shards::fixed(Flavor::Redis, 2), tempfile::NamedTempFile::new().unwrap());
+    let (shards, file) = (Shards::fixed(Flavor::main(), 2), tempfile::NamedTempFile::new().unwrap());
     std::fs::write(&file, format!("topology: {}", shards.topology())).unwrap();
     let (_weft, at) = (Weft::start(&shards), shards.servers()[0].address());
     for url in [
@@ -220,7 +220,7 @@ fn warnings_about(args: &str, name: &str, value: &str) -> String {
 
 #[test]
 fn a_variable_without_effect_gets_a_warning() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let sidecar = format!("--upstream {} --admin 7", shards.servers()[0].address());
     for (name, reason) in [
         ("WEFT_PASWORD", "did you mean `WEFT_PASSWORD`?"),
@@ -247,7 +247,7 @@ fn a_variable_without_effect_gets_a_warning() {
 
 #[test]
 fn beside_a_file_only_the_variables_that_it_names_have_an_effect() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let setup = Weft::setup(&shards).set("log.format", "json").set("limits.clients_max", "'${WEFT_MINE}'");
     let mut weft = setup.env("WEFT_MINE", "50").env("WEFT_PASSWORD", "sesame").start();
     weft.client().must_ok("SET k v");
@@ -261,7 +261,7 @@ fn beside_a_file_only_the_variables_that_it_names_have_an_effect() {
 
 #[test]
 fn a_refused_login_names_the_setting_to_change() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let [guarded, open] = [0, 1].map(|shard| shards.servers()[shard].address().to_string());
     shards.servers()[0].client().must_ok("CONFIG SET requirepass sesame");
     let file = tempfile::NamedTempFile::new().unwrap();

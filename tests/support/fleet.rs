@@ -1,5 +1,5 @@
-//! The servers for most tests of commands: three static shards and a cluster of Redis, and static shards of Valkey. Each has a weft before
-//! it, and a plain server for comparison.
+//! The servers for most tests of commands: three static shards and a cluster of the main server, and static shards of Valkey. Each has a
+//! weft before it, and a plain server for comparison.
 //!
 //! Starting them takes seconds, so tests that run at the same time share them. Each test uses its own [`Stage::keys`]. A test that changes
 //! a server's settings starts a [`Fleet`] for itself. The servers end with the last test that uses them.
@@ -25,8 +25,9 @@ pub(crate) struct Fleet {
 
 impl Fleet {
     /// The kinds of fleets that tests run on.
-    pub(crate) const KINDS: [(Mode, Flavor); 3] =
-        [(Mode::Static, Flavor::Redis), (Mode::Cluster, Flavor::Redis), (Mode::Static, Flavor::Valkey)];
+    pub(crate) fn kinds() -> impl Iterator<Item = (Mode, Flavor)> {
+        Flavor::usual().map(|flavor| (Mode::Static, flavor)).chain([(Mode::Cluster, Flavor::main())])
+    }
 
     /// Starts a fleet with the default configuration.
     #[track_caller]
@@ -41,7 +42,7 @@ impl Fleet {
         let server = |service| Server::at(compose::node(service));
         let shards = Shards::formed(["redis-1", "redis-2", "redis-3"].map(server).into());
         let weft = Weft::setup(&shards).running_at(compose::logged_in(compose::weft(1)));
-        Self { mode: Mode::Cluster, flavor: Flavor::Redis, shards, weft, alone: server("alone") }
+        Self { mode: Mode::Cluster, flavor: Flavor::main(), shards, weft, alone: server("alone") }
     }
 }
 
@@ -61,13 +62,13 @@ pub(crate) fn on_one(scene: impl Fn(&Stage<'_>)) {
 /// Runs `scene` on a fleet of every kind that no other test shares.
 #[track_caller]
 pub(crate) fn on_each_alone(scene: impl Fn(&Stage<'_>)) {
-    Fleet::KINDS.into_iter().for_each(|kind| on(&Fleet::start(kind), &scene));
+    Fleet::kinds().for_each(|kind| on(&Fleet::start(kind), &scene));
 }
 
 /// Runs `scene` on a fleet of every kind that no other test shares, in both isolations.
 #[track_caller]
 pub(crate) fn on_each_isolation(scene: impl Fn(&Stage<'_>)) {
-    for kind in Fleet::KINDS {
+    for kind in Fleet::kinds() {
         let mut fleet = Fleet::start(kind);
         on(&fleet, &scene);
         fleet.weft = Weft::setup(&fleet.shards).set("isolation", "relaxed").start();
@@ -201,7 +202,7 @@ fn shared() -> Arc<Vec<Fleet>> {
     let mut fleets = FLEETS.lock().unwrap_or_else(PoisonError::into_inner);
     fleets.upgrade().unwrap_or_else(|| {
         let started = std::thread::scope(|scope| {
-            let starting = Fleet::KINDS.map(|kind| scope.spawn(move || Fleet::start(kind)));
+            let starting = Vec::from_iter(Fleet::kinds().map(|kind| scope.spawn(move || Fleet::start(kind))));
             starting.into_iter().map(|fleet| fleet.join().expect("the fleet starts")).collect()
         });
         let started = Arc::new(started);

@@ -91,7 +91,7 @@ fn start_sentinel(watched: &str) -> (Process, u16, TempDir) {
     let file = folder.path().join("sentinel.conf");
     let watch = format!("sentinel monitor shard 127.0.0.1 {watched} 1\nsentinel down-after-milliseconds shard 2000");
     std::fs::write(&file, format!("port {port}\nbind 127.0.0.1\n{watch}\nsentinel failover-timeout shard 5000\n")).unwrap();
-    let mut command = Command::new(Flavor::Redis.program());
+    let mut command = Command::new(Flavor::main().program());
     command.arg(&file).arg("--sentinel");
     let process = Process::start("the sentinel", command, folder.path().join("log"));
     eventually(PATIENCE, "the sentinel has heard from the replica", || {

@@ -1,41 +1,13 @@
 //! One Redis or Valkey server on a port of its own.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use tempfile::TempDir;
 
 use super::ports::{Reservation, reserved_port};
-use super::{Client, Clock, PATIENCE, Process, Reply, eventually_some};
-
-/// The kind of server. `WEFT_REDIS_SERVER`, `WEFT_REDIS8_SERVER` and `WEFT_VALKEY_SERVER` select other programs than those that `make test`
-/// installs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Flavor {
-    /// `redis-server`, as the system packages it.
-    Redis,
-    /// `redis-server` 8.8, from `tests/.venv`. It has commands that weft's table lacks.
-    Redis8,
-    /// `valkey-server` 9.1, from `tests/.venv`.
-    Valkey,
-}
-
-impl Flavor {
-    /// The flavors that most tests run on.
-    pub(crate) const ALL: [Self; 2] = [Self::Redis, Self::Valkey];
-
-    /// The program to start.
-    pub(crate) fn program(self) -> PathBuf {
-        let installed = |name| Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/.venv/bin").join(name);
-        let (variable, default) = match self {
-            Self::Redis => ("WEFT_REDIS_SERVER", PathBuf::from("redis-server")),
-            Self::Redis8 => ("WEFT_REDIS8_SERVER", installed("redis8-server")),
-            Self::Valkey => ("WEFT_VALKEY_SERVER", installed("valkey-server")),
-        };
-        std::env::var_os(variable).map_or(default, PathBuf::from)
-    }
-}
+use super::{Client, Clock, Flavor, PATIENCE, Process, Reply, eventually_some};
 
 /// A server without persistence, in a temporary folder.
 pub(crate) struct Server {
@@ -91,7 +63,7 @@ impl Server {
         let (port, folder) = (address.port(), tempfile::tempdir().unwrap());
         Self {
             process: None,
-            flavor: Flavor::Redis,
+            flavor: Flavor::main(),
             options: Vec::new(),
             clock: None,
             environment: Vec::new(),
@@ -99,6 +71,11 @@ impl Server {
             _reservation: None,
             folder,
         }
+    }
+
+    /// Its kind.
+    pub(crate) fn flavor(&self) -> Flavor {
+        self.flavor
     }
 
     /// The address that it listens on.

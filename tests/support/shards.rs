@@ -76,8 +76,8 @@ impl Shards {
     pub(crate) fn with_clocks(mode: Mode, clocks: impl IntoIterator<Item = Clock>) -> Self {
         let clocks = clocks.into_iter().map(Some);
         match mode {
-            Mode::Static => Self::new(mode, clocks.map(|clock| Server::start_with(Flavor::Redis, &[], clock)).collect()),
-            Mode::Cluster => Self::cluster_of(clocks.map(|clock| node(Flavor::Redis, &[], clock)).collect()),
+            Mode::Static => Self::new(mode, clocks.map(|clock| Server::start_with(Flavor::main(), &[], clock)).collect()),
+            Mode::Cluster => Self::cluster_of(clocks.map(|clock| node(Flavor::main(), &[], clock)).collect()),
         }
     }
 
@@ -91,7 +91,7 @@ impl Shards {
     #[track_caller]
     pub(crate) fn cluster_with(flavor: Flavor, count: usize, options: &[&str]) -> Self {
         let start = || introduced((0..count).map(|_| node(flavor, options, None)).collect());
-        let (spares, is_common) = (Spares::shared(), flavor == Flavor::Redis && options.is_empty() && count <= 3);
+        let (spares, is_common) = (Spares::shared(), flavor == Flavor::main() && options.is_empty() && count <= 3);
         Self::once_formed(if is_common { spares.take(count, start) } else { start() })
     }
 
@@ -106,8 +106,8 @@ impl Shards {
             let port = port.to_string();
             let options = [&files[..], &["--tls-port", &port]].concat();
             match mode {
-                Mode::Static => Server::start(Flavor::Redis, &options),
-                Mode::Cluster => node(Flavor::Redis, &[&options[..], &["--tls-cluster", "yes"]].concat(), None),
+                Mode::Static => Server::start(Flavor::main(), &options),
+                Mode::Cluster => node(Flavor::main(), &[&options[..], &["--tls-cluster", "yes"]].concat(), None),
             }
         });
         let servers = servers.collect();
@@ -168,7 +168,8 @@ impl Shards {
     pub(crate) fn follower_of(&self, index: usize) -> Server {
         let mut primary = self.servers[index].client();
         primary.must_ok("CONFIG SET repl-diskless-sync-delay 0");
-        let replica = Server::start(Flavor::Redis, &["--replicaof", "127.0.0.1", &self.servers[index].address().port().to_string()]);
+        let replica =
+            Server::start(self.servers[index].flavor(), &["--replicaof", "127.0.0.1", &self.servers[index].address().port().to_string()]);
         // WAIT counts the shard's earlier replicas too, so only the list tells that this one is online.
         let entry = format!("port={},state=online", replica.address().port());
         eventually(PATIENCE, "the replica is online", || {

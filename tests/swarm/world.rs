@@ -260,8 +260,8 @@ impl World {
             return vec![newest; self.shards()];
         }
         let mut rng = self.dice("flavors", 0);
-        let third = rng.choice([Flavor::Redis, newest, if self.has(Cluster) { newest } else { Flavor::Redis8 }]).unwrap();
-        let mut flavors = vec![Flavor::Redis, newest, third];
+        let third = rng.choice([Flavor::Redis7, newest, if self.has(Cluster) { newest } else { Flavor::Redis8 }]).unwrap();
+        let mut flavors = vec![Flavor::Redis7, newest, third];
         rng.shuffle(&mut flavors);
         flavors
     }
@@ -271,7 +271,7 @@ impl World {
         match () {
             () if self.has(Valkey) => Flavor::Valkey,
             () if self.has_any(&[Redis8, Mixed]) => Flavor::Redis8,
-            () => Flavor::Redis,
+            () => Flavor::Redis7,
         }
     }
 

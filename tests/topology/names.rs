@@ -53,7 +53,7 @@ fn must_connect_again(weft: &Weft, shards: &Shards) {
 #[test]
 fn a_lookup_may_take_longer_than_a_connection() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 1);
+        let shards = Shards::start(mode, Flavor::main(), 1);
         let names = NameServer::start(1200, "127.0.0.1");
         let weft = names.weft(&shards).start();
         weft.client().must_ok("SET key 1");
@@ -62,7 +62,7 @@ fn a_lookup_may_take_longer_than_a_connection() {
 
 #[test]
 fn advise_waits_for_a_slow_lookup_too() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let server = &shards.servers()[0];
     let names = NameServer::start(1500, "127.0.0.1");
     let mut command = Command::new(binary());
@@ -76,7 +76,7 @@ fn advise_waits_for_a_slow_lookup_too() {
 #[test]
 fn a_silent_address_is_not_waited_out() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 1);
+        let shards = Shards::start(mode, Flavor::main(), 1);
         // The kernel ignores attempts to connect while the backlog is full, and one connection fills this one.
         let silent = TcpListener::bind(elsewhere(&shards)).unwrap();
         SockRef::from(&silent).listen(0).unwrap();
@@ -89,7 +89,7 @@ fn a_silent_address_is_not_waited_out() {
 
 #[test]
 fn the_last_answer_serves_while_the_name_server_fails_or_is_silent() {
-    let shards = Shards::cluster(Flavor::Redis, 1);
+    let shards = Shards::cluster(Flavor::main(), 1);
     let names = NameServer::start(0, "127.0.0.1");
     let mut weft = names.weft(&shards).set("upstream.dns_refresh_ms", 0).start();
     names.answer(0, "");
@@ -102,7 +102,7 @@ fn the_last_answer_serves_while_the_name_server_fails_or_is_silent() {
 
 #[test]
 fn an_answer_is_kept_until_a_connection_fails() {
-    let shards = Shards::cluster(Flavor::Redis, 1);
+    let shards = Shards::cluster(Flavor::main(), 1);
     let former = FaultProxy::start_at(elsewhere(&shards), shards.servers()[0].address());
     let names = NameServer::start(0, "127.0.0.2");
     let mut weft = names.weft(&shards).set("upstream.dns_refresh_ms", 3_600_000).set("upstream.connect_timeout_ms", 60_000).start();
@@ -116,7 +116,7 @@ fn an_answer_is_kept_until_a_connection_fails() {
 #[test]
 fn a_known_server_stays_in_use_when_its_name_is_gone() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 1);
+        let shards = Shards::start(mode, Flavor::main(), 1);
         let names = NameServer::start(0, "127.0.0.1");
         let mut weft = names.weft(&shards).set("upstream.dns_refresh_ms", 0).start();
         weft.client().must_ok("SET key 1");
@@ -129,7 +129,7 @@ fn a_known_server_stays_in_use_when_its_name_is_gone() {
 
 #[test]
 fn a_server_that_restarts_while_the_name_server_fails_is_used() {
-    let mut shards = Shards::fixed(Flavor::Redis, 1);
+    let mut shards = Shards::fixed(Flavor::main(), 1);
     let names = NameServer::start(0, "127.0.0.1");
     let weft = names.weft(&shards).start();
     names.answer(0, "");
@@ -140,8 +140,8 @@ fn a_server_that_restarts_while_the_name_server_fails_is_used() {
 #[test]
 fn another_server_at_a_former_address_is_not_used_until_the_name_gives_it() {
     for (mode, answer) in [(Mode::Static, NO_SUCH_NAME), (Mode::Static, "127.0.0.3"), (Mode::Cluster, NO_SUCH_NAME)] {
-        let mut own = Shards::start(mode, Flavor::Redis, 1);
-        let foreign = Shards::start(mode, Flavor::Redis, 1);
+        let mut own = Shards::start(mode, Flavor::main(), 1);
+        let foreign = Shards::start(mode, Flavor::main(), 1);
         let mut theirs = foreign.servers()[0].client();
         theirs.must_ok("SET owner them");
         let pod = FaultProxy::start_at(elsewhere(&own), own.servers()[0].address());

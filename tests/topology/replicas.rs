@@ -7,10 +7,10 @@ use crate::support::{Client, Fault, FaultProxy, Flavor, PATIENCE, Reply, Server,
 
 /// A shard with a replica behind a wire. The key `where` tells which of them answers.
 fn scene() -> (Shards, FaultProxy, Server) {
-    let shards = Shards::fixed_with(Flavor::Redis, 1, &["--repl-diskless-sync-delay", "0"]);
+    let shards = Shards::fixed_with(Flavor::main(), 1, &["--repl-diskless-sync-delay", "0"]);
     let (wire, mut primary) = (FaultProxy::start(shards.servers()[0].address()), shards.servers()[0].client());
     let port = wire.address().port().to_string();
-    let replica = Server::start(Flavor::Redis, &["--replicaof", "127.0.0.1", &port, "--replica-read-only", "no"]);
+    let replica = Server::start(Flavor::main(), &["--replicaof", "127.0.0.1", &port, "--replica-read-only", "no"]);
     primary.must_ok("MSET where primary k old");
     eventually(PATIENCE, "the replica has everything", || {
         primary.call("WAIT 1 100") == 1.into() && replica.client().call("GET k") == "old".into()
@@ -131,7 +131,7 @@ fn a_connection_leaves_its_replica_when_another_server_has_become_nearer() {
 
 #[test]
 fn a_replica_of_a_cluster_answers_reads() {
-    for flavor in [Flavor::Redis, Flavor::Valkey] {
+    for flavor in Flavor::usual() {
         let shards = Shards::cluster(flavor, 1);
         let replica = shards.replica_of(0, flavor);
         let weft = Weft::setup(&shards).set("read_from", "replicas").start();

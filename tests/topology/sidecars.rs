@@ -18,7 +18,7 @@ fn connections(observer: &mut Client) -> usize {
 #[test]
 fn the_connections_of_a_burst_are_given_back_and_made_again() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let administered = Administered::with(Weft::setup(&shards).set("upstream.idle_timeout_ms", 300).set("workers", 2));
         let (weft, mut observer) = (&administered.weft, shards.servers()[0].client());
         let [a, b, watched] = [(0, "a"), (1, "b"), (0, "w")].map(|(shard, name)| shards.key_on(shard, name));
@@ -50,7 +50,7 @@ fn the_connections_of_a_burst_are_given_back_and_made_again() {
 
 #[test]
 fn the_sweeper_opens_no_connection_for_each_database() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let (server, mut observer) = (&shards.servers()[0], shards.servers()[0].client());
     let _weft = Weft::setup(&shards).set("workers", 1).set("sweep.interval_ms", 100).start();
     for db in (1..8).rev() {
@@ -65,7 +65,7 @@ fn the_sweeper_opens_no_connection_for_each_database() {
 
 #[test]
 fn scripts_are_sent_only_to_a_server_that_lacks_them() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let server = &shards.servers()[0];
     let loads = || {
         let before = server.calls("script|load");
@@ -81,7 +81,7 @@ fn scripts_are_sent_only_to_a_server_that_lacks_them() {
 #[test]
 fn of_wefts_that_come_together_one_sends_the_scripts_and_another_if_that_one_stalls() {
     for (stalls, reply_timeout_ms) in [(false, 60_000), (true, 2000)] {
-        let shards = Shards::fixed(Flavor::Redis, 1);
+        let shards = Shards::fixed(Flavor::main(), 1);
         let (server, wire) = (&shards.servers()[0], FaultProxy::start(shards.servers()[0].address()));
         let setup = || Weft::setup(&shards).set("workers", 1);
         wire.set(Way::Requests, Script::ALL[0].text(), Fault::Hold);
@@ -102,7 +102,7 @@ fn of_wefts_that_come_together_one_sends_the_scripts_and_another_if_that_one_sta
 
 #[test]
 fn a_weft_keeps_its_connection_while_others_reach_the_server_and_follows_the_address_when_they_cease() {
-    let (shards, next) = (Shards::fixed(Flavor::Redis, 1), Server::start(Flavor::Redis, &[]));
+    let (shards, next) = (Shards::fixed(Flavor::main(), 1), Server::start(Flavor::main(), &[]));
     let (old, address) = (&shards.servers()[0], FaultProxy::start(shards.servers()[0].address()));
     let weft = Weft::setup(&shards).through(&address, old).start();
     let (mut client, mut observer) = (weft.client(), old.client());
@@ -121,7 +121,7 @@ fn a_weft_keeps_its_connection_while_others_reach_the_server_and_follows_the_add
 
 #[test]
 fn an_idle_weft_asks_one_node_at_a_time_and_still_follows_the_slots() {
-    let shards = Shards::cluster(Flavor::Redis, 3);
+    let shards = Shards::cluster(Flavor::main(), 3);
     let topology = format!("{{cluster: {{seeds: ['{}'], refresh_interval_ms: 100}}}}", shards.servers()[0].address());
     let administered = Administered::with(Weft::setup(&shards).before(&topology));
     // A whole round asks all nodes, so it leaves the difference between two of them as it is.

@@ -6,7 +6,7 @@ use crate::support::{Fault, FaultProxy, Flavor, Mode, PATIENCE, Shards, Way, Wef
 
 #[test]
 fn a_cluster_that_does_not_answer_yet_is_waited_for() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let seed = FaultProxy::start(shards.servers()[0].address());
     for _ in 0..2 {
         seed.set(Way::Requests, "INFO", Fault::Cut);
@@ -20,7 +20,7 @@ fn a_cluster_that_does_not_answer_yet_is_waited_for() {
 
 #[test]
 fn a_proxy_that_waits_for_its_cluster_ends_when_asked_to() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     // The seed accepts connections and never answers.
     let seed = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let mut weft = Weft::setup(&shards).seeded_by(seed.local_addr().unwrap()).begin();
@@ -31,7 +31,7 @@ fn a_proxy_that_waits_for_its_cluster_ends_when_asked_to() {
 #[test]
 fn shards_that_refuse_the_proxy_are_named_with_the_reason() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let mut clients: Vec<_> = shards.servers().iter().map(|server| server.client()).collect();
         clients.iter_mut().for_each(|client| client.must_ok("CONFIG SET requirepass secret"));
         let setup = Weft::setup(&shards);
@@ -54,7 +54,7 @@ fn shards_that_refuse_the_proxy_are_named_with_the_reason() {
 
 #[test]
 fn a_seed_that_was_removed_from_the_cluster_is_not_believed() {
-    let (shards, removed) = (Shards::start(Mode::Cluster, Flavor::Redis, 3), Shards::removed_node(Flavor::Redis));
+    let (shards, removed) = (Shards::start(Mode::Cluster, Flavor::main(), 3), Shards::removed_node(Flavor::main()));
     let weft = Weft::setup(&shards).also_seeded_by(removed.address()).start();
     let mut client = weft.client();
     let asked = || removed.client().call("INFO commandstats").text().unwrap().matches("cmdstat_cluster|").count();
@@ -64,7 +64,7 @@ fn a_seed_that_was_removed_from_the_cluster_is_not_believed() {
 
 #[test]
 fn one_server_under_two_names_is_refused() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let alias = FaultProxy::start(shards.servers()[0].address());
     let mut weft = Weft::setup(&shards).through(&alias, &shards.servers()[1]).begin();
     assert_eq!(weft.process().must_exit().code(), Some(1));
@@ -74,7 +74,7 @@ fn one_server_under_two_names_is_refused() {
 
 #[test]
 fn the_level_trace_shows_commands_and_steps_without_keys_or_values() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let mut weft = Weft::setup(&shards).set("log.level", "trace").start();
     let [one, other] = [0, 1].map(|shard| shards.key_on(shard, "secret"));
     weft.client().must_int(&format!("MSETNX {one} secret {other} secret"), 1);
@@ -91,7 +91,7 @@ fn the_level_trace_shows_commands_and_steps_without_keys_or_values() {
 
 #[test]
 fn the_last_line_of_a_log_in_json_is_json() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut weft = Weft::setup(&shards).set("log.format", "json").set("admin", shards.servers()[0].address()).begin();
     assert_eq!(weft.process().must_exit().code(), Some(1));
     let last: serde_json::Value = serde_json::from_str(weft.process().log().lines().last().unwrap()).unwrap();
@@ -127,7 +127,7 @@ fn redis_6_is_refused_with_its_version() {
             }
         }
     });
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     for topology in
         [format!("{{static: {{shards: [{{name: a, address: '{address}'}}]}}}}"), format!("{{cluster: {{seeds: ['{address}']}}}}")]
     {
@@ -143,7 +143,7 @@ fn an_error_in_the_configuration_is_json_if_that_is_asked_for() {
         let line: serde_json::Value = serde_json::from_str(log).expect(log);
         assert!(line["level"] == "ERROR" && line["message"].as_str().unwrap().contains(key), "{line}");
     };
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     for (key, told) in [("workers", ": workers: "), ("unheard_of", "unknown key")] {
         let mut weft = Weft::setup(&shards).set("log.format", "json").set(key, 99_999).begin();
         assert_eq!(weft.process().must_exit().code(), Some(64));

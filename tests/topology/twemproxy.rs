@@ -57,7 +57,7 @@ fn must_find_all(client: &mut Client, what: &str) {
 
 #[test]
 fn every_key_is_found_with_every_hash_and_distribution() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     for (number, (distribution, hash)) in ["ketama", "modula"].into_iter().flat_map(|one| HASHES.map(|hash| (one, hash))).enumerate() {
         let tag = ["", "  hash_tag: \"{}\"\n", "  hash_tag: \"$$\"\n"][number % 3];
         let settings = format!("  distribution: {distribution}\n  hash: {hash}\n{tag}");
@@ -68,7 +68,7 @@ fn every_key_is_found_with_every_hash_and_distribution() {
 
 #[test]
 fn a_script_finds_keys_whose_hash_tag_has_not_kept_them_together() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = take_over(&shards, "  hash: md5\n", ["a", "b", "c"]);
     let mut client = weft.client();
     (1..=20).for_each(|number| client.must_ok(&format!("SET {{t}}{number} {number}")));
@@ -119,7 +119,7 @@ fn addresses_of_ipv6_are_imported_and_what_is_dropped_is_named() {
 
 #[test]
 fn a_reshard_leads_to_slots() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = take_over(&shards, "", ["a", "b", "c"]);
     let (mut client, mut run) = (weft.client(), crate::ops::reshard::begin(weft.folder(), "--to-slots --hold-ms 5000"));
     let size = client.call("DBSIZE");
@@ -137,7 +137,7 @@ fn a_reshard_leads_to_slots() {
 
 #[test]
 fn a_file_with_another_hash_than_twemproxys_is_refused() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let mut weft = take_over(&shards, "  hash: md5\n", ["a", "b", "c"]);
     weft.process().kill();
     crate::ops::reshard::must_reshard(&weft, "--forget");
@@ -149,7 +149,7 @@ fn a_file_with_another_hash_than_twemproxys_is_refused() {
 
 #[test]
 fn a_reshard_to_slots_leaves_the_keys_that_twemproxy_would_not_find() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = take_over(&shards, "", ["a", "b", "c"]);
     let map = crate::ops::reshard::layout_at(&shards.servers()[0]).unwrap().map(&[]);
     let is_stray = |key: &String| map.locate(key.as_bytes()).unwrap().1.index() != 0;
@@ -183,7 +183,7 @@ fn must_serve(weft: &Weft, what: &str) {
 #[test]
 fn large_weights_place_keys_as_in_twemproxy() {
     for distribution in ["ketama", "modula"] {
-        let shards = Shards::fixed(Flavor::Redis, 3);
+        let shards = Shards::fixed(Flavor::main(), 3);
         let pool = pool(&shards, &format!("  distribution: {distribution}\n"), &[(0, 100_000), (1, 70_001), (2, 3)]);
         must_serve(&imported(&shards, &[pool]).remove(0).start(), distribution);
     }
@@ -191,7 +191,7 @@ fn large_weights_place_keys_as_in_twemproxy() {
 
 #[test]
 fn clients_begin_in_the_database_of_their_pool() {
-    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--databases", "32"]);
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--databases", "32"]);
     let pools = [2, 20].map(|db| pool(&shards, &format!("  redis_db: {db}\n"), &[(0, 1), (1, 1)]));
     for setup in imported(&shards, &pools) {
         let weft = setup.start();
@@ -210,7 +210,7 @@ fn clients_begin_in_the_database_of_their_pool() {
 fn servers_at_unix_sockets_are_served_restarted_and_resharded() {
     let folder = tempfile::tempdir().unwrap();
     let [a, b] = ["a", "b"].map(|name| folder.path().join(name).display().to_string());
-    let mut shards = Shards::mixed(Mode::Static, &[(Flavor::Redis, &["--unixsocket", &a]), (Flavor::Redis, &["--unixsocket", &b])]);
+    let mut shards = Shards::mixed(Mode::Static, &[(Flavor::main(), &["--unixsocket", &a]), (Flavor::main(), &["--unixsocket", &b])]);
     let weft = imported(&shards, &[format!("  redis_db: 2\n  servers:\n   - {a}:1\n   - {b}:2 named\n")]).remove(0).start();
     must_serve(&weft, "sockets");
     crate::ops::reshard::must_reshard(&weft, "--to-slots --hold-ms 5000");
@@ -224,7 +224,7 @@ fn servers_at_unix_sockets_are_served_restarted_and_resharded() {
 
 #[test]
 fn pools_that_share_servers_serve_side_by_side() {
-    let shards = Shards::fixed(Flavor::Redis, 4);
+    let shards = Shards::fixed(Flavor::main(), 4);
     let settings = ["", "  hash: md5\n  distribution: modula\n", "  redis_db: 1\n"];
     let pools = [0, 1, 2].map(|at| pool(&shards, settings[at], &[(at + 1, 2), (at, 1)]));
     let wefts = Vec::from_iter(imported(&shards, &pools).into_iter().map(Setup::start));
@@ -237,7 +237,7 @@ fn pools_that_share_servers_serve_side_by_side() {
 
 #[test]
 fn a_pool_finishes_the_transaction_of_another_one() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let setups = imported(&shards, &[0, 1].map(|at| pool(&shards, "  hash: md5\n", &[(at, 1), (at + 1, 1)])));
     let (mut dying, (write, read, values)) = (setups[0].clone().env("WEFT_FAILPOINT", "before-commit").start(), spread("new"));
     let mut client = dying.client();
@@ -252,7 +252,7 @@ fn a_pool_finishes_the_transaction_of_another_one() {
 
 #[test]
 fn a_pool_keeps_its_placement_when_another_one_stores_a_newer_layout() {
-    let mut shards = Shards::fixed(Flavor::Redis, 3);
+    let mut shards = Shards::fixed(Flavor::main(), 3);
     let setups = imported(&shards, &[0, 1].map(|at| pool(&shards, "", &[(at, 1), (at + 1, 1)])));
     let weft = setups[0].clone().start();
     eventually(PATIENCE, "the layout is stored", || shards.servers().iter().all(|server| crate::ops::reshard::layout_at(server).is_some()));

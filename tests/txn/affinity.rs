@@ -47,7 +47,7 @@ fn rules() -> Affinity {
 
 #[test]
 fn a_script_uses_keys_of_its_groups_that_it_does_not_declare() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let wefts = [0, 1].map(|_| Weft::setup(&shards).set("affinity", RULES).start());
     let [mut one, mut other] = wefts.each_ref().map(Weft::client);
     for user in 0..12 {
@@ -75,7 +75,7 @@ fn a_script_that_would_go_on_without_what_it_is_refused_is_run_again_with_it() {
 }
 
 fn must_run_again(mode: Mode) {
-    let shards = Shards::start(mode, Flavor::Redis, 3);
+    let shards = Shards::start(mode, Flavor::main(), 3);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let script = "local read = redis.pcall('GET', ARGV[1]) redis.pcall('APPEND', KEYS[1], 'once') return read";
@@ -90,7 +90,7 @@ fn must_run_again(mode: Mode) {
 /// A script that deletes all keys of an application works like this: it knows only the prefix of its keys.
 #[test]
 fn a_script_lists_the_keys_of_a_group_wherever_they_are() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::setup(&shards).set("affinity", RULES).start();
     let mut client = weft.client();
     let script = "local keys = redis.call('KEYS', ARGV[1]) return redis.call('DEL', unpack(keys))";
@@ -117,7 +117,7 @@ fn a_script_lists_the_keys_of_a_group_wherever_they_are() {
 
 #[test]
 fn keys_of_a_group_are_found_whatever_asks_for_them() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::setup(&shards).set("affinity", RULES).start();
     let mut client = weft.client();
     let keys: Vec<String> = (0..9).map(|number| format!("app:{}:{number}", number / 3)).collect();
@@ -156,7 +156,7 @@ fn keys_of_a_group_are_found_whatever_asks_for_them() {
 
 #[test]
 fn what_is_of_no_group_is_refused_before_it_is_touched() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::setup(&shards).set("affinity", RULES).set("transactions.undeclared_keys_max", 0).start();
     let mut client = weft.client();
     let key = "app:7:base";
@@ -207,7 +207,7 @@ fn what_is_of_no_group_is_refused_before_it_is_touched() {
 fn the_groups_that_a_script_is_held_to_are_those_that_keys_are_placed_by() {
     let rules = ["app:{user}:*", "cart.{id}", "dramatiq", "dramatiq:*", "{tenant}::end", "a-b%c+{x}[d]*"];
     let affinity = Affinity::new(rules.iter().map(|rule| rule.parse().unwrap()).collect());
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let texts: Vec<String> = rules.iter().filter(|rule| **rule != "dramatiq").map(|rule| format!("'{rule}'")).collect();
     let setup = Weft::setup(&shards).set("affinity", format!("[{}, dramatiq]", texts.join(", ")));
     let weft = setup.set("transactions.undeclared_keys_max", 0).start();
@@ -253,7 +253,7 @@ fn a_script_that_has_written_nothing_is_run_again_with_what_it_lacks() {
 }
 
 fn must_find_what_it_lacks(mode: Mode) {
-    let shards = Shards::start(mode, Flavor::Redis, 3);
+    let shards = Shards::start(mode, Flavor::main(), 3);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let [x, y, z] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
@@ -303,7 +303,7 @@ fn clients_know_a_script_by_their_own_digest() {
 }
 
 fn must_know_by_digest(mode: Mode) {
-    let shards = Shards::start(mode, Flavor::Redis, 3);
+    let shards = Shards::start(mode, Flavor::main(), 3);
     let wefts = [Weft::start(&shards), Weft::start(&shards)];
     let [mut one, mut other] = wefts.each_ref().map(Weft::client);
     let script = "local key = tostring(KEYS[1]); return redis.call('INCR', key)";
@@ -345,7 +345,7 @@ fn must_know_by_digest(mode: Mode) {
 
 #[test]
 fn one_server_decides_by_itself() {
-    let single = Shards::fixed(Flavor::Redis, 1);
+    let single = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::setup(&single).set("affinity", RULES).start();
     let script = "redis.call('SET', 'a', 1) redis.call('SET', 'b', 2) return type(redis.call)";
     assert_eq!(eval(&mut weft.client(), script, &["c"], &[]), Reply::from("function"));

@@ -70,9 +70,9 @@ fn any_transaction_with_conditions_is_answered_as_by_one_server() {
         "EVAL redis.call('DECR',KEYS[1])return(redis.call('INCR',KEYS[2])) 2 k@ k@",
         "MSETNX k@ # k@ #; SUNION s@ s@",
     ];
-    let (server, mut rng) = (Server::start(Flavor::Redis, &[]), Rng::with_seed(63));
+    let (server, mut rng) = (Server::start(Flavor::main(), &[]), Rng::with_seed(63));
     for (mode, order) in [(Mode::Static, "transactions"), (Mode::Cluster, "transactions"), (Mode::Cluster, "none")] {
-        let (shards, mut judge) = (Shards::start(mode, Flavor::Redis, 3), server.client());
+        let (shards, mut judge) = (Shards::start(mode, Flavor::main(), 3), server.client());
         let weft = Weft::setup(&shards).set("pipeline_order", order).start();
         judge.must_ok("FLUSHALL");
         for round in 0..48 {
@@ -119,7 +119,7 @@ fn an_empty_string_is_no_absent_key() {
 
 #[test]
 fn a_refused_exec_applies_nothing_and_ends_the_transaction() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("transactions.watch_keys_max", 2).start();
     let mut client = weft.client();
     client.must_ok("ACL SETUSER clerk on nopass +@all ~k %R~read %W~written");
@@ -144,7 +144,7 @@ fn a_refused_exec_applies_nothing_and_ends_the_transaction() {
 #[test]
 fn conditions_need_no_further_request_and_pipelines_share_theirs() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = Weft::setup(&shards).set("workers", 1).start();
         let (mut client, [from, to]) = (weft.client(), [0, 1].map(|shard| shards.key_on(shard, "k")));
         let requests = || ["evalsha", "watch"].map(|name| shards.servers().iter().map(|server| server.calls(name)).sum::<usize>());
@@ -184,7 +184,7 @@ fn writes_of_a_conditions_key_starve_no_script() {
 fn each_member_of_a_group_gets_the_verdict_of_its_own_conditions() {
     const CLIENTS: usize = 12;
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = Weft::setup(&shards).set("workers", 1).env("WEFT_WAYS", "groups=on").start();
         let (total, mut clients) = (shards.key_on(0, "total"), Vec::from_iter((0..CLIENTS).map(|_| weft.client())));
         let versions = Vec::from_iter((0..CLIENTS).map(|number| shards.key_on(1, &format!("version{number}-"))));
@@ -215,7 +215,7 @@ fn each_member_of_a_group_gets_the_verdict_of_its_own_conditions() {
 
 #[test]
 fn the_first_unmet_condition_decides_however_many_slots_take_part() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     // From four slots on, prepares travel in bundles. Beyond 64, some slots prepare only after all others have.
@@ -233,7 +233,7 @@ fn the_first_unmet_condition_decides_however_many_slots_take_part() {
 #[test]
 fn a_check_that_a_shard_forbids_aborts_the_transaction_with_the_reason() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::start(&shards);
         let (mut client, key) = (weft.client(), shards.key_on(0, "checked"));
         client.must_ok(&["SET", &key, "1"]);

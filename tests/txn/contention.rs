@@ -69,7 +69,7 @@ fn nobody_of_32_clients_on_two_proxies_starves() {
     const CLIENTS: usize = 32;
     const TRANSACTIONS: usize = 12;
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let wefts = [Weft::start(&shards), Weft::start(&shards)];
         let [a, b] = [0, 1].map(|shard| shards.key_on(shard, "hot"));
         let seen: Vec<i64> = thread::scope(|scope| {
@@ -105,7 +105,7 @@ fn a_burst_of_scripts_gets_its_share_beside_the_transactions_of_other_proxies() 
     const SCRIPTS: i64 = 160;
     const SCRIPT: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let setup = Weft::setup(&shards).set("workers", 1).set("transactions.lock_wait_timeout_ms", 60_000);
         let [near, rivals @ ..] = [(); 3].map(|()| setup.clone().start());
         let [a, b] = [0, 1].map(|shard| shards.key_on(shard, "hot"));
@@ -143,7 +143,7 @@ fn a_burst_of_scripts_gets_its_share_beside_the_transactions_of_other_proxies() 
 #[test]
 fn whatever_clients_do_with_hot_keys_each_of_them_gets_through() {
     const ROUNDS: usize = 8;
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let wefts = [Weft::start(&shards), Weft::start(&shards)];
     let keys = [0, 1, 2].map(|shard| shards.key_on(shard, "hot"));
     keys.iter().for_each(|key| wefts[0].client().must_ok(&format!("SET {key} 0")));
@@ -209,7 +209,7 @@ struct Held {
 
 impl Held {
     fn start(settings: &[(&str, u64)]) -> Self {
-        Self::over(&Rc::new(Shards::start(Mode::Static, Flavor::Redis, 2)), "k", settings)
+        Self::over(&Rc::new(Shards::start(Mode::Static, Flavor::main(), 2)), "k", settings)
     }
 
     /// Starts the transaction before `shards`, on keys that begin with `prefix`.
@@ -218,7 +218,7 @@ impl Held {
     }
 
     fn in_cluster(settings: &[(&str, u64)]) -> Self {
-        Self::in_cluster_of(Flavor::Redis, settings)
+        Self::in_cluster_of(Flavor::main(), settings)
     }
 
     fn in_cluster_of(flavor: Flavor, settings: &[(&str, u64)]) -> Self {

@@ -31,7 +31,7 @@ const WRITES: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS
 fn round_trips_are_those_that_the_command_takes() {
     let mut wrong = Vec::new();
     for mode in Mode::ALL {
-        let mut shards = Shards::start(mode, Flavor::Redis, 2);
+        let mut shards = Shards::start(mode, Flavor::main(), 2);
         for (number, server) in shards.servers().iter().enumerate() {
             server.client().must_ok(&["XGROUP", "CREATE", &shards.key_on(number, "x"), "g", "0", "MKSTREAM"]);
             let library = format!("#!lua name=library\nredis.register_function('writes', function(KEYS) {WRITES} end)");
@@ -117,7 +117,7 @@ fn words(shards: &Shards, line: &str) -> Vec<String> {
 
 #[test]
 fn keys_are_where_it_says_and_nothing_runs() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let weft = Weft::setup(&shards).set("affinity", "[\"cart:{user}:*\"]").start();
     let mut client = weft.client_resp3();
     let command = "MSET cart:7:items 1 {tag}:name 1 plain 1 cart:7:total 1";
@@ -136,7 +136,7 @@ fn keys_are_where_it_says_and_nothing_runs() {
 
 #[test]
 fn a_script_that_has_needed_copies_is_explained_with_them() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let question = words(&shards, "WEFT EXPLAIN EVAL return(redis.call('INCR',ARGV[1])) 1 k@0 k@1");
@@ -147,7 +147,7 @@ fn a_script_that_has_needed_copies_is_explained_with_them() {
 
 #[test]
 fn refusals_are_those_of_the_command_and_rights_those_of_an_operator() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("transactions.multi_key", "reject").start();
     let mut client = weft.client();
     for line in ["NONSENSE a", "GET", "MSET k@0 1 k@1", "GET __weft:g", "MGET k@0 k@1", "RENAME k@0 k@1", "MOVE k 99", "SYNC"] {

@@ -8,7 +8,7 @@ use crate::support::{Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, W
 
 #[test]
 fn no_flush_takes_a_part_of_a_transaction_or_fails_one() {
-    for (mode, flavor) in [(Mode::Static, Flavor::Redis), (Mode::Cluster, Flavor::Valkey)] {
+    for (mode, flavor) in [(Mode::Static, Flavor::main()), (Mode::Cluster, Flavor::Valkey)] {
         let shards = Shards::start(mode, flavor, 2);
         let wefts = [Weft::start(&shards), Weft::start(&shards)];
         let over = AtomicBool::new(false);
@@ -58,7 +58,7 @@ fn no_flush_takes_a_part_of_a_transaction_or_fails_one() {
 #[test]
 fn a_proxy_that_dies_before_its_flush_does_not_keep_others_out_for_long() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let keys = [0, 1].map(|shard| shards.key_on(shard, "k"));
         let mset = format!("MSET {} v {} v", keys[0], keys[1]);
         let weft = Weft::start(&shards);
@@ -81,7 +81,7 @@ fn a_proxy_that_dies_before_its_flush_does_not_keep_others_out_for_long() {
 #[test]
 fn simultaneous_flushes_all_succeed() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let wefts = [0, 1].map(|_| Weft::setup(&shards).set("workers", 1).set("transactions.lock_wait_timeout_ms", 200).start());
         let mut clients = Vec::from_iter((0..120).map(|number: usize| wefts[number / 60].client()));
         for (number, client) in clients.iter_mut().enumerate() {
@@ -97,7 +97,7 @@ fn simultaneous_flushes_all_succeed() {
 /// A door at the second shard alone is that of a flush which has already emptied the first.
 #[test]
 fn a_flush_waits_for_another_ones_door_only_until_its_lease_ends() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let close = "return redis.call('SET', KEYS[1], string.format('1-0-1-1 %d', redis.call('TIME')[1] * 1000 + 1500))";
@@ -113,7 +113,7 @@ fn a_flush_waits_for_another_ones_door_only_until_its_lease_ends() {
 #[test]
 fn closing_a_cluster_may_take_longer_than_the_lease() {
     // One node has all slots, and a gate for each.
-    let shards = Shards::cluster(Flavor::Redis, 1);
+    let shards = Shards::cluster(Flavor::main(), 1);
     let patient = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 60_000).set("upstream.reply_timeout_ms", 60_000);
     let weft = patient.set("transactions.lease_ms", 100).start();
     let mut client = weft.client();
@@ -126,7 +126,7 @@ fn closing_a_cluster_may_take_longer_than_the_lease() {
 
 #[test]
 fn a_flush_that_cannot_reach_every_shard_opens_the_others_again() {
-    let mut shards = Shards::fixed(Flavor::Redis, 3);
+    let mut shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::setup(&shards).set("transactions.lease_ms", 60_000).start();
     let mut client = weft.client();
     let mset = format!("MSET {} v {} v", shards.key_on(0, "k"), shards.key_on(1, "k"));
@@ -138,7 +138,7 @@ fn a_flush_that_cannot_reach_every_shard_opens_the_others_again() {
 
 #[test]
 fn a_flush_of_one_database_leaves_the_others() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let mset = format!("MSET {} v {} v", shards.key_on(0, "k"), shards.key_on(1, "k"));
@@ -157,7 +157,7 @@ fn a_flush_of_one_database_leaves_the_others() {
 #[test]
 fn a_flush_breaks_no_watch_of_a_missing_key() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let patient = |_| Weft::setup(&shards).set("transactions.lease_ms", 60_000).set("transactions.lock_wait_timeout_ms", 60_000);
         let (wefts, over) = ([0, 1].map(|number| patient(number).start()), AtomicBool::new(false));
         thread::scope(|scope| {
@@ -186,7 +186,7 @@ fn a_coordinator_whose_commit_comes_after_a_flush_repairs_nothing() {
     for (mode, flush, maxmemory) in
         [(Mode::Static, "FLUSHALL", 0), (Mode::Static, "FLUSHDB", 0), (Mode::Cluster, "FLUSHALL", 0), (Mode::Static, "FLUSHALL", 1)]
     {
-        let mut shards = Shards::start(mode, Flavor::Redis, 2);
+        let mut shards = Shards::start(mode, Flavor::main(), 2);
         let wires: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
         if mode == Mode::Cluster {
             shards.announce(&wires);
@@ -212,7 +212,7 @@ fn a_coordinator_whose_commit_comes_after_a_flush_repairs_nothing() {
 
 #[test]
 fn a_script_that_outlasts_the_patience_of_a_flush_stays_whole() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let servers = shards.servers();
     let [here, there] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     let [wire_here, wire_there, flush_wire] = [0, 1, 1].map(|shard| FaultProxy::start(servers[shard].address()));
@@ -247,7 +247,7 @@ fn a_script_that_outlasts_the_patience_of_a_flush_stays_whole() {
 
 #[test]
 fn a_flush_that_is_late_by_several_leases_keeps_transactions_out() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let (wire, [here, there]) = (FaultProxy::start(shards.servers()[1].address()), [0, 1].map(|shard| shards.key_on(shard, "k")));
     let setup = Weft::setup(&shards).set("transactions.lease_ms", 100);
     let late = setup.clone().through(&wire, &shards.servers()[1]).start();
@@ -266,7 +266,7 @@ fn a_flush_that_is_late_by_several_leases_keeps_transactions_out() {
 
 #[test]
 fn no_shard_flushes_while_another_has_lost_its_door() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let wire = FaultProxy::start(shards.servers()[1].address());
     let weft = Weft::setup(&shards).through(&wire, &shards.servers()[1]).start();
     let mut client = weft.client();
@@ -285,7 +285,7 @@ fn no_shard_flushes_while_another_has_lost_its_door() {
 /// A primary that has restarted takes scripts at once, but refuses all keys for two seconds.
 #[test]
 fn no_node_flushes_while_the_cluster_is_down_for_another() {
-    for flavor in Flavor::ALL {
+    for flavor in Flavor::usual() {
         let mut shards = Shards::cluster(flavor, 2);
         let weft = Weft::start(&shards);
         weft.client().must_ok(&["SET", &shards.key_on(0, "k"), "1"]);
@@ -299,7 +299,7 @@ fn no_node_flushes_while_the_cluster_is_down_for_another() {
 
 #[test]
 fn a_flush_outlasts_a_shard_that_stalls_for_longer_than_a_door_and_the_wait_for_locks() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let wire = FaultProxy::start(shards.servers()[1].address());
     let setup = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 1_000).set("upstream.reply_timeout_ms", 30_000);
     let weft = setup.through(&wire, &shards.servers()[1]).start();

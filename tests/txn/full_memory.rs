@@ -192,7 +192,7 @@ fn a_reply_that_lua_would_change_is_the_usual_one() {
 
 #[test]
 fn a_slot_that_moves_key_by_key_can_be_drained() {
-    let shards = Shards::cluster(Flavor::Redis, 2);
+    let shards = Shards::cluster(Flavor::main(), 2);
     let (weft, list) = (Weft::start(&shards), shards.key_on(0, "l"));
     let mut client = weft.client();
     client.must_int(&format!("RPUSH {list} a b c"), 3);
@@ -211,7 +211,7 @@ fn a_slot_that_moves_key_by_key_can_be_drained() {
 #[test]
 fn a_lock_that_a_dead_proxy_has_left_does_not_keep_a_full_memory_full() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let [x, y] = [0, 1].map(|shard| shards.key_on(shard, "k"));
         let survivor = Weft::setup(&shards).set("transactions.lease_ms", 500).start();
         let mut client = survivor.client();
@@ -229,7 +229,7 @@ const REFUSED: &str = "EXECABORT Transaction discarded because of: OOM command n
 
 #[test]
 fn a_transaction_of_one_command_over_shards_is_aborted_like_any_other() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let (weft, [a, b]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
     let mut client = weft.client();
     client.must_ok(&["SET", &a, "1"]);
@@ -243,7 +243,7 @@ fn a_transaction_of_one_command_over_shards_is_aborted_like_any_other() {
 
 #[test]
 fn a_transaction_of_one_native_command_is_aborted_like_any_other() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     limit(&shards, 300);
@@ -257,7 +257,7 @@ fn a_transaction_of_one_native_command_is_aborted_like_any_other() {
 
 #[test]
 fn a_command_that_a_full_shard_lacks_aborts_a_transaction_over_shards() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let (weft, [a, b]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
     let mut client = weft.client();
     client.must_ok(&["SET", &a, "1"]);
@@ -271,7 +271,7 @@ fn a_command_that_a_full_shard_lacks_aborts_a_transaction_over_shards() {
 
 #[test]
 fn blocking_commands_in_a_transaction_neither_wait_nor_fail() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let (mut client, [stream, here, there]) =
         (weft.client(), [(0, "s"), (0, "a"), (1, "b")].map(|(shard, name)| shards.key_on(shard, name)));

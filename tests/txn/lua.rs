@@ -17,7 +17,7 @@ use crate::support::{Flavor, Reply, Server};
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn on_each(test: impl Fn(Shard)) {
-    Flavor::ALL.into_iter().for_each(|flavor| test(Shard::start(flavor)));
+    Flavor::usual().for_each(|flavor| test(Shard::start(flavor)));
 }
 
 /// Sorts keys, since a record keeps them in an order of its own.
@@ -456,7 +456,7 @@ fn the_longest_command_that_fits_a_script_runs_in_one() {
 fn in_a_cluster_every_key_of_every_step_lies_in_one_slot() {
     on_each(|mut shard| {
         let slot = Slot::of(b"{a}");
-        let program = if shard.run("INFO server").windows(6).any(|window| window == b"valkey") { Flavor::Valkey } else { Flavor::Redis };
+        let program = if shard.run("INFO server").windows(6).any(|window| window == b"valkey") { Flavor::Valkey } else { Flavor::main() };
         shard.server = Server::start(program, &["--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"]);
         shard.reconnect();
         shard.must(&format!("CLUSTER ADDSLOTS {slot}"), "+OK\r\n");

@@ -12,7 +12,7 @@ fn setup(shards: &Shards) -> Setup {
 /// Two shards with a key on each, and a weft. Another weft died at `failpoint`, in a transaction that wrote the first key and read the
 /// second.
 fn left_at(mode: Mode, failpoint: &str) -> (Shards, Weft, [String; 2]) {
-    let shards = Shards::start(mode, Flavor::Redis, 2);
+    let shards = Shards::start(mode, Flavor::main(), 2);
     let keys = [shards.key_on(0, "k"), shards.key_on(1, "k")];
     leave(&shards, &keys, failpoint);
     let weft = setup(&shards).start();
@@ -149,7 +149,7 @@ fn a_shard_that_is_away_is_told_as_such() {
 
 #[test]
 fn a_list_is_bounded_and_begins_with_the_oldest() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     for turn in 0..3 {
         leave(&shards, &[shards.key_on(0, &format!("{turn}-")), shards.key_on(1, &format!("{turn}-"))], "before-commit");
     }
@@ -169,7 +169,7 @@ fn a_list_is_bounded_and_begins_with_the_oldest() {
 
 #[test]
 fn help_and_errors_are_in_the_words_of_redis() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     for (command, first) in [("WEFT HELP", "WEFT <subcommand> "), ("weft txn help", "WEFT TXN <subcommand> ")] {
@@ -201,7 +201,7 @@ fn help_and_errors_are_in_the_words_of_redis() {
 
 #[test]
 fn errors_are_counted_by_their_codes() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     client.must_int("LPUSH list x", 1);
@@ -237,7 +237,7 @@ fn a_lock_without_a_record_is_taken_away_by_who_meets_it() {
 #[test]
 fn a_part_that_was_committed_stays_when_the_record_of_another_is_lost() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let keys = leave_appends(&shards, 2);
         commit_by_hand(&shards, 1, &keys[1]);
         lose_record(&shards, 0);
@@ -314,7 +314,7 @@ fn commit_by_hand(shards: &Shards, index: usize, key: &str) {
 
 #[test]
 fn a_dead_shard_does_not_delay_the_release_of_locks_where_the_decision_is_known() {
-    let mut shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let mut shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let keys = leave_appends(&shards, 3);
     commit_by_hand(&shards, 1, &keys[1]);
     expire_lock(&shards, &keys[0]);
@@ -340,7 +340,7 @@ fn the_owner(client: &mut Client, key: &str) -> Reply {
 #[test]
 fn a_key_leads_any_weft_to_its_transaction_and_to_the_host_of_that() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let [key, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
         let mut coordinator = setup(&shards).start();
         let weft = setup(&shards).start();
@@ -372,7 +372,7 @@ fn a_key_leads_any_weft_to_its_transaction_and_to_the_host_of_that() {
 #[test]
 fn the_locks_of_a_dead_weft_show_to_those_who_may_read_the_key() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let group = format!("{{{}}}", shards.key_on(0, "k"));
         let keys = [format!("{group}:written"), shards.key_on(1, "read")];
         leave(&shards, &keys, "before-commit");

@@ -24,7 +24,7 @@ fn entry(stream: &str, id: usize) -> Reply {
 fn one_push_serves_a_crowd_that_waits_for_several_keys() {
     const CROWD: usize = 300;
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let mut weft = Weft::setup(&shards).within(1 << 30).start();
         let [a, b, c] = [0, 1, 2].map(|index| shards.key_on(index, "k"));
         let mut writer = weft.client();
@@ -101,7 +101,7 @@ fn consumers_keep_their_order_when_another_proxy_writes_and_all_hear_that_their_
 
 #[test]
 fn a_consumer_that_also_waits_for_a_dead_shard_holds_no_other_up() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let (weft, [a, b]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
     let mut writer = weft.client();
     [&a, &b].iter().for_each(|key| writer.must_ok(&format!("XGROUP CREATE {key} g $ MKSTREAM")));
@@ -120,7 +120,7 @@ fn a_consumer_that_also_waits_for_a_dead_shard_holds_no_other_up() {
 #[test]
 fn a_consumer_that_also_waits_for_a_frozen_shard_holds_no_other_up() {
     for is_own in [true, false] {
-        let mut shards = Shards::fixed(Flavor::Redis, 2);
+        let mut shards = Shards::fixed(Flavor::main(), 2);
         let proxy = FaultProxy::start(shards.servers()[1].address());
         let weft = Weft::setup(&shards).through(&proxy, &shards.servers()[1]).set("upstream.reply_timeout_ms", 60_000).start();
         let (mut writer, [a, b]) = (weft.client(), [0, 1].map(|index| shards.key_on(index, "k")));
@@ -139,7 +139,7 @@ fn a_consumer_that_also_waits_for_a_frozen_shard_holds_no_other_up() {
 
 #[test]
 fn a_consumer_beside_a_frozen_shard_comes_back_to_a_shard_that_was_late() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let [late, frozen] = [0, 1].map(|index| FaultProxy::start(shards.servers()[index].address()));
     let setup = Weft::setup(&shards).through(&late, &shards.servers()[0]).through(&frozen, &shards.servers()[1]);
     let (weft, [a, b]) = (setup.set("upstream.reply_timeout_ms", 60_000).start(), [0, 1].map(|index| shards.key_on(index, "k")));
@@ -164,7 +164,7 @@ fn a_consumer_beside_a_frozen_shard_comes_back_to_a_shard_that_was_late() {
 fn consumers_work_off_a_backlog_side_by_side() {
     const CONSUMERS: usize = 10;
     const ROUNDS: usize = 20;
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let (weft, mut server) = (Weft::start(&shards), shards.servers()[0].client());
     let read = "XREADGROUP GROUP g me COUNT 1 BLOCK 0 STREAMS s >";
     server.must_ok("XGROUP CREATE s g $ MKSTREAM");

@@ -39,7 +39,7 @@ fn must_be_served(shards: &Shards, weft: &Weft, well: &str, ill: &str) {
 #[test]
 fn a_dead_shard_neither_hides_other_keys_nor_ends_the_wait() {
     for mode in Mode::ALL {
-        let mut shards = Shards::start_with(mode, Flavor::Redis, 3, &["--cluster-require-full-coverage", "no"]);
+        let mut shards = Shards::start_with(mode, Flavor::main(), 3, &["--cluster-require-full-coverage", "no"]);
         let weft = Weft::start(&shards);
         let [well, ill] = [0, 2].map(|shard| shards.key_on(shard, "k"));
         shards.server(2).process().kill();
@@ -55,7 +55,7 @@ fn a_dead_shard_neither_hides_other_keys_nor_ends_the_wait() {
 
 #[test]
 fn the_keys_of_a_frozen_shard_count_again_when_it_is_back() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 60_000).start();
     let [well, ill] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     let mut client = weft.client();
@@ -76,7 +76,7 @@ fn the_keys_of_a_frozen_shard_count_again_when_it_is_back() {
 
 #[test]
 fn a_shard_that_refuses_writes_hides_no_other_keys() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let [well, ill] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     let mut client = weft.client();
@@ -89,7 +89,7 @@ fn a_shard_that_refuses_writes_hides_no_other_keys() {
 #[test]
 fn xread_gets_the_entries_of_a_shard_that_refuses_only_writes() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::setup(&shards).set("workers", 1).start();
         let [empty, stream] = [0, 1].map(|shard| shards.key_on(shard, "k"));
         let [mut client, mut direct] = [weft.client(), shards.servers()[1].client()];
@@ -106,7 +106,7 @@ fn xread_gets_the_entries_of_a_shard_that_refuses_only_writes() {
 #[test]
 fn the_keys_of_a_shard_count_as_soon_as_it_accepts_writes_again() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::setup(&shards).set("workers", 1).start();
         let [empty, queue] = [0, 1].map(|shard| shards.key_on(shard, "k"));
         let [mut client, mut direct] = [weft.client(), shards.servers()[1].client()];
@@ -138,7 +138,7 @@ fn no_pop_goes_to_a_shard_that_has_paused_writes_a_moment_ago() {
 /// Sends each kind of blocking write right after `stop`, before weft can know of it. All are answered before `resume`, and take nothing
 /// from the stopped shard.
 fn must_avoid_the_last_shard(mode: Mode, stop: fn(&mut Server), resume: fn(&mut Server)) {
-    let mut shards = Shards::start_with(mode, Flavor::Redis, 3, &["--cluster-node-timeout", "600000"]);
+    let mut shards = Shards::start_with(mode, Flavor::main(), 3, &["--cluster-node-timeout", "600000"]);
     let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 60_000).start();
     let [list, source, set, stream] = ["list", "source", "set", "stream"].map(|name| shards.key_on(0, name));
     let [far_list, far_alone, far_source, far_set, far_stream] =

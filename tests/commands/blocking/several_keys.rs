@@ -6,7 +6,7 @@ use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, Reply, Server, Sha
 
 /// Three shards, and a key on each of the first two. One weft reaches the first shard through a fault proxy; the other reaches it directly.
 fn behind_a_proxy() -> (Shards, FaultProxy, [Weft; 2], [String; 2]) {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let proxy = FaultProxy::start(shards.servers()[0].address());
     let through = Weft::setup(&shards).through(&proxy, &shards.servers()[0]).start();
     let (direct, keys) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
@@ -97,7 +97,7 @@ fn a_client_whose_time_is_over_lets_those_look_who_came_before() {
 
 #[test]
 fn a_key_of_another_type_is_told_as_the_servers_tell_it() {
-    for (mode, flavor) in Mode::ALL.into_iter().flat_map(|mode| Flavor::ALL.map(|flavor| (mode, flavor))) {
+    for (mode, flavor) in Mode::ALL.into_iter().flat_map(|mode| Flavor::usual().map(move |flavor| (mode, flavor))) {
         let (server, shards) = (Server::start(flavor, &[]), Shards::start(mode, flavor, 2));
         let weft = Weft::start(&shards);
         let [a, b] = [0, 1].map(|index| shards.key_on(index, "k"));

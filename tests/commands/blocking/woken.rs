@@ -18,7 +18,7 @@ fn looks(servers: &mut [Client]) -> u64 {
 
 #[test]
 fn a_client_that_waits_asks_no_shard_and_is_woken_by_a_write_through_another_proxy() {
-    for (mode, flavor) in Mode::ALL.into_iter().flat_map(|mode| Flavor::ALL.map(|flavor| (mode, flavor))) {
+    for (mode, flavor) in Mode::ALL.into_iter().flat_map(|mode| Flavor::usual().map(move |flavor| (mode, flavor))) {
         let shards = Shards::start(mode, flavor, 3);
         let [weft, other] = [Weft::start(&shards), Weft::start(&shards)];
         let (mut waiter, mut writer) = (weft.client(), other.client());
@@ -49,7 +49,7 @@ fn a_client_that_waits_asks_no_shard_and_is_woken_by_a_write_through_another_pro
 fn a_client_is_served_when_the_word_of_its_key_is_lost_or_never_given() {
     let mute = ["--user", "default", "on", "nopass", "~*", "&*", "+@all", "-client|tracking"];
     for options in [&mute[..], &[]] {
-        let shards = Shards::start_with(Mode::Static, Flavor::Redis, 1, options);
+        let shards = Shards::start_with(Mode::Static, Flavor::main(), 1, options);
         let (weft, mut server) = (Weft::start(&shards), shards.servers()[0].client());
         let mut waiter = weft.client();
         waiter.send("BLPOP k 0");
@@ -66,7 +66,7 @@ fn a_client_is_served_when_the_word_of_its_key_is_lost_or_never_given() {
 
 #[test]
 fn a_stream_that_gets_another_type_does_not_hide_the_entries_of_the_others() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let (mut waiter, mut writer) = (weft.client(), weft.client());
     for other in [0, 1] {

@@ -225,7 +225,7 @@ fn leave_records(shards: &Shards) {
 
 #[test]
 fn a_node_that_a_failover_replaces_during_a_count_does_not_count() {
-    for flavor in Flavor::ALL {
+    for flavor in Flavor::usual() {
         let mut shards = Shards::cluster(flavor, 2);
         let wires: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
         shards.announce(&wires);
@@ -247,7 +247,7 @@ fn a_node_that_a_failover_replaces_during_a_count_does_not_count() {
 
 #[test]
 fn a_count_waits_for_a_node_that_is_down_after_its_start() {
-    for flavor in Flavor::ALL {
+    for flavor in Flavor::usual() {
         let mut shards = Shards::cluster_with(flavor, 2, &["--appendonly", "yes"]);
         leave_records(&shards);
         let weft = Weft::start(&shards);
@@ -264,7 +264,7 @@ fn a_count_waits_for_a_node_that_is_down_after_its_start() {
 
 #[test]
 fn a_count_does_not_wait_for_a_node_that_serves_reads_while_it_is_down() {
-    for flavor in Flavor::ALL {
+    for flavor in Flavor::usual() {
         let shards = Shards::cluster_with(flavor, 2, &["--cluster-allow-reads-when-down", "yes"]);
         leave_records(&shards);
         for server in shards.servers() {

@@ -26,7 +26,7 @@ fn warm_client(shards: &Shards, weft: &Administered) -> Client {
 #[test]
 fn scripts_share_their_framing_and_need_no_delimiter() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = unordered(&shards);
         let mut client = warm_client(&shards, &weft);
         let calls = |name| shards.servers().iter().map(|server| server.calls(name)).sum::<usize>();
@@ -40,7 +40,7 @@ fn scripts_share_their_framing_and_need_no_delimiter() {
 #[test]
 fn pipelined_transactions_get_their_own_replies_whatever_their_size() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = unordered(&shards);
         let mut client = weft.weft.client();
         let keys = keys(&shards, "k", 12);
@@ -64,7 +64,7 @@ fn nothing_passes_a_request_that_waits_for_the_same_key() {
     let script = format!("EVAL {COUNT} 1 @");
     let kinds = [&script, "INCR @", "MULTI; INCR @; EXEC"];
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = unordered(&shards);
         let mut client = warm_client(&shards, &weft);
         let mut other = weft.weft.client();
@@ -84,10 +84,10 @@ fn nothing_passes_a_request_that_waits_for_the_same_key() {
 
 #[test]
 fn a_mixture_is_answered_as_by_one_server_while_shards_lose_their_scripts() {
-    let plain = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let plain = Shards::start(Mode::Static, Flavor::main(), 1);
     let mut rng = fastrand::Rng::with_seed(7);
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = unordered(&shards);
         let mut client = weft.weft.client();
         let mut reference = plain.servers()[0].client();
@@ -114,7 +114,7 @@ fn a_line_break_in_a_reply_cannot_answer_the_next_request() {
         "return {{ok = ARGV[1]}, {err = ARGV[1]}, {big_number = ARGV[1]}}",
         "\n\n\nreturn redis.call('EXPIRE', KEYS[1], 1, ARGV[1])",
     ];
-    for (mode, flavor) in [(Mode::Static, Flavor::Redis), (Mode::Cluster, Flavor::Redis8), (Mode::Static, Flavor::Valkey)] {
+    for (mode, flavor) in [(Mode::Static, Flavor::Redis7), (Mode::Cluster, Flavor::Redis8), (Mode::Static, Flavor::Valkey)] {
         let shards = Shards::start(mode, flavor, 3);
         let weft = unordered(&shards);
         let mut client = weft.weft.client_resp3();
@@ -135,7 +135,7 @@ fn a_line_break_in_a_reply_cannot_answer_the_next_request() {
 
 #[test]
 fn a_replica_runs_no_script_even_if_that_would_only_read() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = Administered::with(setup(&shards, "transactions").set("transactions.lock_wait_timeout_ms", 500));
     let mut client = weft.weft.client();
     let call = format!("EVAL return(redis.call('STRLEN',KEYS[1])) 1 {}", shards.key_on(1, "k"));
@@ -154,7 +154,7 @@ fn a_replica_runs_no_script_even_if_that_would_only_read() {
 
 #[test]
 fn a_killed_script_names_its_own_line() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = setup(&shards, "transactions").start();
     let mut server = shards.servers()[1].client();
     server.must_ok("CONFIG SET busy-reply-threshold 10");

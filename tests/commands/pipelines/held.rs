@@ -28,7 +28,7 @@ fn scripts_and_reads(counters: &[String], values: &[String]) -> Vec<String> {
 #[test]
 fn reads_between_scripts_take_no_locks_and_see_the_writes_before_them() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = with_snapshots(&shards).start();
         let mut client = weft.client();
         let counters = keys(&shards, "count", 3);
@@ -54,7 +54,7 @@ fn reads_between_scripts_take_no_locks_and_see_the_writes_before_them() {
 #[test]
 fn reads_spend_a_round_trip_on_a_snapshot_only_at_many_participants() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let admin = Administered::with(setup(&shards, "transactions"));
         let mut client = admin.weft.client();
         let requests = scripts_and_reads(&keys(&shards, "count", 3), &keys(&shards, "value", 12));
@@ -73,7 +73,7 @@ fn reads_spend_a_round_trip_on_a_snapshot_only_at_many_participants() {
 
 #[test]
 fn a_read_sees_what_was_written_before_an_earlier_script_had_its_lock() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let proxy = FaultProxy::start(shards.servers()[0].address());
     let weft = with_snapshots(&shards).through(&proxy, &shards.servers()[0]).start();
     let [mut client, mut direct] = [weft.client(), shards.servers()[1].client()];
@@ -99,7 +99,7 @@ fn a_read_sees_what_was_written_before_an_earlier_script_had_its_lock() {
 #[test]
 fn no_script_passes_a_read_that_meets_a_lock() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         for is_first in [true, false] {
             let weft = with_snapshots(&shards).start();
             let [mut client, mut other] = [weft.client(), weft.client()];
@@ -126,7 +126,7 @@ fn no_script_passes_a_read_that_meets_a_lock() {
 
 #[test]
 fn scripts_of_a_shard_share_a_multi_also_if_some_fail_or_are_missing() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let weft = setup(&shards, "transactions").start();
     let mut client = weft.client();
     let keys = keys(&shards, "k", 48);
@@ -150,7 +150,7 @@ fn scripts_of_a_shard_share_a_multi_also_if_some_fail_or_are_missing() {
 
 #[test]
 fn transactions_of_many_slots_share_a_script() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let weft = setup(&shards, "transactions").start();
     for (prefix, mut client) in [("two", weft.client()), ("three", weft.client_resp3())] {
         let keys = keys(&shards, prefix, 48);
@@ -170,7 +170,7 @@ fn transactions_of_many_slots_share_a_script() {
 
 #[test]
 fn a_held_write_waits_for_a_lock_that_stands_in_for_a_watch() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     let proxy = FaultProxy::start(shards.servers()[0].address());
     let weft = setup(&shards, "transactions").through(&proxy, &shards.servers()[0]).start();
     let [mut client, mut other, mut direct] = [weft.client(), weft.client(), shards.servers()[0].client()];

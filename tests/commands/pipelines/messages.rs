@@ -26,10 +26,10 @@ fn replies_and_messages_are_those_of_one_server() {
         "EVAL redis.call('INCR',KEYS[1])redis.call('PUBLISH','news',ARGV[1]) 1 @ #",
         "INCR @; PUBLISH news #",
     ];
-    let plain = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let plain = Shards::start(Mode::Static, Flavor::main(), 1);
     let mut rng = fastrand::Rng::with_seed(7);
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         plain.servers()[0].client().must_ok("FLUSHALL");
         for order in ORDERS {
             let weft = setup(&shards, order).start();
@@ -50,7 +50,7 @@ fn replies_and_messages_are_those_of_one_server() {
 
 #[test]
 fn a_transaction_that_is_refused_neither_writes_nor_publishes() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 3);
     for server in shards.servers() {
         server.client().must_ok("ACL SETUSER default -spublish -pfadd");
     }
@@ -69,7 +69,7 @@ fn a_transaction_that_is_refused_neither_writes_nor_publishes() {
 
 #[test]
 fn a_transaction_publishes_although_its_client_is_killed_while_it_runs() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = setup(&shards, "transactions").start();
     let [mut client, mut other] = [weft.client(), weft.client()];
     let mut subscriber = subscribe(weft.client());
@@ -86,7 +86,7 @@ fn a_transaction_publishes_although_its_client_is_killed_while_it_runs() {
 #[test]
 fn a_transaction_without_keys_obeys_its_conditions() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         for order in ORDERS {
             let weft = setup(&shards, order).start();
             let mut client = weft.client();
@@ -108,7 +108,7 @@ fn a_transaction_without_keys_obeys_its_conditions() {
 fn a_later_write_does_not_overtake_a_message() {
     const TELL: &str = "redis.call('INCR',KEYS[1])redis.call('PUBLISH','news','ready')";
     for mode in Mode::ALL {
-        let shards = Shards::start_with(mode, Flavor::Redis, 3, &["--notify-keyspace-events", "K$"]);
+        let shards = Shards::start_with(mode, Flavor::main(), 3, &["--notify-keyspace-events", "K$"]);
         // The first shard has both the channel and the flag, so a subscriber there hears in which order they have arrived.
         let flag = shards.key_on(0, "flag");
         let mut subscriber = subscribe(shards.servers()[0].client());
@@ -140,7 +140,7 @@ fn a_later_write_does_not_overtake_a_message() {
 fn the_messages_of_a_transaction_and_of_its_scripts_keep_their_order() {
     const TELL: &str = "redis.call('PUBLISH','news',ARGV[1])";
     for (mode, count) in [(Mode::Static, 1), (Mode::Static, 3), (Mode::Cluster, 3)] {
-        let shards = Shards::start(mode, Flavor::Redis, count);
+        let shards = Shards::start(mode, Flavor::main(), count);
         let weft = setup(&shards, "transactions").start();
         let mut client = weft.client();
         let mut subscriber = subscribe(weft.client());

@@ -24,7 +24,7 @@ pub(super) fn count(client: &mut Client, question: &str, name: &str) -> i64 {
 
 #[test]
 fn a_subscriber_counts_everywhere_from_its_confirmation_until_it_unsubscribes() {
-    for (mode, flavor) in [(Mode::Static, Flavor::Redis), (Mode::Cluster, Flavor::Redis8), (Mode::Cluster, Flavor::Valkey)] {
+    for (mode, flavor) in [(Mode::Static, Flavor::Redis7), (Mode::Cluster, Flavor::Redis8), (Mode::Cluster, Flavor::Valkey)] {
         let shards = Shards::start(mode, flavor, 2);
         let wefts = [1, 3].map(|workers| Weft::setup(&shards).set("workers", workers).start());
         let mut askers = [wefts[0].client(), wefts[1].client_resp3()];
@@ -53,7 +53,7 @@ fn a_subscriber_counts_everywhere_from_its_confirmation_until_it_unsubscribes() 
 
 #[test]
 fn questions_about_many_names_are_answered_as_by_one_server() {
-    let server = Server::start(Flavor::Redis, &[]);
+    let server = Server::start(Flavor::main(), &[]);
     everywhere(|wefts, [a, b, c]| {
         let mut listeners = Vec::new();
         for (word, name, clients) in
@@ -81,7 +81,7 @@ fn questions_about_many_names_are_answered_as_by_one_server() {
 
 #[test]
 fn a_count_is_never_seen_halfway() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let wefts = [(); 2].map(|()| Weft::setup(&shards).set("workers", 1).start());
     let _staying = [(); 7].map(|()| listener(&wefts[0], "subscribe", "news"));
     let (done, mut asker) = (AtomicBool::new(false), wefts[1].client());
@@ -105,7 +105,7 @@ fn a_count_is_never_seen_halfway() {
 
 #[test]
 fn counts_outlast_a_lost_connection_but_not_their_weft() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut wefts = [(); 2].map(|()| Weft::setup(&shards).set("workers", 1).start());
     let mut asker = wefts[1].client();
     let _listeners = KINDS.map(|[subscribe, ..]| [0, 0, 0, 1, 1].map(|index| listener(&wefts[index], subscribe, "news")));
@@ -118,7 +118,7 @@ fn counts_outlast_a_lost_connection_but_not_their_weft() {
 
 #[test]
 fn subscribers_of_a_shard_channel_follow_its_slot_while_others_keep_their_connection() {
-    for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
+    for flavor in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey] {
         let shards = Shards::cluster(flavor, 2);
         let wefts = [(); 2].map(|()| Weft::setup(&shards).set("workers", 1).believing_its_map().start());
         let name = shards.key_on(0, "news");
@@ -139,7 +139,7 @@ fn subscribers_of_a_shard_channel_follow_its_slot_while_others_keep_their_connec
 
 #[test]
 fn clients_cannot_reach_the_channels_that_count_them() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::setup(&shards).set("workers", 1).start();
     let mut listeners = [(); 2].map(|()| listener(&weft, "subscribe", "news"));
     let marker = shards.servers()[0].client().call("PUBSUB CHANNELS __weft:*").items().unwrap()[0].text().unwrap();

@@ -11,7 +11,7 @@ fn start(shards: &Shards) -> Weft {
 #[test]
 fn a_lost_connection_ends_the_subscribers_that_depend_on_it() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let mut weft = start(&shards);
         let name = shards.key_on(1, "news");
         let mut of_first = [listener(&weft, "subscribe", "news"), listener(&weft, "psubscribe", "news*")];
@@ -36,7 +36,7 @@ fn a_lost_connection_ends_the_subscribers_that_depend_on_it() {
 
 #[test]
 fn a_slot_that_moves_ends_the_subscribers_of_its_shard_channels_alone() {
-    let shards = Shards::cluster(Flavor::Redis, 2);
+    let shards = Shards::cluster(Flavor::main(), 2);
     let weft = start(&shards);
     // The empty name has slot 0, whose shard carries the ordinary channels too.
     let mut moved = listener(&weft, "ssubscribe", "");

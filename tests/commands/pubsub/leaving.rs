@@ -6,7 +6,7 @@ use crate::support::encode;
 
 /// One shard, and a weft with one worker that reaches it through a proxy.
 fn start() -> (Shards, FaultProxy, Weft) {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let proxy = FaultProxy::start(shards.servers()[0].address());
     let setup = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", PATIENCE.as_millis());
     let weft = setup.through(&proxy, &shards.servers()[0]).start();

@@ -37,7 +37,7 @@ fn a_full_shard_refuses_new_subscribers_and_lets_old_ones_hear_and_leave() {
 
 #[test]
 fn one_forbidden_name_refuses_its_whole_command_and_no_other() {
-    let (_shards, weft, mut server) = start(Flavor::Redis);
+    let (_shards, weft, mut server) = start(Flavor::main());
     server.must_ok("ACL SETUSER default resetchannels &news* &__weft:*");
     let (mut old, mut client, mut asker) = (listener(&weft, "subscribe", "news"), weft.client(), weft.client());
     for command in ["SUBSCRIBE news news2 secret", "PSUBSCRIBE s*", "SSUBSCRIBE secret"] {
@@ -50,7 +50,7 @@ fn one_forbidden_name_refuses_its_whole_command_and_no_other() {
 
 #[test]
 fn a_user_without_rights_to_the_counting_channels_still_serves_all_subscribers() {
-    let (_shards, mut weft, mut server) = start(Flavor::Redis);
+    let (_shards, mut weft, mut server) = start(Flavor::main());
     server.must_ok("ACL SETUSER default resetchannels &news");
     let mut listeners = [(); 3].map(|()| listener(&weft, "subscribe", "news"));
     listeners[0].must_reply("UNSUBSCRIBE", confirmation("unsubscribe", "news", 0));
@@ -61,7 +61,7 @@ fn a_user_without_rights_to_the_counting_channels_still_serves_all_subscribers()
 
 #[test]
 fn a_subscription_that_is_refused_after_a_lost_connection_comes_back_and_silences_no_other() {
-    let (_shards, weft, mut server) = start(Flavor::Redis);
+    let (_shards, weft, mut server) = start(Flavor::main());
     let [mut news, mut secret] = ["news", "secret"].map(|name| [(); 2].map(|()| listener(&weft, "subscribe", name)));
     // The server closes the connection of a subscriber that loses a right.
     server.must_ok("ACL SETUSER default resetchannels &news &__weft:*");
@@ -78,7 +78,7 @@ fn a_subscription_that_is_refused_after_a_lost_connection_comes_back_and_silence
 
 #[test]
 fn a_refused_unsubscribe_or_ping_ends_no_connection() {
-    let (_shards, weft, mut server) = start(Flavor::Redis);
+    let (_shards, weft, mut server) = start(Flavor::main());
     let (mut staying, mut leaving) = (listener(&weft, "subscribe", "news"), listener(&weft, "subscribe", "other"));
     let connection = |server: &mut Client| server.call("CLIENT LIST TYPE pubsub").text().unwrap().split(' ').next().map(str::to_owned);
     let before = connection(&mut server);

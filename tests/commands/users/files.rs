@@ -16,7 +16,7 @@ fn valkeys_rules_about_databases_hold() {
     let replies = |mut client: Client| Vec::from_iter(commands.split(';').map(|command| (command, client.call(command))));
     let expected = replies(valkey.client());
     for count in [1, 2] {
-        let shards = Shards::start(Mode::Static, Flavor::Redis, count);
+        let shards = Shards::start(Mode::Static, Flavor::main(), count);
         let weft = Weft::setup(&shards).set("acl_file", file.display()).start();
         assert_eq!(replies(weft.client()), expected);
         // The next weft reads what this one writes.
@@ -37,7 +37,7 @@ fn valkeys_rules_about_databases_hold() {
 
 #[test]
 fn a_file_that_guards_the_default_user_lets_weft_listen_beyond_loopback() {
-    let (shards, folder, (port, _reservation)) = (Shards::fixed(Flavor::Redis, 1), tempfile::tempdir().unwrap(), reserved_port());
+    let (shards, folder, (port, _reservation)) = (Shards::fixed(Flavor::main(), 1), tempfile::tempdir().unwrap(), reserved_port());
     let file = folder.path().join("users.acl");
     // weft takes any name but `localhost` for one that other machines reach.
     let hosts = folder.path().join("hosts");
@@ -75,7 +75,7 @@ fn must_accept(weft: &Weft, expected: &[&str]) {
 
 #[test]
 fn the_configured_password_rotates_like_any_other() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let users = tempfile::NamedTempFile::new().unwrap();
     let password = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&password, "old").unwrap();

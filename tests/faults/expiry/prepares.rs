@@ -99,7 +99,7 @@ fn a_computation_does_not_take_an_expiry_between_two_reads_for_its_conditions() 
 #[test]
 fn a_key_that_expires_soon_still_guards_transactions_and_pipelines() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         // Every key with less than 15 s left is too short for the deadline.
         let wire = Wire::before(shards, |setup| setup.set("workers", 1).set("transactions.lease_ms", 60_000));
         let mut client = wire.weft.client();

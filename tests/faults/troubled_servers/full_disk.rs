@@ -17,7 +17,7 @@ pub(crate) fn fill_disk(server: &Server) {
 #[test]
 fn what_only_reads_is_answered() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let (weft, key) = (Weft::start(&shards), shards.key_on(0, "k"));
         let mut client = weft.client();
         client.must_ok(&["SET", &key, "v"]);
@@ -35,14 +35,14 @@ fn what_only_reads_is_answered() {
 
 #[test]
 fn a_user_without_echo_runs_scripts() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     shards.servers()[1].client().must_ok("ACL SETUSER default -echo");
     Weft::start(&shards).client().must_nil(&["EVAL", READ, "1", &shards.key_on(1, "k")]);
 }
 
 #[test]
 fn a_tracking_client_keeps_its_cache() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let (weft, server) = (Weft::start(&shards), &shards.servers()[0]);
     let mut client = weft.client_resp3();
     client.must_ok("CLIENT TRACKING ON");
@@ -58,7 +58,7 @@ fn a_tracking_client_keeps_its_cache() {
 
 #[test]
 fn an_endless_script_is_noticed() {
-    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--busy-reply-threshold", "10"]);
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--busy-reply-threshold", "10"]);
     let weft = Weft::start(&shards);
     let (mut stuck, mut client) = (weft.client(), weft.client());
     fill_disk(&shards.servers()[1]);

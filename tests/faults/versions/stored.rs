@@ -25,7 +25,7 @@ fn doomed(shards: &Shards, failpoint: &str) -> Weft {
 /// Lets a coordinator of the release die in each of these `cases`. Then this program has to finish all of their transactions.
 fn must_finish(cases: &[(&str, (&str, Option<bool>))]) {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let mut transactions = Vec::new();
         for (way, (failpoint, is_applied)) in cases {
             let keys = keys(&shards, 3, &format!("{way}-{failpoint}-"));
@@ -49,7 +49,7 @@ fn must_finish(cases: &[(&str, (&str, Option<bool>))]) {
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn keys_are_found_where_a_release_has_put_them() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let keys = Vec::from_iter((0..150).flat_map(|number| [format!("k{number}"), format!("k:{{{}}}:{number}", number % 50)]));
         let release = setup(&shards).of(earlier()).start();
         let mut client = release.client();
@@ -82,7 +82,7 @@ fn each_kind_of_transaction_of_the_recent_releases_is_finished_from_each_step() 
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn what_a_resolver_of_the_recent_releases_has_begun_is_finished() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let failpoints = ["after-fence", "before-commit", "after-commit"];
         for failpoint in failpoints {
             let keys = keys(&shards, 3, failpoint);
@@ -150,7 +150,7 @@ fn a_migration_that_the_recent_releases_have_switched_is_followed_and_finished()
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn what_a_last_agent_of_the_third_release_has_decided_is_finished() {
     for (failpoint, is_applied) in [("before-prepare:2", false), ("after-prepare:2", true)] {
-        let shards = Shards::start(Mode::Cluster, Flavor::Redis, 2);
+        let shards = Shards::start(Mode::Cluster, Flavor::main(), 2);
         let doomed = setup(&shards).of(earlier()).env("WEFT_WAYS", "groups=on,last_agent=on").env("WEFT_FAILPOINT", failpoint);
         let (mut doomed, keys) = (doomed.start(), [(0, "a"), (1, "b"), (1, "c")].map(|(node, name)| shards.key_on(node, name)));
         let mut client = doomed.client();
@@ -167,7 +167,7 @@ fn what_a_last_agent_of_the_third_release_has_decided_is_finished() {
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn a_backup_finishes_what_a_release_has_prepared() {
     for mode in Mode::ALL {
-        let (shards, target) = (Shards::start(mode, Flavor::Redis, 3), Shards::fixed(Flavor::Redis, 2));
+        let (shards, target) = (Shards::start(mode, Flavor::main(), 3), Shards::fixed(Flavor::main(), 2));
         let (keys, operator) = (keys(&shards, 3, "k"), Operator::of(&shards));
         let mut doomed = setup(&shards).of(earlier()).env("WEFT_FAILPOINT", "before-commit").start();
         send_transaction(&mut doomed.client(), increments(&keys));
@@ -193,7 +193,7 @@ fn a_backup_of_the_recent_releases_is_restored_whole() {
         "FCALL one 0",
     ];
     for mode in Mode::ALL {
-        let (shards, target) = (Shards::start(mode, Flavor::Redis, 3), Shards::start(mode, Flavor::Redis, 2));
+        let (shards, target) = (Shards::start(mode, Flavor::main(), 3), Shards::start(mode, Flavor::main(), 2));
         let (keys, operator, theirs) = (keys(&shards, 3, "k"), Operator::of(&shards), setup(&shards).of(earlier()));
         let mut doomed = theirs.env("WEFT_FAILPOINT", "before-commit").start();
         let mut client = doomed.client();

@@ -16,7 +16,7 @@ fn start(setup: Setup) -> (Weft, SocketAddr) {
 #[test]
 fn redis_py_ioredis_node_redis_and_redis_rs_reach_all_shards_through_one_node() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let ((weft, address), keys) = (start(Weft::setup(&shards)), [0, 1, 2].map(|shard| shards.key_on(shard, "k")));
         let port = address.port().to_string();
         let run = |mut program: Command, args: &[&str]| {
@@ -35,7 +35,7 @@ fn redis_py_ioredis_node_redis_and_redis_rs_reach_all_shards_through_one_node() 
             assert_eq!(run(Command::new("redis-cli"), &["-c", "-p", &port, "INCR", key]), "14\n");
             server.client().must_bulk(&["GET", key], "14");
         }
-        let benchmark = Flavor::Valkey.program().canonicalize().unwrap().with_file_name("valkey-benchmark");
+        let benchmark = crate::support::in_tests(".venv/bin/valkey-server").canonicalize().unwrap().with_file_name("valkey-benchmark");
         run(Command::new(benchmark), &["--cluster", "-p", &port, "-c", "1", "-n", "100", "INCR", "counted"]);
         weft.client().must_bulk("GET counted", "100");
     }
@@ -43,7 +43,7 @@ fn redis_py_ioredis_node_redis_and_redis_rs_reach_all_shards_through_one_node() 
 
 #[test]
 fn the_replies_are_those_of_a_cluster_of_one_node() {
-    let shards = Shards::cluster(Flavor::Redis, 1);
+    let shards = Shards::cluster(Flavor::main(), 1);
     let node = shards.servers()[0].address();
     let (_weft, address) = start(Weft::setup(&shards).set("cluster_announce", node));
     let told = |mut client: Client| {
@@ -62,7 +62,7 @@ fn the_replies_are_those_of_a_cluster_of_one_node() {
 
 #[test]
 fn transactions_span_slots_there_and_other_endpoints_are_no_cluster() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let (weft, address) = start(Weft::setup(&shards));
     let mut client = Client::connect(address);
     client.must_ok("MULTI");

@@ -33,8 +33,8 @@ const CARTS: usize = 20;
 
 #[test]
 fn from_one_redis_they_migrate() {
-    let source = Shards::fixed(Flavor::Redis, 1);
-    let target = Shards::fixed(Flavor::Redis, 3);
+    let source = Shards::fixed(Flavor::main(), 1);
+    let target = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::start(&source);
     fill_carts(&weft);
     let mut commands = commands(Source { kind: SourceKind::Server, ..Source::default() });
@@ -55,7 +55,7 @@ fn from_one_redis_they_migrate() {
 
 #[test]
 fn from_a_weft_they_reshard() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::start(&shards);
     fill_carts(&weft);
     let [reshard] = <[String; 1]>::try_from(commands(Source { kind: SourceKind::Weft, ..Source::default() })).unwrap();

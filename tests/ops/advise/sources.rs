@@ -23,12 +23,12 @@ fn heard(server: SocketAddr, client: &mut Client, commands: &str) -> Value {
 #[test]
 fn it_says_when_a_server_sees_only_a_part_of_the_traffic() {
     let report_of = |server: &Server| heard(server.address(), &mut server.client(), "DBSIZE; PING");
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     assert!(!report_of(&shards.servers()[0]).to_string().contains("replica"));
     let replica = shards.follower_of(0);
     must_note(&report_of(&replica), "This server is a replica");
     must_note(&report_of(&shards.servers()[0]), "this server's replicas");
-    must_note(&report_of(&Shards::cluster(Flavor::Redis, 2).servers()[0]), "one node of a cluster");
+    must_note(&report_of(&Shards::cluster(Flavor::main(), 2).servers()[0]), "one node of a cluster");
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn it_says_when_a_log_seems_to_lack_lines() {
 
 #[test]
 fn it_needs_no_right_but_to_monitor() {
-    let server = Server::start(Flavor::Redis, &[]);
+    let server = Server::start(Flavor::main(), &[]);
     let mut client = server.client();
     client.must_ok("ACL SETUSER default -info -command -scan");
     let report = heard(server.address(), &mut client, "GET a; GET b");
@@ -58,7 +58,7 @@ fn it_asks_the_server_for_the_keys_of_newer_commands() {
 
 #[test]
 fn it_samples_each_database_with_a_few_reads() {
-    let server = Server::start(Flavor::Redis, &[]);
+    let server = Server::start(Flavor::main(), &[]);
     let mut client = server.client();
     let fill = "for n = 1, 15000 do redis.call('SET', 'a:' .. n, 1) end redis.call('SELECT', 5) \
                 for n = 1, 5000 do redis.call('SET', 'b:' .. n, 1) end return 1";
@@ -73,7 +73,7 @@ fn it_samples_each_database_with_a_few_reads() {
 
 #[test]
 fn it_knows_the_rules_of_a_weft() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("affinity", r#"["cart:{id}:*", bullmq]"#).start();
     let mut client = weft.client();
     assert!(client.call("INFO weft").text().unwrap().contains("\r\naffinity:cart:{id}:* bull:{queue}:*\r\n"));

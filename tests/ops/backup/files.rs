@@ -38,7 +38,7 @@ fn items(bytes: &[u8], piece: usize) -> Option<Vec<Item>> {
 
 #[test]
 fn a_backup_goes_through_a_pipe_and_only_a_whole_one_is_restored() {
-    let (shards, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 2));
+    let (shards, target) = (Shards::fixed(Flavor::main(), 1), Shards::fixed(Flavor::main(), 2));
     fill(&mut shards.servers()[0].client());
     let (operator, restoring) = (Operator::of(&shards), Operator::of(&target));
     let restore = format!("\"$0\" restore --config {} --from", restoring.path("proxy.yaml"));
@@ -58,17 +58,17 @@ fn a_backup_goes_through_a_pipe_and_only_a_whole_one_is_restored() {
 
 #[test]
 fn progress_is_a_bar_on_a_terminal() {
-    let backup = backup_of(Flavor::Redis, fill);
+    let backup = backup_of(Flavor::main(), fill);
     let (has_succeeded, printed) = shell(&backup, "TERM=xterm script -qec \"$0 backup --verify b --rate 4000\" /dev/null");
     assert!(has_succeeded && printed.contains("#] 100% ") && printed.lines().count() == 1, "{printed}");
 }
 
 #[test]
 fn the_snapshot_of_each_server_is_restored() {
-    for (flavor, policy) in [(Flavor::Redis, "volatile-lru"), (Flavor::Redis8, "volatile-lfu"), (Flavor::Valkey, "noeviction")] {
+    for (flavor, policy) in [(Flavor::Redis7, "volatile-lru"), (Flavor::Redis8, "volatile-lfu"), (Flavor::Valkey, "noeviction")] {
         let (server, target) = (Server::start(flavor, &["--maxmemory-policy", policy]), Shards::fixed(flavor, 1));
         let mut client = server.client();
-        values::fill(&mut client, !matches!(flavor, Flavor::Redis));
+        values::fill(&mut client, flavor != Flavor::Redis7);
         Operator::of(&target).must_run(&format!("restore --from {}", saved(&server)));
         for question in ["DEBUG DIGEST", "FUNCTION DUMP", "PEXPIRETIME text", "XPENDING stream group"] {
             target.servers()[0].client().must_reply(question, client.call(question));
@@ -105,7 +105,7 @@ fn a_snapshot_gives_the_servers_own_dumps_however_it_is_cut_and_no_damage_passes
 
 #[test]
 fn several_snapshots_are_merged_and_their_keys_are_selected_and_counted() {
-    let (server, target) = (Server::start(Flavor::Valkey, &[]), Shards::cluster(Flavor::Redis, 3));
+    let (server, target) = (Server::start(Flavor::Valkey, &[]), Shards::cluster(Flavor::Redis7, 3));
     let (mut client, operator) = (server.client(), Operator::of(&target));
     ["MSET a new other 1 __weft:u 1", "SELECT 3", "SET b 3"].into_iter().for_each(|command| client.must_ok(command));
     // As Redis 2.4 wrote them: a string, one that has expired, a sorted set and a zipmap.
@@ -128,9 +128,9 @@ fn several_snapshots_are_merged_and_their_keys_are_selected_and_counted() {
 
 #[test]
 fn the_base_of_an_append_only_file_is_rejected_under_any_name() {
-    let target = Shards::fixed(Flavor::Redis, 1);
+    let target = Shards::fixed(Flavor::main(), 1);
     let operator = Operator::of(&target);
-    for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
+    for flavor in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey] {
         let server = Server::start(flavor, &["--appendonly", "yes"]);
         server.client().must_ok("SET k v");
         let snapshot = saved(&server);

@@ -8,7 +8,7 @@ use crate::ops::copier::WAYS;
 /// Makes backups of shards in `mode`, while `trouble` acts on the shards, a weft and the command. Then restores and checks each.
 fn must_be_instants(mode: Mode, may_fail: bool, trouble: impl Fn(usize, &mut Shards, &mut Weft, &mut Process)) {
     let durable: &[&str] = if may_fail { &["--appendonly", "yes"] } else { &[] };
-    let mut shards = Shards::start_with(mode, Flavor::Redis, 3, durable);
+    let mut shards = Shards::start_with(mode, Flavor::main(), 3, durable);
     let (operator, mut wefts) = (Operator::of(&shards), [0, 1].map(|_| Weft::setup(&shards).set("workers", 1).start()));
     let mut backups: Vec<(String, [i64; TELLERS])> = Vec::new();
     Bank::run(wefts.each_ref().map(Weft::address), may_fail, |bank| {
@@ -26,7 +26,7 @@ fn must_be_instants(mode: Mode, may_fail: bool, trouble: impl Fn(usize, &mut Sha
             backups.push((folder, before));
         }
     });
-    let shapes = [Shards::fixed(Flavor::Valkey, 1), Shards::fixed(Flavor::Redis, 2), Shards::cluster(Flavor::Redis, 4)];
+    let shapes = [Shards::fixed(Flavor::Valkey, 1), Shards::fixed(Flavor::main(), 2), Shards::cluster(Flavor::main(), 4)];
     for ((folder, before), target) in backups.into_iter().zip(shapes.iter().cycle()) {
         println!("{}", operator.must_run(&format!("backup --verify {folder}")).trim_end());
         must_be_prefix(&mut restored(&folder, target).client(), before);
@@ -70,7 +70,7 @@ fn also_while_slots_move() {
 
 #[test]
 fn a_slot_that_is_half_moved_is_read_and_written_at_both_nodes() {
-    let [shards, target] = [0, 1].map(|_| Shards::cluster(Flavor::Redis, 3));
+    let [shards, target] = [0, 1].map(|_| Shards::cluster(Flavor::main(), 3));
     let (operator, home) = (Operator::of(&shards), shards.shard_of("t"));
     shards.servers()[home].client().must_ok("MSET {t}moved 1 {t}left 2");
     let [read, written] = [&shards, &target].map(|shards| Move::begin(shards, "t", home, (home + 1) % 3));
@@ -85,7 +85,7 @@ fn a_slot_that_is_half_moved_is_read_and_written_at_both_nodes() {
 fn what_trackers_do_not_hear_is_in_the_backup() {
     // With many streams, the copier does not keep all names.
     for (streams, way) in [(3, "--read stream"), (3, "--read scan"), (11_000, "--read scan")] {
-        let (shards, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 1));
+        let (shards, target) = (Shards::fixed(Flavor::main(), 1), Shards::fixed(Flavor::main(), 1));
         let mut client = shards.servers()[0].client();
         let mut each = |call: &str| client.must_nil(&["EVAL", &format!("for i = 1, {streams} do redis.call({call}) end"), "0"]);
         each("'XADD', i, 1, 'a', 1");
@@ -103,7 +103,7 @@ fn what_trackers_do_not_hear_is_in_the_backup() {
 
 #[test]
 fn a_script_over_shards_with_a_long_stream_causes_no_search_for_streams() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let (weft, [stream, other]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
     let fill = "for i = 1, 11000 do redis.call('XADD', '{' .. KEYS[1] .. '}' .. i, 1, 'a', 1) redis.call('XADD', KEYS[1], i, 'a', i) end";
     shards.servers()[0].client().must_nil(&["EVAL", fill, "1", &stream]);
@@ -118,7 +118,7 @@ fn a_script_over_shards_with_a_long_stream_causes_no_search_for_streams() {
 
 #[test]
 fn swapped_databases_make_it_begin_again() {
-    let (shards, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 1));
+    let (shards, target) = (Shards::fixed(Flavor::main(), 1), Shards::fixed(Flavor::main(), 1));
     shards.servers()[0].client().must_ok("SET k v");
     let (wire, operator, mut run) = held_before_cut(&shards, "--read auto");
     shards.servers()[0].client().must_ok("SWAPDB 0 4");
@@ -133,7 +133,7 @@ fn swapped_databases_make_it_begin_again() {
 
 #[test]
 fn a_pause_ends_by_itself_and_its_cut_is_dropped() {
-    let (shards, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 1));
+    let (shards, target) = (Shards::fixed(Flavor::main(), 1), Shards::fixed(Flavor::main(), 1));
     let (wire, operator) = behind_wire(&shards);
     shards.servers()[0].client().must_ok("SET k before");
     // Only a cut lists the gate. Any weft that comes to this port checks it.

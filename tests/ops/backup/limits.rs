@@ -6,11 +6,11 @@ use super::*;
 /// A backup after `script`, whose `noise()` gives 40 kB that do not compress.
 fn backup_after(script: &str) -> Operator {
     let noise = "local function noise() local t = {} for i = 1, 1000 do t[i] = redis.sha1hex(math.random()) end return table.concat(t) end";
-    backup_of(Flavor::Redis, |client| client.must_nil(&["EVAL", &format!("{noise} {script}"), "0"]))
+    backup_of(Flavor::main(), |client| client.must_nil(&["EVAL", &format!("{noise} {script}"), "0"]))
 }
 
 fn limited(setting: &str, value: &str) -> Shards {
-    Shards::fixed_with(Flavor::Redis, 1, &[setting, value, "--rename-command", "CONFIG", ""])
+    Shards::fixed_with(Flavor::main(), 1, &[setting, value, "--rename-command", "CONFIG", ""])
 }
 
 #[test]
@@ -38,6 +38,6 @@ fn a_target_with_too_little_memory_stays_empty_and_open() {
 #[test]
 fn a_server_that_gets_no_key_for_longer_than_its_timeout_stays_connected() {
     let backup = backup_after("for i = 1, 120 do redis.call('SET', '{k}' .. i, 1) end");
-    let target = Shards::fixed_with(Flavor::Redis, 2, &["--timeout", "2"]);
+    let target = Shards::fixed_with(Flavor::main(), 2, &["--timeout", "2"]);
     assert!(Operator::of(&target).must_run(&format!("restore --from {} --rate 30", backup.path("b"))).contains("120 keys restored"));
 }

@@ -7,7 +7,7 @@ use super::*;
 fn selected_keys_replace_those_that_serve_and_wait_for_their_locks() {
     let backup = backup_of(Flavor::Redis8, |client| client.must_ok("MSET user:1 10 user:2 20 other old"));
     for mode in Mode::ALL {
-        let target = Shards::start(mode, Flavor::Redis, 3);
+        let target = Shards::start(mode, Flavor::main(), 3);
         let far = target.key_on((target.shard_of("user:1") + 1) % 3, "far");
         abandon(&target, "before-commit", &["SET other new".into(), "SET user:3 3".into()], &["INCR user:1".into(), format!("INCR {far}")]);
         let (operator, restore) = (Operator::of(&target), format!("restore --from {} --match user:*", backup.path("b")));
@@ -23,14 +23,14 @@ fn selected_keys_replace_those_that_serve_and_wait_for_their_locks() {
 
 #[test]
 fn a_pending_transaction_is_finished_for_the_selected_keys_only() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let far = shards.key_on(1 - shards.shard_of("k"), "far");
     let commands = ["INCR {k}from".into(), "RENAME {k}from k".into(), "LPOP k".into(), format!("INCR {far}")];
     abandon(&shards, "before-commit", &["SET {k}from 5 PXAT 4000000000000".into()], &commands);
     let operator = Operator::of(&shards);
     operator.must_run(&format!("{BACKUP} b"));
     for flag in ["", " --live"] {
-        let target = Shards::fixed(Flavor::Redis, 3);
+        let target = Shards::fixed(Flavor::main(), 3);
         let log = Operator::of(&target).must_run(&format!("restore --from {} --match k{flag} --dry-run", operator.path("b")));
         assert!(log.contains("would create `k` in database 0, unless") && log.contains("and 1 created"), "{log}");
         assert!(target.internal_keys().is_empty() && target.client_keys().is_empty());
@@ -44,9 +44,9 @@ fn a_pending_transaction_is_finished_for_the_selected_keys_only() {
 
 #[test]
 fn a_dry_run_names_the_keys_and_changes_none() {
-    let backup = backup_of(Flavor::Redis, |client| client.must_ok("MSET user:1 old user:2 old other old"));
+    let backup = backup_of(Flavor::main(), |client| client.must_ok("MSET user:1 old user:2 old other old"));
     for mode in Mode::ALL {
-        let target = Shards::start(mode, Flavor::Redis, 2);
+        let target = Shards::start(mode, Flavor::main(), 2);
         let mut client = target.servers()[target.shard_of("user:1")].client();
         client.must_ok("SET user:1 new");
         let log = Operator::of(&target).must_run(&format!("restore --from {} --match user:* --live --dry-run", backup.path("b")));
@@ -60,8 +60,8 @@ fn a_dry_run_names_the_keys_and_changes_none() {
 
 #[test]
 fn a_missing_temporary_folder_is_found_before_anything_is_restored() {
-    let backup = backup_of(Flavor::Redis, |client| client.must_ok("SET key 1"));
-    let target = Shards::fixed(Flavor::Redis, 1);
+    let backup = backup_of(Flavor::main(), |client| client.must_ok("SET key 1"));
+    let target = Shards::fixed(Flavor::main(), 1);
     let operator = Operator::of(&target);
     let mut command = std::process::Command::new(crate::support::binary());
     command.args(["restore", "--live", "--match", "*", "--config", &operator.path("proxy.yaml"), "--from", &backup.path("b")]);

@@ -28,7 +28,7 @@ pub(super) fn must_refuse(backup: &Operator, target: &Shards, words: &str) {
 
 #[test]
 fn a_backup_is_for_its_owner_and_is_refused_if_its_end_is_damaged_or_missing() {
-    let (backup, target) = (backup_of(Flavor::Redis, fill), Shards::fixed(Flavor::Redis, 2));
+    let (backup, target) = (backup_of(Flavor::main(), fill), Shards::fixed(Flavor::main(), 2));
     let file = backup.path("b/backup.weft");
     assert_eq!([backup.path("b"), file.clone()].map(|path| fs::metadata(path).unwrap().permissions().mode() & 0o777), [0o700, 0o600]);
     assert!(backup.must_run("backup --verify b").contains("Records of keys: 2000;"));
@@ -43,11 +43,11 @@ fn a_backup_is_for_its_owner_and_is_refused_if_its_end_is_damaged_or_missing() {
 
 #[test]
 fn a_target_is_refused_if_it_has_data_or_cannot_hold_a_value() {
-    let (target, cluster) = (Shards::fixed(Flavor::Redis, 2), Shards::cluster(Flavor::Redis, 3));
+    let (target, cluster) = (Shards::fixed(Flavor::Redis7, 2), Shards::cluster(Flavor::Redis7, 3));
     must_refuse(&backup_of(Flavor::Redis8, |client| drop(values::fill(client, true))), &target, "`small` in database 0: its fields expire");
     must_refuse(&backup_of(Flavor::Redis8, |client| client.must_int("VADD near VALUES 2 1 1 a", 1)), &cluster, "cannot copy `near`");
     let in_database = |client: &mut Client| ["SELECT 3", "SET k v"].into_iter().for_each(|command| client.must_ok(command));
-    let backup = backup_of(Flavor::Redis, in_database);
+    let backup = backup_of(Flavor::main(), in_database);
     must_refuse(&backup, &cluster, "keys in database 3");
     in_database(&mut target.servers()[1].client());
     must_refuse(&backup, &target, "`s1` is not empty: it has `k` in database 3");
@@ -55,10 +55,10 @@ fn a_target_is_refused_if_it_has_data_or_cannot_hold_a_value() {
 
 #[test]
 fn no_weft_serves_a_restore_that_was_cut_short_and_the_next_one_replaces_it() {
-    let other = backup_of(Flavor::Redis, |client| (0..2000).for_each(|number| client.must_ok(&format!("SET other:{number} v"))));
-    let backup = backup_of(Flavor::Redis, fill);
+    let other = backup_of(Flavor::main(), |client| (0..2000).for_each(|number| client.must_ok(&format!("SET other:{number} v"))));
+    let backup = backup_of(Flavor::main(), fill);
     for mode in Mode::ALL {
-        let target = Shards::start(mode, Flavor::Redis, 3);
+        let target = Shards::start(mode, Flavor::main(), 3);
         let (operator, weft) = (Operator::of(&target), Weft::start(&target));
         weft.client().must_nil("GET k:1");
         let mut run = operator.begin(&format!("restore --from {} --rate 20", other.path("b")));
@@ -76,7 +76,7 @@ fn no_weft_serves_a_restore_that_was_cut_short_and_the_next_one_replaces_it() {
 
 #[test]
 fn a_file_that_cannot_grow_leaves_no_backup() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     fill(&mut shards.servers()[0].client());
     let operator = Operator::of(&shards);
     let limited = format!("trap '' XFSZ; ulimit -f 1; exec \"$0\" {BACKUP} b");
@@ -88,7 +88,7 @@ fn a_file_that_cannot_grow_leaves_no_backup() {
 
 #[test]
 fn functions_that_it_may_not_read_are_not_left_out() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut client = shards.servers()[0].client();
     values::fill(&mut client, false);
     client.must_ok("ACL SETUSER default -function");
@@ -97,7 +97,7 @@ fn functions_that_it_may_not_read_are_not_left_out() {
 
 #[test]
 fn an_address_is_taken_for_no_path() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let operator = Operator::of(&shards);
     operator.must_run(&format!("{BACKUP} ./s3://kept/at-12:30"));
     let options = "backup --verify,restore --from,--config,check --config,check --import,doctor --config,dev --server,\

@@ -15,7 +15,7 @@ fn stopped_midway(shards: &Shards, way: &str) -> (Operator, Process) {
 }
 
 fn filled(mode: Mode, options: &[&str]) -> Shards {
-    let shards = Shards::start_with(mode, Flavor::Redis, 3, options);
+    let shards = Shards::start_with(mode, Flavor::main(), 3, options);
     let mut servers = Vec::from_iter(shards.servers().iter().map(|server| server.client()));
     (0..FILLED).map(|number| format!("k:{number}")).for_each(|key| servers[shards.shard_of(&key)].must_ok(&["SET", &key, &key]));
     shards
@@ -31,7 +31,7 @@ fn must_report_loss(operator: &Operator, run: &mut Process) {
 #[test]
 fn a_shard_that_restarts_empty_ends_the_backup_and_its_keys_are_kept() {
     for (mode, way) in Mode::ALL.into_iter().flat_map(|mode| WAYS.map(|way| (mode, way))) {
-        let (mut shards, target) = (filled(mode, &[]), Shards::fixed(Flavor::Redis, 1));
+        let (mut shards, target) = (filled(mode, &[]), Shards::fixed(Flavor::main(), 1));
         let lost = Vec::from_iter(shards.client_keys().into_iter().filter(|(shard, _)| *shard == 0).map(|(_, key)| key));
         let (operator, mut run) = stopped_midway(&shards, way);
         shards.server(0).restart();
@@ -54,7 +54,7 @@ fn so_does_one_whose_stream_was_read_to_its_end() {
         wire.cut_all();
         must_report_loss(&operator, &mut run);
         let kept = run.log().lines().find_map(|line| Some(operator.path(line.split_once(" has the keys that were read")?.0))).unwrap();
-        let target = Shards::fixed(Flavor::Redis, 1);
+        let target = Shards::fixed(Flavor::main(), 1);
         Operator::of(&target).must_run(&format!("restore --from {kept}"));
         must_be_filled(&mut target.servers()[0].client());
     }
@@ -81,7 +81,7 @@ fn so_does_a_new_append_only_file() {
 #[test]
 fn shards_that_restart_with_all_their_keys_do_not() {
     for (mode, way) in Mode::ALL.into_iter().flat_map(|mode| WAYS.map(|way| (mode, way))) {
-        let (mut shards, target) = (filled(mode, &[]), Shards::fixed(Flavor::Redis, 1));
+        let (mut shards, target) = (filled(mode, &[]), Shards::fixed(Flavor::main(), 1));
         shards.servers()[0].save();
         let (operator, mut run) = stopped_midway(&shards, way);
         shards.servers()[2].save();
@@ -97,7 +97,7 @@ fn shards_that_restart_with_all_their_keys_do_not() {
 #[test]
 fn shards_that_cannot_save_or_are_paused_are_read() {
     for mode in Mode::ALL {
-        let (shards, target) = (filled(mode, &["--save", "9999 9999"]), Shards::fixed(Flavor::Redis, 1));
+        let (shards, target) = (filled(mode, &["--save", "9999 9999"]), Shards::fixed(Flavor::main(), 1));
         let (operator, mut server) = (Operator::of(&shards), shards.servers()[0].client());
         std::fs::create_dir(server.call("CONFIG GET dir").items().unwrap()[1].text().unwrap() + "/dump.rdb").unwrap();
         server.call("BGSAVE");
@@ -112,7 +112,7 @@ fn shards_that_cannot_save_or_are_paused_are_read() {
 #[test]
 fn a_promoted_replica_must_have_the_writes_of_before_the_backup() {
     for is_behind in [false, true] {
-        let shards = Shards::fixed(Flavor::Redis, 1);
+        let shards = Shards::fixed(Flavor::main(), 1);
         let (replica, mut primary) = (shards.follower_of(0), shards.servers()[0].client());
         if is_behind {
             replica.client().must_ok("REPLICAOF NO ONE");

@@ -29,7 +29,7 @@ fn with_writes(target: &Shards, writes: &str) -> Operator {
 
 #[test]
 fn the_last_state_of_a_key_in_format_1_is_restored_and_counted_once() {
-    let target = Shards::fixed(Flavor::Redis, 2);
+    let target = Shards::fixed(Flavor::main(), 2);
     let key = |head, text: &str| [words(head), vec![weft_redis::dump::of_string(text.as_bytes()).to_vec()]].concat();
     let records =
         [key("K 0 a 9", "1"), key("K 0 b 0", "1"), key("K 0 c 0", "1"), key("K 0 a 0", "2"), words("K 0 b 0 "), key("K 0 c 9", "2")];
@@ -61,7 +61,7 @@ fn nothing_expires_between_writes_and_their_keys_may_lie_apart() {
 
 #[test]
 fn a_write_that_the_target_lacks_matters_only_to_the_keys_that_depend_on_it() {
-    let (target, writes) = (Shards::fixed(Flavor::Redis, 2), "VADD a VALUES 2 1 1 e,RENAME a b,SET a 1");
+    let (target, writes) = (Shards::fixed(Flavor::main(), 2), "VADD a VALUES 2 1 1 e,RENAME a b,SET a 1");
     let operator = with_writes(&target, writes);
     operator.must_fail("restore --from b", "nothing is restored: `b` in database 0 needs VADD, which these servers lack");
     assert!(operator.must_run("restore --from b --match a").contains("1 key restored"));
@@ -71,13 +71,13 @@ fn a_write_that_the_target_lacks_matters_only_to_the_keys_that_depend_on_it() {
 
 #[test]
 fn the_hincrbyfloat_of_redis_8_is_restored_where_fields_cannot_expire() {
-    let target = Shards::fixed(Flavor::Redis, 1);
+    let target = Shards::fixed(Flavor::main(), 1);
     restored(&with_writes(&target, "HSETEX h KEEPTTL FIELDS 1 f 1.5").path("b"), &target).client().must_bulk("HGET h f", "1.5");
 }
 
 #[test]
 fn a_write_that_the_target_rejects_fails_the_restore_but_costs_no_other_key() {
-    let target = Shards::fixed(Flavor::Redis, 2);
+    let target = Shards::fixed(Flavor::main(), 2);
     with_writes(&target, "XADD s 1-1 a 1,XTRIM s MAXLEN 0 KEEPREF,INCR n").must_fail("restore --from b", "rejected 1 writes of the backup");
     let weft = crate::support::Weft::start(&target);
     weft.client().must_bulk("GET n", "1");
@@ -86,7 +86,7 @@ fn a_write_that_the_target_rejects_fails_the_restore_but_costs_no_other_key() {
 
 #[test]
 fn a_flush_is_of_one_source() {
-    let target = Shards::fixed(Flavor::Redis, 2);
+    let target = Shards::fixed(Flavor::main(), 2);
     let records = "W 0 SET a 1,O 1,W 0 MSET b 2 c 3,W 0 FLUSHDB,W 0 INCRBY b 2,W 0 COPY b d,O 2,W 5 INCR e,W 0 FLUSHALL";
     let operator = with_file(&target, 2, &Vec::from_iter(records.split(',').map(words)));
     assert!(operator.must_run("restore --from b").contains("3 keys restored, 0 expired, 0 left out"));

@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn a_large_busy_key_is_read_once_or_is_named_before_any_client_is_held() {
-    let source = Shards::fixed(Flavor::Redis, 1);
+    let source = Shards::fixed(Flavor::main(), 1);
     let (operator, server) = (Operator::of(&source), &source.servers()[0]);
     repeat(server, 300_000, "'ZADD', 'board', i, 'player:' .. i");
     let mut client = server.client();
@@ -36,7 +36,7 @@ fn a_backup_evicts_no_key_and_touches_none() {
         backup.must_succeed(PATIENCE);
         assert_eq!(figure(server, "evicted_keys"), 0);
         assert!(matches!(client.call("OBJECT IDLETIME login:7"), Reply::Integer(4990..)));
-        let target = Shards::fixed(Flavor::Redis, 1);
+        let target = Shards::fixed(Flavor::main(), 1);
         let weft = restored(&operator.path(folder), &target);
         for read in "LLEN list,LINDEX list 3333,SCARD set,HLEN hash,HGET hash 77,ZRANGE sorted 3333 3333,BITCOUNT text".split(',') {
             weft.client().must_reply(read, client.call(read));
@@ -46,7 +46,7 @@ fn a_backup_evicts_no_key_and_touches_none() {
 
 #[test]
 fn a_first_pass_ends_while_clients_change_keys_faster_than_it_reads() {
-    let source = Shards::fixed(Flavor::Redis, 1);
+    let source = Shards::fixed(Flavor::main(), 1);
     let (operator, server) = (Operator::of(&source), &source.servers()[0]);
     repeat(server, 500, "'SET', i, i");
     let mut backup = operator.until("backup --to b --hold-ms 60000 --read scan --rate 1000", "reading ");
@@ -65,7 +65,7 @@ fn a_first_pass_ends_while_clients_change_keys_faster_than_it_reads() {
 #[test]
 fn a_write_costs_the_same_however_many_databases_have_keys() {
     for way in WAYS {
-        let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::Redis, 1));
+        let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::main(), 1));
         let (operator, server, copy) = (Operator::of(&source), &source.servers()[0], &target.servers()[0]);
         repeat(server, 15, "'SELECT', i) redis.call('SET', 'one', 1");
         let _mover = operator.until(&format!("{} {way}", to(&target)), FOLLOWS);
@@ -125,7 +125,7 @@ fn has_reader(server: &Server) -> bool {
 
 #[test]
 fn a_server_does_not_wait_for_the_reader_to_shut_down() {
-    for (flavor, delay) in [(Flavor::Redis, "0"), (Flavor::Valkey, "0"), (Flavor::Redis8, "600")] {
+    for (flavor, delay) in [(Flavor::Redis7, "0"), (Flavor::Valkey, "0"), (Flavor::Redis8, "600")] {
         let mut shards = Shards::fixed_with(flavor, 1, &["--shutdown-timeout", "600", "--repl-diskless-sync-delay", delay]);
         repeat(&shards.servers()[0], 100, "'SET', i, i");
         let operator = Operator::of(&shards);

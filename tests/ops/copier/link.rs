@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn the_reader_confirms_no_write_and_goes_on_from_its_offset() {
-    for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
+    for flavor in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey] {
         let [source, target] = [(); 2].map(|()| Shards::fixed(flavor, 1));
         let ((wire, operator), server) = (behind_wire(&source), &source.servers()[0]);
         let (mover, mut client) = (operator.until(&to(&target), FOLLOWS), server.client());
@@ -24,7 +24,7 @@ fn the_reader_confirms_no_write_and_goes_on_from_its_offset() {
 
 #[test]
 fn writes_for_a_target_that_stalls_do_not_wait_at_the_source() {
-    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::Redis, 1));
+    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::main(), 1));
     let (operator, server) =
         (Operator::with(&format!("topology: {}\nupstream: {{reply_timeout_ms: 60000}}", source.topology())), &source.servers()[0]);
     let _mover = operator.until(&to(&target), FOLLOWS);
@@ -38,7 +38,7 @@ fn writes_for_a_target_that_stalls_do_not_wait_at_the_source() {
 
 #[test]
 fn a_backup_reads_a_replica_whose_snapshot_is_a_file() {
-    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::Redis, 1));
+    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::main(), 1));
     let (replica, mut client) = (source.follower_of(0), source.servers()[0].client());
     replica.client().must_ok("CONFIG SET repl-diskless-sync no");
     run(&mut client, "SELECT 3,INCR n");
@@ -55,7 +55,7 @@ fn a_backup_reads_a_replica_whose_snapshot_is_a_file() {
 fn each_side_is_read_in_the_way_that_it_allows() {
     let (renamed, forbidden) = (["--rename-command", "PSYNC", ""], ["--user", "default", "on", "nopass", "~*", "&*", "+@all", "-replconf"]);
     for (options, ways) in [([&renamed[..], &[]], "by the by"), ([&[], &forbidden[..]], "the by the")] {
-        let [source, target] = options.map(|options| Shards::fixed_with(Flavor::Redis, 1, options));
+        let [source, target] = options.map(|options| Shards::fixed_with(Flavor::main(), 1, options));
         let (operator, weft) = (Operator::of(&source), Weft::start(&source));
         run(&mut weft.client(), "XADD x 1 a 1,XADD x 2 a 2,XGROUP CREATE x g 0");
         let mover = operator.until(&to(&target), FOLLOWS);
@@ -71,7 +71,7 @@ fn each_side_is_read_in_the_way_that_it_allows() {
 
 #[test]
 fn the_stream_is_not_read_where_that_would_stand_in_for_a_replica_or_is_refused() {
-    let source = Shards::fixed_with(Flavor::Redis, 1, &["--min-replicas-to-write", "1"]);
+    let source = Shards::fixed_with(Flavor::main(), 1, &["--min-replicas-to-write", "1"]);
     let (operator, _replica) = (Operator::of(&source), source.follower_of(0));
     let told = operator.must_run(&format!("{BACKUP} b"));
     assert!(told.contains("`min-replicas-to-write`") && told.contains("reading by SCAN"), "{told}");

@@ -15,7 +15,7 @@ fn a_backup_begins_again_if_its_replica_leaves_the_primary() {
     let (closed, _reserved) = reserved_port();
     let foreign = format!("REPLICAOF NO ONE,SET foreign {}", "x".repeat(1000));
     for departure in [&foreign, "REPLICAOF NO ONE", &format!("REPLICAOF 127.0.0.1 {closed}")] {
-        let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::Redis, 1));
+        let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::main(), 1));
         let replica = source.follower_of(0);
         let mut primary = source.servers()[0].client();
         primary.must_int("INCR n", 1);
@@ -31,7 +31,7 @@ fn a_backup_begins_again_if_its_replica_leaves_the_primary() {
 
 #[test]
 fn a_switch_has_the_writes_that_a_promoted_replica_has_missed() {
-    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::Redis, 1));
+    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::main(), 1));
     let replica = source.follower_of(0);
     let operator = Operator::of(&source);
     let weft = Weft::start(&source);
@@ -57,7 +57,7 @@ fn backup_beside(page: &StatusPage, file: &str) -> String {
 
 #[test]
 fn a_tool_is_not_read_and_only_a_replica_gets_the_password() {
-    let source = Shards::fixed(Flavor::Redis, 1);
+    let source = Shards::fixed(Flavor::main(), 1);
     let primary = &source.servers()[0];
     let replica = source.follower_of(0);
     let page = StatusPage::open();
@@ -87,7 +87,7 @@ fn a_tool_is_not_read_and_only_a_replica_gets_the_password() {
 
 #[test]
 fn a_replica_with_writes_of_its_own_is_not_read() {
-    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::Redis, 1));
+    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::main(), 1));
     let replica = source.follower_of(0);
     source.servers()[0].client().must_ok("SET n 2");
     run(&mut replica.client(), "CONFIG SET replica-read-only no,SET foreign 1");
@@ -100,7 +100,7 @@ fn a_replica_with_writes_of_its_own_is_not_read() {
 
 #[test]
 fn a_restore_waits_for_no_tool_that_a_transaction_would_not_wait_for() {
-    let cluster = Shards::cluster(Flavor::Redis, 1);
+    let cluster = Shards::cluster(Flavor::main(), 1);
     let operator = Operator::of(&cluster);
     operator.must_run(&format!("{BACKUP} b"));
     let (closed, _reserved) = reserved_port();

@@ -37,8 +37,8 @@ fn must_be_same(found: &[(String, Reply)], expected: &[(String, Reply)]) {
 }
 
 const PAIRS: [(Flavor, Flavor, Mode, usize); 3] = [
-    (Flavor::Redis, Flavor::Valkey, Mode::Cluster, 1),
-    (Flavor::Redis8, Flavor::Redis, Mode::Static, 2),
+    (Flavor::Redis7, Flavor::Valkey, Mode::Cluster, 1),
+    (Flavor::Redis8, Flavor::Redis7, Mode::Static, 2),
     (Flavor::Valkey, Flavor::Redis8, Mode::Static, 2),
 ];
 
@@ -111,7 +111,7 @@ fn what_expires_at_the_target_before_its_prolongation_arrives_is_not_lost() {
 
 #[test]
 fn a_queue_whose_lists_land_apart_and_a_group_are_followed_without_reading_a_key() {
-    let (source, target) = (Shards::fixed(Flavor::Redis, 1), Shards::cluster(Flavor::Redis, 3));
+    let (source, target) = (Shards::fixed(Flavor::main(), 1), Shards::cluster(Flavor::main(), 3));
     let (operator, server) = (Operator::of(&source), &source.servers()[0]);
     repeat(server, 3000, "'RPUSH', 'waiting', i");
     run(&mut server.client(), "EXPIRE waiting 9000,XGROUP CREATE events g 0 MKSTREAM");
@@ -129,7 +129,7 @@ fn a_queue_whose_lists_land_apart_and_a_group_are_followed_without_reading_a_key
 
 #[test]
 fn a_switch_discards_what_was_made_from_a_key_that_was_written_past_weft() {
-    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::Redis, 1));
+    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::main(), 1));
     let (operator, [mut client, mut past]) = (Operator::of(&source), [&source, &target].map(|side| side.servers()[0].client()));
     client.must_int("RPUSH waiting a b", 2);
     let _mover = operator.until(&to(&target), FOLLOWS);
@@ -141,7 +141,7 @@ fn a_switch_discards_what_was_made_from_a_key_that_was_written_past_weft() {
 
 #[test]
 fn a_copy_that_begins_again_does_not_build_on_the_earlier_one() {
-    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::Redis, 1));
+    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::main(), 1));
     let ((wire, operator), mut client) = (behind_wire(&source), source.servers()[0].client());
     run(&mut client, "RPUSH again old,SET gone v");
     operator.until(&to(&target), FOLLOWS).kill();
@@ -158,7 +158,7 @@ fn a_copy_that_begins_again_does_not_build_on_the_earlier_one() {
 #[test]
 fn a_cache_that_is_flushed_at_one_shard_again_and_again_ends_no_copy() {
     for way in WAYS {
-        let [source, target, other] = [2, 3, 1].map(|count| Shards::fixed(Flavor::Redis, count));
+        let [source, target, other] = [2, 3, 1].map(|count| Shards::fixed(Flavor::main(), count));
         let (operator, weft, mut cache) = (Operator::of(&source), Weft::start(&source), source.servers()[0].client());
         let [flushed, kept] = [0, 1].map(|shard| source.key_on(shard, "page"));
         crate::ops::reshard::fill(&mut weft.client());

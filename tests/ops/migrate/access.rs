@@ -14,7 +14,7 @@ fn operator(source: &Shards, overrides: &str) -> Operator {
 
 #[test]
 fn a_weft_gets_the_targets_login_by_a_reload_and_no_server_stores_it() {
-    let (source, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 1));
+    let (source, target) = (Shards::fixed(Flavor::main(), 1), Shards::fixed(Flavor::main(), 1));
     let (mut weft, mut admin) = (Weft::start(&source), target.servers()[0].client());
     ["ACL SETUSER mover on >s3cret ~* &* +@all", "CONFIG SET requirepass other"].into_iter().for_each(|command| admin.must_ok(command));
     admin.must_ok("AUTH other");
@@ -46,7 +46,7 @@ fn a_weft_gets_the_targets_login_by_a_reload_and_no_server_stores_it() {
 
 #[test]
 fn keys_go_from_a_plain_server_to_a_cluster_with_tls_and_back() {
-    let (source, authority) = (Shards::fixed(Flavor::Redis, 1), Authority::new());
+    let (source, authority) = (Shards::fixed(Flavor::main(), 1), Authority::new());
     let (_target, ports) = Shards::with_tls(Mode::Cluster, 3, &authority);
     let [ca, certificate, key] = ["ca.crt", "shard.crt", "shard.key"].map(|name| authority.file(name));
     let tls = format!("tls: true, tls_ca_cert_file: {ca:?}, tls_cert_file: {certificate:?}, tls_key_file: {key:?}");

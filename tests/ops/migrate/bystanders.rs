@@ -37,7 +37,7 @@ fn stream_reader(server: &Server) -> Client {
 
 #[test]
 fn no_switch_waits_for_a_tool_that_reads_the_replication_stream() {
-    let [source, added, target] = [(); 3].map(|()| Shards::fixed(Flavor::Redis, 1));
+    let [source, added, target] = [(); 3].map(|()| Shards::fixed(Flavor::main(), 1));
     let (operator, _tools) = (Operator::of(&source), [&source, &added, &target].map(|shards| stream_reader(&shards.servers()[0])));
     let mut past = source.servers()[0].client();
     fill(&mut past);
@@ -50,7 +50,7 @@ fn no_switch_waits_for_a_tool_that_reads_the_replication_stream() {
 
 #[test]
 fn a_tool_does_not_confirm_in_place_of_a_replica() {
-    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::Redis, 1));
+    let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::main(), 1));
     let (operator, mut replica) = (Operator::of(&source), target.follower_of(0));
     let (_mover, mut tool) = (operator.until(&to(&target), FOLLOWS), stream_reader(&target.servers()[0]));
     tool.send("REPLCONF ACK 1000000000");

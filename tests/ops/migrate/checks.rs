@@ -6,7 +6,7 @@ use crate::support::Server;
 
 #[test]
 fn it_does_not_begin_if_the_target_cannot_take_the_keys() {
-    let (source, cluster) = (Shards::fixed(Flavor::Redis8, 1), Shards::cluster(Flavor::Redis, 3));
+    let (source, cluster) = (Shards::fixed(Flavor::Redis8, 1), Shards::cluster(Flavor::Redis7, 3));
     let (operator, mut client) = (Operator::of(&source), source.servers()[0].client());
     let address = client.local_address().to_string();
     for (writes, words) in [
@@ -32,8 +32,8 @@ fn it_does_not_begin_if_the_target_cannot_take_the_keys() {
 
 #[test]
 fn a_database_that_only_the_sweeper_has_visited_is_not_in_use() {
-    let source = Shards::fixed(Flavor::Redis, 1);
-    let target = Shards::cluster(Flavor::Redis, 3);
+    let source = Shards::fixed(Flavor::main(), 1);
+    let target = Shards::cluster(Flavor::main(), 3);
     let weft = Weft::setup(&source).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
     let mut direct = source.servers()[0].client();
     direct.must_ok("SELECT 15");
@@ -51,7 +51,7 @@ fn a_database_that_only_the_sweeper_has_visited_is_not_in_use() {
 
 #[test]
 fn a_weft_of_an_earlier_version_makes_it_refuse() {
-    let [source, target] = [0, 1].map(|_| Shards::fixed(Flavor::Redis, 1));
+    let [source, target] = [0, 1].map(|_| Shards::fixed(Flavor::main(), 1));
     let mut earlier = source.servers()[0].client();
     earlier.must_ok("CLIENT SETNAME weft-0123456789abcdef-da39a3ee5e6b");
     Operator::of(&source).must_fail(&to(&target), &format!("the weft at {} is of a version", earlier.local_address()));
@@ -63,7 +63,7 @@ fn a_weft_of_an_earlier_version_makes_it_refuse() {
 
 #[test]
 fn no_reshard_and_no_other_migration_begins_meanwhile() {
-    let (scene, other) = (Scene::start(Mode::Static), Server::start(Flavor::Redis, &[]));
+    let (scene, other) = (Scene::start(Mode::Static), Server::start(Flavor::main(), &[]));
     scene.operator.must_fail(&format!("reshard --add new={}", other.address()), "a migration is under way");
     scene.operator.must_fail(&format!("migrate --to {}", other.address()), "a migration to other servers");
     scene.operator.must_run(SWITCH);
@@ -83,7 +83,7 @@ fn it_does_not_switch_while_a_weft_cannot_reach_the_target() {
 #[test]
 fn a_switch_finds_a_weft_whose_user_may_not_name_its_connections() {
     let user = ["--user", "app", "on", ">secret", "~*", "&*", "+@all", "-client|setname"];
-    for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
+    for flavor in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey] {
         let [source, target] = [0, 1].map(|_| Shards::fixed_with(flavor, 1, &user));
         let mut weft = Weft::setup(&source).set("upstream.username", "app").set("upstream.password", "secret").start();
         let mut client = weft.client();
@@ -102,7 +102,7 @@ fn a_switch_finds_a_weft_whose_user_may_not_name_its_connections() {
 #[test]
 fn a_weft_whose_user_may_not_name_its_connections_follows_to_a_cluster_and_back() {
     let user = ["--user", "app", "on", ">secret", "~*", "&*", "+@all", "-client|setname"];
-    let (source, target) = (Shards::fixed_with(Flavor::Redis, 1, &user), Shards::start_with(Mode::Cluster, Flavor::Redis, 3, &user));
+    let (source, target) = (Shards::fixed_with(Flavor::main(), 1, &user), Shards::start_with(Mode::Cluster, Flavor::main(), 3, &user));
     let weft = Weft::setup(&source).set("upstream.username", "app").set("upstream.password", "secret").start();
     let (mut client, operator) = (weft.client(), Operator::of(&source));
     let _mover = operator.until(&to(&target), FOLLOWS);

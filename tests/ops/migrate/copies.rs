@@ -5,7 +5,7 @@ use crate::support::{FaultProxy, Server};
 
 /// A server that has started from a new snapshot of `original`.
 fn copy_of(original: &Server) -> Server {
-    let mut copy = Server::start(Flavor::Redis, &[]);
+    let mut copy = Server::start(Flavor::main(), &[]);
     original.save();
     std::fs::copy(snapshot(original), snapshot(&copy)).unwrap();
     copy.restart();
@@ -35,7 +35,7 @@ const SERVE: &str = "--config proxy.yaml";
 
 /// A shard `s0` with keys, after a reshard has added `s1`.
 fn resharded() -> (Shards, Server) {
-    let (first, added) = (Shards::fixed(Flavor::Redis, 1), Server::start(Flavor::Redis, &[]));
+    let (first, added) = (Shards::fixed(Flavor::main(), 1), Server::start(Flavor::main(), &[]));
     fill(&mut first.servers()[0].client());
     Operator::of(&first).must_run(&format!("reshard --add s1={} --weights s0=9 --hold-ms 5000", added.address()));
     (first, added)
@@ -50,7 +50,7 @@ fn a_snapshot_of_a_migration_is_refused_by_every_command_until_it_is_detached() 
         must_refuse(&tester, args, &cause);
     }
     ["doctor", "check --shards"].iter().for_each(|command| must_refuse(&tester, &format!("{command} {SERVE}"), &cause));
-    let staging = Shards::fixed(Flavor::Redis, 1);
+    let staging = Shards::fixed(Flavor::main(), 1);
     drop(Weft::start(&staging));
     let refreshed = &staging.servers()[0];
     scene.source.servers()[0].client().must_ok("CONFIG SET repl-diskless-sync-delay 0");
@@ -114,7 +114,7 @@ fn copies_of_all_shards_serve_but_neither_beside_originals_nor_for_a_change() {
 
 #[test]
 fn a_running_weft_does_not_follow_a_snapshot_that_its_server_loads() {
-    let ((first, _added), mut test) = (resharded(), Shards::fixed(Flavor::Redis, 1));
+    let ((first, _added), mut test) = (resharded(), Shards::fixed(Flavor::main(), 1));
     let mut weft = Weft::setup(&test).set("upstream.reply_timeout_ms", 1000).start();
     first.servers()[0].save();
     std::fs::copy(snapshot(&first.servers()[0]), snapshot(&test.servers()[0])).unwrap();
@@ -128,7 +128,7 @@ fn a_running_weft_does_not_follow_a_snapshot_that_its_server_loads() {
 
 #[test]
 fn a_copy_of_a_cluster_that_takes_part_in_a_migration_is_refused() {
-    let (scene, copy) = (Scene::start(Mode::Cluster), Shards::cluster(Flavor::Redis, 1));
+    let (scene, copy) = (Scene::start(Mode::Cluster), Shards::cluster(Flavor::main(), 1));
     let key = weft_shards::topology::layout::key_in(weft_redis::slot::Slot::FIRST);
     let layout = directly(&scene.target, &format!("GET {key}")).text().unwrap();
     copy.servers()[0].client().must_ok(&["SET", &key, &layout]);
@@ -137,7 +137,7 @@ fn a_copy_of_a_cluster_that_takes_part_in_a_migration_is_refused() {
 
 #[test]
 fn a_former_source_without_a_stamp_is_told_from_its_copy_and_gets_one() {
-    let [mut source, target] = [(); 2].map(|()| Shards::fixed(Flavor::Redis, 1));
+    let [mut source, target] = [(); 2].map(|()| Shards::fixed(Flavor::main(), 1));
     let (operator, server) = (Operator::of(&source), &source.servers()[0]);
     fill(&mut server.client());
     operator.must_run(&format!("{} --switch --hold-ms 5000", to(&target)));

@@ -109,7 +109,7 @@ fn a_target_that_has_lost_its_keys_does_not_empty_the_source() {
 
 #[test]
 fn a_server_that_restarts_without_its_keys_does_not_take_their_copies_along() {
-    let [mut source, target] = [0, 1].map(|_| Shards::fixed(Flavor::Redis, 1));
+    let [mut source, target] = [0, 1].map(|_| Shards::fixed(Flavor::main(), 1));
     directly(&source, "SET k v");
     let operator = Operator::of(&source);
     let mut mover = operator.until(&to(&target), FOLLOWS);
@@ -135,7 +135,7 @@ fn a_library_that_was_deleted_without_a_mover_stays_deleted() {
 
 #[test]
 fn the_file_of_a_cluster_serves_and_finishes_when_a_source_with_rules_is_lost() {
-    let (source, target) = (Shards::fixed(Flavor::Redis, 1), Shards::cluster(Flavor::Redis, 3));
+    let (source, target) = (Shards::fixed(Flavor::main(), 1), Shards::cluster(Flavor::main(), 3));
     directly(&source, "SET k v");
     let operator = Operator::with(&format!("topology: {}\naffinity: [bullmq]", source.topology()));
     operator.must_run(&format!("{} --accept affinity --switch --hold-ms 5000", to(&target)));
@@ -147,7 +147,7 @@ fn the_file_of_a_cluster_serves_and_finishes_when_a_source_with_rules_is_lost() 
 
 #[test]
 fn a_source_that_restarts_from_its_snapshot_still_leads_to_the_target() {
-    let (mut source, target) = (Shards::fixed_with(Flavor::Redis, 1, &["--save", "3600 1"]), Shards::fixed(Flavor::Redis, 1));
+    let (mut source, target) = (Shards::fixed_with(Flavor::main(), 1, &["--save", "3600 1"]), Shards::fixed(Flavor::main(), 1));
     let operator = Operator::with(&format!("topology: {}", source.topology().replace("{shards:", "{default_database: 2, shards:")));
     operator.must_run(&format!("{} --switch --hold-ms 5000", to(&target)));
     assert!(operator.must_run("migrate --finish").ends_with("    default_database: 2\n"));
@@ -187,7 +187,7 @@ fn a_switch_that_a_large_busy_key_prevents_names_that_key() {
 
 #[test]
 fn a_source_that_is_slow_at_first_is_not_taken_for_a_restarted_one() {
-    let (source, target) = (Shards::fixed(Flavor::Redis, 1), Shards::fixed(Flavor::Redis, 2));
+    let (source, target) = (Shards::fixed(Flavor::main(), 1), Shards::fixed(Flavor::main(), 2));
     let (server, wire) = (source.servers()[0].address(), FaultProxy::start(source.servers()[0].address()));
     let operator = Operator::with(&format!("topology: {}", source.topology().replace(&server.to_string(), &wire.address().to_string())));
     operator.until(&to(&target), FOLLOWS).kill();

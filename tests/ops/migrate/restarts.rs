@@ -10,7 +10,7 @@ const SLOW: [&str; 4] = ["--key-load-delay", "20000", "--loading-process-events-
 const SAVING: [&str; 2] = ["--save", "3600 1000000"];
 
 fn filled() -> Shards {
-    let shards = Shards::fixed_with(Flavor::Redis, 1, &SAVING);
+    let shards = Shards::fixed_with(Flavor::main(), 1, &SAVING);
     let filler = "for i = 1, 5000 do redis.call('SET', 'filler:' .. i, string.rep(i, 4)) end return 1";
     shards.servers()[0].client().must_int(&["EVAL", filler, "0"], 1);
     shards
@@ -18,7 +18,7 @@ fn filled() -> Shards {
 
 /// One server whose keys have gone to another one. The source's snapshot is from before the switch.
 fn switched() -> (Shards, Shards, Operator) {
-    let (source, target) = (filled(), Shards::fixed_with(Flavor::Redis, 1, &SAVING));
+    let (source, target) = (filled(), Shards::fixed_with(Flavor::main(), 1, &SAVING));
     let operator = Operator::of(&source);
     operator.must_run(&format!("{} --switch --hold-ms 5000", to(&target)));
     (source, target, operator)
@@ -117,7 +117,7 @@ fn a_source_that_has_forgotten_the_switch_is_not_served_before_the_target_tells(
 
 #[test]
 fn a_server_of_the_target_that_has_forgotten_the_switch_too_does_not_tell_for_the_others() {
-    let (mut source, mut target) = (filled(), Shards::fixed_with(Flavor::Redis, 2, &SAVING));
+    let (mut source, mut target) = (filled(), Shards::fixed_with(Flavor::main(), 2, &SAVING));
     Operator::of(&source).must_run(&format!("{} --switch --hold-ms 5000", to(&target)));
     begin_loading(target.server(1));
     target.servers()[0].client().must_ok("FLUSHALL");
@@ -135,7 +135,7 @@ fn no_shard_of_the_source_serves_while_one_that_may_know_of_the_switch_is_loadin
     // First only the target knows of the switch, and one shard has the layout of before the migration.
     // Then only the other shard of the source knows.
     for source_knows in [false, true] {
-        let [mut source, mut target] = [2, 1].map(|count| Shards::fixed_with(Flavor::Redis, count, &SAVING));
+        let [mut source, mut target] = [2, 1].map(|count| Shards::fixed_with(Flavor::main(), count, &SAVING));
         let (operator, key) = (Operator::of(&source), source.key_on(0, "n"));
         let filler = (0..5000).fold("MSET".to_owned(), |words, number| format!("{words} {{{}}}{number} v", source.key_on(1, "k")));
         Weft::start(&source).client().must_ok(&filler);

@@ -5,10 +5,10 @@ use crate::support::{Fault, FaultProxy, Way};
 
 /// Two shards with the keys of [`fill`], an empty server, and a weft.
 fn scene() -> (Shards, Server, Weft) {
-    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--appendonly", "yes", "--appendfsync", "no"]);
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--appendonly", "yes", "--appendfsync", "no"]);
     let weft = Weft::start(&shards);
     fill(&mut weft.client());
-    (shards, Server::start(Flavor::Redis, &[]), weft)
+    (shards, Server::start(Flavor::main(), &[]), weft)
 }
 
 #[track_caller]
@@ -148,7 +148,7 @@ fn a_decided_transaction_of_a_dead_weft_moves_whole() {
 #[test]
 fn servers_that_restart_from_their_snapshots_show_each_key_once() {
     let saving = ["--save", "3600 1"];
-    let (mut shards, mut new) = (Shards::fixed_with(Flavor::Redis, 2, &saving), Server::start(Flavor::Redis, &saving));
+    let (mut shards, mut new) = (Shards::fixed_with(Flavor::main(), 2, &saving), Server::start(Flavor::main(), &saving));
     let weft = Weft::start(&shards);
     fill(&mut weft.client());
     must_be_filled(&mut weft.client());
@@ -163,9 +163,9 @@ fn servers_that_restart_from_their_snapshots_show_each_key_once() {
 
 #[test]
 fn a_reshard_goes_on_at_the_replica_that_replaces_its_source() {
-    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--repl-diskless-sync-delay", "0"]);
-    let (old, new) = (&shards.servers()[0], Server::start(Flavor::Redis, &[]));
-    let (next, address) = (Server::start(Flavor::Redis, &[]), FaultProxy::start(old.address()));
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--repl-diskless-sync-delay", "0"]);
+    let (old, new) = (&shards.servers()[0], Server::start(Flavor::main(), &[]));
+    let (next, address) = (Server::start(Flavor::main(), &[]), FaultProxy::start(old.address()));
     next.client().must_ok(&format!("REPLICAOF 127.0.0.1 {}", old.address().port()));
     let weft = Weft::setup(&shards).through(&address, old).start();
     fill(&mut weft.client());
@@ -185,7 +185,7 @@ fn a_reshard_goes_on_at_the_replica_that_replaces_its_source() {
 
 #[test]
 fn no_reshard_begins_while_a_weft_that_knows_no_layout_is_connected() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let mut first_release = shards.servers()[0].client();
     first_release.must_ok("CLIENT SETNAME weft");
     Operator::of(&shards).must_fail("reshard --remove s1", "knows no layout; upgrade it first");

@@ -11,7 +11,7 @@ pub(super) fn listing(servers: &[(&str, &Server)]) -> String {
 
 #[test]
 fn a_file_that_places_keys_otherwise_is_refused_at_its_line() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let [a, b, c] = [0, 1, 2].map(|index| (["a", "b", "c"][index], &shards.servers()[index]));
     let setup = |servers: &[(&str, &Server)]| Weft::setup(&shards).before(&listing(servers));
     let mut first = setup(&[a, b]).start();
@@ -52,7 +52,7 @@ pub(super) fn must_refuse(weft: &Weft, args: &str, why: &str) {
 
 #[test]
 fn an_address_that_comes_to_lead_to_another_shards_server_is_not_used() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let wire = FaultProxy::start(shards.servers()[1].address());
     let mut weft = Weft::setup(&shards).through(&wire, &shards.servers()[1]).set("upstream.reply_timeout_ms", 1000).start();
     wire.lead_to(shards.servers()[0].address());
@@ -64,7 +64,7 @@ fn an_address_that_comes_to_lead_to_another_shards_server_is_not_used() {
 
 #[test]
 fn a_server_that_has_lost_the_layout_gets_it_again_and_swapdb_leaves_it() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let (mut weft, server) = (Weft::start(&shards), &shards.servers()[0]);
     server.client().must_ok("FLUSHALL");
     eventually(PATIENCE, "the layout is back", || layout_at(server).is_some());
@@ -75,7 +75,7 @@ fn a_server_that_has_lost_the_layout_gets_it_again_and_swapdb_leaves_it() {
 
 #[test]
 fn a_change_that_would_lose_keys_is_refused_before_it_begins() {
-    let (shards, new) = (Shards::fixed(Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
+    let (shards, new) = (Shards::fixed(Flavor::main(), 2), Server::start(Flavor::main(), &[]));
     let weft = Weft::start(&shards);
     new.client().must_ok("SET theirs v");
     must_refuse(&weft, &add(&new), "it has 1 key");

@@ -19,7 +19,7 @@ fn run(weft: &Weft, step: usize, shard: &str, failpoint: &str) -> (bool, String)
 /// Loses the first shard with a transaction prepared on all three, and one that is committed. Then declares it lost.
 fn declared(mode: Mode) -> (Shards, Weft) {
     let mut shards =
-        Shards::start_with(mode, Flavor::Redis, 3, &["--cluster-require-full-coverage", "no", "--cluster-node-timeout", "1500"]);
+        Shards::start_with(mode, Flavor::main(), 3, &["--cluster-require-full-coverage", "no", "--cluster-node-timeout", "1500"]);
     let [keys, done] = ["open", "done"].map(|name| [0, 1, 2].map(|shard| shards.key_on(shard, name)));
     leave(&shards, &[done[1].clone(), done[0].clone()], "after-commit:2");
     let mut doomed = Weft::setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
@@ -59,7 +59,7 @@ fn a_lost_deciding_shard_is_replaced_and_removed() {
 
 #[test]
 fn a_lost_server_that_comes_back_is_used_only_without_its_layout() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let (mut weft, key) = (Weft::start(&shards), shards.key_on(1, "k"));
     weft.client().must_ok(&format!("SET {key} old"));
     shards.servers()[1].save();
@@ -74,7 +74,7 @@ fn a_lost_server_that_comes_back_is_used_only_without_its_layout() {
 
 #[test]
 fn a_shard_of_sentinels_is_lost_only_with_its_replica() {
-    let mut servers = Lagging::start(Mode::Static, Flavor::Redis);
+    let mut servers = Lagging::start(Mode::Static, Flavor::main());
     let weft = servers.setup().start();
     // It cannot be promoted now, but has the data.
     servers.replica.process().pause();

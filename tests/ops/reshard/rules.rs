@@ -10,7 +10,7 @@ const GROUP: &str = "--affinity k:* --hold-ms 5000";
 const GROUPED: &str = "['k:*']";
 
 fn scene() -> (Shards, Weft) {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::start(&shards);
     fill(&mut weft.client());
     (shards, weft)
@@ -66,7 +66,7 @@ fn a_weft_with_another_rule_that_starts_before_its_shards_never_uses_them() {
 
 /// Shards as version 0.3.0 leaves them, where `rules` have placed the [`RARE`] keys among many others. The weft has stopped.
 fn without_stored_rules(rules: &'static str) -> (Shards, Weft) {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let mut weft = Weft::setup(&shards).set("affinity", rules).start();
     fill(&mut weft.client());
     for key in RARE.split(' ') {
@@ -120,7 +120,7 @@ fn an_upgrade_that_lacks_a_rule_does_not_lock_out_the_right_file() {
 #[test]
 fn no_command_stores_the_rules_of_a_file_that_lacks_one() {
     let (shards, _stopped) = without_stored_rules("['g:*']");
-    let target = Shards::fixed(Flavor::Redis, 2);
+    let target = Shards::fixed(Flavor::main(), 2);
     let operator = Operator::of(&shards);
     for args in ["reshard --affinity job:*", "reshard --weights s0=2", &to(&target)] {
         must_reject_file(&operator, args, "may lack an `affinity` rule");
@@ -151,7 +151,7 @@ fn a_check_refuses_the_rules_that_a_start_refuses() {
 
 #[test]
 fn a_weft_that_starts_with_other_rules_does_not_lock_out_a_running_one() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let running = Weft::setup(&shards).set("affinity", "['cart:*']").start();
     fill(&mut running.client());
     drop_stored_rules(&shards);
@@ -236,7 +236,7 @@ fn what_clients_have_begun_goes_on_under_the_new_rules() {
 
 #[test]
 fn a_change_of_rules_invalidates_what_scripts_have_read_in_their_groups() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::setup(&shards).set("affinity", "['g:*']").start();
     // The keys stay on their shard, so the reshard itself causes no invalidation.
     let [pointer, target] = ["g:pointer", "g:target"].map(|name| shards.key_on(shards.shard_of("g"), name));
@@ -277,7 +277,7 @@ fn a_killed_change_of_rules_is_cancelled_or_run_again() {
 
 #[test]
 fn another_order_of_rules_does_not_pass_for_the_interrupted_change() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::setup(&shards).set("affinity", "['cart:1*', 'cart:{user}:*']").start();
     fill(&mut weft.client());
     let change = format!("--affinity job:* {GROUP}");
@@ -325,8 +325,8 @@ fn a_decided_transaction_of_a_dead_weft_joins_its_group() {
 
 #[test]
 fn a_single_server_takes_any_rules_and_grows_with_new_ones() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
-    let new = Server::start(Flavor::Redis, &[]);
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let new = Server::start(Flavor::main(), &[]);
     let weft = Weft::start(&shards);
     fill(&mut weft.client());
     let mut other = Weft::setup(&shards).set("affinity", "[bullmq]").start();
@@ -353,8 +353,8 @@ fn a_backup_and_a_restore_go_by_the_stored_rules() {
 
 #[test]
 fn each_side_of_a_migration_has_its_own_rules() {
-    let source = Shards::fixed(Flavor::Redis, 2);
-    let target = Shards::fixed(Flavor::Redis, 3);
+    let source = Shards::fixed(Flavor::main(), 2);
+    let target = Shards::fixed(Flavor::main(), 3);
     let operator = Operator::of(&source);
     let weft = Weft::start(&source);
     fill(&mut weft.client());
@@ -373,14 +373,14 @@ fn each_side_of_a_migration_has_its_own_rules() {
 
 #[test]
 fn keys_go_from_twemproxys_placement_to_rules_and_on_to_a_cluster() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let pool = listing(&[("s0", &shards.servers()[0]), ("s1", &shards.servers()[1])]) + "\n    distribution: ketama";
     let weft = Weft::setup(&shards).before(&pool).start();
     fill(&mut weft.client());
     must_reshard(&weft, GROUP);
     must_be_grouped(&shards, &weft);
 
-    let cluster = Shards::cluster(Flavor::Redis, 3);
+    let cluster = Shards::cluster(Flavor::main(), 3);
     let operator = Operator::of(&shards);
     operator.must_fail(&format!("{} --affinity bullmq", to(&cluster)), "takes no `affinity` rules");
     operator.must_run(&format!("{} --accept affinity --switch --hold-ms 5000", to(&cluster)));
@@ -415,7 +415,7 @@ fn a_stalled_weft_never_writes_by_the_old_rules() {
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn the_fourth_release_ignores_stored_rules_and_refuses_changed_ones() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let ours = Weft::setup(&shards).set("affinity", "[bullmq]");
     let theirs = ours.clone().of(earlier());
     let mut release = theirs.clone().start();

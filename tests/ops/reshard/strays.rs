@@ -21,7 +21,7 @@ fn in_database(mut client: Client, db: u32) -> Client {
 #[test]
 fn a_filled_server_beside_empty_ones_gets_no_layout_until_it_is_listed_alone() {
     for db in [0, 9] {
-        let shards = Shards::fixed(Flavor::Redis, 3);
+        let shards = Shards::fixed(Flavor::main(), 3);
         let [a, b, c] = shards.servers() else { unreachable!() };
         fill(&mut in_database(a.client(), db));
         let mut refused = Weft::setup(&shards).begin();
@@ -59,7 +59,7 @@ fn the_flag_overrides_the_refusal_and_is_needed_only_once() {
 
 #[test]
 fn a_server_that_lacks_the_layout_of_the_others_gets_it_unless_it_has_many_strays() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let (mut weft, server) = (Weft::start(&shards), &shards.servers()[0]);
     let mut first = server.client();
     fill(&mut weft.client());
@@ -78,7 +78,7 @@ fn a_server_that_lacks_the_layout_of_the_others_gets_it_unless_it_has_many_stray
 
 #[test]
 fn a_filled_server_that_starts_late_gets_no_layout_and_is_not_used() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     fill(&mut shards.servers()[0].client());
     shards.servers()[0].save();
     shards.server(0).process().kill();
@@ -94,7 +94,7 @@ fn a_few_strays_and_a_shard_that_withholds_scan_are_warnings() {
     for (options, told) in
         [(&[][..], "3 of 3 sampled keys"), (&without_scan, "cannot sample"), (&["--rename-command", "scan", ""], "cannot sample")]
     {
-        let shards = Shards::fixed_with(Flavor::Redis, 2, options);
+        let shards = Shards::fixed_with(Flavor::main(), 2, options);
         ["a", "b", "c"].iter().for_each(|name| shards.servers()[1].client().must_ok(&format!("SET {} v", staying(name))));
         let mut weft = Weft::start(&shards);
         eventually(PATIENCE, "weft warns", || weft.process().log().contains(told));
@@ -106,7 +106,7 @@ fn a_few_strays_and_a_shard_that_withholds_scan_are_warnings() {
 
 #[test]
 fn keys_are_sampled_by_the_affinity_rules_of_the_file() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let setup = Weft::setup(&shards).set("affinity", "[\"k:*\"]");
     let mut weft = setup.clone().start();
     fill(&mut weft.client());
@@ -118,7 +118,7 @@ fn keys_are_sampled_by_the_affinity_rules_of_the_file() {
 
 /// Three shards with a layout, the first of which has all keys of [`fill`].
 fn with_layout_over_filled_server() -> (Shards, Weft) {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::start(&shards);
     fill(&mut shards.servers()[0].client());
     (shards, weft)
@@ -163,7 +163,7 @@ fn a_shard_that_is_removed_keeps_its_strays_and_says_so() {
 #[test]
 fn strays_at_a_target_outlast_a_kill_and_a_cancel_that_delete_the_copies_beside_them() {
     for order in ["--cancel", "--resume --rate 0"] {
-        let shards = Shards::fixed(Flavor::Redis, 2);
+        let shards = Shards::fixed(Flavor::main(), 2);
         let (weft, target) = (Weft::start(&shards), &shards.servers()[1]);
         fill(&mut weft.client());
         must_be_filled(&mut weft.client());
@@ -182,7 +182,7 @@ fn strays_at_a_target_outlast_a_kill_and_a_cancel_that_delete_the_copies_beside_
 
 #[test]
 fn a_run_that_takes_over_after_the_switch_deletes_only_what_was_copied() {
-    let (shards, new) = (Shards::fixed(Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
+    let (shards, new) = (Shards::fixed(Flavor::main(), 2), Server::start(Flavor::main(), &[]));
     let (weft, source) = (Weft::start(&shards), &shards.servers()[0]);
     fill(&mut weft.client());
     let (_wire, _file, mut run) = held_at(&shards, &new, "cleaning", Way::Replies);
@@ -196,7 +196,7 @@ fn a_run_that_takes_over_after_the_switch_deletes_only_what_was_copied() {
 #[test]
 fn a_step_that_was_begun_without_an_inventory_is_finished() {
     for phase in ["fenced", "cleaning"] {
-        let (shards, new) = (Shards::fixed(Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
+        let (shards, new) = (Shards::fixed(Flavor::main(), 2), Server::start(Flavor::main(), &[]));
         let weft = Weft::start(&shards);
         fill(&mut weft.client());
         let (_wire, _file, mut run) = held_at(&shards, &new, phase, Way::Replies);

@@ -78,7 +78,7 @@ fn samples(scrape: &str, name: &str) -> Vec<f64> {
 fn a_stuck_transaction_is_told_until_another_weft_resolves_it() {
     for mode in Mode::ALL {
         // The other node of a cluster is to go on serving.
-        let mut shards = Shards::start_with(mode, Flavor::Redis, 2, &["--cluster-node-timeout", "60000"]);
+        let mut shards = Shards::start_with(mode, Flavor::main(), 2, &["--cluster-node-timeout", "60000"]);
         let keys = [0, 1].map(|shard| shards.key_on(shard, "k"));
         let setup = Weft::setup(&shards).set("transactions.lease_ms", 100);
         let admin = Administered::with(setup.clone().set("transactions.lock_wait_timeout_ms", 300));
@@ -108,7 +108,7 @@ fn a_stuck_transaction_is_told_until_another_weft_resolves_it() {
 
 #[test]
 fn slots_without_a_node_are_told() {
-    let shards = Shards::cluster(Flavor::Redis, 1);
+    let shards = Shards::cluster(Flavor::main(), 1);
     let admin = Administered::start(&shards);
     let alert = Alert::quiet("WeftSlotsUncovered", &admin);
     shards.servers()[0].client().must_ok("CLUSTER DELSLOTS 7");
@@ -119,7 +119,7 @@ fn slots_without_a_node_are_told() {
 
 #[test]
 fn a_failed_assertion_and_many_clients_are_told() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let mut admin = Administered::with(Weft::setup(&shards).set("limits.clients_max", 20).env("WEFT_FAILPOINT", "assert-before-commit"));
     admin.weft.process().expect_panic();
     let alerts = ["WeftAssertionFailed", "WeftClientsNearLimit"].map(|name| Alert::quiet(name, &admin));
@@ -131,7 +131,7 @@ fn a_failed_assertion_and_many_clients_are_told() {
 
 #[test]
 fn a_certificate_that_ends_soon_and_a_damaged_one_are_told() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let (authority, (port, _reservation)) = (Authority::new(), reserved_port());
     authority.issue("weft");
     let [certificate, key] = ["weft.crt", "weft.key"].map(|name| authority.file(name));
@@ -155,7 +155,7 @@ fn a_certificate_that_ends_soon_and_a_damaged_one_are_told() {
 
 #[test]
 fn an_unprotected_shard_and_what_its_failover_tears_are_told() {
-    let mut servers = Lagging::start(Mode::Static, Flavor::Redis);
+    let mut servers = Lagging::start(Mode::Static, Flavor::main());
     let admin = Administered::with(servers.setup());
     let [unprotected, torn] = ["WeftShardUnprotected", "WeftTransactionTorn"].map(|name| Alert::quiet(name, &admin));
     servers.lag.set(Duration::from_secs(600));

@@ -10,8 +10,8 @@ use crate::txn::operators::leave;
 #[test]
 #[ignore = "make test-console"]
 fn an_operator_logs_in_and_resolves_a_transaction() {
-    let shards = Shards::cluster(Flavor::Redis, 3);
-    let _replica = shards.replica_of(0, Flavor::Redis);
+    let shards = Shards::cluster(Flavor::main(), 3);
+    let _replica = shards.replica_of(0, Flavor::main());
     let keys = [0, 1].map(|shard| shards.key_on(shard, "<u>locked</u>"));
     leave(&shards, &keys, "before-commit");
     let administered = Administered::with(Weft::setup(&shards).set("password", "sesame").set("sweep.prepared_age_ms", 500_000));

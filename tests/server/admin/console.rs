@@ -32,7 +32,7 @@ impl Administered {
 
 #[test]
 fn its_page_is_whole_and_loads_nothing_from_elsewhere() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let administered = Administered::start(&shards);
     let [page, style, script] = ["/", "/console.css", "/console.js"].map(|path| {
         let (status, head, text) = administered.answer_to(&format!("GET {path}"), "Host: weft\r\n");
@@ -57,7 +57,7 @@ fn its_page_is_whole_and_loads_nothing_from_elsewhere() {
 #[test]
 fn it_shows_shards_clients_keys_and_the_counters_of_metrics() {
     for mode in Mode::ALL {
-        let mut shards = Shards::start(mode, Flavor::Redis, 2);
+        let mut shards = Shards::start(mode, Flavor::main(), 2);
         let administered = Administered::start(&shards);
         let mut client = administered.weft.client();
         client.must_ok("CLIENT SETNAME <b>name</b>");
@@ -89,7 +89,7 @@ fn it_shows_shards_clients_keys_and_the_counters_of_metrics() {
 
 #[test]
 fn it_resolves_a_transaction_for_a_user_with_a_password() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let keys = [shards.key_on(0, "k"), shards.key_on(1, "k")];
     leave(&shards, &keys, "before-commit");
     let administered = Administered::with(Weft::setup(&shards).set("password", "sesame").set("transactions.lease_ms", 60_000));
@@ -125,7 +125,7 @@ fn it_resolves_a_transaction_for_a_user_with_a_password() {
 
 #[test]
 fn its_data_is_for_those_that_clients_data_is_for() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let open = Administered::start(&shards);
     let of_a_name = "Host: console.example.com\r\n";
     assert_eq!(open.answer_to("GET /console.json", of_a_name).0, 421);
@@ -156,7 +156,7 @@ fn its_data_is_for_those_that_clients_data_is_for() {
 
 #[test]
 fn it_lists_only_what_holds_locks_while_a_shard_is_down() {
-    let mut shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let mut shards = Shards::start(Mode::Static, Flavor::main(), 2);
     leave(&shards, &[0, 1].map(|shard| shards.key_on(shard, "done")), "after-commit:2");
     leave(&shards, &[0, 1].map(|shard| shards.key_on(shard, "stuck")), "before-commit");
     shards.server(1).process().kill();
@@ -170,7 +170,7 @@ fn it_lists_only_what_holds_locks_while_a_shard_is_down() {
 
 #[test]
 fn it_shows_the_replicas_of_a_static_shard() {
-    let (shards, replica) = (Shards::start(Mode::Static, Flavor::Redis, 1), Server::start(Flavor::Redis, &[]));
+    let (shards, replica) = (Shards::start(Mode::Static, Flavor::main(), 1), Server::start(Flavor::main(), &[]));
     replica.client().must_ok(&format!("REPLICAOF 127.0.0.1 {}", shards.servers()[0].address().port()));
     let administered = Administered::start(&shards);
     eventually(PATIENCE, "it is shown", || administered.overview("")["shards"][0]["replicas"][0] == replica.address().to_string());
@@ -180,7 +180,7 @@ fn it_shows_the_replicas_of_a_static_shard() {
 fn scripts_are_counted_everywhere_and_their_keys_shown_to_who_may_read_all() {
     const SCRIPT: &str = "return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])";
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let (administered, [a, b]) = (Administered::start(&shards), [0, 1].map(|shard| shards.key_on(shard, "cart:7:<b")));
         let mut client = administered.weft.client();
         let digest = client.call(&["SCRIPT", "LOAD", SCRIPT]).text().unwrap();
@@ -208,7 +208,7 @@ fn scripts_are_counted_everywhere_and_their_keys_shown_to_who_may_read_all() {
 
 #[test]
 fn a_user_sees_the_names_of_the_keys_that_it_may_read() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     leave(&shards, &[shards.key_on(0, "cart:"), shards.key_on(1, "wage:")], "before-commit");
     let administered = Administered::with(Weft::setup(&shards).set("sweep.interval_ms", 600_000));
     let mut client = administered.weft.client();
@@ -246,7 +246,7 @@ fn words(reply: &Reply) -> String {
 #[test]
 fn a_weft_has_one_name_everywhere() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let mut administered = Administered::start(&shards);
         let overview = administered.overview("");
         let [id, host] = ["proxy_id", "host"].map(|name| overview[name].as_str().unwrap());
@@ -266,7 +266,7 @@ fn a_weft_has_one_name_everywhere() {
 
 #[test]
 fn it_shows_the_memory_of_a_client_that_does_not_read() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let administered = Administered::start(&shards);
     let memory = || administered.overview("")["clients"][0]["tot-mem"].as_str().unwrap().parse::<usize>().unwrap();
     let mut client = administered.weft.client();

@@ -29,7 +29,7 @@ const CASES: &[(&str, &str)] = &[
 #[test]
 fn each_request_that_crosses_shards_counts_once() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let administered = Administered::start(&shards);
         let mut client = administered.weft.client();
         let spelt = |word: &str| match word {

@@ -23,7 +23,7 @@ fn column(client: &mut Client, list: &str, name: &str) -> Vec<String> {
 #[test]
 fn every_kind_of_request_counts_for_its_keys_groups_and_shards() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let admin = Administered::with(Weft::setup(&shards).set("workers", 1));
         let [hot, tag] = [shards.key_on(0, "secret"), shards.key_on(1, "tag")];
         let mut client = admin.weft.client();
@@ -49,7 +49,7 @@ fn every_kind_of_request_counts_for_its_keys_groups_and_shards() {
 
 #[test]
 fn a_counter_for_each_second_is_listed_by_its_pattern() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     for second in 0..5 {
@@ -62,7 +62,7 @@ fn a_counter_for_each_second_is_listed_by_its_pattern() {
 #[test]
 fn a_wait_at_a_shard_counts_for_the_locked_key() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let [locked, free] = [shards.key_on(0, "locked"), shards.key_on(1, "free")];
         shards.lock(&locked, "1-1-1-1", 9_999_999_999_999);
         for command in ["GET L", "SET L 1", "MGET L F", "MSET L 1 F 1", "RENAME F L", "EVAL return(1) 1 L"] {
@@ -83,7 +83,7 @@ fn a_wait_at_a_shard_counts_for_the_locked_key() {
 
 #[test]
 fn transactions_of_one_weft_that_queue_for_a_key_count_for_it() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let common = shards.key_on(0, "common");
     let mut clients = Vec::from_iter((0..8).map(|_| weft.client()));
@@ -100,7 +100,7 @@ fn transactions_of_one_weft_that_queue_for_a_key_count_for_it() {
 
 #[test]
 fn a_user_sees_only_the_keys_that_it_may_read() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 2000).start();
     let mut client = weft.client();
     for key in ["cart:a", "wage:{b}", "wage:1", "wage:2", "wage:3", &format!("cart:{}", "x".repeat(300))] {

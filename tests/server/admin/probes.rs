@@ -29,7 +29,7 @@ fn must_become(admin: SocketAddr, status: u16, text: &str) {
 
 #[test]
 fn a_sidecar_names_the_server_that_it_waits_for() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let folder = tempfile::tempdir().unwrap();
     let [(server, _server), (listen, _listen), (admin, _admin)] = [vacant(), vacant(), vacant()];
     let mut command = Command::new(binary());
@@ -42,7 +42,7 @@ fn a_sidecar_names_the_server_that_it_waits_for() {
 
 #[test]
 fn a_late_sentinel_is_waited_for_and_one_that_refuses_is_not() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let folder = tempfile::tempdir().unwrap();
     let (sentinel, _reservation) = vacant();
     let setup = |master: &str, password: &str| {
@@ -64,9 +64,9 @@ fn a_late_sentinel_is_waited_for_and_one_that_refuses_is_not() {
 
 #[test]
 fn a_cluster_that_serves_no_key_keeps_weft_unready() {
-    let node = Shards::removed_node(Flavor::Redis);
+    let node = Shards::removed_node(Flavor::main());
     node.client().must_ok("CONFIG SET cluster-require-full-coverage yes");
-    let administered = Administered::with(Weft::setup(&Shards::fixed(Flavor::Redis, 1)).seeded_by(node.address()));
+    let administered = Administered::with(Weft::setup(&Shards::fixed(Flavor::main(), 1)).seeded_by(node.address()));
     must_become(administered.address, 503, "no node of the cluster has slots");
     node.client().must_ok("CLUSTER ADDSLOTSRANGE 0 99");
     must_become(administered.address, 503, "the cluster is down");
@@ -95,7 +95,7 @@ fn weft_is_unready_while_its_only_server_loads() {
 
 #[test]
 fn a_successor_that_waits_answers_probes_only_if_no_weft_serves() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("hand-over.sock");
     let [(seed, _seed), (admin, _admin)] = [vacant(), vacant()];
@@ -112,7 +112,7 @@ fn a_successor_that_waits_answers_probes_only_if_no_weft_serves() {
 
 #[test]
 fn clients_are_served_during_the_shutdown_delay_until_a_second_signal() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut administered = Administered::with(Weft::setup(&shards).set("shutdown_delay_ms", 600_000));
     let mut client = administered.weft.client();
     client.must_ok("SET lock me");
@@ -129,7 +129,7 @@ fn clients_are_served_during_the_shutdown_delay_until_a_second_signal() {
 
 #[test]
 fn the_shutdown_delay_ends_by_itself_or_by_a_hand_over() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let folder = tempfile::tempdir().unwrap();
     let (admin, _reservation) = vacant();
     let setup = Weft::setup(&shards).set("admin", admin).set("hand_over", folder.path().join("hand-over.sock").display());

@@ -64,7 +64,7 @@ fn every_problem_has_a_test() {
 #[test]
 fn healthy_shards_have_only_warnings_about_their_setup() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let admin = Administered::start(&shards);
         admin.must_report(&["no_replica", "no_aof"]);
         let shown = admin.overview("")["problems"].take();
@@ -75,7 +75,7 @@ fn healthy_shards_have_only_warnings_about_their_setup() {
 #[test]
 fn a_full_shard_is_found_without_the_console_until_it_has_room() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let admin = Administered::start(&shards);
         assert!(!admin.has_problem("memory_full"));
         shards.servers()[0].client().must_ok("CONFIG SET maxmemory 1");
@@ -92,7 +92,7 @@ fn a_full_shard_is_found_without_the_console_until_it_has_room() {
 
 #[test]
 fn shards_that_refuse_writes() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let admin = Administered::with(Weft::setup(&shards).set("upstream.reply_timeout_ms", 2000));
     shards.servers()[0].client().must_ok("CONFIG SET min-replicas-to-write 1");
     fill_disk(&shards.servers()[1]);
@@ -102,7 +102,7 @@ fn shards_that_refuse_writes() {
 
 #[test]
 fn a_shard_that_cannot_commit_and_then_dies() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let admin = Administered::with(Weft::setup(&shards).set("transactions.wait_replicas", 1));
     admin.weft.client().must_err(&["MSET", &shards.key_on(0, "k"), "1", &shards.key_on(1, "k"), "1"], "NOREPLICAS");
     admin.must_report(&["too_few_replicas", "unhealthy"]);
@@ -112,7 +112,7 @@ fn a_shard_that_cannot_commit_and_then_dies() {
 
 #[test]
 fn risky_settings() {
-    let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis, &[]), (Flavor::Redis8, &[])]);
+    let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis7, &[]), (Flavor::Redis8, &[])]);
     let mut direct = shards.servers()[0].client();
     direct.must_ok("CONFIG SET maxmemory-policy allkeys-lfu maxclients 150 maxmemory-clients 10mb");
     direct.must_int("DEL k", 0);
@@ -122,7 +122,7 @@ fn risky_settings() {
 
 #[test]
 fn missing_rights() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     shards.servers()[1].client().must_ok("ACL SETUSER default -@scripting");
     shards.servers()[2].client().must_ok("ACL SETUSER default -smove -dump -client|list -client|pause");
     Administered::start(&shards).must_report(&["no_scripts", "essential_rights", "optional_rights", "unasked", "no_backup"]);
@@ -130,7 +130,7 @@ fn missing_rights() {
 
 #[test]
 fn a_library_at_only_one_shard() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     shards.servers()[0].client().must_bulk(&["FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('f', function() end)"], "lib");
     let admin = Administered::start(&shards);
     eventually(PATIENCE, "the metrics show it", || admin.has_problem("functions"));
@@ -145,7 +145,7 @@ fn wrong_clocks() {
 
 #[test]
 fn keys_on_the_wrong_shard() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let admin = Administered::start(&shards);
     let mut direct = shards.servers()[0].client();
     for number in 0..100 {
@@ -178,7 +178,7 @@ fn settings_that_delay_replicas() {
 
 #[test]
 fn a_loss_is_also_reported_by_a_weft_that_starts_later() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let admin = Administered::start(&shards);
     admin.weft.client().must_ok(&["MSET", &shards.key_on(0, "k"), "1", &shards.key_on(1, "k"), "1"]);
     eventually(PATIENCE, "the records are deleted", || shards.internal_keys().is_empty());
@@ -191,7 +191,7 @@ fn a_loss_is_also_reported_by_a_weft_that_starts_later() {
 
 #[test]
 fn a_transaction_whose_weft_and_shard_have_died() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let mut doomed = Weft::setup(&shards).set("transactions.lease_ms", 100).env("WEFT_FAILPOINT", "before-commit").start();
     doomed.client().send(&["MSET", &shards.key_on(0, "k"), "1", &shards.key_on(1, "k"), "1"]);
     doomed.process().must_exit();
@@ -201,7 +201,7 @@ fn a_transaction_whose_weft_and_shard_have_died() {
 
 #[test]
 fn a_weft_that_is_about_to_stop() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut admin = Administered::with(Weft::setup(&shards).set("transactions.patience_ms", 60_000));
     let mut busy = admin.weft.client();
     busy.must_ok("MULTI");
@@ -211,7 +211,7 @@ fn a_weft_that_is_about_to_stop() {
 
 #[test]
 fn pipelines_that_lock_only_for_their_order() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let call = |number: usize| format!("EVAL return(redis.call([[INCR]],KEYS[1])) 1 {}", shards.key_on(number % 2, &format!("k{number}:")));
     let calls = Vec::from_iter((0..500).map(call));
     let send_pipeline = |admin: &Administered| {
@@ -236,7 +236,7 @@ fn pipelines_that_lock_only_for_their_order() {
 
 #[test]
 fn a_node_that_finds_its_cluster_down_is_in_every_scrape() {
-    let shards = Shards::cluster_with(Flavor::Redis, 2, &["--cluster-require-full-coverage", "no"]);
+    let shards = Shards::cluster_with(Flavor::main(), 2, &["--cluster-require-full-coverage", "no"]);
     let admin = Administered::start(&shards);
     // Only this node minds the slot that it has dropped, so the other one keeps weft ready.
     let mut node = shards.servers()[0].client();
@@ -252,7 +252,7 @@ fn a_node_that_finds_its_cluster_down_is_in_every_scrape() {
 
 #[test]
 fn scrapes_show_a_problem_that_no_client_has_met() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let admin = Administered::start(&shards);
     shards.servers()[1].client().must_ok("CONFIG SET min-replicas-to-write 1");
     eventually(3 * PATIENCE, "a scrape has the problem", || admin.has_problem("min_replicas"));

@@ -5,7 +5,7 @@ use crate::support::{Fault, FaultProxy, Flavor, Mode, PATIENCE, Shards, Way, Wef
 
 #[test]
 fn a_slow_shard_and_a_lost_reply_count_for_their_shard() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let proxy = FaultProxy::start(shards.servers()[1].address());
     let admin = Administered::with(Weft::setup(&shards).through(&proxy, &shards.servers()[1]));
     let (mut client, keys) = (admin.weft.client(), [0, 1].map(|shard| shards.key_on(shard, "counted")));
@@ -24,7 +24,7 @@ fn a_slow_shard_and_a_lost_reply_count_for_their_shard() {
 #[test]
 fn a_shard_that_is_down_is_named_and_counted() {
     for mode in Mode::ALL {
-        let mut shards = Shards::start(mode, Flavor::Redis, 2);
+        let mut shards = Shards::start(mode, Flavor::main(), 2);
         let name = |at: usize| shards.servers()[at].client().call("CLUSTER MYID").text().unwrap();
         let [up, down] = [0, 1].map(|at| if mode == Mode::Cluster { name(at) } else { format!("s{at}") });
         let (admin, [one, other]) = (Administered::start(&shards), [0, 1].map(|shard| shards.key_on(shard, "k")));

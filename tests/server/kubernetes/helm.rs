@@ -73,7 +73,7 @@ fn it_serves_static_shards_with_rules_and_tls() {
 #[test]
 fn only_complete_backups_count_for_the_retention() {
     let manifests = render("cluster.yaml", &["weft.upstream.passwordSecret.name="]);
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut kubelet = Kubelet::new(&manifests);
     kubelet.add_service("redis-cluster:6379", shards.servers()[0].address().port());
     let oldest_first = ["by-hand", "weft-backup-1-failed", "weft-backup-2", "weft-backup-3", "weft-backup-4-failed"];

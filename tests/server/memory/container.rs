@@ -20,7 +20,7 @@ struct Scene {
 
 impl Scene {
     fn new(mode: Mode) -> Self {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         // A shard on a busy machine is silent for long while it builds gigabytes of replies.
         let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", PATIENCE.as_millis());
         let setup = setup.set("transactions.lock_wait_timeout_ms", PATIENCE.as_millis());
@@ -255,7 +255,7 @@ fn a_subscriber_that_reads_outlasts_those_that_fill_the_memory() {
 
 /// One shard, and a weft with one worker that has a quarter of the container's memory. So fewer clients make a crowd.
 fn crowded() -> (Shards, Weft) {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::setup(&shards).set("workers", 1).within(CONTAINER / 4).env("MALLOC_MMAP_THRESHOLD_", "1048576").start();
     (shards, weft)
 }

@@ -73,7 +73,7 @@ fn a_command_of_too_many_keys_is_refused_and_changes_nothing() {
         format!("PUBSUB NUMSUB {some}"),
     ];
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = limited(&shards);
         let mut client = patient(&weft);
         client.must_ok("SET k0 before");
@@ -87,13 +87,13 @@ fn a_command_of_too_many_keys_is_refused_and_changes_nothing() {
 
 #[test]
 fn many_keys_of_one_participant_weigh_little() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     patient(&limited(&shards)).must_int(&format!("EXISTS {}", names("{tag}", 100_000)), 0);
 }
 
 #[test]
 fn nothing_is_refused_while_the_memory_has_no_limit() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::setup(&shards).set("limits.clients_bytes_max", MIB).set("upstream.reply_timeout_ms", PATIENCE.as_millis()).start();
     let mut client = patient(&weft);
     client.must_int(&format!("EXISTS {}", names("k", 10_000)), 0);
@@ -103,7 +103,7 @@ fn nothing_is_refused_while_the_memory_has_no_limit() {
 #[test]
 fn a_transaction_of_too_many_small_commands_fails_whole() {
     const COMMANDS: usize = 50_000;
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = limited(&shards);
     let mut client = patient(&weft);
     client.must_ok("MULTI");
@@ -119,7 +119,7 @@ fn a_transaction_of_too_many_small_commands_fails_whole() {
 
 #[test]
 fn commands_that_fit_only_alone_wait_for_each_other() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let mut weft = limited(&shards);
     // Commands for the same keys would wait for each other's locks anyway.
     let unions: Vec<String> = (0..10).map(|number| format!("SUNIONSTORE all{number} {}", names(&format!("s{number}:"), 12_000))).collect();
@@ -137,7 +137,7 @@ fn commands_that_fit_only_alone_wait_for_each_other() {
 
 #[test]
 fn subscriptions_are_refused_when_they_fill_their_room_and_nobody_else_suffers() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = limited(&shards);
     let [mut greedy, mut modest, mut other] = [(); 3].map(|()| patient(&weft));
     let refused = (0..40).find(|round| !subscribes(&mut greedy, "SUBSCRIBE", &format!("c{round}:"), 1000)).expect("there is a limit");
@@ -153,7 +153,7 @@ fn subscriptions_are_refused_when_they_fill_their_room_and_nobody_else_suffers()
 
 #[test]
 fn clients_share_the_memory_for_a_channel() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = limited(&shards);
     let mut clients: Vec<Client> = (0..40).map(|_| patient(&weft)).collect();
     assert!(clients.iter_mut().all(|client| subscribes(client, "SUBSCRIBE", "c", 1000)));
@@ -161,7 +161,7 @@ fn clients_share_the_memory_for_a_channel() {
 
 #[test]
 fn watched_keys_of_all_clients_count_until_their_watch_ends() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = limited(&shards);
     let watch = |round: usize| format!("WATCH {}", names(&format!("w{round}:"), 1000));
     let mut clients: Vec<Client> = (0..40).map(|_| patient(&weft)).collect();
@@ -175,7 +175,7 @@ fn watched_keys_of_all_clients_count_until_their_watch_ends() {
 
 #[test]
 fn blocked_clients_are_refused_when_their_keys_fill_the_room_and_hold_nobody_up() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = limited(&shards);
     let mut other = patient(&weft);
     // Each keeps 5 MiB.
@@ -193,7 +193,7 @@ fn blocked_clients_are_refused_when_their_keys_fill_the_room_and_hold_nobody_up(
 
 #[test]
 fn prefixes_of_all_clients_count() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = limited(&shards);
     let prefix = |client: usize, number: usize| format!(" PREFIX {client}:{number}:{}", "p".repeat(10_000));
     let track = |client: usize| format!("CLIENT TRACKING ON BCAST{}", (0..100).map(|number| prefix(client, number)).collect::<String>());
@@ -206,7 +206,7 @@ fn prefixes_of_all_clients_count() {
 
 #[test]
 fn the_table_of_tracked_keys_stays_within_the_memory() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = limited(&shards);
     let mut client = weft.client_resp3();
     client.set_patience(3 * PATIENCE);
@@ -230,7 +230,7 @@ fn all_at_once(weft: &Weft, clients: usize, command: &str) -> Vec<Reply> {
 
 #[test]
 fn a_command_that_finds_too_many_keys_is_refused_and_changes_nothing() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = limited(&shards);
     let (mut client, list) = (patient(&weft), shards.key_on(0, "list"));
     let elements = format!("RPUSH {list} {}", names("", 150_000));
@@ -253,7 +253,7 @@ fn a_command_that_finds_too_many_keys_is_refused_and_changes_nothing() {
 #[test]
 fn clients_that_copy_large_values_take_turns() {
     const CLIENTS: usize = 10;
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = limited(&shards);
     let (mut rng, [here, there]) = (fastrand::Rng::with_seed(20), [0, 1].map(|index| shards.key_on(index, "k")));
     // DUMP compresses what is not random.

@@ -23,7 +23,7 @@ fn scene(folder: &Path, own: &str, trusted: &str, protocol: &str) -> (Shards, Se
         "--tls-port {port} --tls-cert-file {certificate} --tls-key-file {key} --tls-ca-cert-file {} --tls-protocols {protocol}",
         file("all", "crt")
     );
-    let shards = Shards::fixed_with(Flavor::Redis, 1, &Vec::from_iter(options.split(' ')));
+    let shards = Shards::fixed_with(Flavor::main(), 1, &Vec::from_iter(options.split(' ')));
     let setup =
         Weft::setup(&shards).on_ports(&shards, &[port]).set("upstream.tls", true).set("upstream.tls_ca_cert_file", file(trusted, "crt"));
     (shards, setup.set("upstream.tls_cert_file", certificate).set("upstream.tls_key_file", key))
@@ -61,7 +61,7 @@ fn one_that_is_not_listed_has_expired_or_names_another_host_is_refused() {
 
 #[test]
 fn a_client_with_such_a_certificate_needs_its_key() {
-    let (shards, authority) = (Shards::fixed(Flavor::Redis, 1), Authority::new());
+    let (shards, authority) = (Shards::fixed(Flavor::main(), 1), Authority::new());
     make(authority.folder());
     let listed = ["ca.crt", "plain.crt", "old.crt"].map(|name| std::fs::read(authority.file(name)).unwrap());
     std::fs::write(authority.file("ca.crt"), listed.concat()).unwrap();

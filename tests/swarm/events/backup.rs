@@ -53,4 +53,4 @@ impl Conductor<'_, '_> {
     }
 }
 
-pub(super) const FLAVORS: [Flavor; 3] = [Flavor::Redis, Flavor::Redis8, Flavor::Valkey];
+pub(super) const FLAVORS: [Flavor; 3] = [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey];

@@ -41,8 +41,8 @@ const ROUNDS: usize = 40;
 fn must_agree(mode: Mode, own_batches: &[&str]) {
     let seed = std::env::var("WEFT_SEED").map_or(1, |seed| seed.parse().unwrap());
     let mut rng = Rng::with_seed(seed);
-    let shards = Shards::start(mode, Flavor::Redis, 3);
-    let mut plain = Server::start(Flavor::Redis, &[]);
+    let shards = Shards::start(mode, Flavor::main(), 3);
+    let mut plain = Server::start(Flavor::main(), &[]);
     set_up(plain.client());
     let features = if mode == Mode::Cluster { "Cluster,Scripts,Transactions,OddBytes" } else { "Scripts,Transactions,OddBytes" };
     // In a world of mixed versions only the codes of errors count. weft does not imitate each version's wording.

@@ -134,7 +134,7 @@ fn a_pipeline_without_replies_is_judged() {
 
 /// The orders under which nothing explains `requests`.
 fn forbidding(requests: &[Request]) -> String {
-    let mut plain = Plain::start(Flavor::Redis);
+    let mut plain = Plain::start(Flavor::main());
     let orders = [("none", "OrderNone"), ("transactions", "none"), ("all", "OrderAll")];
     let names = orders.into_iter().filter(|(_, features)| !is_explained_in(features, requests, &mut plain)).map(|(name, _)| name);
     names.collect::<Vec<_>>().join(" ")
@@ -161,7 +161,7 @@ fn watched(reply: Reply) -> Request {
 
 #[track_caller]
 fn is_explained(requests: &[Request]) -> bool {
-    is_explained_in("none", requests, &mut Plain::start(Flavor::Redis))
+    is_explained_in("none", requests, &mut Plain::start(Flavor::main()))
 }
 
 #[track_caller]

@@ -334,7 +334,7 @@ fn view(node: &Server) -> Option<Vec<String>> {
 pub(super) fn start_sentinel(port: u16, watch: &str, environment: &[(String, String)], folder: &Path) -> (Process, SocketAddr) {
     let file = folder.join(format!("sentinel-{port}.conf"));
     std::fs::write(&file, format!("port {port}\nbind 127.0.0.1\n{watch}\n")).unwrap();
-    let mut command = Command::new(Flavor::Redis.program());
+    let mut command = Command::new(Flavor::main().program());
     command.arg(&file).arg("--sentinel").envs(environment.iter().cloned());
     let (process, address) = (Process::start("the sentinel", command, file.with_extension("log")), ([127, 0, 0, 1], port).into());
     eventually(PATIENCE, "the sentinel answers", || ask(address, "PING").is_some());

@@ -7,9 +7,9 @@ use crate::support::{Fault, FaultProxy, Flavor, Mode, Way};
 /// reads.
 #[test]
 fn clients_follow_a_failover_behind_a_fixed_address() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let old = &shards.servers()[1];
-    let new = Server::start(Flavor::Redis, &["--replicaof", "127.0.0.1", &old.address().port().to_string()]);
+    let new = Server::start(Flavor::main(), &["--replicaof", "127.0.0.1", &old.address().port().to_string()]);
     must_have_a_replica(old);
     let address = FaultProxy::start(old.address());
     let weft = Weft::setup(&shards).through(&address, old).start();
@@ -37,7 +37,7 @@ fn clients_follow_a_failover_behind_a_fixed_address() {
 
 #[test]
 fn a_write_is_not_repeated_if_a_replica_became_the_primary_just_before_it() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let (server, key) = (&shards.servers()[1], shards.key_on(1, "k"));
     let address = FaultProxy::start(server.address());
     let weft = Weft::setup(&shards).through(&address, server).start();
@@ -57,7 +57,7 @@ fn a_write_is_not_repeated_if_a_replica_became_the_primary_just_before_it() {
 
 #[test]
 fn a_transaction_that_a_replica_refuses_to_prepare_waits_for_the_next_primary() {
-    let (shards, next) = (Shards::start(Mode::Static, Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
+    let (shards, next) = (Shards::start(Mode::Static, Flavor::main(), 2), Server::start(Flavor::main(), &[]));
     let (address, keys) = (FaultProxy::start(shards.servers()[1].address()), [0, 1].map(|shard| shards.key_on(shard, "k")));
     let weft = Weft::setup(&shards).through(&address, &shards.servers()[1]).start();
     let mut client = weft.client();
@@ -71,7 +71,7 @@ fn a_transaction_that_a_replica_refuses_to_prepare_waits_for_the_next_primary() 
 #[test]
 fn a_script_over_shards_is_answered_if_a_replica_refuses_to_try_its_values() {
     // Only a server of another version tries them.
-    let (shards, next) = (Shards::mixed(Mode::Static, &[(Flavor::Redis8, &[]), (Flavor::Redis, &[])]), Server::start(Flavor::Redis, &[]));
+    let (shards, next) = (Shards::mixed(Mode::Static, &[(Flavor::Redis8, &[]), (Flavor::Redis7, &[])]), Server::start(Flavor::Redis7, &[]));
     let (address, first) = (FaultProxy::start(shards.servers()[1].address()), shards.key_on(0, "k"));
     let [second, third] = ["a", "b"].map(|name| shards.key_on(1, name));
     let weft = Weft::setup(&shards).through(&address, &shards.servers()[1]).start();

@@ -27,7 +27,7 @@ impl Sentinel {
         let file = folder.path().join("sentinel.conf");
         let watch = format!("sentinel monitor m 127.0.0.1 {primary} 9\nsentinel config-epoch m {epoch}");
         std::fs::write(&file, format!("port {port}\nbind 127.0.0.1\n{watch}\n")).unwrap();
-        let mut command = Command::new(Flavor::Redis.program());
+        let mut command = Command::new(Flavor::main().program());
         command.arg(&file).arg("--sentinel");
         let process = Process::start("a sentinel", command, folder.path().join("log"));
         let client = eventually_some(PATIENCE, "the sentinel listens", || Client::try_connect(([127, 0, 0, 1], port).into()).ok());
@@ -74,7 +74,7 @@ fn writes_at(weft: &Weft, server: &Server) -> bool {
 
 #[test]
 fn a_stale_sentinel_is_outvoted_and_does_not_win_while_the_others_are_away() {
-    let (shards, stray) = (Shards::start(Mode::Static, Flavor::Redis, 1), Server::start(Flavor::Redis, &[]));
+    let (shards, stray) = (Shards::start(Mode::Static, Flavor::main(), 1), Server::start(Flavor::main(), &[]));
     let right = &shards.servers()[0];
     let mut sentinels = [Sentinel::start(port(&stray), 9), Sentinel::start(port(right), 1), Sentinel::start(port(right), 1)];
     let weft = weft_behind(&shards, &sentinels);
@@ -88,14 +88,14 @@ fn a_stale_sentinel_is_outvoted_and_does_not_win_while_the_others_are_away() {
     stray.client().must_int("DBSIZE", 0);
 
     // It is the only one that answers, and now it has news.
-    let new = Server::start(Flavor::Redis, &[]);
+    let new = Server::start(Flavor::main(), &[]);
     sentinels[0].restart(port(&new));
     eventually(PATIENCE, "weft follows the last sentinel", || writes_at(&weft, &new));
 }
 
 #[test]
 fn a_sentinel_whose_server_is_down_stops_no_write() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 1);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let (right, (dead, _reservation)) = (&shards.servers()[0], reserved_port());
     let mut sentinels = [Sentinel::start(dead, 9), Sentinel::start(port(right), 1), Sentinel::start(port(right), 1)];
     assert!(writes_at(&weft_behind(&shards, &sentinels), right));
@@ -109,14 +109,14 @@ fn a_sentinel_whose_server_is_down_stops_no_write() {
 
 #[test]
 fn the_higher_epoch_breaks_a_tie_of_two_primaries() {
-    let (shards, old) = (Shards::start(Mode::Static, Flavor::Redis, 1), Server::start(Flavor::Redis, &[]));
+    let (shards, old) = (Shards::start(Mode::Static, Flavor::main(), 1), Server::start(Flavor::main(), &[]));
     let sentinels = [Sentinel::start(port(&old), 1), Sentinel::start(port(&shards.servers()[0]), 2)];
     assert!(writes_at(&weft_behind(&shards, &sentinels), &shards.servers()[0]));
 }
 
 #[test]
 fn sentinels_that_restart_with_epoch_0_are_believed_unless_they_name_a_replica() {
-    let (shards, new) = (Shards::start(Mode::Static, Flavor::Redis, 1), Server::start(Flavor::Redis, &[]));
+    let (shards, new) = (Shards::start(Mode::Static, Flavor::main(), 1), Server::start(Flavor::main(), &[]));
     let old = &shards.servers()[0];
     let mut sentinels = [Sentinel::start(port(old), 5)];
     let weft = weft_behind(&shards, &sentinels);
@@ -132,9 +132,9 @@ fn sentinels_that_restart_with_epoch_0_are_believed_unless_they_name_a_replica()
 
 #[test]
 fn a_planned_failover_is_followed_before_all_replicas_have_and_loses_no_write() {
-    let shards = Shards::start_with(Mode::Static, Flavor::Redis, 1, &["--repl-diskless-sync-delay", "0"]);
+    let shards = Shards::start_with(Mode::Static, Flavor::main(), 1, &["--repl-diskless-sync-delay", "0"]);
     let old = &shards.servers()[0];
-    let [new, slow] = ["1", "0"].map(|priority| Server::start(Flavor::Redis, &["--replica-priority", priority]));
+    let [new, slow] = ["1", "0"].map(|priority| Server::start(Flavor::main(), &["--replica-priority", priority]));
     // The sentinel reaches the next primary through this, so that the test decides when the promotion arrives.
     let wire = FaultProxy::start(new.address());
     new.client().must_ok(&format!("CONFIG SET replica-announce-port {}", wire.address().port()));
@@ -168,7 +168,7 @@ fn a_planned_failover_is_followed_before_all_replicas_have_and_loses_no_write() 
 
 #[test]
 fn a_frozen_primary_does_not_keep_weft_from_hearing_the_sentinels() {
-    let (shards, new) = (Shards::start(Mode::Static, Flavor::Redis, 1), Server::start(Flavor::Redis, &[]));
+    let (shards, new) = (Shards::start(Mode::Static, Flavor::main(), 1), Server::start(Flavor::main(), &[]));
     let wire = FaultProxy::start(shards.servers()[0].address());
     let mut sentinel = Sentinel::start(wire.address().port(), 1);
     let named = format!("sentinel: {{master: m, sentinels: [\"127.0.0.1:{}\"]}}", sentinel.port);

@@ -33,7 +33,7 @@ fn times(lines: &[String]) -> impl Iterator<Item = f64> {
 #[test]
 fn no_command_goes_to_the_old_server_after_one_went_to_the_new() {
     static STOP: AtomicBool = AtomicBool::new(false);
-    let (shards, new) = (Shards::start(Mode::Static, Flavor::Redis, 2), Server::start(Flavor::Redis, &[]));
+    let (shards, new) = (Shards::start(Mode::Static, Flavor::main(), 2), Server::start(Flavor::main(), &[]));
     let old = &shards.servers()[1];
     let port = old.address().port();
     // The same port on another address of this machine.

@@ -8,7 +8,7 @@ use crate::support::{FaultProxy, Flavor, free_port};
 
 /// The only node of a cluster with a high epoch, at which each of `keys` has the value `theirs`.
 fn foreign(keys: &[&str]) -> Server {
-    let foreign = Shards::removed_node(Flavor::Redis);
+    let foreign = Shards::removed_node(Flavor::main());
     let mut node = foreign.client();
     node.must_ok("CLUSTER ADDSLOTSRANGE 0 16383");
     eventually(PATIENCE, "the foreign node serves", || node.call("GET k") == Reply::Nil);
@@ -62,7 +62,7 @@ fn must_serve(weft: &Weft, keys: &[String]) {
 
 #[test]
 fn a_foreign_node_at_the_address_of_a_primary_is_never_used() {
-    let mut shards = Shards::cluster_with(Flavor::Redis, 3, &["--cluster-require-full-coverage", "no"]);
+    let mut shards = Shards::cluster_with(Flavor::main(), 3, &["--cluster-require-full-coverage", "no"]);
     let [lost, kept] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     let foreign = foreign(&[&lost, &kept]);
     // It is the seed too. No round comes before the first command.
@@ -82,8 +82,8 @@ fn a_foreign_node_at_the_address_of_a_primary_is_never_used() {
 
 #[test]
 fn a_failover_is_followed_after_the_cluster_has_found_a_foreign_node_at_an_address() {
-    let mut shards = Shards::cluster(Flavor::Redis, 3);
-    let (replica, key) = (shards.replica_of(1, Flavor::Redis), shards.key_on(1, "k"));
+    let mut shards = Shards::cluster(Flavor::main(), 3);
+    let (replica, key) = (shards.replica_of(1, Flavor::main()), shards.key_on(1, "k"));
     let (foreign, weft) = (foreign(&[&key]), Weft::start(&shards));
     let dead = bus(&shards.servers()[1]);
     let _addresses = (displace(shards.server(1), &foreign), FaultProxy::start_at(dead, bus(&foreign)));
@@ -99,8 +99,8 @@ fn a_failover_is_followed_after_the_cluster_has_found_a_foreign_node_at_an_addre
 
 #[test]
 fn a_foreign_node_at_the_address_of_a_replica_that_is_a_seed_is_never_used() {
-    let shards = Shards::cluster(Flavor::Redis, 2);
-    let (mut replica, key) = (shards.replica_of(0, Flavor::Redis), shards.key_on(0, "k"));
+    let shards = Shards::cluster(Flavor::main(), 2);
+    let (mut replica, key) = (shards.replica_of(0, Flavor::main()), shards.key_on(0, "k"));
     let foreign = foreign(&[&key]);
     let setup = Weft::setup(&shards).also_seeded_by(replica.address()).set("read_from", "replicas");
     let running = setup.clone().start();
@@ -118,7 +118,7 @@ fn a_foreign_node_at_the_address_of_a_replica_that_is_a_seed_is_never_used() {
 
 #[test]
 fn a_cluster_that_is_only_silent_is_not_given_up_for_the_one_at_its_seed() {
-    let (mut shards, foreign) = (Shards::cluster(Flavor::Redis, 1), foreign(&["k"]));
+    let (mut shards, foreign) = (Shards::cluster(Flavor::main(), 1), foreign(&["k"]));
     let seed = FaultProxy::start(shards.servers()[0].address());
     let setup = Weft::setup(&shards).seeded_by(seed.address()).also_seeded_by(seed.address());
     let weft = setup.set("upstream.connect_timeout_ms", 500).start();
@@ -134,8 +134,8 @@ fn a_cluster_that_is_only_silent_is_not_given_up_for_the_one_at_its_seed() {
 
 #[test]
 fn a_seed_that_has_become_a_cluster_of_its_own_is_not_taken_for_the_silent_one() {
-    let mut shards = Shards::cluster(Flavor::Redis, 1);
-    let spare = shards.replica_of(0, Flavor::Redis);
+    let mut shards = Shards::cluster(Flavor::main(), 1);
+    let spare = shards.replica_of(0, Flavor::main());
     let mut weft = Weft::setup(&shards).also_seeded_by(spare.address()).set("upstream.connect_timeout_ms", 500).start();
     weft.client().must_ok("SET k ours");
     let maps = |weft: &mut Weft| weft.process().log().matches("a new slot map").count();
@@ -154,7 +154,7 @@ fn a_seed_that_has_become_a_cluster_of_its_own_is_not_taken_for_the_silent_one()
 
 #[test]
 fn a_cluster_that_shrinks_to_one_node_between_two_rounds_is_followed() {
-    let mut shards = Shards::cluster(Flavor::Redis, 2);
+    let mut shards = Shards::cluster(Flavor::main(), 2);
     let (mut weft, keys) = (Weft::start(&shards), [0, 1].map(|shard| shards.key_on(shard, "k")));
     weft.process().pause();
     let gone = shards.servers()[1].client().call("CLUSTER MYID").text().unwrap();
@@ -168,18 +168,18 @@ fn a_cluster_that_shrinks_to_one_node_between_two_rounds_is_followed() {
 
 #[test]
 fn a_cluster_that_comes_back_at_new_addresses_is_found_through_its_seed() {
-    let mut shards = Shards::cluster(Flavor::Redis, 1);
+    let mut shards = Shards::cluster(Flavor::main(), 1);
     let (seed, keys) = (FaultProxy::start(shards.servers()[0].address()), ["a", "b", "c"].map(str::to_owned));
     let weft = Weft::setup(&shards).seeded_by(seed.address()).start();
     let (file, bus) = (file_of(&shards.servers()[0]).display().to_string(), free_port().to_string());
     shards.server(0).process().kill();
-    let mut same = Server::start(Flavor::Redis, &["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-config-file", &file]);
+    let mut same = Server::start(Flavor::main(), &["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-config-file", &file]);
     seed.lead_to(same.address());
     must_serve(&weft, &keys);
 
     // This one has no node in common with the first.
     same.process().kill();
-    let anew = Shards::cluster(Flavor::Redis, 2);
+    let anew = Shards::cluster(Flavor::main(), 2);
     seed.lead_to(anew.servers()[1].address());
     must_serve(&weft, &keys);
     assert_eq!(anew.client_keys().len(), keys.len());
@@ -188,7 +188,7 @@ fn a_cluster_that_comes_back_at_new_addresses_is_found_through_its_seed() {
 #[test]
 fn nodes_that_name_their_former_addresses_are_where_they_answer() {
     for count in [3, 1] {
-        let mut shards = Shards::cluster_with(Flavor::Redis, count, &["--cluster-announce-ip", ""]);
+        let mut shards = Shards::cluster_with(Flavor::main(), count, &["--cluster-announce-ip", ""]);
         let (running, keys) = (Weft::start(&shards), (0..count).map(|shard| shards.key_on(shard, "k")).collect::<Vec<_>>());
         for node in 0..count {
             // What a pod finds in its file after a restart with another IP address.

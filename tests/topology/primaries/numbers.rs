@@ -81,7 +81,7 @@ fn exec(client: &mut Client, key: &str) -> Reply {
 
 #[test]
 fn scans_and_watches_do_not_notice_that_the_shards_get_another_order() {
-    let shards = Shards::cluster(Flavor::Redis, 3);
+    let shards = Shards::cluster(Flavor::main(), 3);
     let [a, b, c] = [0, 1, 2].map(|node| &shards.servers()[node]);
     let (weft, other) = (Weft::start(&shards), Weft::start(&shards));
     fill(&weft);
@@ -110,7 +110,7 @@ fn a_scan_finds_all_keys_when_two_orders_of_the_nodes_have_the_same_short_hash()
         file.display().to_string()
     });
     let options = files.each_ref().map(|file| ["--cluster-config-file", file.as_str()]);
-    let shards = Shards::mixed(Mode::Cluster, &options.each_ref().map(|options| (Flavor::Redis, &options[..])));
+    let shards = Shards::mixed(Mode::Cluster, &options.each_ref().map(|options| (Flavor::main(), &options[..])));
     let weft = Weft::start(&shards);
     fill(&weft);
     let here = Scan::begin(&weft);
@@ -123,7 +123,7 @@ fn a_scan_finds_all_keys_when_two_orders_of_the_nodes_have_the_same_short_hash()
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn versions_continue_each_others_scans() {
-    let shards = Shards::cluster(Flavor::Redis, 3);
+    let shards = Shards::cluster(Flavor::main(), 3);
     let weft = Weft::start(&shards);
     let release = Weft::setup(&shards).of(earlier()).start();
     fill(&weft);
@@ -133,11 +133,11 @@ fn versions_continue_each_others_scans() {
 
 #[test]
 fn a_shard_that_comes_and_goes_leaves_the_others_alone() {
-    let shards = Shards::cluster(Flavor::Redis, 3);
+    let shards = Shards::cluster(Flavor::main(), 3);
     let [a, b, c] = [0, 1, 2].map(|node| &shards.servers()[node]);
     let weft = Weft::start(&shards);
     fill(&weft);
-    let new = shards.replica_of(0, Flavor::Redis);
+    let new = shards.replica_of(0, Flavor::main());
     let (first, bus) = (a.address().port(), a.client().call("CONFIG GET cluster-port").items().unwrap()[1].text().unwrap());
     new.client().must_ok("CLUSTER RESET SOFT");
     new.client().must_ok(&format!("CLUSTER MEET 127.0.0.1 {first} {bus}"));
@@ -158,8 +158,8 @@ fn a_shard_that_comes_and_goes_leaves_the_others_alone() {
 
 #[test]
 fn a_failover_hides_no_key_from_a_scan_and_ends_only_the_watches_of_its_shard() {
-    let shards = Shards::cluster(Flavor::Redis, 3);
-    let (replica, weft) = (shards.replica_of(1, Flavor::Redis), Weft::start(&shards));
+    let shards = Shards::cluster(Flavor::main(), 3);
+    let (replica, weft) = (shards.replica_of(1, Flavor::main()), Weft::start(&shards));
     fill(&weft);
     let (scan, mut lost, mut kept) = (Scan::begin(&weft), weft.client(), weft.client());
     let (there, elsewhere) = (keys(&shards, 1, 2), shards.key_on(2, "k"));
@@ -177,7 +177,7 @@ fn a_failover_hides_no_key_from_a_scan_and_ends_only_the_watches_of_its_shard() 
 
 #[test]
 fn a_subscriber_gets_each_message_once_while_slot_0_moves() {
-    let shards = Shards::cluster(Flavor::Redis, 3);
+    let shards = Shards::cluster(Flavor::main(), 3);
     let [a, b, c] = [0, 1, 2].map(|node| &shards.servers()[node]);
     let (weft, stop) = (Weft::start(&shards), AtomicBool::new(false));
     let mut subscribers = ["SUBSCRIBE news", "PSUBSCRIBE *"].map(|command| {

@@ -17,14 +17,14 @@ pub(crate) fn start_sentinel(primary: &Server, port: u16, folder: &Path) -> Proc
         "port {port}\nbind 127.0.0.1\nrequirepass told\nsentinel sentinel-pass told\n{watch}\nsentinel down-after-milliseconds shard 500\nsentinel failover-timeout shard 5000\n"
     );
     std::fs::write(&file, text).unwrap();
-    let mut command = Command::new(Flavor::Redis.program());
+    let mut command = Command::new(Flavor::main().program());
     command.arg(&file).arg("--sentinel");
     Process::start("the sentinel", command, folder.join("log"))
 }
 
 #[test]
 fn a_reader_of_the_stream_that_a_sentinel_remembers_is_not_missed() {
-    let (shards, port, folder) = (Shards::fixed(Flavor::Redis, 2), free_port(), tempfile::tempdir().unwrap());
+    let (shards, port, folder) = (Shards::fixed(Flavor::main(), 2), free_port(), tempfile::tempdir().unwrap());
     let (primary, mut reader) = (&shards.servers()[0], shards.servers()[0].client());
     reader.send("PSYNC ? -1");
     eventually(PATIENCE, "it is listed", || primary.client().call("INFO replication").text().unwrap().contains("port=0,"));
@@ -44,7 +44,7 @@ fn a_reader_of_the_stream_that_a_sentinel_remembers_is_not_missed() {
 
 #[test]
 fn a_remembered_reader_is_not_taken_for_a_hidden_replica_when_another_dies() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let primary = &shards.servers()[0];
     let _kept = shards.follower_of(0);
     let mut dying = shards.follower_of(0);
@@ -79,8 +79,8 @@ fn a_remembered_reader_is_not_taken_for_a_hidden_replica_when_another_dies() {
 
 #[test]
 fn clients_follow_the_sentinels() {
-    let mut shards = Shards::start(Mode::Static, Flavor::Redis, 1);
-    let replica = Server::start(Flavor::Redis, &["--replicaof", "127.0.0.1", &shards.servers()[0].address().port().to_string()]);
+    let mut shards = Shards::start(Mode::Static, Flavor::main(), 1);
+    let replica = Server::start(Flavor::main(), &["--replicaof", "127.0.0.1", &shards.servers()[0].address().port().to_string()]);
     must_have_a_replica(&shards.servers()[0]);
     let (port, absent, folder) = (free_port(), free_port(), tempfile::tempdir().unwrap());
     let mut sentinel = start_sentinel(&shards.servers()[0], port, folder.path());

@@ -37,7 +37,7 @@ pub(super) struct Endpoint {
 
 impl Imitation {
     pub(super) fn start(service: Service) -> Self {
-        let (shards, listener) = (Shards::fixed(Flavor::Redis, 2), TcpListener::bind("127.0.0.1:0").unwrap());
+        let (shards, listener) = (Shards::fixed(Flavor::main(), 2), TcpListener::bind("127.0.0.1:0").unwrap());
         if service == Service::Serverless {
             shards.servers().iter().for_each(|server| server.client().must_ok(&format!("ACL SETUSER default {SERVERLESS_LACKS}")));
         }

@@ -22,7 +22,7 @@ fn send_together(weft: &mut Weft, requests: &[String], mixed: bool) -> Vec<Clien
 #[test]
 fn each_reader_of_a_shared_snapshot_gets_its_own_values() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let mut administered = Administered::with(one_worker(&shards).env("WEFT_WAYS", "shared_snapshots=on"));
         let keys =
             Vec::from_iter((0..8).map(|number| [number % 2, 1 - number % 2].map(|shard| shards.key_on(shard, &format!("k{number}-")))));
@@ -44,7 +44,7 @@ fn each_reader_of_a_shared_snapshot_gets_its_own_values() {
 
 #[test]
 fn a_transfer_between_the_reads_of_a_shared_snapshot_is_seen_whole() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let (wire, [a, b]) = (FaultProxy::start(shards.servers()[1].address()), [0, 1].map(|shard| shards.key_on(shard, "k")));
     let (other, mut weft) = (Weft::start(&shards), one_worker(&shards).through(&wire, &shards.servers()[1]).start());
     let mut writer = other.client();
@@ -63,7 +63,7 @@ fn a_transfer_between_the_reads_of_a_shared_snapshot_is_seen_whole() {
 #[test]
 fn no_reader_waits_for_the_lock_the_frozen_shard_or_the_large_value_of_another() {
     for trouble in ["lock", "frozen", "large"] {
-        let mut shards = Shards::fixed(Flavor::Redis, 3);
+        let mut shards = Shards::fixed(Flavor::main(), 3);
         let mut weft = one_worker(&shards).set("upstream.reply_timeout_ms", 60_000).start();
         let [a, b, c, d] = [(0, "a"), (1, "b"), (2, "c"), (0, "d")].map(|(shard, name)| shards.key_on(shard, name));
         let value = "v".repeat(if trouble == "large" { 3 << 20 } else { 1 });
@@ -86,7 +86,7 @@ fn no_reader_waits_for_the_lock_the_frozen_shard_or_the_large_value_of_another()
 #[test]
 fn the_part_of_a_split_command_that_meets_a_lock_waits_alone() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = one_worker(&shards).set("transactions.multi_key", "split").start();
         let (mut client, [a, b]) = (weft.client(), [0, 1].map(|shard| shards.key_on(shard, "k")));
         let steps = [

@@ -12,7 +12,7 @@ fn neighbours() -> [String; 2] {
 
 #[test]
 fn a_script_is_held_to_the_hash_tags_of_its_keys() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("transactions.undeclared_keys_max", 0).start();
     let mut client = weft.client();
     let (by_tags, [one, other]) = (Affinity::default(), neighbours());
@@ -32,7 +32,7 @@ fn a_script_is_held_to_the_hash_tags_of_its_keys() {
 
 #[test]
 fn a_refusal_names_the_key_and_the_hash_tag_that_would_help() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("transactions.undeclared_keys_max", 0).start();
     let mut client = weft.client();
     for (declared, used, tag) in [
@@ -55,7 +55,7 @@ fn a_refusal_names_the_key_and_the_hash_tag_that_would_help() {
 
 #[test]
 fn a_script_uses_keys_of_its_hash_tag_where_they_are_and_finds_others() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let wefts = [Weft::start(&shards), Weft::start(&shards)];
     let [mut one, mut other] = wefts.each_ref().map(Weft::client);
     let [first, second] = neighbours();
@@ -81,7 +81,7 @@ fn a_script_uses_keys_of_its_hash_tag_where_they_are_and_finds_others() {
 /// If weft cannot follow where a script gets a key name, it runs with a shim before it, under another digest.
 #[test]
 fn a_script_that_uses_nothing_but_its_keys_runs_as_it_is() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let key = shards.key_on(0, "k");
@@ -103,7 +103,7 @@ fn must_be_integer(reply: &Reply) {
 /// A node of the cluster would have used the key, which is in the script's slot or in another slot of that node.
 #[test]
 fn a_script_waits_for_who_holds_a_key_that_it_does_not_declare() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 2);
     let [one, other] = neighbours();
     let home = shards.shard_of(&one);
     let (same_node, far) = (shards.key_on(home, "k"), shards.key_on(1 - home, "far"));

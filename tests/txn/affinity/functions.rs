@@ -27,7 +27,7 @@ fn a_function_finds_the_keys_that_it_makes_up_wherever_they_are() {
 }
 
 fn must_find_keys_of_functions(mode: Mode) {
-    let shards = Shards::start(mode, Flavor::Redis, 2);
+    let shards = Shards::start(mode, Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     load(&mut client, LIBRARY);
@@ -60,7 +60,7 @@ fn must_find_keys_of_functions(mode: Mode) {
 
 #[test]
 fn a_function_cannot_replace_what_servers_protect() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     for attempt in ["setmetatable(_G, {})", "setmetatable(redis, {})", "redis = function() return 1 end", "_G = {}"] {
@@ -72,7 +72,7 @@ fn a_function_cannot_replace_what_servers_protect() {
 
 #[test]
 fn a_function_is_what_its_library_is_now() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let wefts = [Weft::start(&shards), Weft::start(&shards)];
     let [mut one, mut other] = wefts.each_ref().map(Weft::client);
     let version = |number: usize| format!("#!lua name=keys\nredis.register_function('version', function() return {number} end)");
@@ -100,7 +100,7 @@ fn a_function_without_an_end_is_killed_as_one() {
 }
 
 fn must_kill_functions(mode: Mode) {
-    let shards = Shards::start(mode, Flavor::Redis, 2);
+    let shards = Shards::start(mode, Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let (mut stuck, mut client) = (weft.client(), weft.client());
     // Longer than the first run over shards, which counts its steps and ends by itself.
@@ -127,7 +127,7 @@ fn library(name: &str, version: i64) -> String {
 #[test]
 fn a_library_counts_as_loaded_only_if_all_shards_have_the_same_code() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         let mut shard = shards.servers()[1].client();
@@ -156,7 +156,7 @@ fn a_library_counts_as_loaded_only_if_all_shards_have_the_same_code() {
 
 #[test]
 fn a_shard_that_misses_a_load_is_logged_and_its_library_is_not_listed() {
-    let mut shards = Shards::fixed(Flavor::Redis, 3);
+    let mut shards = Shards::fixed(Flavor::main(), 3);
     let mut weft = Weft::start(&shards);
     let mut client = weft.client();
     client.must_bulk(&["FUNCTION", "LOAD", &library("price", 1)], "price");

@@ -19,7 +19,7 @@ struct Scene {
 
 impl Scene {
     fn start(mode: Mode) -> Self {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let group = match mode {
             Mode::Static => shards.key_on(0, "app:"),
             Mode::Cluster => format!("{{{}}}", shards.key_on(0, "app")),

@@ -75,7 +75,7 @@ fn the_sandbox_objects_to_no_generated_call_that_is_proven() {
     let seed = std::env::var("WEFT_FUZZ_SEED").map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
     eprintln!("WEFT_FUZZ_SEED={seed} repeats this");
     let mut rng = Rng::with_seed(seed);
-    let server = Server::start(Flavor::Redis, &[]);
+    let server = Server::start(Flavor::main(), &[]);
     let mut client = server.client();
     let affinity = Affinity::new(vec!["user:{id}:*".parse().unwrap(), "user:{id}".parse().unwrap()]);
     let with_groups = Sandbox::new(&affinity, topology::Mode::Static);
@@ -108,7 +108,7 @@ fn the_sandbox_objects_to_no_generated_call_that_is_proven() {
 
 #[test]
 fn only_a_call_whose_arguments_may_lead_elsewhere_gets_an_undo_log() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("affinity", RULES).start();
     let mut client = weft.client();
     let has_dumped =
@@ -129,7 +129,7 @@ fn only_a_call_whose_arguments_may_lead_elsewhere_gets_an_undo_log() {
 
 #[test]
 fn no_later_request_overtakes_a_script_that_leaves_its_group() {
-    let shards = Shards::fixed(Flavor::Redis, 3);
+    let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::setup(&shards).set("affinity", "['user:{id}:*', 'user:{id}']").start();
     let mut client = weft.client();
     for (head, name, key, other) in [
@@ -214,7 +214,7 @@ fn a_key_does_not_count_if_an_empty_argument_certainly_skips_it() {
 fn a_script_with_a_command_from_its_arguments_gets_the_sandbox_only_when_it_needs_it() {
     const SCRIPT: &str = "redis.call(ARGV[1], KEYS[1], ARGV[2]) return type(redis.call)";
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         let [other, key] = [0, 1].map(|shard| shards.key_on(shard, "k"));

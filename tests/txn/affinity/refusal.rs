@@ -37,7 +37,7 @@ fn whatever_catches_a_refusal_lets_it_through() {
 }
 
 fn must_let_refusals_through(mode: Mode) {
-    let shards = Shards::start(mode, Flavor::Redis, 2);
+    let shards = Shards::start(mode, Flavor::main(), 2);
     let lenient = Weft::start(&shards);
     let strict = Weft::setup(&shards).set("transactions.undeclared_keys_max", 0).start();
     let [mut client, mut refused] = [&lenient, &strict].map(Weft::client);
@@ -69,7 +69,7 @@ fn what_reaches_beyond_keys_ends_a_script_too() {
 }
 
 fn must_end_what_reaches_beyond(mode: Mode) {
-    let shards = Shards::start(mode, Flavor::Redis, 2);
+    let shards = Shards::start(mode, Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let [one, other] = [0, 1].map(|shard| shards.key_on(shard, "declared"));
@@ -82,7 +82,7 @@ fn must_end_what_reaches_beyond(mode: Mode) {
 
 #[test]
 fn other_errors_are_caught_as_ever() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     client.must_ok("SET text text");
@@ -112,7 +112,7 @@ fn a_script_that_speaks_like_weft_is_run_once() {
 }
 
 fn must_run_once(mode: Mode) {
-    let shards = Shards::start(mode, Flavor::Redis, 2);
+    let shards = Shards::start(mode, Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let [one, other] = [0, 1].map(|shard| shards.key_on(shard, "declared"));
@@ -135,7 +135,7 @@ fn must_run_once(mode: Mode) {
 
 #[test]
 fn no_script_reaches_another_database_past_its_locks() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let key = shards.key_on(0, "declared");

@@ -5,7 +5,7 @@ use crate::support::{Client, Flavor, Mode, Shards, Weft};
 
 /// Runs `test` with a client before each kind of shards.
 fn on_all_shards(test: impl Fn(&mut Client, &Shards)) {
-    for (mode, flavor) in [(Mode::Static, Flavor::Redis), (Mode::Cluster, Flavor::Valkey)] {
+    for (mode, flavor) in [(Mode::Static, Flavor::main()), (Mode::Cluster, Flavor::Valkey)] {
         let shards = Shards::start(mode, flavor, 3);
         test(&mut Weft::setup(&shards).set("transactions.patience_ms", 15_000).start().client(), &shards);
     }
@@ -97,7 +97,7 @@ fn a_script_that_computes_with_each_value_finds_many_keys_in_few_runs() {
 
 #[test]
 fn a_search_that_takes_too_long_ends_with_nothing_applied() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("transactions.patience_ms", 1_000).start();
     let mut client = weft.client();
     let links = Vec::from_iter((0..3_000).map(|number| format!("link:{number} link:{}", number + 1)));
@@ -152,7 +152,7 @@ fn a_script_in_a_transaction_gets_another_key_however_much_it_reads() {
 
 #[test]
 fn a_script_counts_and_scans_all_keys_where_keys_is_renamed() {
-    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--rename-command", "KEYS", "OTHERWISE"]);
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--rename-command", "KEYS", "OTHERWISE"]);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     fill(&mut client, "k", 20);

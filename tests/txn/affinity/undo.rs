@@ -132,7 +132,7 @@ fn must_undo_every_row(flavor: Flavor) {
 
 #[test]
 fn every_row_is_undone_on_redis_7() {
-    must_undo_every_row(Flavor::Redis);
+    must_undo_every_row(Flavor::Redis7);
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn an_idempotent_entry_is_added_once_and_its_duplicate_deletes_nothing() {
 
 #[test]
 fn a_long_stream_is_trimmed_roughly_without_a_dump() {
-    before_two(Flavor::Redis, |client, shard, _| {
+    before_two(Flavor::main(), |client, shard, _| {
         eval(shard, &format!("for number = 1, 1150 do {} end", calls("XADD K #-1 f v")), &KEYS, &[]);
         let add = "local key = KEYS[1] return redis.call('XADD', key, 'MAXLEN', '~', 1000, '*', 'f', 'v') and redis.call('XLEN', key)";
         assert_eq!(eval(client, &unproven(add), &KEYS, &[]), Reply::Integer(1051));
@@ -174,7 +174,7 @@ fn a_long_stream_is_trimmed_roughly_without_a_dump() {
 #[test]
 fn small_writes_to_large_values_are_undone_without_reading_them_whole() {
     let read = "XGROUP CREATE K g 0;XREADGROUP GROUP g c COUNT 9 STREAMS K >";
-    for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
+    for flavor in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey] {
         let shards = Shards::fixed(flavor, 2);
         let (weft, server) = (Weft::start(&shards), &shards.servers()[shards.shard_of(KEYS[0])]);
         let (client, shard) = (&mut weft.client(), &mut server.client());
@@ -230,7 +230,7 @@ fn small_writes_to_large_values_are_undone_without_reading_them_whole() {
 
 #[test]
 fn a_large_value_that_a_script_deletes_leaves_nothing_and_has_its_usual_event() {
-    let shards = Shards::fixed_with(Flavor::Redis, 2, &["--notify-keyspace-events", "KA"]);
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--notify-keyspace-events", "KA"]);
     let (weft, server) = (Weft::start(&shards), &shards.servers()[shards.shard_of(KEYS[0])]);
     let (client, mut listener) = (&mut weft.client(), server.client());
     client.must_int(&["SETRANGE", KEYS[0], "99999", "x"], 100_000);
@@ -245,7 +245,7 @@ fn a_large_value_that_a_script_deletes_leaves_nothing_and_has_its_usual_event() 
 
 #[test]
 fn writes_are_undone_where_their_inverse_cannot_run() {
-    before_two(Flavor::Redis, |client, shard, _| {
+    before_two(Flavor::main(), |client, shard, _| {
         let fill = "SETRANGE O 5000 w;XADD K 1-1 f v;XADD K 2-1 f v;XGROUP CREATE K g 0;XREADGROUP GROUP g c STREAMS K >;XDEL K 1-1";
         eval(shard, &calls(fill), &KEYS, &[]);
         let before = eval(shard, STATE, &KEYS, &[]);
@@ -261,7 +261,7 @@ fn writes_are_undone_where_their_inverse_cannot_run() {
 fn a_script_that_fails_leaves_none_of_the_large_values_that_it_has_deleted() {
     let script = "for n = 1, 20 do redis.call('SETRANGE', KEYS[1] .. n, 99999, 'x') end";
     let deletes = &unproven("for n = 1, 20 do redis.call('UNLINK', KEYS[1] .. n) end\nreturn redis.call('INCR', KEYS[1], 'wrong')");
-    for flavor in [Flavor::Redis, Flavor::Redis8, Flavor::Valkey] {
+    for flavor in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey] {
         before_two(flavor, |client, shard, _| {
             let error = eval(shard, deletes, &KEYS, &[]);
             eval(shard, script, &KEYS, &[]);
@@ -277,7 +277,7 @@ fn a_script_that_fails_leaves_none_of_the_large_values_that_it_has_deleted() {
 
 #[test]
 fn a_trim_is_undone_beside_an_entry_of_thousands_of_fields() {
-    before_two(Flavor::Redis, |client, shard, _| {
+    before_two(Flavor::main(), |client, shard, _| {
         eval(shard, &format!("for number = 1, 1100 do {} end", calls("XADD K #-1 f v")), &KEYS, &[]);
         shard.must_bulk(&format!("XADD {} 2000-1{}", KEYS[0], String::from_iter((0..9000).map(|word| format!(" {word}")))), "2000-1");
         let before = eval(shard, STATE, &KEYS, &[]);
@@ -288,7 +288,7 @@ fn a_trim_is_undone_beside_an_entry_of_thousands_of_fields() {
 
 #[test]
 fn the_undo_log_needs_no_permission_that_weft_0_2_did_without() {
-    before_two(Flavor::Redis, |client, shard, foreign| {
+    before_two(Flavor::main(), |client, shard, foreign| {
         let fill = calls("XADD K #-1 f a-value-that-makes-the-stream-large;XGROUP CREATE K g 0;SETRANGE O 99999 x");
         eval(shard, &format!("for number = 1, 600 do {fill} end"), &KEYS, &[]);
         shard.must_ok("ACL SETUSER default -pexpire -rename -xack");

@@ -57,7 +57,7 @@ const NAMES: [&str; 14] = ["s", "n", "S", "h", "H", "m", "M", "z", "Z", "l", "L"
 
 #[test]
 fn what_a_script_has_written_is_taken_back_if_it_may_not_go_on() {
-    for flavor in [Flavor::Redis, Flavor::Valkey] {
+    for flavor in Flavor::usual() {
         let shards = Shards::fixed(flavor, 2);
         let weft = Weft::setup(&shards).set("transactions.undeclared_keys_max", 0).start();
         let mut client = weft.client();
@@ -84,7 +84,7 @@ fn what_a_script_has_written_is_taken_back_if_it_may_not_go_on() {
 #[test]
 fn a_script_does_all_of_its_work_with_keys_anywhere() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         for number in 0..12 {
@@ -117,7 +117,7 @@ fn heard(listener: &mut Client, publisher: &mut Client) -> Vec<String> {
 #[test]
 fn what_a_script_publishes_is_heard_once_when_it_has_happened() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let wefts = [Weft::start(&shards), Weft::start(&shards)];
         let [mut client, mut listener] = wefts.each_ref().map(Weft::client);
         listener.call("SUBSCRIBE news");
@@ -147,7 +147,7 @@ fn what_a_script_publishes_is_heard_once_when_it_has_happened() {
 #[test]
 fn a_script_sees_the_keys_of_all_shards_as_it_leaves_them() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         (0..30).for_each(|number| client.must_ok(&format!("SET post_{number} 1")));
@@ -175,7 +175,7 @@ fn a_script_sees_the_keys_of_all_shards_as_it_leaves_them() {
 #[test]
 fn a_script_that_one_proxy_has_loaded_is_known_to_all() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let mut one = Weft::start(&shards);
         let mut client = one.client();
         let loaded = client.call(&["SCRIPT", "LOAD", "local key = tostring(KEYS[1]) return redis.call('INCR', key)"]).text().unwrap();
@@ -196,7 +196,7 @@ fn a_script_that_one_proxy_has_loaded_is_known_to_all() {
 #[test]
 fn no_script_sees_or_changes_keys_of_wefts_own() {
     for count in [1, 2] {
-        let shards = Shards::fixed(Flavor::Redis, count);
+        let shards = Shards::fixed(Flavor::main(), count);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         client.must_int("RPUSH {l}list __weft:x: a", 2);
@@ -225,7 +225,7 @@ fn no_script_sees_or_changes_keys_of_wefts_own() {
 
 #[test]
 fn a_script_may_have_keys_in_any_number_of_slots() {
-    let shards = Shards::start(Mode::Cluster, Flavor::Redis, 3);
+    let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let keys: Vec<String> = (0..2_000).map(|number| format!("k{number}")).collect();
@@ -244,7 +244,7 @@ fn a_script_may_have_keys_in_any_number_of_slots() {
 #[test]
 fn a_script_finds_its_keys_inside_of_a_transaction() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         let [x, y] = [0, 1].map(|shard| shards.key_on(shard, "k"));

@@ -61,7 +61,7 @@ fn those_that_come_while_others_are_under_way_go_together() {
 
 #[test]
 fn who_meets_a_lock_at_a_shard_holds_up_none_of_its_company() {
-    let shards = Rc::new(Shards::start(Mode::Static, Flavor::Redis, 2));
+    let shards = Rc::new(Shards::start(Mode::Static, Flavor::main(), 2));
     // It holds its locks until the test releases it.
     let mut theirs = Held::over(&shards, "k", &[PATIENT, &[("upstream.reply_timeout_ms", 60_000)]].concat());
     let mut ours = Held::over(&shards, "other", &one_worker());
@@ -79,7 +79,7 @@ fn who_meets_a_lock_at_a_shard_holds_up_none_of_its_company() {
 
 #[test]
 fn a_transaction_whose_keys_are_taken_joins_a_waiting_group_and_does_not_hold_it_up() {
-    let shards = Rc::new(Shards::start(Mode::Static, Flavor::Redis, 2));
+    let shards = Rc::new(Shards::start(Mode::Static, Flavor::main(), 2));
     let mut theirs = Held::over(&shards, "k", &[PATIENT, &[("upstream.reply_timeout_ms", 60_000)]].concat());
     let mut ours = Held::over(&shards, "other", &one_worker());
     // The first one meets their locks, and keeps the latches that the third one needs.
@@ -112,7 +112,7 @@ fn a_group_stays_together_while_it_waits_for_another_proxys_lock() {
 
 #[test]
 fn an_attempt_waits_for_a_lock_no_longer_than_its_client() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     // Half of this lease is longer than a client of the tests waits for a reply.
     let weft = Weft::setup(&shards).set("transactions.lease_ms", 60_000).set("transactions.patience_ms", 60_000);
     let weft = weft.set("transactions.lock_wait_timeout_ms", 300).start();

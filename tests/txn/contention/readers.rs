@@ -91,7 +91,7 @@ fn pipeline(client: &mut Client, commands: &str) -> Reply {
 #[test]
 fn every_kind_of_writer_passes_readers_that_overlap() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = Weft::start(&shards);
         let [key, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
         let (mut readers, mut client) = (Readers::of(&shards, &key, 1), weft.client());
@@ -118,7 +118,7 @@ fn every_kind_of_writer_passes_readers_that_overlap() {
 #[test]
 fn the_writes_behind_a_writer_pass_with_it() {
     const WRITES: usize = 200;
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let (mut readers, mut clients) = (Readers::of(&shards, "k", 1), Vec::from_iter((0..WRITES).map(|_| weft.client())));
     let mut counts = readers.overlap(|| {
@@ -134,7 +134,7 @@ fn the_writes_behind_a_writer_pass_with_it() {
 #[test]
 fn a_queue_of_writes_takes_no_round_trip_for_each() {
     const WRITES: i64 = 300;
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let server = &shards.servers()[shards.shard_of("k")];
     let proxy = FaultProxy::start(server.address());
     let setup = Weft::setup(&shards).through(&proxy, server).set("workers", 1);
@@ -156,7 +156,7 @@ fn a_queue_of_writes_takes_no_round_trip_for_each() {
 
 #[test]
 fn after_a_convoy_has_met_a_reader_the_next_one_passes_whole() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let server = &shards.servers()[shards.shard_of("k")];
     let proxy = FaultProxy::start(server.address());
     let setup = Weft::setup(&shards).through(&proxy, server).set("workers", 1).set("upstream.reply_timeout_ms", 60_000);
@@ -198,7 +198,7 @@ fn after_a_convoy_has_met_a_reader_the_next_one_passes_whole() {
 
 #[test]
 fn two_writers_that_read_each_others_key_both_pass() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     // Turnstiles that stopped each other would stay closed for longer than a writer waits.
     let wefts = [0, 1].map(|_| Weft::setup(&shards).set("transactions.lease_ms", 60_000).start());
     let [a, b, c, d] = [(0, "a"), (0, "b"), (1, "c"), (1, "d")].map(|(shard, name)| shards.key_on(shard, name));
@@ -213,7 +213,7 @@ fn two_writers_that_read_each_others_key_both_pass() {
 
 #[test]
 fn a_writer_behind_a_slow_reader_stops_no_other_reader() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 300).start();
     let mut readers = Readers::of(&shards, "k", 1);
     let slow = readers.enter(60_000).unwrap();
@@ -230,7 +230,7 @@ fn a_writer_behind_a_slow_reader_stops_no_other_reader() {
 
 #[test]
 fn no_reader_takes_the_turnstile_of_a_living_writer_away() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let server = &shards.servers()[shards.shard_of("k")];
     let proxy = FaultProxy::start(server.address());
     let setup = || Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 60_000).set("transactions.lease_ms", 16_000);
@@ -259,7 +259,7 @@ fn no_reader_takes_the_turnstile_of_a_living_writer_away() {
 
 #[test]
 fn readers_hide_no_dead_one_from_a_writer() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("sweep.interval_ms", 600_000).start();
     let mut readers = Readers::of(&shards, "k", 1);
     readers.enter(1).unwrap();
@@ -270,7 +270,7 @@ fn readers_hide_no_dead_one_from_a_writer() {
 #[test]
 fn a_reader_opens_the_turnstile_of_a_dead_writer() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = Weft::setup(&shards).set("sweep.interval_ms", 600_000).start();
         let [key, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
         let mut writer = Readers::of(&shards, &key, 1);
@@ -307,7 +307,7 @@ fn with_overlapping_writers<T: Send>(shards: &Shards, keys: [&str; 2], work: imp
 #[test]
 fn every_kind_of_request_for_several_keys_passes_writers_that_overlap() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 15_000).start();
         let other = shards.key_on(1 - shards.shard_of("{t}a"), "other");
         let mut client = weft.client();
@@ -332,7 +332,7 @@ fn every_kind_of_request_for_several_keys_passes_writers_that_overlap() {
 
 #[test]
 fn a_request_for_several_keys_stops_no_writer_of_another_key() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 60_000).set("transactions.lease_ms", 60_000).start();
     let [a, b, c] = ["a", "b", "c"].map(|name| shards.key_on(0, name));
     let [mut busy, mut slow, mut bystander] = [(&a, 1), (&b, 2), (&c, 3)].map(|(key, proxy)| Readers::of(&shards, key, proxy).writing());

@@ -57,7 +57,7 @@ fn watching_loops_of_32_clients_on_two_proxies_lose_nothing_and_everybody_gets_t
     const CLIENTS: usize = 32;
     const ROUNDS: usize = 10;
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let wefts = [Weft::start(&shards), Weft::start(&shards)];
         let keys = [0, 1].map(|shard| shards.key_on(shard, "hot"));
         let broken = increment_together(&wefts, &keys, CLIENTS, ROUNDS);
@@ -72,7 +72,7 @@ fn watching_loops_of_32_clients_on_two_proxies_lose_nothing_and_everybody_gets_t
 fn watching_loops_of_one_proxy_go_one_at_a_time_whether_over_one_shard_or_several() {
     const CLIENTS: usize = 16;
     const ROUNDS: usize = 10;
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let wefts = [Weft::setup(&shards).set("transactions.watch_turn_ms", 10_000).start()];
     for keys in [vec![shards.key_on(0, "alone")], [0, 1].map(|shard| shards.key_on(shard, "both")).to_vec()] {
         let broken = increment_together(&wefts, &keys, CLIENTS, ROUNDS);
@@ -85,7 +85,7 @@ fn watching_loops_of_one_proxy_go_one_at_a_time_whether_over_one_shard_or_severa
 fn computing_commands_of_16_clients_on_two_proxies_lose_nothing_and_all_get_through() {
     const CLIENTS: usize = 16;
     const ROUNDS: usize = 4;
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let wefts = [Weft::start(&shards), Weft::start(&shards)];
     let all = shards.key_on(0, "all");
     let sizes: Vec<Reply> = thread::scope(|scope| {
@@ -111,7 +111,7 @@ fn computing_commands_of_16_clients_on_two_proxies_lose_nothing_and_all_get_thro
 
 /// Shards, and a weft whose time limits are longer than a test.
 fn patient() -> (Shards, Weft) {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let setup = PATIENT.iter().fold(Weft::setup(&shards), |setup, (key, value)| setup.set(key, value));
     let weft = setup.set("transactions.watch_turn_ms", 60_000).start();
     (shards, weft)
@@ -201,7 +201,7 @@ fn who_disconnects_in_line_is_passed_over() {
 
 #[test]
 fn who_sleeps_on_a_watch_delays_nobody_for_longer_than_a_turn_and_still_watches() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let keys = [0, 1].map(|shard| shards.key_on(shard, "k"));
     let mut sleepers = keys.each_ref().map(|key| must_have_its_turn(&weft, key));
@@ -242,7 +242,7 @@ fn who_only_reads_what_it_watches_does_not_wait_for_others_who_do() {
 
 #[test]
 fn without_turns_nobody_waits() {
-    let shards = Shards::start(Mode::Static, Flavor::Redis, 2);
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("transactions.watch_turn_ms", 0).start();
     let key = shards.key_on(0, "k");
     let (_one, _other) = (must_have_its_turn(&weft, &key), must_have_its_turn(&weft, &key));
@@ -252,7 +252,7 @@ fn without_turns_nobody_waits() {
 #[test]
 fn two_who_wait_for_a_third_key_do_not_stand_in_each_others_way() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let wefts = [Weft::start(&shards), Weft::start(&shards)];
         let [watched, locked] = ["{k}watched", "{k}locked"];
         shards.lock(locked, "1-1-1-1", u64::MAX / 2);
@@ -280,7 +280,7 @@ fn two_who_wait_for_a_third_key_do_not_stand_in_each_others_way() {
 fn transfers_through_two_proxies_lose_no_money() {
     const ACCOUNTS: usize = 60;
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let wefts = [Weft::start(&shards), Weft::start(&shards)];
         let account = |number: usize| format!("account{number}");
         let transfer = |client: &mut Client, [from, to]: [usize; 2]| loop {
@@ -316,7 +316,7 @@ fn transfers_through_two_proxies_lose_no_money() {
 /// A busy worker once moved WATCH loops to a shared connection, where any flush lost them.
 #[test]
 fn a_flush_that_leaves_its_keys_alone_breaks_no_watch_of_a_busy_worker() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("workers", 1).set("transactions.track_watches_from", 1).start();
     let ([a, b], mut client, mut other) = ([0, 1].map(|shard| shards.key_on(shard, "own")), weft.client(), weft.client());
     other.must_ok("SELECT 1");

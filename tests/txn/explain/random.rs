@@ -80,7 +80,7 @@ struct World {
 
 impl World {
     fn start(mode: Mode, setting: &str) -> Self {
-        let shards = Shards::start(mode, Flavor::Redis, 2);
+        let shards = Shards::start(mode, Flavor::main(), 2);
         let weft = Administered::with(Weft::setup(&shards).set("transactions.multi_key", setting).set("transactions.lease_ms", 60_000));
         let mut direct = Vec::new();
         for server in shards.servers() {

@@ -414,7 +414,7 @@ fn changes(shards: &Shards) -> Vec<u64> {
 #[test]
 fn what_only_reads_writes_nothing_on_any_shard() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::start(&shards);
         let keys = [0, 1, 2].map(|index| shards.key_on(index, "read"));
         let mut client = weft.client();

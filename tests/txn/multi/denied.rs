@@ -32,7 +32,7 @@ fn must_abort_on_every_way(mode: Mode, flavor: Flavor) {
         ("PUBLISH news x".to_owned(), "NOPERM"),
         ("KEYS *".to_owned(), "unknown command"),
     ];
-    if flavor == Flavor::Redis {
+    if flavor == Flavor::Redis7 {
         refused.push((format!("HEXPIRE {key} 10 FIELDS 1 f"), "unknown command"));
         refused.push((format!("ZRANK {key} m WITHSCORE"), "wrong number of arguments"));
     }
@@ -63,17 +63,17 @@ fn must_abort_on_every_way(mode: Mode, flavor: Flavor) {
 
 #[test]
 fn on_static_shards() {
-    [Flavor::Redis, Flavor::Redis8].into_iter().for_each(|flavor| must_abort_on_every_way(Mode::Static, flavor));
+    [Flavor::Redis7, Flavor::Redis8].into_iter().for_each(|flavor| must_abort_on_every_way(Mode::Static, flavor));
 }
 
 #[test]
 fn in_a_cluster() {
-    [Flavor::Redis, Flavor::Valkey].into_iter().for_each(|flavor| must_abort_on_every_way(Mode::Cluster, flavor));
+    [Flavor::main(), Flavor::Valkey].into_iter().for_each(|flavor| must_abort_on_every_way(Mode::Cluster, flavor));
 }
 
 #[test]
 fn a_lone_command_over_shards_and_a_snapshot_are_aborted_too() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let (weft, [a, b]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
     let (mut client, lone) = (weft.client(), format!("MSETEX 2 {a} 1 {b} 2 EX 100"));
     must_abort(&mut client, std::slice::from_ref(&lone), "unknown command 'MSETEX'");
@@ -83,7 +83,7 @@ fn a_lone_command_over_shards_and_a_snapshot_are_aborted_too() {
 
 #[test]
 fn a_read_of_a_large_value_that_its_shard_refuses_is_no_error_within_a_computed_transaction() {
-    let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis8, &[]), (Flavor::Redis, &[])]);
+    let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis8, &[]), (Flavor::Redis7, &[])]);
     shards.servers()[1].client().must_ok("ACL SETUSER default -hvals");
     let (weft, counter) = (Weft::start(&shards), shards.key_on(0, "counter"));
     let (mut client, [hash, list]) = (weft.client(), ["hash", "list"].map(|name| shards.key_on(1, name)));
@@ -102,7 +102,7 @@ fn a_read_of_a_large_value_that_its_shard_refuses_is_no_error_within_a_computed_
 
 #[test]
 fn a_right_counts_from_the_moment_at_which_it_changes() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let (weft, mut shard) = (Weft::start(&shards), shards.servers()[1].client());
     let (mut client, commands) = (weft.client(), [0, 1].map(|index| format!("INCR {}", shards.key_on(index, "k"))));
     for count in 1..=20 {
@@ -123,7 +123,7 @@ fn the_servers_differ_in_the_number_of_arguments_of_two_commands_with_keys() {
         let rows = all.items().unwrap().iter().filter_map(Reply::items);
         std::collections::BTreeMap::from_iter(rows.map(|row| (row[0].text().unwrap(), row[1].clone())))
     };
-    let [oldest, redis, valkey] = [Flavor::Redis, Flavor::Redis8, Flavor::Valkey].map(arities);
+    let [oldest, redis, valkey] = [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey].map(arities);
     for (one, other, expected) in [(&oldest, &redis, &["zrank", "zrevrank"][..]), (&redis, &valkey, &[])] {
         let differing = one.iter().filter(|(name, arity)| other.get(*name).is_some_and(|other| other != *arity));
         assert_eq!(Vec::from_iter(differing.map(|(name, _)| name.as_str())), expected);
@@ -132,7 +132,7 @@ fn the_servers_differ_in_the_number_of_arguments_of_two_commands_with_keys() {
 
 #[test]
 fn a_key_that_a_shard_forbids_aborts_sets() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let mut shard = shards.servers()[1].client();
@@ -144,7 +144,7 @@ fn a_key_that_a_shard_forbids_aborts_sets() {
 
 #[test]
 fn a_commit_that_a_missing_right_stops_runs_its_commands_once() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let (weft, mut shard) = (Weft::start(&shards), shards.servers()[1].client());
     let mut client = weft.client();
     // Commit needs one of these behind the commands.
@@ -160,7 +160,7 @@ fn a_commit_that_a_missing_right_stops_runs_its_commands_once() {
 
 #[test]
 fn among_reads_at_a_full_shard() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let weft = Weft::start(&shards);
     ["ACL SETUSER default -strlen", "CONFIG SET maxmemory 1"].into_iter().for_each(|command| shards.servers()[0].client().must_ok(command));
     must_abort(&mut weft.client(), &["GET k".to_owned(), "STRLEN k".to_owned()], "NOPERM");

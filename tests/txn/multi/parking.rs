@@ -62,7 +62,7 @@ impl Scene {
 
 #[test]
 fn only_the_watches_of_written_keys_break() {
-    for (mode, flavor) in [(Mode::Static, Flavor::Redis), (Mode::Cluster, Flavor::Valkey), (Mode::Cluster, Flavor::Redis8)] {
+    for (mode, flavor) in [(Mode::Static, Flavor::Redis7), (Mode::Cluster, Flavor::Valkey), (Mode::Cluster, Flavor::Redis8)] {
         let mut scene = Scene::parked(Shards::start(mode, flavor, 2));
         let second = Weft::start(&scene.shards);
         let (mut other, key) = (second.client(), |number: usize| &scene.watchers[number].1);
@@ -80,7 +80,7 @@ fn only_the_watches_of_written_keys_break() {
 
 #[test]
 fn a_key_that_expires_unnoticed_breaks_its_watch() {
-    let mut scene = Scene::parked(Shards::fixed(Flavor::Redis, 2));
+    let mut scene = Scene::parked(Shards::fixed(Flavor::main(), 2));
     let mut direct = scene.shards.servers()[0].client();
     direct.must_ok("DEBUG SET-ACTIVE-EXPIRE 0");
     let (client, key) = &mut scene.watchers[50];
@@ -94,7 +94,7 @@ fn a_key_that_expires_unnoticed_breaks_its_watch() {
 
 #[test]
 fn another_database_breaks_no_watch() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     let mut direct = shards.servers()[0].client();
     direct.must_ok("SELECT 1");
     direct.must_ok("SET used 1");
@@ -108,7 +108,7 @@ fn another_database_breaks_no_watch() {
 
 #[test]
 fn a_flush_of_another_database_breaks_no_watch_while_connections_are_left() {
-    let mut scene = Scene::new(Shards::fixed(Flavor::Redis, 2), "");
+    let mut scene = Scene::new(Shards::fixed(Flavor::main(), 2), "");
     scene.must_be_idle();
     let mut other = scene.weft.client();
     other.must_ok(&format!("SET {} 1", scene.watchers[60].1));
@@ -119,7 +119,7 @@ fn a_flush_of_another_database_breaks_no_watch_while_connections_are_left() {
 
 #[test]
 fn a_flush_of_another_database_causes_no_nil_of_a_parked_watch() {
-    let mut scene = Scene::parked(Shards::fixed(Flavor::Redis, 2));
+    let mut scene = Scene::parked(Shards::fixed(Flavor::main(), 2));
     let mut other = scene.weft.client();
     other.must_ok(&format!("SET {} 1", scene.watchers[60].1));
     other.must_ok("SELECT 1");
@@ -134,14 +134,14 @@ fn a_flush_of_another_database_causes_no_nil_of_a_parked_watch() {
 
 #[test]
 fn a_flush_breaks_all_watches() {
-    let mut scene = Scene::parked(Shards::fixed(Flavor::Redis, 2));
+    let mut scene = Scene::parked(Shards::fixed(Flavor::main(), 2));
     scene.weft.client().must_ok("FLUSHDB");
     assert_eq!(scene.broken().len(), CLIENTS);
 }
 
 #[test]
 fn watches_are_lost_with_the_connection_that_they_share() {
-    let mut scene = Scene::parked(Shards::fixed(Flavor::Redis, 2));
+    let mut scene = Scene::parked(Shards::fixed(Flavor::main(), 2));
     let mut direct = scene.shards.servers()[0].client();
     let clients = direct.call("CLIENT LIST").text().unwrap();
     let shared = clients.lines().find(|line| line.contains(" flags=t")).unwrap();
@@ -152,13 +152,13 @@ fn watches_are_lost_with_the_connection_that_they_share() {
 
 #[test]
 fn more_clients_may_watch_than_a_shard_takes() {
-    let mut scene = Scene::new(Shards::fixed_with(Flavor::Redis, 2, &["--maxclients", "60"]), "");
+    let mut scene = Scene::new(Shards::fixed_with(Flavor::main(), 2, &["--maxclients", "60"]), "");
     assert_eq!(scene.broken(), [0; 0]);
 }
 
 #[test]
 fn watches_that_were_idle_before_give_way_when_others_take_the_connections() {
-    let mut scene = Scene::new(Shards::fixed_with(Flavor::Redis, 2, &["--maxclients", "400"]), "");
+    let mut scene = Scene::new(Shards::fixed_with(Flavor::main(), 2, &["--maxclients", "400"]), "");
     scene.must_be_idle();
     let server = &scene.shards.servers()[0];
     let mut others: Vec<Client> = (0..60).map(|_| server.client()).collect();

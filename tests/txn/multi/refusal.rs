@@ -112,7 +112,7 @@ fn a_shard_that_refuses_multi_alone_makes_outcomes_unknown() {
 
 #[test]
 fn a_shard_that_refuses_multi_is_named_in_the_log() {
-    let shards = Shards::fixed(Flavor::Redis, 1);
+    let shards = Shards::fixed(Flavor::main(), 1);
     let mut weft = Weft::start(&shards);
     shards.servers()[0].client().must_ok("ACL SETUSER default -multi");
     weft.client().must_err(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", "k"], "UNKNOWN ");

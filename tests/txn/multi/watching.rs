@@ -10,7 +10,7 @@ use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft, encode, on_each}
 fn exec_is_nil_only_if_a_watched_key_was_written() {
     const ROUNDS: usize = 60;
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         let wefts = [Weft::start(&shards), Weft::start(&shards)];
         let key = |shard: usize, name: &str| shards.key_on(shard, name);
         let [watched, shared, apart] = ["watched", "shared", "apart"].map(|name| [0, 1].map(|shard| key(shard, name)));
@@ -188,7 +188,7 @@ fn a_write_over_shards_that_keeps_the_value_breaks_a_watch_as_on_one_server() {
 #[test]
 fn a_shard_that_refuses_unwatch_breaks_no_later_transaction() {
     for mode in Mode::ALL {
-        let shards = Shards::start(mode, Flavor::Redis, 3);
+        let shards = Shards::start(mode, Flavor::main(), 3);
         shards.servers().iter().for_each(|server| server.client().must_ok("ACL SETUSER weft on >password ~* &* +@all -unwatch"));
         let weft = Weft::setup(&shards).set("upstream.username", "weft").set("upstream.password", "password").set("workers", 1).start();
         let (mut client, mut direct) = (weft.client(), shards.servers()[0].client());
@@ -213,7 +213,7 @@ fn a_shard_that_refuses_unwatch_breaks_no_later_transaction() {
 
 #[test]
 fn exec_has_the_same_replies_whether_or_not_it_holds_its_keys_first() {
-    let shards = Shards::fixed(Flavor::Redis, 2);
+    let shards = Shards::fixed(Flavor::main(), 2);
     for (setting, times_at_once) in [("on", 2.0), ("off", 0.0)] {
         let proxy = Administered::with(Weft::setup(&shards).env("WEFT_WAYS", &format!("watch_at_once={setting}")));
         let mut client = proxy.weft.client();

@@ -160,7 +160,7 @@ fn replies_of_every_type_survive_a_transaction_over_shards() {
 
 #[test]
 fn a_whole_transaction_is_answered_in_one_piece_and_what_came_before_it_is_not_kept_waiting() {
-    let mut shards = Shards::fixed(Flavor::Redis, 2);
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     // Long time limits, since the test pauses a shard.
     let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 60_000).set("transactions.lease_ms", 60_000);
     let weft = setup.set("transactions.patience_ms", 60_000).start();
