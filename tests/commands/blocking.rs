@@ -73,7 +73,8 @@ fn info_counts_the_keys_that_clients_wait_for() {
             let info = weft.client().call("INFO clients").text().unwrap();
             assert!(info.contains(&format!("total_blocking_keys:{all}\r\ntotal_blocking_keys_on_nokey:{of_groups}\r\n")), "{info}");
         };
-        popper.send(&format!("BLPOP {a} {b} 0"));
+        // Since Redis 7.2 a woken pop tries its keys from the first, so the list has to come before the stream.
+        popper.send(&format!("BLPOP {b} {a} 0"));
         until_blocked(&mut other, 1);
         must_count(2, 0);
         other.must_ok(&format!("XGROUP CREATE {a} g $ MKSTREAM"));
@@ -452,7 +453,13 @@ fn a_stream_that_goes_away_ends_the_waiting_for_its_entries() {
                 waiter.send(&format!("XREADGROUP GROUP g me BLOCK 0 STREAMS {key} >"));
                 until_blocked(&mut writer, 1);
                 writer.call(&change);
-                assert_eq!(waiter.receive(), Reply::Error(error.into()), "{change}");
+                let expected = match Flavor::main() {
+                    Flavor::Redis7 => Reply::Error(error.into()),
+                    // Later servers run the command again.
+                    Flavor::Redis8 | Flavor::Valkey => writer.call(&format!("XREADGROUP GROUP g me STREAMS {key} >")),
+                };
+                assert!(matches!(expected, Reply::Error(_)), "{change}");
+                assert_eq!(waiter.receive(), expected, "{change}");
             }
             writer.call(&format!("DEL {key}"));
             waiter.must_err(&format!("XREADGROUP GROUP g me BLOCK 0 STREAMS {key} >"), "NOGROUP No such key");

@@ -8,7 +8,8 @@ use crate::support::{Client, Flavor, Reply, Server};
 #[test]
 fn the_table_is_what_the_servers_say_of_their_commands() {
     let mut told = Told::default();
-    for flavor in Flavor::usual() {
+    // The table is generated from these two.
+    for flavor in [Flavor::Redis7, Flavor::Valkey] {
         let server = Server::start(flavor, &[]);
         told.hear(flavor, &server.client().call("COMMAND"));
     }

@@ -30,7 +30,8 @@ fn hello_switches_the_protocol_back_and_forth() {
 #[test]
 fn hello_refuses_what_it_does_not_know() {
     on_each(|stage| {
-        stage.must_agree("HELLO 4; HELLO x; HELLO 3 NONSENSE; HELLO 2 SETNAME; HELLO 3 AUTH a b; PING");
+        // Redis 8.8 does not answer a wrong login while it has earlier replies to send, so that comes first.
+        stage.must_agree("HELLO 3 AUTH a b; HELLO 4; HELLO x; HELLO 3 NONSENSE; HELLO 2 SETNAME; PING");
     });
 }
 
@@ -150,8 +151,10 @@ fn databases_are_apart_where_the_shards_have_several() {
 #[test]
 fn unknown_commands_and_wrong_numbers_of_arguments_are_answered_as_by_redis() {
     on_each(|stage| {
+        // Without arguments, the rest of the text depends on the version.
+        stage.client().must_err("nosuch", "ERR unknown command 'nosuch'");
         stage.must_agree(
-            "nosuch; NoSuch a b c; GET; GET a b; SET a; CLIENT; CLIENT nosuch; CLIENT ID x; CLIENT REPLY; OBJECT; \
+            "NoSuch a b c; GET; GET a b; SET a; CLIENT; CLIENT nosuch; CLIENT ID x; CLIENT REPLY; OBJECT; \
              OBJECT nosuch X; XGROUP nosuch; CLIENT REPLY sometimes; CLIENT SETNAME; ECHO; SELECT; CLIENT LIST nonsense; \
              TIME x; COMMAND nosuch",
         );

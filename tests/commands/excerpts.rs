@@ -458,7 +458,9 @@ fn a_long_hash_or_set_is_neither_measured_nor_copied() {
         bench.weft.client().must_int(&["EVAL_RO", &script, "2", &bench.keys[0], &bench.keys[1]], 2);
     }
     for server in bench.shards.servers() {
-        assert_eq!([server.calls("memory|usage"), server.calls("dump")], [0, 0]);
+        assert_eq!(server.calls("dump"), 0);
+        // Later versions measure in constant time.
+        assert!(Flavor::main() != Flavor::Redis7 || server.calls("memory|usage") == 0);
     }
 }
 

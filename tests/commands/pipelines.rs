@@ -69,7 +69,7 @@ fn random_request(rng: &mut fastrand::Rng, kinds: &[usize], keys: usize) -> Stri
         10 => format!("MULTI; ECHO {c}; DECR {a}; UNWATCH; INCR {b}; PING {c}; EXEC"),
         11 => format!("EVAL {MOVE} 2 {a} {b}"),
         12 => format!("RPUSH l{a} {b}; PUBLISH news {a}; LPOP l{c}; PING"),
-        13 => format!("EVALSHA {} 1 {a}; MULTI; INCR {a}; NOSUCH; EXEC", "0".repeat(40)),
+        13 => format!("EVALSHA {} 1 {a}; MULTI; INCR {a}; NOSUCH {a}; EXEC", "0".repeat(40)),
         _ => format!("EVAL {STRAY} 1 {a} {}", if rng.u8(..4) == 0 { &b } else { &a }),
     }
 }

@@ -50,7 +50,8 @@ fn malformed_input_is_answered_with_redis_text_and_the_connection_closed() {
 
 #[test]
 fn the_texts_for_malformed_input_are_redis_own() {
-    let server = Server::start(Flavor::main(), &[]);
+    // Valkey accepts text right after a closing quote.
+    let server = Server::start(Flavor::Redis8, &[]);
     for (input, expected) in MALFORMED {
         let mut client = server.client();
         client.send_raw(input);

@@ -133,7 +133,7 @@ fn weft_answers_like_a_single_server() {
     client.must_err("ACL DELUSER nobody default", "ERR The 'default' user cannot be removed");
     client.must_err("ACL SAVE", "ERR This Redis instance is not configured to use an ACL file.");
     assert!(client.call("ACL CAT").items().expect("categories").contains(&"keyspace".into()));
-    client.must_reply("MODULE LIST", Reply::Array(vec![]));
+    client.must_reply("MODULE LIST", shards.servers()[0].client().call("MODULE LIST"));
     client.must_err("MODULE LOAD x", "ERR MODULE command not allowed.");
     client.must_err("DEBUG SLEEP 0", "ERR DEBUG command not allowed.");
 

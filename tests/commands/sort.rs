@@ -26,7 +26,7 @@ fn weights_are_numbers_if_redis_takes_them_for_such() {
     on_each(|stage| {
         // Valkey parses numbers with its own code. Weights out of range are left out: Redis may then take the numbers after them for out of
         // range too.
-        if stage.flavor() == Flavor::main() {
+        if stage.flavor() != Flavor::Valkey {
             for weight in ["0x10", "+4", "0x.8p3", "-Infinity", "nan", "5.", ".", "1e", "1_0", "--1", "0x", "0x1p", "00012"] {
                 agree(
                     stage,

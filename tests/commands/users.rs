@@ -161,12 +161,19 @@ fn denials(client: &mut Client) -> Vec<Vec<Reply>> {
     entries.items().unwrap().iter().map(|entry| entry.items().unwrap()[..10].to_vec()).collect()
 }
 
+/// The words of `text`. In the error of a script's call, Valkey has its own name and no digest, so these do not count on it.
+fn comparable(text: &str) -> Vec<&str> {
+    let differs = |word: &str| matches!(word, "Redis" | "Valkey") || word.len() == 41 && word.ends_with(',');
+    text.split(' ').filter(|word| Flavor::main() != Flavor::Valkey || !differs(word)).collect()
+}
+
 #[track_caller]
 fn must_agree(shards: &Shards, lines: &str) {
-    let (plain, weft) = (Server::start(Flavor::main(), &[]), Weft::start(shards));
+    // weft checks the rights itself, and words its answers as Redis 7.0 does in front of any server.
+    let (plain, weft) = (Server::start(Flavor::Redis7, &[]), Weft::start(shards));
     let expected = answers(lines, || plain.client());
-    for (expected, found) in expected.iter().zip(answers(lines, || weft.client())) {
-        assert_eq!(*expected, found, "{:?}", shards.mode());
+    for ((line, expected), (_, found)) in expected.into_iter().zip(answers(lines, || weft.client())) {
+        assert_eq!(comparable(&expected), comparable(&found), "{:?}, {line}", shards.mode());
     }
     assert_eq!(denials(&mut plain.client()), denials(&mut weft.client()), "{:?}", shards.mode());
 }

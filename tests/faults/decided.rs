@@ -51,6 +51,8 @@ fn its_client_and_all_readers_wait_for_the_last_commit() {
 
 #[test]
 fn what_one_proxy_has_decided_is_counted_and_listed_by_another() {
+    let plain = crate::support::Server::start(Flavor::main(), &[]);
+    plain.client().must_ok("MSET a 1 b 1");
     for mode in Mode::ALL {
         let wire = Wire::start(mode);
         let _client = half_applied(&wire);
@@ -58,7 +60,7 @@ fn what_one_proxy_has_decided_is_counted_and_listed_by_another() {
         let mut asking = [
             (other.client(), "DBSIZE", Reply::Integer(2)),
             (other.client(), "KEYS *", Reply::Integer(2)),
-            (other.client(), "INFO keyspace", "# Keyspace\r\ndb0:keys=2,expires=0,avg_ttl=0\r\n".into()),
+            (other.client(), "INFO keyspace", plain.client().call("INFO keyspace")),
         ];
         asking.iter_mut().for_each(|(client, question, _)| client.send(*question));
         for (client, ..) in &mut asking {

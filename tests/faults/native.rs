@@ -56,7 +56,7 @@ fn send_unknown(client: &mut Client, keys: &[String]) {
 
 #[test]
 fn a_command_that_a_shard_will_never_queue_aborts_the_transaction() {
-    let mut shards = static_shards(2);
+    let mut shards = Shards::fixed(Flavor::Redis7, 2);
     let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
     let mut client = weft.client();
     // The client hears of the refusal at once. The other shard may prepare after that, and is aborted then.
@@ -72,7 +72,7 @@ fn a_command_that_a_shard_will_never_queue_aborts_the_transaction() {
 #[test]
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn what_the_early_releases_have_prepared_with_such_a_command_is_committed_without_it() {
-    let (shards, earlier) = (static_shards(2), crate::support::earlier());
+    let (shards, earlier) = (Shards::fixed(Flavor::Redis7, 2), crate::support::earlier());
     let (mut doomed, keys) = (setup(&shards).of(earlier).env("WEFT_FAILPOINT", "before-commit").start(), keys(&shards, 2, "k"));
     send_unknown(&mut doomed.client(), &keys);
     doomed.process().must_exit();

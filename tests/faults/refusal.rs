@@ -314,7 +314,8 @@ fn blocking_pops_commit_although_the_memory_has_filled_since_prepare() {
 fn a_blocking_pop_waits_for_memory_if_the_shard_forbids_its_stand_in() {
     let pops = [("BLPOP K 1", "blmpop"), ("BRPOPLPUSH K K 1", "rpoplpush"), ("BLMOVE K K LEFT LEFT 1", "bzmpop")];
     for (pop, stand_in) in pops {
-        let shards = static_shards(2);
+        // Only Redis 7.0 needs the stand-in: when it is full, it refuses every command in MULTI, and its scripts may not call these pops.
+        let shards = Shards::fixed(Flavor::Redis7, 2);
         let (keys, proxy) = (keys(&shards, 2, "k"), FaultProxy::start(shards.servers()[1].address()));
         second(&shards).must_ok(&format!("ACL SETUSER default -{stand_in}"));
         let weft = setup(&shards).through(&proxy, &shards.servers()[1]).start();

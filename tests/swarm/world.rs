@@ -271,7 +271,7 @@ impl World {
         match () {
             () if self.has(Valkey) => Flavor::Valkey,
             () if self.has_any(&[Redis8, Mixed]) => Flavor::Redis8,
-            () => Flavor::Redis7,
+            () => Flavor::main(),
         }
     }
 

@@ -183,7 +183,8 @@ fn what_is_of_no_group_is_refused_before_it_is_touched() {
     let text = must_refuse(&eval(&mut client, "\n\nreturn redis.call('GET', 'bull:mail:wait')", &["bull:mail:"], &[]), "CROSSSLOT");
     assert!(text.contains("for instance 'bull:mail:*'") && text.contains("on @user_script:3"), "{text}");
     let digest = sha1_smol::Sha1::from("\n\nreturn redis.call('GET', 'bull:mail:wait')").digest().to_string();
-    assert!(text.contains(&digest), "{text}");
+    // Valkey names no digest in such an error.
+    assert!(text.contains(&digest) || Flavor::main() == Flavor::Valkey && text.contains("script: on @"), "{text}");
     for command in ["'FLUSHALL'", "'MOVE', KEYS[1], 1", "'SWAPDB', 0, 1", "'SELECT', 1"] {
         must_refuse(&eval(&mut client, &format!("return redis.call({command})"), &[key], &[]), "CROSSSLOT a script cannot call '");
     }

@@ -241,7 +241,8 @@ fn a_check_that_a_shard_forbids_aborts_the_transaction_with_the_reason() {
         let writes = String::from_iter((0..6).map(|number| format!("INCR {}; ", shards.key_on(number % 3, &format!("n{number}")))));
         for conditions in [format!("xx {key}"), format!("IFEQ {key} 1")] {
             let reply = last(&mut client, &format!("MULTI; {writes}EXEC {conditions}"));
-            let is_told = |error: &str| error.starts_with("EXECABORT") && error.contains("can't run this command");
+            let reason = if Flavor::main() == Flavor::Redis7 { "can't run this command" } else { "has no permissions to run" };
+            let is_told = |error: &str| error.starts_with("EXECABORT") && error.contains(reason);
             assert!(matches!(&reply, Reply::Error(error) if is_told(error)), "{mode:?}, {conditions}: {reply:?}");
         }
         client.must_int("DBSIZE", 1);

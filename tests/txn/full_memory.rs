@@ -257,7 +257,7 @@ fn a_transaction_of_one_native_command_is_aborted_like_any_other() {
 
 #[test]
 fn a_command_that_a_full_shard_lacks_aborts_a_transaction_over_shards() {
-    let shards = Shards::fixed(Flavor::main(), 2);
+    let shards = Shards::fixed(Flavor::Redis7, 2);
     let (weft, [a, b]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
     let mut client = weft.client();
     client.must_ok(&["SET", &a, "1"]);

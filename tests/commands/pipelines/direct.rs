@@ -165,5 +165,6 @@ fn a_killed_script_names_its_own_line() {
     client.send(&["EVAL", script, "1", &key, "spin"]);
     eventually(PATIENCE, "the script is killed", || server.call("SCRIPT KILL") == Reply::ok());
     let digest = sha1_smol::Sha1::from(script).digest();
-    client.must_receive(format!("-ERR Script killed by user with SCRIPT KILL... script: {digest}, on @user_script:3.\r\n"));
+    let dots = if Flavor::main() == Flavor::Valkey { "." } else { "..." };
+    client.must_receive(format!("-ERR Script killed by user with SCRIPT KILL{dots} script: {digest}, on @user_script:3.\r\n"));
 }

@@ -61,7 +61,7 @@ fn nothing_expires_between_writes_and_their_keys_may_lie_apart() {
 
 #[test]
 fn a_write_that_the_target_lacks_matters_only_to_the_keys_that_depend_on_it() {
-    let (target, writes) = (Shards::fixed(Flavor::main(), 2), "VADD a VALUES 2 1 1 e,RENAME a b,SET a 1");
+    let (target, writes) = (Shards::fixed(Flavor::Redis7, 2), "VADD a VALUES 2 1 1 e,RENAME a b,SET a 1");
     let operator = with_writes(&target, writes);
     operator.must_fail("restore --from b", "nothing is restored: `b` in database 0 needs VADD, which these servers lack");
     assert!(operator.must_run("restore --from b --match a").contains("1 key restored"));
@@ -77,7 +77,7 @@ fn the_hincrbyfloat_of_redis_8_is_restored_where_fields_cannot_expire() {
 
 #[test]
 fn a_write_that_the_target_rejects_fails_the_restore_but_costs_no_other_key() {
-    let target = Shards::fixed(Flavor::main(), 2);
+    let target = Shards::fixed(Flavor::Redis7, 2);
     with_writes(&target, "XADD s 1-1 a 1,XTRIM s MAXLEN 0 KEEPREF,INCR n").must_fail("restore --from b", "rejected 1 writes of the backup");
     let weft = crate::support::Weft::start(&target);
     weft.client().must_bulk("GET n", "1");

@@ -73,7 +73,7 @@ fn in_a_cluster() {
 
 #[test]
 fn a_lone_command_over_shards_and_a_snapshot_are_aborted_too() {
-    let shards = Shards::fixed(Flavor::main(), 2);
+    let shards = Shards::fixed(Flavor::Redis7, 2);
     let (weft, [a, b]) = (Weft::start(&shards), [0, 1].map(|index| shards.key_on(index, "k")));
     let (mut client, lone) = (weft.client(), format!("MSETEX 2 {a} 1 {b} 2 EX 100"));
     must_abort(&mut client, std::slice::from_ref(&lone), "unknown command 'MSETEX'");
