@@ -1,7 +1,7 @@
 //! The permissions that weft's user needs on the shards. The manual lists them, and here weft does all kinds of work as exactly such a
 //! user.
 
-use crate::support::{Flavor, Mode, Reply, Server, Shards, Weft};
+use crate::support::{Flavor, Mode, PATIENCE, Reply, Server, Shards, Weft, eventually};
 
 /// Commands, one client a line. For each line, weft's user may call what the manual lists and the commands of that line, nothing else.
 const WORK: &str = "\
@@ -25,10 +25,13 @@ WAIT 0 10; CONFIG GET maxmemory; INFO; WEFT TXN LIST; SAVE
 SCRIPT LOAD x=1; SCRIPT FLUSH; CLIENT ID
 FLUSHALL";
 
-/// The command that makes the user.
+/// The command that makes the user at the main server.
 fn described_user() -> String {
     let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/access.md")).unwrap();
-    manual.lines().find(|line| line.starts_with("ACL SETUSER weft on >password ")).expect("the manual says it").to_owned()
+    let user = manual.lines().find(|line| line.starts_with("ACL SETUSER weft on >password ")).expect("the manual says it");
+    let for_fields = format!("+{}", weft_shards::topology::rights::FIELD_EXPIRY_RIGHTS.join(" +"));
+    assert!(manual.contains(&format!("add `{for_fields}`")));
+    if Flavor::main() == Flavor::Redis7 { user.to_owned() } else { format!("{user} {for_fields}") }
 }
 
 /// Undoing a script's writes takes other commands for each type, size and command, which no short list of work reaches.
@@ -72,5 +75,26 @@ fn the_user_that_the_manual_describes_may_do_all_that_weft_does() {
         for server in shards.servers() {
             assert_eq!(server.client().call("ACL LOG"), Reply::Array(Vec::new()), "{mode:?}");
         }
+    }
+}
+
+#[test]
+fn a_missing_right_for_the_expiry_of_fields_is_named_and_costs_no_field_its_expiry() {
+    for (flavor, right) in [(Flavor::Redis8, "hpexpiretime"), (Flavor::Valkey, "hpexpireat")] {
+        // The sandbox saves a compact hash whole in any case.
+        let shards = Shards::fixed_with(flavor, 2, &["--hash-max-listpack-entries", "0"]);
+        let hash = shards.key_on(0, "hash");
+        let mut direct = shards.servers()[0].client();
+        direct.must_int(&["HSET", &hash, "f", "old"], 1);
+        direct.must_reply(&["HPEXPIREAT", &hash, "9999999999999", "FIELDS", "1", "f"], Reply::array([1_i64]));
+        direct.must_ok(&format!("ACL SETUSER default -{right}"));
+        let mut weft = Weft::start(&shards);
+        // The sandbox refuses FLUSHALL, and undoes the write before it.
+        weft.client().must_err(&["EVAL", "redis.call('HSET', KEYS[1], 'f', 'new') redis.call('FLUSHALL')", "1", &hash], "CROSSSLOT");
+        direct.must_bulk(&["HGET", &hash, "f"], "old");
+        direct.must_reply(&["HEXPIRETIME", &hash, "FIELDS", "1", "f"], Reply::array([10_000_000_000_i64]));
+        eventually(PATIENCE, "the right is named", || {
+            weft.process().log().lines().any(|line| line.contains("grant") && line.contains(right))
+        });
     }
 }

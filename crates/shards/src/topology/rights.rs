@@ -12,14 +12,18 @@ pub const RIGHTS: &str = "asking bgsave client|setname cluster|slots command|inf
     sscan strlen time type unlink unwatch watch xack xadd xclaim xdel xgroup|create xinfo|stream xlen xpending \
     xrange xrevrange xsetid xtrim zadd zcard zcount zmpop zpopmax zpopmin zrange zrangebyscore zrem zscore";
 
+/// The further rights at a server whose hash fields can expire.
+pub const FIELD_EXPIRY_RIGHTS: [&str; 3] = ["hpexpireat", "hpexpiretime", "hpttl"];
+
 /// Whether a transaction fails without the right `name`, or keeps its locks.
 pub fn is_essential(name: &str) -> bool {
     "del exec exists get mset multi sadd set smove srem time watch".split(' ').any(|essential| essential == name)
 }
 
 /// The rights to ask for. Only a server that `has_replicas` needs WAIT.
-pub(super) fn names(has_replicas: bool) -> impl Iterator<Item = &'static str> {
-    RIGHTS.split(' ').chain(has_replicas.then_some("wait")).chain([TRACKING])
+pub(super) fn names(has_replicas: bool, expires_fields: bool) -> impl Iterator<Item = &'static str> {
+    let for_fields = FIELD_EXPIRY_RIGHTS.into_iter().filter(move |_| expires_fields);
+    RIGHTS.split(' ').chain(for_fields).chain(has_replicas.then_some("wait")).chain([TRACKING])
 }
 
 /// Whether weft acts otherwise once it learns that `name` is missing. The lack of any other right is only logged.

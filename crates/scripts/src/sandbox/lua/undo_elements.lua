@@ -26,6 +26,11 @@ local function keep_element(name, element)
 end
 
 function ways.Named(name, first, every)
+  -- Without these rights, an undone field would lose its expiry. The whole key is saved then.
+  if expiring_fields and kind == 'Hash' then
+    local may = real.acl_check_cmd
+    if not (may('hPEXPIRETIME', name, 'FIELDS', 1, 'f') and may('hPEXPIREAT', name, 1, 'FIELDS', 1, 'f')) then return false end
+  end
   for index = first + 1, n, every do keep_element(name, args[index]) end
   return true
 end

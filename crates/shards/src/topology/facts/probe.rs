@@ -104,7 +104,7 @@ impl Probe {
             return;
         }
         // Otherwise the server is busy, loading or gone.
-        if let Some(found) = ask(connection, facts.cluster_enabled, proof.map(|_| &self.found)).await {
+        if let Some(found) = ask(connection, facts, proof.map(|_| &self.found)).await {
             // Random, so that proxies which have started together do not stay in step.
             let end = Instant::now() + PROOF_AGE_MAX.mul_f64(1.0 - fastrand::f64() / 10.0);
             *self = Self { proven: (!found.is_unfit()).then(|| (facts.run_id.clone(), end)), found, is_loading: false };
@@ -123,10 +123,10 @@ impl Probe {
 
 /// The rights to ask a server for, which has so many `replicas`, and was found fit `before`. All of them take it a millisecond, and every
 /// proxy asks every minute. So a repetition leaves out those that were granted and decide nothing.
-fn rights_to_ask(replicas: Option<u64>, before: Option<&Probed>) -> Vec<&'static str> {
+fn rights_to_ask(replicas: Option<u64>, expires_fields: bool, before: Option<&Probed>) -> Vec<&'static str> {
     let before = before.filter(|before| before.replicas == replicas);
     let is_open = |name: &&str| before.is_none_or(|before| rights::is_decisive(name) || before.missing.contains(name));
-    rights::names(replicas > Some(0)).filter(is_open).collect()
+    rights::names(replicas > Some(0), expires_fields).filter(is_open).collect()
 }
 
 /// The commands that weft passes on to the shards, other than its own rights.
@@ -135,15 +135,16 @@ fn clients_commands() -> impl Iterator<Item = &'static CommandSpec> {
         spec.subcommands.is_empty()
             && !matches!(spec.handling, Handling::Local | Handling::Disabled(_) | Handling::Later(_) | Handling::Refused(_))
     };
-    let rights = Vec::from_iter(rights::names(true));
+    let rights = Vec::from_iter(rights::names(true, false));
     command::all().filter(is_passed_on).filter(move |spec| !rights.contains(&spec.name))
 }
 
-async fn ask(connection: &MultiplexedConnection, is_clustered: bool, before: Option<&Probed>) -> Option<Probed> {
+async fn ask(connection: &MultiplexedConnection, facts: &ServerFacts, before: Option<&Probed>) -> Option<Probed> {
+    let is_clustered = facts.cluster_enabled;
     let (asked, sections) = (SystemTime::now(), ["server", "clients", "persistence", "replication", "module_list"]);
     let info: String = redis::cmd("INFO").arg(&sections).query_async(&mut connection.clone()).await.unwrap_or_default();
     let mut found = Probed::from_info(&info, [asked, SystemTime::now()]);
-    let names = rights_to_ask(found.replicas, before);
+    let names = rights_to_ask(found.replicas, facts.expires_fields(), before);
     // A server renames commands only when it starts, so a repetition does not ask again.
     found.lacking = before.and_then(|before| before.lacking.clone());
     let commands = if found.lacking.is_none() { Vec::from_iter(clients_commands()) } else { Vec::new() };
@@ -226,8 +227,8 @@ mod tests {
     fn a_repetition_asks_for_the_rights_that_decide_or_were_missing() {
         let before = Probed { missing: vec!["xclaim"], replicas: Some(0), ..Probed::default() };
         let again = "del echo exec exists get mset multi sadd set smove srem time watch xclaim client|tracking";
-        assert_eq!(rights_to_ask(Some(0), Some(&before)).join(" "), again);
-        assert_eq!(rights_to_ask(Some(0), None), Vec::from_iter(rights::names(false)));
-        assert!(rights_to_ask(Some(1), Some(&before)).contains(&"wait"));
+        assert_eq!(rights_to_ask(Some(0), false, Some(&before)).join(" "), again);
+        assert_eq!(rights_to_ask(Some(0), false, None), Vec::from_iter(rights::names(false, false)));
+        assert!(rights_to_ask(Some(1), false, Some(&before)).contains(&"wait"));
     }
 }
