@@ -5,47 +5,14 @@
 //! `WEFT_FAILPOINT` chooses the step at which a weft dies, a `FaultProxy` causes faults on the wire, and a `Clock` runs wrong.
 //! `faults/matrix.rs` lists the reply for each fault in each phase.
 
-mod assertion;
-mod at_one;
-mod cache;
-mod clock;
-mod crash;
-mod crowds;
-mod databases;
-mod decided;
-mod descriptors;
-mod desync;
-mod durable;
-mod durable_failover;
-mod endpoints;
-mod expiry;
-mod failover;
-mod forgotten;
-mod fuzz;
-mod half_forgotten;
-mod ill;
-mod lagging;
-mod locks;
-mod lost;
+mod cluster;
 mod matrix;
-pub(crate) mod moves;
-mod native;
-mod overtaking;
-pub(crate) mod partition;
-mod partly_applied;
-mod pause;
-mod refusal;
-mod renewal;
-mod repeated;
-mod resolvers;
-mod runs;
-pub(crate) mod semi_sync;
-mod silence;
-mod slots;
-pub(crate) mod strangers;
-mod sweep;
-mod torn;
-pub(crate) mod troubled_servers;
+mod network;
+mod overload;
+mod proxies;
+pub(crate) mod replication;
+pub(crate) mod servers;
+mod time;
 mod versions;
 mod wire;
 

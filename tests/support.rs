@@ -5,6 +5,7 @@
 
 #![allow(dead_code, unused_imports, reason = "a kit: not every tool is used by a test yet")]
 
+mod admin;
 mod admission;
 mod certificates;
 mod client;
@@ -23,6 +24,7 @@ mod programs;
 mod reply;
 mod server;
 mod shards;
+pub(crate) mod slot_move;
 mod spares;
 mod state;
 mod timed;
@@ -31,6 +33,7 @@ mod weft;
 use std::time::{Duration, Instant};
 
 pub(crate) use self::state::STATE;
+pub(crate) use admin::{Administered, answer_at, metric_at};
 pub(crate) use certificates::Authority;
 pub(crate) use client::{Args, Client, encode, read_some};
 pub(crate) use clock::Clock;
@@ -47,6 +50,7 @@ pub(crate) use programs::{in_tests, library, venv};
 pub(crate) use reply::{Reply, decode};
 pub(crate) use server::Server;
 pub(crate) use shards::{Mode, Shards, bus_port};
+pub(crate) use slot_move::Move;
 pub(crate) use weft::{Setup, Weft, binary, earlier, without_test_variables};
 
 /// The time limit for operations that take milliseconds on an idle machine. Two cores run many tests at once.

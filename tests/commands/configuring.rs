@@ -1,7 +1,6 @@
 //! CONFIG GET and SET. weft sets the shards' parameters on all shards or on none, and some of its own for itself alone.
 
-use crate::server::admin::Administered;
-use crate::support::{Client, Flavor, PATIENCE, Reply, Server, Shards, Weft, eventually};
+use crate::support::{Administered, Client, Flavor, PATIENCE, Reply, Server, Shards, Weft, eventually};
 
 fn failed(parameter: &str, reason: &str) -> String {
     format!("ERR CONFIG SET failed (possibly related to argument '{parameter}') - {reason}")

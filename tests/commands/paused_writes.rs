@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use crate::server::admin::Administered;
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, eventually};
+use crate::support::{Administered, Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, eventually};
 
 #[test]
 fn scripts_without_writes_pass_a_pause_of_weft() {

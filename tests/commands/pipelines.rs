@@ -9,8 +9,9 @@ mod messages;
 
 use weft_txn::Script;
 
-use crate::server::admin::Administered;
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, encode, eventually};
+use crate::support::{
+    Administered, Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, encode, eventually,
+};
 
 const COUNT: &str = "return(redis.call('INCR',KEYS[1]))";
 const TAGGED: &str = "return(redis.call('INCR',ARGV[1]..redis.call('INCR',KEYS[1])))";

@@ -7,8 +7,7 @@ use weft::cli::Cli;
 use weft_shards::doctor::problems::{self, Problem};
 
 use super::{must_show, read};
-use crate::server::admin::Administered;
-use crate::support::{Authority, Flavor, Mode, Shards, Weft, reserved_port};
+use crate::support::{Administered, Authority, Flavor, Mode, Shards, Weft, reserved_port};
 
 #[test]
 fn it_has_every_flag() {

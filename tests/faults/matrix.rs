@@ -290,11 +290,14 @@ fn every_fault_in_every_phase_has_a_test_or_a_reason() {
     }
 }
 
-/// Whether `name` is a test. Its form is `module::test`, with a module in this folder or one beside it.
+/// Whether `name` is a test. Its form is `module::test`, with a module in one of the folders below.
 fn exists(name: &str) -> bool {
     let (module, test) = name.split_once("::").expect("a module and a test");
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
-    let sources = ["faults", "txn", "commands", "server", "topology"].map(|folder| tests.join(folder).join(module));
-    let text = sources.iter().find_map(|path| std::fs::read_to_string(path.with_extension("rs")).ok()).unwrap_or_default();
-    text.contains(&format!("#[test]\nfn {test}() {{"))
+    let faults =
+        ["cluster", "network", "overload", "proxies", "replication", "servers", "time"].map(|part| tests.join("faults").join(part));
+    let others = ["txn", "commands", "server", "topology"].map(|folder| tests.join(folder));
+    let mut texts =
+        faults.iter().chain(&others).filter_map(|folder| std::fs::read_to_string(folder.join(module).with_extension("rs")).ok());
+    texts.any(|text| text.contains(&format!("#[test]\nfn {test}() {{")))
 }

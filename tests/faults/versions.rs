@@ -8,6 +8,7 @@ mod stored;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use super::proxies::{crash, sweep};
 use super::*;
 use crate::ops::reshard::{fill, must_be_filled};
 use crate::support::{Clock, Operator, PATIENCE, earlier, eventually};
@@ -179,7 +180,7 @@ fn the_earlier_version_takes_listed_holds_away() {
 fn the_earlier_version_brings_back_a_watched_key_that_has_expired_since_prepare() {
     let clock = Clock::ahead_by(0);
     let shards = Shards::with_clocks(Mode::Static, [clock.clone(), clock.clone()]);
-    super::expiry::must_be_found_by(&shards, &clock, setup(&shards).of(earlier()));
+    crate::faults::time::expiry::must_be_found_by(&shards, &clock, setup(&shards).of(earlier()));
 }
 
 #[test]

@@ -4,9 +4,8 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 
-use crate::faults::troubled_servers::full_disk::fill_disk;
-use crate::server::admin::Administered;
-use crate::support::{Clock, Flavor, Mode, PATIENCE, Reply, Server, Shards, Weft, binary, eventually, in_tests};
+use crate::faults::servers::troubled_servers::full_disk::fill_disk;
+use crate::support::{Administered, Clock, Flavor, Mode, PATIENCE, Reply, Server, Shards, Weft, binary, eventually, in_tests};
 
 fn run(shards: &Shards, args: &[&str]) -> Output {
     run_with(shards, "", args)

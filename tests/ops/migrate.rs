@@ -12,8 +12,7 @@ use std::time::Instant;
 use crate::ops::backup::values;
 use crate::ops::copier::WAYS;
 use crate::ops::reshard::{FILLED, fill, must_be_filled, scan_on, while_counting};
-use crate::server::admin::Administered;
-use crate::support::{Clock, Flavor, Mode, Operator, PATIENCE, Process, Reply, Shards, Weft, binary, eventually};
+use crate::support::{Administered, Clock, Flavor, Mode, Operator, PATIENCE, Process, Reply, Shards, Weft, binary, eventually};
 
 /// A machine that runs many tests needs a long hold.
 pub(crate) const SWITCH: &str = "migrate --switch --hold-ms 5000";

@@ -227,7 +227,7 @@ fn a_single_server_grows_with_its_databases_expiries_groups_scripts_and_function
 #[test]
 fn a_parked_watch_whose_key_moves_counts_as_lost() {
     let (shards, new) = (Shards::fixed(Flavor::main(), 2), Server::start(Flavor::main(), &[]));
-    let administered = crate::server::admin::Administered::with(Weft::setup(&shards).set("workers", 1).env("WEFT_WAYS", "parking=on"));
+    let administered = crate::support::Administered::with(Weft::setup(&shards).set("workers", 1).env("WEFT_WAYS", "parking=on"));
     let mut clients = Vec::from_iter((0..12).map(|_| administered.weft.client()));
     for (key, client) in clients.iter_mut().enumerate() {
         client.must_ok(&format!("SET {key} v"));

@@ -2,8 +2,9 @@
 
 use rustix::process::Signal;
 
-use super::admin::Administered;
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, encode, eventually};
+use crate::support::{
+    Administered, Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, encode, eventually,
+};
 
 #[test]
 fn requests_of_each_kind_run_after_a_reset_behind_a_lock() {

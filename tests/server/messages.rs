@@ -154,7 +154,7 @@ fn options_override_the_file_and_pass_the_same_checks() {
     let mut client = eventually_some(PATIENCE, "weft listens", || Client::try_connect(([127, 0, 0, 1], listen).into()).ok());
     client.call("WEFT RELOAD");
     assert!(weft.log().contains("was reloaded") && !weft.log().contains("need a restart"), "{}", weft.log());
-    assert_eq!(super::admin::answer_at(([127, 0, 0, 1], admin).into(), "GET /metrics", "Host: weft\r\n").0, 200);
+    assert_eq!(crate::support::answer_at(([127, 0, 0, 1], admin).into(), "GET /metrics", "Host: weft\r\n").0, 200);
 }
 
 #[test]

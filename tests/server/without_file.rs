@@ -7,10 +7,9 @@ use std::process::Command;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::admin::answer_at;
 use crate::support::{
-    Authority, Client, Flavor, Mode, Operator, PATIENCE, Process, Reply, Reservation, Shards, Weft, binary, eventually, eventually_some,
-    reserved_port,
+    Authority, Client, Flavor, Mode, Operator, PATIENCE, Process, Reply, Reservation, Shards, Weft, answer_at, binary, eventually,
+    eventually_some, reserved_port,
 };
 
 struct Started {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::faults::strangers::LOGIN;
+use crate::faults::replication::strangers::LOGIN;
 use crate::support::{Client, Fault, FaultProxy, Flavor, PATIENCE, Reply, Server, Shards, Way, Weft, eventually};
 
 /// A shard with a replica behind a wire. The key `where` tells which of them answers.

@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use self::imitation::{Imitation, Service};
-use crate::server::admin::Administered;
-use crate::support::{Client, PATIENCE, Reply, binary, encode, eventually};
+use crate::support::{Administered, Client, PATIENCE, Reply, binary, encode, eventually};
 
 /// Runs `test` before each service that weft supports. No key may reach the wrong server, and no request may cross slots.
 fn before_each(test: impl Fn(&Imitation)) {

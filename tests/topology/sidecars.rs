@@ -4,8 +4,7 @@ mod reads;
 
 use weft_txn::Script;
 
-use crate::server::admin::Administered;
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Server, Shards, Way, Weft, eventually};
+use crate::support::{Administered, Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Server, Shards, Way, Weft, eventually};
 
 /// weft's scripts, their claim and their marker.
 const ALL_LOADS: usize = Script::ALL.len() + 2;

@@ -1,8 +1,7 @@
 //! Proven scripts and MULTIs of one participant on the fast path.
 
 use super::{COUNT, OWNER, counts, keys, pipeline, random_request, send, setup, statistic};
-use crate::server::admin::Administered;
-use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, eventually, reserved_port};
+use crate::support::{Administered, Client, Flavor, Mode, PATIENCE, Reply, Shards, eventually, reserved_port};
 
 const DIRECT_CALLS: &str = "weft_ways_total{way=\"direct_call\"}";
 

@@ -4,8 +4,7 @@
 //! one has held its keys. Each such failure also halves the next groups, so the tests that need a whole pipeline in one group are timed.
 
 use super::{COUNT, FAIL, OWNER, counts, keys, pipeline, send, setup, statistic};
-use crate::server::admin::Administered;
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, eventually};
+use crate::support::{Administered, Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, eventually};
 
 /// A weft whose groups take a snapshot even at few participants.
 fn with_snapshots(shards: &Shards) -> Setup {

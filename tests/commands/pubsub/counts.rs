@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::*;
-use crate::faults::moves::Move;
+use crate::support::Move;
 
 /// The words to subscribe, to unsubscribe and to count, for channels and for shard channels.
 const KINDS: [[&str; 3]; 2] = [["subscribe", "unsubscribe", "NUMSUB"], ["ssubscribe", "sunsubscribe", "SHARDNUMSUB"]];

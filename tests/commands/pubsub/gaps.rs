@@ -2,7 +2,7 @@
 
 use super::counts::listener;
 use super::*;
-use crate::faults::moves::Move;
+use crate::support::Move;
 
 fn start(shards: &Shards) -> Weft {
     Weft::setup(shards).set("workers", 1).set("subscriber_gap", "disconnect").start()

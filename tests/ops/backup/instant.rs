@@ -2,8 +2,8 @@
 
 use super::bank::{Bank, TELLERS, must_be_prefix};
 use super::*;
-use crate::faults::moves::Move;
 use crate::ops::copier::WAYS;
+use crate::support::Move;
 
 /// Makes backups of shards in `mode`, while `trouble` acts on the shards, a weft and the command. Then restores and checks each.
 fn must_be_instants(mode: Mode, may_fail: bool, trouble: impl Fn(usize, &mut Shards, &mut Weft, &mut Process)) {

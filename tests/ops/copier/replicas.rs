@@ -1,8 +1,8 @@
 //! A copy with `--read replicas` has the primary's data, whatever becomes of the replica and whoever else follows the primary.
 
 use super::*;
-use crate::faults::partition::start_sentinel;
-use crate::faults::strangers::{EVERYTHING, LOGIN, StatusPage, tool};
+use crate::faults::replication::partition::start_sentinel;
+use crate::faults::replication::strangers::{EVERYTHING, LOGIN, StatusPage, tool};
 use crate::support::reserved_port;
 
 #[track_caller]

@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use super::*;
-use crate::faults::moves::Move;
-use crate::support::{Fault, FaultProxy, Way};
+use crate::support::{Fault, FaultProxy, Move, Way};
 
 #[test]
 fn a_stalled_weft_is_cut_off_and_never_writes_to_the_side_that_is_left() {

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::Administered;
-use crate::faults::troubled_servers::full_disk::fill_disk;
+use crate::faults::servers::troubled_servers::full_disk::fill_disk;
 use crate::support::{Clock, Flavor, Mode, PATIENCE, Reply, Shards, Weft, binary, eventually, in_tests};
 
 impl Administered {

@@ -11,8 +11,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{Manifests, containers, items, named, text, weft_of};
-use crate::server::admin::answer_at;
-use crate::support::{Client, PATIENCE, Process, Reservation, binary, eventually, reserved_port, without_test_variables};
+use crate::support::{Client, PATIENCE, Process, Reservation, answer_at, binary, eventually, reserved_port, without_test_variables};
 
 pub(super) const POD_NAME: &str = "weft-backup-9-pod";
 

@@ -108,7 +108,7 @@ impl Conductor<'_, '_> {
     }
 
     /// Returns when each weft has heard from each primary. A server names only the history before its own, so a weft that misses one
-    /// rightly reports an unvouched period: `faults::torn` has that case.
+    /// rightly reports an unvouched period: `faults::replication::torn` has that case.
     pub(super) fn await_histories(&mut self) -> Result<(), Finding> {
         for shard in 0..self.stage.world.shards() {
             let replid = info(self.rig.servers.primary(shard).address(), "replication", "master_replid");

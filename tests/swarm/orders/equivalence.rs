@@ -14,8 +14,7 @@ use weft_shards::ways::Optimization;
 use super::commands::{Command, GENERIC, LIBRARY, split_exec};
 use super::normal::{all_normal, normal};
 use super::program::{Piped, Session, shared_keys};
-use crate::server::admin::Administered;
-use crate::support::{Client, Flavor, Mode, Process, Reply, Server, Shards, Weft, encode};
+use crate::support::{Administered, Client, Flavor, Mode, Process, Reply, Server, Shards, Weft, encode};
 use crate::swarm::world::World;
 
 #[test]

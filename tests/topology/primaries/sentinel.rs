@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 use super::*;
-use crate::faults::partition;
-use crate::faults::semi_sync::patient;
-use crate::faults::strangers::tool;
+use crate::faults::replication::partition;
+use crate::faults::replication::semi_sync::patient;
+use crate::faults::replication::strangers::tool;
 use crate::support::{Fault, FaultProxy, Flavor, Mode, Process, Way, free_port};
 
 /// A sentinel on `port` that watches `primary` under the name `shard`. Its file is in `folder`.

@@ -10,8 +10,9 @@ use weft_txn::protocol::{hold, unlock};
 use weft_txn::{Batch, KeyLock, LockMode, Script, Terms, TxnId, TxnIds};
 
 use super::{counted, must_have_no_locks, number, waits};
-use crate::server::admin::Administered;
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, encode, eventually, eventually_some};
+use crate::support::{
+    Administered, Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, encode, eventually, eventually_some,
+};
 
 /// Takes shared locks on one key, with weft's own scripts.
 struct Readers {

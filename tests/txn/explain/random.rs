@@ -9,8 +9,7 @@ use fastrand::Rng;
 use weft_redis::resp::Request;
 use weft_txn::internal_keys;
 
-use crate::server::admin::Administered;
-use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft};
+use crate::support::{Administered, Client, Flavor, Mode, Reply, Shards, Weft};
 use crate::txn::operators::field;
 
 /// Each `$type` becomes a new key of that type, on a random shard.

@@ -3,8 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::server::admin::Administered;
-use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft, encode, on_each};
+use crate::support::{Administered, Client, Flavor, Mode, Reply, Shards, Weft, encode, on_each};
 
 #[test]
 fn exec_is_nil_only_if_a_watched_key_was_written() {

@@ -2,11 +2,10 @@
 
 use super::durable::must_have_a_replica;
 use super::*;
-use crate::server::admin::Administered;
-use crate::support::{Fault, FaultProxy, Lag, Lagging, PATIENCE, Server, Way, eventually};
+use crate::support::{Administered, Fault, FaultProxy, Lag, Lagging, PATIENCE, Server, Way, eventually};
 
 /// The counter `name` in INFO.
-pub(super) fn counted(weft: &Weft, name: &str) -> u64 {
+pub(in crate::faults) fn counted(weft: &Weft, name: &str) -> u64 {
     let info = weft.client().call("INFO weft").text().unwrap();
     info.lines().find_map(|line| line.strip_prefix(&format!("{name}:"))).unwrap().parse().unwrap()
 }

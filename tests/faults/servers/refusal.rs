@@ -2,8 +2,8 @@
 
 use weft_txn::Script;
 
-use super::wire::Wire;
 use super::*;
+use crate::faults::wire::Wire;
 use crate::support::{Fault, FaultProxy, PATIENCE, Server, Way, encode, eventually};
 
 /// A way for the second shard to refuse: the code of its error, the modes in which it exists, and how it begins.
@@ -388,7 +388,7 @@ fn a_slot_that_moves_key_by_key_holds_a_commit_back_until_it_has_moved() {
     send_transaction(&mut doomed.client(), increments(&keys));
     doomed.process().must_exit();
 
-    let moving = moves::Move::begin(&shards, &keys[1], 1, 2);
+    let moving = crate::support::Move::begin(&shards, &keys[1], 1, 2);
 
     let survivor = setup(&shards).start();
     let mut reader = survivor.client();
@@ -407,7 +407,7 @@ fn a_slot_that_moves_key_by_key_holds_a_commit_back_until_it_has_moved() {
 
 #[test]
 fn a_denial_that_arrives_after_a_lock_elsewhere_is_no_lost_watch() {
-    let wire = super::wire::Wire::start(Mode::Static);
+    let wire = crate::faults::wire::Wire::start(Mode::Static);
     let (mut client, mut direct) = (wire.weft.client(), wire.shards.servers()[0].client());
     wire.shards.servers()[1].client().must_ok("ACL SETUSER default -incr");
     direct.must_ok(&["SET", &format!("__weft:x:{}", wire.keys[0]), "1-1-1-1 9999999999999"]);

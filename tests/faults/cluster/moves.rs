@@ -3,81 +3,15 @@
 use weft_redis::slot::Slot;
 use weft_txn::{Script, internal_keys};
 
-use super::wire::Wire;
 use super::*;
-use crate::support::{Args as _, Fault, FaultProxy, PATIENCE, Server, Way, eventually};
-
-/// A slot that moves from one node of a cluster to another, key by key, as `redis-cli --cluster reshard` does it.
-pub(crate) struct Move<'a> {
-    shards: &'a Shards,
-    slot: usize,
-    source: &'a Server,
-    target: &'a Server,
-}
-
-impl<'a> Move<'a> {
-    /// Begins to move the slot of `key`.
-    pub(crate) fn begin(shards: &'a Shards, key: &str, source: usize, target: usize) -> Self {
-        let servers = shards.servers();
-        let this = Self { shards, slot: Slot::of(key.as_bytes()).index(), source: &servers[source], target: &servers[target] };
-        this.target.client().must_ok(&format!("CLUSTER SETSLOT {} IMPORTING {}", this.slot, id(this.source)));
-        this.source.client().must_ok(&format!("CLUSTER SETSLOT {} MIGRATING {}", this.slot, id(this.target)));
-        this
-    }
-
-    /// Moves all keys of the slot, also weft's own.
-    pub(crate) fn move_keys(&self) {
-        let mut source = self.source.client();
-        loop {
-            let names = source.call(&format!("CLUSTER GETKEYSINSLOT {} 100", self.slot));
-            let names: Vec<_> = names.items().unwrap().iter().filter_map(Reply::text).collect();
-            if names.is_empty() {
-                return;
-            }
-            names.iter().for_each(|name| self.move_key(name));
-        }
-    }
-
-    /// Moves one key if it exists; a lock may have been released meanwhile.
-    pub(crate) fn move_key(&self, name: &str) {
-        let port = self.target.address().port().to_string();
-        let moved = self.source.client().call(&["MIGRATE", "127.0.0.1", &port, name, "0", "5000"]);
-        assert!([Reply::ok(), Reply::Simple("NOKEY".to_owned())].contains(&moved), "{moved:?}");
-    }
-
-    /// Moves all keys, and assigns the slot.
-    pub(crate) fn complete(self) {
-        self.move_keys();
-        self.finish();
-    }
-
-    /// Assigns the slot to its new node.
-    pub(crate) fn finish(self) {
-        // The target claims the slot with the epoch after the highest that it knows. With a lower one, late gossip would undo the move.
-        let epoch = |server: &Server| {
-            let info = server.client().call("CLUSTER INFO").text().unwrap();
-            info.lines().find_map(|line| line.strip_prefix("cluster_current_epoch:")?.parse::<u64>().ok())
-        };
-        eventually(PATIENCE, "the target knows of all earlier moves", || {
-            self.shards.servers().iter().map(epoch).max() == Some(epoch(self.target))
-        });
-        let owner = id(self.target);
-        let others = self.shards.servers().iter().filter(|server| server.address() != self.target.address());
-        for server in std::iter::once(self.target).chain(others) {
-            server.client().must_ok(&format!("CLUSTER SETSLOT {} NODE {owner}", self.slot));
-        }
-    }
-}
+use crate::faults::wire::Wire;
+use crate::support::{Args as _, Fault, FaultProxy, Move, PATIENCE, Way, eventually, slot_move::id};
 
 /// Moves the slot of `key` from the second node to the third.
 fn move_away(shards: &Shards, key: &str) {
     let moving = Move::begin(shards, key, 1, 2);
     moving.move_keys();
     moving.finish();
-}
-
-fn id(server: &Server) -> String {
-    server.client().call("CLUSTER MYID").text().unwrap()
 }
 
 /// A cluster, and keys on two of its nodes. The weft asks for a new slot map only after a redirect.
@@ -299,7 +233,7 @@ fn a_watch_whose_slot_has_left_and_come_back_counts_as_lost() {
         }
         send_transaction(&mut client, [format!("INCR {key}"), command.to_owned()]);
         assert_eq!(client.receive(), Reply::NilArray);
-        assert_eq!(super::semi_sync::counted(&weft, "watches_lost"), lost);
+        assert_eq!(crate::faults::replication::semi_sync::counted(&weft, "watches_lost"), lost);
     }
 }
 
@@ -328,7 +262,7 @@ fn a_watch_whose_key_has_moved_ahead_of_its_slot_counts_as_lost() {
     for (client, participants) in clients.iter_mut().zip(1..) {
         send_transaction(client, increments(&keys[..participants]));
         assert_eq!(client.receive(), Reply::NilArray);
-        assert_eq!(super::semi_sync::counted(&weft, "watches_lost"), participants as u64);
+        assert_eq!(crate::faults::replication::semi_sync::counted(&weft, "watches_lost"), participants as u64);
     }
 }
 
@@ -375,7 +309,7 @@ fn single_writes_go_on_while_their_slot_moves() {
 
 #[test]
 fn a_write_to_a_moving_slot_respects_a_lock_on_the_other_node_that_was_taken_after_its_check() {
-    let wire = super::wire::Wire::start(Mode::Cluster);
+    let wire = crate::faults::wire::Wire::start(Mode::Cluster);
     let (mut client, shards, key) = (wire.weft.client(), &wire.shards, &wire.keys[1]);
     client.must_ok(&format!("SET {key} 1"));
     let moving = Move::begin(shards, key, 1, 2);

@@ -6,8 +6,7 @@ use tempfile::TempDir;
 
 use super::semi_sync::{counted, transfer};
 use super::*;
-use crate::server::admin::Administered;
-use crate::support::{Cut, Network, PATIENCE, Process, Server, Way, bus_port, eventually, reserved_port};
+use crate::support::{Administered, Cut, Network, PATIENCE, Process, Server, Way, bus_port, eventually, reserved_port};
 
 /// The parties of a [`Rig`]. A sentinel exists only with static shards.
 const WEFT: usize = 0;

@@ -1,8 +1,7 @@
 //! The ways in which a cluster's nodes name themselves to clients (`cluster-preferred-endpoint-type`).
 
-use super::moves::Move;
 use super::*;
-use crate::support::{PATIENCE, eventually};
+use crate::support::{Move, PATIENCE, eventually};
 
 #[test]
 fn redirects_are_followed_however_the_nodes_are_named() {

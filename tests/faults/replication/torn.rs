@@ -4,8 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use super::semi_sync::{counted, torn_keys};
 use super::*;
-use crate::server::admin::Administered;
-use crate::support::{FaultProxy, Lagging, PATIENCE, Server, eventually, eventually_some};
+use crate::support::{Administered, FaultProxy, Lagging, PATIENCE, Server, eventually, eventually_some};
 
 const FOR_EVER: Duration = Duration::from_secs(600);
 

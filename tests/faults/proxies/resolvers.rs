@@ -2,8 +2,8 @@
 
 use weft_txn::{Script, TxnId, internal_keys};
 
-use super::wire::{Wire, call_of};
 use super::*;
+use crate::faults::wire::{Wire, call_of};
 use crate::support::{Fault, FaultProxy, PATIENCE, Way, eventually};
 
 /// A transaction that increments a key on each of two shards. Its coordinator is dead. Both shards have prepared it or, if `half`, only the

@@ -3,9 +3,8 @@
 
 use weft_txn::Script;
 
-use super::moves::Move;
 use super::*;
-use crate::support::{Fault, FaultProxy, PATIENCE, Way, eventually};
+use crate::support::{Fault, FaultProxy, Move, PATIENCE, Way, eventually};
 
 const KEYS: usize = 400;
 

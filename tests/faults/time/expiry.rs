@@ -3,8 +3,8 @@
 mod listings;
 mod prepares;
 
-use super::wire::Wire;
 use super::*;
+use crate::faults::wire::Wire;
 use crate::support::{Clock, Fault, PATIENCE, Way, encode, eventually};
 
 /// Two shards, the first with a clock of its own. Its key lives for ten seconds.
@@ -280,7 +280,7 @@ fn a_resolver_finds_the_key_too() {
 }
 
 /// A weft dies before its commit, and the `survivor` comes when a watched key has long expired by the `clock` of the `shards`.
-pub(super) fn must_be_found_by(shards: &Shards, clock: &Clock, survivor: Setup) {
+pub(in crate::faults) fn must_be_found_by(shards: &Shards, clock: &Clock, survivor: Setup) {
     let (mut doomed, keys) = (setup(shards).env("WEFT_FAILPOINT", "before-commit").start(), keys(shards, 2, "k"));
     let mut client = doomed.client();
     client.must_ok(&format!("SET {} 1000 EX 10", keys[0]));

@@ -3,8 +3,8 @@
 
 use weft_txn::Script;
 
-use super::wire::{Wire, call_of};
 use super::*;
+use crate::faults::wire::{Wire, call_of};
 use crate::support::{Fault, PATIENCE, Way, encode, eventually};
 
 /// Two keys of one participant, on the shard behind the fault proxy, and a client. Its worker already has a connection for writes to that

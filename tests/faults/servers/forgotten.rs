@@ -3,8 +3,8 @@
 
 use weft_txn::Script;
 
-use super::wire::{Wire, call_of};
 use super::*;
+use crate::faults::wire::{Wire, call_of};
 use crate::support::{Fault, PATIENCE, Server, Way, eventually};
 
 /// Removes every script from the second shard right before the next call of `script`.

@@ -1,7 +1,7 @@
 //! An assertion fails in the middle of a transaction. Only that attempt ends, and it is resolved like that of a dead proxy.
 
 use super::*;
-use crate::server::admin::Administered;
+use crate::support::Administered;
 
 #[test]
 fn a_failed_assertion_ends_one_transaction_whole_and_is_reported() {

@@ -3,8 +3,8 @@
 
 use weft_txn::Script;
 
-use super::wire::{Wire, call_of};
 use super::*;
+use crate::faults::wire::{Wire, call_of};
 use crate::support::{Fault, FaultProxy, PATIENCE, Way, eventually};
 
 /// Two static shards behind fault proxies, and a transaction of `commands` whose commits are held for both.

@@ -1,7 +1,7 @@
 //! Commands that are not atomic across shards. An error says that nothing was applied only if that holds on every shard.
 
-use super::wire::Wire;
 use super::*;
+use crate::faults::wire::Wire;
 use crate::support::{Fault, Way, encode};
 
 #[test]

@@ -4,11 +4,10 @@ use std::path::PathBuf;
 
 use weft_txn::Script;
 
-use super::moves::Move;
 use super::semi_sync::{counted, torn_keys};
-use super::wire::{Wire, call_of};
 use super::*;
-use crate::support::{Fault, PATIENCE, Way, eventually};
+use crate::faults::wire::{Wire, call_of};
+use crate::support::{Fault, Move, PATIENCE, Way, eventually};
 
 fn with_files(mode: Mode) -> Shards {
     Shards::start_with(mode, Flavor::main(), 2, &["--appendonly", "yes", "--appendfsync", "always"])

@@ -5,8 +5,7 @@ use weft_txn::protocol::hold;
 use weft_txn::{Batch, KeyLock, LockMode, Script, Terms, TxnIds};
 
 use super::*;
-use crate::server::admin::Administered;
-use crate::support::{Fault, FaultProxy, PATIENCE, Server, Way, eventually};
+use crate::support::{Administered, Fault, FaultProxy, PATIENCE, Server, Way, eventually};
 
 /// A weft that sweeps often, and treats everything older than `age_ms` as old.
 fn sweeping(shards: &Shards, age_ms: u32) -> Setup {
@@ -123,7 +122,7 @@ fn a_record_that_is_forgotten_while_the_sweeper_looks_at_it_does_not_change_dbsi
 }
 
 /// Gives each shard so many keys that proxies take turns there.
-pub(super) fn populate(shards: &Shards, count: usize) {
+pub(in crate::faults) fn populate(shards: &Shards, count: usize) {
     // The layout comes first, because a first weft would find these keys on the wrong shards.
     drop(setup(shards).start());
     for (index, server) in shards.servers().iter().enumerate() {
@@ -132,7 +131,7 @@ pub(super) fn populate(shards: &Shards, count: usize) {
 }
 
 /// The name of the key with the turns at `server`.
-pub(super) fn turns(server: &Server) -> Option<String> {
+pub(in crate::faults) fn turns(server: &Server) -> Option<String> {
     let Reply::Array(names) = server.client().call("KEYS __weft:*u") else { panic!("KEYS answers an array") };
     names.first()?.text()
 }

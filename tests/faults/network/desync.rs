@@ -7,8 +7,8 @@ use std::thread;
 use weft_txn::Script;
 use weft_txn::protocol::Step;
 
-use super::wire::Wire;
 use super::*;
+use crate::faults::wire::Wire;
 use crate::support::{Fault, PATIENCE, Server, Way, eventually};
 
 /// Bytes that no RESP server sends at the start of a reply.

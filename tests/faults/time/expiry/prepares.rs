@@ -1,8 +1,7 @@
 //! A key expires between the checks of two shards. A transaction commits only if all that it demands has held under all of its locks.
 
 use super::*;
-use crate::server::admin::{Administered, metric_at};
-use crate::support::reserved_port;
+use crate::support::{Administered, metric_at, reserved_port};
 
 /// Two shards with one clock, which is `ahead` of weft's by so many seconds. weft reaches the second one through a fault proxy.
 ///

@@ -92,7 +92,7 @@ fn die_at_each_step(mode: Mode) {
 
 /// The survivor has a client for each key, all at once. All of them must see the same outcome, and can write their keys.
 #[track_caller]
-pub(super) fn must_be_all_or_nothing(survivor: &Weft, keys: &[String], expected: Option<bool>, context: &str) {
+pub(in crate::faults) fn must_be_all_or_nothing(survivor: &Weft, keys: &[String], expected: Option<bool>, context: &str) {
     let mut clients: Vec<Client> = keys.iter().map(|_| survivor.client()).collect();
     let mut call_all = |verb: &str| -> Vec<Reply> {
         clients.iter_mut().zip(keys).for_each(|(client, key)| client.send(&format!("{verb} {key}")));

@@ -8,9 +8,9 @@ use std::time::Instant;
 
 use weft_txn::Script;
 
-use super::crash::must_be_all_or_nothing;
-use super::wire::{Wire, call_of};
 use super::*;
+use crate::faults::proxies::crash::must_be_all_or_nothing;
+use crate::faults::wire::{Wire, call_of};
 use crate::support::{Clock, Fault, FaultProxy, PATIENCE, Way};
 
 /// By how many seconds each clock is off: the dead coordinator's, the survivor's, one shard's.

@@ -1,8 +1,7 @@
 //! An ill shard holds up no request that needs none of its keys.
 
 use super::{increments, integers, keys, must_have_no_locks, send_transaction, static_shards};
-use crate::server::admin::Administered;
-use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, eventually};
+use crate::support::{Administered, Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, eventually};
 
 const BOTH: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
 

@@ -5,7 +5,7 @@
 //! one likes, guided by coverage.
 
 #[allow(dead_code, unreachable_pub, reason = "the fuzz targets', which another compiler builds: here so that it goes on to fit weft")]
-#[path = "../../fuzz/src/rig.rs"]
+#[path = "../../../fuzz/src/rig.rs"]
 mod rig;
 mod traffic;
 

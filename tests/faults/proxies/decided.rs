@@ -2,8 +2,8 @@
 
 use weft_txn::Script;
 
-use super::wire::{Wire, call_of};
 use super::*;
+use crate::faults::wire::{Wire, call_of};
 use crate::support::{Fault, PATIENCE, Way, eventually};
 
 /// Holds the next commit at the second shard.

@@ -1,0 +1,4 @@
+//! Connections or memory run out.
+
+mod crowds;
+mod descriptors;
