@@ -74,7 +74,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("crates/redis/src/", "slot glob resp dump command acl"),
     (
         "crates/shards/src/",
-        "calendar encoding affinity node_addr ring metrics ways threshold tls config transport topology route plan upstream sampler doctor",
+        "calendar encoding platform affinity node_addr ring metrics ways threshold tls config transport topology route plan upstream \
+         sampler doctor",
     ),
     ("crates/ops/src/", "job listen copier fleet diagnose reshard declare_lost migrate backup"),
     (

@@ -12,7 +12,7 @@
 //! | [`config`], [`tls`], [`metrics`] | settings, certificates and counters |
 //! | [`ways`], [`threshold`] | the switches of optimizations, and when a server counts as slow |
 //! | [`affinity`], [`ring`], [`node_addr`] | rules that keep keys together, twemproxy's placement, and addresses |
-//! | [`encoding`], [`calendar`] | the encodings of text files, and dates |
+//! | [`encoding`], [`calendar`], [`platform`] | the encodings of text files, dates, and what differs between operating systems |
 //!
 //! A **node** is one server, and a **shard** is a primary with its replicas. A **participant** is the scope in which Redis itself runs
 //! several keys atomically: a slot of a cluster, or a database of a static shard. A [`Place`](route::Place) is a participant together with
@@ -26,6 +26,7 @@ pub mod encoding;
 pub mod metrics;
 pub mod node_addr;
 pub mod plan;
+pub mod platform;
 pub mod ring;
 pub mod route;
 pub mod sampler;

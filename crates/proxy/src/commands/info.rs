@@ -8,7 +8,8 @@ use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::command::{self, CommandSpec, Flags, Handling};
 use weft_shards::config::Isolation;
-use weft_shards::metrics::{Counter, Metrics, ProcessUsage};
+use weft_shards::metrics::{Counter, Metrics};
+use weft_shards::platform::ProcessUsage;
 use weft_shards::topology::Mode;
 use weft_txn::Engine;
 

@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 use weft_redis::resp::{Proto, ReplyWriter};
 use weft_shards::affinity::Affinity;
 use weft_shards::config::Isolation;
-use weft_shards::metrics::{ProcessUsage, Snapshot};
+use weft_shards::metrics::Snapshot;
+use weft_shards::platform::ProcessUsage;
 use weft_shards::topology::ProxyId;
 
 use crate::tracking::totals::Totals;

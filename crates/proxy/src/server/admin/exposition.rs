@@ -8,7 +8,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use weft_shards::config::Config;
 use weft_shards::doctor;
-use weft_shards::metrics::{Counter, FAILED_ASSERTIONS, Failure, Health, Latency, ProcessUsage, Snapshot, Timed};
+use weft_shards::metrics::{Counter, FAILED_ASSERTIONS, Failure, Health, Latency, Snapshot, Timed};
+use weft_shards::platform::ProcessUsage;
 use weft_shards::tls::Validity;
 use weft_shards::topology::Shard;
 

@@ -1,0 +1,5 @@
+//! What weft asks the operating system about itself.
+
+mod process;
+
+pub use process::ProcessUsage;
