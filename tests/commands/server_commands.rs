@@ -275,7 +275,7 @@ fn memory_is_that_of_all_shards() {
     let of_shard = shards.servers()[0].client().call("INFO memory").text().expect("text");
     let allocator = field("mem_allocator").expect("an allocator");
     assert!(of_shard.contains(&format!("\r\nmem_allocator:{allocator}\r\n")));
-    assert!(client.call("INFO weft").text().expect("text").contains("\r\nprocess_memory:"));
+    assert_eq!(client.call("INFO weft").text().expect("text").contains("\r\nprocess_memory:"), cfg!(target_os = "linux"));
 }
 
 #[test]

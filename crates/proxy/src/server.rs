@@ -33,6 +33,7 @@ use futures::future::OptionFuture;
 use tokio::sync::{Notify, mpsc, watch};
 use weft_shards::config::{Config, ConfigError, Running};
 use weft_shards::metrics::{Metrics, WorkerMetrics};
+use weft_shards::platform;
 use weft_shards::topology::{ProxyId, Topology};
 use weft_txn::Latches;
 
@@ -333,13 +334,12 @@ pub fn check(running: &Running) -> Result<Option<String>, ConfigError> {
 /// What INFO reports about this process.
 fn identity(running: &Running, topology: &Topology, workers: usize) -> ServerIdentity {
     let config = running.current();
-    let read = |path| std::fs::read_to_string(path).unwrap_or_default().trim().to_owned();
     let proxy_id = topology.register().map_or_else(ProxyId::random, |register| register.proxy_id);
     ServerIdentity {
         proxy_id,
-        host: read("/proc/sys/kernel/hostname"),
+        host: platform::host_name(),
         run_id: format!("{proxy_id}{:027x}", fastrand::u128(..) >> 20),
-        os: format!("Linux {} {}", read("/proc/sys/kernel/osrelease"), std::env::consts::ARCH),
+        os: platform::description(),
         process_id: std::process::id(),
         tcp_port: Some(config.listen.port(false)).filter(|port| *port != 0).unwrap_or(config.listen.port(true)),
         config_file: running.file().map(|file| file.display().to_string()).unwrap_or_default(),

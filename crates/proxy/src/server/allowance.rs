@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 
 /// How many bytes all clients together may hold (`limits.clients_bytes_max`).
 ///
@@ -52,10 +52,12 @@ fn of_groups(root: &Path) -> Vec<u64> {
 /// Raises the limit on file descriptors as far as allowed, as Redis does. Returns for how many clients the descriptors suffice. `pairs` is the
 /// number of workers times that of shards.
 pub(super) fn clients_possible(pairs: usize) -> usize {
-    let limit = getrlimit(Resource::Nofile);
-    // If the limit cannot be raised, the process goes on with the present one.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
-    for_clients(limit.maximum.map_or(usize::MAX, |most| usize::try_from(most).unwrap_or(usize::MAX)), pairs)
+    // The crate heeds the ceiling that macOS has below the hard limit.
+    if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
+        tracing::warn!(%error, "cannot raise the limit on file descriptors");
+    }
+    let limit = getrlimit(Resource::Nofile).current;
+    for_clients(limit.and_then(|most| usize::try_from(most).ok()).unwrap_or(usize::MAX), pairs)
 }
 
 /// How many of `clients_max` clients are admitted, if `possible` are.

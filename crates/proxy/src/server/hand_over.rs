@@ -23,6 +23,7 @@ use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
@@ -155,7 +156,8 @@ async fn send(stream: &UnixStream, listening: &Listening) -> io::Result<()> {
             let descriptors = [listening.socket.as_fd()];
             let kind = if listening.is_lent { LENT_SOCKET } else { SOCKET };
             rights.push(SendAncillaryMessage::ScmRights(&descriptors));
-            sendmsg(stream, &[IoSlice::new(&[kind])], &mut rights, SendFlags::NOSIGNAL)?;
+            // Rust programs ignore SIGPIPE, so a closed peer is only an error.
+            sendmsg(stream, &[IoSlice::new(&[kind])], &mut rights, SendFlags::empty())?;
             Ok(())
         })
         .await
@@ -167,13 +169,14 @@ async fn receive(stream: &UnixStream) -> io::Result<Option<Listening>> {
         .async_io(Interest::READABLE, || {
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
             let (mut rights, mut said) = (RecvAncillaryBuffer::new(&mut space), [0]);
-            let received = recvmsg(stream, &mut [IoSliceMut::new(&mut said)], &mut rights, RecvFlags::CMSG_CLOEXEC)?;
+            let received = recvmsg(stream, &mut [IoSliceMut::new(&mut said)], &mut rights, RecvFlags::empty())?;
             let mut sockets = rights.drain().filter_map(|message| match message {
                 RecvAncillaryMessage::ScmRights(mut sockets) => sockets.next(),
                 _ => None,
             });
             match (received.bytes, said, sockets.next()) {
                 (1, [kind @ (SOCKET | LENT_SOCKET)], Some(socket)) => {
+                    fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
                     Ok(Some(Listening { socket: socket.into(), is_lent: kind == LENT_SOCKET }))
                 }
                 (1, [ALL_SENT], None) => Ok(None),

@@ -4,7 +4,8 @@
 //! would let another weft of the same user share it too. Each would get a part of the clients, with its own configuration. So the first socket
 //! takes the port without that option, and gets it afterwards.
 //!
-//! systemd opens one socket for an address, which all workers share, as they share a unix socket.
+//! systemd opens one socket for an address, which all workers share, as they share a unix socket. weft does the same on a system
+//! that does not spread clients.
 //!
 //! A client that the kernel has accepted waits in the queue of one of these sockets. When the last descriptor of a socket closes, the kernel
 //! resets the connections in its queue. So an heir takes over every socket, whatever number of workers it has.
@@ -20,6 +21,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use listenfd::ListenFd;
 use socket2::{Domain, Protocol, Socket, Type};
+use weft_shards::platform::BALANCES_SHARED_PORTS;
 
 /// The listening sockets of the process.
 #[derive(Default)]
@@ -163,12 +165,15 @@ impl Listening {
     }
 }
 
-/// Binds `count` sockets to `address`.
+/// Binds `count` sockets to `address`, or only one if the others would get no clients.
 fn bind_ip(address: SocketAddr, count: usize, only_v6: bool) -> io::Result<Vec<Socket>> {
     let first = socket(address, only_v6)?;
     first.bind(&address.into())?;
     // Of two processes that have bound the port at the same moment, the kernel lets only one listen.
     first.listen(BACKLOG)?;
+    if !BALANCES_SHARED_PORTS {
+        return Ok(vec![first]);
+    }
     first.set_reuse_port(true)?;
     let bound = first.local_addr()?;
     let others = (1..count).map(|_| {
@@ -210,7 +215,7 @@ const BACKLOG: i32 = 511;
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use std::net::{Ipv4Addr, TcpStream};
+    use std::net::Ipv4Addr;
 
     use super::*;
 
@@ -219,13 +224,14 @@ mod tests {
         let sockets = bind_ip((Ipv4Addr::LOCALHOST, 0).into(), 3, false).unwrap();
         let addresses: Vec<_> = sockets.iter().map(|socket| socket.local_addr().unwrap().as_socket().unwrap()).collect();
         let address = addresses[0];
-        assert_eq!(addresses, [address; 3]);
+        assert_eq!(addresses, vec![address; if BALANCES_SHARED_PORTS { 3 } else { 1 }]);
         assert_eq!(bind_ip(address, 3, false).unwrap_err().kind(), io::ErrorKind::AddrInUse);
         drop(sockets);
         bind_ip(address, 3, false).unwrap();
     }
 
     /// A client may connect as soon as the first socket listens.
+    #[cfg(target_os = "linux")]
     #[test]
     fn no_connection_is_reset_while_the_sockets_are_opened() {
         let any = (Ipv4Addr::LOCALHOST, 0).into();
@@ -234,7 +240,8 @@ mod tests {
             let reserved = socket(any, false).unwrap();
             reserved.bind(&any.into()).unwrap();
             let address = reserved.local_addr().unwrap().as_socket().unwrap();
-            let client = std::thread::spawn(move || std::iter::repeat_with(|| TcpStream::connect(address)).find_map(Result::ok).unwrap());
+            let client =
+                std::thread::spawn(move || std::iter::repeat_with(|| std::net::TcpStream::connect(address)).find_map(Result::ok).unwrap());
             let sockets = bind_ip(address, 32, false).unwrap();
             let client = client.join().unwrap();
             client.set_nonblocking(true).unwrap();
@@ -261,14 +268,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let [one, other] = ["one", "other"].map(|name| folder.path().join(name).to_str().unwrap().to_owned());
         let mut before = ListeningSockets::default();
-        before.ip((Ipv4Addr::LOCALHOST, 0).into(), 2, false).unwrap();
+        let count = before.ip((Ipv4Addr::LOCALHOST, 0).into(), 2, false).unwrap().len();
         let address = before.all()[0].address().unwrap();
         before.unix(&one).unwrap();
         before.unix(&other).unwrap();
         let heir = || {
             let mut heir = ListeningSockets::default();
             before.all().iter().for_each(|listening| heir.inherit(Listening::own(listening.socket.try_clone().unwrap())));
-            assert_eq!(heir.ip(address, 5, false).unwrap().len(), 2);
+            assert_eq!(heir.ip(address, 5, false).unwrap().len(), count);
             heir.unix(&one).unwrap();
             heir
         };

@@ -3,7 +3,7 @@
 use std::fs;
 
 /// Memory and processor time of the process.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ProcessUsage {
     /// Bytes of memory in use now.
     pub resident: u64,
@@ -16,10 +16,11 @@ pub struct ProcessUsage {
 }
 
 impl ProcessUsage {
-    /// Reads the values from the kernel. Without `/proc` everything is zero.
-    pub fn read() -> Self {
-        let file = |path| fs::read_to_string(path).unwrap_or_default();
-        Self::parse(&file("/proc/self/status"), &file("/proc/self/stat"))
+    /// Reads the values from the kernel. `None` on a system without `/proc`.
+    pub fn read() -> Option<Self> {
+        let status = fs::read_to_string("/proc/self/status").ok()?;
+        let stat = fs::read_to_string("/proc/self/stat").ok()?;
+        Some(Self::parse(&status, &stat))
     }
 
     /// Parses the texts of `/proc/self/status` and `/proc/self/stat`.
@@ -52,12 +53,12 @@ mod tests {
         let stat = "42 (a) b) S 1 42 42 0 -1 4194560 100 0 0 0 250 75 0 0 20 0 3 0 100 1000 1024";
         let usage = ProcessUsage::parse(status, stat);
         assert_eq!(usage, ProcessUsage { resident: 4096 * 1024, resident_peak: 5000 * 1024, cpu_user: 2.5, cpu_system: 0.75 });
-        assert_eq!(ProcessUsage::parse("", ""), ProcessUsage::default());
+        assert_eq!(ProcessUsage::parse("", "").resident, 0);
     }
 
     #[cfg(target_os = "linux")]
     #[test]
     fn this_process_uses_memory() {
-        assert!(ProcessUsage::read().resident > 0);
+        assert!(ProcessUsage::read().is_some_and(|usage| usage.resident > 0));
     }
 }

@@ -7,7 +7,7 @@ use tokio_rustls::rustls::client::{ClientConfig, WebPkiServerVerifier};
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::sign::SingleCertAndKey;
-use tokio_rustls::rustls::{DEFAULT_VERSIONS, NamedGroup};
+use tokio_rustls::rustls::{DEFAULT_VERSIONS, NamedGroup, RootCertStore};
 
 use super::files::{Flaw, Identity, Part, authorities};
 use super::trust::{Listed, ShardVerifier};
@@ -59,13 +59,7 @@ impl Settings for ClientSettings {
         let fail = |error: &dyn ToString| Flaw::new(Part::Authorities, error.to_string(), "name another file");
         let roots = match &self.ca_cert_file {
             Some(path) => authorities(path)?,
-            None => {
-                let path = SYSTEM_AUTHORITIES.iter().map(Path::new).find(|path| path.exists()).ok_or_else(|| {
-                    let problem = "this system has no list of authorities that it trusts";
-                    Flaw::new(Part::Authorities, problem, "name the file with the certificate of the shards' authority")
-                })?;
-                authorities(path)?
-            }
+            None => system_authorities()?,
         };
         let chains =
             WebPkiServerVerifier::builder_with_provider(roots, provider(Part::Authorities)?).build().map_err(|error| fail(&error))?;
@@ -92,5 +86,21 @@ fn cheap_for_shards(mut provider: Arc<CryptoProvider>) -> Arc<CryptoProvider> {
     provider
 }
 
+/// The authorities that the system trusts.
+///
+/// A Linux distribution's bundle comes first, so that an `SSL_CERT_FILE` that is meant for other programs does not replace it.
+fn system_authorities() -> Result<Arc<RootCertStore>, Flaw> {
+    if let Some(bundle) = BUNDLES.iter().map(Path::new).find(|path| path.exists()) {
+        return authorities(bundle);
+    }
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        let problem = "this system has no list of authorities that it trusts";
+        return Err(Flaw::new(Part::Authorities, problem, "name the file with the certificate of the shards' authority"));
+    }
+    Ok(Arc::new(roots))
+}
+
 /// Where Debian and Alpine, Red Hat, and SUSE keep them.
-const SYSTEM_AUTHORITIES: [&str; 3] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
+const BUNDLES: [&str; 3] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];

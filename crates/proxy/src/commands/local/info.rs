@@ -54,7 +54,7 @@ pub(crate) struct Facts<'a> {
     /// The counters.
     pub(crate) metrics: &'a Snapshot,
     /// Memory and processor time of the process.
-    pub(crate) usage: ProcessUsage,
+    pub(crate) usage: Option<ProcessUsage>,
     /// What the shards use. Needed only for [`Sections::MEMORY`].
     pub(crate) memory: &'a Memory,
     /// What the shards have on disk. Needed only for [`Sections::PERSISTENCE`].

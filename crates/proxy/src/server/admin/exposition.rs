@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use weft_shards::config::Config;
 use weft_shards::doctor;
 use weft_shards::metrics::{Counter, FAILED_ASSERTIONS, Failure, Health, Latency, Snapshot, Timed};
-use weft_shards::platform::ProcessUsage;
+use weft_shards::platform::{self, ProcessUsage};
 use weft_shards::tls::Validity;
 use weft_shards::topology::Shard;
 
@@ -69,9 +69,10 @@ pub(super) fn text(shared: &Shared, status: &Status) -> String {
         head(&mut out, name, "gauge", help);
         sample(&mut out, name, "", value);
     }
-    let usage = ProcessUsage::read();
-    head(&mut out, "process_cpu_seconds_total", "counter", "Processor time in user and kernel mode.");
-    sample(&mut out, "process_cpu_seconds_total", "", usage.cpu_user + usage.cpu_system);
+    if let Some(usage) = ProcessUsage::read() {
+        head(&mut out, "process_cpu_seconds_total", "counter", "Processor time in user and kernel mode.");
+        sample(&mut out, "process_cpu_seconds_total", "", usage.cpu_user + usage.cpu_system);
+    }
     head(&mut out, "weft_proxy_info", "gauge", "The ID of this process, as in WEFT TXN and its connections' names, and its host.");
     let identity = format!("proxy_id=\"{}\",host=\"{}\"", shared.identity.proxy_id, escaped(&shared.identity.host));
     sample(&mut out, "weft_proxy_info", &identity, 1);
@@ -82,9 +83,8 @@ pub(super) fn text(shared: &Shared, status: &Status) -> String {
 
 /// The gauges without labels: name, help and value.
 pub(super) fn process_gauges(shared: &Shared, snapshot: &Snapshot) -> impl Iterator<Item = (&'static str, &'static str, f64)> {
-    let usage = ProcessUsage::read();
     let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(shared.identity.started.elapsed());
-    let gauges: [(&str, &str, f64); 9] = [
+    let gauges: [(&str, &str, f64); 7] = [
         ("weft_slots_covered", "Hash slots that have a shard, of 16384.", shared.topology.current().covered() as f64),
         ("weft_client_connections", "Clients that are connected.", shared.registry.connected() as f64),
         ("weft_client_connections_max", "The limit on connected clients.", shared.registry.clients_max() as f64),
@@ -95,11 +95,11 @@ pub(super) fn process_gauges(shared: &Shared, snapshot: &Snapshot) -> impl Itera
             snapshot.doubts.oldest_age().as_secs_f64(),
         ),
         ("weft_workers", "Worker threads.", shared.identity.workers as f64),
-        ("process_resident_memory_bytes", "Memory in use.", usage.resident as f64),
         ("process_start_time_seconds", "When the process started, in seconds since 1970.", started.as_secs_f64()),
-        ("process_open_fds", "Open file descriptors.", std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count) as f64),
     ];
-    gauges.into_iter()
+    let memory = ProcessUsage::read().map(|usage| ("process_resident_memory_bytes", "Memory in use.", usage.resident as f64));
+    let descriptors = platform::open_descriptors().map(|count| ("process_open_fds", "Open file descriptors.", count as f64));
+    gauges.into_iter().chain(memory).chain(descriptors)
 }
 
 fn problems(out: &mut String, shared: &Shared, status: &Status) {

@@ -184,8 +184,9 @@ fn replication(text: &mut Text, facts: &Facts<'_>) {
 }
 
 fn cpu(text: &mut Text, facts: &Facts<'_>) {
-    text.field("used_cpu_sys", format_args!("{:.6}", facts.usage.cpu_system));
-    text.field("used_cpu_user", format_args!("{:.6}", facts.usage.cpu_user));
+    let Some(usage) = facts.usage else { return };
+    text.field("used_cpu_sys", format_args!("{:.6}", usage.cpu_system));
+    text.field("used_cpu_user", format_args!("{:.6}", usage.cpu_user));
 }
 
 fn weft(text: &mut Text, facts: &Facts<'_>) {
@@ -197,10 +198,12 @@ fn weft(text: &mut Text, facts: &Facts<'_>) {
     text.field("shards", facts.shards.count);
     text.field("affinity", Vec::from_iter(facts.shards.affinity.rules().iter().map(ToString::to_string)).join(" "));
     text.field("workers", facts.server.workers);
-    text.field("process_memory", facts.usage.resident);
-    text.field("process_memory_human", HumanBytes(facts.usage.resident));
-    text.field("process_memory_peak", facts.usage.resident_peak);
-    text.field("process_memory_peak_human", HumanBytes(facts.usage.resident_peak));
+    if let Some(usage) = facts.usage {
+        text.field("process_memory", usage.resident);
+        text.field("process_memory_human", HumanBytes(usage.resident));
+        text.field("process_memory_peak", usage.resident_peak);
+        text.field("process_memory_peak_human", HumanBytes(usage.resident_peak));
+    }
     for &(name, counters) in WEFT_COUNTERS {
         text.field(name, counters.iter().map(|&counter| metrics[counter]).sum::<u64>());
     }
