@@ -31,7 +31,7 @@ use crate::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
 use crate::step::bundle::{self, StepResult};
 use crate::step::{ParticipantDriver, STEPS_AT_ONCE, unreachable};
 use crate::wait::lock_time::part_of_command;
-use crate::wait::{Admission, BRIEFLY, GiveUp, Poll, Stake, Wait, Waits};
+use crate::wait::{Admission, GiveUp, Poll, Stake, Wait, Waits};
 
 pub(super) mod anchor;
 mod attempts;
@@ -466,7 +466,7 @@ impl Driver {
     fn begin_wait(&self, batch: &Batch) -> Wait {
         let now = Instant::now();
         let deadline = self.deadline.unwrap_or(now + self.waits.shards.config.lease);
-        self.waits.begin(Stake::LocksInOrder { age: Duration::ZERO }, Poll::suiting(batch), deadline.max(now + BRIEFLY))
+        self.waits.begin(Stake::LocksInOrder { age: Duration::ZERO }, Poll::suiting(batch), deadline.max(now + WAIT_MIN))
     }
 }
 
@@ -487,6 +487,9 @@ fn replies_of(parts: &Parts, replies: Vec<Option<Vec<Bytes>>>) -> Result<Execute
 
 /// A transaction of more commands lets the worker serve its other clients before each of its longer loops.
 pub(super) const COMMANDS_AT_ONCE: usize = 512;
+
+/// How long an attempt waits for a lock even after its deadline: many round trips in a data centre.
+const WAIT_MIN: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]

@@ -278,7 +278,7 @@ impl Groups {
             Awaited::Latch(_) => add_latches(&mut members, &mut latched),
             Awaited::Permit => {
                 let all = LatchRequest::union(members.iter().map(|member| &member.wanted));
-                match timeout(BRIEFLY, self.waits.latches.take(&all)).await {
+                match timeout(BRIEFLY.duration(), self.waits.latches.take(&all)).await {
                     Ok(all) => latched = all,
                     Err(_) => add_latches(&mut members, &mut latched),
                 }
@@ -290,7 +290,7 @@ impl Groups {
         if self.shards.is_ill(parts.keys(), Need::Votes) {
             return members.into_iter().for_each(|member| member.told(None));
         }
-        let deadline = if key.awaited == Awaited::Permit { Instant::now() + BRIEFLY } else { deadline };
+        let deadline = if key.awaited == Awaited::Permit { Instant::now() + BRIEFLY.duration() } else { deadline };
         let result = Attempts::new(&self.waits, &parts, key.proto, Admission::new(latched, permit), deadline).of_group().run().await;
         let Ok(Executed::Replies(replies)) = result else {
             // A shard may have refused another member: for its conditions, or for commands that need memory.

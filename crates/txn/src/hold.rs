@@ -32,6 +32,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -58,7 +59,7 @@ use crate::shards::health::Need;
 use crate::shards::target::Redirect;
 use crate::step::{ParticipantDriver, Role, STEPS_AT_ONCE};
 use crate::wait::latch::LatchGuard;
-use crate::wait::{Admission, BRIEFLY, GiveUp, Poll, Stake, Wait, Waits};
+use crate::wait::{Admission, GiveUp, Poll, Stake, Wait, Waits};
 use crate::watch::Watch;
 
 /// Keys that a transaction holds at all of its participants. Dropping this releases them.
@@ -266,7 +267,7 @@ impl Hold {
                     give_back(&self.waits, self.to_release(), Rc::clone(&self.batches)).await;
                     // Requests behind a hold that has waited pause between their polls, and would miss a gap of one round trip.
                     if blocked.take_if(|blocked| blocked.from > 0).is_some() {
-                        tokio::time::sleep(BRIEFLY).await;
+                        tokio::time::sleep(RELEASE_PAUSE).await;
                     }
                     step = step.next();
                     continue;
@@ -655,3 +656,6 @@ async fn each_bundle<'a, T>(
     let largest = bundles.iter().map(Vec::len).max().unwrap_or(1);
     stream::iter(bundles).map(|bundle| step(bundle)).buffered(STEPS_AT_ONCE / largest).collect().await
 }
+
+/// How long an attempt leaves its keys free after it has released them, so that the requests that poll them get through.
+const RELEASE_PAUSE: Duration = Duration::from_millis(20);

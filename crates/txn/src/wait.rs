@@ -31,10 +31,10 @@ mod waiter;
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_shards::metrics::Counter;
+use weft_shards::threshold::Threshold;
 
 pub(super) use self::admission::Admission;
 use self::convoy::Position;
@@ -167,4 +167,4 @@ impl Waits {
 }
 
 /// Many round trips in a data centre: a lock that lasts longer probably has an owner in trouble.
-pub(super) const BRIEFLY: Duration = Duration::from_millis(20);
+pub(super) const BRIEFLY: Threshold = Threshold::from_millis(20);

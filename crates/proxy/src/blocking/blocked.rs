@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::resp::Proto;
 use weft_shards::plan::Pending;
+use weft_shards::threshold::Threshold;
 
 use super::alarm::Alarm;
 use super::form::Form;
@@ -52,7 +53,7 @@ impl Blocked {
             attempts: 0,
             is_inconclusive: false,
             streams_digest: None,
-            shard_timeout: SHARD_TIMEOUT_MIN,
+            shard_timeout: SHARD_TIMEOUT_MIN.duration(),
             poll_interval: POLL_INTERVAL_MIN,
             memory: None,
         }
@@ -150,4 +151,4 @@ const TRACKED_POLL_INTERVAL: Duration = Duration::from_secs(30);
 const KEYS_PER_INTERVAL: u32 = 1000;
 
 /// The first [`Blocked::shard_timeout`]. It doubles each time that a shard misses it, so that a distant shard is read too.
-const SHARD_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+const SHARD_TIMEOUT_MIN: Threshold = Threshold::from_millis(100);

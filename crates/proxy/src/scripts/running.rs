@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use weft_redis::resp::Request;
+use weft_shards::threshold::Threshold;
 use weft_shards::topology::ShardId;
 
 /// The users' scripts that are running, of all workers.
@@ -33,7 +34,7 @@ struct Call {
 }
 
 /// Commands simply wait for a shorter script, as for any other command.
-pub(crate) const LONG: Duration = Duration::from_millis(20);
+pub(crate) const LONG: Threshold = Threshold::from_millis(20);
 
 /// Calls that begin within this time count as one.
 const TOGETHER: Duration = Duration::from_millis(2);
@@ -77,7 +78,7 @@ impl Running {
     }
 
     fn is_any_long(&self, by: Instant, counts: impl Fn(&Call) -> bool) -> bool {
-        let before = by.checked_sub(LONG);
+        let before = by.checked_sub(LONG.duration());
         self.lock().iter().any(|call| Some(call.unheard_since) < before && counts(call))
     }
 
@@ -89,13 +90,13 @@ impl Running {
     /// The call of a function that has been running as a script for long, and its start.
     pub(crate) fn long_function(&self) -> Option<(Request, Instant)> {
         let calls = self.lock();
-        let long = calls.iter().filter(|call| call.function.is_some() && call.since.elapsed() > LONG);
+        let long = calls.iter().filter(|call| call.function.is_some() && call.since.elapsed() > LONG.duration());
         long.min_by_key(|call| call.since).and_then(|call| Some((call.function.clone()?, call.since)))
     }
 
     /// The shards with scripts that have been running for long and concern `shards`.
     pub(crate) fn concerning(&self, shards: &[ShardId]) -> Vec<ShardId> {
-        let concerns = |call: &Call| (!call.names_keys || shards.contains(&call.shard)) && call.since.elapsed() > LONG;
+        let concerns = |call: &Call| (!call.names_keys || shards.contains(&call.shard)) && call.since.elapsed() > LONG.duration();
         let mut found: Vec<ShardId> = self.lock().iter().filter(|call| concerns(call)).map(|call| call.shard).collect();
         found.sort_unstable();
         found.dedup();

@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
 
 use crate::node_addr::NodeAddr;
+use crate::threshold::Threshold;
 
 /// The servers that `address` leads to, at least one. An answer that is older than `age_max` is renewed.
 ///
@@ -225,7 +226,7 @@ impl Entry {
         let age_max = if self.is_doubted || self.servers.is_empty() { age_max.min(RETRY_PAUSE) } else { age_max };
         let wait = match self.lookup {
             Lookup::Never => FIRST_WAIT,
-            Lookup::Ended(at) if at.elapsed() >= age_max => RENEWAL_WAIT,
+            Lookup::Ended(at) if at.elapsed() >= age_max => RENEWAL_WAIT.duration(),
             Lookup::Ended(_) | Lookup::Running { .. } => return false,
         };
         self.lookup = Lookup::Running { awaited_until: Instant::now() + wait };
@@ -253,7 +254,7 @@ const NAMES_MAX: usize = 4096;
 const FIRST_WAIT: Duration = Duration::from_secs(10);
 
 /// How long they wait for a later one. A healthy name server is quicker, so they seldom use an outdated answer.
-const RENEWAL_WAIT: Duration = Duration::from_millis(100);
+const RENEWAL_WAIT: Threshold = Threshold::from_millis(100);
 
 /// How long [`verify`] waits. A silent name server delays the use of a restarted server by this time.
 const VERIFY_WAIT: Duration = Duration::from_secs(2);

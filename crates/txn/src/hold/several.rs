@@ -31,7 +31,7 @@ impl Hold {
         let mut end = start + shards.config.lease / 2;
         while let Some(taken) = timeout_at(end, taking.next()).await.ok()? {
             holds.extend([taken?]);
-            end = end.min(start + ROUND_TRIPS * start.elapsed() + BRIEFLY);
+            end = end.min(start + ROUND_TRIPS * start.elapsed() + BRIEFLY.duration());
         }
         Some(holds.into_values().collect())
     }

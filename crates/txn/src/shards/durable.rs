@@ -50,6 +50,7 @@ use weft_redis::resp::{Request, Value, error_reply};
 use weft_shards::config::{WaitConfig, WaitFsync};
 use weft_shards::metrics::Counter;
 use weft_shards::route::Place;
+use weft_shards::threshold::Threshold;
 use weft_shards::topology::Clearance;
 use weft_shards::upstream::{Confirmation, Node, UpstreamError};
 
@@ -83,7 +84,7 @@ impl Shards {
                     Confirmation::TooFew if primary.is_former() => return Ok(Confirmation::Lost),
                     Confirmation::Enough | Confirmation::TooFew if wait.is_auto() => wait.lag,
                     // The replicas have had their time. This only finds out which are absent.
-                    Confirmation::TooFew if wait.replicas > Some(0) && primary.has_deciders() => wait.lag.min(ROLL_CALL),
+                    Confirmation::TooFew if wait.replicas > Some(0) && primary.has_deciders() => wait.lag.min(ROLL_CALL.duration()),
                     _ => return Ok(required),
                 };
                 let counts = primary.wait(&mut conn, &participant, lag).await? == Confirmation::Enough;
@@ -203,7 +204,7 @@ impl Primary {
 }
 
 /// How long replicas get for a second wait, after too few have met the first.
-const ROLL_CALL: Duration = Duration::from_millis(100);
+const ROLL_CALL: Threshold = Threshold::from_millis(100);
 
 /// The requests of one wait: a write, and the question which replicas have it.
 fn requests(wait: WaitConfig, participant: &Participant) -> Vec<Request> {

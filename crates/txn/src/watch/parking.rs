@@ -16,6 +16,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 use weft_redis::resp::{Request, error_reply};
 use weft_shards::metrics::Counter;
+use weft_shards::threshold::Threshold;
 use weft_shards::topology::Mode;
 
 use super::lot::{Parked, Parking};
@@ -56,7 +57,7 @@ impl Watches {
     /// Parks the watches that have been idle for long enough.
     pub(crate) fn park_due(self: &Rc<Self>, now: Instant) {
         let mut idle = self.idle.0.borrow_mut();
-        while let Some((_, away)) = idle.pop_front_if(|(since, _)| *since + IDLE < now) {
+        while let Some((_, away)) = idle.pop_front_if(|(since, _)| *since + IDLE.duration() < now) {
             let Some(away) = away.upgrade() else { continue };
             let task = |watching| {
                 let (recall, recalled) = oneshot::channel();
@@ -133,7 +134,7 @@ impl Watch {
 }
 
 /// A client in a WATCH loop is faster than this. For a slower one, two more round trips do not matter.
-const IDLE: Duration = Duration::from_millis(200);
+const IDLE: Threshold = Threshold::from_millis(200);
 
 /// Other clients may use the connections up later, so an idle watch looks again after this.
 const LOOK: Duration = Duration::from_millis(300);
