@@ -23,8 +23,8 @@ use crate::support::{Client, Flavor, Mode, Reply, Setup, Shards, Weft};
 /// Short, so that tests need not wait long for its end. Long enough that it does not expire between two steps on a busy machine.
 const LEASE: Duration = Duration::from_millis(500);
 
-/// A weft before `shards` whose lease is [`LEASE`].
-fn setup(shards: &Shards) -> Setup {
+/// A weft before `shards` whose lease is [`LEASE`], for a test in which a lease has to end.
+fn short_lease(shards: &Shards) -> Setup {
     Weft::setup(shards).set("transactions.lease_ms", LEASE.as_millis()).set("transactions.lock_wait_timeout_ms", 10_000)
 }
 

@@ -127,8 +127,9 @@ fn a_value_above_the_bulk_limit_of_a_server_is_refused_until_the_limit_is_raised
     let shards = Shards::mixed(Mode::Static, &[(Flavor::main(), &[]), (Flavor::main(), &["--proto-max-bulk-len", "1mb"])]);
     let weft = Weft::start(&shards);
     let (mut client, keys) = (weft.client(), [0, 1].map(|shard| shards.key_on(shard, "k")));
+    let mut rng = fastrand::Rng::with_seed(1);
     for _ in 0..3 {
-        client.call(&[b"RPUSH", keys[0].as_bytes(), &Vec::from_iter(std::iter::repeat_with(|| fastrand::u8(..)).take(500_000))]);
+        client.call(&[b"RPUSH", keys[0].as_bytes(), &Vec::from_iter(std::iter::repeat_with(|| rng.u8(..)).take(500_000))]);
     }
     let set_limit = |shard: usize, limit: &str| shards.servers()[shard].client().must_ok(&["CONFIG", "SET", "proto-max-bulk-len", limit]);
     for source_limit in ["512mb", "1mb"] {

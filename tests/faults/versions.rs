@@ -15,7 +15,7 @@ use crate::support::{Clock, Operator, PATIENCE, earlier, eventually};
 
 /// This program and the previous one, in both orders.
 fn either_first(shards: &Shards) -> [[Setup; 2]; 2] {
-    let (ours, theirs) = (setup(shards), setup(shards).of(earlier()));
+    let (ours, theirs) = (short_lease(shards), short_lease(shards).of(earlier()));
     [[ours.clone(), theirs.clone()], [theirs, ours]]
 }
 
@@ -24,10 +24,10 @@ fn either_first(shards: &Shards) -> [[Setup; 2]; 2] {
 fn a_release_finishes_a_transaction_with_conditions() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
-        let release = setup(&shards).of(earlier()).start();
+        let release = short_lease(&shards).of(earlier()).start();
         for failpoint in ["after-prepare:3", "after-commit"] {
             // The first prepares of a new weft must keep their deadline, an eighth of the lease.
-            let doomed = setup(&shards).set("transactions.lease_ms", 6_000).env("WEFT_FAILPOINT", failpoint);
+            let doomed = short_lease(&shards).set("transactions.lease_ms", 6_000).env("WEFT_FAILPOINT", failpoint);
             let (mut doomed, mut survivor) = (doomed.start(), release.client());
             let ([expiring, done, checked], mut client) = ([0, 1, 2].map(|shard| shards.key_on(shard, failpoint)), doomed.client());
             survivor.must_ok(&format!("SET {expiring} 5 EX 10"));
@@ -180,7 +180,7 @@ fn the_earlier_version_takes_listed_holds_away() {
 fn the_earlier_version_brings_back_a_watched_key_that_has_expired_since_prepare() {
     let clock = Clock::ahead_by(0);
     let shards = Shards::with_clocks(Mode::Static, [clock.clone(), clock.clone()]);
-    crate::faults::time::expiry::must_be_found_by(&shards, &clock, setup(&shards).of(earlier()));
+    crate::faults::time::expiry::must_be_found_by(&shards, &clock, short_lease(&shards).of(earlier()));
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn the_earlier_version_neither_counts_nor_deletes_the_turns_of_sweepers() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 2);
         sweep::populate(&shards, 200);
-        let eager = setup(&shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100);
+        let eager = short_lease(&shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100);
         let (ours, have_turns) = (eager.clone().start(), || shards.servers().iter().all(|server| sweep::turns(server).is_some()));
         eventually(PATIENCE, "turns are taken", have_turns);
         drop(ours);
@@ -314,7 +314,7 @@ fn a_resolver_of_either_version_may_die_at_each_step() {
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn the_earlier_version_follows_a_migration() {
     let (source, target) = (Shards::fixed(Flavor::main(), 1), Shards::fixed(Flavor::main(), 2));
-    let theirs = setup(&source).of(earlier()).start();
+    let theirs = short_lease(&source).of(earlier()).start();
     let mut client = theirs.client();
     client.must_ok("MSET a 1 b 2");
     Operator::of(&source).must_run(&format!("{} --switch", crate::ops::migrate::to(&target)));
@@ -327,7 +327,7 @@ fn the_earlier_version_follows_a_migration() {
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn the_earlier_version_follows_a_change_of_rules() {
     let shards = static_shards(3);
-    let theirs = setup(&shards).of(earlier()).start();
+    let theirs = short_lease(&shards).of(earlier()).start();
     let mut client = theirs.client();
     fill(&mut client);
     Operator::of(&shards).must_run("reshard --affinity k:* --hold-ms 5000");

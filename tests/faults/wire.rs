@@ -31,9 +31,9 @@ impl Wire {
         let setup = match shards.mode() {
             Mode::Cluster => {
                 shards.announce(&proxies);
-                setup(&shards)
+                short_lease(&shards)
             }
-            Mode::Static => setup(&shards).through(&proxies[1], &shards.servers()[1]),
+            Mode::Static => short_lease(&shards).through(&proxies[1], &shards.servers()[1]),
         };
         let weft = change(setup).start();
         let (proxy, keys) = (proxies.remove(1), keys(&shards, 2, "k"));

@@ -3,6 +3,8 @@
 //! weft takes a server for slow after tens of milliseconds (`crates/shards/src/threshold.rs`), and any process may wait that long for a core. So the
 //! wefts of a test get patient thresholds. The *timed* tests are about the thresholds, and keep the usual ones. `tests/timed.txt` lists
 //! them, and `tests/run.sh` runs them when all others have ended.
+//!
+//! For the same reason, the wefts of a test get long time-outs and a long lease.
 
 use std::process::Command;
 use std::thread;
@@ -10,6 +12,19 @@ use std::thread;
 /// What a weft of the calling test needs in its environment.
 pub(super) fn environment() -> Vec<(String, String)> {
     if is_timed() { Vec::new() } else { vec![(VARIABLE.to_owned(), THRESHOLD_MIN_MS.to_string())] }
+}
+
+/// The settings that replace the short ones of weft's default times, in milliseconds. `is_set` tells which keys the test has set itself.
+pub(super) fn long_times(is_set: impl Fn(&str) -> bool) -> Vec<(&'static str, u32)> {
+    let mut times = vec![("upstream.connect_timeout_ms", 4_000), ("transactions.wait_lag_ms", 2_500)];
+    // A request waits for a lock until well after its lease, so that it can finish what a dead weft has left.
+    times.extend([("transactions.lease_ms", 5_000), ("transactions.lock_wait_timeout_ms", 10_000)]);
+    // weft demands that this one is shorter than the time-out of a reply.
+    if !is_set("upstream.reply_timeout_ms") {
+        times.push(("transactions.wait_timeout_ms", 4_000));
+    }
+    times.retain(|(key, _)| !is_set(key));
+    times
 }
 
 /// Whether the calling test is timed. The harness names a thread after its test, and selects tests by a part of the name, as this does.

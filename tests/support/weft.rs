@@ -31,13 +31,15 @@ impl Weft {
         Self::setup(shards).start()
     }
 
-    /// The setup of a proxy before `shards`, for changes to the defaults. Its thresholds are patient, unless the test is [`timed`].
+    /// The setup of a proxy before `shards`, for changes to the defaults. Its time-outs, its lease and its thresholds are
+    /// [long](timed), so a test shortens those that it examines.
     pub(crate) fn setup(shards: &Shards) -> Setup {
         Setup {
             program: binary(),
             topology: shards.topology(),
             settings: BTreeMap::new(),
             environment: timed::environment(),
+            has_long_times: true,
             limit: None,
             also_listening_on: None,
             hosts: None,
@@ -109,6 +111,8 @@ pub(crate) struct Setup {
     topology: String,
     settings: BTreeMap<String, Vec<String>>,
     environment: Vec<(String, String)>,
+    /// Whether [`timed::long_times`] replace the shipped defaults.
+    has_long_times: bool,
     /// An option of `ulimit`, and its value.
     limit: Option<(char, u64)>,
     also_listening_on: Option<String>,
@@ -211,8 +215,9 @@ impl Setup {
         self
     }
 
-    /// Gives it the thresholds of production. That is needed only on a thread that a [`timed`] test has started, which has no name.
-    pub(crate) fn with_usual_thresholds(mut self) -> Self {
+    /// Gives it the thresholds, the time-outs and the lease of production.
+    pub(crate) fn with_shipped_times(mut self) -> Self {
+        self.has_long_times = false;
         self.environment.retain(|(name, _)| name != timed::VARIABLE);
         self
     }
@@ -292,6 +297,24 @@ impl Setup {
         Process::start_with(&format!("weft on {address}"), command, stdin, folder.join("log"))
     }
 
+    /// The test's settings, and the long times that it has not set itself. Early releases do not know all of these.
+    fn all_settings(&self) -> BTreeMap<String, Vec<String>> {
+        let mut setup = self.clone();
+        if self.has_long_times && self.program == binary() {
+            for (key, millis) in timed::long_times(|key| self.has_set(key)) {
+                setup = setup.set(key, millis);
+            }
+        }
+        setup.settings
+    }
+
+    /// Whether the test has set `key`, or its whole section.
+    fn has_set(&self, key: &str) -> bool {
+        let has = |section, key| self.settings.get(section).into_iter().flatten().any(|line| line.split(':').next() == Some(key));
+        let (section, key) = key.split_once('.').expect("a key of a section");
+        has(section, key) || has("", section)
+    }
+
     fn yaml(&self, address: SocketAddr) -> String {
         let also = self.also_listening_on.iter().map(|endpoint| format!(", {endpoint}")).collect::<String>();
         let mut yaml = match &also[..] {
@@ -308,7 +331,7 @@ impl Setup {
             // Otherwise the few clients of a test would all be on one worker.
             yaml.push_str("spread: even\n");
         }
-        for (section, lines) in &self.settings {
+        for (section, lines) in &self.all_settings() {
             match section.as_str() {
                 "" => yaml.extend(lines.iter().map(|line| format!("{line}\n"))),
                 section => yaml.push_str(&format!("{section}: {{{}}}\n", lines.join(", "))),

@@ -44,7 +44,7 @@ fn command(rng: &mut fastrand::Rng) -> String {
 #[test]
 fn the_databases_of_a_cluster_answer_as_those_of_one_server() {
     let (shards, plain) = (cluster(), Server::start(Flavor::Valkey, &["--databases", &DATABASES.to_string()]));
-    let weft = setup(&shards).with_databases(DATABASES).start();
+    let weft = Weft::setup(&shards).with_databases(DATABASES).start();
     let (mut ours, mut theirs, mut rng) = (weft.client(), plain.client(), fastrand::Rng::with_seed(19));
     let mut both = |command: &str| assert_eq!(ours.call(command), theirs.call(command), "{command}");
     for round in 0..120 {
@@ -85,14 +85,14 @@ fn a_read_waits_for_the_lock_in_its_own_database() {
 fn a_dead_coordinators_transaction_over_databases_is_finished_where_its_slot_has_moved() {
     let shards = cluster();
     let keys = keys(&shards, 2, "k");
-    let mut doomed = setup(&shards).with_databases(DATABASES).env("WEFT_FAILPOINT", "after-commit").start();
+    let mut doomed = short_lease(&shards).with_databases(DATABASES).env("WEFT_FAILPOINT", "after-commit").start();
     send_transaction(&mut doomed.client(), in_two_databases(&keys));
     doomed.process().must_exit();
     let (slot, mut target) = (Slot::of(keys[1].as_bytes()).index(), shards.servers()[2].client());
     let node = target.call("CLUSTER MYID").text().unwrap();
     shards.servers()[1].client().must_ok(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {node}"));
     eventually(PATIENCE, "the slot has moved", || target.call(&["EXISTS", &keys[1]]).text().is_none_or(|text| !text.contains("MOVED")));
-    let survivor = setup(&shards).with_databases(DATABASES).start();
+    let survivor = short_lease(&shards).with_databases(DATABASES).start();
     for (db, value) in [(2, 2), (1, 1), (0, 2)] {
         let mut client = in_database(survivor.client(), db);
         keys.iter().for_each(|key| client.must_int(&format!("INCR {key}"), value));
@@ -103,10 +103,10 @@ fn a_dead_coordinators_transaction_over_databases_is_finished_where_its_slot_has
 fn the_sweeper_looks_into_every_database() {
     let shards = cluster();
     let keys = keys(&shards, 2, "k");
-    let mut doomed = setup(&shards).with_databases(DATABASES).env("WEFT_FAILPOINT", "before-commit").start();
+    let mut doomed = short_lease(&shards).with_databases(DATABASES).env("WEFT_FAILPOINT", "before-commit").start();
     send_transaction(&mut in_database(doomed.client(), 2), increments(&keys));
     doomed.process().must_exit();
-    let _survivor = setup(&shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
+    let _survivor = short_lease(&shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
     for (server, key) in shards.servers().iter().zip(&keys) {
         let mut node = in_database(server.client(), 2);
         eventually(PATIENCE, "it is applied", || node.call(&["GET", key]) == Reply::from("1"));

@@ -15,7 +15,7 @@ fn redirects_are_followed_however_the_nodes_are_named() {
         }
         // It asks for a new slot map only after MOVED.
         let key = shards.key_on(1, &format!("{number}-"));
-        let weft = setup(&shards).believing_its_map().start();
+        let weft = Weft::setup(&shards).believing_its_map().start();
         let mut client = weft.client();
         client.must_ok(&format!("SET {key} 1"));
         let moving = Move::begin(&shards, &key, 1, 2);

@@ -17,7 +17,7 @@ fn move_away(shards: &Shards, key: &str) {
 /// A cluster, and keys on two of its nodes. The weft asks for a new slot map only after a redirect.
 fn settled() -> (Shards, Weft, Vec<String>) {
     let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
-    let (weft, keys) = (setup(&shards).believing_its_map().start(), keys(&shards, 2, "k"));
+    let (weft, keys) = (short_lease(&shards).believing_its_map().start(), keys(&shards, 2, "k"));
     (shards, weft, keys)
 }
 
@@ -96,7 +96,7 @@ fn a_script_runs_when_its_slot_is_all_in_one_place() {
     let mut shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let proxies: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
     shards.announce(&proxies);
-    let weft = setup(&shards).start();
+    let weft = Weft::start(&shards);
     let mut client = weft.client();
     let [other, one, two] = ["other", "one", "two"].map(|name| shards.key_on(usize::from(name != "other"), name));
     // The move begins after the script's locks are checked or, in a transaction over several shards, after the transaction is prepared.
@@ -130,7 +130,7 @@ fn a_script_over_shards_whose_slot_begins_to_move_waits_until_it_has_moved() {
     let mut shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let proxies: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
     shards.announce(&proxies);
-    let weft = setup(&shards).start();
+    let weft = Weft::start(&shards);
     let (mut client, keys) = (weft.client(), keys(&shards, 2, "k"));
     client.must_ok(&format!("MSET {} 1 {} 1", keys[0], keys[1]));
     // The script's transaction already holds its keys.
@@ -254,7 +254,7 @@ fn a_watch_that_is_broken_by_a_move_counts_as_lost() {
 #[test]
 fn a_watch_whose_key_has_moved_ahead_of_its_slot_counts_as_lost() {
     let shards = Shards::cluster(Flavor::Valkey, 2);
-    let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
+    let (weft, keys) = (Weft::start(&shards), keys(&shards, 2, "k"));
     weft.client().must_ok(&format!("SET {} 1", keys[0]));
     let mut clients = [weft.client(), weft.client()];
     clients.iter_mut().for_each(|client| client.must_ok(&format!("WATCH {}", keys[0])));
@@ -270,8 +270,8 @@ fn a_watch_whose_key_has_moved_ahead_of_its_slot_counts_as_lost() {
 fn a_transaction_that_is_prepared_moves_with_its_slot_when_that_moves_in_one_piece() {
     let shards = Shards::start(Mode::Cluster, Flavor::Valkey, 3);
     let keys = keys(&shards, 2, "k");
-    let weft = setup(&shards).start();
-    let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
+    let weft = short_lease(&shards).start();
+    let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", "before-commit").start();
     send_transaction(&mut doomed.client(), increments(&keys));
     doomed.process().must_exit();
     let (slot, servers) = (Slot::of(keys[1].as_bytes()).index(), shards.servers());
@@ -291,7 +291,7 @@ fn a_transaction_that_is_prepared_moves_with_its_slot_when_that_moves_in_one_pie
 fn single_writes_go_on_while_their_slot_moves() {
     for flavor in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey] {
         let shards = Shards::cluster(flavor, 2);
-        let weft = setup(&shards).start();
+        let weft = Weft::start(&shards);
         let (mut client, key) = (weft.client(), shards.key_on(0, "k"));
         client.must_ok(&format!("SET {key} 9007199254740992"));
         let moving = Move::begin(&shards, &key, 0, 1);
@@ -354,13 +354,13 @@ fn a_slot_that_moves_between_two_queued_commands_gets_both() {
 #[test]
 fn a_write_to_an_absent_watched_key_whose_slot_has_moved_is_not_overwritten() {
     let shards = Shards::cluster(Flavor::main(), 3);
-    let other = setup(&shards).start();
+    let other = Weft::start(&shards);
     let script = "EVAL redis.call('set',KEYS[1],'mine')return(redis.call('incr',KEYS[2])) 2";
     let ways = ["SET X mine; SET Y 1", "SET Y 1; SET X mine", "SET Y 1", "SET Z 1", &format!("{script} X Z"), &format!("{script} Y Z")];
     for (index, commands) in ways.into_iter().enumerate() {
         // Either of the two slots of the node may come first in the order of participants.
         for is_first in [true, false] {
-            let weft = setup(&shards).believing_its_map().start();
+            let weft = Weft::setup(&shards).believing_its_map().start();
             let mut pair = ["x", "y"].map(|name| shards.key_on(1, &format!("{name}{index}{is_first}:")));
             pair.sort_by_key(|key| Slot::of(key.as_bytes()));
             pair.rotate_left(usize::from(!is_first));

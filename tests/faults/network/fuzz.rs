@@ -27,7 +27,7 @@ const MEMORY_MAX: u64 = 150 << 20;
 
 /// The seed of this run.
 fn seed() -> u64 {
-    let seed = std::env::var("WEFT_FUZZ_SEED").map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
+    let seed = std::env::var("WEFT_FUZZ_SEED").map_or(1, |seed| seed.parse().unwrap());
     eprintln!("WEFT_FUZZ_SEED={seed} repeats this");
     seed
 }

@@ -118,7 +118,7 @@ fn a_prepare_arrives_late(mode: Mode) {
     wire.proxy.must_spring();
     eventually(PATIENCE, "the first shard has prepared", || left(&wire.shards, &[]) == [(0, 't'), (0, 'x')]);
     wire.weft.process().kill();
-    let survivor = setup(&wire.shards).start();
+    let survivor = short_lease(&wire.shards).start();
     survivor.client().must_nil(&format!("GET {}", wire.keys[0]));
     let mut second = wire.shards.servers()[1].client();
     second.must_ok("CONFIG RESETSTAT");
@@ -142,7 +142,7 @@ fn a_commit_reaches_one_shard(mode: Mode) {
     client.must_be_closed();
     assert_eq!(wire.on_shards(), ["1".into(), Reply::Nil]);
     assert_eq!(left(&wire.shards, &[]), [(0, 't'), (1, 't'), (1, 'x')]);
-    let survivor = setup(&wire.shards).start();
+    let survivor = short_lease(&wire.shards).start();
     survivor.client().must_bulk(&format!("GET {}", wire.keys[1]), "1");
     // The late commit changes nothing.
     wire.proxy.release();
@@ -259,7 +259,7 @@ fn the_proxy_stands_between() {
 #[test]
 fn an_exec_that_outlasts_its_lease_reports_no_write() {
     let wire = Wire::with(Mode::Static, |setup| setup.set("upstream.reply_timeout_ms", 20_000));
-    let (other, mut client, [a, b]) = (setup(&wire.shards).start(), wire.weft.client(), [&wire.keys[0], &wire.keys[1]]);
+    let (other, mut client, [a, b]) = (short_lease(&wire.shards).start(), wire.weft.client(), [&wire.keys[0], &wire.keys[1]]);
     client.must_ok(&format!("MSET {a} 1 {b} 1"));
     for (step, commands) in [(Script::Prepare, increments(&wire.keys).collect()), (Script::PrepareFull, vec![format!("RENAME {a} {b}")])] {
         client.must_ok(&format!("WATCH {a} {b}"));

@@ -8,7 +8,7 @@ fn a_failed_assertion_ends_one_transaction_whole_and_is_reported() {
     let shards = static_shards(2);
     for (moment, applied) in [("before-prepare:2", false), ("before-commit:2", true)] {
         let keys = keys(&shards, 2, moment);
-        let mut admin = Administered::with(setup(&shards).env("WEFT_FAILPOINT", &format!("assert-{moment}")));
+        let mut admin = Administered::with(short_lease(&shards).env("WEFT_FAILPOINT", &format!("assert-{moment}")));
         admin.weft.process().expect_panic();
         let (mut client, mut bystander) = (admin.weft.client(), admin.weft.client());
         bystander.must_ok("SET bystander here");

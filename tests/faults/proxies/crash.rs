@@ -70,12 +70,12 @@ fn a_coordinator_that_dies_leaves_all_or_nothing_in_a_cluster() {
 
 fn die_at_each_step(mode: Mode) {
     let shards = Shards::start(mode, Flavor::main(), 3);
-    let survivor = setup(&shards).start();
+    let survivor = short_lease(&shards).start();
     for count in [2, 3] {
         for (failpoint, expected) in deaths(count) {
             let before = shards.internal_keys();
             let keys = keys(&shards, count, &format!("{count}-{failpoint}-"));
-            let mut doomed = setup(&shards).env("WEFT_FAILPOINT", &failpoint).start();
+            let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", &failpoint).start();
             let mut client = doomed.client();
             send_transaction(&mut client, increments(&keys));
             assert_eq!(doomed.process().must_exit().signal(), Some(Signal::KILL.as_raw()));
@@ -112,10 +112,11 @@ fn a_dead_coordinators_locks_are_gone_before_two_leases_are_over() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 2);
         let keys = keys(&shards, 2, "k");
-        // The default lease: long enough that a busy machine does not decide the test.
+        // Long enough that a busy machine does not decide the test.
         let lease = Duration::from_secs(2);
-        let survivor = Weft::start(&shards);
-        let mut doomed = Weft::setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
+        let setup = Weft::setup(&shards).set("transactions.lease_ms", lease.as_millis());
+        let survivor = setup.clone().start();
+        let mut doomed = setup.env("WEFT_FAILPOINT", "before-commit").start();
         send_transaction(&mut doomed.client(), increments(&keys));
         doomed.process().must_exit();
         let death = Instant::now();
@@ -139,12 +140,12 @@ fn hold(shards: &Shards, prefix: &str) -> (String, String) {
 fn a_coordinator_that_dies_while_it_gives_way_has_applied_nothing() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
-        let survivor = setup(&shards).start();
+        let survivor = short_lease(&shards).start();
         let (_, held) = hold(&shards, "held");
         // The third prepare belongs to the second attempt, which prepares one shard after the other.
         for failpoint in ["before-abort", "after-abort", "after-prepare:3", "before-prepare:4", "after-prepare:4"] {
             let free = shards.key_on(0, failpoint);
-            let mut doomed = setup(&shards).env("WEFT_FAILPOINT", failpoint).start();
+            let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", failpoint).start();
             let mut client = doomed.client();
             send_transaction(&mut client, increments(&[free.clone(), held.clone()]));
             doomed.process().must_exit();
@@ -161,7 +162,7 @@ fn a_coordinator_that_dies_while_it_gives_way_has_applied_nothing() {
 fn a_resolver_that_dies_is_taken_over_from() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
-        let survivor = setup(&shards).start();
+        let survivor = short_lease(&shards).start();
         let (_, held) = hold(&shards, "held");
         let moments = ["before-unlock", "after-unlock", "before-fence:1", "before-fence:2", "after-fence:1", "after-fence:2"];
         let commits = ["before-commit:1", "before-commit:2", "after-commit:1", "after-commit:2"];
@@ -173,12 +174,12 @@ fn a_resolver_that_dies_is_taken_over_from() {
             let first = shards.key_on(0, &context);
             let second = if applied { shards.key_on(1, &context) } else { held.clone() };
             let failpoint = if applied { "before-commit" } else { "before-abort" };
-            let mut doomed = setup(&shards).env("WEFT_FAILPOINT", failpoint).start();
+            let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", failpoint).start();
             send_transaction(&mut doomed.client(), increments(&[first.clone(), second.clone()]));
             doomed.process().must_exit();
 
             // A second worker could answer the client while the first is on its way to the failpoint.
-            let mut doomed = setup(&shards).set("workers", 1).env("WEFT_FAILPOINT", resolver).start();
+            let mut doomed = short_lease(&shards).set("workers", 1).env("WEFT_FAILPOINT", resolver).start();
             let mut client = doomed.client();
             client.send(&format!("GET {first}"));
             doomed.process().must_exit();
@@ -206,7 +207,7 @@ fn records_are_forgotten_by_the_coordinator_or_left_to_the_sweepers() {
         // The transactions run one after the other. The coordinator that stays alive leaves no records.
         // It forgets at both shards at once, so one has to refuse if a single record is to stay.
         for (failpoint, refuses, records) in [("before-forget", 0, 2), ("after-forget:2", 1, 3), ("after-forget:2", 0, 3)] {
-            let mut doomed = setup(&shards).env("WEFT_FAILPOINT", failpoint).start();
+            let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", failpoint).start();
             let mut client = doomed.client();
             send_transaction(&mut client, increments(&keys));
             assert!(matches!(client.receive(), Reply::Array(_)));
@@ -217,7 +218,7 @@ fn records_are_forgotten_by_the_coordinator_or_left_to_the_sweepers() {
             client.must_be_closed();
             assert_eq!(kinds(&shards), records, "{failpoint}");
         }
-        let living = setup(&shards).start();
+        let living = short_lease(&shards).start();
         let mut client = living.client();
         send_transaction(&mut client, increments(&keys));
         assert_eq!(client.receive(), integers([4, 4]));

@@ -26,7 +26,7 @@ fn its_client_and_all_readers_wait_for_the_last_commit() {
     for mode in Mode::ALL {
         let wire = Wire::start(mode);
         // Starting a weft may take longer than the lease.
-        let other = setup(&wire.shards).start();
+        let other = short_lease(&wire.shards).start();
         let mut writer = half_applied(&wire);
         let second = &wire.keys[1];
         let mut asking = vec![
@@ -56,7 +56,7 @@ fn what_one_proxy_has_decided_is_counted_and_listed_by_another() {
     for mode in Mode::ALL {
         let wire = Wire::start(mode);
         let _client = half_applied(&wire);
-        let other = setup(&wire.shards).start();
+        let other = short_lease(&wire.shards).start();
         let mut asking = [
             (other.client(), "DBSIZE", Reply::Integer(2)),
             (other.client(), "KEYS *", Reply::Integer(2)),
@@ -80,7 +80,7 @@ fn a_scan_and_a_flush_begin_behind_what_was_decided() {
     for mode in Mode::ALL {
         let wire = Wire::start(mode);
         // Its start must not use up the lease. It would resolve the transaction then, and the flush would keep the records.
-        let other = setup(&wire.shards).start();
+        let other = short_lease(&wire.shards).start();
         let (mut scanning, mut flushing) = (other.client(), other.client());
         let _client = half_applied(&wire);
         scanning.send("SCAN 0 COUNT 100");
@@ -113,7 +113,7 @@ fn what_was_decided_happens_though_the_proxy_dies() {
         let mut wire = Wire::start(mode);
         half_applied(&wire);
         wire.weft.process().kill();
-        let other = setup(&wire.shards).start();
+        let other = short_lease(&wire.shards).start();
         let mut client = other.client();
         wire.keys.iter().for_each(|key| client.must_bulk(&format!("GET {key}"), "1"));
         must_have_no_locks(&wire.shards);

@@ -74,11 +74,11 @@ fn every_command_waits_for_a_live_owner_and_comes_after_it() {
 fn every_command_settles_a_dead_owner_and_comes_after_it() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 2);
-        let other = setup(&shards).start();
+        let other = short_lease(&shards).start();
         let left: Vec<_> = (0..COMMANDS.len())
             .map(|index| {
                 let keys = keys(&shards, 2, &format!("{index}-"));
-                let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
+                let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", "before-commit").start();
                 send_transaction(&mut doomed.client(), increments(&keys));
                 doomed.process().must_exit();
                 keys
@@ -230,7 +230,7 @@ fn a_flush_of_all_databases_waits_for_a_prepared_transaction() {
 fn a_lock_that_cannot_be_resolved_is_an_error_in_time() {
     let mut shards = static_shards(2);
     let keys = keys(&shards, 2, "k");
-    let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
+    let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", "before-commit").start();
     send_transaction(&mut doomed.client(), increments(&keys));
     doomed.process().must_exit();
     let other = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 1000).start();

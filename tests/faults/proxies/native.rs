@@ -19,14 +19,14 @@ fn a_users_script_that_was_prepared_is_run_once_by_whoever_comes_next() {
         for key in &keys {
             assert!(shards.servers()[shards.shard_of(key)].client().answers());
         }
-        let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
+        let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", "before-commit").start();
         let mut client = doomed.client();
         queue_script(&mut client, &keys);
         client.send("EXEC");
         doomed.process().must_exit();
         assert_eq!(left(&shards, &[]), [(0, 't'), (0, 'x'), (1, 't'), (1, 'x')]);
 
-        let survivor = setup(&shards).start();
+        let survivor = short_lease(&shards).start();
         let mut client = survivor.client();
         client.must_bulk(&format!("GET {}", keys[1]), "1");
         client.must_bulk(&format!("GET {}", keys[0]), "x");
@@ -38,7 +38,7 @@ fn a_users_script_that_was_prepared_is_run_once_by_whoever_comes_next() {
 fn a_coordinator_runs_a_users_script_natively_itself() {
     let shards = static_shards(2);
     let keys = keys(&shards, 2, "k");
-    let weft = setup(&shards).start();
+    let weft = short_lease(&shards).start();
     let mut client = weft.client();
     for round in 1..=2 {
         queue_script(&mut client, &keys);
@@ -57,7 +57,7 @@ fn send_unknown(client: &mut Client, keys: &[String]) {
 #[test]
 fn a_command_that_a_shard_will_never_queue_aborts_the_transaction() {
     let mut shards = Shards::fixed(Flavor::Redis7, 2);
-    let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
+    let (weft, keys) = (short_lease(&shards).start(), keys(&shards, 2, "k"));
     let mut client = weft.client();
     // The client hears of the refusal at once. The other shard may prepare after that, and is aborted then.
     shards.server(1).process().pause();
@@ -73,9 +73,9 @@ fn a_command_that_a_shard_will_never_queue_aborts_the_transaction() {
 #[ignore = "make versions runs it: it needs the earlier program"]
 fn what_the_early_releases_have_prepared_with_such_a_command_is_committed_without_it() {
     let (shards, earlier) = (Shards::fixed(Flavor::Redis7, 2), crate::support::earlier());
-    let (mut doomed, keys) = (setup(&shards).of(earlier).env("WEFT_FAILPOINT", "before-commit").start(), keys(&shards, 2, "k"));
+    let (mut doomed, keys) = (short_lease(&shards).of(earlier).env("WEFT_FAILPOINT", "before-commit").start(), keys(&shards, 2, "k"));
     send_unknown(&mut doomed.client(), &keys);
     doomed.process().must_exit();
-    setup(&shards).start().client().must_reply(&["MGET", &keys[0], &keys[1]], Reply::array(["x", "1"]));
+    short_lease(&shards).start().client().must_reply(&["MGET", &keys[0], &keys[1]], Reply::array(["x", "1"]));
     must_have_no_locks(&shards);
 }

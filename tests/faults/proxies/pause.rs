@@ -12,9 +12,10 @@ fn paused(way: Way, pattern: &str, meanwhile: impl FnOnce(&mut Client, &[String]
     let shards = static_shards(2);
     let keys = keys(&shards, 2, "k");
     let proxies: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
-    let setup_through = shards.servers().iter().zip(&proxies).fold(setup(&shards), |setup, (server, proxy)| setup.through(proxy, server));
+    let setup_through =
+        shards.servers().iter().zip(&proxies).fold(short_lease(&shards), |setup, (server, proxy)| setup.through(proxy, server));
     let mut first = setup_through.start();
-    let second = setup(&shards).start();
+    let second = short_lease(&shards).start();
     let mut client = first.client();
     proxies.iter().for_each(|proxy| proxy.set(way, pattern, Fault::Hold));
     send_transaction(&mut client, increments(&keys));
@@ -54,8 +55,8 @@ fn a_coordinator_that_wakes_after_the_others_aborted_tries_again_and_tells_what_
     let shards = static_shards(2);
     let keys = keys(&shards, 2, "k");
     let proxy = FaultProxy::start(shards.servers()[1].address());
-    let mut first = setup(&shards).through(&proxy, &shards.servers()[1]).start();
-    let second = setup(&shards).start();
+    let mut first = short_lease(&shards).through(&proxy, &shards.servers()[1]).start();
+    let second = short_lease(&shards).start();
     let mut client = first.client();
     proxy.set(Way::Requests, Script::Prepare.sha1(), Fault::Hold);
     send_transaction(&mut client, increments(&keys));
@@ -75,7 +76,7 @@ fn a_weft_that_is_told_to_stop_finishes_what_it_began() {
     let shards = static_shards(2);
     let keys = keys(&shards, 2, "k");
     let proxy = FaultProxy::start(shards.servers()[1].address());
-    let mut weft = setup(&shards).through(&proxy, &shards.servers()[1]).start();
+    let mut weft = short_lease(&shards).through(&proxy, &shards.servers()[1]).start();
     let mut client = weft.client();
     proxy.set(Way::Requests, Script::Commit.sha1(), Fault::Hold);
     send_transaction(&mut client, increments(&keys));

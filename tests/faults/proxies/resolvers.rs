@@ -15,7 +15,7 @@ fn abandoned(mode: Mode, half: bool) -> (Shards, Vec<String>) {
         // The second shard cannot prepare, because its writes are paused.
         let mut second = shards.servers()[1].client();
         second.must_ok("CLIENT PAUSE 60000 WRITE");
-        let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "after-prepare:1").start();
+        let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", "after-prepare:1").start();
         send_transaction(&mut doomed.client(), increments(&keys));
         doomed.process().must_exit();
         second.must_ok("CLIENT UNPAUSE");
@@ -24,7 +24,7 @@ fn abandoned(mode: Mode, half: bool) -> (Shards, Vec<String>) {
             !second.call("CLIENT LIST").text().unwrap().contains("name=weft")
         });
     } else {
-        let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
+        let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", "before-commit").start();
         send_transaction(&mut doomed.client(), increments(&keys));
         doomed.process().must_exit();
     }
@@ -35,7 +35,7 @@ fn abandoned(mode: Mode, half: bool) -> (Shards, Vec<String>) {
 fn many_resolvers_at_once_come_to_the_same_end() {
     for (mode, half) in Mode::ALL.into_iter().flat_map(|mode| [(mode, false), (mode, true)]) {
         let (shards, keys) = abandoned(mode, half);
-        let survivors = [setup(&shards).start(), setup(&shards).start()];
+        let survivors = [short_lease(&shards).start(), short_lease(&shards).start()];
         // Several clients for each proxy, so that both workers of each meet the locks.
         let mut clients: Vec<Client> = (0..16).map(|index| survivors[index % 2].client()).collect();
         clients.iter_mut().enumerate().for_each(|(index, client)| client.send(&format!("INCR {}", keys[index / 2 % 2])));
@@ -66,14 +66,14 @@ fn a_resolver_that_comes_late_changes_nothing() {
             doomed_at_first.set(Way::Requests, call_of(Script::Prepare), Fault::Hold);
         }
         let failpoint = if abort { "after-prepare" } else { "before-commit" };
-        let mut doomed = setup(&shards).through(&doomed_at_first, &shards.servers()[0]).env("WEFT_FAILPOINT", failpoint).start();
+        let mut doomed = short_lease(&shards).through(&doomed_at_first, &shards.servers()[0]).env("WEFT_FAILPOINT", failpoint).start();
         send_transaction(&mut doomed.client(), increments(&keys));
         doomed.process().must_exit();
         doomed_at_first.cut_all();
 
         let proxy = FaultProxy::start(shards.servers()[1].address());
-        let late = setup(&shards).through(&proxy, &shards.servers()[1]).start();
-        let quick = setup(&shards).start();
+        let late = short_lease(&shards).through(&proxy, &shards.servers()[1]).start();
+        let quick = short_lease(&shards).start();
         proxy.set(Way::Requests, call_of(script), Fault::Hold);
         let mut waiting = late.client();
         waiting.send(&format!("GET {}", keys[1]));

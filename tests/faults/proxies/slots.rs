@@ -12,11 +12,11 @@ const KEYS: usize = 400;
 fn abandoned(failpoint: &str) -> (Shards, Weft, Vec<String>) {
     let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let keys: Vec<String> = (0..KEYS).map(|number| format!("k{number}")).collect();
-    let mut doomed = setup(&shards).env("WEFT_FAILPOINT", failpoint).start();
+    let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", failpoint).start();
     let pairs: Vec<String> = keys.iter().map(|key| format!("{key} v")).collect();
     doomed.client().send(&format!("MSET {}", pairs.join(" ")));
     doomed.process().must_exit();
-    let survivor = setup(&shards).start();
+    let survivor = short_lease(&shards).start();
     (shards, survivor, keys)
 }
 
@@ -63,7 +63,7 @@ fn counters() -> (Shards, Vec<FaultProxy>, Weft, Vec<String>) {
     let mut shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let proxies: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
     shards.announce(&proxies);
-    let weft = setup(&shards).believing_its_map().start();
+    let weft = short_lease(&shards).believing_its_map().start();
     let keys: Vec<String> = (0..KEYS).map(|number| format!("k{number}")).collect();
     let pairs: Vec<String> = keys.iter().map(|key| format!("{key} 1")).collect();
     let mut client = weft.client();

@@ -9,7 +9,7 @@ use crate::support::{Administered, Fault, FaultProxy, PATIENCE, Server, Way, eve
 
 /// A weft that sweeps often, and treats everything older than `age_ms` as old.
 fn sweeping(shards: &Shards, age_ms: u32) -> Setup {
-    let setup = setup(shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", age_ms);
+    let setup = short_lease(shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", age_ms);
     setup.set("sweep.committed_age_ms", age_ms).set("sweep.aborted_age_ms", age_ms)
 }
 
@@ -19,7 +19,7 @@ fn what_a_dead_proxy_left_is_finished_and_then_deleted() {
         let shards = Shards::start(mode, Flavor::main(), 3);
         let deaths = ["before-commit", "after-commit:3"];
         for failpoint in deaths {
-            let mut doomed = setup(&shards).env("WEFT_FAILPOINT", failpoint).start();
+            let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", failpoint).start();
             send_transaction(&mut doomed.client(), increments(&keys(&shards, 3, failpoint)));
             doomed.process().must_exit();
         }
@@ -40,7 +40,7 @@ fn a_tombstone_a_copy_and_other_databases_are_swept_too() {
     let mut client = shards.servers()[0].client();
     client.must_ok("SELECT 3");
     client.must_ok("SET __weft:t:1-2-3-4 2a0000000000001");
-    let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
+    let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", "before-commit").start();
     let mut other = doomed.client();
     other.must_ok("SELECT 3");
     send_transaction(&mut other, increments(&keys));
@@ -57,7 +57,7 @@ fn a_tombstone_a_copy_and_other_databases_are_swept_too() {
 fn what_is_young_is_left_alone() {
     let shards = static_shards(2);
     let keys = keys(&shards, 2, "k");
-    let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
+    let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", "before-commit").start();
     send_transaction(&mut doomed.client(), increments(&keys));
     doomed.process().must_exit();
     let mut scans = shards.servers()[0].client();
@@ -100,15 +100,15 @@ fn an_old_hold_ages_from_the_end_of_its_lease() {
 #[test]
 fn a_record_that_is_forgotten_while_the_sweeper_looks_at_it_does_not_change_dbsize() {
     let shards = static_shards(2);
-    let (server, counter) = (&shards.servers()[0], setup(&shards).start());
-    let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "after-commit:2").start();
+    let (server, counter) = (&shards.servers()[0], short_lease(&shards).start());
+    let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", "after-commit:2").start();
     send_transaction(&mut doomed.client(), increments(&keys(&shards, 2, "k")));
     doomed.process().must_exit();
     let (_, record) = shards.internal_keys().into_iter().find(|(shard, _)| *shard == 0).unwrap();
 
     let wire = FaultProxy::start(server.address());
     wire.set(Way::Replies, "$9\r\ncommitted\r\n", Fault::Hold);
-    let _sweeper = setup(&shards).through(&wire, server).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
+    let _sweeper = short_lease(&shards).through(&wire, server).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
     wire.must_spring();
     // As the coordinator's forget does.
     server.client().must_int(&["DEL", &record, "__weft:r"], 2);
@@ -124,7 +124,7 @@ fn a_record_that_is_forgotten_while_the_sweeper_looks_at_it_does_not_change_dbsi
 /// Gives each shard so many keys that proxies take turns there.
 pub(in crate::faults) fn populate(shards: &Shards, count: usize) {
     // The layout comes first, because a first weft would find these keys on the wrong shards.
-    drop(setup(shards).start());
+    drop(short_lease(shards).start());
     for (index, server) in shards.servers().iter().enumerate() {
         server.client().must_ok(&format!("DEBUG POPULATE {count} {{{}}}", shards.key_on(index, "many")));
     }
@@ -143,7 +143,7 @@ fn what_a_dead_proxy_left_among_many_keys_is_found_without_a_scan() {
         populate(&shards, 1_000);
         let deaths = ["before-commit", "after-commit:2"];
         for failpoint in deaths {
-            let mut doomed = setup(&shards).env("WEFT_FAILPOINT", failpoint).start();
+            let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", failpoint).start();
             send_transaction(&mut doomed.client(), increments(&keys(&shards, 2, failpoint)));
             doomed.process().must_exit();
         }
@@ -161,7 +161,7 @@ fn what_a_dead_proxy_left_among_many_keys_is_found_without_a_scan() {
 fn one_proxy_scans_and_another_goes_on_where_it_has_died() {
     let shards = static_shards(1);
     populate(&shards, 45_000);
-    let (server, sweeper) = (&shards.servers()[0], setup(&shards).set("sweep.interval_ms", 3_000));
+    let (server, sweeper) = (&shards.servers()[0], short_lease(&shards).set("sweep.interval_ms", 3_000));
     let mut monitor = server.client();
     monitor.must_ok("MONITOR");
     // The connection and the cursor of each step.
@@ -195,10 +195,10 @@ fn the_turns_go_when_a_shard_has_few_keys_again() {
 fn all_proxies_count_what_one_has_found_in_doubt() {
     let shards = Shards::start(Mode::Cluster, Flavor::main(), 2);
     populate(&shards, 200);
-    let (keys, mut doomed) = (keys(&shards, 2, "k"), setup(&shards).env("WEFT_FAILPOINT", "before-commit").start());
+    let (keys, mut doomed) = (keys(&shards, 2, "k"), short_lease(&shards).env("WEFT_FAILPOINT", "before-commit").start());
     send_transaction(&mut doomed.client(), increments(&keys));
     doomed.process().must_exit();
-    let wefts = [(); 4].map(|()| Administered::with(setup(&shards).set("sweep.interval_ms", 2_000)));
+    let wefts = [(); 4].map(|()| Administered::with(short_lease(&shards).set("sweep.interval_ms", 2_000)));
     let all_count = |count| wefts.iter().all(|weft| weft.metric("weft_txn_in_doubt") == count);
     eventually(PATIENCE, "each counts it", || all_count(1.0));
     wefts[0].weft.client().must_bulk(&["GET", &keys[0]], "1");
@@ -208,7 +208,7 @@ fn all_proxies_count_what_one_has_found_in_doubt() {
 #[test]
 fn turns_that_were_evicted_change_no_count() {
     let shards = static_shards(1);
-    let (mut server, counter) = (shards.servers()[0].client(), setup(&shards).start());
+    let (mut server, counter) = (shards.servers()[0].client(), short_lease(&shards).start());
     counter.client().must_ok("SET k v");
     for rest in ["SADD __weft:r u", "HSET __weft:u sweep 1"] {
         server.must_int(rest, 1);
@@ -236,6 +236,6 @@ fn who_was_left_in_the_gate_is_swept() {
     let shards = static_shards(2);
     let mut shard = shards.servers()[0].client();
     shard.must_int("SADD __weft:g 1-1-1-1", 1);
-    let _sweeper = setup(&shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
+    let _sweeper = short_lease(&shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
     eventually(PATIENCE, "the gate is open", || shards.internal_keys().is_empty());
 }

@@ -22,7 +22,7 @@ impl Replicated {
     }
 
     fn setup(&self) -> Setup {
-        setup(&self.shards).set("transactions.wait_replicas", 1)
+        short_lease(&self.shards).set("transactions.wait_replicas", 1)
     }
 
     fn replica(&mut self, index: usize) -> &mut Process {
@@ -141,7 +141,7 @@ fn with_too_few_replicas_the_error_says_committed_and_the_next_are_refused() {
 fn without_any_replica_nothing_is_applied() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 2);
-        let weft = setup(&shards).set("transactions.wait_replicas", 1).set("transactions.wait_timeout_ms", 100).start();
+        let weft = Weft::setup(&shards).set("transactions.wait_replicas", 1).set("transactions.wait_timeout_ms", 100).start();
         let (keys, mut client) = (keys(&shards, 2, "k"), weft.client());
         for commands in [&keys[..], &keys[1..]] {
             let refused = text(exec(&mut client, increments(commands)));
@@ -171,7 +171,7 @@ fn a_file_on_disk_is_waited_for() {
     let keys = keys(&servers.shards, 2, "k");
     let mut value = 0;
     for (replicas, fsync) in [(0, "primary"), (1, "primary"), (1, "all")] {
-        let weft = setup(&servers.shards)
+        let weft = Weft::setup(&servers.shards)
             .set("transactions.wait_replicas", replicas)
             .set("transactions.wait_fsync", fsync)
             .set("transactions.wait_timeout_ms", 4000)
@@ -195,7 +195,7 @@ fn a_file_on_disk_is_waited_for() {
 fn servers_without_a_file_refuse_who_waits_for_it() {
     for flavor in Flavor::usual() {
         let shards = Shards::fixed(flavor, 2);
-        let mut weft = setup(&shards).set("transactions.wait_fsync", "primary").start();
+        let mut weft = Weft::setup(&shards).set("transactions.wait_fsync", "primary").start();
         let (keys, mut client) = (keys(&shards, 2, "k"), weft.client());
         let refused = text(exec(&mut client, increments(&keys)));
         assert!(refused.starts_with("NOREPLICAS"), "{refused}");

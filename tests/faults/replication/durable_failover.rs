@@ -23,7 +23,7 @@ impl Replicated {
     }
 
     fn setup(&self) -> Setup {
-        setup(&self.shards).set("transactions.wait_replicas", 1)
+        short_lease(&self.shards).set("transactions.wait_replicas", 1)
     }
 
     /// The two servers of a shard, the primary first.
@@ -132,7 +132,7 @@ fn what_replicas_have_not_got_when_the_primary_dies_is_applied_nowhere() {
 fn a_clients_own_wait_counts_no_replica_of_a_primary_that_may_have_missed_its_writes() {
     let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let replicas = [0, 1].map(|_| shards.replica_of(1, Flavor::main()));
-    let (weft, mut shards) = (setup(&shards).start(), shards);
+    let (weft, mut shards) = (Weft::start(&shards), shards);
     let (mut client, mut other) = (weft.client(), weft.client());
     let key = shards.key_on(1, "k");
     // One shard has two replicas. Each other shard gets one too, since WAIT without a write counts at all shards.

@@ -12,8 +12,8 @@ fn left_prepared() -> (Shards, Server, Weft, Vec<String>) {
     let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let keys = keys(&shards, 2, "k");
     let replica = shards.replica_of(1, Flavor::main());
-    let survivor = setup(&shards).start();
-    let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
+    let survivor = short_lease(&shards).start();
+    let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", "before-commit").start();
     send_transaction(&mut doomed.client(), increments(&keys));
     doomed.process().must_exit();
     let mut client = replica.client();
@@ -73,7 +73,7 @@ fn a_part_that_a_failover_lost_in_the_middle_of_commit_is_applied_again() {
     };
     eventually(PATIENCE, "all know of the replica", || shards.servers().iter().all(|server| online(server) == 4));
     // The fault proxy keeps the dead primary's connection open. weft gives it up after this time, within its client's patience.
-    let weft = setup(&shards).set("upstream.reply_timeout_ms", 1_000).start();
+    let weft = Weft::setup(&shards).set("upstream.reply_timeout_ms", 1_000).start();
     let mut client = weft.client();
     // The fault proxy holds the record's replication first, then the commit.
     proxies[1].set(Way::Replies, "\r\n2p1", Fault::Hold);
@@ -93,7 +93,7 @@ fn a_part_that_a_failover_lost_in_the_middle_of_commit_is_applied_again() {
 fn a_dead_primary_makes_weft_ask_for_its_successor() {
     let mut shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let (replica, key) = (shards.replica_of(1, Flavor::main()), shards.key_on(1, "k"));
-    let weft = setup(&shards).believing_its_map().start();
+    let weft = Weft::setup(&shards).believing_its_map().start();
     shards.server(1).process().kill();
     replica.client().must_ok("CLUSTER FAILOVER TAKEOVER");
     let mut client = weft.client();
@@ -107,11 +107,11 @@ fn a_forced_failover_counts_before_the_cluster_has_marked_the_old_primary_as_fai
     for flavor in [Flavor::Redis8, Flavor::Valkey] {
         let mut shards = Shards::cluster_with(flavor, 3, &PATIENT);
         let replica = shards.replica_with(1, flavor, &PATIENT);
-        let running = setup(&shards).start();
+        let running = Weft::start(&shards);
         shards.server(1).process().kill();
         replica.client().must_ok("CLUSTER FAILOVER FORCE");
         let mset = format!("MSET {} 1", keys(&shards, 3, "k").join(" 1 "));
-        for weft in [running, setup(&shards).start()] {
+        for weft in [running, Weft::start(&shards)] {
             let mut client = weft.client();
             eventually(PATIENCE, "weft uses the new primary", || client.call(&mset) == Reply::ok());
             replica.client().must_int(&["DEL", &shards.key_on(1, "k")], 1);
@@ -125,7 +125,7 @@ fn a_failed_primary_without_a_replica_stays_the_owner_of_its_keys() {
     shards.server(2).process().kill();
     let knows = |node: &Server| node.client().call("CLUSTER NODES").text().unwrap().contains("master,fail ");
     eventually(PATIENCE, "the cluster marks the node as failed", || shards.servers()[..2].iter().all(knows));
-    let weft = setup(&shards).start();
+    let weft = Weft::start(&shards);
     let mut client = weft.client();
     client.must_err("DBSIZE", "UNAVAILABLE");
     client.must_err("KEYS *", "UNAVAILABLE");
@@ -137,7 +137,7 @@ fn a_failed_primary_without_a_replica_stays_the_owner_of_its_keys() {
 fn commands_without_keys_follow_a_failover() {
     let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let replica = shards.replica_of(0, Flavor::main());
-    let [scripting, loading] = [(); 2].map(|()| setup(&shards).believing_its_map().start());
+    let [scripting, loading] = [(); 2].map(|()| Weft::setup(&shards).believing_its_map().start());
     replica.client().must_ok("CLUSTER FAILOVER");
     let is_demoted = || shards.servers()[0].client().call("INFO replication").text().unwrap().contains("master_link_status:up");
     eventually(PATIENCE, "the primary follows its replica", is_demoted);
@@ -151,7 +151,7 @@ fn commands_without_keys_follow_a_failover() {
 #[test]
 fn a_watch_waits_for_the_next_primary() {
     let (shards, (nowhere, _kept)) = (static_shards(2), crate::support::reserved_port());
-    let mut weft = setup(&shards).set("upstream.reply_timeout_ms", 20_000).start();
+    let mut weft = Weft::setup(&shards).set("upstream.reply_timeout_ms", 20_000).start();
     let (keys, mut client, mut shard) = (keys(&shards, 2, "k"), weft.client(), shards.servers()[1].client());
     shard.must_ok(&format!("REPLICAOF 127.0.0.1 {nowhere}"));
     eventually(PATIENCE, "weft has left the server", || weft.process().log().contains("clients wait for a primary"));

@@ -47,7 +47,7 @@ fn await_rounds(shards: &Shards) {
 fn a_shard_that_refuses_to_forget_is_no_witness_of_a_loss() {
     for mode in Mode::ALL {
         let mut shards = with_files(mode);
-        let weft = setup(&shards).set("sweep.interval_ms", 100).start();
+        let weft = short_lease(&shards).set("sweep.interval_ms", 100).start();
         commit(&weft, &shards, 2);
         shards.servers()[1].client().must_ok("CONFIG SET min-replicas-to-write 1");
         restart(&mut shards, 0);
@@ -64,8 +64,8 @@ fn a_shard_that_refuses_to_forget_is_no_witness_of_a_loss() {
 /// shard gets the `command` for its record. Returns what is left after that.
 fn between_two_looks(command: impl Fn(&str) -> String) -> Vec<(usize, char)> {
     let mut shards = Shards::start_with(Mode::Static, Flavor::main(), 3, &["--appendonly", "yes", "--appendfsync", "always"]);
-    let _sweeper = setup(&shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 120_000).start();
-    let mut doomed = setup(&shards).start();
+    let _sweeper = short_lease(&shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 120_000).start();
+    let mut doomed = short_lease(&shards).start();
     commit(&doomed, &shards, 3);
     doomed.process().kill();
     let ((_, record), enlisted) = (shards.internal_keys().pop().unwrap(), shards.servers()[1].calls("sadd"));
@@ -92,7 +92,7 @@ fn a_shard_that_begins_to_refuse_while_the_sweeper_examines_it_is_no_witness() {
 fn a_missed_deletion_is_repeated_at_its_shard_alone_while_another_is_down() {
     for mode in Mode::ALL {
         let mut shards = Shards::start_with(mode, Flavor::main(), 3, &["--cluster-require-full-coverage", "no"]);
-        let weft = setup(&shards).set("sweep.interval_ms", 600_000).start();
+        let weft = short_lease(&shards).set("sweep.interval_ms", 600_000).start();
         commit(&weft, &shards, 3);
         shards.servers()[1].client().must_ok("CONFIG SET min-replicas-to-write 1");
         eventually(PATIENCE, "the others have forgotten", || left(&shards, &[]) == [(1, 't')]);
@@ -120,7 +120,7 @@ fn a_shard_that_hangs_keeps_no_other_from_forgetting() {
 #[test]
 fn a_record_that_has_moved_with_its_slot_is_forgotten_there() {
     let shards = Shards::start(Mode::Cluster, Flavor::main(), 2);
-    let weft = setup(&shards).start();
+    let weft = Weft::start(&shards);
     let keys = commit(&weft, &shards, 2);
     let moving = Move::begin(&shards, &keys[1], 1, 0);
     moving.move_keys();
@@ -133,7 +133,7 @@ fn a_record_that_has_moved_with_its_slot_is_forgotten_there() {
 fn a_record_that_a_restart_brings_back_is_forgotten_again() {
     for mode in Mode::ALL {
         let mut shards = with_files(mode);
-        let weft = setup(&shards).start();
+        let weft = Weft::start(&shards);
         let (keys, file) = (commit(&weft, &shards, 2), file_of(&shards, 1));
         let with_record = std::fs::read(&file).unwrap();
         eventually(PATIENCE, "the coordinator forgets", || shards.internal_keys().is_empty());
@@ -172,8 +172,8 @@ fn a_record_that_comes_back_stays_for_a_shard_that_is_back_at_prepared() {
 #[test]
 fn a_record_that_a_sweeper_has_deleted_by_its_age_is_no_loss() {
     let mut shards = with_files(Mode::Static);
-    let sweeper = setup(&shards).set("sweep.interval_ms", 100).set("sweep.committed_age_ms", 5_000).start();
-    let mut doomed = setup(&shards).start();
+    let sweeper = short_lease(&shards).set("sweep.interval_ms", 100).set("sweep.committed_age_ms", 5_000).start();
+    let mut doomed = short_lease(&shards).start();
     commit(&doomed, &shards, 2);
     doomed.process().kill();
     // As if the second shard had committed much later. The record's time is its 3rd to 15th byte.
@@ -188,7 +188,7 @@ fn a_record_that_a_sweeper_has_deleted_by_its_age_is_no_loss() {
 #[test]
 fn a_quiet_weft_forgets_many_transactions_at_once() {
     let shards = static_shards(2);
-    let weft = setup(&shards).start();
+    let weft = Weft::start(&shards);
     let (keys, mut client) = (keys(&shards, 2, "k"), weft.client());
     for count in 1..=15 {
         send_transaction(&mut client, increments(&keys));

@@ -68,7 +68,7 @@ impl Rig {
     }
 
     fn setup(&self) -> Setup {
-        let setup = Network::environment(WEFT).iter().fold(setup(&self.shards), |setup, (name, value)| setup.env(name, value));
+        let setup = Network::environment(WEFT).iter().fold(short_lease(&self.shards), |setup, (name, value)| setup.env(name, value));
         match &self.sentinel {
             Some((_, port, _)) => {
                 setup.naming(&self.shards.servers()[0], &format!("sentinel: {{master: m, sentinels: [\"127.0.0.1:{port}\"]}}"))

@@ -49,9 +49,9 @@ fn must_apply_each_once(mode: Mode) {
     // A static shard has an address that leads to its present primary.
     let addresses = Vec::from_iter(shards.servers().iter().map(|server| FaultProxy::start(server.address())));
     let setup = match mode {
-        Mode::Cluster => setup(&shards).also_seeded_by(replicas[0].address()),
+        Mode::Cluster => short_lease(&shards).also_seeded_by(replicas[0].address()),
         Mode::Static => {
-            addresses.iter().zip(shards.servers()).fold(setup(&shards), |setup, (address, server)| setup.through(address, server))
+            addresses.iter().zip(shards.servers()).fold(short_lease(&shards), |setup, (address, server)| setup.through(address, server))
         }
     };
     let mut wefts = [setup.clone().start(), setup.start()];

@@ -101,7 +101,7 @@ fn records_stay_for_a_replica_that_is_away() {
 #[test]
 fn further_losses_of_parts_and_notes_count_no_more() {
     let mut shards = static_shards(3);
-    let (weft, keys) = (setup(&shards).start(), keys(&shards, 3, "k"));
+    let (weft, keys) = (Weft::start(&shards), keys(&shards, 3, "k"));
     pay(&weft, &keys);
     for shard in [1, 0, 1] {
         shards.server(shard).process().kill();
@@ -135,7 +135,7 @@ fn a_span_begins_where_the_promoted_replica_ends() {
 #[test]
 fn a_span_is_listed_once_while_two_nodes_have_its_note() {
     let mut shards = Shards::cluster(Flavor::main(), 2);
-    let weft = setup(&shards).set("workers", 1).start();
+    let weft = Weft::setup(&shards).set("workers", 1).start();
     pay(&weft, &keys(&shards, 2, "k"));
     for shard in 0..2 {
         await_forgetting(&shards, shard);
@@ -189,7 +189,7 @@ fn a_replaced_node_that_restarts_with_a_file_does_not_widen_the_span() {
 fn a_failover_that_follows_a_restart_while_the_cluster_is_down_leaves_no_span() {
     let mut shards = Shards::start_with(Mode::Cluster, Flavor::main(), 3, &["--appendonly", "yes", "--repl-diskless-sync-delay", "0"]);
     let replica = shards.replica_of(0, Flavor::main());
-    let mut weft = setup(&shards).seeded_by_all(&shards).set("workers", 1).start();
+    let mut weft = Weft::setup(&shards).seeded_by_all(&shards).set("workers", 1).start();
     pay(&weft, &keys(&shards, 2, "k"));
     for shard in 0..2 {
         await_forgetting(&shards, shard);
@@ -240,7 +240,7 @@ fn the_file_of_a_promoted_replica_proves_nothing() {
 #[test]
 fn a_file_that_is_turned_on_while_the_cluster_is_down_proves_nothing() {
     let mut shards = Shards::cluster(Flavor::main(), 2);
-    let weft = setup(&shards).set("workers", 1).start();
+    let weft = Weft::setup(&shards).set("workers", 1).start();
     pay(&weft, &keys(&shards, 2, "k"));
     for shard in 0..2 {
         await_forgetting(&shards, shard);
@@ -256,7 +256,7 @@ fn a_file_that_is_turned_on_while_the_cluster_is_down_proves_nothing() {
 #[test]
 fn a_span_is_listed_again_after_its_note_is_lost() {
     let mut shards = Shards::start(Mode::Static, Flavor::main(), 2);
-    let weft = setup(&shards).set("workers", 1).start();
+    let weft = Weft::setup(&shards).set("workers", 1).start();
     pay(&weft, &keys(&shards, 2, "k"));
     for shard in 0..2 {
         await_forgetting(&shards, shard);
@@ -271,7 +271,7 @@ fn a_span_is_listed_again_after_its_note_is_lost() {
 fn a_restart_and_a_failover_that_lose_nothing_leave_no_span() {
     let mut shards = Shards::fixed_with(Flavor::main(), 2, &["--appendonly", "yes", "--repl-diskless-sync-delay", "0"]);
     let address = FaultProxy::start(shards.servers()[0].address());
-    let mut weft = setup(&shards).through(&address, &shards.servers()[0]).set("workers", 1).start();
+    let mut weft = Weft::setup(&shards).through(&address, &shards.servers()[0]).set("workers", 1).start();
     pay(&weft, &keys(&shards, 2, "k"));
     for shard in 0..2 {
         await_forgetting(&shards, shard);
@@ -323,7 +323,7 @@ fn hand_over(old: &Server, new: &Server) {
 fn a_promoted_node_is_asked_for_its_history_at_once() {
     let shards = Shards::cluster(Flavor::main(), 3);
     let replica = shards.replica_of(1, Flavor::main());
-    let admin = Administered::with(setup(&shards).believing_its_map());
+    let admin = Administered::with(Weft::setup(&shards).believing_its_map());
     hand_over(&shards.servers()[1], &replica);
     let promoted = format!(":{}@", replica.address().port());
     let is_promoted = |line: &str| line.contains(&promoted) && line.contains("master");
@@ -339,7 +339,7 @@ fn a_promoted_node_is_asked_for_its_history_at_once() {
 fn a_weft_that_has_missed_a_primary_does_not_vouch_for_its_successor() {
     let shards = Shards::cluster(Flavor::main(), 3);
     let (first, second) = (&shards.servers()[1], shards.replica_of(1, Flavor::main()));
-    let mut weft = setup(&shards).start();
+    let mut weft = short_lease(&shards).start();
     let keys = keys(&shards, 2, "k");
     pay(&weft, &keys);
     for shard in 0..2 {
@@ -359,7 +359,7 @@ fn a_weft_that_has_missed_a_primary_does_not_vouch_for_its_successor() {
 /// Of two shards that restart, one has no file. Returns them when the note of its span is there.
 fn restart_after_forgetting() -> Shards {
     let mut shards = Shards::fixed_with(Flavor::main(), 2, &["--appendonly", "yes"]);
-    let mut weft = setup(&shards).start();
+    let mut weft = short_lease(&shards).start();
     pay(&weft, &keys(&shards, 2, "k"));
     (0..2).for_each(|shard| await_forgetting(&shards, shard));
     for (shard, has_file) in ["yes", "no"].into_iter().enumerate() {
@@ -376,7 +376,7 @@ fn restart_after_forgetting() -> Shards {
 #[test]
 fn every_weft_lists_the_span_of_a_shard_that_has_restarted_empty() {
     let shards = restart_after_forgetting();
-    let weft = setup(&shards).start();
+    let weft = Weft::start(&shards);
     assert_eq!((spans(&weft).unwrap().len(), torn_keys(&weft).len()), (1, 0));
     weft.client().must_int("DBSIZE", 1);
     weft.client().must_ok("FLUSHALL");
@@ -390,7 +390,7 @@ fn is_list_complete(weft: &Weft) -> bool {
 /// A cluster in which a node has lost a forgotten transaction, its coordinator, and another weft. Neither has a reason to ask that node.
 fn lose_unnoticed() -> (Shards, [Weft; 2]) {
     let mut shards = Shards::cluster(Flavor::main(), 2);
-    let wefts = [(); 2].map(|()| setup(&shards).believing_its_map().start());
+    let wefts = [(); 2].map(|()| short_lease(&shards).believing_its_map().start());
     pay(&wefts[0], &keys(&shards, 2, "k"));
     for shard in 0..2 {
         await_forgetting(&shards, shard);

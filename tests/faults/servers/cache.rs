@@ -2,7 +2,7 @@
 
 use weft_txn::protocol::Script;
 
-use super::{increments, keys, kind, must_have_no_locks, send_transaction, setup};
+use super::{increments, keys, kind, must_have_no_locks, send_transaction, short_lease};
 use crate::support::{Fault, FaultProxy, Flavor, Mode, Reply, Shards, Way, Weft};
 
 fn caches(mode: Mode, flavor: Flavor, policy: &str) -> Shards {
@@ -13,7 +13,7 @@ fn caches(mode: Mode, flavor: Flavor, policy: &str) -> Shards {
 fn only_what_depends_on_old_values_is_refused() {
     for mode in Mode::ALL {
         let shards = caches(mode, Flavor::main(), "allkeys-lru");
-        let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
+        let (weft, keys) = (Weft::start(&shards), keys(&shards, 2, "k"));
         let (mut client, a, b) = (weft.client(), &keys[0], &keys[1]);
         for name in ["DEL", "UNLINK"] {
             client.must_ok(&["MSET", a, "1", b, "2"]);
@@ -41,7 +41,7 @@ fn only_what_depends_on_old_values_is_refused() {
 fn no_old_value_is_left_after_the_reply_whatever_is_evicted_before_commit() {
     let shards = caches(Mode::Static, Flavor::main(), "allkeys-lru");
     let wires = Vec::from_iter(shards.servers().iter().map(|server| FaultProxy::start(server.address())));
-    let wired = shards.servers().iter().zip(&wires).fold(setup(&shards), |setup, (server, wire)| setup.through(wire, server));
+    let wired = shards.servers().iter().zip(&wires).fold(Weft::setup(&shards), |setup, (server, wire)| setup.through(wire, server));
     let (weft, keys) = (wired.start(), keys(&shards, 2, "k"));
     let mut client = weft.client();
     for evicted in [["", ""], ["t", ""], ["x", "g"], ["txg", ""], ["t", "x"], ["t", "t"], ["txg", "txg"]] {
@@ -63,7 +63,7 @@ fn no_old_value_is_left_after_the_reply_whatever_is_evicted_before_commit() {
 fn a_full_cache_that_evicts_at_random_has_the_new_value_or_none() {
     for mode in Mode::ALL {
         let shards = caches(mode, Flavor::main(), "allkeys-random");
-        let weft = setup(&shards).start();
+        let weft = Weft::start(&shards);
         shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG SET maxmemory 6mb"));
         std::thread::scope(|scope| {
             for number in 0..4 {
@@ -87,7 +87,7 @@ fn a_full_cache_that_evicts_at_random_has_the_new_value_or_none() {
 fn locks_and_records_are_the_last_to_go_by_frequency() {
     for (mode, flavor) in [(Mode::Static, Flavor::Redis7), (Mode::Cluster, Flavor::Redis8), (Mode::Cluster, Flavor::Valkey)] {
         let shards = caches(mode, flavor, "allkeys-lfu");
-        let daring = || setup(&shards).set("transactions.allow_eviction", true).env("WEFT_WAYS", "bundles=on");
+        let daring = || short_lease(&shards).set("transactions.allow_eviction", true).env("WEFT_WAYS", "bundles=on");
         let must_be_frequent = |kinds: &str| {
             let found = shards.internal_keys();
             for (shard, name) in found.iter().filter(|(_, name)| kinds.contains(kind(name))) {
@@ -114,7 +114,7 @@ fn locks_and_records_are_the_last_to_go_by_frequency() {
 fn msetex_fills_a_cache_without_reading_the_values_that_it_replaces() {
     for (mode, flavor) in [(Mode::Static, Flavor::Redis8), (Mode::Cluster, Flavor::Valkey)] {
         let shards = caches(mode, flavor, "allkeys-lru");
-        let weft = setup(&shards).start();
+        let weft = Weft::start(&shards);
         let [a, b] = [0, 1].map(|shard| shards.key_on(shard, "k"));
         let mut client = weft.client();
         for (value, expiry, expires) in [("1", "", -1), ("2", "exat 9000000000", 9_000_000_000), ("3", "KEEPTTL", 9_000_000_000)] {

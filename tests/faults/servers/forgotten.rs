@@ -104,13 +104,13 @@ fn a_function_in_a_transaction_goes_by_its_digest_and_all_commands_run_or_none()
 fn a_script_that_was_queued_by_its_digest_runs_although_it_is_flushed_before_commit() {
     let shards = static_shards(2);
     let keys = keys(&shards, 2, "k");
-    let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
+    let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", "before-commit").start();
     let mut client = doomed.client();
     let digest = client.call(&["SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])"]).text().unwrap();
     send_transaction(&mut client, [0, 0, 1].map(|shard| format!("EVALSHA {digest} 1 {}", keys[shard])));
     doomed.process().must_exit();
     shards.servers()[0].client().must_ok("SCRIPT FLUSH");
-    setup(&shards).start().client().must_reply(&["MGET", &keys[0], &keys[1]], Reply::array(["2", "1"]));
+    short_lease(&shards).start().client().must_reply(&["MGET", &keys[0], &keys[1]], Reply::array(["2", "1"]));
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn a_resolvers_steps_are_loaded_again() {
     for mode in Mode::ALL {
         for script in [Script::Unlock, Script::Fence, Script::Commit] {
             let wire = Wire::start(mode);
-            let mut doomed = setup(&wire.shards).env("WEFT_FAILPOINT", "before-commit").start();
+            let mut doomed = short_lease(&wire.shards).env("WEFT_FAILPOINT", "before-commit").start();
             send_transaction(&mut doomed.client(), increments(&wire.keys));
             doomed.process().must_exit();
             let mut client = wire.weft.client();

@@ -12,7 +12,8 @@ fn held_at_commit(commands: impl FnOnce(&mut Client, &[String])) -> (Shards, Vec
     let shards = static_shards(2);
     let keys = keys(&shards, 2, "k");
     let proxies: Vec<FaultProxy> = shards.servers().iter().map(|server| FaultProxy::start(server.address())).collect();
-    let weft = shards.servers().iter().zip(&proxies).fold(setup(&shards), |setup, (server, proxy)| setup.through(proxy, server)).start();
+    let weft =
+        shards.servers().iter().zip(&proxies).fold(short_lease(&shards), |setup, (server, proxy)| setup.through(proxy, server)).start();
     let mut client = weft.client();
     // The coordinator does not know yet that all shards have prepared.
     proxies.iter().for_each(|proxy| proxy.set(Way::Replies, "prepared", Fault::Hold));

@@ -220,7 +220,7 @@ fn no_lock_is_taken_at_a_shard_without_scripts() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 2);
         shards.servers()[1].client().must_ok("ACL SETUSER default -@scripting");
-        let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
+        let (weft, keys) = (Weft::start(&shards), keys(&shards, 2, "k"));
         let (mut client, mset) = (weft.client(), format!("MSET {} 1 {} 2", keys[0], keys[1]));
         assert!(client.must_err(&mset, "TXNREFUSED").contains("runs no scripts"));
         assert_eq!((shards.internal_keys(), shards.client_keys()), (vec![], vec![]));
@@ -234,7 +234,7 @@ fn no_lock_is_taken_at_a_shard_without_scripts() {
 fn a_read_is_not_refused_for_an_eviction_policy() {
     for mode in Mode::ALL {
         let shards = Shards::start_with(mode, Flavor::main(), 2, &["--maxmemory-policy", "allkeys-lru"]);
-        let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
+        let (weft, keys) = (Weft::start(&shards), keys(&shards, 2, "k"));
         let mut client = weft.client();
         keys.iter().for_each(|key| client.must_ok(&["XGROUP", "CREATE", key, "g", "0", "MKSTREAM"]));
         // These read under locks at once, as an MGET does beside a writer.
@@ -252,14 +252,14 @@ fn shards_that_may_evict_records_get_no_transaction_with_others() {
     let shards = static_shards(2);
     let keys = keys(&shards, 2, "k");
     shards.servers()[1].client().must_ok("CONFIG SET maxmemory-policy allkeys-lru");
-    let weft = setup(&shards).start();
+    let weft = Weft::start(&shards);
     let mut client = weft.client();
     send_transaction(&mut client, increments(&keys));
     assert!(matches!(client.receive(), Reply::Error(text) if text.contains("allkeys-lru") && text.contains("allow_eviction")));
     // A transaction on a single shard leaves no record.
     send_transaction(&mut client, increments(&keys[1..]));
     assert_eq!(client.receive(), integers([1]));
-    let daring = setup(&shards).set("transactions.allow_eviction", true).start();
+    let daring = Weft::setup(&shards).set("transactions.allow_eviction", true).start();
     let mut client = daring.client();
     send_transaction(&mut client, increments(&keys));
     assert_eq!(client.receive(), integers([1, 2]));
@@ -285,7 +285,7 @@ fn blocking_pops_commit_although_the_memory_has_filled_since_prepare() {
     for (flavor, protocol) in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey].into_iter().flat_map(|flavor| [(flavor, 2), (flavor, 3)]) {
         let (shards, alone) = (Shards::fixed(flavor, 2), Server::start(flavor, &[]));
         let (keys, proxy) = (keys(&shards, 2, "k"), FaultProxy::start(shards.servers()[1].address()));
-        let weft = setup(&shards).through(&proxy, &shards.servers()[1]).start();
+        let weft = Weft::setup(&shards).through(&proxy, &shards.servers()[1]).start();
         let named = |commands: &str| Vec::from_iter(commands.split(';').map(|one| one.trim().replace(" K", &format!(" {{{}}}", keys[1]))));
         let [mut client, mut control] = [weft.client(), alone.client()].map(|mut client| {
             client.call(&format!("HELLO {protocol}"));
@@ -318,7 +318,7 @@ fn a_blocking_pop_waits_for_memory_if_the_shard_forbids_its_stand_in() {
         let shards = Shards::fixed(Flavor::Redis7, 2);
         let (keys, proxy) = (keys(&shards, 2, "k"), FaultProxy::start(shards.servers()[1].address()));
         second(&shards).must_ok(&format!("ACL SETUSER default -{stand_in}"));
-        let weft = setup(&shards).through(&proxy, &shards.servers()[1]).start();
+        let weft = Weft::setup(&shards).through(&proxy, &shards.servers()[1]).start();
         let (mut client, pop) = (weft.client(), pop.replace(" K", &format!(" {}", keys[1])));
         let send = |client: &mut Client, other: &str| {
             client.must_ok("MULTI");
@@ -351,7 +351,7 @@ fn a_decided_transaction_whose_shard_stays_away_is_pending_and_applied_when_it_i
     let shards = static_shards(2);
     let keys = keys(&shards, 2, "k");
     let proxy = FaultProxy::start(shards.servers()[1].address());
-    let weft = setup(&shards).through(&proxy, &shards.servers()[1]).set("transactions.patience_ms", 400).start();
+    let weft = Weft::setup(&shards).through(&proxy, &shards.servers()[1]).set("transactions.patience_ms", 400).start();
     let mut client = weft.client();
     proxy.set(Way::Requests, Script::Commit.sha1(), Fault::Hold);
     send_transaction(&mut client, increments(&keys));
@@ -367,7 +367,7 @@ fn an_undecided_transaction_whose_shard_stays_away_is_unknown_and_settled_when_i
     let shards = static_shards(2);
     let keys = keys(&shards, 2, "k");
     let proxy = FaultProxy::start(shards.servers()[1].address());
-    let weft = setup(&shards).through(&proxy, &shards.servers()[1]).set("transactions.patience_ms", 400).start();
+    let weft = Weft::setup(&shards).through(&proxy, &shards.servers()[1]).set("transactions.patience_ms", 400).start();
     let mut client = weft.client();
     proxy.set(Way::Requests, Script::Prepare.sha1(), Fault::Hold);
     send_transaction(&mut client, increments(&keys));
@@ -384,13 +384,13 @@ fn a_slot_that_moves_key_by_key_holds_a_commit_back_until_it_has_moved() {
     let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let keys = keys(&shards, 2, "k");
     // The transaction is prepared and abandoned; no proxy has committed it yet.
-    let mut doomed = setup(&shards).env("WEFT_FAILPOINT", "before-commit").start();
+    let mut doomed = short_lease(&shards).env("WEFT_FAILPOINT", "before-commit").start();
     send_transaction(&mut doomed.client(), increments(&keys));
     doomed.process().must_exit();
 
     let moving = crate::support::Move::begin(&shards, &keys[1], 1, 2);
 
-    let survivor = setup(&shards).start();
+    let survivor = short_lease(&shards).start();
     let mut reader = survivor.client();
     // The decided transaction does not block readers on a shard that can apply it.
     reader.must_bulk(&format!("GET {}", keys[0]), "1");

@@ -79,7 +79,7 @@ fn a_transaction_whose_start_is_six_minutes_off_the_shards_clock_is_refused() {
         let shards = static_shards(2);
         let keys = keys(&shards, 2, "k");
         let clock = Clock::ahead_by(seconds);
-        let weft = setup(&shards).by(&clock).start();
+        let weft = short_lease(&shards).by(&clock).start();
         let mut client = weft.client();
         send_transaction(&mut client, increments(&keys));
         assert!(matches!(client.receive(), Reply::Error(text) if text.contains("clocks of weft and of a shard")));
@@ -99,7 +99,7 @@ fn a_clock_that_jumps_between_prepare_and_commit_changes_nothing() {
         let clocks = [0, 0].map(Clock::ahead_by);
         let clock = Clock::ahead_by(0);
         let wire = Wire::before(Shards::with_clocks(Mode::Static, clocks.clone()), |setup| setup.by(&clock));
-        let other = setup(&wire.shards).start();
+        let other = short_lease(&wire.shards).start();
         wire.proxy.set(Way::Requests, call_of(Script::Commit), Fault::Hold);
         let mut client = wire.weft.client();
         send_transaction(&mut client, increments(&wire.keys));
@@ -127,7 +127,7 @@ fn proxies_and_shards_a_minute_apart_lose_and_double_nothing_while_proxies_are_k
             let (shards, keys, acknowledged, uncertain) = (&shards, &keys, &acknowledged, &uncertain);
             scope.spawn(move || {
                 for _ in 0..4 {
-                    let mut weft = setup(shards).by(&Clock::ahead_by(seconds)).start();
+                    let mut weft = short_lease(shards).by(&Clock::ahead_by(seconds)).start();
                     let mut clients = [weft.client(), weft.client()];
                     for round in 0..50 {
                         clients.iter_mut().for_each(|client| {
@@ -149,7 +149,7 @@ fn proxies_and_shards_a_minute_apart_lose_and_double_nothing_while_proxies_are_k
             });
         }
     });
-    let reader = setup(&shards).start();
+    let reader = short_lease(&shards).start();
     let values: Vec<i64> = keys.iter().map(|key| reader.client().call(&format!("GET {key}")).text().unwrap().parse().unwrap()).collect();
     let (least, most) = (acknowledged.load(Ordering::Relaxed), acknowledged.load(Ordering::Relaxed) + uncertain.load(Ordering::Relaxed));
     assert_eq!(values[0], values[1]);

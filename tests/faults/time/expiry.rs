@@ -275,13 +275,13 @@ fn a_resolver_finds_the_key_too() {
     for mode in Mode::ALL {
         let clock = Clock::ahead_by(0);
         let shards = Shards::with_clocks(mode, [clock.clone(), clock.clone()]);
-        must_be_found_by(&shards, &clock, setup(&shards));
+        must_be_found_by(&shards, &clock, short_lease(&shards));
     }
 }
 
 /// A weft dies before its commit, and the `survivor` comes when a watched key has long expired by the `clock` of the `shards`.
 pub(in crate::faults) fn must_be_found_by(shards: &Shards, clock: &Clock, survivor: Setup) {
-    let (mut doomed, keys) = (setup(shards).env("WEFT_FAILPOINT", "before-commit").start(), keys(shards, 2, "k"));
+    let (mut doomed, keys) = (short_lease(shards).env("WEFT_FAILPOINT", "before-commit").start(), keys(shards, 2, "k"));
     let mut client = doomed.client();
     client.must_ok(&format!("SET {} 1000 EX 10", keys[0]));
     client.must_ok(&["WATCH", &keys[0]]);
@@ -294,7 +294,7 @@ pub(in crate::faults) fn must_be_found_by(shards: &Shards, clock: &Clock, surviv
 #[test]
 fn a_key_that_lives_keeps_its_time_and_a_large_one_is_not_copied_long_before_its_end() {
     let shards = static_shards(2);
-    let (weft, keys) = (setup(&shards).start(), keys(&shards, 2, "k"));
+    let (weft, keys) = (short_lease(&shards).start(), keys(&shards, 2, "k"));
     let (mut client, mut shard) = (weft.client(), shards.servers()[0].client());
     for (length, is_copied) in [(100_000, false), (10, true)] {
         client.must_ok(&["SET", &keys[0], &"x".repeat(length), "EX", "18"]);

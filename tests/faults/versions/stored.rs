@@ -19,7 +19,7 @@ fn begin_earlier(operator: &Operator, args: &str) -> Process {
 
 /// A weft of the release that dies at `failpoint`. Its sweeper leaves the transactions of earlier deaths alone.
 fn doomed(shards: &Shards, failpoint: &str) -> Weft {
-    setup(shards).of(earlier()).set("sweep.prepared_age_ms", 600_000).env("WEFT_FAILPOINT", failpoint).start()
+    short_lease(shards).of(earlier()).set("sweep.prepared_age_ms", 600_000).env("WEFT_FAILPOINT", failpoint).start()
 }
 
 /// Lets a coordinator of the release die in each of these `cases`. Then this program has to finish all of their transactions.
@@ -37,7 +37,7 @@ fn must_finish(cases: &[(&str, (&str, Option<bool>))]) {
         }
         let has_locks = || shards.internal_keys().iter().any(|(_, name)| kind(name) == 'x');
         assert!(has_locks());
-        let weft = setup(&shards).start();
+        let weft = short_lease(&shards).start();
         for (keys, is_applied) in transactions {
             crash::must_be_all_or_nothing(&weft, &keys, is_applied, &keys[0]);
         }
@@ -51,7 +51,7 @@ fn keys_are_found_where_a_release_has_put_them() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
         let keys = Vec::from_iter((0..150).flat_map(|number| [format!("k{number}"), format!("k:{{{}}}:{number}", number % 50)]));
-        let release = setup(&shards).of(earlier()).start();
+        let release = short_lease(&shards).of(earlier()).start();
         let mut client = release.client();
         for key in &keys {
             client.must_ok(&["SET", key, key]);
@@ -95,7 +95,7 @@ fn what_a_resolver_of_the_recent_releases_has_begun_is_finished() {
             reader.send(&["GET", &keys[0]]);
             resolver.process().must_exit();
         }
-        let weft = setup(&shards).start();
+        let weft = short_lease(&shards).start();
         for failpoint in failpoints {
             crash::must_be_all_or_nothing(&weft, &keys(&shards, 3, failpoint), Some(true), failpoint);
         }
@@ -108,7 +108,7 @@ fn what_a_resolver_of_the_recent_releases_has_begun_is_finished() {
 fn the_layout_that_a_reshard_of_the_later_releases_has_stored_is_followed() {
     let shards = static_shards(3);
     let operator = Operator::of(&shards);
-    fill(&mut setup(&shards).of(earlier()).start().client());
+    fill(&mut short_lease(&shards).of(earlier()).start().client());
     begin_earlier(&operator, "reshard --remove s1").must_succeed(5 * PATIENCE);
     assert!(shards.client_keys().iter().all(|(shard, _)| *shard != 1));
     must_be_filled(&mut Weft::start(&shards).client());
@@ -119,7 +119,7 @@ fn the_layout_that_a_reshard_of_the_later_releases_has_stored_is_followed() {
 fn an_interrupted_reshard_of_the_later_releases_is_resumed() {
     let shards = static_shards(2);
     let operator = Operator::of(&shards);
-    fill(&mut setup(&shards).of(earlier()).start().client());
+    fill(&mut short_lease(&shards).of(earlier()).start().client());
     let keys_at_target = || shards.client_keys().iter().filter(|(shard, _)| *shard == 0).count();
     let before = keys_at_target();
     // Some releases buffer the copies of a whole step. At this rate, each of the four steps takes five seconds.
@@ -137,7 +137,7 @@ fn a_migration_that_the_recent_releases_have_switched_is_followed_and_finished()
     let source = static_shards(1);
     let target = static_shards(2);
     let operator = Operator::of(&source);
-    fill(&mut setup(&source).of(earlier()).start().client());
+    fill(&mut short_lease(&source).of(earlier()).start().client());
     begin_earlier(&operator, &format!("{} --switch --hold-ms 5000", migrate::to(&target))).must_succeed(5 * PATIENCE);
     let weft = Weft::start(&source);
     weft.client().must_ok("SET new 1");
@@ -151,14 +151,14 @@ fn a_migration_that_the_recent_releases_have_switched_is_followed_and_finished()
 fn what_a_last_agent_of_the_third_release_has_decided_is_finished() {
     for (failpoint, is_applied) in [("before-prepare:2", false), ("after-prepare:2", true)] {
         let shards = Shards::start(Mode::Cluster, Flavor::main(), 2);
-        let doomed = setup(&shards).of(earlier()).env("WEFT_WAYS", "groups=on,last_agent=on").env("WEFT_FAILPOINT", failpoint);
+        let doomed = short_lease(&shards).of(earlier()).env("WEFT_WAYS", "groups=on,last_agent=on").env("WEFT_FAILPOINT", failpoint);
         let (mut doomed, keys) = (doomed.start(), [(0, "a"), (1, "b"), (1, "c")].map(|(node, name)| shards.key_on(node, name)));
         let mut client = doomed.client();
         send_transaction(&mut client, increments(&keys));
         doomed.process().must_exit();
         // The last agent takes no lock, and has one record for both of its slots.
         assert_eq!(left(&shards, &[]), [(0, 't'), (0, 'x'), (1, 't')][..2 + usize::from(is_applied)]);
-        crash::must_be_all_or_nothing(&setup(&shards).start(), &keys, Some(is_applied), failpoint);
+        crash::must_be_all_or_nothing(&short_lease(&shards).start(), &keys, Some(is_applied), failpoint);
         must_have_no_locks(&shards);
     }
 }
@@ -169,12 +169,12 @@ fn a_backup_finishes_what_a_release_has_prepared() {
     for mode in Mode::ALL {
         let (shards, target) = (Shards::start(mode, Flavor::main(), 3), Shards::fixed(Flavor::main(), 2));
         let (keys, operator) = (keys(&shards, 3, "k"), Operator::of(&shards));
-        let mut doomed = setup(&shards).of(earlier()).env("WEFT_FAILPOINT", "before-commit").start();
+        let mut doomed = short_lease(&shards).of(earlier()).env("WEFT_FAILPOINT", "before-commit").start();
         send_transaction(&mut doomed.client(), increments(&keys));
         doomed.process().must_exit();
         operator.must_run("backup --to b");
         Operator::of(&target).must_run(&format!("restore --from {}", operator.path("b")));
-        setup(&target).start().client().must_reply(&format!("MGET {}", keys.join(" ")), Reply::array(["1"; 3]));
+        short_lease(&target).start().client().must_reply(&format!("MGET {}", keys.join(" ")), Reply::array(["1"; 3]));
     }
 }
 
@@ -194,7 +194,7 @@ fn a_backup_of_the_recent_releases_is_restored_whole() {
     ];
     for mode in Mode::ALL {
         let (shards, target) = (Shards::start(mode, Flavor::main(), 3), Shards::start(mode, Flavor::main(), 2));
-        let (keys, operator, theirs) = (keys(&shards, 3, "k"), Operator::of(&shards), setup(&shards).of(earlier()));
+        let (keys, operator, theirs) = (keys(&shards, 3, "k"), Operator::of(&shards), short_lease(&shards).of(earlier()));
         let mut doomed = theirs.env("WEFT_FAILPOINT", "before-commit").start();
         let mut client = doomed.client();
         writes.into_iter().for_each(|write| drop(client.call(write)));

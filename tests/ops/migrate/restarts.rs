@@ -147,8 +147,8 @@ fn no_shard_of_the_source_serves_while_one_that_may_know_of_the_switch_is_loadin
         if !source_knows {
             source.servers()[0].client().must_ok(&["SET", "__weft:m", &before]);
         }
-        // The shards answer them in either order.
-        let wefts = [(); 6].map(|()| Weft::start(&source));
+        // The shards answer them in either order. A weft begins to serve when its wait for the loading one has timed out.
+        let wefts = [(); 6].map(|()| Weft::setup(&source).set("upstream.connect_timeout_ms", 1000).start());
         wefts.iter().for_each(|weft| _ = weft.client().must_err(&format!("INCR {key}"), "UNAVAILABLE"));
         let mut client = wefts[0].client();
         finish_loading(if source_knows { &source.servers()[1] } else { &target.servers()[0] });

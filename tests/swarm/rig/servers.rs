@@ -156,7 +156,7 @@ impl<'a> Servers<'a> {
 
     /// The setup of a weft before these servers.
     pub(super) fn setup(&self) -> Setup {
-        let setup = Weft::setup(&self.shards).with_usual_thresholds().before(&self.topology());
+        let setup = Weft::setup(&self.shards).with_shipped_times().before(&self.topology());
         match self.world.mode() {
             Mode::Static if self.world.has(Name) => setup.finding_names_in(&self.folder.path().join("hosts")),
             Mode::Static => setup,

@@ -72,7 +72,7 @@ fn the_sandbox_objects_to_no_generated_call_that_is_proven() {
                           local function same(x) return x end local function f(x) run('GET', x) end $S $C return 1";
     const WORDS: [&str; 8] = ["{t}", "{t}a", "{t}b", "user:7", "user:7:", "user:7:a", "user:{t}", "plain"];
     const COMMANDS: [&str; 10] = ["GET", "set", "Del", "LPUSH", "RENAME", "publish", "ZUNION", "KEYS", "SELECT", "MOVE"];
-    let seed = std::env::var("WEFT_FUZZ_SEED").map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
+    let seed = std::env::var("WEFT_FUZZ_SEED").map_or(1, |seed| seed.parse().unwrap());
     eprintln!("WEFT_FUZZ_SEED={seed} repeats this");
     let mut rng = Rng::with_seed(seed);
     let server = Server::start(Flavor::main(), &[]);

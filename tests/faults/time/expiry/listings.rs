@@ -14,7 +14,7 @@ fn start(mode: Mode) -> (Wire, Clock) {
 
 /// Another weft prepares `write` under a watch of the second key, which has ten seconds left, and dies.
 fn leave_prepared(wire: &Wire, write: &str) {
-    let mut doomed = unhurried(setup(&wire.shards)).env("WEFT_FAILPOINT", "before-commit").start();
+    let mut doomed = unhurried(short_lease(&wire.shards)).env("WEFT_FAILPOINT", "before-commit").start();
     let mut client = doomed.client();
     client.must_int(&["EXPIRE", &wire.keys[1], "10"], 1);
     client.must_ok(&["WATCH", &wire.keys[1]]);
@@ -83,7 +83,7 @@ fn dbsize_counts_a_watched_key_that_has_expired_since_prepare() {
 fn scan_finds_a_key_that_has_expired_since_a_script_has_read_it() {
     for mode in Mode::ALL {
         let (wire, clock) = start(mode);
-        let other = unhurried(setup(&wire.shards)).start();
+        let other = unhurried(short_lease(&wire.shards)).start();
         let mut writer = wire.weft.client();
         let mut lister = other.client();
         let key = wire.keys[1].as_str();
@@ -105,7 +105,7 @@ fn scan_finds_a_key_that_has_expired_since_a_script_has_read_it() {
 #[test]
 fn a_shard_that_forbids_eval_still_lists_its_keys() {
     let shards = static_shards(2);
-    let weft = Weft::setup(&shards).start();
+    let weft = Weft::start(&shards);
     let mut client = weft.client();
     client.must_ok("SET key 1");
     for server in shards.servers() {
