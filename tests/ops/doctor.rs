@@ -73,7 +73,8 @@ fn an_address_is_enough() {
     let mut shards = Shards::cluster(Flavor::main(), 2);
     let url = format!("redis://{}", shards.servers()[0].address());
     let told = || String::from_utf8(Command::new(binary()).args(["doctor", "--upstream", &url]).output().unwrap().stdout).unwrap();
-    for part in [": it has no replica\n  meaning: ", ": it has no append-only file\n", "weft can serve in front of 2 shards of Redis "] {
+    let verdict = format!("weft can serve in front of 2 shards of {} ", if Flavor::main() == Flavor::Valkey { "Valkey" } else { "Redis" });
+    for part in [": it has no replica\n  meaning: ", ": it has no append-only file\n", &verdict] {
         assert_eq!(told().matches(part).count(), 1, "{}", told());
     }
     shards.server(0).process().kill();

@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use tempfile::TempDir;
 
@@ -29,6 +29,8 @@ impl Clock {
         // The processes have this file mapped, so it must not be replaced.
         let file = std::fs::File::options().write(true).open(self.file()).unwrap();
         std::os::unix::fs::FileExt::write_all_at(&file, &seconds.to_ne_bytes(), 0).unwrap();
+        // Valkey 9 reads the time of day only if it has not done so for a millisecond.
+        std::thread::sleep(Duration::from_millis(2));
     }
 
     /// Stops it about `seconds` ahead of the machine's clock, until it is [set](Self::set) again.

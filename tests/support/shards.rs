@@ -176,6 +176,10 @@ impl Shards {
             let is_confirmed = matches!(primary.call("WAIT 1 100"), Reply::Integer(1..));
             is_confirmed && primary.call("INFO replication").text().is_some_and(|info| info.contains(&entry))
         });
+        // Valkey lists a replica as online before that has loaded the snapshot.
+        eventually(PATIENCE, "the replica has loaded the snapshot", || {
+            replica.client().call("INFO replication").text().is_some_and(|info| info.contains("master_link_status:up"))
+        });
         replica
     }
 

@@ -185,9 +185,15 @@ fn a_vote_that_arrives_after_the_news_of_the_failover_does_not_count() {
         rig.cut(&[PRIMARY], &FAR_SIDE, Cut::Silent);
         rig.shards.server(0).process().pause();
         rig.begin_transfer(&admin, &mut client, &keys);
-        let mut weft = admin.weft;
+        let weft = admin.weft;
         rig.promote();
-        eventually(PATIENCE, "weft knows the successor", || weft.process().log().contains("shards=4"));
+        let successor = rig.replicas[0].client().call("CLUSTER MYID").text().unwrap();
+        let explain = format!("WEFT EXPLAIN GET {}", keys[0]);
+        let mut operator = weft.client();
+        eventually(PATIENCE, "weft knows the successor", || {
+            operator.send(&explain);
+            String::from_utf8_lossy(&operator.receive_frame()).contains(&successor)
+        });
         rig.shards.server(0).process().resume();
         // The successor has no replica, so a required one refuses the second attempt.
         let (reply, count) = (client.receive(), if replicas == "auto" { "2" } else { "1" });

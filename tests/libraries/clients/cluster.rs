@@ -43,7 +43,8 @@ fn redis_py_ioredis_node_redis_and_redis_rs_reach_all_shards_through_one_node() 
 
 #[test]
 fn the_replies_are_those_of_a_cluster_of_one_node() {
-    let shards = Shards::cluster(Flavor::main(), 1);
+    // weft answers as Redis does. Valkey adds the shard's ID to CLUSTER SHARDS.
+    let shards = Shards::cluster(Flavor::Redis8, 1);
     let node = shards.servers()[0].address();
     let (_weft, address) = start(Weft::setup(&shards).set("cluster_announce", node));
     let told = |mut client: Client| {

@@ -83,7 +83,9 @@ fn a_foreign_node_at_the_address_of_a_primary_is_never_used() {
 #[test]
 fn a_failover_is_followed_after_the_cluster_has_found_a_foreign_node_at_an_address() {
     let mut shards = Shards::cluster(Flavor::main(), 3);
-    let (replica, key) = (shards.replica_of(1, Flavor::main()), shards.key_on(1, "k"));
+    // Valkey would fail over by itself as soon as it forgets the address.
+    let replica = shards.replica_with(1, Flavor::main(), &["--cluster-replica-no-failover", "yes"]);
+    let key = shards.key_on(1, "k");
     let (foreign, weft) = (foreign(&[&key]), Weft::start(&shards));
     let dead = bus(&shards.servers()[1]);
     let _addresses = (displace(shards.server(1), &foreign), FaultProxy::start_at(dead, bus(&foreign)));
