@@ -6,9 +6,10 @@
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 MINUTES := 20
 PORT := 6380
-# What cargo gets for tests that need a quick weft, and for those that do not. .ci/run has other values.
-export OPTIMIZED ?= --config=tests/optimized.toml
-export UNOPTIMIZED ?=
+# What cargo gets for the integration tests of both levels, with a quick weft. .ci/run has another value.
+export OPTIMIZED ?= --features=all-tests --config=tests/optimized.toml
+# The main server of `make test-all`: redis7, redis8 or valkey.
+SERVER := redis8
 # Debian has no package of ruff. If the machine lacks it, it is installed beside the build.
 RUFF := $(or $(shell command -v ruff),$(TARGET_DIR)/ruff/bin/ruff)
 SCRIPTS := .ci/run $(wildcard deploy/*.sh deploy/compose/*.sh deploy/helm/*.sh deploy/helm/weft/files/*.sh deploy/package/*.sh deploy/package/debian/* tests/*.sh tests/applications/*.sh tests/compose/*.sh tests/redis_suite/*.sh tests/server/*/*.sh fuzz/*.sh)
@@ -17,27 +18,42 @@ VERSION = $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 WITH_TOOLS = PATH="$(CURDIR)/tests/.venv/bin:$$PATH"
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-build test-compose test-console redis-suite applications versions model soak bench sweep scale bench-capacity bench-advise bench-forecast bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
+.PHONY: help run test test-all check-platforms test-build test-compose test-console redis-suite applications versions versions-previous model soak bench sweep scale bench-capacity bench-advise bench-forecast bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
 .PHONY: manifests test-chart dist-image checksums draft-release toolchain lint-workflows
 
 help: ## Print this list
-	@sed -n 's/^\([a-z-]*\): ## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 22
+	@awk -F ': ## ' '/^[a-z-]*: ## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # A build without optimisation and TLS takes a fraction of the time that a release takes. The same with a release:
 #   cargo build --release && target/release/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
 run: ## Start three shards and weft in front of them, show a transfer across shards, serve on PORT=6380 until Ctrl-C
-	@deploy/need.sh cargo cc redis-server redis-cli
+	@deploy/need.sh cargo cc server
 	cargo build --profile demo --bin weft --no-default-features
 	@exec $(TARGET_DIR)/demo/weft dev --shards 3 --listen 127.0.0.1:$(PORT) --demo
 
-test: ## Run every test; ARGS='name -- --nocapture' goes to cargo test
+test: ## Run the tests that need only one server; ARGS='name -- --nocapture' goes to cargo test, and finds any test
+	@deploy/need.sh cargo cc server
+	@tests/run.sh $(if $(ARGS),some $(ARGS),first)
+
+test-all: export WEFT_REDIS_SERVER = $(CURDIR)/tests/.venv/bin/$(SERVER)-server
+test-all: ## Run every test, on Linux; SERVER=redis7, redis8 or valkey is the main server; ARGS='name…' narrows the integration tests
+	$(if $(filter redis7 redis8 valkey,$(SERVER)),,$(error SERVER must be redis7, redis8 or valkey))
+	$(if $(filter Linux,$(shell uname)),,$(error make test-all needs Linux))
 	@deploy/need.sh cargo cc redis-server redis-cli
-	@tests/run.sh $(ARGS)
+	@tests/setup.sh --all
+	@$(if $(ARGS),cargo test $(OPTIMIZED) --test main -- $(ARGS),tests/run.sh all)
 
-test-build: ## Build and install what `make test` needs, and run nothing
-	@deploy/need.sh cargo cc
-	@tests/run.sh --no-run
+test-build: ## Build and install what `make test` and `make test-all` need, and run nothing
+	@deploy/need.sh cargo cc redis-server redis-cli
+	@tests/setup.sh --all
+	cargo test --no-run
+	cargo test $(OPTIMIZED) --no-run --test bench_code --test main
 
+check-platforms: ## Type-check the program and the tests of `make test` for macOS; needs micromamba
+	@tests/platforms.sh $(TARGET_DIR)/platforms
+
+# The tests expect the replies of the main server from the containers, which run Redis 7.0.
+test-compose: export WEFT_REDIS_SERVER = $(CURDIR)/tests/.venv/bin/redis7-server
 test-compose: export RUST_TEST_THREADS ?= 4
 test-compose: ## Run tests against the cluster of docker-compose.yml; BINARY=target/debug/weft puts that build in the image
 	@deploy/need.sh cargo cc redis-cli
@@ -60,17 +76,21 @@ applications: ## Run queues, caches and locks of five languages through two weft
 	cargo build
 	@tests/applications/run.py --weft $(TARGET_DIR)/debug/weft --packages $(TARGET_DIR)/applications $(ARGS)
 
-# The only release that this weft serves side by side with: 0.4.0.
-PREVIOUS_RELEASE = 44af3390
+# The only release that this weft serves side by side with: 0.5.0.
+PREVIOUS_RELEASE = 62d93ec9
 
 # Runs the tests that have one of the words $(2) in their names, and none of $(3), with the release of commit $(1).
 with_release = WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier $(1)) && export WEFT_EARLIER && \
-	cargo test $(OPTIMIZED) --test main -- $(2) --ignored --test-threads 1 $(addprefix --skip=,$(3)) $(ARGS)
+	cargo test $(OPTIMIZED) --test main -- $(2) --ignored --test-threads 4 $(addprefix --skip=,$(3)) $(ARGS)
 
-versions: ## Run this weft beside the previous release, and on what each release has stored
+versions-previous: ## Run this weft beside the previous release, and on what that has stored
 	@deploy/need.sh cargo cc redis-server redis-cli git
 	@tests/setup.sh $(OPTIMIZED) --test main versions -- --ignored
 	$(call with_release,$(PREVIOUS_RELEASE),versions,third_release)
+
+versions: ## The same, and then on what each older release has stored
+	@$(MAKE) versions-previous
+	$(call with_release,44af3390,versions::stored,third_release)
 	$(call with_release,c371515c,versions::stored fourth_release,third_release)
 	$(call with_release,4ca4851,versions::stored,)
 	$(call with_release,b484f93,versions::stored early_releases,third_release recent_releases)
@@ -92,22 +112,22 @@ install_bullmq = cmp -s tests/libraries/clients/node/package-lock.json tests/lib
 
 bench: ## Compare weft with direct Redis, twemproxy and Envoy, then in front of a cluster, as 16 sidecars, and on one connection; ARGS='--only get-p1' or ARGS=sidecars narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv
-	cargo bench --bench compare -- $(ARGS)
-	$(if $(ARGS),,cargo bench --bench compare -- --cluster)
-	$(if $(ARGS),,cargo bench --bench compare -- sidecars)
-	$(if $(ARGS),,cargo bench --bench compare -- one-connection)
+	cargo bench -p weft --bench compare -- $(ARGS)
+	$(if $(ARGS),,cargo bench -p weft --bench compare -- --cluster)
+	$(if $(ARGS),,cargo bench -p weft --bench compare -- sidecars)
+	$(if $(ARGS),,cargo bench -p weft --bench compare -- one-connection)
 
 sweep: ## The same from 1 to 1,000 clients, and so on for pipelines, values, shards, commands; ARGS='--only clients' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli nutcracker python3 python3-venv
-	cargo bench --bench compare -- sweep $(ARGS)
+	cargo bench -p weft --bench compare -- sweep $(ARGS)
 
 scale: ## Time and memory of large commands, long pipelines and many waiting clients beside a plain server's; ARGS='--only mset' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli
-	cargo bench --bench compare -- scale $(ARGS)
+	cargo bench -p weft --bench compare -- scale $(ARGS)
 
 bench-capacity: ## Measure the capacity of 2 to 16 shards as a multiple of one Redis's, and draw the README's plot
 	@deploy/need.sh cargo cc redis-server redis-cli
-	cargo bench --bench compare -- capacity $(ARGS)
+	cargo bench -p weft --bench compare -- capacity $(ARGS)
 
 bench-advise: ## Hold the time and memory of `weft advise` for ten million lines against their limits
 	@deploy/need.sh cargo cc python3
@@ -123,11 +143,11 @@ bench-forecast: ## Follow `weft advise` for nine applications, and hold its fore
 
 bench-idle: ## Hold what 200 idle wefts cost a shard against its limits; needs 6 GB, and ARGS='--only static-tls' a quarter
 	@deploy/need.sh cargo cc redis-server redis-cli
-	cargo bench --bench compare -- idle $(ARGS)
+	cargo bench -p weft --bench compare -- idle $(ARGS)
 
 bench-reshard: ## Move ten million keys to a fourth shard at full load; needs 8 GB, and ARGS='--keys 4000000' a tenth
 	@deploy/need.sh cargo cc redis-server redis-cli
-	cargo bench --bench compare -- reshard $(ARGS)
+	cargo bench -p weft --bench compare -- reshard $(ARGS)
 
 bench-migrate: ## Take five million keys to a cluster and back under load, with backups and a restore; ARGS='--keys 20000' is a short run
 	@deploy/need.sh cargo cc redis-server redis-cli node time
@@ -138,15 +158,15 @@ bench-migrate: ## Take five million keys to a cluster and back under load, with 
 
 bench-replicas: ## Measure what the wait for replicas costs 1 and 32 clients, at 0 and 1 ms to the replica
 	@deploy/need.sh cargo cc redis-server redis-cli
-	cargo bench --profile cost --bench compare -- replicas $(ARGS)
+	cargo bench -p weft --profile cost --bench compare -- replicas $(ARGS)
 
 bench-ways: ## Measure each optimization on and off, and record its gain; ARGS='--only groups' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli
-	cargo bench --profile cost --bench compare -- ways $(ARGS)
+	cargo bench -p weft --profile cost --bench compare -- ways $(ARGS)
 
 cost: ## Count what each operation costs weft and the shards, and hold that against the record; ARGS=--record records them
 	@deploy/need.sh cargo cc redis-server redis-cli valgrind
-	cargo bench --profile cost --bench compare -- cost $(ARGS)
+	cargo bench -p weft --profile cost --bench compare -- cost $(ARGS)
 
 fuzz: ## Feed random bytes to what reads from clients, shards and files, each for SECONDS=60; ARGS='replies' narrows it
 	@deploy/need.sh cargo cc
@@ -196,12 +216,12 @@ lint-workflows: ## Check the GitHub workflows with actionlint
 lua: ## Write each script as a shard gets it to target/lua; the names have the digests
 	@deploy/need.sh cargo cc
 	rm -rf $(TARGET_DIR)/lua
-	cargo run $(UNOPTIMIZED) --example lua $(TARGET_DIR)/lua
+	cargo run --example lua $(TARGET_DIR)/lua
 
 lint: ## Check formatting, clippy, the documentation's links, the shell and Lua scripts and the Python programs
 	@deploy/need.sh cargo cc shellcheck luacheck
 	cargo fmt --all --check
-	cargo clippy --all-targets --features weft-txn/paused-time -- --deny warnings
+	cargo clippy --all-targets --features all-tests -- --deny warnings
 	RUSTDOCFLAGS='--deny warnings' cargo doc --no-deps --document-private-items
 	shellcheck $(SCRIPTS)
 	luacheck --quiet crates/txn/src/protocol/lua crates/txn/src/chain crates/proxy/src/tracking $(patsubst %,crates/scripts/src/sandbox/lua/%.lua,chance cursors globals meter notes options random undo*)

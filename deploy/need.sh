@@ -1,13 +1,16 @@
 #!/bin/sh
 # Makes sure that the commands and libraries named as arguments exist, and installs the packages that bring the missing ones.
 #
-# Installs by itself where apt-get is, with sudo unless run as root; elsewhere it prints the line to run. Says nothing when nothing is
+# Installs by itself with brew, or with apt-get and sudo unless run as root; elsewhere it prints the line to run. Says nothing when nothing is
 # missing. Debian starts a server as soon as it is installed, and again at every boot: neither is wanted here, where each is started on
 # a port of its own, so both are prevented for those installed by us. One that was there before is left alone.
 set -eu
 
 have() {
     case $1 in
+        # macOS has a stub of this name.
+        cc) cc --version ;;
+        server) command -v redis-server || command -v valkey-server ;;
         python3-venv) python3 -c 'import ensurepip, venv' ;;
         php-redis) php -r 'exit(extension_loaded("redis") ? 0 : 1);' ;;
         php-symfony-cache) php -r 'require "Symfony/Component/Cache/autoload.php";' ;;
@@ -21,6 +24,7 @@ have() {
 debian_package() {
     case $1 in
         cc) echo gcc libc6-dev ;;
+        server) echo redis-server ;;
         redis-cli) echo redis-tools ;;
         tclsh) echo tcl ;;
         node) echo nodejs ;;
@@ -36,7 +40,7 @@ debian_package() {
 other_package() {
     case $1 in
         cc) echo gcc ;;
-        redis-server | redis-cli) echo redis ;;
+        server | redis-server | redis-cli) echo redis ;;
         python3-venv) echo python3 ;;
         nutcracker) echo twemproxy ;;
         tclsh) echo tcl ;;
@@ -45,6 +49,17 @@ other_package() {
         ruby-redis) echo rubygem-redis ;;
         ruby-sidekiq) echo rubygem-sidekiq ;;
         libhiredis-dev) echo hiredis-devel ;;
+        *) echo "$1" ;;
+    esac
+}
+
+brew_package() {
+    case $1 in
+        server | redis-server | redis-cli) echo redis ;;
+        python3 | python3-venv) echo python ;;
+        tclsh) echo tcl-tk ;;
+        npm) echo node ;;
+        libhiredis-dev) echo hiredis ;;
         *) echo "$1" ;;
     esac
 }
@@ -80,10 +95,23 @@ case $missing in
         ;;
 esac
 
+if [ "$(uname)" = Darwin ] && ! have cc; then
+    echo "missing: cc; run: xcode-select --install" >&2
+    exit 1
+fi
 if ! have apt-get; then
+    if have brew; then
+        echo "running: brew install $(packages brew_package)"
+        # shellcheck disable=SC2046 # the packages are words
+        brew install $(packages brew_package)
+        exit
+    fi
+    if [ "$(uname)" = Darwin ]; then
+        echo "missing:$missing; install Homebrew as https://brew.sh says, and run: brew install $(packages brew_package)" >&2
+        exit 1
+    fi
     installer='install with your package manager:'
     if have dnf; then installer='run: sudo dnf install'; fi
-    if have brew; then installer='run: brew install'; fi
     echo "missing:$missing; $installer $(packages other_package)" >&2
     exit 1
 fi
@@ -111,6 +139,6 @@ if ! install >"$log" 2>&1; then
 fi
 if have systemctl; then
     for service in redis-server nutcracker prometheus; do
-        case " $missing " in *" $service "*) as_root systemctl --quiet disable "$service" || true ;; esac
+        case " $wanted " in *" $service "*) as_root systemctl --quiet disable "$service" || true ;; esac
     done
 fi

@@ -1,12 +1,14 @@
 //! Checks the documentation against the program. Its table of commands is the command table, and its figures are those of the last
 //! measurement. Its configuration keys have the defaults and ranges that weft accepts, and its links lead somewhere.
 //!
-//! This test writes the generated tables itself: `WEFT_WRITE_README=1 cargo test docs::` puts them between their marks, on
+//! This test writes the generated tables itself: `WEFT_WRITE_README=1 make test ARGS=docs::` puts them between their marks, on
 //! whichever page has these.
 
+#[cfg(feature = "all-tests")]
 mod deploy;
 mod figures;
 mod reference;
+#[cfg(feature = "all-tests")]
 mod tutorial;
 
 use std::collections::BTreeSet;
@@ -24,6 +26,7 @@ fn its_table_of_commands_is_the_command_table() {
     must_show("commands", &commands());
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other programs")]
 #[test]
 fn its_advice_is_what_weft_prints() {
     let shop = std::process::Command::new(path("benches/advise/speed.py")).args(["--lines", "20000"]).output().unwrap();
@@ -44,7 +47,7 @@ fn must_show(place: &str, table: &str) {
     if std::env::var_os("WEFT_WRITE_README").is_some() {
         fs::write(path(&page), format!("{before}{begin}\n{table}{end}{after}")).unwrap();
     } else {
-        assert!(shown.trim() == table.trim(), "the {place} in {page} are out of date: WEFT_WRITE_README=1 cargo test docs::");
+        assert!(shown.trim() == table.trim(), "the {place} in {page} are out of date: WEFT_WRITE_README=1 make test ARGS=docs::");
     }
 }
 

@@ -5,14 +5,22 @@
 //! `WEFT_FAILPOINT` chooses the step at which a weft dies, a `FaultProxy` causes faults on the wire, and a `Clock` runs wrong.
 //! `faults/matrix.rs` lists the reply for each fault in each phase.
 
+#[cfg(feature = "all-tests")]
 mod cluster;
+#[cfg(feature = "all-tests")]
 mod matrix;
+#[cfg(feature = "all-tests")]
 mod network;
+#[cfg(feature = "all-tests")]
 mod overload;
 mod proxies;
+#[cfg(feature = "all-tests")]
 pub(crate) mod replication;
+#[cfg(feature = "all-tests")]
 pub(crate) mod servers;
+#[cfg(feature = "all-tests")]
 mod time;
+#[cfg(feature = "all-tests")]
 mod versions;
 mod wire;
 

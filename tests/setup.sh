@@ -24,6 +24,10 @@ case " $* " in
     *' --lib '* | *' --test '*) exit 0 ;;
     *) chosen=$(cargo test --test main "$@" --list) ;;
 esac
+case "$* $chosen" in
+    --servers* | --all* | *': test'*) ;;
+    *) exit 0 ;;
+esac
 
 # The names of the tests in tests/libraries/clients.rs tell which clients are needed. tests/libraries/bullmq.rs needs Node.
 needed='python3 python3-venv'
@@ -87,11 +91,7 @@ install_kustomize() {
     fi
 }
 case $chosen in all | *kubernetes::*) install_kustomize ;; esac
-# Where Helm cannot be had, a run of all tests goes on, and tests/run.sh reports those that need it.
-case $chosen in
-    all) tests/tools.sh helm || [ $? = 69 ] ;;
-    *kubernetes::helm::*) tests/tools.sh helm ;;
-esac
+case $chosen in all | *kubernetes::helm::*) tests/tools.sh helm ;; esac
 
 lock=$node/package-lock.json
 if [ "$node" ] && ! cmp -s "$lock" "$node/node_modules/made-from"; then

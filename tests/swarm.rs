@@ -26,6 +26,7 @@ mod bystanders;
 mod events;
 mod fates;
 mod finding;
+#[cfg(feature = "all-tests")]
 mod fixed;
 mod herds;
 mod histories;

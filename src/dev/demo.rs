@@ -126,11 +126,11 @@ mod tests {
     use weft_shards::topology::Mode;
 
     use super::*;
-    use crate::dev::ShardOptions;
+    use crate::dev::shards::tests::must_start;
 
     #[tokio::test]
     async fn each_shard_has_an_account_of_its_own() {
-        let shards = Shards::start(&ShardOptions::new(2, Mode::Static)).await.unwrap();
+        let shards = must_start(2, Mode::Static).await;
         let accounts = accounts(&shards);
         let slots: Vec<bool> = accounts.iter().map(|account| Slot::of(account.key.as_bytes()).index() < 8192).collect();
         assert_eq!(slots, [true, false]);
@@ -139,7 +139,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_demonstration_holds_before_a_real_server() {
-        let shards = Shards::start(&ShardOptions::new(1, Mode::Static)).await.unwrap();
+        let shards = must_start(1, Mode::Static).await;
         let shard = shards.addresses().next().unwrap();
         let account = |key: &str| Account { key: key.into(), shard: shard.clone() };
         let listen = shard.to_string().parse().unwrap();

@@ -285,4 +285,4 @@ const CLUSTER_PATIENCE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -467,6 +467,7 @@ fn a_stream_that_goes_away_ends_the_waiting_for_its_entries() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn later_servers_end_that_waiting_in_their_own_words() {
     for flavor in [Flavor::Redis8, Flavor::Valkey] {

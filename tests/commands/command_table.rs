@@ -5,6 +5,7 @@ use weft_redis::resp::Request;
 
 use crate::support::{Client, Flavor, Reply, Server};
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn the_table_is_what_the_servers_say_of_their_commands() {
     let mut told = Told::default();
@@ -21,11 +22,13 @@ fn the_table_is_what_the_servers_say_of_their_commands() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn keys_are_where_redis_finds_them() {
     keys_are_where_the_server_finds_them(Flavor::Redis7);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn keys_are_where_valkey_finds_them() {
     keys_are_where_the_server_finds_them(Flavor::Valkey);

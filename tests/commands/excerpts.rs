@@ -197,16 +197,19 @@ fn random_calls_act_as_on_redis_7() {
     random_calls_act_as_on_a_plain_server(Mode::Static, Flavor::main(), "0");
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn random_calls_act_as_on_redis_8() {
     random_calls_act_as_on_a_plain_server(Mode::Cluster, Flavor::Redis8, "0");
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn random_calls_act_as_on_valkey() {
     random_calls_act_as_on_a_plain_server(Mode::Static, Flavor::Valkey, "0");
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn random_calls_on_whole_copies_act_as_on_redis_8() {
     random_calls_act_as_on_a_plain_server(Mode::Static, Flavor::Redis8, "1000000");
@@ -222,6 +225,7 @@ const SCAN: &str = "local function scan(name, key, count) local cursor, seen, al
 const ODD: [&str; 9] = ["math.ceil(-0.4)", "0.1", "1/3", "-2.5", "1e8", "1e15", "1e17", "2^53", "1e-7"];
 
 /// The scripts declare some of their keys, pass numbers as such, and scan.
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn random_scripts_that_find_their_keys_act_as_on_a_plain_server() {
     for (mode, flavor) in [(Mode::Cluster, Flavor::Redis7), (Mode::Static, Flavor::Redis8), (Mode::Static, Flavor::Valkey)] {
@@ -321,6 +325,7 @@ fn loops_end_although_an_excerpt_lacks_their_elements() {
     bench.weft.client().must_int(&["EVAL", chain, "2", &bench.keys[0], &bench.keys[1]], 3000);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn what_depends_on_chance_or_time_commits_as_the_script_saw_it() {
     let bench = Bench::start(Mode::Cluster, Flavor::Redis8, "");
@@ -393,6 +398,7 @@ fn without_the_rights_for_an_excerpt_the_whole_value_serves() {
     bench.must_have_the_same_data("a trim");
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_field_that_expires_during_the_call_does_not_stay() {
     let bench = Bench::start(Mode::Static, Flavor::Redis8, "");

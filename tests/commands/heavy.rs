@@ -15,6 +15,7 @@ pub(super) fn must_peak_below(shards: &Shards, bytes: u64) {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs Linux")]
 #[test]
 fn a_sparse_bitmap_moves_within_the_memory_of_its_shards() {
     // DUMP compresses into a buffer of the value's size, which only Redis 8 counts in its peak. A copy would add 20 MB to this.

@@ -76,6 +76,7 @@ fn a_scan_takes_the_options_of_redis_and_refuses_what_redis_refuses() {
     client.must_reply("SCAN 16383", Reply::Array(vec!["0".into(), Reply::Array(vec![])]));
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn counting_naming_and_choosing_see_all_shards_and_one_database() {
     for mode in Mode::ALL {

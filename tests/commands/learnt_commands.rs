@@ -12,6 +12,7 @@ fn on_redis_8(test: impl Fn(&Weft, &Server, [&str; 3])) {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn commands_that_only_the_shards_know_go_where_their_keys_are() {
     on_redis_8(|weft, alone, [x, y, z]| {
@@ -54,6 +55,7 @@ fn commands_that_only_the_shards_know_go_where_their_keys_are() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn scripts_call_them_with_keys_anywhere() {
     on_redis_8(|weft, alone, [x, y, z]| {
@@ -75,6 +77,7 @@ fn scripts_call_them_with_keys_anywhere() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_write_of_a_learnt_command_waits_for_a_lock() {
     for mode in Mode::ALL {
@@ -90,6 +93,7 @@ fn a_write_of_a_learnt_command_waits_for_a_lock() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn an_unknown_command_is_answered_in_its_place_and_muted_where_the_client_says_so() {
     on_redis_8(|weft, _, [x, ..]| {
@@ -104,6 +108,7 @@ fn an_unknown_command_is_answered_in_its_place_and_muted_where_the_client_says_s
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_script_needs_the_rights_on_a_key_that_the_shard_names_for_the_command() {
     let denials = |mut client: Client| {
@@ -120,6 +125,7 @@ fn a_script_needs_the_rights_on_a_key_that_the_shard_names_for_the_command() {
     assert_eq!(denials(weft.client()), [false, false, false, false, true, true]);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs Linux")]
 #[test]
 fn no_shard_answers_for_an_index_or_keeps_state_of_all() {
     let module = library("newer").display().to_string();

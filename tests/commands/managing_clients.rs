@@ -154,6 +154,7 @@ fn while_all_is_paused_everything_waits_until_it_ends_by_itself() {
     assert!(other.answers());
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn filters_select_the_clients_that_valkey_selects() {
     let (shards, valkey) = (Shards::fixed(Flavor::main(), 1), crate::support::Server::start(Flavor::Valkey, &[]));

@@ -31,6 +31,7 @@ fn scripts_without_writes_pass_a_pause_of_weft() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs a quiet machine")]
 #[test]
 fn a_read_that_waits_for_a_handshake_opens_no_second_connection() {
     let shards = Shards::fixed(Flavor::main(), 1);
@@ -47,6 +48,7 @@ fn a_read_that_waits_for_a_handshake_opens_no_second_connection() {
     assert_eq!(shards.servers()[0].client().call("CLIENT LIST").text().unwrap().matches(" db=13 ").count(), 1);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn long_pipelines_go_on_when_the_pause_of_a_valkey_ends() {
     let shards = Shards::fixed(Flavor::Valkey, 1);
@@ -65,6 +67,7 @@ fn long_pipelines_go_on_when_the_pause_of_a_valkey_ends() {
     assert!(administered.metric("weft_upstream_nudges_total") > 0.0);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs a quiet machine")]
 #[test]
 fn reads_pass_the_writes_that_paused_shards_hold_back() {
     for (mode, flavor) in [(Mode::Static, Flavor::main()), (Mode::Static, Flavor::Valkey), (Mode::Cluster, Flavor::main())] {

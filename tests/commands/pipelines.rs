@@ -359,6 +359,7 @@ fn commands_behind_one_that_meets_a_lock_still_share_their_round_trips() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs Linux")]
 #[test]
 fn large_reads_behind_a_lock_are_not_fetched_over_and_over_and_free_their_memory() {
     const SIZE: u64 = 2 << 20;

@@ -48,6 +48,7 @@ fn malformed_input_is_answered_with_redis_text_and_the_connection_closed() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn the_texts_for_malformed_input_are_redis_own() {
     // Valkey accepts text right after a closing quote.

@@ -512,6 +512,7 @@ fn what_is_refused_while_a_client_listens_or_mutes_reads_as_from_one_server() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn what_a_script_publishes_to_its_own_client_follows_its_reply() {
     let shards = Shards::fixed(Flavor::Valkey, 3);

@@ -92,6 +92,7 @@ fn no_run_on_missing_data_hangs_a_shard_or_fills_its_memory() {
     super::heavy::must_peak_below(&shards, 64 << 20);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_cursor_passes_between_scripts_and_plain_commands() {
     const PAGE: &str = "return redis.call(ARGV[1], KEYS[1], ARGV[2], 'COUNT', ARGV[3])";
@@ -138,6 +139,7 @@ fn a_cursor_passes_between_scripts_and_plain_commands() {
 }
 
 /// Each run writes its draw to the servers' log. The first one must count.
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn chance_and_time_are_drawn_once() {
     let log = tempfile::NamedTempFile::new().unwrap();
@@ -185,6 +187,7 @@ fn elements_that_the_arguments_name_cost_no_run_each() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_stream_whose_dump_its_server_refuses_commits_whole() {
     let (_shards, weft, [a, b, _]) = start(Mode::Static, Flavor::Redis8);
@@ -211,6 +214,7 @@ fn an_intersection_changes_no_source() {
     client.must_bulk(&["OBJECT", "ENCODING", &b], "listpack");
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn legal_lua_stays_legal() {
     let (_shards, weft, [a, b, _]) = start(Mode::Static, Flavor::Valkey);
@@ -252,6 +256,7 @@ fn no_text_travels_twice_and_a_forgotten_one_leaves_no_copy() {
 }
 
 /// After one call with two slots in Lua, a node of Valkey 9.1 fails the scripts of all connections.
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_malformed_command_shows_no_node_a_second_slot() {
     let (_shards, weft, [a, b, c]) = start(Mode::Cluster, Flavor::Valkey);

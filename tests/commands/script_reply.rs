@@ -6,11 +6,13 @@ use weft_redis::resp::{Proto, Request};
 
 use crate::support::{Client, Flavor, Reply, Server, encode};
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn exact_replies_survive_lua_on_redis() {
     exact_replies_survive_lua(Flavor::Redis7);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn exact_replies_survive_lua_on_valkey() {
     exact_replies_survive_lua(Flavor::Valkey);

@@ -334,6 +334,7 @@ fn waiting_counts_no_more_replicas_than_an_earlier_write_has() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn waiting_for_the_disk_asks_only_the_shards_that_were_written() {
     let mut shards = Shards::fixed_with(Flavor::Valkey, 2, &["--appendonly", "yes", "--appendfsync", "always"]);
@@ -381,6 +382,7 @@ fn latencies_are_reset_on_every_shard() {
     Weft::start(&shards).client().must_int("LATENCY RESET", 0);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other programs")]
 #[test]
 fn tools_run_without_a_word() {
     let shards = Shards::fixed(Flavor::main(), 3);
@@ -448,6 +450,7 @@ fn info_counts_transactions_as_they_ended() {
     assert!(opened >= 2, "{info}");
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn info_lists_the_modules_that_all_shards_have() {
     for (other, is_listed) in [(Flavor::Valkey, true), (Flavor::Redis7, false)] {
@@ -457,6 +460,7 @@ fn info_lists_the_modules_that_all_shards_have() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn info_adds_up_the_expired_fields_of_all_shards() {
     let shards = Shards::fixed(Flavor::Valkey, 2);

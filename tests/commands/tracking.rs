@@ -83,6 +83,7 @@ fn what_is_kept_is_invalidated_by_a_write_through_another_proxy() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs Linux")]
 #[test]
 fn what_expires_is_invalidated() {
     for mode in Mode::ALL {

@@ -178,11 +178,13 @@ fn must_agree(shards: &Shards, lines: &str) {
     assert_eq!(denials(&mut plain.client()), denials(&mut weft.client()), "{:?}", shards.mode());
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn requests_are_held_to_the_rights_of_their_user_as_by_a_plain_server() {
     must_agree(&Shards::fixed(Flavor::main(), 3), RULES);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn scripts_are_held_to_the_rights_of_their_caller_wherever_they_run() {
     for shards in [Shards::fixed(Flavor::main(), 3), Shards::fixed(Flavor::main(), 1), Shards::cluster(Flavor::main(), 3)] {
@@ -330,6 +332,7 @@ writer EVAL return(redis.call('DIGEST',KEYS[1])) 1 k
 writer FCALL remove 1 k
 admin MGET k r";
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn commands_that_only_the_shards_know_are_in_the_categories_that_the_shards_name() {
     let library = "#!lua name=l\nredis.register_function('remove', function(keys) return redis.call('DELEX', keys[1]) end)";
@@ -351,6 +354,7 @@ fn commands_that_only_the_shards_know_are_in_the_categories_that_the_shards_name
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_command_without_categories_is_denied_to_a_user_with_any_denial_unless_a_rule_names_it() {
     let shards = Shards::fixed(Flavor::Redis8, 2);
@@ -373,6 +377,7 @@ fn a_command_without_categories_is_denied_to_a_user_with_any_denial_unless_a_rul
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn one_newer_shard_is_enough_for_rules_and_questions_about_its_commands() {
     let (old, new) = (Shards::fixed(Flavor::Redis7, 1), Shards::fixed(Flavor::Redis8, 1));
@@ -390,6 +395,7 @@ fn one_newer_shard_is_enough_for_rules_and_questions_about_its_commands() {
     assert!(weft.client().call("ACL CAT").items().unwrap().contains(&"array".into()));
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_name_in_the_file_is_wrong_only_when_the_shards_have_answered() {
     let (mut shards, folder) = (Shards::fixed(Flavor::Redis8, 1), tempfile::tempdir().unwrap());
@@ -421,6 +427,7 @@ fn a_name_in_the_file_is_wrong_only_when_the_shards_have_answered() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_file_of_users_may_name_what_only_the_shards_know() {
     let shards = Shards::fixed(Flavor::Redis8, 1);
@@ -441,6 +448,7 @@ fn a_file_of_users_may_name_what_only_the_shards_know() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_blocked_client_takes_nothing_from_a_key_to_which_it_has_lost_the_right() {
     let shards = Shards::fixed(Flavor::Valkey, 2);

@@ -67,6 +67,7 @@ const VALUES: [(&str, &str); 6] = [
 
 const LIBRARY: &str = "#!lua name=moves\nredis.register_function('move', function(keys) return redis.call('RENAME', keys[1], keys[2]) end)";
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn between_servers_of_different_versions_values_arrive_in_both_directions() {
     // Redis and Valkey form no cluster together.
@@ -103,6 +104,7 @@ fn between_servers_of_different_versions_values_arrive_in_both_directions() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_script_reads_a_key_of_an_older_server_and_writes_one_of_a_newer() {
     let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis7, &[]), (Flavor::Redis8, &[])]);
@@ -114,6 +116,7 @@ fn a_script_reads_a_key_of_an_older_server_and_writes_one_of_a_newer() {
     assert_eq!(run(&mut client, &format!("{};SCARD X", as_script("SADD X b;RPOP Y")), &keys), Reply::Integer(2));
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_script_restores_its_dump_of_a_large_value_from_another_version() {
     let shards = Shards::mixed(Mode::Static, &[(Flavor::Valkey, &[]), (Flavor::Redis8, &[])]);
@@ -142,6 +145,7 @@ fn a_value_above_the_bulk_limit_of_a_server_is_refused_until_the_limit_is_raised
     assert_eq!(run(&mut client, "RENAME X Y;LLEN Y", &keys), Reply::Integer(3));
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn the_copy_of_a_hash_whose_fields_have_all_expired_is_no_key() {
     let shards = Shards::fixed(Flavor::Valkey, 2);
@@ -250,6 +254,7 @@ const UNCHANGED: [(&str, &str); 7] = [
     ("XADD X 1-1 f v;XGROUP CREATE X g 0;XDELEX X IDS 1 5-5", "XDELEX X IDS 1 5-5|XACKDEL X g IDS 1 1-1|XTRIM X MAXLEN 5|XACK X g 1-1"),
 ];
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn on_later_servers_just_the_keys_that_were_written_break_their_watches() {
     let wide = Vec::from_iter((0..40).map(|number| format!("f{number} {}", "v".repeat(80)))).join(" ");
@@ -291,6 +296,7 @@ fn a_script_loses_no_write_that_looks_like_an_earlier_one() {
 }
 
 /// XDELEX answers -1 for an entry that is gone, and removes its references all the same.
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn references_to_a_deleted_entry_stay_removed() {
     let shards = Shards::fixed(Flavor::Redis8, 2);

@@ -1,6 +1,6 @@
 #!/bin/bash
 # run.sh [BINARY]: starts docker-compose.yml, runs tests against it, and takes it down. The project, its image and its ports are this run's
-# own, so a demonstration may run beside it. SKIP leaves out those tests of `make test` whose names contain it.
+# own, so a demonstration may run beside it. SKIP leaves out those tests of `make test-all` whose names contain it.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -13,10 +13,10 @@ command -v docker >/dev/null || fail "Docker is not installed: https://docs.dock
 docker compose version >/dev/null 2>&1 || fail "Docker has no Compose plugin of version 2 or later: https://docs.docker.com/compose/install/"
 said=$(docker ps 2>&1) || fail "no Docker engine answers. Start one, or get the right to use it. Docker says: $said"
 
-# The build of `make test`.
+# The build of `make test-all`.
 read -ra optimized <<<"${OPTIMIZED:?}"
 
-# The modules whose tests share their servers. Tests there that start a server or a weft of their own are left to `make test`.
+# The modules whose tests share their servers. Tests there that start a server or a weft of their own are left to `make test-all`.
 modules=(libraries/{clients,python} txn/multi commands/{compute,connection,excerpts,groups,heavy,pipeline,protocol,reruns}
     commands/{scripts,scripts_over_shards,several_keys,sort,values,write_back})
 shared=$(cargo test "${optimized[@]}" --test main -- --list | sed -n 's/: test$//p' | grep -e "$(printf '^%s::\n' "${modules[@]//\//::}")")

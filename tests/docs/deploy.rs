@@ -1,5 +1,5 @@
 //! The examples in `deploy/`, the image and the Makefile match the program: their configurations are valid, and it accepts their command
-//! lines. The manual pages and completions in `deploy/package` are made from the command line, by `WEFT_WRITE_README=1 cargo test deploy`.
+//! lines. The manual pages and completions in `deploy/package` are made from the command line, by `WEFT_WRITE_README=1 make test ARGS=deploy`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -88,7 +88,7 @@ fn the_manual_and_the_completions_are_those_of_the_command_line() {
             std::fs::write(path, text).unwrap();
         } else {
             let is_current = std::fs::read_to_string(&path).is_ok_and(|there| there == text);
-            assert!(is_current, "{} is out of date: WEFT_WRITE_README=1 cargo test deploy", path.display());
+            assert!(is_current, "{} is out of date: WEFT_WRITE_README=1 make test ARGS=deploy", path.display());
         }
         count += 1;
     }

@@ -2,7 +2,7 @@
 //! WATCH over shards, pipelines, publish and subscribe, blocking commands, scripts.
 //!
 //! Each client has a program in `tests/libraries/clients`. Its arguments are the port of a weft and keys on three shards. It prints each check that
-//! it has made, and ends with an error if a result is wrong. `redis-rs` is a module there, with a test for each check. `make test` installs
+//! it has made, and ends with an error if a result is wrong. `redis-rs` is a module there, with a test for each check. `make test-all` installs
 //! what the clients need. No client is skipped: a missing client or check is a failure.
 
 mod cluster;
@@ -81,7 +81,7 @@ fn must_run(stage: &Stage<'_>, protocols: &[&str], mut program: Command) {
 /// Runs the program, which must succeed, and returns its output.
 #[track_caller]
 fn must_succeed(command: Command) -> String {
-    let (folder, name) = (tempfile::tempdir().unwrap(), format!("{command:?}; `make test` installs what it needs"));
+    let (folder, name) = (tempfile::tempdir().unwrap(), format!("{command:?}; `make test-all` installs what it needs"));
     let mut process = Process::start(&name, command, folder.path().join("log"));
     process.must_succeed(Duration::from_secs(60));
     process.log()

@@ -115,7 +115,7 @@ struct Manifests(Vec<Value>);
 
 impl Manifests {
     fn render(command: &mut Command) -> Self {
-        let output = command.output().expect("a tool is missing; run `make test`");
+        let output = command.output().expect("a tool is missing; run `make test-all`");
         assert!(output.status.success(), "{output:?}");
         let documents = serde_yaml::Deserializer::from_slice(&output.stdout);
         Self(documents.map(|document| Value::deserialize(document).unwrap()).collect())

@@ -1,7 +1,7 @@
 //! How much memory weft takes, measured from outside: the kernel's figures for the process (VmRSS, VmHWM), compared with fixed bounds.
 //! Sockets belong to the kernel and do not count.
 //!
-//! `WEFT_MANY=10000 cargo test --test main memory -- --nocapture` uses that many clients and prints their cost.
+//! `WEFT_MANY=10000 make test ARGS='memory -- --nocapture'` uses that many clients and prints their cost.
 
 mod container;
 mod counts;

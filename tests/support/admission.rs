@@ -1,7 +1,7 @@
 //! Lets a test begin when the machine has room for it, as `make --load-average` does.
 //!
 //! Some tests only compute, and others mostly wait for time-outs. No fixed number of threads suits both: the cores either idle, or weft
-//! takes a starved shard for ill. So `make test` has many threads, and each test waits here before it uses a server.
+//! takes a starved shard for ill. So the harness has many threads, and each test waits here before it uses a server.
 
 use std::num::NonZero;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -44,14 +44,14 @@ impl Drop for Admitted {
     }
 }
 
-/// Whether, for a moment, a second thread waits for each of the `cores`.
+/// Whether, for a moment, a second thread waits for each of the `cores`. A system without `/proc` always counts as full.
 fn is_full(cores: usize) -> bool {
     const SAMPLES: usize = 10;
     let runnable = |_| {
         thread::sleep(Duration::from_millis(4));
         std::fs::read_to_string("/proc/loadavg").ok()?.split([' ', '/']).nth(3)?.parse::<usize>().ok()
     };
-    (0..SAMPLES).filter_map(runnable).sum::<usize>() > 2 * cores * SAMPLES
+    (0..SAMPLES).map(runnable).sum::<Option<usize>>().is_none_or(|total| total > 2 * cores * SAMPLES)
 }
 
 static RUNNING: AtomicUsize = AtomicUsize::new(0);

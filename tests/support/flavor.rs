@@ -3,6 +3,7 @@
 //! Most tests run on the *main server*: the program that `WEFT_REDIS_SERVER` names, or else `redis-server` or `valkey-server` on PATH. A test
 //! names another kind only if it is about that kind. `tests/setup.sh` installs these.
 
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::LazyLock;
@@ -26,9 +27,9 @@ impl Flavor {
         MAIN.0
     }
 
-    /// The main server, and Valkey unless it is that.
+    /// The main server. With all tests, also Valkey unless it is that.
     pub(crate) fn usual() -> impl Iterator<Item = Self> + Clone {
-        let has_second = Self::main() != Self::Valkey;
+        let has_second = cfg!(feature = "all-tests") && Self::main() != Self::Valkey;
         [Self::main(), Self::Valkey].into_iter().take(if has_second { 2 } else { 1 })
     }
 
@@ -67,5 +68,7 @@ static MAIN: LazyLock<(Flavor, PathBuf)> = LazyLock::new(|| {
             return (Flavor::of_version(&String::from_utf8_lossy(&output.stdout)), program.into());
         }
     }
-    panic!("no server; run `make test`")
+    // Hundreds of tests would fail with the same message. The harness would hold back the output of a print macro.
+    let _ = writeln!(std::io::stderr(), "\nerror: the tests need redis-server or valkey-server on PATH; `make test` installs one");
+    std::process::exit(1)
 });

@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, Once, PoisonError};
 
 /// A free port of the loopback address, different at each call.
 pub(crate) fn free_port() -> u16 {
@@ -25,6 +25,9 @@ pub(crate) fn free_port() -> u16 {
 /// Such a port, which no other process of these tests gets while the reservation lives.
 pub(crate) fn reserved_port() -> (u16, Reservation) {
     static HANDED_OUT: AtomicU32 = AtomicU32::new(0);
+    // All sockets of a test follow from a port. Some systems allow only 256 descriptors by default.
+    static LIMIT_RAISED: Once = Once::new();
+    LIMIT_RAISED.call_once(|| _ = rlimit::increase_nofile_limit(u64::MAX));
     let first = std::process::id().wrapping_mul(GOLDEN);
     let mut tried = 0;
     loop {

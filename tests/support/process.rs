@@ -35,7 +35,7 @@ impl Process {
         let mut unchecked = File::open(&log).unwrap();
         unchecked.seek(SeekFrom::End(0)).unwrap();
         command.stdin(stdin).stdout(output.try_clone().unwrap()).stderr(output);
-        let child = command.spawn().unwrap_or_else(|error| panic!("{name}: {:?}: {error}; run `make test`", command.get_program()));
+        let child = command.spawn().unwrap_or_else(|error| panic!("{name}: {:?}: {error}; run `make test-all`", command.get_program()));
         Self { child, name: name.to_owned(), log, unchecked: Some(unchecked) }
     }
 

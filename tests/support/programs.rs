@@ -1,4 +1,4 @@
-//! Programs that `make test` installs besides the servers: Python with its packages, and those in the folder of the tests.
+//! Programs that `make test-all` installs besides the servers: Python with its packages, and those in the folder of the tests.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,7 +22,7 @@ pub(crate) fn library(name: &str) -> PathBuf {
     // The rename is atomic, since another run of the tests may load the library at this moment.
     let new = path.with_extension(std::process::id().to_string());
     let source = in_tests(&format!("support/{name}.c"));
-    let built = Command::new("cc").args(["-shared", "-fPIC", "-O2", "-o"]).arg(&new).arg(source).status().expect("cc; run `make test`");
+    let built = Command::new("cc").args(["-shared", "-fPIC", "-O2", "-o"]).arg(&new).arg(source).status().expect("cc; run `make test-all`");
     assert!(built.success());
     std::fs::rename(new, &path).unwrap();
     path

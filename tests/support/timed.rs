@@ -43,6 +43,7 @@ pub(super) const VARIABLE: &str = "WEFT_THRESHOLD_MIN_MS";
 /// Longer than a busy machine stalls a process, and shorter than weft's time-outs.
 const THRESHOLD_MIN_MS: u32 = 2_000;
 
+#[cfg(feature = "all-tests")]
 #[test]
 fn each_line_of_the_list_names_a_test() {
     let output = Command::new(std::env::current_exe().unwrap()).arg("--list").output().unwrap();

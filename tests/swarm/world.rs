@@ -427,8 +427,8 @@ const EXCLUDES: &[(Feature, &[Feature])] = &[
     (Seekers, &[EarlyClose, Splits]),
     (Histories, &[EarlyClose, Splits]),
     (EarlyClose, &[Splits]),
-    // Their checker knows neither refusals nor flushes. Herds expect atomic commands, and version 0.4.0 reports partial writes wrongly.
-    (Splits, &[Earlier, Eviction, MissingRight, TinyLimits, Stampedes, With(Flush), With(FullMemory)]),
+    // Their checker knows neither refusals nor flushes. Herds expect atomic commands.
+    (Splits, &[Eviction, MissingRight, TinyLimits, Stampedes, With(Flush), With(FullMemory)]),
     // Nothing tells these clients of a failure. So their world has no fault that is meant to cause one.
     (EarlyClose, &[
         Eviction, MissingRight, WaitReplicas, TinyLimits, TinyTimeouts, With(Cut), With(WeftKilled), With(WeftDies),

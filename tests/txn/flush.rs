@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::support::{Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn no_flush_takes_a_part_of_a_transaction_or_fails_one() {
     for (mode, flavor) in [(Mode::Static, Flavor::main()), (Mode::Cluster, Flavor::Valkey)] {

@@ -255,6 +255,7 @@ fn a_transaction_of_one_native_command_is_aborted_like_any_other() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_command_that_a_full_shard_lacks_aborts_a_transaction_over_shards() {
     let shards = Shards::fixed(Flavor::Redis7, 2);
@@ -289,6 +290,7 @@ fn blocking_commands_in_a_transaction_neither_wait_nor_fail() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_full_primary_whose_replica_is_frozen_still_deletes_across_shards() {
     let options = ["--cluster-node-timeout", "600000"];

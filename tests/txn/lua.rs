@@ -452,6 +452,7 @@ fn the_longest_command_that_fits_a_script_runs_in_one() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn in_a_cluster_every_key_of_every_step_lies_in_one_slot() {
     on_each(|mut shard| {

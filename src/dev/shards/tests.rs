@@ -1,13 +1,28 @@
-//! Tests with real servers; they need `redis-server` in PATH.
+//! Tests with real servers; they need `redis-server` or `valkey-server` in PATH.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
+
+use std::io::Write as _;
 
 use weft_shards::config::UpstreamConfig;
 use weft_shards::topology::{ShardId, Topology, UnfitShards};
 
 use super::*;
 
-async fn must_start(count: u16, mode: Mode) -> Shards {
+/// Ends the run with one message if there is no server. These are the first tests that `cargo test` runs.
+fn require_server() {
+    static CHECKED: std::sync::Once = std::sync::Once::new();
+    CHECKED.call_once(|| {
+        if let Err(error) = crate::dev::locate::server(None) {
+            // The harness would hold back the output of a print macro.
+            let _ = writeln!(std::io::stderr(), "\nerror: the tests need a server: {error}");
+            std::process::exit(1);
+        }
+    });
+}
+
+pub(in crate::dev) async fn must_start(count: u16, mode: Mode) -> Shards {
+    require_server();
     Shards::start(&ShardOptions::new(count, mode)).await.unwrap()
 }
 

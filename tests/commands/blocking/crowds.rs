@@ -20,6 +20,7 @@ fn entry(stream: &str, id: usize) -> Reply {
     Reply::array([Reply::array([stream.into(), entries])])
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs Linux")]
 #[test]
 fn one_push_serves_a_crowd_that_waits_for_several_keys() {
     const CROWD: usize = 300;
@@ -84,6 +85,7 @@ fn consumers_of_a_group_are_served_in_the_order_of_their_arrival() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn consumers_keep_their_order_when_another_proxy_writes_and_all_hear_that_their_group_is_gone() {
     let shards = Shards::fixed(Flavor::Valkey, 2);
@@ -184,6 +186,7 @@ fn consumers_work_off_a_backlog_side_by_side() {
     assert!(calls <= CONSUMERS * (ROUNDS + 3), "{calls}");
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_consumer_that_claims_does_not_wait_behind_those_that_ask_for_new_entries() {
     let shards = Shards::fixed(Flavor::Redis8, 2);

@@ -49,6 +49,7 @@ fn stored(node: &mut Client) -> i64 {
     weft_txn::sizes(&node.call("INFO keyspace").text().unwrap()).map(|(_, count)| count).sum()
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn keys_that_the_target_has_received_do_not_count_yet() {
     let shards = Shards::cluster(Flavor::Redis8, 2);
@@ -66,6 +67,7 @@ fn keys_that_the_target_has_received_do_not_count_yet() {
     target.call("CLUSTER MIGRATION CANCEL ALL");
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn keys_that_the_source_has_not_deleted_yet_count_no_more() {
     let shards = Shards::cluster(Flavor::Redis8, 2);
@@ -79,6 +81,7 @@ fn keys_that_the_source_has_not_deleted_yet_count_no_more() {
     assert!(stored(&mut source) > 50, "the source had them all the time");
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_slot_that_moves_between_the_answers_of_two_nodes_counts_once() {
     for flavor in [Flavor::Redis8, Flavor::Valkey] {
@@ -105,6 +108,7 @@ fn a_slot_that_moves_between_the_answers_of_two_nodes_counts_once() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn keys_count_and_are_flushed_at_a_node_that_had_no_slot_before() {
     let shards = Shards::cluster(Flavor::Valkey, 2);
@@ -143,6 +147,7 @@ fn flush_around(meanwhile: impl FnOnce(&mut Shards, Slot)) -> (Reply, Shards) {
     (flushing.receive(), shards)
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_slot_that_moves_to_a_node_which_has_flushed_is_flushed_too() {
     let (reply, shards) = flush_around(|shards, slot| {
@@ -152,6 +157,7 @@ fn a_slot_that_moves_to_a_node_which_has_flushed_is_flushed_too() {
     shards.servers().iter().for_each(|server| server.client().must_int("DBSIZE", 0));
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_flush_neither_repeats_nor_fails_because_a_node_does_not_tell_its_slots_afterwards() {
     let refuse = |shards: &mut Shards, _| shards.servers()[0].client().must_ok("ACL SETUSER default -eval");
@@ -161,6 +167,7 @@ fn a_flush_neither_repeats_nor_fails_because_a_node_does_not_tell_its_slots_afte
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_flush_by_an_old_map_keeps_transactions_out_of_a_slot_that_has_moved() {
     let mut shards = Shards::cluster(Flavor::Valkey, 2);
@@ -180,6 +187,7 @@ fn a_flush_by_an_old_map_keeps_transactions_out_of_a_slot_that_has_moved() {
     flushing.must_int("DBSIZE", 0);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn writes_behind_a_script_move_with_their_slot() {
     let shards = Shards::cluster(Flavor::Valkey, 2);

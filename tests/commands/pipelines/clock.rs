@@ -22,6 +22,7 @@ fn distinct_times(replies: &[Reply]) -> usize {
     BTreeSet::from_iter(times.map(|time| format!("{time:?}"))).len()
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn scripts_of_different_clients_read_different_times() {
     let shards = Shards::fixed(Flavor::Redis8, 2);
@@ -43,6 +44,7 @@ fn scripts_of_different_clients_read_different_times() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn scripts_of_a_pipeline_read_different_times() {
     for mode in Mode::ALL {

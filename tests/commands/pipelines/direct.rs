@@ -102,6 +102,7 @@ fn a_mixture_is_answered_as_by_one_server_while_shards_lose_their_scripts() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_line_break_in_a_reply_cannot_answer_the_next_request() {
     let scripts = [

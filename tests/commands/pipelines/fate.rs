@@ -48,6 +48,7 @@ fn slow_scripts_share_no_time_out() {
     assert!(shards.servers()[0].calls("exec") >= before + 6, "each has a reply of its own");
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs Linux")]
 #[test]
 fn no_large_job_is_lost_with_the_replies_of_others() {
     const SCRIPT: &str = "EVAL return(redis.call('LPOP',KEYS[1])) 1 jobs";
@@ -66,6 +67,7 @@ fn no_large_job_is_lost_with_the_replies_of_others() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs Linux")]
 #[test]
 fn no_write_loses_its_reply_to_reads_that_have_grown() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 1);
@@ -88,6 +90,7 @@ fn no_write_loses_its_reply_to_reads_that_have_grown() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs Linux")]
 #[test]
 fn large_jobs_of_many_shards_wait_until_the_client_has_read_earlier_ones() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
@@ -105,6 +108,7 @@ fn large_jobs_of_many_shards_wait_until_the_client_has_read_earlier_ones() {
     client.must_int("DBSIZE", 0);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs Linux")]
 #[test]
 fn large_replies_of_quick_shards_leave_room_for_those_of_a_distant_one() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);

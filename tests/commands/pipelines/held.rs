@@ -24,6 +24,7 @@ fn scripts_and_reads(counters: &[String], values: &[String]) -> Vec<String> {
     counts(counters).flat_map(|script| [script].into_iter().chain(values.iter().map(|key| format!("GET {key}")))).collect()
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs a quiet machine")]
 #[test]
 fn reads_between_scripts_take_no_locks_and_see_the_writes_before_them() {
     for mode in Mode::ALL {
@@ -50,6 +51,7 @@ fn reads_between_scripts_take_no_locks_and_see_the_writes_before_them() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs a quiet machine")]
 #[test]
 fn reads_spend_a_round_trip_on_a_snapshot_only_at_many_participants() {
     for mode in Mode::ALL {
@@ -123,6 +125,7 @@ fn no_script_passes_a_read_that_meets_a_lock() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs a quiet machine")]
 #[test]
 fn scripts_of_a_shard_share_a_multi_also_if_some_fail_or_are_missing() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 3);
@@ -147,6 +150,7 @@ fn scripts_of_a_shard_share_a_multi_also_if_some_fail_or_are_missing() {
     assert_eq!(shards.internal_keys().iter().find(|(_, name)| name.ends_with(":q")), None, "the baton is gone");
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs a quiet machine")]
 #[test]
 fn transactions_of_many_slots_share_a_script() {
     let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);

@@ -29,6 +29,7 @@ fn warm_up(client: &mut Client, requests: &[String]) {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs Linux")]
 #[test]
 fn a_pop_keeps_its_job_before_reads_of_any_kind() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
@@ -52,6 +53,7 @@ fn a_pop_keeps_its_job_before_reads_of_any_kind() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs Linux")]
 #[test]
 fn a_read_that_can_never_fit_fails_alone() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 1);
@@ -70,6 +72,7 @@ fn a_read_that_can_never_fit_fails_alone() {
     assert_eq!(client.receive(), "second".into());
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs Linux")]
 #[test]
 fn a_group_that_holds_its_keys_answers_reads_that_have_grown() {
     for (mode, grow, read) in [(Mode::Static, "XADD log * f", "XREAD STREAMS log 0"), (Mode::Cluster, "SET {log}v", "GET {log}v")] {
@@ -94,6 +97,7 @@ fn a_group_that_holds_its_keys_answers_reads_that_have_grown() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs Linux")]
 #[test]
 fn writes_that_are_sent_again_after_a_lock_keep_their_replies() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
@@ -116,6 +120,7 @@ fn writes_that_are_sent_again_after_a_lock_keep_their_replies() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs Linux")]
 #[test]
 fn a_batch_with_a_delimiter_is_split_among_its_requests() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);

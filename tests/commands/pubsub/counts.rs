@@ -22,6 +22,7 @@ pub(super) fn count(client: &mut Client, question: &str, name: &str) -> i64 {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_subscriber_counts_everywhere_from_its_confirmation_until_it_unsubscribes() {
     for (mode, flavor) in [(Mode::Static, Flavor::Redis7), (Mode::Cluster, Flavor::Redis8), (Mode::Cluster, Flavor::Valkey)] {
@@ -116,6 +117,7 @@ fn counts_outlast_a_lost_connection_but_not_their_weft() {
     eventually(PATIENCE, "those of the dead weft count no more", || counts() == [2, 2]);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn subscribers_of_a_shard_channel_follow_its_slot_while_others_keep_their_connection() {
     for flavor in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey] {

@@ -11,6 +11,7 @@ fn start(flavor: Flavor) -> (Shards, Weft, Client) {
     (shards, weft, server)
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_full_shard_refuses_new_subscribers_and_lets_old_ones_hear_and_leave() {
     for mode in Mode::ALL {

@@ -3,6 +3,7 @@
 use crate::support::{Client, Flavor, Mode, Reply, Server, Shards, Weft, reserved_port};
 
 /// The same commands get the same replies as from the Valkey that has written the file.
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn valkeys_rules_about_databases_hold() {
     let folder = tempfile::tempdir().unwrap();

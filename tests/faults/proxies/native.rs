@@ -54,6 +54,7 @@ fn send_unknown(client: &mut Client, keys: &[String]) {
     client.send("EXEC");
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_command_that_a_shard_will_never_queue_aborts_the_transaction() {
     let mut shards = Shards::fixed(Flavor::Redis7, 2);

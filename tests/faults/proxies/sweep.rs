@@ -218,6 +218,7 @@ fn turns_that_were_evicted_change_no_count() {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn reads_go_on_while_a_turn_waits_for_a_node_that_pauses_writes() {
     let shards = Shards::start(Mode::Cluster, Flavor::Redis8, 2);

@@ -82,9 +82,6 @@ fn the_counts_are_those_that_make_cost_has_recorded() {
     if std::env::var_os("WEFT_WRITE_PRICES").is_some() {
         std::fs::write(path, new_table).unwrap();
     } else {
-        assert!(
-            outdated.is_empty(),
-            "the prices are out of date: WEFT_WRITE_PRICES=1 cargo test --test main advise::prices\n{outdated:#?}"
-        );
+        assert!(outdated.is_empty(), "the prices are out of date: WEFT_WRITE_PRICES=1 make test ARGS=advise::prices\n{outdated:#?}");
     }
 }

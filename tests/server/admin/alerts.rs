@@ -183,6 +183,6 @@ fn promtool_finds_a_weft_that_is_gone_and_counts_a_dead_shard_once() {
         .current_dir(folder.path())
         .args(["test", "rules", "cases.yaml"])
         .output()
-        .expect("promtool; run `make test`");
+        .expect("promtool; run `make test-all`");
     assert!(output.status.success(), "{output:?}");
 }

@@ -248,18 +248,13 @@ pub(crate) fn time_outs(world: &World) -> [u64; 3] {
 
 /// A value of `WEFT_WAYS`. Unless `world` is eager, half of the optimizations are on, a quarter is off, and load decides the rest.
 fn forced(world: &World, rng: &mut Rng) -> String {
-    let is_release_tested = std::env::var_os("WEFT_PROGRAM").is_some_and(|program| Some(program) == std::env::var_os("WEFT_EARLIER"));
-    let has_release = world.has(Earlier) || is_release_tested;
-    let known = Optimization::ALL.iter().filter(|way| !has_release || !UNKNOWN_TO_RELEASE.contains(&way.name()));
+    let known = Optimization::ALL.iter();
     if world.has(Eager) {
         return known.map(|way| format!("{}=on", way.name())).collect::<Vec<_>>().join(",");
     }
     let force = |way: &Optimization| Some(format!("{}={}", way.name(), rng.choice([Some("on"), Some("on"), Some("off"), None])??));
     known.filter_map(force).collect::<Vec<_>>().join(",")
 }
-
-/// The release does not start with these switches.
-const UNKNOWN_TO_RELEASE: &[&str] = &["direct_calls", "unlocked_reads", "watch_at_once"];
 
 const TINY_LIMITS: [(&str, u64); 9] = [
     ("transactions.queue_commands_max", 3),

@@ -16,6 +16,7 @@ fn fill(client: &mut Client, prefix: &str, count: usize) {
     client.must_ok(&format!("MSET {}", Vec::from_iter((1..=count).map(|number| format!("{prefix}{number} {number}"))).join(" ")));
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn keys_that_are_named_after_the_time_or_a_new_id_are_written_once() {
     on_all_shards(|client, shards| {
@@ -30,6 +31,7 @@ fn keys_that_are_named_after_the_time_or_a_new_id_are_written_once() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_run_that_took_a_key_for_absent_does_not_count_if_it_exists() {
     on_all_shards(|client, _| {
@@ -45,6 +47,7 @@ fn a_run_that_took_a_key_for_absent_does_not_count_if_it_exists() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn keys_that_are_named_after_random_choices_are_found() {
     on_all_shards(|client, _| {
@@ -79,6 +82,7 @@ fn keys_that_are_named_after_random_choices_are_found() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_script_that_computes_with_each_value_finds_many_keys_in_few_runs() {
     on_all_shards(|client, _| {
@@ -108,6 +112,7 @@ fn a_search_that_takes_too_long_ends_with_nothing_applied() {
     client.must_nil("GET count");
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn an_entry_that_was_taken_back_leaves_its_id_to_the_next_run() {
     on_all_shards(|client, _| {
@@ -122,6 +127,7 @@ fn an_entry_that_was_taken_back_leaves_its_id_to_the_next_run() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_script_in_a_transaction_may_need_another_key_after_it_never_did() {
     on_all_shards(|client, _| {
@@ -136,6 +142,7 @@ fn a_script_in_a_transaction_may_need_another_key_after_it_never_did() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_script_in_a_transaction_gets_another_key_however_much_it_reads() {
     on_all_shards(|client, _| {

@@ -130,21 +130,25 @@ fn must_undo_every_row(flavor: Flavor) {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn every_row_is_undone_on_redis_7() {
     must_undo_every_row(Flavor::Redis7);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn every_row_is_undone_on_redis_8() {
     must_undo_every_row(Flavor::Redis8);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn every_row_is_undone_on_valkey() {
     must_undo_every_row(Flavor::Valkey);
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn an_idempotent_entry_is_added_once_and_its_duplicate_deletes_nothing() {
     before_two(Flavor::Redis8, |client, _, foreign| {
@@ -171,6 +175,7 @@ fn a_long_stream_is_trimmed_roughly_without_a_dump() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn small_writes_to_large_values_are_undone_without_reading_them_whole() {
     let read = "XGROUP CREATE K g 0;XREADGROUP GROUP g c COUNT 9 STREAMS K >";
@@ -257,6 +262,7 @@ fn writes_are_undone_where_their_inverse_cannot_run() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_script_that_fails_leaves_none_of_the_large_values_that_it_has_deleted() {
     let script = "for n = 1, 20 do redis.call('SETRANGE', KEYS[1] .. n, 99999, 'x') end";

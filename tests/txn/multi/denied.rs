@@ -61,16 +61,19 @@ fn must_abort_on_every_way(mode: Mode, flavor: Flavor) {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn on_static_shards() {
     [Flavor::Redis7, Flavor::Redis8].into_iter().for_each(|flavor| must_abort_on_every_way(Mode::Static, flavor));
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn in_a_cluster() {
     [Flavor::main(), Flavor::Valkey].into_iter().for_each(|flavor| must_abort_on_every_way(Mode::Cluster, flavor));
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_lone_command_over_shards_and_a_snapshot_are_aborted_too() {
     let shards = Shards::fixed(Flavor::Redis7, 2);
@@ -81,6 +84,7 @@ fn a_lone_command_over_shards_and_a_snapshot_are_aborted_too() {
     must_abort(&mut client, &[format!("GET {a}"), format!("ZRANK {b} m WITHSCORE")], "wrong number of arguments");
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn a_read_of_a_large_value_that_its_shard_refuses_is_no_error_within_a_computed_transaction() {
     let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis8, &[]), (Flavor::Redis7, &[])]);
@@ -116,6 +120,7 @@ fn a_right_counts_from_the_moment_at_which_it_changes() {
 }
 
 /// `crates/txn/src/protocol/lua/lib/rights.lua` knows these two, because only Redis 8 checks the number of arguments for a script.
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn the_servers_differ_in_the_number_of_arguments_of_two_commands_with_keys() {
     let arities = |flavor| {

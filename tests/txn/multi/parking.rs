@@ -60,6 +60,7 @@ impl Scene {
     }
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
 fn only_the_watches_of_written_keys_break() {
     for (mode, flavor) in [(Mode::Static, Flavor::Redis7), (Mode::Cluster, Flavor::Valkey), (Mode::Cluster, Flavor::Redis8)] {

@@ -137,5 +137,4 @@ async fn within<T>(end: Instant, work: impl Future<Output = T>) -> Option<T> {
 const RESOLUTION: Threshold = Threshold::from_millis(100);
 
 #[cfg(test)]
-#[cfg(feature = "paused-time")]
 mod tests;
