@@ -110,7 +110,8 @@ fn a_scan_finds_all_keys_when_two_orders_of_the_nodes_have_the_same_short_hash()
         file.display().to_string()
     });
     let options = files.each_ref().map(|file| ["--cluster-config-file", file.as_str()]);
-    let shards = Shards::mixed(Mode::Cluster, &options.each_ref().map(|options| (Flavor::main(), &options[..])));
+    // With such a file, Valkey also leaves itself out of its reply to CLUSTER SHARDS.
+    let shards = Shards::mixed(Mode::Cluster, &options.each_ref().map(|options| (Flavor::Valkey, &options[..])));
     let weft = Weft::start(&shards);
     fill(&weft);
     let here = Scan::begin(&weft);

@@ -11,7 +11,8 @@
 //! - CLUSTER SHARDS names a node's port for TLS beside the other one, and CLUSTER SLOTS the port of the kind that it was asked on.
 //! - Since Redis 7.2, CLUSTER SHARDS lists a dead primary in one shard with the replica that has replaced it. It does not say which of them
 //!   serves, and may give the dead one's slots, which are none. Redis 8 also lists no slots for a failed primary without a successor.
-//!   CLUSTER SLOTS decides in [both cases](Report::is_doubtful).
+//!   Valkey 9 leaves itself out if its `nodes.conf` has no shard ID, like that of Redis 7.0.
+//!   CLUSTER SLOTS decides in [these cases](Report::is_doubtful).
 //! - Replicas that are not online are left out of the map.
 //! - Primaries without slots are kept, because an ASK may lead there, unless they have failed or have no address. A failed one whose
 //!   replica took over stays in the cluster's memory until it comes back. It must not block commands for every shard.
@@ -94,6 +95,15 @@ impl Report {
         self.has_rival_primaries || self.covered() < usize::from(SLOT_COUNT)
     }
 
+    /// Adds those of the `owners` of slots that CLUSTER SHARDS has left out.
+    fn add_unlisted(&mut self, owners: &Self) {
+        let unlisted = owners.shards.iter().filter(|owner| !self.nodes.contains_key(&owner.primary));
+        self.shards.extend(unlisted.cloned());
+        for (id, address) in &owners.nodes {
+            self.nodes.entry(id.clone()).or_insert_with(|| address.clone());
+        }
+    }
+
     fn sorted(mut self) -> Self {
         self.shards.iter_mut().flat_map(|reported| [&mut reported.replicas, &mut reported.offline]).for_each(|ids| ids.sort_unstable());
         let first = |reported: &ReportedShard| reported.ranges.iter().map(|range| *range.start()).min().unwrap_or(u16::MAX);
@@ -126,6 +136,9 @@ pub(in crate::topology) fn from_shards(
             None => report.shards.extend(reported_shard(&nodes, ranges)),
         }
         report.nodes.extend(nodes.into_iter().map(|node| (node.id, node.address)));
+    }
+    if let Some(owners) = owners {
+        report.add_unlisted(owners);
     }
     Ok(report.sorted())
 }
