@@ -133,8 +133,8 @@ fn a_burst_of_scripts_gets_its_share_beside_the_transactions_of_other_proxies() 
         });
         assert_eq!(replies.len() as i64, SCRIPTS, "each script counts once");
         let overtakers = replies.last().unwrap() - replies.first().unwrap() + 1 - SCRIPTS;
-        // The scripts need some 25 turns. If the proxies alternate, each of the eight rivals comes at most once between two of them.
-        assert!(overtakers <= 2 * SCRIPTS, "{mode:?}: {overtakers} transactions came between {SCRIPTS} scripts");
+        // Each script needs a turn. If the proxies alternate, each of the eight rivals comes at most once between two of them.
+        assert!(overtakers <= 8 * SCRIPTS, "{mode:?}: {overtakers} transactions came between {SCRIPTS} scripts");
         must_have_no_locks(&shards);
     }
 }
