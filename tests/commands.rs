@@ -18,7 +18,7 @@ mod managing_clients;
 mod monitor;
 mod paused_writes;
 mod pipeline;
-mod pipelines;
+pub(crate) mod pipelines;
 mod protocol;
 mod pubsub;
 mod reruns;

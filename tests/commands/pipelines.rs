@@ -49,7 +49,7 @@ fn counts(keys: &[String]) -> impl Iterator<Item = String> {
     keys.iter().map(|key| format!("EVAL {COUNT} 1 {key}"))
 }
 
-pub(super) fn statistic(client: &mut Client, name: &str) -> u64 {
+pub(crate) fn statistic(client: &mut Client, name: &str) -> u64 {
     let info = client.call("INFO stats weft").text().unwrap();
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).unwrap()
 }

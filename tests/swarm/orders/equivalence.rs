@@ -8,13 +8,15 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::SystemTime;
 
+use anyhow::ensure;
 use fastrand::Rng;
 use weft_shards::ways::Optimization;
 
 use super::commands::{Command, GENERIC, LIBRARY, split_exec};
 use super::normal::{all_normal, normal};
 use super::program::{Piped, Session, shared_keys};
-use crate::support::{Administered, Client, Flavor, Mode, Process, Reply, Server, Shards, Weft, encode};
+use crate::commands::pipelines::statistic;
+use crate::support::{Administered, Client, Flavor, Mode, PATIENCE, Process, Reply, Server, Shards, Weft, encode, eventually};
 use crate::swarm::world::World;
 
 #[test]
@@ -47,25 +49,33 @@ fn must_agree(mode: Mode, own_batches: &[&str]) {
     // In a world of mixed versions only the codes of errors count. weft does not imitate each version's wording.
     let any_wording = World::named(seed, &format!("{features},Mixed"));
     let mut unreached = [&BATCHES, own_batches].concat();
+    let mut differences = Vec::new();
 
     for order in ["transactions", "all", "none"] {
         let [mut off, mut on] = ["off", "on"].map(|switch| start(&shards, order, switch));
         for (round, (clients, length, depth)) in LOADS.into_iter().cycle().take(ROUNDS).enumerate() {
             let has_conditions = rng.u8(..3) == 0;
             let world = World::named(seed, &format!("{features}{}", if has_conditions { ",Conditions" } else { "" }));
-            let sessions = Session::draw(&world, &shared_keys(&world, &mut rng), clients, length, &mut rng);
+            let sessions = Session::draw(&world, &shared_keys(&world, &mut rng), clients, length, round / LOADS.len(), &mut rng);
             let context = format!("WEFT_SEED={seed}, order {order}, round {round}");
+            println!("{context}");
+            let locking = (rng.u8(..4) == 0).then_some(&shards);
 
-            let reference = run(off.weft.address(), off.weft.process(), &sessions, depth);
-            let optimized = run(on.weft.address(), on.weft.process(), &sessions, depth);
-            compare(&sessions, [&reference, &optimized], &world, &format!("{context}, optimizations off and on"));
+            // The scheduler of pipelines has no switch. So where no plain server checks the reference, that gets one request at a time.
+            let reference_depth = if has_conditions { 1 } else { depth };
+            let reference = run(off.weft.address(), off.weft.process(), &sessions, reference_depth, locking);
+            let optimized = run(on.weft.address(), on.weft.process(), &sessions, depth, locking);
+            differences.extend(compare(&sessions, [&reference, &optimized], &world, &format!("{context}, optimizations off and on")).err());
             if !has_conditions {
-                let expected = run(plain.address(), plain.process(), &sessions, depth);
-                compare(&sessions, [&expected, &reference], &any_wording, &format!("{context}, a plain server and weft"));
+                let expected = run(plain.address(), plain.process(), &sessions, depth, None);
+                differences.extend(
+                    compare(&sessions, [&expected, &reference], &any_wording, &format!("{context}, a plain server and weft")).err(),
+                );
             }
         }
         unreached.retain(|way| on.metric(&format!("weft_ways_total{{way=\"{way}\"}}")) == 0.0);
     }
+    assert!(differences.is_empty(), "{}", String::from_iter(differences.iter().map(|difference| format!("{difference}\n"))));
     assert!(unreached.is_empty(), "no request has taken {unreached:?}");
 }
 
@@ -94,7 +104,9 @@ struct Observed {
 }
 
 /// Runs all `sessions` at once, each with `depth` requests in flight. Deletes their keys afterwards.
-fn run(address: SocketAddr, process: &Process, sessions: &[Session], depth: usize) -> Vec<Observed> {
+///
+/// With `locking`, the first requests of each client follow some that wait for a lock at these shards.
+fn run(address: SocketAddr, process: &Process, sessions: &[Session], depth: usize, mut locking: Option<&Shards>) -> Vec<Observed> {
     let mut subscriber = Client::connect(address);
     subscriber.call("PSUBSCRIBE *");
     let mut clients = Vec::from_iter(sessions.iter().map(|session| connect(address, session)));
@@ -104,6 +116,7 @@ fn run(address: SocketAddr, process: &Process, sessions: &[Session], depth: usiz
         if due.iter().all(|requests| requests.is_empty()) {
             break;
         }
+        let locked = locking.take().inspect(|shards| wait_for_lock(shards, address, &mut clients));
         // When the process resumes, it finds the requests of all clients at once, however fast this machine is.
         process.pause();
         for (at, client) in clients.iter_mut().enumerate() {
@@ -111,9 +124,15 @@ fn run(address: SocketAddr, process: &Process, sessions: &[Session], depth: usiz
             client.send_raw(Vec::from_iter(commands.flat_map(|command| encode(&words(&command, &sessions[at])[..]))));
         }
         process.resume();
+        if let Some(shards) = locked {
+            shards.unlock(LOCKED, OWNER);
+            assert!(clients.iter_mut().all(|client| (0..LOCKED_WRITES).all(|_| client.receive() == Reply::Integer(0))));
+        }
         for (at, client) in clients.iter_mut().enumerate() {
             for request in due[at] {
-                let mut replies = Vec::from_iter(commands_of(request).iter().map(|_| client.receive()));
+                let replies = Result::<Vec<_>, _>::from_iter(commands_of(request).iter().map(|_| client.try_receive()));
+                let count = observed[at].replies.len() + 1;
+                let mut replies = replies.unwrap_or_else(|error| panic!("{address}: {error}, after\n{}", shown(&sessions[at], count)));
                 observed[at].replies.extend(replies.pop());
             }
         }
@@ -130,6 +149,21 @@ fn run(address: SocketAddr, process: &Process, sessions: &[Session], depth: usiz
     assert!(deletions.iter().all(|_| matches!(reader.receive(), Reply::Integer(_))));
     observed
 }
+
+/// Locks a key, and returns when the weft at `address` waits for it. Each client has sent [`LOCKED_WRITES`] writes of that key.
+fn wait_for_lock(shards: &Shards, address: SocketAddr, clients: &mut [Client]) {
+    let mut observer = Client::connect(address);
+    let before = statistic(&mut observer, "lock_waits");
+    shards.lock(LOCKED, OWNER, u64::MAX / 2);
+    for client in clients {
+        client.send_raw(encode(&["DEL", LOCKED]).repeat(LOCKED_WRITES));
+    }
+    eventually(PATIENCE, "a write waits", || statistic(&mut observer, "lock_waits") > before);
+}
+
+const LOCKED: &str = "locked";
+const LOCKED_WRITES: usize = 4;
+const OWNER: &str = "1-1-1-1";
 
 fn connect(address: SocketAddr, session: &Session) -> Client {
     let mut client = if session.resp3 { Client::connect_resp3(address) } else { Client::connect(address) };
@@ -162,7 +196,7 @@ fn read_data(reader: &mut Client, session: &Session) -> Vec<(Command, Reply)> {
 }
 
 /// Checks that two `runs` of `sessions` agree, in the normal form of `world`.
-fn compare(sessions: &[Session], runs: [&[Observed]; 2], world: &World, context: &str) {
+fn compare(sessions: &[Session], runs: [&[Observed]; 2], world: &World, context: &str) -> anyhow::Result<()> {
     let now = SystemTime::now();
     for (at, session) in sessions.iter().enumerate() {
         let runs = runs.map(|run| &run[at]);
@@ -172,14 +206,21 @@ fn compare(sessions: &[Session], runs: [&[Observed]; 2], world: &World, context:
                 (Piped::Transaction(commands), Reply::Array(replies)) => all_normal(split_exec(commands).0, replies, world, now),
                 (Piped::Transaction(_), refusal) => normal(&Command::of("EXEC"), refusal, world, now),
             });
-            assert_eq!(left, right, "{context}: the last reply of\n{}", shown(session, number + 1));
+            ensure!(left == right, "{context}: {left:?} and {right:?} are the last replies of\n{}", shown(session, number + 1));
         }
         for (number, (read, _)) in runs[0].data.iter().enumerate() {
             let [left, right] = runs.map(|run| normal(read, run.data[number].1.clone(), world, now));
-            assert_eq!(left, right, "{context}: {} after\n{}", line(read, session), shown(session, usize::MAX));
+            ensure!(
+                left == right,
+                "{context}: {left:?} and {right:?} answer {} after\n{}",
+                line(read, session),
+                shown(session, usize::MAX)
+            );
         }
-        assert_eq!(runs[0].messages, runs[1].messages, "{context}: the messages of\n{}", shown(session, usize::MAX));
+        let [left, right] = runs.map(|run| &run.messages);
+        ensure!(left == right, "{context}: {left:?} and {right:?} are the messages of\n{}", shown(session, usize::MAX));
     }
+    Ok(())
 }
 
 /// The commands of `request` on the wire.

@@ -24,10 +24,19 @@ pub(in crate::swarm::orders) fn shared_keys(world: &World, rng: &mut Rng) -> Vec
 
 impl Session {
     /// Draws `count` sessions of `length` requests. All have the same few ingredients, because only similar requests form batches.
-    pub(in crate::swarm::orders) fn draw(world: &World, shared: &[Vec<u8>], count: usize, length: usize, rng: &mut Rng) -> Vec<Self> {
+    /// `turn` chooses one of these, so that each gets its share whatever the seed.
+    pub(in crate::swarm::orders) fn draw(
+        world: &World,
+        shared: &[Vec<u8>],
+        count: usize,
+        length: usize,
+        turn: usize,
+        rng: &mut Rng,
+    ) -> Vec<Self> {
         let menu = Menu::new(world, [].into());
-        let variety = rng.choice([1, 1, 2, 3, INGREDIENTS.len()]).unwrap();
-        let ingredients = rng.choose_multiple(INGREDIENTS, variety);
+        let variety = rng.choice([0, 0, 1, 2, INGREDIENTS.len()]).unwrap();
+        let mut ingredients = rng.choose_multiple(INGREDIENTS, variety);
+        ingredients.push(INGREDIENTS[turn % INGREDIENTS.len()]);
         let transaction_percent = rng.choice([0, 30, 70]).unwrap();
         let mut sessions = Vec::new();
         for number in 0..count {
@@ -55,6 +64,8 @@ enum Ingredient {
     Read,
     ReadAcrossShards,
     SharedWrite,
+    /// A write across shards for whose keys all sessions compete.
+    ContendedWrite,
     Keyless,
     Message,
     ScriptWithMessage,
@@ -99,6 +110,7 @@ impl Writer<'_> {
             Ingredient::Read => self.fill("TYPE K"),
             Ingredient::ReadAcrossShards => self.fill("EXISTS K*"),
             Ingredient::SharedWrite => Command::of(&format!("SADD _{shared} {}-{}", self.number, self.rng.u64(..))),
+            Ingredient::ContendedWrite => self.fill("MSET K V a 1 b 1 c 1"),
             Ingredient::Keyless => self.fill("ECHO V"),
             Ingredient::Message => self.message(),
             Ingredient::ScriptWithMessage => Command::legible_script(vec![self.fill("DEL K"), self.message()], Keys::MAX),
@@ -124,18 +136,20 @@ fn is_repeatable(command: &Command) -> bool {
     !command.words.contains(&"*".into()) && !command.hides_keys()
 }
 
-const INGREDIENTS: [Ingredient; 11] = [
-    Ingredient::Template,
-    Ingredient::Template,
+/// Templates come several times, because they are the most varied.
+const INGREDIENTS: [Ingredient; 12] = [
     Ingredient::Template,
     Ingredient::Read,
     Ingredient::ReadAcrossShards,
     Ingredient::SharedWrite,
+    Ingredient::ContendedWrite,
     Ingredient::Keyless,
     Ingredient::Message,
     Ingredient::ScriptWithMessage,
     Ingredient::ScriptWithTime,
     Ingredient::FailingScript,
+    Ingredient::Template,
+    Ingredient::Template,
 ];
 
 const OWN: usize = 6;
