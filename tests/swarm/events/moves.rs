@@ -22,7 +22,7 @@ impl Conductor<'_, '_> {
         let outermost = usize::from(if self.rng.u8(..4) > 0 { ranges[0] } else { ranges[ranges.len() - 1] });
         let slot = self.pick_busy_slot().filter(|_| self.rng.u8(..4) > 0).or_else(|| Slot::all().nth(outermost)).expect("a slot");
         let source = self.rig.servers.owner(slot);
-        let reads_its_values = |target: &usize| *target != source && [Flavor::main(), flavors[*target]].contains(&flavors[source]);
+        let reads_its_values = |target: &usize| *target != source && [Flavor::Redis7, flavors[*target]].contains(&flavors[source]);
         let Some(target) = self.rng.choice((0..flavors.len()).filter(reads_its_values).collect::<Vec<_>>()) else { return Ok(()) };
         self.note(&format!("slot {slot} goes from shard {source} to shard {target}"));
         moved.push(slot);
