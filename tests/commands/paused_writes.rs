@@ -31,7 +31,6 @@ fn scripts_without_writes_pass_a_pause_of_weft() {
     }
 }
 
-#[cfg_attr(not(feature = "all-tests"), ignore = "needs a quiet machine")]
 #[test]
 fn a_read_that_waits_for_a_handshake_opens_no_second_connection() {
     let shards = Shards::fixed(Flavor::main(), 1);

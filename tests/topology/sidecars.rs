@@ -82,8 +82,7 @@ fn of_wefts_that_come_together_one_sends_the_scripts_and_another_if_that_one_sta
     for (stalls, reply_timeout_ms) in [(false, 60_000), (true, 2000)] {
         let shards = Shards::fixed(Flavor::main(), 1);
         let (server, wire) = (&shards.servers()[0], FaultProxy::start(shards.servers()[0].address()));
-        // The first weft begins to serve only when its wait for the held connection has timed out.
-        let setup = || Weft::setup(&shards).set("workers", 1).set("upstream.connect_timeout_ms", 1000);
+        let setup = || Weft::setup(&shards).set("workers", 1);
         wire.set(Way::Requests, Script::ALL[0].text(), Fault::Hold);
         let first = setup().set("upstream.reply_timeout_ms", 60_000).through(&wire, server).start();
         wire.must_spring();

@@ -24,8 +24,6 @@ use weft_redis::resp::Request;
 use super::framed::FramedStream;
 use super::link::{Link, greet};
 
-use crate::threshold::Threshold;
-
 /// What is known of one server.
 #[derive(Default)]
 pub(in crate::upstream) struct Pulse {
@@ -95,7 +93,7 @@ impl Pulse {
         self.handshakes.borrow_mut().push(Rc::downgrade(&start));
         let answered = timeout(if self.is_given_up.get() { limit } else { limit * MUTE_FACTOR }, handshake).await;
         self.is_given_up.set(answered.is_err());
-        if start.elapsed() > SLOW_HANDSHAKE.duration() {
+        if start.elapsed() > SLOW_HANDSHAKE {
             self.crowded_until.set(Some(Instant::now() + (2 * start.elapsed()).min(limit)));
         }
         answered?
@@ -109,8 +107,7 @@ impl Pulse {
 
     /// Whether a handshake is slow, or was slow or failed just now. After a restart, that is because all proxies connect at once.
     pub(in crate::upstream) fn is_crowded(&self) -> bool {
-        let is_waiting =
-            self.handshakes.borrow().iter().find_map(Weak::upgrade).is_some_and(|start| start.elapsed() > SLOW_HANDSHAKE.duration());
+        let is_waiting = self.handshakes.borrow().iter().find_map(Weak::upgrade).is_some_and(|start| start.elapsed() > SLOW_HANDSHAKE);
         is_waiting || self.crowded_until.get().is_some_and(|until| Instant::now() < until)
     }
 }
@@ -147,8 +144,9 @@ async fn ask(link: &Link) -> State {
     }
 }
 
-/// A server in the same network that has time answers sooner, with TLS too.
-const SLOW_HANDSHAKE: Threshold = Threshold::from_millis(50);
+/// A server in the same network that has time answers sooner, with TLS too. This is no `Threshold`, because a longer time would
+/// let a waiting read open a second connection.
+const SLOW_HANDSHAKE: Duration = Duration::from_millis(50);
 
 /// How many times the reply time-out a connection is kept if the server is completely silent.
 const MUTE_FACTOR: u32 = 3;
