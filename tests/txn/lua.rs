@@ -458,7 +458,9 @@ fn in_a_cluster_every_key_of_every_step_lies_in_one_slot() {
     on_each(|mut shard| {
         let slot = Slot::of(b"{a}");
         let program = if shard.run("INFO server").windows(6).any(|window| window == b"valkey") { Flavor::Valkey } else { Flavor::main() };
-        shard.server = Server::start(program, &["--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"]);
+        let bus = crate::support::free_port().to_string();
+        shard.server =
+            Server::start(program, &["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-require-full-coverage", "no"]);
         shard.reconnect();
         shard.must(&format!("CLUSTER ADDSLOTS {slot}"), "+OK\r\n");
         crate::support::eventually(crate::support::PATIENCE, "the cluster is up", || shard.run("SET {a} 1") == "+OK\r\n");
