@@ -389,7 +389,7 @@ fn an_error_near_a_character_that_misleads_names_it() {
 #[test]
 fn a_password_may_be_a_variable_and_check_names_it() {
     let read = |text: &str| Config::parse(&format!("{SHARDS}{text}\n"), "proxy.yaml");
-    let config = read("password: ${PATH}\nlisten: ${PATH}").unwrap_err().to_string();
+    let config = read("password: ${PATH}\nlisten: ${CARGO_PKG_NAME}").unwrap_err().to_string();
     assert!(config.contains("listen: not an address"), "{config}");
     let config = read("password: ${PATH}").unwrap();
     assert!(config.listen.credentials.admit(std::env::var("PATH").unwrap().as_bytes()));
