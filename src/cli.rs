@@ -18,10 +18,10 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::SignalKind;
-use weft_shards::config::{
+use weft_routing::slot_map::Mode;
+use weft_settings::config::{
     Config, ConfigError, LogConfig, LogFormat, LogLevel, Options, Running, TopologyConfig, UPSTREAM_VARIABLE, variables,
 };
-use weft_shards::topology::Mode;
 
 pub use self::help::suggest_option;
 pub use self::passwords::{hide_passwords, without_passwords};
@@ -189,7 +189,7 @@ impl Cli {
             return Err(ConfigError::new(origin, None, "hand_over", "--take-over needs it".to_owned(), remedy).into());
         }
         let forced = std::env::var("WEFT_WAYS").unwrap_or_default();
-        weft_shards::ways::force(&forced)
+        weft_settings::ways::force(&forced)
             .map_err(|entry| anyhow::anyhow!("WEFT_WAYS: `{entry}` does not switch an optimization on or off"))?;
         Ok(set_log_level)
     }
@@ -210,7 +210,7 @@ fn accept_strays(config: &mut Config) {
 }
 
 fn address(text: &str) -> Result<SocketAddr, &'static str> {
-    weft_shards::config::socket_address(text).ok_or("write a port, or an address such as 127.0.0.1:6380")
+    weft_settings::config::socket_address(text).ok_or("write a port, or an address such as 127.0.0.1:6380")
 }
 
 /// Warns about misspelt variables after `weft` alone has printed its help, because one of them may be meant as `WEFT_UPSTREAM`.

@@ -17,8 +17,8 @@ use anyhow::Context as _;
 use redis::AsyncConnectionConfig;
 use redis::aio::MultiplexedConnection;
 use weft_proxy::server::Ports;
-use weft_shards::config::{Config, Endpoint, ListenConfig, Running};
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
+use weft_settings::config::{Config, Endpoint, ListenConfig, Running};
 
 pub use shards::{ShardOptions, Shards};
 

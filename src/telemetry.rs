@@ -13,8 +13,8 @@ use tracing::level_filters::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{fmt, registry, reload};
-use weft_shards::config::{LogConfig, LogFormat, LogLevel};
-use weft_shards::metrics::FAILED_ASSERTIONS;
+use weft_metrics::FAILED_ASSERTIONS;
+use weft_settings::config::{LogConfig, LogFormat, LogLevel};
 
 use self::lines::Lines;
 

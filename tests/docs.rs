@@ -19,7 +19,7 @@ use std::sync::{Mutex, PoisonError};
 use clap::Parser as _;
 use weft::cli::Cli;
 use weft_redis::command::{self, CommandSpec, Handling, SplitKind, Survey};
-use weft_shards::config::Config;
+use weft_settings::config::Config;
 
 #[test]
 fn its_table_of_commands_is_the_command_table() {
@@ -32,7 +32,7 @@ fn its_advice_is_what_weft_prints() {
     let shop = std::process::Command::new(path("benches/advise/speed.py")).args(["--lines", "20000"]).output().unwrap();
     let mut log = weft_advise::Log::default();
     log.read(&shop.stdout).unwrap();
-    must_show("lines of advice", &format!("```text\n{}```\n", log.report(weft_shards::topology::Mode::Static, None).unwrap()));
+    must_show("lines of advice", &format!("```text\n{}```\n", log.report(weft_routing::slot_map::Mode::Static, None).unwrap()));
 }
 
 /// Checks that one page shows `table` between the marks named `place`. With `WEFT_WRITE_README`, writes it there.
@@ -81,7 +81,7 @@ fn its_contents_list_every_page() {
 #[test]
 fn it_has_every_optimization() {
     let page = read("docs/internals/optimizations.md");
-    for name in weft_shards::ways::Optimization::ALL.iter().map(|optimization| optimization.name()) {
+    for name in weft_settings::ways::Optimization::ALL.iter().map(|optimization| optimization.name()) {
         assert!(page.contains(&format!("| `{name}` |")), "docs/internals/optimizations.md needs a row for {name}");
     }
 }
@@ -251,7 +251,7 @@ fn sample_keys() -> BTreeSet<String> {
 
 /// Whether `name` is a key, and not a word with a colon in a comment.
 fn known(name: &str) -> bool {
-    read("crates/shards/src/config/raw.rs").contains(&format!(" {name}:")) || ["static"].contains(&name)
+    read("crates/settings/src/config/raw.rs").contains(&format!(" {name}:")) || ["static"].contains(&name)
 }
 
 /// The table of commands, in Markdown.

@@ -35,12 +35,12 @@ const FOLDERS: [&str; 4] = ["src", "crates", "tests", "benches"];
 const PURE: &[&str] = &[
     "crates/redis/",
     "crates/advise/",
-    "crates/shards/src/affinity.rs",
-    "crates/shards/src/affinity/edit.rs",
-    "crates/shards/src/node_addr.rs",
-    "crates/shards/src/ring.rs",
-    "crates/shards/src/ring/",
-    "crates/shards/src/topology/slot_map.rs",
+    "crates/settings/src/affinity.rs",
+    "crates/settings/src/affinity/edit.rs",
+    "crates/settings/src/node_addr.rs",
+    "crates/settings/src/ring.rs",
+    "crates/settings/src/ring/",
+    "crates/routing/src/slot_map.rs",
     "crates/shards/src/topology/layout/placement.rs",
     "crates/shards/src/topology/layout.rs",
     "crates/shards/src/topology/layout/location.rs",
@@ -49,10 +49,10 @@ const PURE: &[&str] = &[
     "crates/shards/src/topology/layout/sample.rs",
     "crates/shards/src/topology/layout/stored.rs",
     "crates/shards/src/topology/cluster/discovery.rs",
-    "crates/shards/src/plan.rs",
-    "crates/shards/src/plan/",
-    "crates/shards/src/route.rs",
-    "crates/shards/src/route/",
+    "crates/routing/src/plan.rs",
+    "crates/routing/src/plan/",
+    "crates/routing/src/route.rs",
+    "crates/routing/src/route/",
     "crates/txn/src/plan.rs",
     "crates/txn/src/policy.rs",
     "crates/txn/src/state.rs",
@@ -72,15 +72,13 @@ const PURE: &[&str] = &[
 /// leads to it. Between crates, the compiler enforces the layers.
 const LAYERS: &[(&str, &str)] = &[
     ("crates/redis/src/", "slot glob resp dump command acl"),
-    (
-        "crates/shards/src/",
-        "calendar encoding platform affinity node_addr ring metrics ways threshold tls config transport topology route plan upstream \
-         sampler doctor",
-    ),
+    ("crates/settings/src/", "calendar encoding platform affinity node_addr ring ways threshold tls config"),
+    ("crates/routing/src/", "digest tenure slot_map route plan"),
+    ("crates/shards/src/", "transport topology upstream sampler"),
     ("crates/ops/src/", "job listen copier fleet diagnose reshard declare_lost migrate backup"),
     (
         "crates/shards/src/topology/",
-        "digest proxy_id rights output_limit standalone::tenure slot_map layout cluster::discovery replication::report facts inquiry replication \
+        "proxy_id rights output_limit layout cluster::discovery replication::report facts inquiry replication \
          published abilities standalone replication::inquest layout::register standalone::primaries cluster layout::follower refresh",
     ),
     (
@@ -279,10 +277,10 @@ fn every_rule_can_be_broken() {
     let long = format!("//! Long.\n{}", "\n".repeat(LINES_MAX));
     let broken = [
         ("crates/redis/src/slot.rs", "use std::fmt;\n", "no `//!` header"),
-        ("crates/shards/src/route/utils.rs", "//! Things.\n", "the name says nothing"),
+        ("crates/routing/src/route/utils.rs", "//! Things.\n", "the name says nothing"),
         ("tests/long.rs", &long, "more than 800 lines"),
-        ("crates/shards/src/route/plan.rs", "//! Plans.\nuse std::time::Instant;\n", "`Instant` in a pure file"),
-        ("crates/shards/src/route/plan.rs", "//! Plans.\nuse crate::upstream::Pool;\n", "`route` may not use `upstream::Pool`"),
+        ("crates/routing/src/route/plan.rs", "//! Plans.\nuse std::time::Instant;\n", "`Instant` in a pure file"),
+        ("crates/routing/src/route/plan.rs", "//! Plans.\nuse crate::plan::Way;\n", "`route` may not use `plan::Way`"),
         ("crates/txn/src/hold/bundles.rs", "//! Locks.\nuse super::super::session;\n", "a path that climbs"),
         (
             "crates/shards/src/topology/inquiry.rs",
@@ -317,5 +315,5 @@ fn every_rule_can_be_broken() {
         assert_eq!(implemented_type(line), Some("Window"), "{line}");
     }
     let fine = "//! Fine.\n// Instant\nuse weft_redis::slot::Slot;\nstruct InstantSlot;\n#[cfg(test)]\nuse tokio::time::Instant;\n";
-    assert!(check("crates/shards/src/route/plan.rs", fine).is_empty());
+    assert!(check("crates/routing/src/route/plan.rs", fine).is_empty());
 }

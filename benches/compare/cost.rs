@@ -29,7 +29,7 @@ use std::thread;
 
 use anyhow::Context;
 use tempfile::TempDir;
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 
 use crate::args::{CostArgs, results_directory};
 use crate::cost::callgrind::Callgrind;

@@ -15,7 +15,7 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 use serde_json::{Value, json};
-use weft_shards::ways::Optimization;
+use weft_settings::ways::Optimization;
 
 use self::site::Shards;
 use self::work::{Kind, Work};
@@ -134,7 +134,7 @@ fn write(args: &WaysArgs, machine: &Machine, mut rows: Vec<Value>) -> Result<()>
 
 #[cfg(test)]
 mod tests {
-    use weft_shards::metrics::Counter;
+    use weft_metrics::Counter;
 
     use super::*;
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use weft_redis::resp::{Limits, ReplyScanner, Request, RequestDecoder};
-use weft_shards::config::{Config, Running};
+use weft_settings::config::{Config, Running};
 use weft_txn::Script;
 
 /// The running weft.

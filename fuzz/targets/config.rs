@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use weft_shards::config::Config;
+use weft_settings::config::Config;
 
 fuzz_target!(|text: &str| {
     // It may name files; none of them is to be read.

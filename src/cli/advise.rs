@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use clap::{Args, value_parser};
 use weft_advise::{Log, Report};
-use weft_shards::config::{Options, Sidecar, UPSTREAM_VARIABLE, variables};
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
+use weft_settings::config::{Options, Sidecar, UPSTREAM_VARIABLE, variables};
 
 use super::{paths, print, warn_all};
 

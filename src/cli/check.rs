@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use clap::Args;
+use weft_doctor::Report;
 use weft_ops::reshard::{Order, Pace};
-use weft_shards::config::{ConfigError, Running, Sidecar, TopologyConfig};
-use weft_shards::doctor::{self, Report};
+use weft_settings::config::{ConfigError, Running, Sidecar, TopologyConfig};
 
 use super::source::{Origin, Source, for_command};
 use super::{accept_strays, paths, print, warn};
@@ -32,7 +32,7 @@ pub(super) struct CheckArgs {
 impl CheckArgs {
     pub(super) fn run(&self) -> Result<()> {
         if let Some(file) = &self.import {
-            return print(&weft_shards::config::import(file, self.pool.as_deref())?);
+            return print(&weft_settings::config::import(file, self.pool.as_deref())?);
         }
         let origin = self.source.origin()?;
         let mut config = match (origin.load(), &origin) {
@@ -66,7 +66,7 @@ impl CheckArgs {
             return print(&config.to_string());
         }
         match &config.topology {
-            TopologyConfig::Cluster(_) => show(&doctor::examine(config)?, origin, false),
+            TopologyConfig::Cluster(_) => show(&weft_doctor::examine(config)?, origin, false),
             TopologyConfig::Static(_) => weft_ops::reshard::run(config, Order::Check, Pace::default()),
         }
     }

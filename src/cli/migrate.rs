@@ -3,9 +3,9 @@
 use clap::{ArgGroup, Args, value_parser};
 use weft_ops::Reading;
 use weft_ops::migrate::{ACCEPTABLE, Order, Target, Terms};
-use weft_shards::affinity::{Edit, Entry};
-use weft_shards::config::{Config, StaticShard};
-use weft_shards::node_addr::NodeAddr;
+use weft_settings::affinity::{Edit, Entry};
+use weft_settings::config::{Config, StaticShard};
+use weft_settings::node_addr::NodeAddr;
 
 use super::reshard::shard;
 use super::source::Source;

@@ -2,9 +2,9 @@
 
 use clap::{ArgGroup, Args, value_parser};
 use weft_ops::reshard::{Order, Pace};
-use weft_shards::affinity::{Edit, Entry};
-use weft_shards::config::{Config, SentinelConfig, StaticShard, TopologyConfig};
-use weft_shards::node_addr::NodeAddr;
+use weft_settings::affinity::{Edit, Entry};
+use weft_settings::config::{Config, SentinelConfig, StaticShard, TopologyConfig};
+use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::layout::Change;
 
 use super::source::Source;

@@ -7,8 +7,8 @@ use anyhow::{Result, anyhow, bail};
 use clap::Args;
 use futures::future::select_ok;
 use tokio::runtime::Builder;
-use weft_shards::config::{Config, ConfigError, Options, Running, Sidecar, UPSTREAM_VARIABLE, UpstreamConfig, variables};
-use weft_shards::node_addr::NodeAddr;
+use weft_settings::config::{Config, ConfigError, Options, Running, Sidecar, UPSTREAM_VARIABLE, UpstreamConfig, variables};
+use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::{AskError, Disagreement, UnfitShards, introduce};
 
 use super::{paths, warn, warn_all};

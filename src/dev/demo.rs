@@ -7,8 +7,8 @@ use anyhow::{Context as _, ensure};
 use redis::aio::MultiplexedConnection;
 use tokio::time::Instant;
 use weft_redis::slot::Slot;
-use weft_shards::node_addr::NodeAddr;
-use weft_shards::topology::share;
+use weft_routing::slot_map::share;
+use weft_settings::node_addr::NodeAddr;
 
 use super::connect;
 use super::shards::Shards;
@@ -123,7 +123,7 @@ const OPENING_BALANCE: i64 = 100;
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
-    use weft_shards::topology::Mode;
+    use weft_routing::slot_map::Mode;
 
     use super::*;
     use crate::dev::shards::tests::must_start;

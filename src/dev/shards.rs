@@ -9,9 +9,9 @@ use redis::aio::MultiplexedConnection;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 use weft_redis::slot::SLOT_COUNT;
-use weft_shards::config::{ClusterConfig, StaticConfig, StaticShard, TopologyConfig};
-use weft_shards::node_addr::NodeAddr;
-use weft_shards::topology::{Mode, share};
+use weft_routing::slot_map::{Mode, share};
+use weft_settings::config::{ClusterConfig, StaticConfig, StaticShard, TopologyConfig};
+use weft_settings::node_addr::NodeAddr;
 
 use super::locate;
 use super::process::Process;

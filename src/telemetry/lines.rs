@@ -10,8 +10,8 @@ use std::time::Instant;
 
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
-use weft_shards::config::LogFormat;
-use weft_shards::metrics::Seldom;
+use weft_metrics::Seldom;
+use weft_settings::config::LogFormat;
 
 /// Where log lines go.
 pub(super) struct Lines {
@@ -85,7 +85,7 @@ impl<'a> MakeWriter<'a> for Lines {
 
     /// Warnings and errors may repeat without an end. Those about the configuration answer an operator, each time.
     fn make_writer_for(&'a self, meta: &Metadata<'_>) -> Line<'a> {
-        let is_answer = meta.target().starts_with("weft_shards::config");
+        let is_answer = meta.target().starts_with("weft_settings::config");
         Line { lines: self, is_limited: *meta.level() <= Level::WARN && !is_answer }
     }
 }

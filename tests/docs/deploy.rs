@@ -7,7 +7,7 @@ use std::process::Command;
 use clap::{CommandFactory as _, Parser as _};
 use clap_complete::Shell;
 use weft::cli::Cli;
-use weft_shards::config::Config;
+use weft_settings::config::Config;
 
 #[test]
 fn the_configuration_beside_the_compose_file_is_valid() {

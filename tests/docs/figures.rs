@@ -136,7 +136,7 @@ fn its_capacities_are_those_on_record() {
 fn its_gains_are_those_on_record() {
     let record = Record::read("ways");
     let mut lines = Vec::new();
-    for name in weft_shards::ways::Optimization::ALL.iter().map(|optimization| optimization.name()) {
+    for name in weft_settings::ways::Optimization::ALL.iter().map(|optimization| optimization.name()) {
         let rows = Vec::from_iter(record.rows().filter(|row| row["optimization"] == name));
         assert!(!rows.is_empty(), "{name} is not measured: make bench-ways ARGS='--only {name}'");
         for row in rows {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::{Arg, Command, CommandFactory as _};
 use weft::cli::Cli;
-use weft_shards::doctor::problems::{self, Problem};
+use weft_doctor::problems::{self, Problem};
 
 use super::{must_show, read};
 use crate::support::{Administered, Authority, Flavor, Mode, Shards, Weft, reserved_port};

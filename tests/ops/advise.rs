@@ -15,7 +15,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use weft_advise::{Log, Report, ScriptCalls};
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 
 use crate::support::{Flavor, Operator, PATIENCE, Server, Shards, Weft, binary, eventually, without_test_variables};
 

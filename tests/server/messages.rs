@@ -4,7 +4,7 @@ use std::fs;
 
 use clap::{CommandFactory as _, Parser as _};
 use weft::cli::Cli;
-use weft_shards::calendar::date_time;
+use weft_settings::calendar::date_time;
 
 use crate::support::{Authority, Client, Flavor, Operator, PATIENCE, Reply, Shards, Weft, eventually_some, reserved_port};
 

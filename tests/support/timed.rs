@@ -1,6 +1,6 @@
 //! Keeps a busy machine from changing the way that weft takes.
 //!
-//! weft takes a server for slow after tens of milliseconds (`crates/shards/src/threshold.rs`), and any process may wait that long for a core. So the
+//! weft takes a server for slow after tens of milliseconds (`crates/settings/src/threshold.rs`), and any process may wait that long for a core. So the
 //! wefts of a test get patient thresholds. The *timed* tests are about the thresholds, and keep the usual ones. `tests/timed.txt` lists
 //! them, and `tests/run.sh` runs them when all others have ended.
 //!

@@ -366,7 +366,7 @@ pub(crate) fn earlier() -> PathBuf {
 /// Keeps weft from inheriting the variables of the test run itself, such as `WEFT_PROGRAM`. It would warn about each.
 pub(crate) fn without_test_variables(command: &mut Command) -> &mut Command {
     for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
-        if name.starts_with("WEFT_") && !weft_shards::config::variables::TEST_SWITCHES.contains(&name.as_str()) {
+        if name.starts_with("WEFT_") && !weft_settings::config::variables::TEST_SWITCHES.contains(&name.as_str()) {
             command.env_remove(name);
         }
     }

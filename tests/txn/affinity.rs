@@ -10,7 +10,7 @@ mod search;
 mod undo;
 mod whole;
 
-use weft_shards::affinity::Affinity;
+use weft_settings::affinity::Affinity;
 
 use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft};
 

@@ -9,9 +9,9 @@ use bytes::BytesMut;
 use weft_redis::command;
 use weft_redis::resp::{Limits, ReplyScanner, Request, RequestDecoder};
 use weft_redis::slot::SLOT_COUNT;
-use weft_shards::node_addr::NodeAddr;
-use weft_shards::route::{Route, route as find_place};
-use weft_shards::topology::{Mode, Shard, SlotMap};
+use weft_routing::route::{Route, route as find_place};
+use weft_routing::slot_map::{Mode, Shard, SlotMap};
+use weft_settings::node_addr::NodeAddr;
 
 use crate::cost::callgrind::{Callgrind, instructions};
 use crate::cost::{CHILD_ARGUMENT, SUBJECTS, Work};

@@ -6,7 +6,7 @@ use std::collections::hash_map::Entry;
 use anyhow::ensure;
 use redis::Value;
 use weft_redis::slot::{SLOT_COUNT, Slot};
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 
 use crate::cost::callgrind::Callgrind;
 use crate::cost::served::Stage;

@@ -16,10 +16,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 
 use crate::client::Client;
-use crate::cluster;
 use crate::cost::callgrind::{Callgrind, instructions};
 use crate::cost::relay::{self, Process, Turn, wait_until_asleep};
 use crate::cost::traffic::Traffic;
@@ -29,9 +28,9 @@ use crate::load::script::Script;
 use crate::operation::Operation;
 use crate::probe::must_succeed;
 use crate::process::{Server, free_address};
-use crate::records;
 use crate::target::{self, Site};
 use crate::workload::Workload;
+use crate::{cluster, records};
 
 pub(super) const KEYS: u32 = 100;
 const VALUE_BYTES: usize = 64;

@@ -13,7 +13,7 @@ use std::{fs, thread};
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 
 use crate::client::Client;
 use crate::cost::callgrind::{Callgrind, total};

@@ -8,7 +8,7 @@ use anyhow::Context;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use weft::dev::{ShardOptions, Shards};
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 
 use crate::client::Client;
 use crate::process::{Server, free_address};

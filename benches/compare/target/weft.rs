@@ -60,7 +60,7 @@ mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
     use std::path::Path;
 
-    use weft_shards::config::{Config, Isolation, TopologyConfig};
+    use weft_settings::config::{Config, Isolation, TopologyConfig};
 
     use super::*;
 

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use weft_redis::command::{self, Access, CommandSpec, Handling, KeyRef, Keys};
 use weft_redis::resp::Request;
-use weft_shards::config::{MultiKey, MultiKeys};
-use weft_shards::plan::{Pending, Plan, Planner, Way};
-use weft_shards::topology::{Mode, NodeAddr, Shard, SlotMap, share};
+use weft_routing::plan::{Pending, Plan, Planner, Way};
+use weft_routing::slot_map::{Mode, Shard, SlotMap, share};
+use weft_settings::config::{MultiKey, MultiKeys};
+use weft_settings::node_addr::NodeAddr;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Call {

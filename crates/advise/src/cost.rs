@@ -8,7 +8,7 @@ mod counts;
 
 use std::ops::{Add, AddAssign, Mul};
 
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 
 use crate::call::{Burst, Call, Kind};
 

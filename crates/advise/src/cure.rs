@@ -3,7 +3,7 @@
 //! All forecasts here are for the average placement, so that keys which meet by chance neither hide a remedy nor suggest one.
 
 use foldhash::HashSet;
-use weft_shards::affinity::{Edit, Rule};
+use weft_settings::affinity::{Edit, Rule};
 
 use crate::call::Kind;
 use crate::crowding::Crowding;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use weft_redis::command::{self, CommandSpec, Handling, KeyError, Keys, Scope};
 use weft_redis::slot::hash_tag;
-use weft_shards::route::is_internal;
-use weft_shards::topology::Mode;
+use weft_routing::route::is_internal;
+use weft_routing::slot_map::Mode;
 
 use crate::call::{keys_of, printable};
 use crate::line::Line;

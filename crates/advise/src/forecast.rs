@@ -5,9 +5,9 @@
 
 use foldhash::HashMap;
 use weft_redis::slot::hash_tag;
-use weft_shards::affinity::{Affinity, Rule};
-use weft_shards::route::{Place, are_several};
-use weft_shards::topology::{Mode, SlotMap};
+use weft_routing::route::{Place, are_several};
+use weft_routing::slot_map::{Mode, SlotMap};
+use weft_settings::affinity::{Affinity, Rule};
 
 use crate::call::{Kind, even_map};
 use crate::cost::{Costs, Cpu, Span};

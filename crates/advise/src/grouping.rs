@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_redis::slot::tagged;
-use weft_shards::affinity::{Affinity, PRESETS, Rule};
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
+use weft_settings::affinity::{Affinity, PRESETS, Rule};
 
 use crate::forecast::{Forecast, distinct};
 use crate::pattern::{ID, ends_word};

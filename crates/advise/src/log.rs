@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use weft_redis::command;
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 
 use crate::call::keys_of;
 use crate::line::{self, Line};

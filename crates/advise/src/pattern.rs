@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use foldhash::{HashMap, HashSet};
 use weft_redis::slot::hash_tag;
-use weft_shards::affinity::PRESETS;
+use weft_settings::affinity::PRESETS;
 
 #[derive(Clone, Default)]
 pub(super) struct Pattern {

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use weft_shards::affinity::yaml;
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
+use weft_settings::affinity::yaml;
 
 use crate::call::Kind;
 use crate::caveats::notes;

@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 
 use foldhash::HashSet;
-use weft_shards::affinity::{Entry, Rule};
+use weft_settings::affinity::{Entry, Rule};
 
 use crate::forecast::distinct;
 use crate::pattern::{ID, ends_field, ends_word, is_generated};

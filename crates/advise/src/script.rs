@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::LazyLock;
 
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 
 use crate::call::{Call, Key, Kind};
 use crate::cost::MEASURED_SHARDS;

@@ -1,6 +1,6 @@
 //! What is known about the origin of a log, apart from its lines.
 
-use weft_shards::affinity::Rule;
+use weft_settings::affinity::Rule;
 
 /// The server that was heard. The default describes a saved log, whose server is unknown.
 #[derive(Debug, Default)]

@@ -1,7 +1,7 @@
 //! Chooses between weft, one server and a plain cluster. A choice must first be able to run the requests, and then share their load.
 
 use serde::Serialize;
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 
 use crate::call::Kind;
 use crate::cure::{Cure, Remedy};

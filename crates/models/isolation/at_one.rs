@@ -1,15 +1,16 @@
 //! EXEC of a client that watches keys, if one participant has all its keys: `crates/txn/src/exec/at_one.rs`.
 
+use weft_settings::affinity::Affinity;
+use weft_txn::protocol::guarded::{self, Answer};
+use weft_txn::protocol::protect::After;
+use weft_txn::protocol::watch::{Conditional, Safeguard};
+
 use super::client::LEASED;
 use super::exec::{End, Stage, frame, terms};
 use super::renewal::Renewing;
 use super::transaction::value;
 use super::world::{World, place};
 use super::{Mutant, Scenario};
-use weft_shards::affinity::Affinity;
-use weft_txn::protocol::guarded::{self, Answer};
-use weft_txn::protocol::protect::After;
-use weft_txn::protocol::watch::{Conditional, Safeguard};
 
 impl World {
     /// Sends the script in MULTI and EXEC on the watching connection, which uses up the watch.

@@ -8,22 +8,21 @@
 
 use std::collections::BTreeMap;
 
+use weft_redis::resp::{Proto, Request};
+use weft_routing::route::Routed;
+use weft_settings::affinity::Affinity;
+use weft_txn::protocol::path::{Batcher, Duty, InFlight, Path, Pipelined, Verdict};
+use weft_txn::protocol::snapshot::{Found, Snapshot};
+use weft_txn::protocol::watch::WatchStep;
+use weft_txn::protocol::{Batch, LockKeys, guarded};
+use weft_txn::{Attempt, ExecError, Look, guarded_answer, native_replies, native_transaction};
+
 use super::exec::{Stage, frame};
 use super::renewal::Renewing;
 use super::transaction::{value, values};
 use super::window::Window;
 use super::world::{BEHIND, World, home, routed, share};
 use super::{IN_VAIN, Key, Mutant, Op, Scenario};
-use weft_redis::resp::{Proto, Request};
-use weft_shards::affinity::Affinity;
-use weft_shards::route::Routed;
-use weft_txn::Attempt;
-use weft_txn::ExecError;
-use weft_txn::protocol::path::{Batcher, Duty, InFlight, Path, Pipelined, Verdict};
-use weft_txn::protocol::snapshot::{Found, Snapshot};
-use weft_txn::protocol::watch::WatchStep;
-use weft_txn::protocol::{Batch, LockKeys, guarded};
-use weft_txn::{Look, guarded_answer, native_replies, native_transaction};
 
 /// How far a client is in its program.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -1,14 +1,15 @@
 //! Worlds with conditions on EXEC. A transaction that runs has read the values that it demands. One that gets nil has read another value.
 
-use super::server::Server;
-use super::world::{home, participant, place, routed};
-use super::*;
 use weft_redis::command::Test;
 use weft_redis::resp::Proto;
-use weft_shards::affinity::Affinity;
+use weft_settings::affinity::Affinity;
 use weft_txn::protocol::condition::RevivalLimits;
 use weft_txn::protocol::part::Part;
 use weft_txn::protocol::{Batch, Condition, Unmet};
+
+use super::server::Server;
+use super::world::{home, participant, place, routed};
+use super::*;
 
 impl Op {
     pub(super) fn unchanged(&self) -> &'static [Key] {

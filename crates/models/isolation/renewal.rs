@@ -6,17 +6,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use weft_settings::affinity::Affinity;
+use weft_txn::protocol::TxnId;
+use weft_txn::protocol::hold::Taking;
+use weft_txn::protocol::renewal::{Call, Renewal};
+use weft_txn::protocol::watch::Fate;
 
 use super::client::{LEASED, SHARED};
 use super::exec::{End, Stage, frame};
 use super::transaction::{AT_ONCE, Sent};
 use super::world::{World, home, tid};
 use super::{Mutant, Scenario};
-use weft_shards::affinity::Affinity;
-use weft_txn::protocol::TxnId;
-use weft_txn::protocol::hold::Taking;
-use weft_txn::protocol::renewal::{Call, Renewal};
-use weft_txn::protocol::watch::Fate;
 
 /// How far the watch of a client at one server is renewed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

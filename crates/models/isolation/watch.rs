@@ -1,11 +1,12 @@
 //! Drives WATCH. `exec` and `at_one` model what EXEC does with it.
 
+use weft_settings::affinity::Affinity;
+use weft_txn::protocol::watch::WatchStep;
+
 use super::client::{Course, LEASED, SHARED, plain_read};
 use super::exec::frame;
 use super::world::{World, home, place};
 use super::{Key, Mutant, Op, Scenario};
-use weft_shards::affinity::Affinity;
-use weft_txn::protocol::watch::WatchStep;
 
 impl World {
     /// Begins to watch those of `keys` that `server` has.

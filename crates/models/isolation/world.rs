@@ -3,19 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use weft_redis::command::{self, Keys};
+use weft_redis::resp::{Proto, Request};
+use weft_routing::route::{Place, Routed};
+use weft_routing::slot_map::ShardId;
+use weft_settings::affinity::Affinity;
+use weft_txn::protocol::{Batch, KeyLock, LockMode, Participant, State, TxnId, part};
+use weft_txn::state::Resolver;
+
 use super::client::{Client, server_of};
 use super::history::{Entry, History};
 use super::pool::Pool;
 use super::server::Server;
 use super::transaction::{Sent, Transaction, entry};
 use super::{A, B, C, IN_VAIN, Key, Op, Scenario};
-use weft_redis::command::{self, Keys};
-use weft_redis::resp::{Proto, Request};
-use weft_shards::affinity::Affinity;
-use weft_shards::route::{Place, Routed};
-use weft_shards::topology::ShardId;
-use weft_txn::protocol::{Batch, KeyLock, LockMode, Participant, State, TxnId, part};
-use weft_txn::state::Resolver;
 
 /// The state of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -6,8 +6,8 @@ use std::sync::{Mutex, OnceLock};
 use std::{fmt, ptr};
 
 use weft_redis::slot::SLOT_COUNT;
-use weft_shards::config::{StaticConfig, StaticShard};
-use weft_shards::node_addr::NodeAddr;
+use weft_settings::config::{StaticConfig, StaticShard};
+use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::layout::{CLUSTER, Change, Cluster, Layout, Phase, Side};
 
 /// How the key moves. All but the first are migrations.

@@ -15,8 +15,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use weft_shards::config::Config;
-use weft_shards::doctor::find_shards;
+use weft_doctor::find_shards;
+use weft_settings::config::Config;
 use weft_shards::topology::{ServerKind, Topology, cluster_map};
 
 use self::baseline::Baseline;

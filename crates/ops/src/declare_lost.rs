@@ -10,9 +10,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::sleep;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::config::{Config, StaticConfig, TopologyConfig};
+use weft_routing::slot_map::SlotMap;
+use weft_settings::config::{Config, StaticConfig, TopologyConfig};
 use weft_shards::topology::layout::{Layout, key_text};
-use weft_shards::topology::{Register, SlotMap, Topology, connect_shard, monitored};
+use weft_shards::topology::{Register, Topology, connect_shard, monitored};
 use weft_shards::transport::{dial, dns};
 use weft_txn::{Engine, Participant, Stranded, part};
 

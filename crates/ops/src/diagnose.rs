@@ -8,8 +8,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::time::timeout;
-use weft_shards::config::Config;
-use weft_shards::doctor::{self, Finding, Report, problems};
+use weft_doctor::{Finding, Report, problems};
+use weft_settings::config::Config;
 use weft_shards::topology::Topology;
 use weft_txn::Scope;
 
@@ -25,11 +25,11 @@ pub fn run(config: &'static Config) -> io::Result<Report> {
 }
 
 async fn examine(config: &'static Config) -> Report {
-    let topology = match doctor::find_shards(config).await {
+    let topology = match weft_doctor::find_shards(config).await {
         Ok(topology) => topology,
         Err(problem) => return Report::unreachable(problem.to_string()),
     };
-    let mut report = doctor::full_report(config, &topology).await;
+    let mut report = weft_doctor::full_report(config, &topology).await;
     report = report.with(of_records(config, &topology).await);
     if let Some(admin) = config.admin {
         report = report.with(of_proxy(admin).await);
@@ -42,7 +42,7 @@ async fn of_records(config: &'static Config, topology: &Topology) -> Vec<Finding
     let prepared = engine.recovery.overview(Scope::Prepared, PREPARED_MAX, Duration::ZERO);
     let (losses, prepared) = tokio::join!(engine.recovery.losses(), prepared);
     let in_doubt = prepared.transactions.iter().filter(|transaction| transaction.lease_left_ms().is_some_and(|left| left <= 0));
-    doctor::of_transactions(losses, in_doubt.count() as u64)
+    weft_doctor::of_transactions(losses, in_doubt.count() as u64)
 }
 
 /// The problems that only the weft with the port `admin` can observe. It is no problem if no weft runs there yet.

@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use futures::future::{join_all, try_join_all};
 use redis::aio::MultiplexedConnection;
-use weft_shards::config::{Config, Renewal};
-use weft_shards::doctor::{Finding, writers_at};
-use weft_shards::metrics::Metrics;
+use weft_doctor::{Finding, writers_at};
+use weft_metrics::Metrics;
+use weft_routing::tenure::Tenure;
+use weft_settings::config::{Config, Renewal};
 use weft_shards::topology::layout::{CLUSTER, Layout, Side};
-use weft_shards::topology::{AskError, Register, ServerFacts, Tenure, Topology, connect_primary, introduce, renew_login, set_name};
+use weft_shards::topology::{AskError, Register, ServerFacts, Topology, connect_primary, introduce, renew_login, set_name};
 use weft_shards::upstream::{Handshake, Upstreams};
 use weft_txn::{Engine, TxnIds, gate};
 

@@ -13,8 +13,8 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt as _};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 use weft_advise::Log;
-use weft_shards::config::UpstreamConfig;
-use weft_shards::node_addr::NodeAddr;
+use weft_settings::config::UpstreamConfig;
+use weft_settings::node_addr::NodeAddr;
 use weft_shards::transport::dns;
 
 use self::connection::Connection;

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use tokio::time::sleep;
-use weft_shards::affinity::{self, Edit};
-use weft_shards::config::{Config, StaticConfig};
-use weft_shards::doctor::find_shards;
+use weft_doctor::find_shards;
+use weft_settings::affinity::{self, Edit};
+use weft_settings::config::{Config, StaticConfig};
 use weft_shards::topology::layout::{Layout, Migration, Phase};
 
 pub use self::checks::{ACCEPTABLE, Target};

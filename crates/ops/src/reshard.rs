@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::sleep;
-use weft_shards::affinity::{self, Rule};
-use weft_shards::config::{Config, StaticConfig, StaticShard, TopologyConfig};
-use weft_shards::doctor::Finding;
+use weft_doctor::Finding;
+use weft_settings::affinity::{self, Rule};
+use weft_settings::config::{Config, StaticConfig, StaticShard, TopologyConfig};
 use weft_shards::topology::layout::{Change, Head, KEY, Layout};
 use weft_shards::topology::{Topology, connect_shard};
 
@@ -83,7 +83,7 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
                 if matches!(order, Order::Check) {
                     check::strays(&fleet, file.accepts_strays).await?;
                     check::rules(&fleet, file.accepts_strays).await?;
-                    weft_shards::doctor::fatal(config, &fleet.topology).map_or(Ok(()), |finding| bail!("{finding}; {}", finding.remedy))?;
+                    weft_doctor::fatal(config, &fleet.topology).map_or(Ok(()), |finding| bail!("{finding}; {}", finding.remedy))?;
                 }
                 let silent: Vec<String> = fleet.topology.silent().iter().map(ToString::to_string).collect();
                 ensure!(silent.is_empty(), "no answer from {}", silent.join(", "));

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use weft_redis::command::{self, CommandSpec, Handling};
-use weft_shards::topology::{Hold, Moves};
+use weft_routing::slot_map::{Hold, Moves};
 
 use crate::window::Window;
 

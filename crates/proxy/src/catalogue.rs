@@ -3,7 +3,7 @@
 use futures::future::{join_all, select_ok};
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::topology::ShardId;
+use weft_routing::slot_map::ShardId;
 use weft_txn::Shards;
 
 /// Sends `questions` about commands to the shards. A command that none describes stays unknown.

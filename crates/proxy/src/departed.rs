@@ -21,9 +21,9 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Instant;
 
-use weft_shards::metrics::{Counter, WorkerMetrics};
-use weft_shards::threshold::Threshold;
-use weft_shards::topology::ShardId;
+use weft_metrics::{Counter, WorkerMetrics};
+use weft_routing::slot_map::ShardId;
+use weft_settings::threshold::Threshold;
 use weft_shards::upstream::{Node, Upstreams};
 
 use crate::clients::budget::Claim;

@@ -1,8 +1,8 @@
 //! The one place where an error becomes bytes for the client, and where errors are counted.
 
+use weft_metrics::WorkerMetrics;
 use weft_redis::command::{KeyError, LookupError};
 use weft_redis::resp::{ProtocolError, ReplyWriter, Request, error_reply};
-use weft_shards::metrics::WorkerMetrics;
 use weft_shards::upstream::{UpstreamError, Upstreams};
 use weft_txn::ExecError;
 

@@ -1,4 +1,4 @@
-//! Executes the [plans](weft_shards::plan) of requests with keys. An [`Executor`] borrows nothing from its session, so many requests of
+//! Executes the [plans](weft_routing::plan) of requests with keys. An [`Executor`] borrows nothing from its session, so many requests of
 //! one client can run at once.
 //!
 //! | module | contents |
@@ -20,13 +20,13 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
+use weft_metrics::WorkerMetrics;
 use weft_redis::resp::Proto;
+use weft_routing::plan::{Pending, Plan, Planner};
+use weft_routing::slot_map::SlotMap;
 use weft_scripts::Computations;
 use weft_scripts::sandbox::Caller;
-use weft_shards::config::{Config, Current, Isolation};
-use weft_shards::metrics::WorkerMetrics;
-use weft_shards::plan::{Pending, Plan, Planner};
-use weft_shards::topology::SlotMap;
+use weft_settings::config::{Config, Current, Isolation};
 use weft_shards::upstream::Upstreams;
 use weft_txn::{Engine, ExecError};
 

@@ -4,7 +4,7 @@
 //! [`Class`] of both. The fast path and the scheduler ask the same table.
 
 use weft_redis::command::{Categories, CommandSpec};
-use weft_shards::config::PipelineOrder;
+use weft_settings::config::PipelineOrder;
 
 bitflags::bitflags! {
     /// The kind of a request, or a set of kinds.

@@ -30,8 +30,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use weft_redis::command::CommandSpec;
 use weft_redis::resp::Proto;
-use weft_shards::config::Config;
-use weft_shards::plan::Pending;
+use weft_routing::plan::Pending;
+use weft_settings::config::Config;
 use weft_shards::upstream::{Topic, TopicKind, Upstreams};
 use weft_txn::{Engine, ExecError};
 

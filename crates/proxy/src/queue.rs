@@ -7,10 +7,10 @@ use futures::future::try_join_all;
 use weft_redis::command::{self, CommandSpec, Handling};
 use weft_redis::resp::{Proto, Request, error_reply};
 use weft_redis::slot::Slot;
-use weft_shards::config::TransactionConfig;
-use weft_shards::plan::{Pending, Plan};
-use weft_shards::route::{self, Place, Routed};
-use weft_shards::topology::{ShardId, SlotMap};
+use weft_routing::plan::{Pending, Plan};
+use weft_routing::route::{self, Place, Routed};
+use weft_routing::slot_map::{ShardId, SlotMap};
+use weft_settings::config::TransactionConfig;
 use weft_txn::{Condition, ExecError, Shards, internal_keys};
 
 use crate::clients::budget::FREE_BYTES;
@@ -34,7 +34,7 @@ pub(crate) struct Queue {
     pub(crate) db: u32,
     /// The protocol version for the next command's reply.
     pub(crate) proto: Proto,
-    /// The [placement](weft_shards::topology::Moves::placement) at MULTI.
+    /// The [placement](weft_routing::slot_map::Moves::placement) at MULTI.
     pub(crate) placement: u64,
     /// The name of a queued FLUSHDB or FLUSHALL.
     pub(crate) flush: Option<&'static str>,

@@ -29,10 +29,10 @@ use bytes::Bytes;
 use weft_redis::command::script::Unproven;
 use weft_redis::command::{self, CommandSpec, Flags, Handling};
 use weft_redis::resp::Request;
+use weft_routing::route::{Place, Reach, Routed};
+use weft_routing::slot_map::ShardId;
 use weft_scripts::sandbox::proven_reach;
 use weft_scripts::sandbox::source::Source;
-use weft_shards::route::{Place, Reach, Routed};
-use weft_shards::topology::ShardId;
 use weft_shards::upstream::Upstreams;
 use weft_txn::{Engine, ExecError};
 

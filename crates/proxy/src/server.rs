@@ -31,9 +31,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow};
 use futures::future::OptionFuture;
 use tokio::sync::{Notify, mpsc, watch};
-use weft_shards::config::{Config, ConfigError, Running};
-use weft_shards::metrics::{Metrics, WorkerMetrics};
-use weft_shards::platform;
+use weft_metrics::{Metrics, WorkerMetrics};
+use weft_settings::config::{Config, ConfigError, Running};
+use weft_settings::platform;
 use weft_shards::topology::{ProxyId, Topology};
 use weft_txn::Latches;
 
@@ -269,8 +269,8 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         () = await_stop(&mut stopped, &admin, &shared) => Stop::Gently,
         () = hand_over::give_way(successors, &sockets) => Stop::HandedOver,
         () = sample(&shared.metrics) => Stop::Gently,
-        () = weft_shards::doctor::log_findings(config, &shared.topology) => Stop::Gently,
-        () = weft_shards::doctor::log_function_differences(config, &shared.topology) => Stop::Gently,
+        () = weft_doctor::log_findings(config, &shared.topology) => Stop::Gently,
+        () = weft_doctor::log_function_differences(config, &shared.topology) => Stop::Gently,
         () = admin.follow_problems(&shared) => Stop::Gently,
         () = follow_config(&shared) => Stop::Gently,
     };

@@ -48,11 +48,13 @@ use tokio::net::TcpStream;
 use tracing::Instrument as _;
 use weft_redis::command::{CommandSpec, Handling};
 use weft_redis::resp::{Limits, ReplyWriter, Request, error_reply};
-use weft_shards::plan::Pending;
+use weft_routing::plan::Pending;
 use weft_shards::upstream::SharedConn;
 use weft_txn::lock_time;
 
+pub(crate) use self::context::{ClientSockets, Context, Warnings};
 use self::forward::Forwarding;
+pub(crate) use self::placement::{ActiveClients, MigratingClient, Placement};
 use self::placement::{Migration, SessionState};
 use self::state::{Intake, Mode, Watched};
 use self::submit::Pipeline;
@@ -65,9 +67,6 @@ use crate::monitor::Monitoring;
 use crate::pubsub::subscriptions::Subscriptions;
 use crate::tracking::{CacheTracking, Tracking};
 use crate::window::{Room, Window};
-
-pub(crate) use self::context::{ClientSockets, Context, Warnings};
-pub(crate) use self::placement::{ActiveClients, MigratingClient, Placement};
 
 /// A client's connection.
 ///

@@ -47,8 +47,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, Keys};
 use weft_redis::resp::Request;
+use weft_routing::plan::Pending;
 use weft_scripts::sandbox::keys_of;
-use weft_shards::plan::Pending;
 
 use self::tracker::Tracker;
 use crate::clients::ClientState;

@@ -9,8 +9,8 @@
 use weft_redis::command::{self, CommandSpec, Handling, Keys};
 use weft_redis::resp::Request;
 use weft_redis::slot::SLOT_COUNT;
-use weft_shards::route::Place;
-use weft_shards::topology::{self, SlotMap};
+use weft_routing::route::Place;
+use weft_routing::slot_map::{Mode, SlotMap};
 
 /// The weight of one request, or of all commands in a queue.
 #[derive(Clone, Copy, Debug, Default)]
@@ -73,7 +73,7 @@ fn are_together<'a>(map: &SlotMap, names: impl Iterator<Item = &'a [u8]>) -> boo
 
 /// How many slots of a cluster so many `keys` may be in.
 fn slots(map: &SlotMap, keys: usize) -> usize {
-    if map.mode() == topology::Mode::Cluster { keys.min(SLOT_COUNT.into()) } else { 0 }
+    if map.mode() == Mode::Cluster { keys.min(SLOT_COUNT.into()) } else { 0 }
 }
 
 /// What a client keeps while `request` waits for so many `keys`, including the looks at them.

@@ -30,29 +30,28 @@ use std::task::{Context, Waker};
 
 use bytes::Bytes;
 use tokio::net::tcp::OwnedWriteHalf;
+use weft_metrics::{ONE_IN, WorkerMetrics, is_sampled};
 use weft_redis::command;
 use weft_redis::resp::{Proto, ReplyWriter, Request};
-use weft_shards::metrics::{ONE_IN, WorkerMetrics, is_sampled};
-use weft_shards::route::Place;
-use weft_shards::tls::TlsSession;
+use weft_routing::route::Place;
+use weft_settings::tls::TlsSession;
 use weft_shards::upstream::{LARGE_FRAME_BYTES, Upstreams};
 use weft_txn::path::{InFlight, Path, Reader, Verdict};
 
 use self::early::{EarlyReplies, EarlyReply};
+pub(crate) use self::fan_out::{BODY_BYTES_MIN, Bodies, Message};
 use self::flow::Flow;
+pub(crate) use self::flow::Room;
+pub(crate) use self::frames::add_receivers;
+pub(crate) use self::idle_buffers::IdleBuffers;
 use self::output::Output;
 use self::timing::Timing;
+pub(crate) use self::traffic::RequestClass;
 use self::traffic::Traffic;
 use crate::clients::budget::{Claim, Running};
 use crate::clients::pause;
 use crate::errors;
 use crate::queue::Queue;
-
-pub(crate) use self::fan_out::{BODY_BYTES_MIN, Bodies, Message};
-pub(crate) use self::flow::Room;
-pub(crate) use self::frames::add_receivers;
-pub(crate) use self::idle_buffers::IdleBuffers;
-pub(crate) use self::traffic::RequestClass;
 
 /// What is in flight for one session, and what can be written to its client. The session and the connections share it.
 #[repr(C)]

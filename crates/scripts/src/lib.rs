@@ -49,18 +49,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use weft_metrics::Counter;
 use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
 use weft_redis::resp::{Proto, Request, Value, error_reply};
-use weft_shards::metrics::Counter;
-use weft_shards::plan::Placed;
-use weft_shards::route::{Place, Reach, Routed};
+use weft_routing::plan::Placed;
+use weft_routing::route::{Place, Reach, Routed};
 use weft_shards::upstream::{give_way_after, reply_room};
-use weft_txn::ExecStart;
 use weft_txn::hold::Hold;
 use weft_txn::protocol::denial::is_denial;
 use weft_txn::watch::Watch;
-use weft_txn::{Engine, Shards};
-use weft_txn::{ExecError, Executed};
+use weft_txn::{Engine, ExecError, ExecStart, Executed, Shards};
 
 use self::copy::image::{Image, Item};
 use self::copy::written::{self, Staged};

@@ -6,14 +6,13 @@ use std::mem::replace;
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
+use weft_metrics::Counter;
 use weft_redis::resp::Proto;
-use weft_shards::metrics::Counter;
-use weft_shards::route::Place;
+use weft_routing::route::Place;
 use weft_shards::upstream::{UpstreamError, give_way_after, read_node};
-use weft_txn::ExecError;
-use weft_txn::Redirect;
 use weft_txn::hold::Hold;
 use weft_txn::protocol::part;
+use weft_txn::{ExecError, Redirect};
 
 use crate::copy::home::{self, Given, Worked};
 use crate::copy::image::Item;

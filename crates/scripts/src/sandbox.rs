@@ -6,7 +6,7 @@
 //! commands. Before a command runs, it refuses keys that are not the script's, and commands that are not about keys. There are three kinds:
 //!
 //! - **Declared keys.** A script whose keys are at one place runs there, on the keys themselves. It may use the keys that it declares and
-//!   those of their groups ([`affinity`](weft_shards::affinity)). These live there too, and the group's lock guards them
+//!   those of their groups ([`affinity`](weft_settings::affinity)). These live there too, and the group's lock guards them
 //!   (`crates/txn/src/protocol/part.rs`). Its writes stay unless a command is refused: the shim notes before each write how to undo it
 //!   (`sandbox/lua/undo.lua`).
 //! - **Copies.** A script whose keys are on several participants runs on copies of those that it declares ([`compute`](super)). The copies'
@@ -50,10 +50,11 @@ use memchr::memmem;
 use weft_redis::command::script::{Analysis, split};
 use weft_redis::command::{self, Flags, Touch, Writes};
 use weft_redis::resp::{Request, error_reply};
-use weft_shards::affinity::Affinity;
-use weft_shards::topology::{Mode, ShardId};
+use weft_routing::slot_map::{Mode, ShardId};
+use weft_settings::affinity::Affinity;
 use weft_txn::ExecError;
 use weft_txn::protocol::lua_text::{ARGUMENTS, code, digest, replace};
+pub use weft_txn::protocol::lua_text::{NOBODY, keys_of};
 use weft_txn::protocol::{Participant, internal_keys};
 
 pub use self::proof::proven_reach;
@@ -62,7 +63,6 @@ use self::source::Source;
 use self::text::{joined, parted};
 pub use self::token::{Refusal, Remedy, Token};
 use crate::CrossShardCommand;
-pub use weft_txn::protocol::lua_text::{NOBODY, keys_of};
 
 /// The shim that confines scripts to their declared keys and groups, ready to go before them.
 #[derive(Clone, Debug, PartialEq, Eq)]

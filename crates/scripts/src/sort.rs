@@ -15,11 +15,11 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use weft_metrics::Counter;
 use weft_redis::command::{self, Arranged, Known, Lookup, Sort};
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value, error_reply};
-use weft_shards::metrics::Counter;
-use weft_shards::plan::{Placed, Way};
-use weft_shards::route::{self, Place, Route, RouteError, Routed};
+use weft_routing::plan::{Placed, Way};
+use weft_routing::route::{self, Place, Route, RouteError, Routed};
 use weft_shards::upstream::{give_way_after, reply_room};
 use weft_txn::{ExecError, Executed};
 

@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use smallvec::SmallVec;
+use weft_metrics::{SampledKey, WorkerMetrics};
 use weft_redis::command::{self, CommandSpec, Keys};
 use weft_redis::resp::Request;
+use weft_routing::slot_map::{ShardId, SlotMap};
 
-use crate::metrics::{SampledKey, WorkerMetrics};
-use crate::topology::{ShardId, SlotMap};
 use crate::upstream::Upstreams;
 
 /// Counts a `request` that [`count_command`](WorkerMetrics::count_command) has picked, unless it has no keys.

@@ -1,13 +1,12 @@
 //! Which shard owns which slot, and how weft learns it.
 //!
-//! A [`SlotMap`] is an immutable snapshot with an epoch. It comes either from the [`layout`] of static shards or from the cluster's own reply
+//! A `SlotMap` is an immutable snapshot with an epoch. It comes either from the [`layout`] of static shards or from the cluster's own reply
 //! (`discovery`); both are pure. [`Topology`] is the control plane that keeps the current one. Workers hold a receiver, plan each
 //! request against one snapshot and never wait for a refresh. A redirect in a reply is only a reason to ask the known nodes again. weft
 //! dials only addresses that the configuration or a node's own answer has named.
 
 mod abilities;
 mod cluster;
-mod digest;
 mod facts;
 mod inquiry;
 pub mod layout;
@@ -17,16 +16,14 @@ mod published;
 mod refresh;
 mod replication;
 pub mod rights;
-mod slot_map;
 mod standalone;
 
-pub use crate::node_addr::NodeAddr;
 pub use abilities::Abilities;
 pub use cluster::discovery::DiscoveryError;
 pub use facts::probe::{Probed, ServerKind};
 pub use facts::{Disagreement, OLDEST_VERSION, ServerFacts, Unfit, Version};
 pub use inquiry::{AskError, connect_primary, introduce, renew_login, set_name};
-pub use layout::placement::{place, share};
+pub use layout::placement::place;
 pub use layout::register::Register;
 pub use layout::register::rules::{Objection, RulesVerdict};
 pub use layout::register::sides::cluster_map;
@@ -35,8 +32,5 @@ pub use proxy_id::ProxyId;
 pub use published::{Facts, is_cluster_down};
 pub use refresh::{Topology, UnfitShards};
 pub use replication::{Clearance, Identity, Need, Replication, Report, Roll, Server, Standing};
-pub use slot_map::numbering::ScanOrder;
-pub use slot_map::{Hold, IdCheck, Mode, Moves, Shard, ShardId, SlotMap};
 pub use standalone::lookup::connect_shard;
 pub use standalone::sentinels::monitored;
-pub use standalone::tenure::{Pass, Tenure};

@@ -19,10 +19,10 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::{self, InvalidMessage};
+use weft_settings::config::UpstreamConfig;
+use weft_settings::node_addr::NodeAddr;
 
 pub use self::stagger::first_success;
-use crate::config::UpstreamConfig;
-use crate::node_addr::NodeAddr;
 
 /// A connection to a shard on which nothing was sent yet.
 pub struct Dialled<'a> {

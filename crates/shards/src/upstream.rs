@@ -16,7 +16,7 @@
 //! could break the count, a `delimiter` marks the reply's end. A request without a reply may have been executed if its first byte was handed to
 //! the kernel.
 //!
-//! Every kind sends AUTH again when the password changes ([`Renewal`](crate::config::Renewal)), between two whole requests.
+//! Every kind sends AUTH again when the password changes ([`Renewal`](weft_settings::config::Renewal)), between two whole requests.
 //!
 //! weft dials only addresses that the topology names. A redirect found in a reply is a reason to refresh the topology, never an address to
 //! connect to.

@@ -24,13 +24,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use weft_metrics::Counter;
 use weft_redis::command::is_unbounded_read;
 use weft_redis::resp::{EXEC, MULTI, Proto, Request};
-use weft_shards::metrics::Counter;
-use weft_shards::route::{Place, Routed};
-use weft_shards::topology::{OutputLimit, Tenure};
+use weft_routing::route::{Place, Routed};
+use weft_routing::tenure::Tenure;
+use weft_settings::ways::Optimization;
+use weft_shards::topology::OutputLimit;
 use weft_shards::upstream::{Node, call, call_dedicated, call_written, needs_own_conn, overflow};
-use weft_shards::ways::Optimization;
 
 use self::flight::Flight;
 pub use self::guarded::Guarded;

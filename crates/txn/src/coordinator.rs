@@ -17,8 +17,8 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::Instrument as _;
+use weft_metrics::Counter;
 use weft_redis::resp::{Proto, parse_integer};
-use weft_shards::metrics::Counter;
 
 use self::anchor::Anchors;
 use crate::one_phase;
@@ -497,8 +497,8 @@ mod tests {
     use weft_redis::command::{Keys, lookup};
     use weft_redis::resp::Request;
     use weft_redis::slot::Slot;
-    use weft_shards::route::{Place, Routed};
-    use weft_shards::topology::ShardId;
+    use weft_routing::route::{Place, Routed};
+    use weft_routing::slot_map::ShardId;
 
     use super::*;
     use crate::protocol::part::divide;

@@ -8,11 +8,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::OptionFuture;
 use tokio::task::yield_now;
+use weft_metrics::WorkerMetrics;
 use weft_redis::resp::{Limits, Proto};
-use weft_shards::config::{Config, TransactionConfig};
-use weft_shards::metrics::WorkerMetrics;
-use weft_shards::plan::Way;
-use weft_shards::route::{Place, Routed};
+use weft_routing::plan::Way;
+use weft_routing::route::{Place, Routed};
+use weft_settings::config::{Config, TransactionConfig};
 use weft_shards::topology::Topology;
 use weft_shards::upstream::{Upstreams, call_written};
 

@@ -6,9 +6,9 @@ mod at_one;
 use std::rc::Rc;
 
 use tokio::time::Instant;
+use weft_metrics::{Counter, Health};
 use weft_redis::resp::Proto;
-use weft_shards::metrics::{Counter, Health};
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
 
 use crate::hold::Hold;
 use crate::outcome::{ExecError, Executed};

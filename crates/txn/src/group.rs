@@ -36,11 +36,11 @@ use foldhash::HashMap;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
+use weft_metrics::Counter;
 use weft_redis::resp::Proto;
-use weft_shards::metrics::Counter;
-use weft_shards::route::Place;
+use weft_routing::route::Place;
+use weft_settings::ways::Optimization;
 use weft_shards::upstream::{overflow, overload};
-use weft_shards::ways::Optimization;
 
 use crate::coordinator::{Attempts, COMMANDS_AT_ONCE};
 use crate::outcome::{ExecError, Executed};
@@ -136,7 +136,7 @@ fn joins(parts: &Parts, proto: Proto) -> bool {
         && !overflow::commits_alone(commands_of(parts).map(|command| &command.request))
 }
 
-fn commands_of(parts: &Parts) -> impl Iterator<Item = &weft_shards::route::Routed> {
+fn commands_of(parts: &Parts) -> impl Iterator<Item = &weft_routing::route::Routed> {
     parts.values().flat_map(|part| part.commands.iter().map(|(_, command)| command))
 }
 

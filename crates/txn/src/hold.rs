@@ -35,15 +35,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt as _;
 use futures::future::{join_all, try_join_all};
-use futures::stream;
+use futures::{StreamExt as _, stream};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
+use weft_metrics::Counter;
 use weft_redis::resp::{Proto, Request, error_reply};
-use weft_shards::metrics::Counter;
-use weft_shards::route::{Place, Routed, Site};
-use weft_shards::topology::ShardId;
+use weft_routing::route::{Place, Routed, Site};
+use weft_routing::slot_map::ShardId;
 use weft_shards::upstream::{UpstreamError, give_way, give_way_after, read_node};
 
 use self::bundles::{Bundle, Bundling, Release};

@@ -6,7 +6,7 @@
 //! | [`AtOnce`](AfterWatch::AtOnce) | each connection watches one participant, and no anchors are needed |
 //! | [`Holding`](AfterWatch::Holding) | otherwise, and after `AtOnce` has met a lock |
 
-use weft_shards::ways::Optimization;
+use weft_settings::ways::Optimization;
 
 /// A way to begin an EXEC after WATCH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,13 +1,13 @@
 //! All that load decides. Counts go in, and a choice comes out.
 //!
-//! No choice here changes a reply, so [`WEFT_WAYS`](weft_shards::ways) may overrule each. The exception is `parks`: it chooses between
+//! No choice here changes a reply, so [`WEFT_WAYS`](weft_settings::ways) may overrule each. The exception is `parks`: it chooses between
 //! an EXEC that may fail after a flush and a WATCH that fails.
 
 use foldhash::HashSet;
 use smallvec::SmallVec;
-use weft_shards::route::Place;
+use weft_routing::route::Place;
+use weft_settings::ways::Optimization;
 use weft_shards::upstream::{ConnIndex, ConnectionUsage, LARGE_FRAME_BYTES};
-use weft_shards::ways::Optimization;
 
 /// Places without their slots, in order. The slots of a node count as one, because their steps travel together.
 pub(super) type Databases = SmallVec<[Place; 4]>;

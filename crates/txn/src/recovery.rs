@@ -56,7 +56,7 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    pub(super) fn new(shards: Rc<Shards>, sweep: &weft_shards::config::SweepConfig) -> Self {
+    pub(super) fn new(shards: Rc<Shards>, sweep: &weft_settings::config::SweepConfig) -> Self {
         Self {
             shards,
             resolving: Rc::default(),

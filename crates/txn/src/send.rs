@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use weft_redis::command::is_plain_set;
-use weft_shards::affinity::Affinity;
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
+use weft_settings::affinity::Affinity;
 use weft_shards::upstream::{ReplySink, SharedConn};
 
 use crate::protocol::gate;

@@ -6,10 +6,10 @@ mod sender;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use weft_metrics::Counter;
 use weft_redis::command::Handling;
 use weft_redis::resp::Proto;
-use weft_shards::metrics::Counter;
-use weft_shards::route::{Place, Routed};
+use weft_routing::route::{Place, Routed};
 use weft_shards::upstream::{Confirmation, Node, needs_own_conn, overflow};
 
 pub(super) use self::scatter::{scatter, scatter_each};

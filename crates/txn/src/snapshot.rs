@@ -20,7 +20,7 @@ use futures::future::join_all;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::Instant;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
 use weft_shards::upstream::{Leased, Pool, Wanted, give_way_after, lease_several, reply_room};
 
 pub use self::shares::KEYS_PER_CONNECTION;

@@ -14,9 +14,10 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use weft_metrics::{Counter, Joined, Timed, is_sampled};
 use weft_redis::resp::{Frame, Pieces, Proto};
-use weft_shards::metrics::{Counter, Joined, Timed, is_sampled};
-use weft_shards::topology::{Abilities, SlotMap};
+use weft_routing::slot_map::SlotMap;
+use weft_shards::topology::Abilities;
 use weft_shards::upstream::{Confirmation, Node, ServerRun, UpstreamError, needs_own_conn, overflow};
 
 use crate::failpoint::{self, Deed, Moment};

@@ -33,8 +33,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use tokio::time::Instant;
-use weft_shards::metrics::Counter;
-use weft_shards::threshold::Threshold;
+use weft_metrics::Counter;
+use weft_settings::threshold::Threshold;
 
 pub(super) use self::admission::Admission;
 use self::convoy::Position;

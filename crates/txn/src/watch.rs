@@ -37,8 +37,8 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 use weft_redis::resp::{Frame, Proto, Request};
-use weft_shards::route::{Place, Site};
-use weft_shards::topology::ShardId;
+use weft_routing::route::{Place, Site};
+use weft_routing::slot_map::ShardId;
 use weft_shards::upstream::{Pool, Upstreams, Wanted, lease_several};
 
 use self::lot::Lots;
@@ -65,7 +65,7 @@ pub struct Watch {
     fate: Fate,
     /// It was lost while it was parked, by a flush or a write in another database.
     is_in_doubt: bool,
-    /// The [placement](weft_shards::topology::Moves::placement) by which the keys were routed.
+    /// The [placement](weft_routing::slot_map::Moves::placement) by which the keys were routed.
     placement: u64,
     /// The last [version](Upstreams::version) at which each slot was where its keys are watched, and had never left.
     version: u64,

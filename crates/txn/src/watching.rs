@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use weft_redis::resp::{EXEC, Frame, MULTI, Proto, Request};
-use weft_shards::route::Place;
-use weft_shards::topology::ShardId;
+use weft_routing::route::Place;
+use weft_routing::slot_map::ShardId;
 use weft_shards::upstream::{Leased, UpstreamError};
 
 use crate::protocol::lock::named;

@@ -4,8 +4,9 @@
 
 use std::io::Write as _;
 
-use weft_shards::config::UpstreamConfig;
-use weft_shards::topology::{ShardId, Topology, UnfitShards};
+use weft_routing::slot_map::ShardId;
+use weft_settings::config::UpstreamConfig;
+use weft_shards::topology::{Topology, UnfitShards};
 
 use super::*;
 

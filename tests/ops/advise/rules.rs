@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use weft_advise::{Log, Source, SourceKind};
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 
 use super::{CART, advice, analysed, for_users, log};
 

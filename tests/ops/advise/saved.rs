@@ -5,7 +5,7 @@ use std::io::Write as _;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::{Value, json};
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 
 use super::{CART, advice, analysed, for_users, log, must_note, of_text};
 use crate::support::Operator;

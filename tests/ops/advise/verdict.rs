@@ -1,7 +1,7 @@
 //! The verdict of `weft advise` agrees with the rest of its report.
 
 use serde_json::{Value, json};
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 
 use super::{BANK, advice, analysed, for_users, log};
 

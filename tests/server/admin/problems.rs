@@ -56,7 +56,7 @@ fn entry<'a>(findings: &'a Value, name: &str) -> Option<&'a Value> {
 fn every_problem_has_a_test() {
     let calls = Command::new("grep").args(["-rhF", "--include=*.rs", ".must_report("]).arg(in_tests("")).output().unwrap();
     let calls = String::from_utf8(calls.stdout).unwrap();
-    for problem in weft_shards::doctor::problems::ALL {
+    for problem in weft_doctor::problems::ALL {
         assert!(calls.contains(&format!("\"{}\"", problem.name)), "no test causes the problem {}", problem.name);
     }
 }

@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use anyhow::ensure;
 use fastrand::Rng;
-use weft_shards::ways::Optimization;
+use weft_settings::ways::Optimization;
 
 use super::commands::{Command, GENERIC, LIBRARY, split_exec};
 use super::normal::{all_normal, normal};

@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
 use fastrand::Rng;
-use weft_shards::ways::Optimization;
+use weft_settings::ways::Optimization;
 
 use super::Servers;
 use crate::support::{Network, PATIENCE, Process, Setup, Weft, free_port};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use fastrand::Rng;
 use weft_redis::command::script::{Analysis, Unproven};
 use weft_redis::resp::Request;
+use weft_routing::route::Reach;
+use weft_routing::slot_map;
 use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{Sandbox, Setting, Token, proven_reach};
-use weft_shards::affinity::Affinity;
-use weft_shards::route::Reach;
-use weft_shards::topology;
+use weft_settings::affinity::Affinity;
 use weft_txn::Participant;
 
 use super::{RULES, eval};
@@ -78,8 +78,8 @@ fn the_sandbox_objects_to_no_generated_call_that_is_proven() {
     let server = Server::start(Flavor::main(), &[]);
     let mut client = server.client();
     let affinity = Affinity::new(vec!["user:{id}:*".parse().unwrap(), "user:{id}".parse().unwrap()]);
-    let with_groups = Sandbox::new(&affinity, topology::Mode::Static);
-    let without_groups = Sandbox::new(&Affinity::none(), topology::Mode::Static);
+    let with_groups = Sandbox::new(&affinity, slot_map::Mode::Static);
+    let without_groups = Sandbox::new(&Affinity::none(), slot_map::Mode::Static);
     let setting = Setting::new(Token::random(), 0, 0, &Participant::Shard { name: "a".into(), db: 0 });
     let mut completed = 0;
     let mut refused = 0;

@@ -248,7 +248,7 @@ pub(crate) fn assert_refused<T: std::fmt::Debug>(answer: Result<T, Refusal>, kin
 pub(crate) fn batch(keys: &str, commands: &[&str]) -> Batch {
     let commands: Vec<Vec<&str>> = commands.iter().map(|line| line.split(' ').collect()).collect();
     let keys: Vec<KeyLock> = keys.split_whitespace().map(|key| lock(&key[..1], &key.as_bytes()[2..])).collect();
-    let place = weft_shards::route::Place { slot: None, shard: weft_shards::topology::ShardId::new(0), db: 0 };
+    let place = weft_routing::route::Place { slot: None, shard: weft_routing::slot_map::ShardId::new(0), db: 0 };
     let absent = keys.iter().filter(|lock| lock.mode == LockMode::ExclusiveAbsent);
     Batch {
         conditions: absent.map(|lock| weft_txn::Condition::absent(place, lock.key.clone())).collect(),

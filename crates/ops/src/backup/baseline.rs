@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use tokio::time::timeout;
 use weft_redis::resp::Request;
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 use weft_txn::{Participant, internal_keys};
 
 use crate::copier::{Server, Servers};

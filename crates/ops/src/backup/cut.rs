@@ -17,9 +17,10 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use weft_redis::slot::Slot;
-use weft_shards::route::is_internal;
+use weft_routing::route::is_internal;
+use weft_routing::slot_map::Mode;
+use weft_shards::topology::Topology;
 use weft_shards::topology::layout::{KEY, Layout, key_in};
-use weft_shards::topology::{Mode, Topology};
 
 use super::file::{Folder, Record};
 use super::log::{Log, gate_of};

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashSet};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use weft_redis::slot::Slot;
-use weft_shards::route::is_internal;
+use weft_routing::route::is_internal;
 use weft_txn::{Participant, internal_keys};
 
 use super::file::{Record, Writer};

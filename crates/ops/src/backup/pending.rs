@@ -8,9 +8,9 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use weft_redis::command::{self, Handling};
 use weft_redis::resp::{Request, Value};
+use weft_routing::route::is_internal;
+use weft_routing::slot_map::Mode;
 use weft_scripts::sandbox::Sandbox;
-use weft_shards::route::is_internal;
-use weft_shards::topology::Mode;
 use weft_txn::protocol::record::Prepared;
 use weft_txn::{Participant, TxnId, internal_keys};
 

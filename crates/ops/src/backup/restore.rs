@@ -28,13 +28,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use redis::aio::MultiplexedConnection;
-use weft_redis::command;
-use weft_redis::glob;
+use weft_doctor::find_shards;
 use weft_redis::resp::Value;
 use weft_redis::slot::Slot;
-use weft_shards::config::{ClusterConfig, Config, TopologyConfig, UpstreamConfig};
-use weft_shards::doctor::find_shards;
-use weft_shards::route::is_internal;
+use weft_redis::{command, glob};
+use weft_routing::route::is_internal;
+use weft_settings::config::{ClusterConfig, Config, TopologyConfig, UpstreamConfig};
 use weft_shards::topology::layout::{KEY, Layout, key_in};
 use weft_txn::internal_keys;
 

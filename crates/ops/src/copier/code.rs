@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use weft_redis::resp::{Request, Value};
+use weft_routing::route::Place;
 use weft_scripts::sandbox::source;
-use weft_shards::route::Place;
 use weft_txn::{internal_keys, part};
 
 use super::{Server, Servers};

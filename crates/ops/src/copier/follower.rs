@@ -18,7 +18,7 @@ use futures::future::{join_all, try_join_all};
 use weft_redis::command::{self, CommandSpec, KeyError};
 use weft_redis::resp::{Request, Value};
 use weft_redis::slot::Slot;
-use weft_shards::route::is_internal;
+use weft_routing::route::is_internal;
 
 use super::link::{Link, database};
 use super::method::{Broken, Method, Unfit};

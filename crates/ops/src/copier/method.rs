@@ -3,8 +3,8 @@
 use std::cell::Cell;
 
 use anyhow::{Error, Result, bail};
-use weft_shards::config::UpstreamConfig;
-use weft_shards::node_addr::NodeAddr;
+use weft_settings::config::UpstreamConfig;
+use weft_settings::node_addr::NodeAddr;
 
 use super::Server;
 use super::psync::Origin;

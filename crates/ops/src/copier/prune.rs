@@ -3,7 +3,7 @@
 use anyhow::Result;
 use bytes::Bytes;
 use weft_redis::resp::Request;
-use weft_shards::route::is_internal;
+use weft_routing::route::is_internal;
 use weft_shards::topology::layout::key_text;
 
 use super::{Scan, Servers};

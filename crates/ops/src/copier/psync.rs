@@ -16,8 +16,8 @@ use bytes::BytesMut;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use weft_redis::resp::Request;
-use weft_shards::config::UpstreamConfig;
-use weft_shards::node_addr::NodeAddr;
+use weft_settings::config::UpstreamConfig;
+use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::{introduce, set_name};
 use weft_shards::transport::{self, ShardStream};
 

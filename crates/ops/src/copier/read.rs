@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use weft_redis::resp::{Request, Value};
+use weft_routing::slot_map::Mode;
+use weft_shards::topology::Report;
 use weft_shards::topology::layout::key_text;
-use weft_shards::topology::{Mode, Report};
 
 use super::method::Unfit;
 use super::servers::Errand;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use weft_shards::config::UpstreamConfig;
-use weft_shards::node_addr::NodeAddr;
+use weft_settings::config::UpstreamConfig;
+use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::{Identity, Replication, Report};
 
 /// Those that follow one primary.

@@ -11,9 +11,10 @@ use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::sleep;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::config::UpstreamConfig;
-use weft_shards::node_addr::NodeAddr;
-use weft_shards::topology::{OutputLimit, Replication, Report, ShardId};
+use weft_routing::slot_map::ShardId;
+use weft_settings::config::UpstreamConfig;
+use weft_settings::node_addr::NodeAddr;
+use weft_shards::topology::{OutputLimit, Replication, Report};
 use weft_shards::upstream::{Leased, Node};
 
 use super::busy;

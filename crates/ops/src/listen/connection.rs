@@ -3,8 +3,8 @@
 use anyhow::{Result, bail, ensure};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use weft_redis::resp::{ReplyScanner, Request, Value};
-use weft_shards::config::UpstreamConfig;
-use weft_shards::node_addr::NodeAddr;
+use weft_settings::config::UpstreamConfig;
+use weft_settings::node_addr::NodeAddr;
 use weft_shards::transport::{ShardStream, dial};
 
 pub(super) struct Connection(BufReader<ShardStream>);

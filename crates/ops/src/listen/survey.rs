@@ -9,10 +9,10 @@ use tokio::time::timeout;
 use weft_advise::{Source, SourceKind};
 use weft_redis::command;
 use weft_redis::resp::Value;
-use weft_shards::affinity::{RULES_MAX, Rule};
-use weft_shards::config::UpstreamConfig;
-use weft_shards::node_addr::NodeAddr;
-use weft_shards::route::is_internal;
+use weft_routing::route::is_internal;
+use weft_settings::affinity::{RULES_MAX, Rule};
+use weft_settings::config::UpstreamConfig;
+use weft_settings::node_addr::NodeAddr;
 
 use super::connection::Connection;
 

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use weft_doctor::Severity::{Fatal, Warning};
+use weft_doctor::{Finding, find_shards};
 use weft_redis::slot::Slot;
-use weft_shards::config::{ClusterConfig, Config, StaticConfig, StaticShard, TopologyConfig};
-use weft_shards::doctor::Severity::{Fatal, Warning};
-use weft_shards::doctor::{self, Finding, find_shards};
-use weft_shards::route::is_internal;
+use weft_routing::route::is_internal;
+use weft_routing::slot_map::Mode;
+use weft_settings::config::{ClusterConfig, Config, StaticConfig, StaticShard, TopologyConfig};
 use weft_shards::topology::layout::{Cluster, KEY, Layout, Member, SEAL, Side, key_in};
-use weft_shards::topology::{Mode, ServerFacts, Topology, cluster_map, introduce};
+use weft_shards::topology::{ServerFacts, Topology, cluster_map, introduce};
 
 use super::mover::run_of;
 use super::{Terms, migration};
@@ -102,9 +103,9 @@ async fn check(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<Side> {
     }
     let config = Config { topology, ..fleet.config.clone() };
     let topology = find_shards(&config).await?;
-    let mut findings = doctor::report(&config, &topology).await.findings;
+    let mut findings = weft_doctor::report(&config, &topology).await.findings;
     findings.iter_mut().filter(|finding| ["undeclared", "scripts"].contains(&finding.check)).for_each(|finding| finding.severity = Fatal);
-    let of_source = doctor::report(fleet.config, &fleet.topology).await.findings.into_iter();
+    let of_source = weft_doctor::report(fleet.config, &fleet.topology).await.findings.into_iter();
     findings.extend(of_source.filter(|finding| finding.severity == Fatal || ["writers", "strays", "clock"].contains(&finding.check)));
     let modules = modules(&source, &target);
     let needs_trial = modules.is_some() || !is_upwards(&fleet.topology, &topology);

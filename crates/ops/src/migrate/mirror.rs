@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use weft_shards::doctor::writers;
-use weft_shards::topology::Mode;
+use weft_doctor::writers;
+use weft_routing::slot_map::Mode;
 use weft_shards::topology::layout::{Head, Layout};
 
 use super::standby::Standby;

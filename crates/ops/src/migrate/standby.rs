@@ -14,7 +14,7 @@ use bytes::Bytes;
 use weft_redis::dump::{self, Format};
 use weft_redis::resp::{Request, Value};
 use weft_redis::slot::Slot;
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 
 use crate::copier::{BATCH, Entry, Filter, Homes, Server, Servers, Sink, Write};
 use crate::job::Progress;

@@ -7,9 +7,9 @@ use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_redis::resp::Value;
-use weft_shards::route::is_internal;
+use weft_routing::route::is_internal;
+use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_shards::topology::layout::{Layout, Step, key_text};
-use weft_shards::topology::{ShardId, SlotMap};
 
 use super::inventory;
 use crate::copier::{BATCH, Code, Copier, Entry, Method, Reading, Scan, Server, Servers, Sink, Wanted, is_refusal_of_dump};

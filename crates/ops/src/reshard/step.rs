@@ -1,7 +1,7 @@
 //! One step of a reshard, through its [phases](Phase).
 
 use anyhow::Result;
-use weft_shards::affinity;
+use weft_settings::affinity;
 use weft_shards::topology::layout::{Layout, Phase, ranges_text};
 
 use super::copy::StepCopy;

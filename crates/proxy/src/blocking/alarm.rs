@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use weft_shards::route::Place;
+use weft_routing::route::Place;
 use weft_shards::upstream::{KeySink, KeyTrackingConn, Node, Upstreams};
 
 use crate::blocking::waiters::WaitingRoom;

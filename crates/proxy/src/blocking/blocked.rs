@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::resp::Proto;
-use weft_shards::plan::Pending;
-use weft_shards::threshold::Threshold;
+use weft_routing::plan::Pending;
+use weft_settings::threshold::Threshold;
 
 use super::alarm::Alarm;
 use super::form::Form;

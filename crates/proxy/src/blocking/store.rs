@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use weft_metrics::Health;
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request, error_reply};
-use weft_shards::config::Isolation;
-use weft_shards::metrics::Health;
-use weft_shards::plan::{Pending, Way};
-use weft_shards::route::{self, Place, Route, RouteError, Routed};
-use weft_shards::topology::ShardId;
+use weft_routing::plan::{Pending, Way};
+use weft_routing::route::{self, Place, Route, RouteError, Routed};
+use weft_routing::slot_map::ShardId;
+use weft_settings::config::Isolation;
 use weft_shards::upstream::{Node, write_node};
 use weft_txn::protocol::gate;
 use weft_txn::{Condition, ExecError, Executed};

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use weft_redis::command::{Flags, is_plain_set};
 use weft_redis::resp::{ReplyWriter, Request};
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
 use weft_shards::sampler::awaited_shards;
 use weft_shards::upstream::Upstreams;
 

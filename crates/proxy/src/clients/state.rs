@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures::task::AtomicWaker;
 use weft_redis::acl;
 use weft_redis::resp::Proto;
-use weft_shards::config::Endpoint;
+use weft_settings::config::Endpoint;
 use weft_shards::upstream::TopicKind;
 
 use crate::clients::tracking_options::TrackingOptions;

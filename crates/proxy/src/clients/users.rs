@@ -17,8 +17,8 @@ use bytes::Bytes;
 use weft_redis::acl::{self, DEFAULT, Entry, Log, Reason, User};
 use weft_redis::resp::error_reply::acl as texts;
 use weft_scripts::sandbox::Caller;
-use weft_shards::config::{Config, Credentials, Secret};
-use weft_shards::encoding;
+use weft_settings::config::{Config, Credentials, Secret};
+use weft_settings::encoding;
 
 use crate::clients::filter::Criterion;
 use crate::clients::registry::ClientRegistry;

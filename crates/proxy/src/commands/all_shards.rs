@@ -30,12 +30,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use weft_metrics::Metrics;
 use weft_redis::command::{Flags, Handling, Survey};
 use weft_redis::resp::{Proto, Request, error_reply};
+use weft_routing::plan::Pending;
+use weft_routing::route;
 use weft_scripts::room;
-use weft_shards::metrics::Metrics;
-use weft_shards::plan::Pending;
-use weft_shards::route;
 use weft_shards::upstream::needs_own_conn;
 use weft_txn::{Engine, ExecError};
 
@@ -46,7 +46,6 @@ use crate::clients::ClientState;
 use crate::errors;
 use crate::scripts::Scripts;
 use crate::window::written;
-
 pub(crate) use acknowledge::Writes;
 
 /// Runs the commands that go to all shards.
@@ -112,7 +111,7 @@ impl AllShardsCommands {
         let databases = self.settings.databases.get();
         let count = if let Databases::Count(count) = databases { count } else { 1 };
         if count > 1
-            && request.args_from(1).any(|index| weft_shards::plan::database_index(index, databases.count()) == Err(error_reply::DB_INDEX))
+            && request.args_from(1).any(|index| weft_routing::plan::database_index(index, databases.count()) == Err(error_reply::DB_INDEX))
         {
             return error(error_reply::DB_INDEX);
         }

@@ -6,11 +6,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use weft_metrics::{Counter, Metrics};
 use weft_redis::command::{self, CommandSpec, Flags, Handling};
-use weft_shards::config::Isolation;
-use weft_shards::metrics::{Counter, Metrics};
-use weft_shards::platform::ProcessUsage;
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
+use weft_settings::config::Isolation;
+use weft_settings::platform::ProcessUsage;
 use weft_txn::Engine;
 
 use crate::blocking::waiters::WaitingRoom;

@@ -17,8 +17,8 @@ use futures::future::join;
 use weft_redis::command::{self, CommandSpec, Flags, Handling, Scope};
 use weft_redis::resp::{Proto, Request, error_reply};
 use weft_redis::{acl, slot};
-use weft_shards::plan::Pending;
-use weft_shards::topology::Mode;
+use weft_routing::plan::Pending;
+use weft_routing::slot_map::Mode;
 use weft_shards::upstream::learn_catalogue;
 use weft_txn::{ExecError, Shards};
 

@@ -25,9 +25,8 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use weft_redis::command::{CommandSpec, Flags};
-use weft_redis::resp::parse_integer as integer;
-use weft_redis::resp::{Proto, ReplyWriter, Request};
-use weft_shards::node_addr::NodeAddr;
+use weft_redis::resp::{Proto, ReplyWriter, Request, parse_integer as integer};
+use weft_settings::node_addr::NodeAddr;
 
 use self::info::Sections;
 use crate::blocking::waiters::WaitingRoom;

@@ -11,10 +11,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use weft_metrics::Metrics;
 use weft_redis::resp::{ReplyWriter, Request, error_reply};
-use weft_shards::config::{Reloaded, Running};
-use weft_shards::metrics::Metrics;
-use weft_shards::route::{self, Place};
+use weft_routing::route::{self, Place};
+use weft_settings::config::{Reloaded, Running};
 use weft_txn::{Decision, Engine, ExecError, KeyLock, LockMode, LockOwner, Overview, ParticipantView, Resolution, State, TxnView};
 
 use self::sight::Sight;

@@ -1,4 +1,4 @@
-//! Single commands whose keys are on several participants, and which cannot be [divided](weft_shards::plan::Parts).
+//! Single commands whose keys are on several participants, and which cannot be [divided](weft_routing::plan::Parts).
 //!
 //! | module | commands |
 //! |---|---|

@@ -1,7 +1,7 @@
 //! Runs the writes of a client that uses CLIENT TRACKING with NOLOOP, so that it gets no invalidations for them.
 
 use bytes::Bytes;
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
 use weft_txn::ExecError;
 
 use super::Executor;

@@ -6,9 +6,9 @@
 use std::pin::pin;
 
 use bytes::Bytes;
+use weft_routing::plan::{Pending, Plan, Way};
+use weft_routing::route::{self, Routed};
 use weft_scripts::{CrossShardCommand, Search};
-use weft_shards::plan::{Pending, Plan, Way};
-use weft_shards::route::{self, Routed};
 use weft_shards::upstream::give_way_after;
 use weft_txn::watch::Watch;
 use weft_txn::{Condition, ExecError, Executed};

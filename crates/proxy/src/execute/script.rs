@@ -25,9 +25,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use weft_redis::command;
 use weft_redis::resp::{Request, error_reply};
+use weft_routing::route::{self, Reach, Route, Routed};
 use weft_scripts::CrossShardCommand;
 use weft_scripts::sandbox::{self, Remedy};
-use weft_shards::route::{self, Reach, Route, Routed};
 use weft_txn::ExecError;
 use weft_txn::chain::{ChainKind, Form};
 

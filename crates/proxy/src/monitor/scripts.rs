@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use weft_shards::route::INTERNAL_PREFIX;
+use weft_routing::route::INTERNAL_PREFIX;
 use weft_shards::upstream::{MonitorConn, MonitorSink, Upstreams};
 use weft_txn::chain::CLIENT_MARK;
 

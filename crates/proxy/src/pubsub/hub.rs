@@ -28,9 +28,10 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use weft_redis::resp::{Proto, elements};
 use weft_redis::slot::Slot;
-use weft_shards::config::{Config, SubscriberGap};
-use weft_shards::route::is_hidden;
-use weft_shards::topology::{Mode, Topology};
+use weft_routing::route::is_hidden;
+use weft_routing::slot_map::Mode;
+use weft_settings::config::{Config, SubscriberGap};
+use weft_shards::topology::Topology;
 use weft_shards::upstream::{MessageSink, Subscriber, Topic, TopicKind, Upstreams, bulk_text};
 
 use self::echoes::Echoes;

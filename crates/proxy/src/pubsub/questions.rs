@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::topology::ShardId;
+use weft_routing::slot_map::ShardId;
 use weft_shards::upstream::{Topic, TopicKind};
 use weft_txn::ExecError;
 

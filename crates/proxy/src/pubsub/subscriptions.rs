@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, ReplyWriter, Request, error_reply};
-use weft_shards::plan::Pending;
+use weft_routing::plan::Pending;
 use weft_shards::upstream::{Topic, TopicKind, give_way};
 
 use super::hub::Listener;

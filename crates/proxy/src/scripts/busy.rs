@@ -15,10 +15,10 @@
 use bytes::Bytes;
 use weft_redis::command::Flags;
 use weft_redis::resp::{Proto, Request};
-use weft_shards::plan::Pending;
-use weft_shards::route::{self, Place, Route};
-use weft_shards::threshold::Threshold;
-use weft_shards::topology::ShardId;
+use weft_routing::plan::Pending;
+use weft_routing::route::{self, Place, Route};
+use weft_routing::slot_map::ShardId;
+use weft_settings::threshold::Threshold;
 
 use super::Scripts;
 use crate::paused::or_detour;

@@ -8,12 +8,12 @@ use memchr::memmem;
 use weft_redis::command::CommandSpec;
 use weft_redis::command::script::Analysis;
 use weft_redis::resp::Request;
+use weft_routing::route::{Reach, Routed};
+use weft_routing::slot_map::SlotMap;
 use weft_scripts::CrossShardCommand;
 use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{Conduct, Sandbox, SandboxedScript, keys_of, proven_reach};
-use weft_shards::affinity::Affinity;
-use weft_shards::route::{Reach, Routed};
-use weft_shards::topology::SlotMap;
+use weft_settings::affinity::Affinity;
 use weft_txn::chain::Guarded;
 use weft_txn::internal_keys;
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::command::{CommandSpec, Handling};
 use weft_redis::resp::{Proto, ReplyWriter, Request, elements, error_reply};
-use weft_shards::route;
+use weft_routing::route;
 use weft_txn::ExecError;
 
 use super::texts::Origin;

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::command::CommandSpec;
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
+use weft_routing::route::{Place, is_error};
+use weft_routing::slot_map::ShardId;
 use weft_scripts::sandbox::source::{self, Source};
-use weft_shards::route::{Place, is_error};
-use weft_shards::topology::ShardId;
 use weft_txn::ExecError;
 
 use super::{SCRIPTS_MAX, Scripts, routed_to};

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use weft_redis::resp::Request;
-use weft_shards::threshold::Threshold;
-use weft_shards::topology::ShardId;
+use weft_routing::slot_map::ShardId;
+use weft_settings::threshold::Threshold;
 
 /// The users' scripts that are running, of all workers.
 #[derive(Debug, Default)]

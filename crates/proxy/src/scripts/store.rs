@@ -22,8 +22,8 @@ use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 use weft_redis::command::{CommandSpec, Flags};
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::route::Place;
-use weft_shards::threshold::Threshold;
+use weft_routing::route::Place;
+use weft_settings::threshold::Threshold;
 use weft_txn::{ExecError, internal_keys, part};
 
 use super::texts::Origin;

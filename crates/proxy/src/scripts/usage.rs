@@ -9,8 +9,8 @@ use smallvec::SmallVec;
 use weft_advise::ScriptCalls;
 use weft_redis::command::script::Unproven;
 use weft_redis::resp::{ReplyWriter, Request};
+use weft_routing::slot_map::Mode;
 use weft_scripts::{CrossShardCommand, Search};
-use weft_shards::topology::Mode;
 
 /// The usage of scripts by their digest, and of functions by their name.
 #[derive(Debug, Default)]

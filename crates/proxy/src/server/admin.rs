@@ -37,8 +37,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, JoinSet};
-use weft_shards::metrics::Health;
-use weft_shards::topology::{Mode, Shard, is_cluster_down};
+use weft_metrics::Health;
+use weft_routing::slot_map::{Mode, Shard};
+use weft_shards::topology::is_cluster_down;
 
 use self::console::Console;
 use self::guard::Caller;
@@ -220,7 +221,7 @@ fn readiness(shared: &Shared) -> Result<String, String> {
     if *shared.stop.borrow() > Stop::HandedOver {
         return Err("stopping: no new clients are accepted".to_owned());
     }
-    if let Some(finding) = weft_shards::doctor::fatal(shared.config, &shared.topology) {
+    if let Some(finding) = weft_doctor::fatal(shared.config, &shared.topology) {
         return Err(finding.to_string());
     }
     let (map, silent) = (shared.topology.current(), shared.topology.silent());

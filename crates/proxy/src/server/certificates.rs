@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant, SystemTime};
 
-use weft_shards::config::Config;
-use weft_shards::tls::{Change, Settings, Tls};
+use weft_settings::config::Config;
+use weft_settings::tls::{Change, Settings, Tls};
 
 /// Looks at the files for as long as the process runs, if there are any.
 pub(super) async fn follow(config: &'static Config) {

@@ -12,9 +12,9 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
-use weft_shards::config::Config;
-use weft_shards::metrics::{Counter, Seldom, WorkerMetrics};
-use weft_shards::tls::{FIRST_BYTE, TlsSession};
+use weft_metrics::{Counter, Seldom, WorkerMetrics};
+use weft_settings::config::Config;
+use weft_settings::tls::{FIRST_BYTE, TlsSession};
 
 use super::Stop;
 use super::proxy_header::{self, Origin};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use socket2::Socket;
 use tokio::net::TcpStream;
-use weft_shards::config::{Endpoint, ListenConfig};
+use weft_settings::config::{Endpoint, ListenConfig};
 use weft_shards::transport::dns;
 
 use super::sockets::ListeningSockets;

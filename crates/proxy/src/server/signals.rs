@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use weft_shards::config::Running;
+use weft_settings::config::Running;
 
 /// The signals that stop weft.
 pub(super) struct Signals {

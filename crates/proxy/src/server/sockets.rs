@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use listenfd::ListenFd;
 use socket2::{Domain, Protocol, Socket, Type};
-use weft_shards::platform::BALANCES_SHARED_PORTS;
+use weft_settings::platform::BALANCES_SHARED_PORTS;
 
 /// The listening sockets of the process.
 #[derive(Default)]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use weft_shards::config::{Config, TopologyConfig};
+use weft_settings::config::{Config, TopologyConfig};
 use weft_shards::topology::Topology;
 
 use super::admin::{AdminPort, Stage};

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::oneshot;
+use weft_metrics::Metrics;
 use weft_redis::acl;
-use weft_shards::config::{Config, ConfigError, Running, TopologyConfig};
-use weft_shards::metrics::Metrics;
-use weft_shards::node_addr::NodeAddr;
-use weft_shards::topology::{Tenure, Topology};
+use weft_routing::tenure::Tenure;
+use weft_settings::config::{Config, ConfigError, Running, TopologyConfig};
+use weft_settings::node_addr::NodeAddr;
+use weft_shards::topology::Topology;
 use weft_shards::upstream::{Handshake, Node, learn_catalogue};
 
 use crate::clients::Users;

@@ -18,11 +18,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::coop::unconstrained;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::MissedTickBehavior;
+use weft_metrics::{Counter, Health, Metrics, Seldom};
+use weft_routing::slot_map::{Mode, SlotMap};
 use weft_scripts::Computations;
-use weft_shards::config::{Current, Endpoint, Isolation, Running, TopologyConfig};
-use weft_shards::metrics::{Counter, Health, Metrics, Seldom};
-use weft_shards::threshold::Threshold;
-use weft_shards::topology::{Mode, SlotMap};
+use weft_settings::config::{Current, Endpoint, Isolation, Running, TopologyConfig};
+use weft_settings::threshold::Threshold;
 use weft_shards::transport::keep_alive;
 use weft_shards::upstream::{
     Handshake, Replicas, ScriptSet, Upstreams, contained_task, delimit_by_echo, overflow, reply_room, trust_scripts,

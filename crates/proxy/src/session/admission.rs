@@ -8,7 +8,7 @@ use std::time::Instant;
 use tracing::level_filters::LevelFilter;
 use weft_redis::command::{self, CommandSpec, Handling, LookupError};
 use weft_redis::resp::{Proto, ProtocolError, ReplyWriter, Request, error_reply};
-use weft_shards::plan::Pending;
+use weft_routing::plan::Pending;
 use weft_shards::sampler;
 
 use super::Session;

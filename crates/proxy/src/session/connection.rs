@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use weft_redis::command::Handling;
 use weft_redis::resp::error_reply;
-use weft_shards::plan::{Pending, Plan};
+use weft_routing::plan::{Pending, Plan};
 use weft_txn::ContentionHint;
 
 use super::Session;

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use weft_shards::config::{Config, Current, Isolation};
-use weft_shards::metrics::{Counter, Seldom, WorkerMetrics};
+use weft_metrics::{Counter, Seldom, WorkerMetrics};
+use weft_settings::config::{Config, Current, Isolation};
 use weft_shards::upstream::{Replicas, Upstreams};
 use weft_txn::Engine;
 

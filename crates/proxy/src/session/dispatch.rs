@@ -2,8 +2,8 @@
 
 use weft_redis::command::Handling;
 use weft_redis::resp::Request;
-use weft_shards::plan::{Pending, Plan, Planner, Refusal, is_cluster_command};
-use weft_shards::topology::SlotMap;
+use weft_routing::plan::{Pending, Plan, Planner, Refusal, is_cluster_command};
+use weft_routing::slot_map::SlotMap;
 
 use super::Session;
 use super::state::{Mode, Step};

@@ -17,12 +17,13 @@ use std::time::Instant;
 
 use smallvec::SmallVec;
 use weft_redis::command::{self, Handling};
-use weft_shards::config::ReadFrom;
-use weft_shards::plan::{Pending, Plan};
-use weft_shards::route::{Place, Routed};
-use weft_shards::topology::{OutputLimit, SlotMap};
+use weft_routing::plan::{Pending, Plan};
+use weft_routing::route::{Place, Routed};
+use weft_routing::slot_map::SlotMap;
+use weft_settings::config::ReadFrom;
+use weft_settings::ways::Optimization;
+use weft_shards::topology::OutputLimit;
 use weft_shards::upstream::{ConnIndex, ReplySink, ShardSet, SharedConn, UpstreamError, WriteBatcher, needs_own_conn, overflow};
-use weft_shards::ways::Optimization;
 use weft_txn::chain::SingleCall;
 use weft_txn::path::{Connections, Duty, InFlight, Path};
 use weft_txn::policy::Policy;

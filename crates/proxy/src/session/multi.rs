@@ -13,11 +13,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use weft_metrics::Counter;
 use weft_redis::command::{self, Flags, Handling, Scope};
 use weft_redis::resp::{Request, error_reply};
-use weft_shards::metrics::Counter;
-use weft_shards::plan::{Pending, Plan, Planner, Way};
-use weft_shards::route::{self, Place, Routed};
+use weft_routing::plan::{Pending, Plan, Planner, Way};
+use weft_routing::route::{self, Place, Routed};
 use weft_shards::upstream::{ReplySink, ShardSet, WriteBatcher, overflow};
 use weft_txn::path::{Batcher, Duty, InFlight, Path};
 use weft_txn::watch::Watch;

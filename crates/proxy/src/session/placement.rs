@@ -27,9 +27,9 @@ use std::sync::{Mutex, PoisonError};
 use bytes::BytesMut;
 use tokio::sync::Notify;
 use weft_redis::resp::RequestDecoder;
-use weft_shards::config::Spread;
-use weft_shards::plan::Pending;
-use weft_shards::tls::TlsSession;
+use weft_routing::plan::Pending;
+use weft_settings::config::Spread;
+use weft_settings::tls::TlsSession;
 use weft_txn::ContentionHint;
 
 use crate::clients::{ClientState, Registration};

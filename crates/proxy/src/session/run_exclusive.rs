@@ -6,11 +6,11 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use weft_metrics::{ONE_IN, Timed};
 use weft_redis::command::{self, CommandSpec, Handling, KeyRef};
 use weft_redis::resp::{Request, error_reply};
-use weft_shards::metrics::{ONE_IN, Timed};
-use weft_shards::plan::{Pending, Placed, Plan, Refusal};
-use weft_shards::route::Place;
+use weft_routing::plan::{Pending, Placed, Plan, Refusal};
+use weft_routing::route::Place;
 use weft_txn::watch::Watch;
 use weft_txn::{ExecError, Executed, lock_time};
 

@@ -42,9 +42,9 @@ use futures::StreamExt as _;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
-use weft_shards::config::PipelineOrder;
+use weft_settings::config::PipelineOrder;
+use weft_settings::ways::Optimization;
 use weft_shards::upstream::overload::on_behalf_of;
-use weft_shards::ways::Optimization;
 use weft_txn::with_lock_time;
 
 pub(crate) use self::contention::Contention;

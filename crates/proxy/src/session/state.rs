@@ -1,6 +1,6 @@
 //! The parts of a session that several of its modules share.
 
-use weft_shards::plan::Pending;
+use weft_routing::plan::Pending;
 use weft_txn::ContentionHint;
 use weft_txn::watch::Watch;
 

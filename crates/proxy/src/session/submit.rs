@@ -5,11 +5,11 @@ use std::task::{Context, Poll};
 
 use smallvec::SmallVec;
 use weft_redis::resp::ReplyWriter;
-use weft_shards::config::PipelineOrder;
-use weft_shards::plan::{Pending, Plan};
-use weft_shards::route::Routed;
-use weft_shards::topology::SlotMap;
-use weft_shards::ways::Optimization;
+use weft_routing::plan::{Pending, Plan};
+use weft_routing::route::Routed;
+use weft_routing::slot_map::SlotMap;
+use weft_settings::config::PipelineOrder;
+use weft_settings::ways::Optimization;
 use weft_txn::key_order::{KeyOrder, Use};
 
 use super::Session;

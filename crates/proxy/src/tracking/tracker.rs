@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, ReplyWriter};
-use weft_shards::config::Config;
-use weft_shards::route;
+use weft_routing::route;
+use weft_settings::config::Config;
 use weft_shards::upstream::{InvalidationConn, InvalidationSink, Node, Upstreams};
 use weft_txn::Engine;
 

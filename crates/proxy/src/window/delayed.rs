@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use weft_redis::resp::Request;
-use weft_shards::route::Place;
+use weft_routing::route::Place;
 use weft_txn::path::Reader;
 
 use super::{Entry, Sent, State, Window};

@@ -13,11 +13,10 @@ use std::task::{Context, Poll};
 use bytes::BytesMut;
 use futures::FutureExt as _;
 use rustix::net::{SendFlags, Shutdown, send, shutdown};
-use tokio::io::AsyncWrite;
-use tokio::io::Interest;
+use tokio::io::{AsyncWrite, Interest};
 use tokio::net::tcp::OwnedWriteHalf;
-use weft_shards::metrics::Counter;
-use weft_shards::tls::TlsSession;
+use weft_metrics::Counter;
+use weft_settings::tls::TlsSession;
 use weft_shards::upstream::overload::Requester;
 
 use super::flow::Flow;
@@ -183,10 +182,10 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::task::{Wake, Waker};
 
+    use weft_metrics::Metrics;
     use weft_redis::resp::Request;
-    use weft_shards::metrics::Metrics;
-    use weft_shards::route::Place;
-    use weft_shards::topology::ShardId;
+    use weft_routing::route::Place;
+    use weft_routing::slot_map::ShardId;
     use weft_shards::upstream::ReplySink;
 
     use super::super::idle_buffers::IdleBuffers;

@@ -4,8 +4,8 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use weft_metrics::Counter;
 use weft_redis::resp::{Proto, ReplyWriter, Value, error_reply};
-use weft_shards::metrics::Counter;
 use weft_shards::upstream::reply_room::ReplyRoom;
 use weft_shards::upstream::{LARGE_FRAME_BYTES, ReplySink, UpstreamError};
 use weft_txn::path::{Pipelined, Reader, Verdict, is_redirect};

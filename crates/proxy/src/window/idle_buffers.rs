@@ -73,7 +73,7 @@ impl Inner {
 
 #[cfg(test)]
 mod tests {
-    use weft_shards::metrics::Metrics;
+    use weft_metrics::Metrics;
 
     use super::*;
 

@@ -115,10 +115,10 @@ impl Drop for Withheld {
 
 #[cfg(test)]
 mod tests {
+    use weft_metrics::Metrics;
     use weft_redis::resp::Request;
-    use weft_shards::metrics::Metrics;
-    use weft_shards::route::Place;
-    use weft_shards::topology::ShardId;
+    use weft_routing::route::Place;
+    use weft_routing::slot_map::ShardId;
     use weft_shards::upstream::ReplySink;
 
     use super::*;

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use weft_shards::metrics::is_sampled;
+use weft_metrics::is_sampled;
 use weft_shards::upstream::LARGE_FRAME_BYTES;
 
 use super::{Entry, RequestClass, Sent, State, Window};

@@ -1,14 +1,14 @@
 //! Times some of the requests in flight, from the moment when they are sent until the client gets the reply.
 //!
-//! One request in [`ONE_IN`](weft_shards::metrics::ONE_IN) is timed for the histograms and the slow log, and others for the slow log alone.
+//! One request in [`ONE_IN`](weft_metrics::ONE_IN) is timed for the histograms and the slow log, and others for the slow log alone.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
+use weft_metrics::{Timed, WorkerMetrics, is_sampled};
 use weft_redis::command;
-use weft_shards::metrics::{Timed, WorkerMetrics, is_sampled};
 
 use super::output::PIECE_BYTES_MIN;
 use super::{Inner, Sent, Window};

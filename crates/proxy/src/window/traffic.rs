@@ -1,6 +1,6 @@
 //! Hot path: what a session has in flight, counted by participant.
 
-use weft_shards::route::Place;
+use weft_routing::route::Place;
 use weft_txn::path::InFlight;
 
 /// The class of a request, which decides about its order with others to the same participant.

@@ -8,12 +8,11 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use weft_redis::command::{self, Access, KeyRef, ValueType};
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
 use weft_shards::upstream::{give_way, reply_room};
-use weft_txn::ExecError;
 use weft_txn::hold::Hold;
 use weft_txn::protocol::{Script, internal_keys};
-use weft_txn::{KEYS_PER_CONNECTION, is_watchable};
+use weft_txn::{ExecError, KEYS_PER_CONNECTION, is_watchable};
 
 use super::image::{self, Content, Image, Item, Words, texts};
 use crate::excerpt::{END_MIN, Excerpt, Question, Wanted, Wants, digits};

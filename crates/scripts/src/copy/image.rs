@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use weft_redis::dump;
 use weft_redis::resp::{Request, Value};
-use weft_shards::route::Place;
+use weft_routing::route::Place;
 use weft_txn::ExecError;
 
 use crate::excerpt::Excerpt;

@@ -6,7 +6,7 @@
 use weft_redis::command::{self, CommandSpec, Effect, Flags};
 use weft_redis::dump::Format;
 use weft_redis::resp::Request;
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
 use weft_shards::upstream::give_way;
 use weft_txn::ExecError;
 

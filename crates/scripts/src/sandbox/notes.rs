@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use weft_redis::resp::{Request, Value};
-use weft_shards::topology::ShardId;
+use weft_routing::slot_map::ShardId;
 use weft_txn::ExecError;
 
 use super::Setting;

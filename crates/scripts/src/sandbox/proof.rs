@@ -3,9 +3,9 @@
 use foldhash::HashSet;
 use weft_redis::command::script::{Analysis, KeyName, Unproven};
 use weft_redis::resp::Request;
-use weft_shards::affinity::Affinity;
-use weft_shards::route::{INTERNAL_PREFIX, Reach, is_internal};
-use weft_shards::ways::Optimization;
+use weft_routing::route::{INTERNAL_PREFIX, Reach, is_internal};
+use weft_settings::affinity::Affinity;
+use weft_settings::ways::Optimization;
 use weft_txn::protocol::lua_text::{ARGUMENTS, keys_of};
 
 /// How far `call` reaches at most, by the `analysis` of its script.

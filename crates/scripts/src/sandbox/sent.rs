@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use weft_shards::topology::ShardId;
+use weft_routing::slot_map::ShardId;
 use weft_txn::protocol::lua_text::digest;
 
 /// A client's script in one of its sandboxes, at a shard.

@@ -1,10 +1,11 @@
 //! Which ways the servers allow. Slots move between them, so a way is taken only if every server allows it.
 
+use weft_routing::slot_map::Mode;
+
 use super::facts::probe::ServerKind;
 use super::output_limit::OutputLimit;
 use super::published::Facts;
 use super::rights::{ECHO, TRACKING};
-use super::slot_map::Mode;
 
 /// What the [`Facts`] of all primaries have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

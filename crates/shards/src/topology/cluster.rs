@@ -22,16 +22,16 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tracing::{info, warn};
 use weft_redis::slot::SLOT_COUNT;
+use weft_routing::slot_map::{Mode, Moves, SlotMap};
+use weft_settings::config::{ClusterConfig, UpstreamConfig};
+use weft_settings::node_addr::NodeAddr;
 
 use super::cluster::census::{Census, Round};
 use super::facts::ServerFacts;
 use super::inquiry::{AskError, Inquiry, Question};
 use super::layout::Mark;
 use super::published::{Facts, Published, is_cluster_down};
-use super::slot_map::{Mode, Moves, SlotMap};
 use super::standalone::primaries::IDLE_AFTER;
-use crate::config::{ClusterConfig, UpstreamConfig};
-use crate::node_addr::NodeAddr;
 use crate::transport::dns;
 
 /// Learns the slot map from a cluster.

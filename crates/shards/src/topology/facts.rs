@@ -5,10 +5,11 @@ pub(super) mod probe;
 use std::fmt;
 use std::str::FromStr;
 
+use weft_routing::slot_map::Mode;
+
 use super::facts::probe::Probed;
 use super::layout::Mark;
 use super::replication::report::Report;
-use super::slot_map::Mode;
 
 /// A server's report about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,11 +1,10 @@
 //! Queries nodes about themselves and the cluster. The control plane has its own connections, separate from those with clients' commands.
 
 use std::collections::HashMap;
-use std::io;
 use std::net::SocketAddr;
-use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{io, slice};
 
 use futures::StreamExt;
 use futures::future::{OptionFuture, join, join3};
@@ -16,14 +15,14 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use weft_redis::slot::Slot;
+use weft_routing::slot_map::{Mode, SlotMap};
+use weft_settings::config::{Renewal, UpstreamConfig};
+use weft_settings::node_addr::NodeAddr;
 
 use super::cluster::discovery::{self, DiscoveryError, Report};
 use super::facts::probe::Probe;
 use super::facts::{ServerFacts, Unfit};
 use super::layout::{Mark, key_in};
-use super::slot_map::{Mode, SlotMap};
-use crate::config::{Renewal, UpstreamConfig};
-use crate::node_addr::NodeAddr;
 use crate::transport::{Dialled, dial, dial_known, dial_server, dns};
 
 /// The answer of one node.

@@ -20,19 +20,18 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use weft_routing::digest::digest;
+use weft_routing::slot_map::{Mode, Shard, SlotMap, share};
+use weft_settings::affinity::{Affinity, Rule};
+use weft_settings::config::{StaticConfig, StaticShard};
+use weft_settings::node_addr::NodeAddr;
+use weft_settings::ring::Pool;
 
 pub use self::location::Location;
 pub use self::migration::{CLUSTER, Cluster, Migration, Side, Standing};
 pub use self::plan::Change;
 pub use self::sample::{Sample, key_text};
 pub use self::stored::{Head, KEY, Mark, SEAL, STORE, STORE_WITH_RULES, Stamp, key_in};
-use super::layout::placement::share;
-use super::slot_map::{Mode, Shard, SlotMap};
-use crate::affinity::{Affinity, Rule};
-use crate::config::{StaticConfig, StaticShard};
-use crate::node_addr::NodeAddr;
-use crate::ring::Pool;
-use crate::topology::digest::digest;
 
 /// Slots, as ascending ranges.
 pub type Ranges = Vec<RangeInclusive<u16>>;

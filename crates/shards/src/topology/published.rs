@@ -6,12 +6,12 @@ use std::time::Instant;
 
 use tokio::sync::watch;
 use tracing::{info, warn};
+use weft_routing::slot_map::SlotMap;
+use weft_settings::node_addr::NodeAddr;
 
 use super::facts::ServerFacts;
 use super::inquiry::AskError;
 use super::replication::Replication;
-use super::slot_map::SlotMap;
-use crate::node_addr::NodeAddr;
 use crate::transport::dns;
 
 /// The primaries' reports about themselves. A server that never answered is missing. One that stopped answering keeps its last report.

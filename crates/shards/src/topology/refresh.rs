@@ -8,22 +8,21 @@ use std::time::Instant;
 
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
+use weft_routing::slot_map::{Mode, SlotMap};
+use weft_routing::tenure::Tenure;
+use weft_settings::config::{ClusterConfig, StaticConfig, TopologyConfig, UpstreamConfig};
+use weft_settings::node_addr::NodeAddr;
 
 use super::cluster::Control;
 use super::facts::{Disagreement, Unfit};
 use super::inquiry::AskError;
 use super::layout::follower::Follower;
-use super::layout::placement;
 use super::layout::register::Register;
 use super::layout::register::sides::connect_cluster;
-use super::layout::{CLUSTER, Mark};
+use super::layout::{CLUSTER, Mark, placement};
 use super::published::{Facts, Published};
 use super::replication::Replication;
 use super::replication::inquest::hold_inquests;
-use super::slot_map::{Mode, SlotMap};
-use super::standalone::tenure::Tenure;
-use crate::config::{ClusterConfig, StaticConfig, TopologyConfig, UpstreamConfig};
-use crate::node_addr::NodeAddr;
 
 /// A handle to the control plane. All clones share it, and its tasks end with the last one.
 #[derive(Clone)]

@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, watch};
 use tracing::{info, warn};
+use weft_routing::slot_map::SlotMap;
+use weft_settings::node_addr::NodeAddr;
 
 use self::absence::Absence;
 pub use self::absence::Clearance;
@@ -28,8 +30,6 @@ pub use self::identity::Identity;
 use self::replicas::Replicas;
 pub use self::replicas::{Need, Standing};
 pub use self::report::Report;
-use super::slot_map::SlotMap;
-use crate::node_addr::NodeAddr;
 
 /// The replication of all primaries. All threads share it.
 #[derive(Debug, Default)]
@@ -290,8 +290,9 @@ const UNKNOWN_LAG: Duration = Duration::from_secs(3600);
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
+    use weft_routing::slot_map::{Mode, Shard};
+
     use super::*;
-    use crate::topology::{Mode, Shard};
 
     fn address(name: &str) -> NodeAddr {
         format!("{name}:1").parse().unwrap()

@@ -3,4 +3,3 @@
 pub(super) mod lookup;
 pub(super) mod primaries;
 pub(super) mod sentinels;
-pub(super) mod tenure;

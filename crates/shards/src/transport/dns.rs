@@ -21,9 +21,8 @@ use std::time::{Duration, Instant};
 use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
-
-use crate::node_addr::NodeAddr;
-use crate::threshold::Threshold;
+use weft_settings::node_addr::NodeAddr;
+use weft_settings::threshold::Threshold;
 
 /// The servers that `address` leads to, at least one. An answer that is older than `age_max` is renewed.
 ///

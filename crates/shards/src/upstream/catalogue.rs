@@ -4,12 +4,12 @@ use std::rc::Rc;
 
 use futures::future::join_all;
 use tokio::time::timeout;
+use weft_metrics::Health;
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request, Value};
 
 use super::node::Node;
 use super::node::call::call_dedicated;
-use crate::metrics::Health;
 
 /// Learns the commands of `nodes`. One that is silent, or does not answer within the time-out of a reply, is left out. Returns whether
 /// all have answered.

@@ -15,7 +15,7 @@ pub(super) mod usage;
 
 use std::time::Duration;
 
-use crate::threshold::Threshold;
+use weft_settings::threshold::Threshold;
 
 pub(super) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 

@@ -16,7 +16,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
+use weft_metrics::{Counter, Failure, Seldom, WorkerMetrics};
 use weft_redis::resp::{Proto, Request};
+use weft_routing::tenure::Tenure;
+use weft_settings::config::UpstreamConfig;
+use weft_settings::node_addr::NodeAddr;
 
 use self::roles::{Role, SharedConns};
 use super::conn::backoff::{Backoff, Scope, is_full};
@@ -35,10 +39,6 @@ use super::pipeline::replica_wait_conn::ReplicaWaitConn;
 use super::pipeline::shared::{FlushPolicy, SharedConn};
 use super::pipeline::write_batcher::WriteBatcher;
 use super::reply_room;
-use crate::config::UpstreamConfig;
-use crate::metrics::{Counter, Failure, Seldom, WorkerMetrics};
-use crate::node_addr::NodeAddr;
-use crate::topology::Tenure;
 
 /// A server of the topology, as one worker sees it.
 pub struct Node {

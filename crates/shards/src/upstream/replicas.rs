@@ -18,16 +18,17 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 use weft_redis::resp::{Proto, Request};
+use weft_routing::slot_map::{Mode, ShardId};
+use weft_settings::config::{ReadFrom, ReplicaConfig};
+use weft_settings::node_addr::NodeAddr;
+use weft_settings::threshold::Threshold;
 
 use super::node::Node;
 use super::node::call::call_dedicated;
 use super::pipeline::call::call;
 use super::pipeline::shared::SharedConn;
 use super::set::Upstreams;
-use crate::config::{ReadFrom, ReplicaConfig};
-use crate::node_addr::NodeAddr;
-use crate::threshold::Threshold;
-use crate::topology::{Identity, Mode, Replication, Report, ShardId};
+use crate::topology::{Identity, Replication, Report};
 
 /// All that a worker knows of replicas under its present map.
 pub struct Replicas {

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use weft_redis::slot::Slot;
-
-use crate::topology::{ShardId, SlotMap};
+use weft_routing::slot_map::{ShardId, SlotMap};
 
 /// Some shards. With more than 64, it may contain others too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

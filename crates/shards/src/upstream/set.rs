@@ -6,16 +6,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use weft_metrics::{Counter, WorkerMetrics};
 use weft_redis::resp::Request;
 use weft_redis::slot::Slot;
+use weft_routing::slot_map::{Mode, Shard, ShardId, SlotMap};
+use weft_routing::tenure::Tenure;
+use weft_settings::config::UpstreamConfig;
+use weft_settings::node_addr::NodeAddr;
 
 use super::conn::handshake::Handshake;
 use super::node::Node;
 use super::rerouted::Rerouted;
-use crate::config::UpstreamConfig;
-use crate::metrics::{Counter, WorkerMetrics};
-use crate::node_addr::NodeAddr;
-use crate::topology::{Mode, Shard, ShardId, SlotMap, Tenure};
 
 /// The worker's nodes and the slot map that names them. Both change together, between two polls of the event loop.
 pub struct Upstreams {

@@ -12,7 +12,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use weft_shards::topology::SlotMap;
+use weft_routing::slot_map::SlotMap;
 
 use super::guarded::Stop;
 use super::requests::{Action, Call, Requests};

@@ -4,8 +4,8 @@
 //! nothing, and the caller sends it in a chain of its own, which handles locks, redirects, refusals and missing scripts.
 
 use bytes::Bytes;
+use weft_metrics::Counter;
 use weft_redis::resp::{EXEC, FrameWriter, MULTI, Proto, Request, elements};
-use weft_shards::metrics::Counter;
 use weft_shards::topology::OutputLimit;
 use weft_shards::upstream::{UpstreamError, call_by, needs_own_conn, overflow};
 

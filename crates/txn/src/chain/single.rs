@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, write_head};
-use weft_shards::affinity::Affinity;
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
+use weft_settings::affinity::Affinity;
 use weft_shards::upstream::{Node, ReplySink, SharedConn};
 
 use super::guarded::Stop;

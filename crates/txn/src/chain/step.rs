@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, Request, elements};
-use weft_shards::affinity::Affinity;
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
+use weft_settings::affinity::Affinity;
 
 use super::guarded::Stop;
 use super::{ChainKind, ChainTerms, Form, Guarded, Link, LinkResult};

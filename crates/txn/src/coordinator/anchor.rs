@@ -18,8 +18,8 @@
 //! anchor, its last participant: it must take its locks in the global order.
 
 use bytes::Bytes;
-use weft_shards::topology::SlotMap;
-use weft_shards::ways::Optimization;
+use weft_routing::slot_map::SlotMap;
+use weft_settings::ways::Optimization;
 
 use crate::plan::NAMED_MAX;
 use crate::protocol::{Participant, Terms, part, participants_text};
@@ -83,7 +83,7 @@ const ANCHORS_MAX: usize = 3;
 mod tests {
     use weft_redis::resp::Proto;
     use weft_redis::slot::Slot;
-    use weft_shards::topology::{Mode, Shard};
+    use weft_routing::slot_map::{Mode, Shard};
 
     use super::*;
     use crate::protocol::TxnId;

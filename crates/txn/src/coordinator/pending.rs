@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use weft_shards::route::Site;
-use weft_shards::topology::SlotMap;
+use weft_routing::route::Site;
+use weft_routing::slot_map::SlotMap;
 
 use super::Driver;
 use crate::policy::Policy;

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::resp::{Proto, Request};
-use weft_shards::route::Place;
+use weft_routing::route::Place;
 
 use crate::one_phase::refused;
 use crate::outcome::{ExecError, Executed};

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use weft_redis::resp::{Pieces, Proto, elements};
-use weft_shards::route::{Place, Site};
-use weft_shards::topology::SlotMap;
+use weft_routing::route::{Place, Site};
+use weft_routing::slot_map::SlotMap;
+use weft_settings::ways::Optimization;
 use weft_shards::upstream::{UpstreamError, give_way};
-use weft_shards::ways::Optimization;
 
 use crate::failpoint::{self, Deed, Moment};
 use crate::outcome::ExecError;

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout_at};
-use weft_shards::route::Place;
+use weft_routing::route::Place;
 
 use super::Hold;
 use super::bundles::Bundling;

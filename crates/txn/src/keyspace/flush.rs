@@ -38,9 +38,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
+use weft_metrics::Counter;
 use weft_redis::resp::{Proto, Request};
-use weft_shards::metrics::Counter;
-use weft_shards::route::Place;
+use weft_routing::route::Place;
 use weft_shards::upstream::Confirmation;
 
 use super::Keyspace;

@@ -15,8 +15,8 @@ use futures::future::try_join_all;
 use weft_redis::command::{self, Access, KeyRef, Keys};
 use weft_redis::glob;
 use weft_redis::resp::{Proto, Request, Value, elements};
-use weft_shards::route::{Place, Routed, is_error, is_internal};
-use weft_shards::topology::{Mode, ShardId};
+use weft_routing::route::{Place, Routed, is_error, is_internal};
+use weft_routing::slot_map::{Mode, ShardId};
 
 use super::Keyspace;
 use crate::outcome::ExecError;

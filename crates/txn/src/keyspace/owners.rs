@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::topology::{Mode, SlotMap};
+use weft_routing::slot_map::{Mode, SlotMap};
 
 use super::Keyspace;
 use crate::outcome::ExecError;

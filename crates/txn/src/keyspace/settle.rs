@@ -20,10 +20,10 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::Instant;
+use weft_metrics::Counter;
 use weft_redis::resp::{Proto, Request, Value, elements};
-use weft_shards::metrics::Counter;
-use weft_shards::route::is_hidden;
-use weft_shards::topology::ShardId;
+use weft_routing::route::is_hidden;
+use weft_routing::slot_map::ShardId;
 
 use super::listing::names_in;
 use super::{ByDatabase, Keyspace};

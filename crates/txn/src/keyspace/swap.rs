@@ -15,9 +15,9 @@
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use weft_metrics::Counter;
 use weft_redis::resp::{Proto, Request, error_reply};
-use weft_shards::metrics::Counter;
-use weft_shards::topology::{Mode, ShardId};
+use weft_routing::slot_map::{Mode, ShardId};
 
 use super::Keyspace;
 use crate::one_phase;

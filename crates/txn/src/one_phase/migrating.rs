@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, Request};
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
 use weft_shards::upstream::UpstreamError;
 
 use crate::one_phase::{guarded_answer, lost, refused};

@@ -4,8 +4,8 @@ use std::hash::{Hash, Hasher};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
+use weft_metrics::Joined;
 use weft_redis::resp::{FrameWriter, Proto, Request};
-use weft_shards::metrics::Joined;
 
 use super::{Condition, Participant, native_reply};
 

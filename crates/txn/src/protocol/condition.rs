@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use weft_redis::command::{self, Access, KeyRef, Keys, Test};
 use weft_redis::resp::{Request, Value};
-use weft_shards::route::{Place, Routed};
+use weft_routing::route::{Place, Routed};
 
 use super::fields::Fields;
 

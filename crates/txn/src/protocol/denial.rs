@@ -4,7 +4,7 @@
 //! commands asks the server first (`lua/lib/rights.lua`), and answers with the server's words for the refusal.
 
 use weft_redis::resp::Request;
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
 
 use super::Script;
 

@@ -3,7 +3,7 @@
 //! The coordinator applies an evicted part again, and may do so twice. Another client may write in between. That harms no command whose
 //! effect does not depend on the old value.
 
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
 
 use super::part::Parts;
 

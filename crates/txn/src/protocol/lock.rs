@@ -7,8 +7,8 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use weft_redis::resp::{Request, write_head};
 use weft_redis::slot::Slot;
-use weft_shards::affinity::Affinity;
-use weft_shards::route::{Reach, Routed};
+use weft_routing::route::{Reach, Routed};
+use weft_settings::affinity::Affinity;
 
 use super::fields::Fields;
 use super::internal_keys::{self, EXCLUSIVE, SHARED, write_name};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use weft_redis::command::{self, Access, Flags, Handling, ScriptReply, Test};
 use weft_redis::resp::Proto;
-use weft_shards::affinity::Affinity;
-use weft_shards::route::{Place, Reach, Routed};
-use weft_shards::topology::{Mode, SlotMap};
+use weft_routing::route::{Place, Reach, Routed};
+use weft_routing::slot_map::{Mode, SlotMap};
+use weft_settings::affinity::Affinity;
 
 use super::condition::RevivalLimits;
 use super::internal_keys::WILDCARD;
@@ -237,8 +237,8 @@ pub fn in_order(count: usize, replies: impl Iterator<Item = (usize, Bytes)>) -> 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use weft_shards::route::{Route, route};
-    use weft_shards::topology::{Shard, SlotMap};
+    use weft_routing::route::{Route, route};
+    use weft_routing::slot_map::{Shard, SlotMap};
 
     use super::*;
 
@@ -278,7 +278,7 @@ mod tests {
 
     #[test]
     fn static_shards_have_no_place_for_a_slot_of_a_cluster() {
-        let shard = weft_shards::topology::Shard { name: "a".into(), address: "h:1".parse().unwrap(), replicas: Vec::new() };
+        let shard = weft_routing::slot_map::Shard { name: "a".into(), address: "h:1".parse().unwrap(), replicas: Vec::new() };
         let has_place = |mode| place(&SlotMap::new(mode, vec![(shard.clone(), vec![0..=9])]), &"s5".parse().unwrap()).is_some();
         assert_eq!([Mode::Static, Mode::Cluster].map(has_place), [false, true]);
     }

@@ -20,8 +20,8 @@
 
 use bytes::Bytes;
 use weft_redis::resp::{EXEC, MULTI, Proto};
-use weft_shards::affinity::Affinity;
-use weft_shards::route::{Place, Routed};
+use weft_routing::route::{Place, Routed};
+use weft_settings::affinity::Affinity;
 use weft_shards::upstream::needs_own_conn;
 
 use super::lock::write_exists;

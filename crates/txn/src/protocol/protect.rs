@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 use weft_redis::resp::{Pieces, Value};
-use weft_shards::affinity::Affinity;
+use weft_settings::affinity::Affinity;
 
 use super::fields::Fields;
 use super::internal_keys::{PROBE, RECORD, write};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use weft_redis::resp::{Pieces, Request};
-use weft_shards::affinity::Affinity;
+use weft_settings::affinity::Affinity;
 
 use super::lock::named;
 use super::watch::Fate;

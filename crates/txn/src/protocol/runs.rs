@@ -11,8 +11,8 @@ use std::sync::LazyLock;
 
 use weft_redis::command::{Access, is_mset};
 use weft_redis::resp::{Proto, write_head};
-use weft_shards::affinity::Affinity;
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
+use weft_settings::affinity::Affinity;
 use weft_shards::upstream::{Coding, RunScript};
 
 use super::internal_keys::{EXCLUSIVE, GATE, SHARED, write_name};
@@ -104,8 +104,8 @@ mod tests {
 
     use weft_redis::command;
     use weft_redis::resp::{Request, Value};
-    use weft_shards::route::{Route, route};
-    use weft_shards::topology::{Mode, Shard, SlotMap};
+    use weft_routing::route::{Route, route};
+    use weft_routing::slot_map::{Mode, Shard, SlotMap};
 
     use super::super::{guarded, internal_keys};
     use super::*;

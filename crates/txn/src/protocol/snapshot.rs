@@ -10,8 +10,8 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use weft_redis::resp::{EXEC, MULTI, write_head};
 use weft_redis::slot::Slot;
-use weft_shards::affinity::Affinity;
-use weft_shards::route::{Place, Routed};
+use weft_routing::route::{Place, Routed};
+use weft_settings::affinity::Affinity;
 
 use super::internal_keys::{EXCLUSIVE, SHARED, write_name};
 use super::path::is_redirect;
@@ -150,7 +150,7 @@ impl Found {
 mod tests {
     use weft_redis::command::{self, Keys};
     use weft_redis::resp::{Proto, Request};
-    use weft_shards::topology::ShardId;
+    use weft_routing::slot_map::ShardId;
 
     use super::*;
     use crate::protocol::lock::named;

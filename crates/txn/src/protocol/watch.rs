@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 use weft_redis::resp::{EXEC, Frame, MULTI, Pieces, Request, elements};
-use weft_shards::affinity::Affinity;
-use weft_shards::route::Place;
+use weft_routing::route::Place;
+use weft_settings::affinity::Affinity;
 
 use super::lock::{named, write_exists};
 use super::protect::{self, After};

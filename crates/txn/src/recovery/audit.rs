@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
-use weft_shards::doctor::Losses;
-use weft_shards::topology::ShardId;
+use weft_metrics::Losses;
+use weft_routing::slot_map::ShardId;
 
 use super::Recovery;
 use super::scan::FoundKey;

@@ -21,9 +21,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep};
-use weft_shards::config::SweepConfig;
-use weft_shards::metrics::{Counter, Doubts, Metrics, Snapshot};
-use weft_shards::topology::ShardId;
+use weft_metrics::{Counter, Doubts, Metrics, Snapshot};
+use weft_routing::slot_map::ShardId;
+use weft_settings::config::SweepConfig;
 
 use super::Recovery;
 use super::turn::{Chore, Turn};

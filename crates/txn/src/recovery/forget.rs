@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use weft_redis::resp::{Pieces, Proto};
-use weft_shards::node_addr::NodeAddr;
-use weft_shards::route::Site;
+use weft_routing::route::Site;
+use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::{Need, Server};
 
 use super::Recovery;

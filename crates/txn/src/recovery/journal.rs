@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use futures::future::join_all;
-use weft_shards::topology::{Need, Server, ShardId};
+use weft_routing::slot_map::ShardId;
+use weft_shards::topology::{Need, Server};
 use weft_shards::upstream::{Confirmation, Node};
 
 use self::parts::PackedParts;

@@ -17,7 +17,7 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::{self, FuturesUnordered};
 use weft_redis::resp::{Proto, Value, elements};
-use weft_shards::topology::ShardId;
+use weft_routing::slot_map::ShardId;
 
 use super::Recovery;
 use super::scan::{FoundKey, Walk};

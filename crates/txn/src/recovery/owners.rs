@@ -7,8 +7,9 @@ use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::route::Place;
-use weft_shards::topology::{ProxyId, ShardId};
+use weft_routing::route::Place;
+use weft_routing::slot_map::ShardId;
+use weft_shards::topology::ProxyId;
 
 use super::Recovery;
 use super::overview::TxnView;

@@ -4,8 +4,8 @@
 //! found them, and those of the other parts as it left them. Only the coordinator knows them. The other losses are [torn](super::torn).
 
 use futures::future::join_all;
+use weft_metrics::Counter;
 use weft_redis::resp::{Proto, Request};
-use weft_shards::metrics::Counter;
 
 use super::journal::{Course, Entry};
 use super::{Recovery, tally};

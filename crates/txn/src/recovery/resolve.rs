@@ -9,7 +9,7 @@ use futures::StreamExt as _;
 use futures::future::FutureExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
-use weft_shards::metrics::Counter;
+use weft_metrics::Counter;
 
 use super::journal::Course;
 use super::{Recovery, effects};

@@ -8,12 +8,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use weft_metrics::Health;
 use weft_redis::resp::{Proto, Request, Value};
 use weft_redis::slot::Slot;
-use weft_shards::metrics::Health;
-use weft_shards::route::Place;
-use weft_shards::threshold::Threshold;
-use weft_shards::topology::{Mode, ShardId, SlotMap};
+use weft_routing::route::Place;
+use weft_routing::slot_map::{Mode, ShardId, SlotMap};
+use weft_settings::threshold::Threshold;
 use weft_shards::upstream::{self, Node};
 
 use super::Recovery;

@@ -27,10 +27,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use weft_metrics::Counter;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::config::SweepConfig;
-use weft_shards::metrics::Counter;
-use weft_shards::topology::{Need, ShardId};
+use weft_routing::slot_map::ShardId;
+use weft_settings::config::SweepConfig;
+use weft_shards::topology::Need;
 use weft_shards::upstream::{Confirmation, Node};
 
 use super::Recovery;

@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
+use weft_metrics::Counter;
 use weft_redis::resp::Proto;
-use weft_shards::metrics::Counter;
 use weft_shards::upstream::UpstreamError;
 
 use super::Recovery;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::topology::ShardId;
+use weft_routing::slot_map::ShardId;
 
 use super::Recovery;
 use crate::protocol::{Participant, Script, TxnId, internal_keys};

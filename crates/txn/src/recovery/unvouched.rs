@@ -22,11 +22,11 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use weft_metrics::Counter;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::metrics::Counter;
-use weft_shards::node_addr::NodeAddr;
-use weft_shards::threshold::Threshold;
-use weft_shards::topology::{Mode, ShardId};
+use weft_routing::slot_map::{Mode, ShardId};
+use weft_settings::node_addr::NodeAddr;
+use weft_settings::threshold::Threshold;
 
 use super::Recovery;
 use crate::protocol::tear::{self, Span};

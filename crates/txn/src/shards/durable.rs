@@ -46,11 +46,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use weft_metrics::Counter;
 use weft_redis::resp::{Request, Value, error_reply};
-use weft_shards::config::{WaitConfig, WaitFsync};
-use weft_shards::metrics::Counter;
-use weft_shards::route::Place;
-use weft_shards::threshold::Threshold;
+use weft_routing::route::Place;
+use weft_settings::config::{WaitConfig, WaitFsync};
+use weft_settings::threshold::Threshold;
 use weft_shards::topology::Clearance;
 use weft_shards::upstream::{Confirmation, Node, UpstreamError};
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use weft_redis::resp::{Proto, Value};
 use weft_redis::slot::{SLOT_COUNT, Slot};
-use weft_shards::route::Place;
-use weft_shards::topology::{Mode, ShardId};
+use weft_routing::route::Place;
+use weft_routing::slot_map::{Mode, ShardId};
 
 use super::Shards;
 use super::target::Target;

@@ -13,11 +13,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
+use weft_metrics::{Counter, Health};
 use weft_redis::resp::{Proto, Request, error_reply};
 use weft_redis::slot::SLOT_COUNT;
-use weft_shards::metrics::{Counter, Health};
-use weft_shards::route::Place;
-use weft_shards::topology::{Mode, ShardId};
+use weft_routing::route::Place;
+use weft_routing::slot_map::{Mode, ShardId};
 use weft_shards::upstream::Node;
 use weft_shards::upstream::overload::{self, Unserved};
 

@@ -21,11 +21,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use weft_metrics::{Counter, WorkerMetrics};
 use weft_redis::resp::{Frame as _, Proto, Request, Value};
 use weft_redis::slot::Slot;
-use weft_shards::metrics::{Counter, WorkerMetrics};
-use weft_shards::node_addr::NodeAddr;
-use weft_shards::topology::{Clearance, Mode, Report, Server, ShardId, SlotMap, Standing, Topology};
+use weft_routing::slot_map::{Mode, ShardId, SlotMap};
+use weft_settings::node_addr::NodeAddr;
+use weft_shards::topology::{Clearance, Report, Server, Standing, Topology};
 use weft_shards::upstream::{Confirmation, Leased, Node, SharedConn, UpstreamError, Upstreams, call, call_by};
 
 use super::Shards;

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use weft_metrics::Counter;
 use weft_redis::resp::{Frame, Proto};
-use weft_shards::metrics::Counter;
-use weft_shards::route::Place;
+use weft_routing::route::Place;
 use weft_shards::upstream::{ConnIndex, Leased, Node, ServerRun, UpstreamError, WriteBatcher, by_text, call_node, write_node};
 
 use super::Shards;

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::resp::Proto;
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
 use weft_shards::upstream::give_way;
 
 use super::sender::Sender;

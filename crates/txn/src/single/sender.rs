@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use weft_redis::resp::Proto;
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
 use weft_shards::upstream::{SentCall, SharedConn, call_by, needs_own_conn, overflow};
 
 use crate::one_phase;

@@ -3,7 +3,7 @@
 //! A server compares each key of a WATCH with all that the connection watches already. So that many keys do not block it for other clients,
 //! they are divided among several connections. If they are too many for that, the snapshot reads under locks at once.
 
-use weft_shards::route::Routed;
+use weft_routing::route::Routed;
 
 /// A command with its position among those of the snapshot.
 pub(super) type Read<'a> = (usize, &'a Routed);
@@ -61,7 +61,7 @@ impl<'a> Shares<'a> {
 
 /// How many keys one connection watches while there are others. The cost in a Redis 7.0 grows with their square. At this number it equals
 /// the cost of a further connection, a tenth of a millisecond.
-pub const KEYS_PER_CONNECTION: usize = weft_shards::plan::PART_KEYS_MAX;
+pub const KEYS_PER_CONNECTION: usize = weft_routing::plan::PART_KEYS_MAX;
 
 /// With more keys for each connection, locks are cheaper.
 const KEYS_PER_CONNECTION_MAX: usize = 1024;
@@ -75,8 +75,8 @@ mod tests {
     use weft_redis::command::{Access, KeyRef, Keys, lookup};
     use weft_redis::resp::Request;
     use weft_redis::slot::Slot;
-    use weft_shards::route::Place;
-    use weft_shards::topology::ShardId;
+    use weft_routing::route::Place;
+    use weft_routing::slot_map::ShardId;
 
     use super::*;
 

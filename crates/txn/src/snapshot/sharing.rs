@@ -14,12 +14,12 @@ use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::yield_now;
 use tokio::time::timeout;
+use weft_metrics::Counter;
 use weft_redis::resp::Proto;
-use weft_shards::metrics::Counter;
-use weft_shards::route::Routed;
-use weft_shards::threshold::Threshold;
+use weft_routing::route::Routed;
+use weft_settings::threshold::Threshold;
+use weft_settings::ways::Optimization;
 use weft_shards::upstream::reply_room::{self, ReplyRoom};
-use weft_shards::ways::Optimization;
 
 use super::{Effort, Snapshots};
 use crate::outcome::ExecError;

@@ -12,10 +12,10 @@ use std::borrow::Cow;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use weft_metrics::Counter;
 use weft_redis::resp::elements;
-use weft_shards::metrics::Counter;
-use weft_shards::route::{Place, Site};
-use weft_shards::topology::SlotMap;
+use weft_routing::route::{Place, Site};
+use weft_routing::slot_map::SlotMap;
 use weft_shards::upstream::{Confirmation, UpstreamError};
 
 use super::{ParticipantDriver, Role, unreachable};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join;
+use weft_metrics::Counter;
 use weft_redis::resp::{Request, Value, elements};
-use weft_shards::metrics::Counter;
 use weft_shards::upstream::Leased;
 
 use super::{ParticipantDriver, error_in, unreachable};

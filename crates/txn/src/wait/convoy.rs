@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use tokio::time::Instant;
-use weft_shards::metrics::Counter;
-use weft_shards::ways::Optimization;
+use weft_metrics::Counter;
+use weft_settings::ways::Optimization;
 
 use super::latch::{Grant, LatchGuard};
 use super::turnstile::Turnstile;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
-use weft_shards::threshold::Threshold;
+use weft_settings::threshold::Threshold;
 use weft_shards::upstream::overload::Unserved;
 
 use super::latch::Latches;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use weft_shards::route::{self, Place};
+use weft_routing::route::{self, Place};
 
 use super::Waits;
 use super::latch::Want;

@@ -28,7 +28,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use weft_redis::command::Access;
-use weft_shards::route::Place;
+use weft_routing::route::Place;
 use weft_shards::upstream::overload::{self, Unserved};
 
 use super::lock_time::LockWait;

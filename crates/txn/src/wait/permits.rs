@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use weft_shards::route::Place;
+use weft_routing::route::Place;
 
 use crate::policy::Policy;
 
@@ -59,7 +59,7 @@ impl Permits {
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
-    use weft_shards::topology::ShardId;
+    use weft_routing::slot_map::ShardId;
 
     use super::*;
 

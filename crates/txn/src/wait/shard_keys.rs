@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use tokio::time::Instant;
+use weft_metrics::Counter;
 use weft_redis::resp::Proto;
-use weft_shards::metrics::Counter;
 
 use super::Waits;
 use super::driver::LockedKeys;

@@ -18,10 +18,10 @@ use std::time::Duration;
 use futures::future::pending;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
+use weft_metrics::Counter;
 use weft_redis::resp::Proto;
-use weft_shards::affinity::Affinity;
-use weft_shards::metrics::Counter;
-use weft_shards::ways::Optimization;
+use weft_settings::affinity::Affinity;
+use weft_settings::ways::Optimization;
 
 use super::waiter::Rivals;
 use super::{Poll, Stake, Waits};

@@ -7,8 +7,8 @@ use std::rc::Rc;
 
 use smallvec::SmallVec;
 use tokio::time::Instant;
-use weft_shards::metrics::Counter;
-use weft_shards::route::Place;
+use weft_metrics::Counter;
+use weft_routing::route::Place;
 use weft_shards::upstream::Node;
 
 use super::Watch;

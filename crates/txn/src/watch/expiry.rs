@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 use weft_redis::command::{self, Access, KeyRef, Keys, Test};
 use weft_redis::dump::{self, Format};
 use weft_redis::resp::{Proto, Request, Value, head_len, write_head};
-use weft_shards::route::{Place, Routed};
+use weft_routing::route::{Place, Routed};
 
 use super::{Watch, Watches};
 use crate::outcome::{ExecError, Executed};

@@ -17,7 +17,7 @@ use std::rc::{Rc, Weak};
 use bytes::Bytes;
 use tokio::sync::Mutex;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::topology::ShardId;
+use weft_routing::slot_map::ShardId;
 use weft_shards::upstream::{Leased, Node};
 
 use super::{Fate, Keys, Watching, each};

@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
+use weft_metrics::Counter;
 use weft_redis::resp::{Request, error_reply};
-use weft_shards::metrics::Counter;
-use weft_shards::threshold::Threshold;
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
+use weft_settings::threshold::Threshold;
 
 use super::lot::{Parked, Parking};
 use super::{Fate, Watch, Watches, Watching, each};

@@ -32,8 +32,8 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout};
-use weft_shards::metrics::Counter;
-use weft_shards::route::Place;
+use weft_metrics::Counter;
+use weft_routing::route::Place;
 
 use super::Watches;
 use crate::policy::Policy;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use weft_redis::resp::Request;
-use weft_shards::node_addr::NodeAddr;
+use weft_settings::node_addr::NodeAddr;
 use weft_shards::upstream::ConnectionUsage;
 
 use crate::policy::Policy;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::resp::{Pieces, Proto};
-use weft_shards::affinity::Affinity;
+use weft_settings::affinity::Affinity;
 
 use crate::protocol::renewal::{Call, Renewal};
 use crate::protocol::watch::Fate;

@@ -9,8 +9,8 @@ use std::fmt::{self, Display, Formatter};
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use weft_redis::command::Access;
-use weft_shards::calendar::date_time;
-use weft_shards::route::is_internal;
+use weft_routing::route::is_internal;
+use weft_settings::calendar::date_time;
 use weft_shards::topology::layout::key_text;
 
 use super::Selection;

@@ -11,8 +11,8 @@ use futures::future::{LocalBoxFuture, try_join_all};
 use redis::aio::MultiplexedConnection;
 use tempfile::TempDir;
 use tokio::sync::Notify;
-use weft_shards::config::{Config, Endpoint, UpstreamConfig};
-use weft_shards::node_addr::NodeAddr;
+use weft_settings::config::{Config, Endpoint, UpstreamConfig};
+use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::introduce;
 use weft_shards::topology::layout::key_text;
 

@@ -11,7 +11,7 @@ use redis::aio::MultiplexedConnection;
 use weft_redis::command::{self, Handling};
 use weft_redis::dump;
 use weft_redis::resp::Request;
-use weft_shards::config::Config;
+use weft_settings::config::Config;
 use weft_shards::topology::layout::key_text;
 
 use super::log::keys_of;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use weft_redis::resp::Request;
 use weft_redis::slot::Slot;
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 use weft_shards::topology::layout::{KEY, Layout, SEAL, key_in};
 use weft_txn::Participant;
 

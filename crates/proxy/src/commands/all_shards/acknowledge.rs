@@ -25,9 +25,9 @@ use futures::future::join_all;
 use weft_redis::command::Handling;
 use weft_redis::resp::{Proto, Request, Value};
 use weft_redis::slot::{SLOT_COUNT, Slot};
-use weft_shards::plan::{Pending, Plan};
-use weft_shards::route::{self, Located};
-use weft_shards::topology::{Mode, ShardId, SlotMap};
+use weft_routing::plan::{Pending, Plan};
+use weft_routing::route::{self, Located};
+use weft_routing::slot_map::{Mode, ShardId, SlotMap};
 use weft_shards::upstream::{ShardSet, Upstreams};
 use weft_txn::{ExecError, Participant, Shards};
 

@@ -31,9 +31,9 @@ use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::glob;
 use weft_redis::resp::{Proto, Request, Value, error_reply};
-use weft_shards::config::Running;
-use weft_shards::route;
-use weft_shards::topology::ShardId;
+use weft_routing::route;
+use weft_routing::slot_map::ShardId;
+use weft_settings::config::Running;
 use weft_txn::{ExecError, Shards};
 
 use self::merge::Answer;

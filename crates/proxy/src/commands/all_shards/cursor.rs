@@ -27,7 +27,7 @@
 //! them, and a mark of that order. A scan that such a weft has begun stays in its format. Otherwise a client that alternates between the
 //! two versions would begin again for ever.
 
-use weft_shards::topology::{ScanOrder, ShardId, SlotMap};
+use weft_routing::slot_map::{ScanOrder, ShardId, SlotMap};
 
 /// Where a scan continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -24,9 +24,9 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_redis::command::Survey;
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
+use weft_routing::route;
+use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_scripts::room;
-use weft_shards::route;
-use weft_shards::topology::{ShardId, SlotMap};
 use weft_txn::{Engine, ExecError, Listing};
 
 use super::cursor::{Cursor, Format};
@@ -236,7 +236,7 @@ mod tests {
     fn weft_keeps_its_own_names_to_itself() {
         let reply = Bytes::from_static(b"*4\r\n$1\r\na\r\n$9\r\n__weft:xy\r\n$6\r\n__weft\r\n$10\r\na__weft:xy\r\n");
         let names: Vec<Bytes> =
-            users_own(&SlotMap::new(weft_shards::topology::Mode::Static, Vec::new()), ShardId::new(0), &reply).collect();
+            users_own(&SlotMap::new(weft_routing::slot_map::Mode::Static, Vec::new()), ShardId::new(0), &reply).collect();
         assert_eq!(names, [&b"$1\r\na\r\n"[..], b"$6\r\n__weft\r\n", b"$10\r\na__weft:xy\r\n"]);
     }
 }

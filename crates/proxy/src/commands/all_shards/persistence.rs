@@ -12,8 +12,8 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_redis::command::{CommandSpec, ResponsePolicy};
 use weft_redis::resp::{Proto, Request, Value, error_reply};
-use weft_shards::route;
-use weft_shards::topology::ShardId;
+use weft_routing::route;
+use weft_routing::slot_map::ShardId;
 use weft_txn::{ExecError, Shards};
 
 /// The reply of each shard to SAVE.

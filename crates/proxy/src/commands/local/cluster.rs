@@ -2,14 +2,14 @@
 
 use weft_redis::resp::{ReplyWriter, error_reply};
 use weft_redis::slot::{SLOT_COUNT, Slot};
-use weft_shards::config::Endpoint;
+use weft_settings::config::Endpoint;
 
 use super::{Call, LocalOutcome};
 use crate::clients::state::{ClientState, PeerAddr};
 
 /// Whether `name` is a command of clusters, and `client` sees one.
 pub(crate) fn answers(client: &ClientState, name: &str) -> bool {
-    client.cluster.is_some() && weft_shards::plan::is_cluster_command(name)
+    client.cluster.is_some() && weft_routing::plan::is_cluster_command(name)
 }
 
 /// What HELLO and INFO call the server.

@@ -47,7 +47,7 @@ pub(super) fn select(mut call: Call<'_>) -> LocalOutcome {
 
 /// In a cluster, the error is Redis Cluster's own. It explains why there is no second database, which "out of range" would not.
 pub(super) fn database(index: &[u8], databases: Databases) -> Result<u32, &'static str> {
-    match weft_shards::plan::database_index(index, databases.count()) {
+    match weft_routing::plan::database_index(index, databases.count()) {
         Err(error_reply::DB_INDEX) if databases == Databases::Cluster => Err(error_reply::SELECT_IN_CLUSTER),
         index => index,
     }

@@ -15,15 +15,14 @@ mod tests;
 
 use std::time::{Duration, Instant};
 
+use weft_metrics::Snapshot;
 use weft_redis::resp::{Proto, ReplyWriter};
-use weft_shards::affinity::Affinity;
-use weft_shards::config::Isolation;
-use weft_shards::metrics::Snapshot;
-use weft_shards::platform::ProcessUsage;
+use weft_settings::affinity::Affinity;
+use weft_settings::config::Isolation;
+use weft_settings::platform::ProcessUsage;
 use weft_shards::topology::ProxyId;
 
 use crate::tracking::totals::Totals;
-
 pub(crate) use keyspace::aggregate as aggregate_keyspace;
 pub(crate) use memory::Memory;
 pub(crate) use persistence::Persistence;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use weft_redis::command;
 use weft_redis::resp::error_reply;
-use weft_shards::config::{ClusterConfig, Config, Credentials, TopologyConfig};
+use weft_settings::config::{ClusterConfig, Config, Credentials, TopologyConfig};
 
 use super::*;
 use crate::clients::registry::Registration;

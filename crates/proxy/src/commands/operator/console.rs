@@ -10,11 +10,12 @@ use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
+use weft_metrics::Losses;
 use weft_redis::acl::{self, Entry, Reason};
 use weft_redis::command;
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value};
-use weft_shards::doctor::Losses;
-use weft_shards::topology::{Report, ShardId};
+use weft_routing::slot_map::ShardId;
+use weft_shards::topology::Report;
 
 use super::OperatorCommands;
 use super::sight::Sight;

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use weft_redis::command::script::Unproven;
 use weft_redis::command::{self, Handling, KeyRef};
 use weft_redis::resp::{ReplyWriter, Request, error_reply};
-use weft_shards::plan::{Pending, Placed, Plan, Planner, Way};
-use weft_shards::route::{self, Located, Place, Reach, RouteError, Routed};
-use weft_shards::topology::SlotMap;
+use weft_routing::plan::{Pending, Placed, Plan, Planner, Way};
+use weft_routing::route::{self, Located, Place, Reach, RouteError, Routed};
+use weft_routing::slot_map::SlotMap;
 use weft_txn::path::{Batcher, Duty, InFlight, Path};
 use weft_txn::{NAMED_MAX, part};
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use weft_metrics::{HotKey, Metrics, ONE_IN, Ranking};
 use weft_redis::resp::{Proto, ReplyWriter};
-use weft_shards::metrics::{HotKey, Metrics, ONE_IN, Ranking};
 
 use super::sight::Sight;
 

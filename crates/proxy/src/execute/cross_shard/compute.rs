@@ -9,12 +9,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use weft_redis::command::{self, Keys};
 use weft_redis::resp::error_reply;
-use weft_scripts::sandbox;
+use weft_routing::route::{self, Place};
+use weft_routing::slot_map::ShardId;
 use weft_scripts::sandbox::notes::Notes;
-use weft_scripts::{CrossShardCommand, Search};
-use weft_shards::config::MultiKey;
-use weft_shards::route::{self, Place};
-use weft_shards::topology::ShardId;
+use weft_scripts::{CrossShardCommand, Search, sandbox};
+use weft_settings::config::MultiKey;
 use weft_txn::watch::Watch;
 use weft_txn::{ExecError, Executed};
 

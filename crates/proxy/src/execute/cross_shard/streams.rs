@@ -15,9 +15,9 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::command::{self, Access, CommandSpec, KeyRef, Keys};
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
+use weft_routing::plan::{Placed, Way};
+use weft_routing::route::{Place, Reach, Routed};
 use weft_scripts::Search;
-use weft_shards::plan::{Placed, Way};
-use weft_shards::route::{Place, Reach, Routed};
 use weft_txn::watch::expiry::without_revivals;
 use weft_txn::{ExecError, Executed, KEYS_PER_CONNECTION, combine_writes};
 

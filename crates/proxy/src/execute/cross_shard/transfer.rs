@@ -7,8 +7,8 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::command::{self, KeyRef, Keys};
 use weft_redis::resp::{Proto, Request, Value, error_reply};
-use weft_shards::plan::Placed;
-use weft_shards::route::{Place, Reach, Routed};
+use weft_routing::plan::Placed;
+use weft_routing::route::{Place, Reach, Routed};
 use weft_txn::{ExecError, Executed};
 
 use crate::execute::Services;

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use weft_metrics::Counter;
 use weft_redis::command;
 use weft_redis::resp::Request;
+use weft_routing::route::{Reach, Routed};
 use weft_scripts::sandbox::notes::Notes;
 use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{Conduct, Remedy, SandboxedScript, Setting, Token, keys_of, proven_reach};
-use weft_shards::metrics::Counter;
-use weft_shards::route::{Reach, Routed};
 use weft_txn::chain::Link;
 use weft_txn::{ExecError, part};
 

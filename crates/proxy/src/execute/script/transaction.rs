@@ -12,11 +12,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use weft_metrics::Counter;
 use weft_redis::command::{CommandSpec, Handling};
 use weft_redis::resp::{Proto, Request};
-use weft_shards::metrics::Counter;
-use weft_shards::plan::{Plan, Way};
-use weft_shards::route::{self, Reach, Routed};
+use weft_routing::plan::{Plan, Way};
+use weft_routing::route::{self, Reach, Routed};
 use weft_txn::chain::{ChainKind, Form, Link};
 use weft_txn::watch::Watch;
 use weft_txn::{Condition, ExecError, Executed, part};

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, Request, Value};
+use weft_routing::route;
+use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_scripts::room;
-use weft_shards::route;
-use weft_shards::topology::{ShardId, SlotMap};
 use weft_txn::{ExecError, sizes};
 
 use crate::execute::Services;

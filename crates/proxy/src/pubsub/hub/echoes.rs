@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use weft_redis::glob;
 use weft_redis::resp::Request;
-use weft_shards::topology::Mode;
+use weft_routing::slot_map::Mode;
 use weft_shards::upstream::{Subscriber, Topic, TopicKind};
 
 use super::{Homes, is_among, notification};

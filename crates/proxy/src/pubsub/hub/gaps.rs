@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 
-use weft_shards::config::SubscriberGap;
+use weft_settings::config::SubscriberGap;
 use weft_shards::upstream::Topic;
 
 use super::{Entry, Homes, Hub, Listener, may_be_notified};

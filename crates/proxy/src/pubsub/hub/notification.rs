@@ -62,7 +62,7 @@ mod tests {
         ] {
             let is_internal = |key| {
                 super::key(channel.replace("{}", key).as_bytes(), text.replace("{}", key).as_bytes())
-                    .is_some_and(weft_shards::route::is_internal)
+                    .is_some_and(weft_routing::route::is_internal)
             };
             assert!(is_internal("__weft:t:1"), "{channel}");
             assert!(!is_internal("my__weft:key"), "{channel}");

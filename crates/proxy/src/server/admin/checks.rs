@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
-use weft_shards::doctor::problems::{self, Kind, UNREACHABLE};
-use weft_shards::doctor::{self, Finding, Losses, Severity};
-use weft_shards::metrics::Counter;
+use weft_doctor::problems::{self, Kind, UNREACHABLE};
+use weft_doctor::{Finding, Severity};
+use weft_metrics::{Counter, Losses};
 
 use crate::commands::operator::console::Question;
 use crate::server::Shared;
@@ -64,7 +64,7 @@ impl Checks {
             if is_moving_keys(shared) {
                 self.commits.send_replace(Vec::new());
             } else if schedule.is_due(self.audience(), is_troubled) {
-                self.commits.send_replace(doctor::commits(shared.running.current(), &shared.topology).await);
+                self.commits.send_replace(weft_doctor::commits(shared.running.current(), &shared.topology).await);
                 checked = symptoms;
                 schedule.note_run(is_troubled);
             }
@@ -82,7 +82,7 @@ impl Checks {
                 if let Some(losses) = ask_for_losses(shared).await {
                     self.losses.send_replace(losses);
                 }
-                let mut findings = doctor::thorough(shared.running.current(), &shared.topology).await;
+                let mut findings = weft_doctor::thorough(shared.running.current(), &shared.topology).await;
                 // The control plane notices much sooner when a shard is back.
                 findings.retain(|finding| finding.name != UNREACHABLE.name);
                 self.thorough.send_replace(findings);

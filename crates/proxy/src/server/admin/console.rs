@@ -19,11 +19,11 @@ use hyper::{Method, StatusCode};
 use serde_json::{Map, Value as Json, json};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use weft_doctor::problems::STRAYS;
+use weft_metrics::{Counter, ONE_IN, Timed};
 use weft_redis::resp::{Proto, ReplyWriter, Value};
-use weft_shards::doctor::problems::STRAYS;
-use weft_shards::metrics::{Counter, ONE_IN, Timed};
-use weft_shards::threshold::Threshold;
-use weft_shards::topology::{Mode, ShardId};
+use weft_routing::slot_map::{Mode, ShardId};
+use weft_settings::threshold::Threshold;
 use weft_txn::Scope;
 
 use super::guard::{Caller, Refusal};

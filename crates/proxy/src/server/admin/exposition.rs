@@ -6,12 +6,11 @@ use std::fmt::{Display, Write as _};
 use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use weft_shards::config::Config;
-use weft_shards::doctor;
-use weft_shards::metrics::{Counter, FAILED_ASSERTIONS, Failure, Health, Latency, Snapshot, Timed};
-use weft_shards::platform::{self, ProcessUsage};
-use weft_shards::tls::Validity;
-use weft_shards::topology::Shard;
+use weft_metrics::{Counter, FAILED_ASSERTIONS, Failure, Health, Latency, Snapshot, Timed};
+use weft_routing::slot_map::Shard;
+use weft_settings::config::Config;
+use weft_settings::platform::{self, ProcessUsage};
+use weft_settings::tls::Validity;
 
 use super::status::Status;
 use crate::scripts::usage::Usage;
@@ -105,7 +104,7 @@ pub(super) fn process_gauges(shared: &Shared, snapshot: &Snapshot) -> impl Itera
 fn problems(out: &mut String, shared: &Shared, status: &Status) {
     let findings = status.findings(shared);
     head(out, "weft_problem", "gauge", "Whether this weft finds the problem now. The console and weft doctor have details and remedies.");
-    for problem in doctor::problems::ALL {
+    for problem in weft_doctor::problems::ALL {
         let found = findings.iter().find(|(found, _)| found.name == problem.name);
         // Some problems are less severe in front of a single server.
         let severity = found.map_or(problem.severity, |(_, finding)| finding.severity).label();

@@ -99,7 +99,7 @@ impl<'a> Caller<'a> {
 /// Whether `host` cannot be a name that another site has pointed here.
 fn is_own(host: &str) -> bool {
     let is_address = host.trim_start_matches('[').trim_end_matches(']').parse::<std::net::IpAddr>().is_ok();
-    let is_machine = || weft_shards::platform::host_name().eq_ignore_ascii_case(host);
+    let is_machine = || weft_settings::platform::host_name().eq_ignore_ascii_case(host);
     is_address || host.eq_ignore_ascii_case("localhost") || is_machine()
 }
 

@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use weft_shards::doctor::problems::{self, Problem};
-use weft_shards::doctor::{self, Finding, Losses, Severity};
-use weft_shards::metrics::{Counter, FAILED_ASSERTIONS, Health, Snapshot};
+use weft_doctor::problems::{self, Problem};
+use weft_doctor::{Finding, Severity};
+use weft_metrics::{Counter, FAILED_ASSERTIONS, Health, Losses, Snapshot};
 use weft_txn::TORN_AGE;
 
 use super::checks::Checks;
@@ -37,7 +37,7 @@ impl Status {
 
     /// All findings with their problems, the most urgent first.
     pub(super) fn findings(&self, shared: &Shared) -> Vec<(&'static Problem, Finding)> {
-        let mut findings = doctor::observed(shared.running.current(), &shared.topology);
+        let mut findings = weft_doctor::observed(shared.running.current(), &shared.topology);
         findings.extend(self.checks.findings());
         findings.extend(of_shards(shared));
         findings.extend(of_process(shared));
@@ -47,7 +47,7 @@ impl Status {
         {
             findings.push(problems::NOT_READY.found(reason));
         }
-        let mut findings = doctor::merged(findings);
+        let mut findings = weft_doctor::merged(findings);
         let mut sorted = Vec::new();
         for problem in problems::ALL {
             sorted.extend(findings.extract_if(.., |finding| finding.name == problem.name).map(|finding| (problem, finding)));
@@ -136,7 +136,7 @@ impl History {
     fn findings(&mut self, snapshot: &Snapshot, noted: Losses) -> Vec<Finding> {
         self.note_events(snapshot);
         let losses = Losses { torn: noted.torn.max(self.torn.count), has_unvouched: noted.has_unvouched || self.unvouched.count > 0 };
-        let mut findings = doctor::of_transactions(losses, snapshot.doubts.count);
+        let mut findings = weft_doctor::of_transactions(losses, snapshot.doubts.count);
         if self.assertions.count > 0 {
             findings.push(problems::ASSERTION.found("an assertion has failed within the last ten minutes"));
         }
@@ -210,7 +210,7 @@ const LOCKED_COMMANDS_MIN: u64 = 1000;
 
 #[cfg(test)]
 mod tests {
-    use weft_shards::metrics::Metrics;
+    use weft_metrics::Metrics;
 
     use super::*;
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
-use weft_shards::metrics::Counter;
+use weft_metrics::Counter;
 
 use super::{note_end, receive};
 use crate::server::Stop;

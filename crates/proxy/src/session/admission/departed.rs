@@ -1,10 +1,10 @@
 //! Refuses requests for a shard that does not answer, while [departed clients](crate::departed) have used up their budget.
 
+use weft_metrics::{Counter, Health};
 use weft_redis::command::{self, Handling, Keys};
 use weft_redis::resp::error_reply;
-use weft_shards::metrics::{Counter, Health};
-use weft_shards::plan::Pending;
-use weft_shards::topology::{ShardId, SlotMap};
+use weft_routing::plan::Pending;
+use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_shards::upstream::Node;
 
 use crate::errors;

@@ -1,7 +1,7 @@
 //! A session's part in keeping large replies apart from writes, at servers with an output limit. See [`overflow`].
 
-use weft_shards::plan::Pending;
-use weft_shards::route::{Place, Routed};
+use weft_routing::plan::Pending;
+use weft_routing::route::{Place, Routed};
 use weft_shards::topology::OutputLimit;
 use weft_shards::upstream::overflow;
 

@@ -15,10 +15,10 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use bytes::Bytes;
+use weft_metrics::Counter;
 use weft_redis::command;
 use weft_redis::resp::{Request, Value};
-use weft_shards::metrics::Counter;
-use weft_shards::route::{self, Place, Route, Routed};
+use weft_routing::route::{self, Place, Route, Routed};
 use weft_shards::upstream::{SharedConn, call_written, reply_room};
 use weft_txn::path::{Batcher, Duty, InFlight, Path, Verdict};
 use weft_txn::policy::Policy;

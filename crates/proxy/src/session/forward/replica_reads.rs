@@ -10,9 +10,9 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use weft_redis::command::{Handling, Scope, blocks_connection};
 use weft_redis::resp::Proto;
-use weft_shards::plan::Pending;
-use weft_shards::route::{self, Located, Route, Routed};
-use weft_shards::topology::{ShardId, SlotMap};
+use weft_routing::plan::Pending;
+use weft_routing::route::{self, Located, Route, Routed};
+use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_shards::upstream::{Pin, Replicas, SharedConn, Upstreams};
 
 use crate::clients::ClientState;

@@ -4,9 +4,9 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use weft_shards::metrics::Counter;
-use weft_shards::route::Routed;
-use weft_shards::topology::ShardId;
+use weft_metrics::Counter;
+use weft_routing::route::Routed;
+use weft_routing::slot_map::ShardId;
 use weft_txn::chain::SingleCall;
 use weft_txn::path::Verdict;
 

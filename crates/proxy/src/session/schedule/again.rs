@@ -4,10 +4,10 @@
 
 use std::rc::Rc;
 
+use weft_metrics::Counter;
 use weft_redis::command;
-use weft_shards::metrics::Counter;
-use weft_shards::plan::Pending;
-use weft_shards::ways::Optimization;
+use weft_routing::plan::Pending;
+use weft_settings::ways::Optimization;
 
 use super::job::{Job, Stage};
 use super::profile::UnitKind;

@@ -5,11 +5,11 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use weft_metrics::Counter;
 use weft_redis::command::{Handling, returns_data};
 use weft_redis::resp::{Proto, ReplyWriter};
-use weft_shards::metrics::Counter;
-use weft_shards::plan::{Plan, Way};
-use weft_shards::route::{self, Place, Routed};
+use weft_routing::plan::{Plan, Way};
+use weft_routing::route::{self, Place, Routed};
 use weft_shards::upstream::Upstreams;
 use weft_txn::chain::Link;
 use weft_txn::{Condition, ExecError};
@@ -39,7 +39,7 @@ pub(crate) struct Job {
     /// The most jobs that a unit with it may have. Set after a larger unit has met a lock.
     pub(super) unit_max: Cell<Option<usize>>,
     pub(super) stage: Cell<Stage>,
-    /// The [placement](weft_shards::topology::Moves::placement) by which it was routed.
+    /// The [placement](weft_routing::slot_map::Moves::placement) by which it was routed.
     pub(super) placement: u64,
     /// The memory that it needs while it runs.
     pub(crate) weight: usize,

@@ -5,9 +5,9 @@ use std::hash::BuildHasher as _;
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 use weft_redis::command::Handling;
-use weft_shards::plan::{Plan, Way};
-use weft_shards::route::Routed;
-use weft_shards::topology::SlotMap;
+use weft_routing::plan::{Plan, Way};
+use weft_routing::route::Routed;
+use weft_routing::slot_map::SlotMap;
 use weft_txn::{Condition, chain, part};
 
 use super::profile::{Profile, UnitKind};

@@ -1,8 +1,8 @@
 //! Finds the units of the earlier requests that a request must follow, in a time that does not depend on their number (pure).
 
 use foldhash::HashMap;
-use weft_shards::config::PipelineOrder;
-use weft_shards::route::Place;
+use weft_routing::route::Place;
+use weft_settings::config::PipelineOrder;
 
 use super::profile::Profile;
 use crate::order::Class;

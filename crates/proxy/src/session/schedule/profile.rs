@@ -1,7 +1,7 @@
 //! What the scheduler knows of a request when it chooses a round (pure).
 
 use smallvec::SmallVec;
-use weft_shards::route::Place;
+use weft_routing::route::Place;
 
 use crate::order::Class;
 

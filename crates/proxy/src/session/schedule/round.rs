@@ -6,7 +6,7 @@
 //! Running together must never delay the first request. So a write does not join a read, and a commit does not join a plain write: the
 //! first request would then wait for a paused shard or for votes that it does not need (see [`Profile::demand`]).
 
-use weft_shards::config::PipelineOrder;
+use weft_settings::config::PipelineOrder;
 
 use super::components::{Components, Contents};
 use super::predecessors::{EarlierRequests, Predecessors};
@@ -200,8 +200,8 @@ const HELD_ROUND_TRIPS: usize = 3;
 
 #[cfg(test)]
 mod tests {
-    use weft_shards::route::Place;
-    use weft_shards::topology::ShardId;
+    use weft_routing::route::Place;
+    use weft_routing::slot_map::ShardId;
 
     use super::*;
 

@@ -8,8 +8,8 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use weft_metrics::Counter;
 use weft_redis::command::returns_data;
-use weft_shards::metrics::Counter;
 use weft_shards::upstream::reply_room::{self, ReplyRoom as _};
 use weft_txn::chain::{self, ChainKind, Form};
 use weft_txn::{ExecError, Executed};

@@ -26,10 +26,10 @@ use bytes::BytesMut;
 use rustix::net::{RecvFlags, recv};
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
+use weft_metrics::Counter;
 use weft_redis::command::{self, Handling};
 use weft_redis::resp::RequestDecoder;
-use weft_shards::metrics::Counter;
-use weft_shards::plan::Pending;
+use weft_routing::plan::Pending;
 
 use super::Downstream;
 use crate::session::Session;

@@ -7,8 +7,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{BufMut, BytesMut};
 use tokio::io::AsyncReadExt;
+use weft_metrics::Counter;
 use weft_redis::resp::read_buffer;
-use weft_shards::metrics::Counter;
 
 use super::Downstream;
 use super::socket::poll_receive;

@@ -17,9 +17,9 @@ use bytes::Bytes;
 use tokio::time::timeout;
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request, elements};
-use weft_shards::plan::Way;
-use weft_shards::route::{self, Place, Route, Routed};
-use weft_shards::threshold::Threshold;
+use weft_routing::plan::Way;
+use weft_routing::route::{self, Place, Route, Routed};
+use weft_settings::threshold::Threshold;
 use weft_shards::upstream::call;
 use weft_txn::{ExecError, Executed};
 

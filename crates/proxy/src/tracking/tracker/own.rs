@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sha1_smol::{Digest, Sha1};
 use weft_redis::resp::{Proto, Request, Value};
-use weft_shards::route::Place;
+use weft_routing::route::Place;
 use weft_shards::upstream::call;
 
 use super::{Invalidation, Tracker};

@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use weft_shards::affinity::Affinity;
+use weft_settings::affinity::Affinity;
 
 use super::{Invalidation, Own, State, Tracker};
 

@@ -22,11 +22,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use weft_routing::slot_map::{IdCheck, SlotMap};
+use weft_settings::node_addr::NodeAddr;
+
 use super::discovery::Report;
-use crate::node_addr::NodeAddr;
 use crate::topology::inquiry::{Answer, View};
 use crate::topology::replication::Roll;
-use crate::topology::slot_map::{IdCheck, SlotMap};
 
 /// What weft knows of its cluster's nodes.
 #[derive(Default)]

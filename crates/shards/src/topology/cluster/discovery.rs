@@ -22,9 +22,8 @@ use std::ops::RangeInclusive;
 
 use redis::Value;
 use weft_redis::slot::SLOT_COUNT;
-
-use crate::node_addr::NodeAddr;
-use crate::topology::slot_map::{Mode, Shard, SlotMap};
+use weft_routing::slot_map::{Mode, Shard, SlotMap};
+use weft_settings::node_addr::NodeAddr;
 
 /// The reply does not have the command's form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -21,16 +21,16 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use weft_redis::slot::Slot;
+use weft_routing::slot_map::{Hold, Moves, SlotMap};
+use weft_settings::config::ClusterConfig;
+use weft_settings::node_addr::NodeAddr;
 
 use super::register::{Register, key};
 use super::{CLUSTER, Cluster, Layout, Mark, Phase};
-use crate::config::ClusterConfig;
-use crate::node_addr::NodeAddr;
 use crate::topology::cluster::{Control, Failures};
 use crate::topology::facts::Unfit;
 use crate::topology::inquiry::{AskError, connect_primary, renew_login, set_name, tracker};
 use crate::topology::published::Published;
-use crate::topology::slot_map::{Hold, Moves, SlotMap};
 use crate::topology::standalone::primaries::Primary;
 
 /// The control plane of shards that have a layout.

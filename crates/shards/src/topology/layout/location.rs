@@ -1,10 +1,10 @@
 //! Where the server of a static shard is found.
 
 use serde::{Deserialize, Serialize};
+use weft_settings::config::{StaticConfig, StaticShard};
+use weft_settings::node_addr::NodeAddr;
 
 use super::{Member, stored};
-use crate::config::{StaticConfig, StaticShard};
-use crate::node_addr::NodeAddr;
 
 /// [`Member::address`] and [`Member::sentinel`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

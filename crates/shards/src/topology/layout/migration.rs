@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use weft_settings::affinity::Rule;
+use weft_settings::node_addr::NodeAddr;
+use weft_settings::ring::Pool;
 
 use super::{Layout, Member, Phase, ranges_text};
-use crate::affinity::Rule;
-use crate::node_addr::NodeAddr;
-use crate::ring::Pool;
 
 /// Stands for a cluster where the name of a shard would. The cluster stores the layout once, in slot 0.
 pub const CLUSTER: &str = "(cluster)";

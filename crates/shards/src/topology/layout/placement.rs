@@ -1,34 +1,23 @@
 //! The slots of static servers: as configured, or divided evenly.
-//!
-//! The even division is that of `redis-cli --cluster create`, so a keyspace keeps its layout when it moves from one to the other.
 
-use std::ops::RangeInclusive;
-
-use weft_redis::slot::SLOT_COUNT;
+use weft_routing::slot_map::SlotMap;
+use weft_settings::config::StaticConfig;
 
 use super::Layout;
-use crate::config::StaticConfig;
-use crate::topology::slot_map::SlotMap;
 
 /// The map that `config` describes.
 pub fn place(config: &StaticConfig) -> SlotMap {
     Layout::of(config).map(&config.affinity)
 }
 
-/// The slots of shard `index` when `count` shards divide them evenly; none if there are more shards than slots.
-pub fn share(index: usize, count: usize) -> Option<RangeInclusive<u16>> {
-    let bound = |index: usize| ((index * usize::from(SLOT_COUNT) + count / 2) / count) as u16;
-    let (first, next) = (bound(index), bound(index + 1));
-    (first < next).then(|| first..=next - 1)
-}
-
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
 
+    use weft_routing::slot_map::{Mode, ShardId};
+    use weft_settings::config::{Config, TopologyConfig};
+
     use super::*;
-    use crate::config::{Config, TopologyConfig};
-    use crate::topology::{Mode, ShardId};
 
     fn placed(shards: &str) -> SlotMap {
         let text = format!("topology: {{static: {{shards: [{shards}]}}}}");
@@ -53,19 +42,6 @@ mod tests {
         for user in ["a", "b", "c", "d"] {
             let owners = owners(&[&format!("app:{user}:x"), &format!("app:{user}:y:z"), &format!("app:{user}")]);
             assert!(owners.iter().all(|owner| *owner == owners[0]), "{user}");
-        }
-    }
-
-    #[test]
-    fn any_number_of_shards_covers_every_slot_once() {
-        for count in (1..=100).chain([1000, 16383, 16384]) {
-            let mut next = 0;
-            for index in 0..count {
-                let range = share(index, count).unwrap();
-                assert_eq!(*range.start(), next, "shard {index} of {count}");
-                next = *range.end() + 1;
-            }
-            assert_eq!(next, SLOT_COUNT, "{count} shards");
         }
     }
 

@@ -3,10 +3,10 @@
 //! New affinity rules take one step of their own, because the keys of a new group come from all slots and must meet at one moment.
 
 use weft_redis::slot::SLOT_COUNT;
+use weft_settings::affinity::{Edit, Rule};
+use weft_settings::config::StaticShard;
 
 use super::{Layout, Member, Phase, Ranges, Reshard, Step, ranges};
-use crate::affinity::{Edit, Rule};
-use crate::config::StaticShard;
 
 /// What an operator asks for.
 #[derive(Clone, Debug, Default)]
@@ -236,8 +236,9 @@ const STEP_SLOTS: usize = 2048;
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
+    use weft_settings::config::StaticConfig;
+
     use super::*;
-    use crate::config::StaticConfig;
 
     fn shard(name: &str) -> StaticShard {
         StaticShard { name: name.into(), address: "h:1".parse().unwrap(), sentinel: None, slots: Vec::new() }

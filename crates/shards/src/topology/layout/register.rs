@@ -20,12 +20,12 @@ use redis::aio::MultiplexedConnection;
 use redis::{Cmd, FromRedisValue, RedisResult};
 use tokio::sync::watch;
 use weft_redis::slot::Slot;
+use weft_settings::config::{StaticConfig, StaticShard, UpstreamConfig};
 
 use self::copies::Provenance;
 use self::layout_source::Testimony;
 use self::strays::Verdict;
 use super::register::sides::Look;
-use crate::config::{StaticConfig, StaticShard, UpstreamConfig};
 use crate::topology::facts::{Disagreement, Unfit};
 use crate::topology::inquiry::AskError;
 use crate::topology::layout::{self, CLUSTER, Head, KEY, Layout, Member, SEAL, STORE, STORE_WITH_RULES, Stamp, key_in, ranges_text};

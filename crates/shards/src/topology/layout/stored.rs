@@ -16,9 +16,9 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use weft_redis::slot::{SLOT_COUNT, Slot};
+use weft_settings::node_addr::NodeAddr;
 
 use super::{CLUSTER, Layout, Location, Side, rules_digest};
-use crate::node_addr::NodeAddr;
 
 /// The name of the key.
 pub const KEY: &str = "__weft:m";

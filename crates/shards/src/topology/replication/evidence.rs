@@ -11,8 +11,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::config::SentinelConfig;
-use crate::node_addr::NodeAddr;
+use weft_settings::config::SentinelConfig;
+use weft_settings::node_addr::NodeAddr;
 
 /// Who decides a shard's failovers, and which replicas they know. A primary that is cut off lists none of these.
 #[derive(Clone, Debug, Default)]

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use tokio::time::timeout;
+use weft_settings::config::{Credentials, UpstreamConfig};
+use weft_settings::node_addr::NodeAddr;
 
 use super::{Replication, Report, Roll, Server};
-use crate::config::{Credentials, UpstreamConfig};
-use crate::node_addr::NodeAddr;
 use crate::topology::inquiry::{AskError, connect};
 use crate::transport::dns;
 

@@ -15,11 +15,11 @@ use futures::future::join_all;
 use redis::RedisResult;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
+use weft_settings::config::UpstreamConfig;
+use weft_settings::node_addr::NodeAddr;
 
 use super::Server;
 use super::evidence::{Findings, Testimony, Word};
-use crate::config::UpstreamConfig;
-use crate::node_addr::NodeAddr;
 use crate::topology::inquiry::{AskError, patience};
 use crate::topology::published::Published;
 use crate::transport::dial;

@@ -10,9 +10,10 @@
 
 use std::time::{Duration, Instant};
 
+use weft_settings::node_addr::NodeAddr;
+
 use super::identity::Identity;
 use super::report::{Listed, Report};
-use crate::node_addr::NodeAddr;
 
 /// The replicas that a primary has or had.
 #[derive(Debug, Default)]

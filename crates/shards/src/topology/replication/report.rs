@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Instant;
 
-use crate::node_addr::NodeAddr;
+use weft_settings::node_addr::NodeAddr;
 
 /// What a primary says about its replication.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,13 +1,13 @@
 //! Finds the primary of a static shard once, for callers that do not follow it.
 
 use redis::aio::MultiplexedConnection;
+use weft_routing::slot_map::Mode;
+use weft_settings::config::{StaticShard, UpstreamConfig};
+use weft_settings::node_addr::NodeAddr;
 
 use super::sentinels::Sentinels;
-use crate::config::{StaticShard, UpstreamConfig};
-use crate::node_addr::NodeAddr;
 use crate::topology::facts::ServerFacts;
 use crate::topology::inquiry::{AskError, ask_facts, connect};
-use crate::topology::slot_map::Mode;
 
 /// A connection to the primary of `shard`, which no map needs to have.
 ///

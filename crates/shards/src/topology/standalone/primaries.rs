@@ -29,18 +29,18 @@ use futures::future::OptionFuture;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
+use weft_routing::slot_map::SlotMap;
+use weft_routing::tenure::Tenure;
+use weft_settings::config::{Renewal, StaticShard, UpstreamConfig};
+use weft_settings::node_addr::NodeAddr;
 
 use self::contact::Contact;
 use super::sentinels::Sentinels;
-use super::tenure::Tenure;
-use crate::config::{Renewal, StaticShard, UpstreamConfig};
-use crate::node_addr::NodeAddr;
 use crate::topology::facts::probe::Probe;
 use crate::topology::facts::{ServerFacts, Unfit};
 use crate::topology::inquiry::{AskError, ask_server, patience};
 use crate::topology::layout::register::Register;
 use crate::topology::published::Published;
-use crate::topology::slot_map::SlotMap;
 use crate::transport::{dns, first_success};
 
 /// The search for the primary of one shard.

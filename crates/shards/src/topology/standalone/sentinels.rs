@@ -31,9 +31,9 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
+use weft_settings::config::{SentinelConfig, UpstreamConfig};
+use weft_settings::node_addr::NodeAddr;
 
-use crate::config::{SentinelConfig, UpstreamConfig};
-use crate::node_addr::NodeAddr;
 use crate::topology::inquiry::{AskError, ask_primary, connect, subscriber};
 use crate::topology::replication::Roll;
 use crate::transport::dns;

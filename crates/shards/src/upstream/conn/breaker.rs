@@ -15,9 +15,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-
-use crate::metrics::Health;
-use crate::threshold::Threshold;
+use weft_metrics::Health;
+use weft_settings::threshold::Threshold;
 
 /// What is known of one server.
 #[derive(Default)]

@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use weft_redis::resp::{Frame, ReplyError, Request, read_buffer};
+use weft_settings::config::Renewal;
 
 use super::PING;
-use crate::config::Renewal;
 use crate::transport::ShardStream;
 use crate::upstream::delimiter::{Cutter, Plan};
 use crate::upstream::give_way::give_way;

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, Request, Value};
+use weft_routing::slot_map::{IdCheck, Mode, SlotMap};
+use weft_settings::config::Credentials;
+use weft_settings::node_addr::NodeAddr;
 
 use super::screen::is_unready;
 use super::script_set::ScriptSet;
-use crate::config::Credentials;
-use crate::node_addr::NodeAddr;
+use crate::topology::Register;
 use crate::topology::layout::Head;
-use crate::topology::{IdCheck, Mode, Register, SlotMap};
 use crate::transport::dns;
 
 /// How to introduce a connection; the same for all connections of a worker.

@@ -8,7 +8,12 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Instant;
 
+use weft_metrics::{Counter, Failure, Seldom, WorkerMetrics};
 use weft_redis::resp::Proto;
+use weft_routing::slot_map::IdCheck;
+use weft_routing::tenure::{Pass, Tenure};
+use weft_settings::config::{Renewal, UpstreamConfig};
+use weft_settings::node_addr::NodeAddr;
 
 use super::backoff::{Backoff, Scope, is_full};
 use super::framed::FramedStream;
@@ -18,10 +23,7 @@ use super::pulse::Pulse;
 use super::screen::screened;
 use super::server_run::{self, ServerRun};
 use super::usage::{ConnectionUsage, IdleConnections};
-use crate::config::{Renewal, UpstreamConfig};
-use crate::metrics::{Counter, Failure, Seldom, WorkerMetrics};
-use crate::node_addr::NodeAddr;
-use crate::topology::{IdCheck, Pass, Register, Tenure};
+use crate::topology::Register;
 use crate::transport::{Dialled, ShardStream, dial, dial_known, dial_server};
 
 /// All that is needed to make one connection.

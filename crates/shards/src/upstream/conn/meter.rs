@@ -7,9 +7,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use weft_metrics::{Failure, WorkerMetrics};
+
 use super::breaker::Breaker;
 use super::slow_replies::SlowReplies;
-use crate::metrics::{Failure, WorkerMetrics};
 
 /// A node and its connections share it.
 pub(in crate::upstream) struct Meter {

@@ -20,10 +20,11 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use weft_redis::command::{self, Flags};
 use weft_redis::resp::{EXEC, Limits, MULTI, ReplyScanner, Request, RequestDecoder, Value};
+use weft_routing::tenure::Tenure;
 
 use super::link::Link;
+use crate::topology::Register;
 use crate::topology::layout::Head;
-use crate::topology::{Register, Tenure};
 use crate::transport::{Filter, ShardStream};
 
 /// Whether `reply` is from a server that will be ready later.

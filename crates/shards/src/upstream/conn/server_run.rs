@@ -4,9 +4,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use weft_redis::resp::Value;
-
-use crate::node_addr::NodeAddr;
-use crate::topology::{Mode, Shard, SlotMap};
+use weft_routing::slot_map::{Mode, Shard, SlotMap};
+use weft_settings::node_addr::NodeAddr;
 
 /// The server run that a connection leads to. State of one run may be missing in the next, and in a replica that takes over.
 #[derive(Clone, Debug, PartialEq, Eq)]

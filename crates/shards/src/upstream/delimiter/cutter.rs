@@ -11,10 +11,10 @@ use std::time::Instant;
 
 use bytes::{Buf, Bytes, BytesMut};
 use memchr::{memchr, memmem, memrchr};
+use weft_metrics::Seldom;
 use weft_redis::resp::{ReplyError, ReplyScanner, write_head};
 
 use super::{Cut, Delimiter, WORD_BYTES};
-use crate::metrics::Seldom;
 
 /// A [`ReplyScanner`] that can be told that the next reply has a delimiter.
 #[derive(Default)]

@@ -16,9 +16,9 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures::future::OptionFuture;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use weft_redis::resp::{ReplyScanner, Request};
+use weft_routing::tenure::Pass;
+use weft_settings::config::Renewal;
 
-use crate::config::Renewal;
-use crate::topology::Pass;
 use crate::transport::ShardStream;
 use crate::upstream::conn::link::{Connected, Link, connect_listener};
 use crate::upstream::contain::{CONNECTION, contained};

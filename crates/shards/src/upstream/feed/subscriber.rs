@@ -23,13 +23,13 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use weft_metrics::Seldom;
 use weft_redis::resp::{Request, elements};
 use weft_redis::slot::Slot;
+use weft_settings::config::Credentials;
 
 pub use self::topic::{Topic, TopicKind};
 use super::listener_conn::{self, ListenerConn, Listens};
-use crate::config::Credentials;
-use crate::metrics::Seldom;
 use crate::upstream::conn::link::Link;
 
 /// The receiver of messages. The connection's task calls it.

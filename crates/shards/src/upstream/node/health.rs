@@ -4,10 +4,10 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use weft_metrics::Health;
 use weft_redis::resp::{Proto, Request};
 
 use super::Node;
-use crate::metrics::Health;
 use crate::upstream::error::UpstreamError;
 use crate::upstream::pipeline::call::call;
 

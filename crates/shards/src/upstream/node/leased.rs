@@ -19,11 +19,11 @@ use bytes::Bytes;
 use futures::future::{Either, select};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Sleep;
+use weft_metrics::Counter;
 use weft_redis::resp::{Frame, MULTI, Proto, Request};
+use weft_routing::tenure::Pass;
+use weft_settings::config::Renewal;
 
-use crate::config::Renewal;
-use crate::metrics::Counter;
-use crate::topology::Pass;
 use crate::upstream::conn::framed::{Answered, FramedStream};
 use crate::upstream::conn::link::{Connected, Link, connect, is_left};
 use crate::upstream::conn::server_run::ServerRun;

@@ -7,9 +7,9 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use weft_metrics::Joined;
 use weft_redis::resp::{ReplyScanner, Request, write_head};
 
-use crate::metrics::Joined;
 use crate::upstream::error::UpstreamError;
 use crate::upstream::pipeline::shared::{LARGE_FRAME_BYTES, ReplyPart, ReplySink};
 use crate::upstream::reply_room::{CommonFrame, ReplyRoom};

@@ -28,7 +28,11 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use tokio::io::AsyncWrite;
+use weft_metrics::{Counter, Failure, WorkerMetrics};
 use weft_redis::resp::{Request, SendBuffer};
+use weft_routing::tenure::Tenure;
+use weft_settings::config::Renewal;
+use weft_settings::ways::Optimization;
 
 use self::delimited::PlacedCut;
 pub use self::gate::Gate;
@@ -43,16 +47,12 @@ pub use self::split::ReplyPart;
 use self::trust::Trust;
 use super::batch::Batch;
 use super::flush_delay::FlushDelay;
-use crate::config::Renewal;
-use crate::metrics::{Counter, Failure, WorkerMetrics};
-use crate::topology::Tenure;
 use crate::transport::ShardStream;
 use crate::upstream::conn::PING;
 use crate::upstream::conn::link::Link;
 use crate::upstream::conn::meter::Meter;
 use crate::upstream::conn::server_run::ServerRun;
 use crate::upstream::error::UpstreamError;
-use crate::ways::Optimization;
 
 mod congestion;
 mod delimited;

@@ -38,19 +38,19 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
+use weft_metrics::{Counter, WorkerMetrics};
 use weft_redis::command::{self, CommandSpec};
 use weft_redis::resp::Request;
+use weft_settings::ways::Optimization;
 
 use self::arming::{Arming, GateGuard, Heard};
 use super::batch::Batch;
 use super::flush_delay::FlushDelay;
 use super::shared::{FlushPolicy, ReplyPart, ReplySink, SharedConn};
-use crate::metrics::{Counter, WorkerMetrics};
 use crate::upstream::conn::link::Link;
 use crate::upstream::contain::{CONNECTION, contained};
 use crate::upstream::error::UpstreamError;
 use crate::upstream::reply_room::ReplyRoom;
-use crate::ways::Optimization;
 
 /// A connection for the writes of a worker to one participant; cheap to share inside its worker.
 pub struct WriteBatcher {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements};
 use weft_redis::slot::Slot;
-use weft_shards::topology::ShardId;
+use weft_routing::slot_map::ShardId;
 
 use super::Ground;
 use crate::outcome::ExecError;

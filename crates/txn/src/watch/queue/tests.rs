@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use weft_shards::topology::ShardId;
+use weft_routing::slot_map::ShardId;
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft_shards::config::{Config, LogLevel};
+use weft_settings::config::{Config, LogLevel};
 
 use super::ConfigCommands;
 use crate::commands::local::Databases;

@@ -3,8 +3,8 @@
 use std::fmt::{self, Write};
 
 use bitflags::bitflags;
-use weft_shards::config::Isolation;
-use weft_shards::metrics::Counter;
+use weft_metrics::Counter;
+use weft_settings::config::Isolation;
 
 use super::Facts;
 use crate::commands::local::cluster;

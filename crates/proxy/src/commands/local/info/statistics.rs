@@ -18,7 +18,7 @@
 
 use std::collections::BTreeMap;
 
-use weft_shards::metrics::Joined;
+use weft_metrics::Joined;
 
 /// The statistics of all shards' primaries, added up.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -1,6 +1,6 @@
 //! INFO's sections as clients read them.
 
-use weft_shards::metrics::{Counter, Metrics, Snapshot};
+use weft_metrics::{Counter, Metrics, Snapshot};
 
 use super::*;
 

@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use foldhash::HashMap;
 use smallvec::SmallVec;
-use weft_shards::route::Place;
-use weft_shards::topology::{ShardId, SlotMap};
-use weft_shards::ways::Optimization;
+use weft_routing::route::Place;
+use weft_routing::slot_map::{ShardId, SlotMap};
+use weft_settings::ways::Optimization;
 use weft_txn::part::{self, Parts};
 
 use super::results::Portion;

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::future::{join_all, join3};
 use futures::{StreamExt as _, stream};
-use weft_shards::route::Place;
+use weft_routing::route::Place;
+use weft_settings::ways::Optimization;
 use weft_shards::upstream::reply_room::ReplyRoom as _;
-use weft_shards::ways::Optimization;
 use weft_txn::chain::{self, ChainKind, Form, LINKS_MAX, held};
 use weft_txn::{ExecError, TxnId};
 

@@ -4,9 +4,9 @@
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use weft_redis::slot::Slot;
+use weft_routing::slot_map::ShardId;
 
 use super::*;
-use crate::topology::ShardId;
 
 macro_rules! captured {
     ($name:literal) => {

@@ -13,10 +13,10 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, join_all, ready};
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
+use weft_settings::node_addr::NodeAddr;
 
 use super::inquest::{Inquest, Keeper};
 use super::{Disagreement, Register, key, query};
-use crate::node_addr::NodeAddr;
 use crate::topology::facts::Unfit;
 use crate::topology::inquiry::AskError;
 use crate::topology::layout::{CLUSTER, Head, Layout, Location, Member, Stamp};

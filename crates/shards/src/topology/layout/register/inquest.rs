@@ -17,10 +17,10 @@ use futures::future::join_all;
 use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
+use weft_settings::config::{StaticShard, UpstreamConfig};
+use weft_settings::node_addr::NodeAddr;
 
 use super::{Disagreement, key, query, summary};
-use crate::config::{StaticShard, UpstreamConfig};
-use crate::node_addr::NodeAddr;
 use crate::topology::inquiry::{AskError, connect, patience};
 use crate::topology::layout::register::sides::connect_cluster;
 use crate::topology::layout::{CLUSTER, Head, Layout, STORE, STORE_WITH_RULES};

@@ -16,10 +16,10 @@ use std::sync::atomic::Ordering;
 use futures::future::{join_all, try_join_all};
 use tokio::time::timeout;
 use tracing::warn;
+use weft_settings::affinity::{self, Edit, Rule};
+use weft_settings::node_addr::NodeAddr;
 
 use super::{Disagreement, Register};
-use crate::affinity::{self, Edit, Rule};
-use crate::node_addr::NodeAddr;
 use crate::topology::facts::Unfit;
 use crate::topology::inquiry::{AskError, patience};
 use crate::topology::layout::{Head, KEY, Layout, Member, Sample, key_text, rules_digest};

@@ -6,13 +6,13 @@ use std::time::Duration;
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
 use weft_redis::slot::{SLOT_COUNT, Slot};
+use weft_routing::slot_map::SlotMap;
+use weft_settings::config::{Renewal, UpstreamConfig};
+use weft_settings::node_addr::NodeAddr;
 
 use super::Register;
-use crate::config::{Renewal, UpstreamConfig};
-use crate::node_addr::NodeAddr;
 use crate::topology::inquiry::{AskError, ask_view, connect, patience, renew_login, set_name};
 use crate::topology::layout::{CLUSTER, Side, key_in};
-use crate::topology::slot_map::SlotMap;
 use crate::topology::standalone::lookup::{connect_shard, primary_of};
 use crate::transport::dns;
 

@@ -19,11 +19,11 @@ use redis::aio::{MultiplexedConnection, PubSubStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use weft_routing::slot_map::{IdCheck, Shard, SlotMap};
 
 use super::{Decider, HASTE, Inquest, OVERDUE_MS, allowed};
 use crate::topology::inquiry::{AskError, connect, subscriber};
 use crate::topology::replication::evidence::{Candidates, LEASE, Stance, Testimony};
-use crate::topology::slot_map::{IdCheck, Shard, SlotMap};
 
 /// Asks the primaries of `map` that have slots, for ever.
 pub(super) async fn ask(inquest: &Inquest, map: &SlotMap) {

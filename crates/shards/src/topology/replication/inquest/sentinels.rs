@@ -8,10 +8,10 @@ use futures::stream::FuturesUnordered;
 use redis::FromRedisValue;
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
+use weft_settings::config::{SentinelConfig, UpstreamConfig};
+use weft_settings::node_addr::NodeAddr;
 
 use super::{Decider, Inquest, OVERDUE_MS, allowed};
-use crate::config::{SentinelConfig, UpstreamConfig};
-use crate::node_addr::NodeAddr;
 use crate::topology::inquiry::{AskError, connect};
 use crate::topology::replication::evidence::{Candidates, Stance, Testimony};
 use crate::topology::standalone::sentinels::{Instance, KnownReplicas, address_of};

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use futures::future::{OptionFuture, join};
 use redis::aio::MultiplexedConnection;
+use weft_routing::slot_map::Mode;
+use weft_settings::config::Renewal;
 
-use crate::config::Renewal;
 use crate::topology::facts::ServerFacts;
 use crate::topology::inquiry::{ask_facts, renew_login};
 use crate::topology::layout::register::Register;
-use crate::topology::slot_map::Mode;
 
 /// A connection to a server that was found to be the shard's primary.
 pub(super) struct Contact {

@@ -7,11 +7,11 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
 use weft_redis::resp::ReplyError;
+use weft_routing::tenure::Tenure;
 
 use super::congestion::Congestion;
 use super::large_reply::{Arrived, LargeReply, RoomWait};
 use super::{Condition, Due, Pending, ReplySink, SharedConn, State};
-use crate::topology::Tenure;
 use crate::transport::ShardStream;
 use crate::upstream::delimiter::Cutter;
 use crate::upstream::error::UpstreamError;

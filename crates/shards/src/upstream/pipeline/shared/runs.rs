@@ -15,14 +15,14 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use weft_metrics::{Counter, WorkerMetrics};
 use weft_redis::resp::{ReplyScanner, Request, write_head};
+use weft_settings::ways::Optimization;
 
 use super::{Condition, Due, LARGE_FRAME_BYTES, ReplyPart, ReplySink, SharedConn, State};
-use crate::metrics::{Counter, WorkerMetrics};
 use crate::upstream::error::UpstreamError;
 use crate::upstream::pipeline::batch::{BYTES_MAX, COMMANDS_MAX, FIRST, KEPT_BYTES, array_of};
 use crate::upstream::reply_room::{CommonFrame, ReplyRoom};
-use crate::ways::Optimization;
 
 /// The script that carries out runs.
 pub struct RunScript {

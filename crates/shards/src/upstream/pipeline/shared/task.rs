@@ -5,9 +5,10 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use weft_metrics::Counter;
+
 use super::trust::{self, Trust};
 use super::{ServerRun, SharedConn};
-use crate::metrics::Counter;
 use crate::upstream::conn::link::{Connected, Link, connect, is_passing};
 use crate::upstream::overflow;
 

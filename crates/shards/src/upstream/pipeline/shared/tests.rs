@@ -11,11 +11,11 @@ use std::thread;
 
 use tokio::io::AsyncReadExt;
 use tokio::task::{LocalSet, spawn_local};
+use weft_metrics::WorkerMetrics;
 use weft_redis::resp::Proto;
+use weft_settings::config::UpstreamConfig;
 
 use super::*;
-use crate::config::UpstreamConfig;
-use crate::metrics::WorkerMetrics;
 use crate::upstream::{Handshake, Node, call};
 
 /// Counts its replies.

@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 
 use futures::future::{Either, select};
 use tokio::io::AsyncWrite;
+use weft_routing::tenure::Pass;
+use weft_settings::config::Renewal;
 
 use super::input::Input;
 use super::{Due, FlushPolicy, Pending, SharedConn, State};
-use crate::config::Renewal;
-use crate::topology::Pass;
 use crate::transport::ShardStream;
 use crate::upstream::conn::link::{Link, connect};
 use crate::upstream::conn::server_run::ServerRun;

@@ -10,9 +10,9 @@ use std::thread;
 use bytes::BytesMut;
 use tokio::runtime::{Builder, LocalOptions};
 use weft_redis::resp::{Limits, Proto, Request, RequestDecoder};
+use weft_settings::config::UpstreamConfig;
 
 use super::*;
-use crate::config::UpstreamConfig;
 use crate::upstream::pipeline::shared::tests::beside;
 use crate::upstream::{Handshake, Node};
 

@@ -12,10 +12,11 @@ use redis::aio::MultiplexedConnection;
 use redis::{RedisResult, Value};
 use tokio::time::sleep;
 use weft_redis::command::{self, CommandSpec};
+use weft_settings::config::UpstreamConfig;
+use weft_settings::node_addr::NodeAddr;
+use weft_shards::topology::{AskError, introduce};
 
 use super::{Finding, problems};
-use crate::config::UpstreamConfig;
-use crate::topology::{AskError, NodeAddr, introduce};
 
 /// A line of CLIENT LIST.
 #[derive(Clone, Copy)]

@@ -1,8 +1,9 @@
 //! The findings in a server's description. They need no question, so a weft that serves has them too.
 
+use weft_settings::config::Config;
+use weft_shards::topology::{OutputLimit, Probed, ServerFacts, ServerKind, rights};
+
 use super::{Finding, problems};
-use crate::config::Config;
-use crate::topology::{OutputLimit, Probed, ServerFacts, ServerKind, rights};
 
 /// The findings at the server that has these `facts`.
 pub(super) fn of(config: &Config, facts: &ServerFacts) -> impl Iterator<Item = Finding> + use<> {

@@ -9,11 +9,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use sha1_smol::{Digest, Sha1};
 use tokio::time::{sleep, timeout};
+use weft_settings::config::Config;
+use weft_settings::node_addr::NodeAddr;
+use weft_shards::topology::{Facts, Topology, introduce};
 
 use super::{Finding, problems};
-use crate::config::Config;
-use crate::node_addr::NodeAddr;
-use crate::topology::{Facts, Topology, introduce};
 
 /// The digest of the code of each library of one server, by the library's name.
 type Libraries = BTreeMap<String, Digest>;

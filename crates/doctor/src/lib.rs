@@ -26,13 +26,14 @@ use anyhow::{Context as _, anyhow};
 use futures::future::{join_all, select_ok};
 use tokio::time::timeout;
 use weft_redis::slot::SLOT_COUNT;
+use weft_routing::slot_map::Mode;
+use weft_settings::config::{Config, StaticConfig, TopologyConfig};
+use weft_shards::topology::{ServerFacts, ServerKind, Topology, introduce};
 
 pub use self::finding::{Finding, Report, Severity, merged};
 pub use self::functions::log_function_differences;
-pub use self::transactions::{Losses, of_transactions};
+pub use self::transactions::of_transactions;
 pub use self::writers::{writers, writers_at};
-use crate::config::{Config, StaticConfig, TopologyConfig};
-use crate::topology::{Mode, ServerFacts, ServerKind, Topology, introduce};
 
 /// Asks the shards of `config`.
 ///

@@ -1,16 +1,9 @@
 //! The findings about transactions. The caller counts them, because only the transaction engine can read their records.
 
+use weft_metrics::Losses;
+
 use super::Finding;
 use super::problems::{IN_DOUBT, TORN, UNVOUCHED};
-
-/// The losses that weft has noted at the shards.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Losses {
-    /// Committed transactions of which a shard has lost its part.
-    pub torn: u64,
-    /// Whether more transactions may be torn than weft can list.
-    pub has_unvouched: bool,
-}
 
 /// The findings for these `losses` and this number of transactions `in_doubt`.
 pub fn of_transactions(losses: Losses, in_doubt: u64) -> Vec<Finding> {

@@ -3,10 +3,11 @@
 
 use weft_redis::command;
 use weft_redis::resp::Proto;
+use weft_settings::config::{MultiKey, MultiKeys};
+use weft_settings::node_addr::NodeAddr;
 
 use super::*;
-use crate::config::{MultiKey, MultiKeys};
-use crate::topology::{Mode, NodeAddr, Shard, SlotMap, share};
+use crate::slot_map::{Mode, Shard, SlotMap, share};
 
 fn map() -> SlotMap {
     let shard = |index: u16| {

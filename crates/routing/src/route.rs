@@ -9,9 +9,8 @@ use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, KeyError, 
 use weft_redis::resp::{Request, error_reply};
 use weft_redis::slot::Slot;
 
+use crate::slot_map::{Mode, ShardId, SlotMap};
 pub use merge::{is_error, merge};
-
-use crate::topology::{Mode, ShardId, SlotMap};
 
 /// A participant and the shard that holds it under the current slot map. A participant is a slot in a database of a cluster, or a
 /// database of a static shard.

@@ -1,4 +1,4 @@
-//! The transactions that hold locks at the shards although their lease is over.
+//! The transactions that hold locks at the shards although their lease is over, and those that shards have lost.
 
 use std::time::{Duration, SystemTime};
 
@@ -16,4 +16,13 @@ impl Doubts {
     pub fn oldest_age(&self) -> Duration {
         self.since.and_then(|since| since.elapsed().ok()).unwrap_or_default()
     }
+}
+
+/// The losses that weft has noted at the shards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Losses {
+    /// Committed transactions of which a shard has lost its part.
+    pub torn: u64,
+    /// Whether more transactions may be torn than weft can list.
+    pub has_unvouched: bool,
 }

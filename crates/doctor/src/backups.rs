@@ -1,8 +1,10 @@
 //! Whether `weft backup` can work at a primary.
 
+use weft_routing::slot_map::Shard;
+use weft_settings::config::Config;
+use weft_shards::topology::{ServerKind, Topology, introduce};
+
 use super::{Finding, problems};
-use crate::config::Config;
-use crate::topology::{ServerKind, Shard, Topology, introduce};
 
 /// Why there can be no backup of `shard`.
 pub(super) async fn of(config: &Config, topology: &Topology, shard: &Shard) -> Option<Finding> {

@@ -1,19 +1,19 @@
 //! An immutable snapshot of which shard owns which slot. Finding the owner of a slot is one array look-up, because it happens for every
 //! key.
 
-pub(super) mod numbering;
+mod numbering;
 
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use weft_redis::slot::{SLOT_COUNT, Slot};
+use weft_settings::affinity::Affinity;
+use weft_settings::node_addr::NodeAddr;
+use weft_settings::ring::{Pool, Ring};
 
-use self::numbering::ScanOrder;
-use super::standalone::tenure::Tenure;
-use crate::affinity::Affinity;
-use crate::node_addr::NodeAddr;
-use crate::ring::{Pool, Ring};
+pub use self::numbering::ScanOrder;
+use crate::tenure::Tenure;
 
 /// The number of a shard in this process. A static shard has its place in the layout. A cluster's shard keeps its number when slots move
 /// and when others come or go, so the numbers may have gaps.
@@ -110,7 +110,7 @@ pub struct Moves {
     pub hold: Option<Hold>,
     /// A migration may have taken all keys elsewhere.
     pub is_in_doubt: bool,
-    /// The cluster has a [mark](super::layout::Mark) that this process does not pass.
+    /// The cluster has a mark that this process does not pass.
     pub is_marked: bool,
     /// How many databases the cluster has that the keys have migrated to.
     pub databases: Option<u16>,
@@ -163,8 +163,8 @@ impl SlotMap {
         }
     }
 
-    /// This new map of a cluster, with the numbers that its shards have `before`; see [`numbering`].
-    pub(super) fn succeeding(mut self, before: &Self) -> Self {
+    /// This new map of a cluster, with the numbers that its shards have `before`; see `numbering`.
+    pub fn succeeding(mut self, before: &Self) -> Self {
         let ids = numbering::numbers(&self, before);
         for owner in self.owners.iter_mut().chain(&mut self.blocks) {
             *owner = ids.get(usize::from(*owner)).map_or(*owner, |id| id.0);
@@ -176,7 +176,7 @@ impl SlotMap {
     }
 
     /// The same map with the check that `check_of` gives for each shard.
-    pub(super) fn with_id_checks(self, check_of: impl Fn(&Shard) -> IdCheck) -> Self {
+    pub fn with_id_checks(self, check_of: impl Fn(&Shard) -> IdCheck) -> Self {
         Self { id_checks: self.shards.iter().map(check_of).collect(), ..self }
     }
 
@@ -396,6 +396,15 @@ const MIXED: u16 = u16::MAX - 1;
 /// The number of slots in a block.
 const BLOCK: usize = 64;
 
+/// The slots of shard `index` when `count` shards divide them evenly; none if there are more shards than slots.
+///
+/// The division is that of `redis-cli --cluster create`, so keys stay on their shards when they move between a cluster and static shards.
+pub fn share(index: usize, count: usize) -> Option<RangeInclusive<u16>> {
+    let bound = |index: usize| ((index * usize::from(SLOT_COUNT) + count / 2) / count) as u16;
+    let (first, next) = (bound(index), bound(index + 1));
+    (first < next).then(|| first..=next - 1)
+}
+
 #[cfg(test)]
 mod tests {
     #![expect(clippy::unwrap_used, reason = "tests")]
@@ -443,5 +452,18 @@ mod tests {
     fn a_range_beyond_the_last_slot_is_cut() {
         let map = SlotMap::new(Mode::Cluster, vec![(shard("a", 1), vec![16380..=u16::MAX])]);
         assert_eq!(map.ranges(ShardId::new(0)), [16380..=16383]);
+    }
+
+    #[test]
+    fn any_number_of_shards_covers_every_slot_once() {
+        for count in (1..=100).chain([1000, 16383, 16384]) {
+            let mut next = 0;
+            for index in 0..count {
+                let range = share(index, count).unwrap();
+                assert_eq!(*range.start(), next, "shard {index} of {count}");
+                next = *range.end() + 1;
+            }
+            assert_eq!(next, SLOT_COUNT, "{count} shards");
+        }
     }
 }

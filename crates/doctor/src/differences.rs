@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
+use weft_shards::topology::Facts;
+
 use super::{Finding, problems};
-use crate::topology::Facts;
 
 /// The findings among the servers that have these `facts`. What all of them lack is no difference.
 pub(super) fn of(facts: &Facts) -> Vec<Finding> {

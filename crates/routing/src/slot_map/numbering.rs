@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use crate::topology::digest::digest;
-use crate::topology::slot_map::{ShardId, SlotMap};
+use crate::digest::digest;
+use crate::slot_map::{ShardId, SlotMap};
 
 /// The order in which a scan visits the shards of a cluster: by the IDs of their primaries. Moving slots does not change it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct ScanOrder {
 }
 
 /// The numbers of the shards of `map`, which follows `before`.
-pub(in crate::topology) fn numbers(map: &SlotMap, before: &SlotMap) -> Vec<ShardId> {
+pub(super) fn numbers(map: &SlotMap, before: &SlotMap) -> Vec<ShardId> {
     let mut numbers: Vec<Option<ShardId>> = map.shards().iter().map(|shard| before.shard_named(&shard.name)).collect();
     let mut taken: HashSet<ShardId> = numbers.iter().flatten().copied().collect();
     for (id, number) in map.ids().zip(&mut numbers).filter(|(_, number)| number.is_none()) {
@@ -34,7 +34,7 @@ pub(in crate::topology) fn numbers(map: &SlotMap, before: &SlotMap) -> Vec<Shard
 }
 
 /// The scan order of `map`. Its hashes are part of cursors, so they must be the same in every build.
-pub(in crate::topology) fn scan_order(map: &SlotMap) -> ScanOrder {
+pub(super) fn scan_order(map: &SlotMap) -> ScanOrder {
     let by_name: BTreeMap<&str, ShardId> = map.shards().iter().map(|shard| shard.name.as_str()).zip(map.ids()).collect();
     let names: Vec<&str> = by_name.keys().copied().collect();
     // FNV-1a.
@@ -49,7 +49,7 @@ mod tests {
     use weft_redis::slot::Slot;
 
     use super::*;
-    use crate::topology::{Mode, Shard};
+    use crate::slot_map::{Mode, Shard};
 
     /// The map after `before`, with ten slots for each letter of `names`.
     fn next(before: &SlotMap, names: &str) -> SlotMap {

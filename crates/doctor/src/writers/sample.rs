@@ -10,11 +10,11 @@ use redis::aio::MultiplexedConnection;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 use weft_redis::command;
+use weft_settings::config::UpstreamConfig;
+use weft_settings::node_addr::NodeAddr;
+use weft_shards::transport::dial;
 
 use super::{Client, Commands, list};
-use crate::config::UpstreamConfig;
-use crate::topology::NodeAddr;
-use crate::transport::dial;
 
 /// The addresses from which `server`, at `address`, gets writes that are no weft's.
 pub(super) async fn writers(

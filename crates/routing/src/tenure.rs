@@ -67,7 +67,7 @@ impl Tenure {
     }
 
     /// The server's run ID, if it has told one.
-    pub(in crate::topology) fn run(&self) -> Option<&str> {
+    pub fn run(&self) -> Option<&str> {
         self.0.run.get().map(String::as_str).filter(|run| !run.is_empty())
     }
 
@@ -88,22 +88,22 @@ impl Tenure {
     }
 
     /// Whether one has since the last call.
-    pub(in crate::topology) fn take_use(&self) -> bool {
+    pub fn take_use(&self) -> bool {
         self.0.is_used.swap(false, Ordering::Relaxed)
     }
 
     /// Ends the tenure: no connection can be made any more, and those that exist have to end.
-    pub(in crate::topology) fn end(&self) {
+    pub fn end(&self) {
         self.0.ended.send_replace(true);
     }
 
     /// Returns when the last connection has ended.
-    pub(in crate::topology) async fn deserted(&self) {
+    pub async fn deserted(&self) {
         self.0.ended.closed().await;
     }
 
     /// Whether no connection exists.
-    pub(in crate::topology) fn is_deserted(&self) -> bool {
+    pub fn is_deserted(&self) -> bool {
         self.0.ended.receiver_count() == 0
     }
 }

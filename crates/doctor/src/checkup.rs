@@ -2,11 +2,12 @@
 
 use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
+use weft_routing::slot_map::Shard;
+use weft_settings::config::Config;
+use weft_shards::topology::{AskError, Topology, introduce};
 
 use super::writers::other_writers;
 use super::{Finding, problems};
-use crate::config::Config;
-use crate::topology::{AskError, Shard, Topology, introduce};
 
 /// The findings at `shard`.
 pub(super) async fn of(config: &Config, topology: &Topology, shard: &Shard) -> Vec<Finding> {

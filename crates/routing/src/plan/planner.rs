@@ -2,11 +2,11 @@
 
 use weft_redis::command::{self, Access, CommandSpec, Handling, KeyError, KeyRef, Keys, MultiKeyClass, Scope, Sort, SplitKind};
 use weft_redis::resp::{Proto, ReplyWriter, Request, error_reply};
+use weft_settings::config::{MultiKey, MultiKeys};
 
 use super::{Parts, Pending, Placed, Plan, Way};
-use crate::config::{MultiKey, MultiKeys};
 use crate::route::{self, Located, Place, RouteError, Routed};
-use crate::topology::{Mode, SlotMap};
+use crate::slot_map::{Mode, SlotMap};
 
 /// Everything that a plan depends on, apart from the request.
 #[derive(Clone, Copy)]

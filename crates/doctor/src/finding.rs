@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
 
 use serde::Serialize;
+use weft_settings::node_addr::NodeAddr;
 
 use super::problems::UNREACHABLE;
-use crate::node_addr::NodeAddr;
 
 /// How much a finding matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 pub use calls::Joined;
 use calls::{Calls, Tally};
-pub use doubts::Doubts;
+pub use doubts::{Doubts, Losses};
 use hot_keys::{History, Sketches};
 pub use hot_keys::{HotKey, HotKeys, Ranking, SampledKey};
 pub use latency::{Latency, ONE_IN, Timed, is_sampled};

@@ -8,10 +8,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
+use weft_routing::slot_map::Shard;
+use weft_settings::config::{Config, WaitConfig, WaitFsync};
+use weft_shards::topology::{ServerFacts, Version, introduce};
 
 use super::{Finding, problems};
-use crate::config::{Config, WaitConfig, WaitFsync};
-use crate::topology::{ServerFacts, Shard, Version, introduce};
 
 /// The findings at `shard`, whose primary has these `facts`. The checkup reports one that does not answer.
 pub(super) async fn of(config: &Config, shard: &Shard, facts: Option<&ServerFacts>) -> Vec<Finding> {
