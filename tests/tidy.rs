@@ -53,7 +53,7 @@ const PURE: &[&str] = &[
     "crates/routing/src/plan/",
     "crates/routing/src/route.rs",
     "crates/routing/src/route/",
-    "crates/txn/src/plan.rs",
+    "crates/txn/src/watch/way.rs",
     "crates/txn/src/policy.rs",
     "crates/txn/src/state.rs",
     "crates/txn/src/state/",
@@ -87,8 +87,8 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "crates/txn/src/",
-        "protocol send state policy plan outcome failpoint shards one_phase watching step recovery wait single chain coordinator group watch \
-         hold snapshot exec keyspace engine",
+        "protocol send state policy outcome failpoint shards one_phase watch::connection watch::protection watch::prepare step recovery wait \
+         single chain coordinator group watch hold snapshot watch::exec keyspace engine",
     ),
     (
         PROXY,

@@ -200,7 +200,7 @@ impl World {
         if met && self.resolvers.len() < spec.resolvers {
             acts.push(Act::Resolve(transaction, at));
         }
-        // txn/recovery/journal.rs
+        // txn/recovery/losses/journal.rs
         let is_safe = |shard: &Shard| {
             shard.replica.as_ref().is_none_or(|replica| replica.applied(transaction) > 0 || spec.mutant == Some(Mutant::ForgetUnreplicated))
         };

@@ -1,4 +1,4 @@
-//! EXEC over several participants that prepares at once although its client watches keys: `crates/txn/src/exec/at_once.rs`.
+//! EXEC over several participants that prepares at once although its client watches keys: `crates/txn/src/watch/exec/two_phase.rs`.
 //!
 //! The first answer of a participant that is no may come while other prepares are under way. What the client is told depends on that answer
 //! alone. If it is told nil, nothing here concerns it any more, and shared locks are released without it.
@@ -104,7 +104,7 @@ impl World {
         (share(op, watched, server, scenario.has(Mutant::NothingShared)), locks)
     }
 
-    /// As `release_shared` in `crates/txn/src/exec/at_once.rs`.
+    /// As `release_shared` in `crates/txn/src/watch/exec/two_phase.rs`.
     fn release_shared(&mut self, scenario: &Scenario, transaction: usize, server: usize) {
         if scenario.has(Mutant::SharesLeftBehind) {
             return;

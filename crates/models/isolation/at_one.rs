@@ -1,4 +1,4 @@
-//! EXEC of a client that watches keys, if one participant has all its keys: `crates/txn/src/exec/at_one.rs`.
+//! EXEC of a client that watches keys, if one participant has all its keys: `crates/txn/src/watch/exec/one_phase.rs`.
 
 use weft_settings::affinity::Affinity;
 use weft_txn::protocol::guarded::{self, Answer};

@@ -26,12 +26,13 @@ use crate::protocol::part::{Parts, divide, divide_if};
 use crate::protocol::{Condition, LockKeys, TxnIds, condition, denial};
 use crate::recovery::Recovery;
 use crate::shards::Shards;
+use crate::single;
 use crate::snapshot::Snapshots;
 use crate::wait::Waits;
 use crate::wait::latch::Latches;
+use crate::watch::exec;
 use crate::watch::expiry::{if_alive, is_guarded_by_watch, life_check, life_condition, without_revivals};
 use crate::watch::{Watch, Watches};
-use crate::{exec, single};
 
 /// Carries out transactions, and the commands that must respect them.
 pub struct Engine {

@@ -44,10 +44,9 @@ use weft_shards::upstream::{overflow, overload};
 
 use crate::coordinator::{Attempts, COMMANDS_AT_ONCE};
 use crate::outcome::{ExecError, Executed};
-use crate::plan::NAMED_MAX;
 use crate::policy::{Databases, Policy};
 use crate::protocol::part::{Parts, conditions, reply_survives_lua};
-use crate::protocol::{Condition, eviction};
+use crate::protocol::{Condition, NAMED_MAX, eviction};
 use crate::shards::Shards;
 use crate::shards::health::Need;
 use crate::wait::key_timer::KeyTimer;

@@ -88,13 +88,11 @@
 
 mod coordinator;
 mod engine;
-mod exec;
 mod failpoint;
 mod group;
 mod keyspace;
 mod one_phase;
 mod outcome;
-mod plan;
 mod recovery;
 mod send;
 mod shards;
@@ -102,7 +100,6 @@ mod single;
 mod snapshot;
 mod step;
 mod wait;
-mod watching;
 
 pub mod chain;
 pub mod hold;
@@ -116,7 +113,7 @@ pub use keyspace::Keyspace;
 pub use keyspace::listing::Listing;
 pub use one_phase::{Look, guarded_answer, native_replies, native_transaction};
 pub use outcome::{ExecError, Executed, combine_writes};
-pub use plan::NAMED_MAX;
+pub use protocol::NAMED_MAX;
 pub use protocol::{
     Batch, Command, Condition, KeyLock, Kind, LockMode, Locked, Malformed, Participant, ReRead, Refusal, Refused, Script, State, Terms,
     TxnId, TxnIds, Unmet, abort, commit, condition, fence, fits_script, forget, gate, guarded, internal_keys, key_order, lock,

@@ -118,3 +118,6 @@ pub struct Terms {
     /// Set if a key that expires could make the participants' checks disagree.
     pub deadline: Option<condition::Deadline>,
 }
+
+/// Up to this many participants, every record names all. A larger transaction has anchors.
+pub const NAMED_MAX: usize = 64;

@@ -31,8 +31,8 @@ use crate::protocol::{
 use crate::shards::Shards;
 use crate::shards::target::Redirect;
 use crate::state::Event;
-use crate::watching::Watching;
-use crate::watching::lent::LentWatch;
+use crate::watch::connection::Watching;
+use crate::watch::prepare::LentWatch;
 
 pub(super) mod bundle;
 mod native;

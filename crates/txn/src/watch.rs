@@ -10,8 +10,8 @@
 //!
 //! A server forgets all watches of a connection at EXEC, whatever its result. But another transaction's lock must not cost the client its
 //! watch. Usually no lock blocks, and EXEC carries the transaction out at once. That takes one step if one participant has everything
-//! (`exec/at_one.rs`), and two phases otherwise (`exec/at_once.rs`). If a lock does block, the watch is renewed before anything can change the keys
-//! (`watching/protection.rs`).
+//! (`watch/exec/one_phase.rs`), and two phases otherwise (`watch/exec/two_phase.rs`). If a lock does block, the watch is renewed before anything can change the keys
+//! (`watch/protection.rs`).
 //!
 //! After that, the locks come first. EXEC [holds](crate::hold) all keys,
 //! which may take several attempts, and only then checks the watches. A prepare runs inside `MULTI … EXEC` on a connection that watches
@@ -22,12 +22,17 @@
 //! WATCH itself waits for transactions that hold one of the keys. A client may know of a transaction before all of its shards have applied it.
 //! Its writes must not break the watch of a client that was told of them before.
 
+pub(super) mod connection;
+pub(super) mod exec;
 pub(super) mod exec_start;
 pub mod expiry;
-pub(super) mod lot;
+pub(super) mod parked;
 pub(super) mod parking;
+pub(super) mod prepare;
+mod protection;
 pub(super) mod queue;
 mod scarcity;
+mod way;
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -41,11 +46,10 @@ use weft_routing::route::{Place, Site};
 use weft_routing::slot_map::ShardId;
 use weft_shards::upstream::{Pool, Upstreams, Wanted, lease_several};
 
-use self::lot::Lots;
+use self::parked::Lots;
 use self::parking::{Away, IdleWatches};
 use self::scarcity::Scarcity;
 use crate::outcome::ExecError;
-use crate::plan::Watchers;
 use crate::protocol::hold::has_all;
 use crate::protocol::lock::named;
 use crate::protocol::watch::{Fate, WatchStep};
@@ -53,8 +57,9 @@ use crate::protocol::{Batch, TxnId, internal_keys, part};
 use crate::shards::Shards;
 use crate::shards::target::Redirect;
 use crate::wait::{Poll, Stake, Waits};
+use crate::watch::connection::{Keys, Watching};
 use crate::watch::queue::{ContentionHint, QueueTicket};
-use crate::watching::{Keys, Watching};
+use crate::watch::way::Watchers;
 
 /// The watched keys of a client. Dropping it is UNWATCH. EXEC needs [`Watches::recall`] first.
 #[derive(Default)]

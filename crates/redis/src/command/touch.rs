@@ -6,7 +6,7 @@
 //! | `crates/scripts/src/effects.rs` | which command does the same at commit |
 //! | `crates/scripts/src/sandbox/lua/undo.lua` | what to keep before a write |
 //! | [`effect`](super::effect()) | whether a call has written a key |
-//! | `crates/txn/src/recovery/tally.rs` | which commands only add to a number |
+//! | `crates/txn/src/recovery/losses/tally.rs` | which commands only add to a number |
 //!
 //! A command without a row touches whole values. So a missing row costs time, and never gives a wrong result.
 

@@ -21,8 +21,7 @@ use bytes::Bytes;
 use weft_routing::slot_map::SlotMap;
 use weft_settings::ways::Optimization;
 
-use crate::plan::NAMED_MAX;
-use crate::protocol::{Participant, Terms, part, participants_text};
+use crate::protocol::{NAMED_MAX, Participant, Terms, part, participants_text};
 use crate::state::Order;
 use crate::step::ParticipantDriver;
 

@@ -1,6 +1,6 @@
 //! The sweeper (protocol §4): resolves the records that no lock leads to, and deletes those that are no longer needed.
 //!
-//! Every proxy has one, because any proxy may be the last one alive. They [take turns](super::turn) at each shard. A round visits what the
+//! Every proxy has one, because any proxy may be the last one alive. They [take turns](self::turn) at each shard. A round visits what the
 //! gates and ledgers name. What these lack is rare, and only a scan finds it. So each round scans a stretch of the keys, in small steps, from
 //! where the last one has ended. The sweeper handles:
 //!
@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | a prepared record | `prepared_age` | resolved: its coordinator has died or has lost track of it |
 //! | a committed one | `committed_age` | deleted, unless a participant is still prepared: then that one is resolved first |
-//! | one whose part a shard has lost with its history | at once | noted as [torn](super::torn) |
+//! | one whose part a shard has lost with its history | at once | noted as [torn](crate::recovery::losses::torn) |
 //! | an aborted one, a tombstone | `aborted_age` | deleted |
 //! | a lock without a record | `prepared_age` | deleted ([`unlock`]); the age of a hold counts from the end of its lease |
 //! | a flush lock | its lease | deleted |
@@ -19,6 +19,9 @@
 //! Ages are by the shard's clock. A committed record tells a resolver that the other participants must commit too, so it must outlive every
 //! prepared one. The sweeper checks that and does not assume it. Sweepers of several proxies may handle the same record; each step
 //! tolerates it.
+
+mod doubt;
+mod turn;
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -34,16 +37,16 @@ use weft_settings::config::SweepConfig;
 use weft_shards::topology::Need;
 use weft_shards::upstream::{Confirmation, Node};
 
+use self::turn::{Chore, Turn};
 use super::Recovery;
-use super::effects::{SEAL, seal_of};
-use super::journal::FORGET_AFTER;
-use super::scan::{self, FoundKey, Position, Walk};
-use super::torn::{Suspect, is_anchor_of};
-use super::turn::{Chore, Turn};
+use super::inspector::{self, FoundKey, Position, Walk};
 use crate::protocol::fence::{self, Record};
 use crate::protocol::forget::{self, Age};
 use crate::protocol::tear::Span;
 use crate::protocol::{KeyLock, LockMode, Participant, Script, State, TxnId, commit, hold, internal_keys, unlock};
+use crate::recovery::losses::effects::{SEAL, seal_of};
+use crate::recovery::losses::journal::FORGET_AFTER;
+use crate::recovery::losses::torn::{Suspect, is_anchor_of};
 
 impl Recovery {
     /// Sweeps round after round, for ever.
@@ -96,7 +99,7 @@ impl Recovery {
             pages -= 1;
             if pages == 0 { Walk::Enough } else { Walk::On }
         };
-        self.walk(shard, scan::ANY, PAGE_PAUSE, position, visit).await
+        self.walk(shard, inspector::ANY, PAGE_PAUSE, position, visit).await
     }
 
     async fn visit(&self, config: &SweepConfig, shard: ShardId, met: Vec<FoundKey>) {

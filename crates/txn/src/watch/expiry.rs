@@ -32,7 +32,7 @@ use super::{Watch, Watches};
 use crate::outcome::{ExecError, Executed};
 use crate::protocol::{Condition, Script, part};
 use crate::shards::target::Redirect;
-use crate::watching::{self, Watching};
+use crate::watch::connection::{self, Watching};
 
 /// The request for the time that `key` has left. It must follow the request that watches the key, on the same connection.
 pub(super) fn question(key: &[u8]) -> Bytes {
@@ -67,7 +67,7 @@ pub(super) fn time_left(answer: Option<i64>) -> Option<Duration> {
 }
 
 /// Those of `keys` that have a time to live, by the `replies` to a [`question`] for each.
-pub(super) fn expiring(keys: &watching::Keys, replies: &[Bytes]) -> Vec<(Place, Bytes)> {
+pub(super) fn expiring(keys: &connection::Keys, replies: &[Bytes]) -> Vec<(Place, Bytes)> {
     let all = keys.iter().flat_map(|(place, names)| names.iter().map(move |name| (place, name))).zip(replies);
     all.filter(|(_, left)| matches!(left[..], [b':', b'0'..=b'9', ..])).map(|((place, name), _)| (*place, name.clone())).collect()
 }

@@ -1,7 +1,7 @@
 //! Idle watches give their connections back where connections run out.
 //!
 //! If a client sends neither EXEC nor WATCH within [`IDLE`], and the [`Policy`] agrees, a task *parks* its watch. It moves the keys to a
-//! connection that many watches [share](super::lot). Before EXEC, it moves them back to a connection of the client's own.
+//! connection that many watches [share](super::parked). Before EXEC, it moves them back to a connection of the client's own.
 //!
 //! Each move watches the keys on the new connection first, and then asks the old one whether they have changed. So no write can fall
 //! between the two, and EXEC finds a watch that is as good as the first one.
@@ -19,7 +19,7 @@ use weft_redis::resp::{Request, error_reply};
 use weft_routing::slot_map::Mode;
 use weft_settings::threshold::Threshold;
 
-use super::lot::{Parked, Parking};
+use super::parked::{Parked, Parking};
 use super::{Fate, Watch, Watches, Watching, each};
 use crate::outcome::{ExecError, Executed};
 use crate::policy::Policy;

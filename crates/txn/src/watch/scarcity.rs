@@ -9,7 +9,7 @@ use weft_settings::node_addr::NodeAddr;
 use weft_shards::upstream::ConnectionUsage;
 
 use crate::policy::Policy;
-use crate::watching::Watching;
+use crate::watch::connection::Watching;
 
 /// For each server: when it was last asked, its connections, and the descriptors of this process at that time.
 #[derive(Default)]

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use weft_shards::upstream::Node;
 
-use super::Watching;
+use super::connection::Watching;
 use super::protection::Protection;
 use crate::protocol::protect::After;
 use crate::protocol::renewal::Renewal;

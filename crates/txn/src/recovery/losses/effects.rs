@@ -5,27 +5,27 @@
 
 use weft_redis::resp::{Proto, Value};
 
-use super::Recovery;
 use crate::protocol::{Participant, Script, State, TxnId, internal_keys};
+use crate::recovery::Recovery;
 use crate::shards::Shards;
 
 /// What follows the transaction's name in its seal.
-pub(super) const SEAL: char = '+';
+pub(crate) const SEAL: char = '+';
 
 /// The seal of `tid`.
-pub(super) fn seal_of(tid: TxnId) -> String {
+pub(crate) fn seal_of(tid: TxnId) -> String {
     format!("{tid}{SEAL}")
 }
 
 /// Adds the seal of `tid` at `at`, where a resolver is about to commit. The commit does not depend on it.
-pub(super) async fn seal(shards: &Shards, tid: TxnId, at: &Participant) -> Option<()> {
+pub(crate) async fn seal(shards: &Shards, tid: TxnId, at: &Participant) -> Option<()> {
     let request = Script::Resolving.call(&[internal_keys::resolved(at)], &[seal_of(tid)]);
     shards.target(at, None)?.eval(Proto::Resp2, Script::Resolving, &request).await.ok().map(drop)
 }
 
 impl Recovery {
     /// Whether `at` has the effects of `tid`; `None` if it does not tell.
-    pub(super) async fn has_effects(&self, tid: TxnId, at: &Participant) -> Option<bool> {
+    pub(crate) async fn has_effects(&self, tid: TxnId, at: &Participant) -> Option<bool> {
         if !matches!(self.inspect(tid, at).await?.state, State::Committed(_)) {
             return Some(false);
         }

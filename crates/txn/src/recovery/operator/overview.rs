@@ -19,11 +19,11 @@ use futures::stream::{self, FuturesUnordered};
 use weft_redis::resp::{Proto, Value, elements};
 use weft_routing::slot_map::ShardId;
 
-use super::Recovery;
-use super::scan::{FoundKey, Walk};
 use crate::protocol::fence::{self, Record};
 use crate::protocol::tear::Span;
 use crate::protocol::{KeyLock, Participant, Refusal, Script, State, TxnId, internal_keys, part};
+use crate::recovery::Recovery;
+use crate::recovery::inspector::{FoundKey, Walk};
 use crate::state::Verdict;
 
 /// Which transactions to list.

@@ -9,17 +9,17 @@ use weft_metrics::Counter;
 use weft_redis::resp::Proto;
 use weft_shards::upstream::UpstreamError;
 
-use super::Recovery;
 use super::journal::{Course, FORGET_AFTER};
 use crate::protocol::fence::Record;
 use crate::protocol::{Batch, Participant, Script, State, Terms, TxnId, parse_participants, participants_text, tear};
+use crate::recovery::Recovery;
 use crate::step::foreign_terms;
 
 /// What this worker has done about a torn transaction.
 #[derive(Default)]
-pub(super) struct Tear {
+pub(crate) struct Tear {
     /// The participants that have lost their parts, and have no note yet.
-    pub(super) unnoted: Vec<Participant>,
+    pub(crate) unnoted: Vec<Participant>,
     count: Count,
 }
 
@@ -35,7 +35,7 @@ enum Count {
 }
 
 /// A transaction that the sweeper has found committed, and of which a shard may have lost its part.
-pub(super) struct Suspect {
+pub(crate) struct Suspect {
     tid: TxnId,
     /// Where the sweeper has found its record.
     home: Participant,
@@ -55,7 +55,7 @@ impl Recovery {
     }
 
     /// Notes at their participants that the parts `lost` of `tid` are lost for good. `tear` keeps those that have to be noted later.
-    pub(super) async fn note(&self, tid: TxnId, participants: &[Participant], lost: &[Batch], tear: &mut Tear) -> Option<()> {
+    pub(crate) async fn note(&self, tid: TxnId, participants: &[Participant], lost: &[Batch], tear: &mut Tear) -> Option<()> {
         for Batch { participant, .. } in lost.iter().filter(|batch| !tear.unnoted.contains(&batch.participant)) {
             tracing::error!(%tid, %participant, "a shard lost its part of a committed transaction for good");
         }
@@ -89,7 +89,7 @@ impl Recovery {
     /// Adds the keys of the parts `lost` to their notes; `None` until all have one.
     ///
     /// A resolver knows these keys. But it cannot tell a lost record from one that the coordinator is about to repair, or has deleted.
-    pub(super) async fn complete_notes(&self, tid: TxnId, participants: &[Participant], lost: &[Batch]) -> Option<()> {
+    pub(crate) async fn complete_notes(&self, tid: TxnId, participants: &[Participant], lost: &[Batch]) -> Option<()> {
         for batch in lost {
             self.inspect(tid, &batch.participant).await.filter(Record::is_torn)?;
             self.write_note(tid, participants, batch).await.ok()?;
@@ -105,19 +105,19 @@ impl Recovery {
     }
 
     /// Whether a record of `tid` may be from a time of which a shard has lost writes.
-    pub(super) fn is_from_break(&self, tid: TxnId) -> bool {
+    pub(crate) fn is_from_break(&self, tid: TxnId) -> bool {
         self.moment(tid.start_ms).is_some_and(|begun| self.shards.topology.replication().may_have_lost(&(begun..=begun + FORGET_AFTER)))
     }
 
     /// The moment at which the clock showed `unix_ms`.
-    pub(super) fn moment(&self, unix_ms: u64) -> Option<Instant> {
+    pub(crate) fn moment(&self, unix_ms: u64) -> Option<Instant> {
         Instant::now().checked_sub(Duration::from_millis(self.shards.unix_ms().saturating_sub(unix_ms)))
     }
 
     /// The transaction of the committed `record` at `home`, if one of its shards has lost it with its history.
     ///
     /// An older one may lack a record for another reason: its coordinator has died while it forgot it.
-    pub(super) async fn suspect(&self, tid: TxnId, home: &Participant, record: &Record) -> Option<Suspect> {
+    pub(crate) async fn suspect(&self, tid: TxnId, home: &Participant, record: &Record) -> Option<Suspect> {
         let (begun, participants) = (self.moment(tid.start_ms)?, record.staged.as_ref()?.participants.clone());
         let since = |at| self.shards.topology.replication().with(self.primary_of(at)?.address(), |server| server.since);
         let during = begun..=begun + FORGET_AFTER;
@@ -153,7 +153,7 @@ impl Recovery {
     }
 
     /// Notes the losses of `suspects` that last. A coordinator that forgets, and a flush, reach one shard after the other.
-    pub(super) async fn note_suspects(&self, suspects: Vec<Suspect>) {
+    pub(crate) async fn note_suspects(&self, suspects: Vec<Suspect>) {
         if !suspects.is_empty() {
             tokio::time::sleep(SECOND_LOOK).await;
         }
@@ -165,7 +165,7 @@ impl Recovery {
 }
 
 /// Whether `other` is committed and names more participants than `record`. Only such an anchor shows all losses of their transaction.
-pub(super) fn is_anchor_of(other: &Record, record: &Record) -> bool {
+pub(crate) fn is_anchor_of(other: &Record, record: &Record) -> bool {
     let named = |record: &Record| record.staged.as_ref().map(|staged| staged.participants.len());
     matches!(other.state, State::Committed(_)) && named(other) > named(record)
 }

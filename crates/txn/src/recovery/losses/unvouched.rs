@@ -28,13 +28,13 @@ use weft_routing::slot_map::{Mode, ShardId};
 use weft_settings::node_addr::NodeAddr;
 use weft_settings::threshold::Threshold;
 
-use super::Recovery;
 use crate::protocol::tear::{self, Span};
 use crate::protocol::{Participant, Script, part};
+use crate::recovery::Recovery;
 
 /// What a worker remembers of the transactions that it has forgotten.
 #[derive(Default)]
-pub(super) struct Trails {
+pub(crate) struct Trails {
     all: Vec<Trail>,
     /// The notes that a shard has not taken yet.
     unnoted: Vec<(Participant, Request)>,
@@ -116,7 +116,7 @@ impl Origin {
 
 impl Recovery {
     /// Remembers that the records of transactions over `at` are deleted. They have begun within `span`, and the last has `ended` then.
-    pub(super) fn leave_trail(&self, at: &Participant, span: Span, ended: Instant) -> Option<()> {
+    pub(crate) fn leave_trail(&self, at: &Participant, span: Span, ended: Instant) -> Option<()> {
         let offset = self.shards.topology.replication().with(self.primary_of(at)?.address(), |server| server.offset_covering(ended))?;
         self.extend_trail(at, Stretch { span, offset })
     }
@@ -156,7 +156,7 @@ impl Recovery {
     }
 
     /// Reports what the shards lack whenever one gets another history, for ever.
-    pub(super) async fn follow_histories(&self) {
+    pub(crate) async fn follow_histories(&self) {
         let mut breaks = self.shards.topology.replication().subscribe_to_breaks();
         let mut pause = PAUSE_MAX;
         loop {
@@ -168,7 +168,7 @@ impl Recovery {
     }
 
     /// Asks each primary for its history, which an idle process seldom does. Returns whether all have told it.
-    pub(super) async fn refresh_histories(&self) -> bool {
+    pub(crate) async fn refresh_histories(&self) -> bool {
         let look = async |shard| {
             let node = self.shards.upstreams.primary(shard)?;
             // The endpoint of a managed service may never tell one.

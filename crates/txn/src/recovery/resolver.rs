@@ -11,9 +11,10 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 use weft_metrics::Counter;
 
-use super::journal::Course;
-use super::{Recovery, effects};
+use super::Recovery;
 use crate::protocol::{KeyLock, Participant, Step, TxnId};
+use crate::recovery::losses::effects;
+use crate::recovery::losses::journal::Course;
 use crate::shards::Shards;
 use crate::state::{Action, Event, Resolver, Verdict};
 use crate::step::{ParticipantDriver, STEPS_AT_ONCE, foreign_terms};

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Recovery;
 use crate::protocol::fence::Record;
 use crate::protocol::{KeyLock, Participant, State, Step, TxnId};
+use crate::recovery::Recovery;
 use crate::state::Event;
 use crate::step::{ParticipantDriver, foreign_terms};
 

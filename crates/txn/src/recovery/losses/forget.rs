@@ -13,18 +13,18 @@ use weft_routing::route::Site;
 use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::{Need, Server};
 
-use super::Recovery;
 use super::journal::{CHECKED_AT_ONCE, FORGET_AFTER};
 use crate::failpoint::{self, Deed, Moment};
 use crate::protocol::forget::{self, Age};
 use crate::protocol::{Participant, Refusal, Refused, Script, State, TxnId, bundle, part};
+use crate::recovery::Recovery;
 
 /// The record of a transaction at one participant.
 type Record = (Participant, TxnId);
 
 /// The deletions that may have to be repeated, the oldest first.
 #[derive(Default)]
-pub(super) struct Deletions {
+pub(crate) struct Deletions {
     all: VecDeque<Deletion>,
     bytes: usize,
 }
@@ -77,7 +77,7 @@ impl Deletions {
 
 impl Recovery {
     /// Deletes `records`, many with each request. [`bundle::forgets`] explains `is_vouched`.
-    pub(super) async fn forget(&self, records: impl Iterator<Item = Record>, is_vouched: bool) {
+    pub(crate) async fn forget(&self, records: impl Iterator<Item = Record>, is_vouched: bool) {
         let (map, mut sites) = (self.shards.upstreams.map(), BTreeMap::<Site, Vec<Record>>::new());
         for (place, record) in records.filter_map(|record| Some((part::place(&map, &record.0)?, record))) {
             sites.entry(place.site()).or_default().push(record);

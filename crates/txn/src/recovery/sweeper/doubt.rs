@@ -25,9 +25,9 @@ use weft_metrics::{Counter, Doubts, Metrics, Snapshot};
 use weft_routing::slot_map::ShardId;
 use weft_settings::config::SweepConfig;
 
-use super::Recovery;
 use super::turn::{Chore, Turn};
 use crate::protocol::{Participant, State, TxnId, part};
+use crate::recovery::Recovery;
 use crate::shards::ground::Standing;
 
 impl Recovery {

@@ -19,9 +19,9 @@ use crate::protocol::watch::{Conditional, Fate, Safeguard};
 use crate::protocol::{Batch, Command, Refusal, Refused};
 use crate::shards::target::Attempt;
 use crate::wait::{Poll, Stake, Waits};
+use crate::watch::connection::Watching;
 use crate::watch::exec_start::ExecStart;
-use crate::watching::Watching;
-use crate::watching::protection::Protection;
+use crate::watch::protection::Protection;
 
 impl Watching {
     /// Carries out `batch`, which has every watched key, if none of them has changed.

@@ -2,9 +2,6 @@
 //!
 //! A server forgets all watches of a connection at EXEC, whatever its result. So each step here consumes the watch, and `protection` renews it.
 
-pub(super) mod lent;
-pub(super) mod protection;
-
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,37 +15,37 @@ use crate::protocol::path::Redirect;
 use crate::protocol::watch::{Conditional, Fate, Safeguard};
 
 /// Keys by place.
-pub(super) type Keys = Vec<(Place, Vec<Bytes>)>;
+pub(crate) type Keys = Vec<(Place, Vec<Bytes>)>;
 
 /// A connection that watches keys in one database of one shard.
-pub(super) struct Watching {
-    pub(super) shard: ShardId,
-    pub(super) db: u32,
-    pub(super) proto: Proto,
-    pub(super) leased: Leased,
-    pub(super) keys: Keys,
+pub(crate) struct Watching {
+    pub(crate) shard: ShardId,
+    pub(crate) db: u32,
+    pub(crate) proto: Proto,
+    pub(crate) leased: Leased,
+    pub(crate) keys: Keys,
     /// The least time that a key of the last WATCH had left.
-    pub(super) time_left: Option<Duration>,
+    pub(crate) time_left: Option<Duration>,
     /// The keys of the last WATCH that had a time to live.
-    pub(super) expiring: Vec<(Place, Bytes)>,
+    pub(crate) expiring: Vec<(Place, Bytes)>,
     /// A key may be a hash with fields that expire.
-    pub(super) may_lose_fields: bool,
+    pub(crate) may_lose_fields: bool,
 }
 
 impl Watching {
     /// A connection to database `db` of `shard` that watches nothing yet.
     #[inline]
-    pub(super) fn new(shard: ShardId, db: u32, proto: Proto, leased: Leased) -> Self {
+    pub(crate) fn new(shard: ShardId, db: u32, proto: Proto, leased: Leased) -> Self {
         Self { shard, db, proto, leased, keys: Vec::new(), time_left: None, expiring: Vec::new(), may_lose_fields: false }
     }
 
     /// Whether it watches keys of one participant only.
-    pub(super) fn is_apart(&self) -> bool {
+    pub(crate) fn is_apart(&self) -> bool {
         self.keys.windows(2).all(|pair| pair[0].0 == pair[1].0)
     }
 
     /// Lets `call` run if no watched key has changed. This consumes the watch.
-    pub(super) async fn run_if_unchanged(&mut self, call: &impl Frame, safeguard: Option<&Safeguard>) -> Conditional {
+    pub(crate) async fn run_if_unchanged(&mut self, call: &impl Frame, safeguard: Option<&Safeguard>) -> Conditional {
         let result = match self.leased.write(&Conditional::requests(call, safeguard)).await {
             Ok(replies) => Conditional::read(&replies),
             Err(UpstreamError::NotSent) => Conditional::Lost,
@@ -59,12 +56,12 @@ impl Watching {
         if result == Conditional::Changed && Box::pin(self.broken()).await == Fate::Lost { Conditional::Lost } else { result }
     }
 
-    pub(super) async fn ask(mut self) -> Fate {
+    pub(crate) async fn ask(mut self) -> Fate {
         self.ask_before(Vec::new(), Vec::new()).await.0
     }
 
     /// Asks whether a watched key has changed, which consumes the watch. Then sends `watches` and `looks`, and also returns their replies.
-    pub(super) async fn ask_before(&mut self, watches: Vec<Request>, looks: Vec<Request>) -> (Fate, Vec<Bytes>) {
+    pub(crate) async fn ask_before(&mut self, watches: Vec<Request>, looks: Vec<Request>) -> (Fate, Vec<Bytes>) {
         let requests: Vec<&Bytes> = [&MULTI, &EXEC].into_iter().chain(watches.iter().chain(&looks).map(Request::bytes)).collect();
         let mut replies = self.leased.call(&requests).await.unwrap_or_default();
         self.leased.set_watching(!watches.is_empty());
@@ -90,7 +87,7 @@ impl Watching {
         }
     }
 
-    pub(super) fn is_at(&self, place: Place) -> bool {
+    pub(crate) fn is_at(&self, place: Place) -> bool {
         (self.shard, self.db) == place.site()
     }
 }

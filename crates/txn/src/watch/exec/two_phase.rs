@@ -25,10 +25,10 @@ use crate::shards::health::Need;
 use crate::step::{ParticipantDriver, Role};
 use crate::wait::Waits;
 use crate::watch::Watch;
+use crate::watch::connection::Watching;
 use crate::watch::exec_start::ExecStart;
-use crate::watching::Watching;
-use crate::watching::lent::{LentWatch, ReturnedWatch, SharedLocks};
-use crate::watching::protection::Protection;
+use crate::watch::prepare::{LentWatch, ReturnedWatch, SharedLocks};
+use crate::watch::protection::Protection;
 
 /// Carries out `parts` if no key of `watch` has changed. `None`: it must hold its keys first, and `watch` is as it was before.
 ///

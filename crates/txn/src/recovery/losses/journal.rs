@@ -22,16 +22,16 @@ use weft_shards::topology::{Need, Server};
 use weft_shards::upstream::{Confirmation, Node};
 
 use self::parts::PackedParts;
-use super::Recovery;
 use super::repair::Checked;
 use super::torn::Tear;
 use crate::protocol::tear::Span;
 use crate::protocol::{Batch, KeyLock, Participant, TxnId, part};
+use crate::recovery::Recovery;
 use crate::step::ParticipantDriver;
 
 /// Committed transactions, the oldest first.
 #[derive(Default)]
-pub(super) struct Journal {
+pub(crate) struct Journal {
     recent: VecDeque<Entry>,
     /// Those that had to stay when they were due.
     kept: VecDeque<Entry>,
@@ -42,20 +42,20 @@ pub(super) struct Journal {
 }
 
 /// A committed transaction.
-pub(super) struct Entry {
-    pub(super) tid: TxnId,
+pub(crate) struct Entry {
+    pub(crate) tid: TxnId,
     begun: Instant,
-    pub(super) ended: Instant,
+    pub(crate) ended: Instant,
     /// Each participant, and the node that has answered its commit.
     participants: Box<[(Participant, Option<Rc<Node>>)]>,
     /// How often static shards had given keys to each other.
-    pub(super) switches: u64,
-    pub(super) course: Course,
+    pub(crate) switches: u64,
+    pub(crate) course: Course,
     parts: PackedParts,
 }
 
 /// What has happened to a committed transaction. Unless it is usual, its records are left to the sweeper.
-pub(super) enum Course {
+pub(crate) enum Course {
     Usual,
     /// A part was sent again. That request may still arrive, and only the record keeps it from being applied twice.
     Repaired,
@@ -66,12 +66,12 @@ pub(super) enum Course {
 }
 
 impl Entry {
-    pub(super) fn participants(&self) -> impl Iterator<Item = &Participant> {
+    pub(crate) fn participants(&self) -> impl Iterator<Item = &Participant> {
         self.participants.iter().map(|(participant, _)| participant)
     }
 
     /// The part of each participant, with its replies. It has commands only if it may be applied again.
-    pub(super) fn batches(&self) -> Vec<(Batch, Vec<i64>)> {
+    pub(crate) fn batches(&self) -> Vec<(Batch, Vec<i64>)> {
         self.parts.unpack(self.participants())
     }
 
@@ -198,7 +198,7 @@ impl Recovery {
         node.is_closed() || self.shards.topology.replication().with(node.address(), |_| ()).is_none()
     }
 
-    pub(super) fn primary_of(&self, participant: &Participant) -> Option<Rc<Node>> {
+    pub(crate) fn primary_of(&self, participant: &Participant) -> Option<Rc<Node>> {
         self.shards.upstreams.primary(part::place(&self.shards.upstreams.map(), participant)?.shard)
     }
 
@@ -255,7 +255,7 @@ impl Recovery {
 
 impl Journal {
     /// Enters `tid`, of whose `parts` only the keys are known. This worker has `begun` its work on it then.
-    pub(super) fn enter_keys(&mut self, tid: TxnId, begun: Instant, parts: &[(&Participant, &[KeyLock])], course: Course) {
+    pub(crate) fn enter_keys(&mut self, tid: TxnId, begun: Instant, parts: &[(&Participant, &[KeyLock])], course: Course) {
         self.enter(Entry {
             tid,
             begun,
@@ -294,7 +294,7 @@ impl Journal {
 }
 
 /// Longer than an append-only file with `appendfsync everysec` is behind. No server tells what its file has without being waited for.
-pub(super) const FORGET_AFTER: Duration = Duration::from_secs(5);
+pub(crate) const FORGET_AFTER: Duration = Duration::from_secs(5);
 
 /// A look and a deletion cost a shard as much as a transaction. So a few transactions that are due wait so long for the next ones.
 const LINGER: Duration = Duration::from_secs(3);
@@ -309,4 +309,4 @@ const JOURNAL_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// After so many transactions the worker serves its clients. Very many stay while a replica is away.
 const JUDGED_AT_ONCE: usize = 1024;
 
-pub(super) const CHECKED_AT_ONCE: usize = 64;
+pub(crate) const CHECKED_AT_ONCE: usize = 64;

@@ -8,9 +8,11 @@
 
 use weft_settings::ways::Optimization;
 
+use crate::protocol::NAMED_MAX;
+
 /// A way to begin an EXEC after WATCH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AfterWatch {
+pub(crate) enum AfterWatch {
     /// One step on the watching connection.
     AtOne,
     /// All participants prepare at once, each under its watch.
@@ -21,7 +23,7 @@ pub(super) enum AfterWatch {
 
 /// The connections that watch a client's keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Watchers {
+pub(crate) enum Watchers {
     /// There is none: WATCH has failed.
     None,
     /// Each watches one participant.
@@ -32,7 +34,7 @@ pub(super) enum Watchers {
 
 impl AfterWatch {
     /// The way for so many `participants`, whose commands may `fit_script`.
-    pub(super) fn choose(participants: usize, fit_script: bool, watchers: Watchers) -> Self {
+    pub(crate) fn choose(participants: usize, fit_script: bool, watchers: Watchers) -> Self {
         match (participants, watchers) {
             (1, Watchers::Apart) if fit_script => Self::AtOne,
             // Anchors prepare last, so the watch of an anchor would be left over when another participant refuses.
@@ -41,9 +43,6 @@ impl AfterWatch {
         }
     }
 }
-
-/// Up to this many participants, every record names all. A larger transaction has anchors.
-pub const NAMED_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {

@@ -12,11 +12,11 @@ use futures::{StreamExt as _, stream};
 use weft_metrics::Losses;
 use weft_routing::slot_map::ShardId;
 
-use super::Recovery;
-use super::scan::FoundKey;
-use super::sweeper::tids;
 use crate::protocol::tear::Span;
 use crate::protocol::{Participant, TxnId, internal_keys};
+use crate::recovery::Recovery;
+use crate::recovery::inspector::FoundKey;
+use crate::recovery::sweeper::tids;
 
 impl Recovery {
     /// The losses that are noted at the shards. The result lacks those that a shard does not report in time.

@@ -1,7 +1,7 @@
 //! An EXEC after WATCH, in the way that [`AfterWatch`] names. An EXEC that was [late](ExecError::Late) takes the last of these ways too.
 
-mod at_once;
-mod at_one;
+mod one_phase;
+mod two_phase;
 
 use std::rc::Rc;
 
@@ -12,7 +12,6 @@ use weft_routing::route::Routed;
 
 use crate::hold::Hold;
 use crate::outcome::{ExecError, Executed};
-use crate::plan::AfterWatch;
 use crate::protocol::condition::{self, Condition};
 use crate::protocol::part::{self, Parts, divide_if};
 use crate::protocol::path::{Batcher, Duty, InFlight, Path};
@@ -21,9 +20,10 @@ use crate::single;
 use crate::wait::Waits;
 use crate::watch::Watch;
 use crate::watch::exec_start::ExecStart;
+use crate::watch::way::AfterWatch;
 
 /// Carries out `commands` on all their participants or on none, if no key of `watch` has changed and the `conditions` hold.
-pub(super) async fn if_unchanged(
+pub(crate) async fn if_unchanged(
     waits: &Rc<Waits>,
     commands: Vec<Routed>,
     conditions: Vec<Condition>,
@@ -55,7 +55,7 @@ pub(super) async fn if_unchanged(
         AfterWatch::AtOne => return Box::pin(exec_at_one(waits, &parts, watch, proto)).await,
         AfterWatch::AtOnce => {
             shards.counts.count(Counter::ExecAtOnce);
-            if let Some(executed) = at_once::exec(waits, &parts, &mut watch, proto).await? {
+            if let Some(executed) = two_phase::exec(waits, &parts, &mut watch, proto).await? {
                 return Ok(executed);
             }
         }
@@ -82,7 +82,7 @@ async fn exec_at_one(waits: &Waits, parts: &Parts, mut watch: Watch, proto: Prot
 }
 
 /// Carries out EXEC by taking all locks first, for which it waits until `deadline`. The `watch` may be empty.
-pub(super) async fn exec_holding(
+pub(crate) async fn exec_holding(
     waits: &Rc<Waits>,
     mut parts: Parts,
     mut watch: Watch,

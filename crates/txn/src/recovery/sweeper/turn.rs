@@ -9,13 +9,13 @@ use bytes::Bytes;
 use weft_redis::resp::{Proto, Request, Value};
 use weft_routing::slot_map::ShardId;
 
-use super::Recovery;
 use crate::protocol::{Participant, Script, TxnId, internal_keys};
+use crate::recovery::Recovery;
 
 /// Work that one proxy does for all.
 #[derive(Clone, Copy)]
-pub(super) enum Chore {
-    /// A round of the [sweeper](super::sweeper).
+pub(crate) enum Chore {
+    /// A round of the [sweeper](crate::recovery::sweeper).
     Sweep,
     /// The same among the proxies that have seen a shard get another history. Only they can tell which transactions it has torn.
     SweepAfterBreak,
@@ -24,7 +24,7 @@ pub(super) enum Chore {
 }
 
 /// Which proxy does a chore now.
-pub(super) enum Turn {
+pub(crate) enum Turn {
     /// This one, after the holder that has left this note.
     Own(Claim, Bytes),
     /// Another one, which has left this note.
@@ -35,7 +35,7 @@ pub(super) enum Turn {
 
 /// A request for one turn.
 #[derive(Clone)]
-pub(super) struct Claim {
+pub(crate) struct Claim {
     at: Participant,
     chore: Chore,
     /// New for each turn, so that a proxy which fails at its chore does not keep it.
@@ -65,7 +65,7 @@ impl Claim {
 
 impl Recovery {
     /// Asks for the turn at `chore`, which `lasts` so long. `None` if `shard` does not answer.
-    pub(super) async fn turn(&self, shard: ShardId, chore: Chore, lasts: Duration) -> Option<Turn> {
+    pub(crate) async fn turn(&self, shard: ShardId, chore: Chore, lasts: Duration) -> Option<Turn> {
         let Some(at) = self.shards.first_participant(shard) else { return Some(Turn::Common) };
         let claim = Claim { at, chore, holder: self.shards.terms(Proto::Resp2).tid, lasts };
         let asked = async {
@@ -82,12 +82,12 @@ impl Recovery {
     }
 
     /// Prolongs the turn of `claim`, and leaves a `note`. False if another proxy has taken over.
-    pub(super) async fn keep_turn(&self, claim: &Claim, note: &str) -> bool {
+    pub(crate) async fn keep_turn(&self, claim: &Claim, note: &str) -> bool {
         !matches!(self.claim(claim, Some(note)).await, Some(Turn::Other(_)))
     }
 
     /// Deletes the turns that were found `at` a participant of `shard`, unless proxies use them. They may have moved with their slot.
-    pub(super) async fn tend_turns(&self, shard: ShardId, at: &Participant) -> Option<()> {
+    pub(crate) async fn tend_turns(&self, shard: ShardId, at: &Participant) -> Option<()> {
         if self.home_of_turns(shard).await?.as_ref() != Some(at) {
             self.write_turns(at, request(Script::Turn, at, &[]), false).await?;
         }

@@ -8,14 +8,15 @@ use weft_metrics::Counter;
 use weft_redis::resp::{Proto, Request};
 
 use super::journal::{Course, Entry};
-use super::{Recovery, tally};
+use super::tally;
 use crate::protocol::{Batch, KeyLock, Participant, State, Step, Terms, TxnId, participants_text, reapply};
+use crate::recovery::Recovery;
 use crate::state::Event;
 use crate::step::{ParticipantDriver, Role, foreign_terms};
 
 /// What a check has left of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Checked {
+pub(crate) enum Checked {
     /// All participants have it, or none.
     Whole,
     /// A participant lacks its part for good, and has the note of that.
@@ -27,7 +28,7 @@ pub(super) enum Checked {
 impl Recovery {
     /// The numbers of those `participants` whose history has `changed`, and that lack a part which another one has committed. `None` if
     /// that cannot be told yet.
-    pub(super) async fn find_losses(&self, tid: TxnId, participants: &[&Participant], changed: &[bool]) -> Option<Vec<usize>> {
+    pub(crate) async fn find_losses(&self, tid: TxnId, participants: &[&Participant], changed: &[bool]) -> Option<Vec<usize>> {
         let doubtful = participants.iter().zip(changed).enumerate().filter(|(_, (_, changed))| **changed);
         let mut lost = Vec::new();
         for (index, record) in join_all(doubtful.map(async |(index, (at, _))| (index, self.inspect(tid, at).await))).await {
@@ -51,7 +52,7 @@ impl Recovery {
     }
 
     /// Applies the `lost` parts of `entry` again where that is safe, and notes the others.
-    pub(super) async fn repair(&self, entry: &mut Entry, lost: &[usize]) -> Checked {
+    pub(crate) async fn repair(&self, entry: &mut Entry, lost: &[usize]) -> Checked {
         if lost.is_empty() {
             return Checked::Whole;
         }

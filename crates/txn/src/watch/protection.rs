@@ -9,7 +9,7 @@ use crate::protocol::renewal::{Call, Renewal};
 use crate::protocol::watch::Fate;
 use crate::protocol::{Batch, Script, TxnId};
 use crate::shards::Shards;
-use crate::watching::Watching;
+use crate::watch::connection::Watching;
 
 /// The locks of a failed transaction, which protect the watched keys at one participant.
 pub(crate) struct Protection<'a> {

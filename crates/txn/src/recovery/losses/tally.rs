@@ -11,15 +11,15 @@ use weft_redis::resp::{Request, Value};
 use crate::protocol::Command;
 
 /// One counter, or the length of one list.
-pub(super) struct Tally {
+pub(crate) struct Tally {
     /// The command that reads it.
-    pub(super) read: Request,
-    pub(super) before: i64,
-    pub(super) after: i64,
+    pub(crate) read: Request,
+    pub(crate) before: i64,
+    pub(crate) after: i64,
 }
 
 /// The tallies of `commands`, which have answered `replies`; `None` unless each command adds to one.
-pub(super) fn of(commands: &[Command], replies: &[i64]) -> Option<Vec<Tally>> {
+pub(crate) fn of(commands: &[Command], replies: &[i64]) -> Option<Vec<Tally>> {
     let mut tallies: BTreeMap<Bytes, Tally> = BTreeMap::new();
     for (index, Command { request, .. }) in commands.iter().enumerate() {
         let ((read, added), after) = (addition(request)?, *replies.get(index)?);
@@ -30,7 +30,7 @@ pub(super) fn of(commands: &[Command], replies: &[i64]) -> Option<Vec<Tally>> {
 }
 
 /// The value in the `reply` to a tally's command. Commands that add take a missing key for zero.
-pub(super) fn value(reply: &Bytes) -> Option<i64> {
+pub(crate) fn value(reply: &Bytes) -> Option<i64> {
     match Value::parse(reply).ok()? {
         Value::Null => Some(0),
         Value::Integer(length) => Some(length),
