@@ -45,7 +45,12 @@ pub fn declare_lost(config: &'static Config, named: &[String], applies: bool) ->
             part::place(&map, at).and_then(|place| map.shard(place.shard)).is_some_and(|shard| lost.contains(&shard.name))
         };
         let survey = async || {
-            engine.recovery.stranded(&lost, is_lost).await.context("another shard does not answer, or has a record of a later version")
+            engine
+                .recovery
+                .operator
+                .stranded(&lost, is_lost)
+                .await
+                .context("another shard does not answer, or has a record of a later version")
         };
         let mut stranded = survey().await?;
         if applies && let Some(register) = topology.register() {
@@ -54,9 +59,12 @@ pub fn declare_lost(config: &'static Config, named: &[String], applies: bool) ->
         }
         for stranded in &stranded {
             let is_committed = match applies && stranded.is_prepared() {
-                true => {
-                    engine.recovery.finish_stranded(stranded).await.context("a shard refuses to finish a transaction; run this again")?
-                }
+                true => engine
+                    .recovery
+                    .operator
+                    .finish_stranded(stranded)
+                    .await
+                    .context("a shard refuses to finish a transaction; run this again")?,
                 false => stranded.is_committed,
             };
             say(&report(stranded, is_committed));

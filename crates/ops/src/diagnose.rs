@@ -39,8 +39,8 @@ async fn examine(config: &'static Config) -> Report {
 
 async fn of_records(config: &'static Config, topology: &Topology) -> Vec<Finding> {
     let (engine, _) = fleet::engine(config, topology);
-    let prepared = engine.recovery.overview(Scope::Prepared, PREPARED_MAX, Duration::ZERO);
-    let (losses, prepared) = tokio::join!(engine.recovery.losses(), prepared);
+    let prepared = engine.recovery.operator.overview(Scope::Prepared, PREPARED_MAX, Duration::ZERO);
+    let (losses, prepared) = tokio::join!(engine.recovery.operator.losses(), prepared);
     let in_doubt = prepared.transactions.iter().filter(|transaction| transaction.lease_left_ms().is_some_and(|left| left <= 0));
     weft_doctor::of_transactions(losses, in_doubt.count() as u64)
 }

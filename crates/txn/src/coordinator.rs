@@ -389,7 +389,7 @@ impl Driver {
                     tracing::error!(tid = %terms.tid, participant = %self.members[at].batch.participant, "a shard lost its part of a committed transaction; applying it again")
                 }
                 Action::Torn(at) => self.torn.borrow_mut().push(at),
-                Action::Forget => waits.recovery.committed(terms.tid, self.begun, &self.members, &integers),
+                Action::Forget => waits.recovery.losses.committed(terms.tid, self.begun, &self.members, &integers),
                 Action::Done => return false,
             }
         }
@@ -402,7 +402,7 @@ impl Driver {
         torn.extend(last.iter().filter_map(|action| if let Action::Torn(at) = action { Some(*at) } else { None }));
         let lost = |member: &ParticipantDriver| Batch::new(member.batch.participant.clone(), member.keys().cloned().collect(), Vec::new());
         let lost: Vec<Batch> = torn.iter().map(|at| lost(&self.members[*at])).collect();
-        self.waits.recovery.note_torn(&self.terms, &lost).await;
+        self.waits.recovery.losses.note_torn(&self.terms, &lost).await;
     }
 
     /// Carries out `pending`, and returns the number of its participants with the results. Once the attempt has stopped `voting`, it

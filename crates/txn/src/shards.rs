@@ -25,13 +25,13 @@ use weft_settings::config::{Current, TransactionConfig};
 use weft_settings::threshold::Threshold;
 use weft_shards::topology::layout::Side;
 use weft_shards::topology::{Abilities, ServerFacts, Topology};
-use weft_shards::upstream::{UpstreamError, Upstreams, by_text};
+use weft_shards::upstream::{Node, UpstreamError, Upstreams, by_text};
 
 use self::questions::Questions;
 use crate::outcome::{ExecError, Executed};
 use crate::protocol::condition::{Condition, Deadline, RevivalLimits};
 use crate::protocol::part::{self, Part, Parts};
-use crate::protocol::{Batch, Participant, Script, Terms, TxnIds, denial, internal_keys};
+use crate::protocol::{Batch, Participant, Script, Terms, TxnId, TxnIds, denial, internal_keys};
 
 /// What all transactions of a worker need to send a request.
 pub struct Shards {
@@ -134,6 +134,21 @@ impl Shards {
     /// The time of day in milliseconds since 1970.
     pub(super) fn unix_ms(&self) -> u64 {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64
+    }
+
+    /// The primary that has `participant` now.
+    pub(super) fn primary_of(&self, participant: &Participant) -> Option<Rc<Node>> {
+        self.upstreams.primary(part::place(&self.upstreams.map(), participant)?.shard)
+    }
+
+    /// Whether `tid` may have been prepared `age` ago.
+    pub(super) fn is_older(&self, tid: TxnId, age: Duration) -> bool {
+        self.unix_ms() >= tid.start_ms.saturating_add(age.as_millis() as u64)
+    }
+
+    /// The moment at which the clock showed `unix_ms`.
+    pub(super) fn moment(&self, unix_ms: u64) -> Option<Instant> {
+        Instant::now().checked_sub(Duration::from_millis(self.unix_ms().saturating_sub(unix_ms)))
     }
 
     /// Whether `participant` is of a static shard that has left the layout, or of the side that a migration has left.

@@ -71,7 +71,7 @@ impl OperatorCommands {
             return Err(refusal(error_reply::INTERNAL_KEY));
         }
         let place = Place::of(&self.engine.shards.upstreams.map(), db, key).ok_or_else(|| refusal(error_reply::CLUSTERDOWN_SLOT))?;
-        self.engine.recovery.lock_owners(place, key).await
+        self.engine.recovery.operator.lock_owners(place, key).await
     }
 
     /// Reads the users from their file, or writes them there.
@@ -92,15 +92,15 @@ impl OperatorCommands {
 /// Writes the reply to a WEFT TXN.
 pub(crate) async fn transactions(engine: &Engine, inquiry: Inquiry, sight: &Sight, reply: &mut ReplyWriter<'_>) {
     match inquiry {
-        Inquiry::List { scope, count, least_age } => list(reply, &engine.recovery.overview(scope, count, least_age).await, sight),
-        Inquiry::Show(tid) => match engine.recovery.sighting(tid).await {
+        Inquiry::List { scope, count, least_age } => list(reply, &engine.recovery.operator.overview(scope, count, least_age).await, sight),
+        Inquiry::Show(tid) => match engine.recovery.operator.sighting(tid).await {
             Some(sighting) => {
-                let host = engine.recovery.coordinator_host(&sighting).await;
+                let host = engine.recovery.operator.coordinator_host(&sighting).await;
                 show(reply, &sighting, host.as_deref(), sight);
             }
             None => reply.null(),
         },
-        Inquiry::Resolve(tid) => reply.simple(outcome(engine.recovery.resolve_on_request(tid).await)),
+        Inquiry::Resolve(tid) => reply.simple(outcome(engine.recovery.operator.resolve_on_request(tid).await)),
         // Only a session answers these.
         Inquiry::Explain
         | Inquiry::HotKeys(_)

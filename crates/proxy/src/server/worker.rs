@@ -81,7 +81,7 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
         () = lasting(|| context.services.tracker.deliver()) => {}
         () = lasting(|| housekeeping(index, &context, &shared.metrics, &shared.pulses[index])) => {}
         () = lasting(|| forget(&context)) => {}
-        () = lasting(|| context.engine.recovery.forget_again()) => {}
+        () = lasting(|| context.engine.recovery.losses.forget_again()) => {}
         () = lasting(|| follow_topology(index, &context)) => {}
         () = lasting(|| follow_config(&context, &shared.running)) => {}
         () = answer_questions(&context.commands.operator, questions) => {}
@@ -89,13 +89,13 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
         () = lasting(|| context.services.scripts.store_pending(&context.barrier)), if index == 0 => {}
         () = lasting(|| context.commands.config.follow_slow_log()), if index == 0 => {}
         () = lasting(|| context.engine.shards.tend_replicas()), if index == 0 => {}
-        () = lasting(|| context.engine.recovery.sweep(&context.config.sweep)), if index == 0 => {}
-        () = lasting(|| context.engine.recovery.count_doubts(&context.config.sweep, &shared.metrics)), if index == 0 => {}
+        () = lasting(|| context.engine.recovery.sweeper.sweep(&context.config.sweep)), if index == 0 => {}
+        () = lasting(|| context.engine.recovery.sweeper.count_doubts(&context.config.sweep, &shared.metrics)), if index == 0 => {}
     }
     sessions.shutdown().await;
     context.engine.shards.finish().await;
     if *shared.stop.borrow() != Stop::Now {
-        context.engine.recovery.report_last_losses().await;
+        context.engine.recovery.losses.report_last_losses().await;
     }
     ensure!(aborted == 0, "stopped although the requests of {aborted} clients had not ended");
     Ok(())
@@ -481,7 +481,7 @@ async fn forget(context: &Context) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        context.engine.recovery.forget_due().await;
+        context.engine.recovery.losses.forget_due().await;
     }
 }
 

@@ -192,7 +192,7 @@ impl Keyspace {
                 break;
             }
             if tries % AGE_LOOKS == AGE_LOOKS - 1 && self.is_left(at, tid).await {
-                let _ = tokio::time::timeout_at(deadline, self.waits.recovery.resolve(tid, at, Vec::new())).await;
+                let _ = tokio::time::timeout_at(deadline, self.waits.recovery.resolver.resolve(tid, at, Vec::new())).await;
             } else if tries > 0 {
                 self.shards.pause(tries.min(PAUSE_DOUBLINGS_MAX)).await;
             }
@@ -202,7 +202,7 @@ impl Keyspace {
 
     /// Whether `tid` is prepared at `at` and its lease is over.
     async fn is_left(&self, at: &Participant, tid: TxnId) -> bool {
-        let record = self.waits.recovery.inspect(tid, at).await.filter(|record| record.state == State::Prepared);
+        let record = self.waits.recovery.inspector.inspect(tid, at).await.filter(|record| record.state == State::Prepared);
         record.is_some_and(|record| record.staged.is_some_and(|staged| record.age_ms >= staged.lease_ms as i64))
     }
 

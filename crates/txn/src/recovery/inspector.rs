@@ -16,9 +16,10 @@ use weft_routing::slot_map::{Mode, ShardId, SlotMap};
 use weft_settings::threshold::Threshold;
 use weft_shards::upstream::{self, Node};
 
-use super::Recovery;
 use crate::outcome::ExecError;
-use crate::protocol::{Participant, Script, internal_keys, part};
+use crate::protocol::fence::{self, Record};
+use crate::protocol::{Participant, Script, TxnId, internal_keys, part};
+use crate::shards::Shards;
 use crate::shards::ground::{Standing, sizes};
 
 /// An internal key, and the participant that it belongs to.
@@ -57,7 +58,23 @@ impl Position {
     }
 }
 
-impl Recovery {
+/// Reads weft's keys at the shards, for the other parts of recovery.
+pub(crate) struct Inspector {
+    pub(super) shards: Rc<Shards>,
+}
+
+impl Inspector {
+    /// Reads the record of `tid`; `None` if its shard does not tell.
+    pub(crate) async fn inspect(&self, tid: TxnId, at: &Participant) -> Option<Record> {
+        let target = self.shards.target(at, None)?;
+        let reply = target.eval(Proto::Resp2, Script::Inspect, &fence::inspect(tid, at)).await.ok()?;
+        fence::answer(&reply).ok()
+    }
+
+    pub(super) async fn ask(&self, at: &Participant, words: &[impl AsRef<[u8]>]) -> Option<Value> {
+        Value::parse(&self.shards.target(at, None)?.call(Proto::Resp2, &[Request::new(words)]).await.ok()?.pop()?).ok()
+    }
+
     /// Calls `visit` with the records on the primary of `shard`, page by page, until it returns [`Walk::Enough`]. `None` if the shard does
     /// not answer.
     pub(super) async fn walk_records(&self, shard: ShardId, visit: impl AsyncFnMut(Vec<FoundKey>) -> Walk) -> Option<()> {

@@ -5,9 +5,28 @@
 //! the losses that come later.
 
 pub(super) mod effects;
-pub(super) mod forget;
+mod forget;
 pub(super) mod journal;
 mod repair;
 mod tally;
 pub(super) mod torn;
-pub(super) mod unvouched;
+mod unvouched;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::{Inspector, Resolver};
+use crate::shards::Shards;
+
+/// Follows the transactions that a worker has committed.
+pub struct LossDetector {
+    pub(super) shards: Rc<Shards>,
+    pub(super) inspector: Rc<Inspector>,
+    pub(super) resolver: Rc<Resolver>,
+    pub(super) journal: Rc<RefCell<journal::Journal>>,
+    pub(super) trails: RefCell<unvouched::Trails>,
+    pub(super) deletions: RefCell<forget::Deletions>,
+    /// The age from which sweepers delete committed records.
+    pub(super) committed_age: Duration,
+}

@@ -11,15 +11,23 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 use weft_metrics::Counter;
 
-use super::Recovery;
 use crate::protocol::{KeyLock, Participant, Step, TxnId};
 use crate::recovery::losses::effects;
-use crate::recovery::losses::journal::Course;
+use crate::recovery::losses::journal::{Course, Journal};
 use crate::shards::Shards;
-use crate::state::{Action, Event, Resolver, Verdict};
+use crate::state::{self, Action, Event, Verdict};
 use crate::step::{ParticipantDriver, STEPS_AT_ONCE, foreign_terms};
 
-impl Recovery {
+/// Finishes transactions for their coordinators, by driving a [`state::Resolver`] for each.
+pub(crate) struct Resolver {
+    pub(super) shards: Rc<Shards>,
+    /// The transactions that this worker is resolving.
+    pub(super) resolving: Rc<RefCell<HashSet<TxnId>>>,
+    /// Gets the transactions that it commits, because a shard may lose these too.
+    pub(super) journal: Rc<RefCell<Journal>>,
+}
+
+impl Resolver {
     /// Resolves `tid`, which was found at `home` by its record, or by its lock on one of the keys `met`. Returns when the transaction blocks
     /// nothing at `home` any more, while other participants may still be told. Also returns when that takes longer than a command waits for a
     /// lock: the next transaction that meets the lock continues.
@@ -95,7 +103,7 @@ struct Claim {
 }
 
 impl Claim {
-    fn new(Recovery { shards, resolving, .. }: &Recovery, tid: TxnId) -> Option<Self> {
+    fn new(Resolver { shards, resolving, .. }: &Resolver, tid: TxnId) -> Option<Self> {
         let free = resolving.borrow_mut().insert(tid);
         free.then(|| {
             shards.counts.count(Counter::InDoubtBegan);
@@ -121,7 +129,7 @@ async fn run(
 ) -> Option<Verdict> {
     let kept = u32::try_from(shards.config.kept_reply_bytes_max).unwrap_or(u32::MAX);
     let terms = Rc::new(foreign_terms(tid, kept));
-    let (mut machine, mut actions) = Resolver::new(home.clone(), met);
+    let (mut machine, mut actions) = state::Resolver::new(home.clone(), met);
     let mut release = Some(release);
     let (mut waiting, mut steps) = (VecDeque::new(), FuturesUnordered::new());
     loop {

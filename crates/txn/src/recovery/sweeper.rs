@@ -38,17 +38,26 @@ use weft_shards::topology::Need;
 use weft_shards::upstream::{Confirmation, Node};
 
 use self::turn::{Chore, Turn};
-use super::Recovery;
 use super::inspector::{self, FoundKey, Position, Walk};
-use crate::protocol::fence::{self, Record};
+use super::{Inspector, LossDetector, Resolver};
+use crate::protocol::fence::Record;
 use crate::protocol::forget::{self, Age};
 use crate::protocol::tear::Span;
-use crate::protocol::{KeyLock, LockMode, Participant, Script, State, TxnId, commit, hold, internal_keys, unlock};
+use crate::protocol::{KeyLock, LockMode, Participant, Script, State, TxnId, hold, internal_keys, unlock};
 use crate::recovery::losses::effects::{SEAL, seal_of};
 use crate::recovery::losses::journal::FORGET_AFTER;
 use crate::recovery::losses::torn::{Suspect, is_anchor_of};
+use crate::shards::Shards;
 
-impl Recovery {
+/// Searches the shards periodically for what dead proxies have left.
+pub struct Sweeper {
+    pub(super) shards: Rc<Shards>,
+    pub(super) inspector: Rc<Inspector>,
+    pub(super) resolver: Rc<Resolver>,
+    pub(super) losses: Rc<LossDetector>,
+}
+
+impl Sweeper {
     /// Sweeps round after round, for ever.
     pub async fn sweep(&self, config: &SweepConfig) {
         let mut breaks = self.shards.topology.replication().subscribe_to_breaks();
@@ -86,7 +95,7 @@ impl Recovery {
     }
 
     async fn sweep_shard(&self, config: &SweepConfig, shard: ShardId, position: &Cell<Position>) -> Option<()> {
-        let lists = self.lists(shard).await;
+        let lists = self.inspector.lists(shard).await;
         // If the server has refused the script, the scan has to find everything.
         let pages = if lists.is_some() { ROUND_PAGES } else { usize::MAX };
         self.visit(config, shard, lists.unwrap_or_default()).await;
@@ -99,7 +108,7 @@ impl Recovery {
             pages -= 1;
             if pages == 0 { Walk::Enough } else { Walk::On }
         };
-        self.walk(shard, inspector::ANY, PAGE_PAUSE, position, visit).await
+        self.inspector.walk(shard, inspector::ANY, PAGE_PAUSE, position, visit).await
     }
 
     async fn visit(&self, config: &SweepConfig, shard: ShardId, met: Vec<FoundKey>) {
@@ -124,7 +133,7 @@ impl Recovery {
                 self.tend_turns(shard, &at).await;
             }
         }
-        self.note_suspects(suspects).await;
+        self.losses.note_suspects(suspects).await;
     }
 
     /// The transaction `tid`, if it is committed at `at`, and another shard has lost its part since. Its coordinator has had time for that.
@@ -132,20 +141,17 @@ impl Recovery {
         let has_settled =
             |node: Rc<Node>| self.shards.topology.replication().with(node.address(), |server| server.since.elapsed() >= REPAIR_TIME);
         // Sweepers delete old records one shard after the other.
-        if !self.is_from_break(tid) || self.is_older(tid, self.committed_age) {
+        if !self.losses.is_from_break(tid) || self.shards.is_older(tid, self.losses.committed_age) {
             return None;
         }
-        let record = self.inspect(tid, at).await.filter(|record| matches!(record.state, State::Committed(_)))?;
-        let have_settled =
-            record.staged.iter().flat_map(|staged| &staged.participants).all(|at| self.primary_of(at).and_then(has_settled) != Some(false));
+        let record = self.inspector.inspect(tid, at).await.filter(|record| matches!(record.state, State::Committed(_)))?;
+        let have_settled = record
+            .staged
+            .iter()
+            .flat_map(|staged| &staged.participants)
+            .all(|at| self.shards.primary_of(at).and_then(has_settled) != Some(false));
         have_settled.then_some(())?;
-        self.suspect(tid, at, &record).await
-    }
-
-    /// Enters the record of `tid` in the ledger; `None` unless the shard takes that write.
-    pub(super) async fn enlist(&self, tid: TxnId, at: &Participant) -> Option<()> {
-        let reply = self.shards.target(at, None)?.eval(Proto::Resp2, Script::Enlist, &commit::late_listing(tid, at)).await.ok()?;
-        Value::parse(&reply).ok()?.integer().map(drop)
+        self.losses.suspect(tid, at, &record).await
     }
 
     /// Resolves the owner of a lock that should be gone by now. That deletes the lock if the owner has no record.
@@ -158,10 +164,10 @@ impl Recovery {
         let reply = Value::parse(&reply).ok()?;
         for holder in reply.items().unwrap_or(std::slice::from_ref(&reply)).iter().filter_map(Value::text) {
             let tid: Option<TxnId> = std::str::from_utf8(holder).ok()?.split(' ').next()?.parse().ok();
-            if let Some(tid) = tid.filter(|tid| self.is_older(*tid, config.prepared_age))
+            if let Some(tid) = tid.filter(|tid| self.shards.is_older(*tid, config.prepared_age))
                 && !self.is_recent_hold(config, tid, at).await?
             {
-                self.resolve(tid, at, vec![lock.clone()]).await;
+                self.resolver.resolve(tid, at, vec![lock.clone()]).await;
             }
         }
         Some(())
@@ -172,9 +178,9 @@ impl Recovery {
     /// FLUSHALL has one in every database. This opens no connection there, which `weft migrate` would take for a sign of clients.
     async fn tend_flush_lock(&self, shard: ShardId, key: &[u8], at: &Participant) -> Option<()> {
         let (Participant::Slot(_, db) | Participant::Shard { db, .. }) = at;
-        let owner = self.read_in(shard, *db, &["GET", std::str::from_utf8(key).ok()?]).await?;
+        let owner = self.inspector.read_in(shard, *db, &["GET", std::str::from_utf8(key).ok()?]).await?;
         let (tid, deadline) = std::str::from_utf8(owner.text()?).ok()?.split_once(' ')?;
-        let time = self.read_in(shard, 0, &["TIME"]).await?;
+        let time = self.inspector.read_in(shard, 0, &["TIME"]).await?;
         let seconds: u64 = std::str::from_utf8(time.items()?.first()?.text()?).ok()?.parse().ok()?;
         if deadline.parse::<u64>().ok()? / 1000 < seconds {
             let ground = self.shards.ground(shard, None)?;
@@ -186,16 +192,16 @@ impl Recovery {
     /// Deletes the copy of a proxy that has died.
     async fn tend_copy(&self, config: &SweepConfig, copy: &Bytes, at: &Participant) -> Option<()> {
         // A server that evicts by frequency of use does not know the idle time.
-        let idle = self.ask(at, &[&b"OBJECT"[..], b"IDLETIME", copy]).await?.integer()?;
+        let idle = self.inspector.ask(at, &[&b"OBJECT"[..], b"IDLETIME", copy]).await?.integer()?;
         if u64::try_from(idle).ok()? >= config.prepared_age.as_secs() {
-            self.ask(at, &[&b"UNLINK"[..], copy]).await?;
+            self.inspector.ask(at, &[&b"UNLINK"[..], copy]).await?;
         }
         Some(())
     }
 
     /// Resolves or unlocks the old transactions that the command `list` names. A proxy may have died after a refused prepare, or in a hold.
     async fn tend_holders(&self, config: &SweepConfig, list: [&[u8]; 2], at: &Participant) -> Option<()> {
-        for tid in tids(&self.ask(at, &list).await?).filter(|tid| self.is_older(*tid, config.prepared_age)) {
+        for tid in tids(&self.inspector.ask(at, &list).await?).filter(|tid| self.shards.is_older(*tid, config.prepared_age)) {
             if self.is_recent_hold(config, tid, at).await? {
                 continue;
             }
@@ -224,7 +230,7 @@ impl Recovery {
     ) -> Option<()> {
         let mut cursor = Bytes::from_static(b"0");
         loop {
-            let page = self.ask(at, &[&b"SSCAN"[..], ledger, &cursor, b"COUNT", b"500"]).await?;
+            let page = self.inspector.ask(at, &[&b"SSCAN"[..], ledger, &cursor, b"COUNT", b"500"]).await?;
             let [next, members] = page.items()? else { return None };
             // A cache may have evicted the turns themselves.
             if members.items()?.iter().filter_map(Value::text).any(|member| member == "u") {
@@ -232,11 +238,11 @@ impl Recovery {
             }
             for tid in tids(members) {
                 suspects.extend(self.examine(tid, at).await);
-                if self.is_older(tid, config.committed_age.min(config.aborted_age)) {
+                if self.shards.is_older(tid, config.committed_age.min(config.aborted_age)) {
                     self.tend(config, tid, at).await;
                 }
             }
-            self.strike_gone(ledger, at, tids(members).filter(|tid| self.is_older(*tid, config.prepared_age)).collect()).await?;
+            self.strike_gone(ledger, at, tids(members).filter(|tid| self.shards.is_older(*tid, config.prepared_age)).collect()).await?;
             cursor = next.text()?.clone();
             if cursor.as_ref() == b"0" {
                 return Some(());
@@ -249,42 +255,33 @@ impl Recovery {
     async fn strike_gone(&self, ledger: &Bytes, at: &Participant, tids: Vec<TxnId>) -> Option<()> {
         let exists =
             Vec::from_iter([Bytes::from_static(b"EXISTS")].into_iter().chain(tids.iter().map(|tid| internal_keys::record(at, *tid))));
-        if tids.is_empty() || self.ask(at, &exists).await?.integer() == Some(tids.len() as i64) {
+        if tids.is_empty() || self.inspector.ask(at, &exists).await?.integer() == Some(tids.len() as i64) {
             return Some(());
         }
         for tid in tids {
-            if self.inspect(tid, at).await?.state == State::Gone {
-                self.ask(at, &[&b"SREM"[..], ledger, tid.name().as_bytes(), seal_of(tid).as_bytes()]).await?;
+            if self.inspector.inspect(tid, at).await?.state == State::Gone {
+                self.inspector.ask(at, &[&b"SREM"[..], ledger, tid.name().as_bytes(), seal_of(tid).as_bytes()]).await?;
             }
         }
         Some(())
     }
 
-    pub(super) async fn ask(&self, at: &Participant, words: &[impl AsRef<[u8]>]) -> Option<Value> {
-        Value::parse(&self.shards.target(at, None)?.call(Proto::Resp2, &[Request::new(words)]).await.ok()?.pop()?).ok()
-    }
-
-    /// Whether `tid` may have been prepared `age` ago.
-    pub(super) fn is_older(&self, tid: TxnId, age: Duration) -> bool {
-        self.shards.unix_ms() >= tid.start_ms.saturating_add(age.as_millis() as u64)
-    }
-
     /// Resolves or deletes the record of `tid` at `at`, if it is old enough.
     async fn tend(&self, config: &SweepConfig, tid: TxnId, at: &Participant) -> Option<()> {
         let least = config.prepared_age.min(config.committed_age).min(config.aborted_age);
-        if !self.is_older(tid, least) {
+        if !self.shards.is_older(tid, least) {
             return None;
         }
-        let record = self.inspect(tid, at).await?;
+        let record = self.inspector.inspect(tid, at).await?;
         let age = Duration::from_millis(record.age_ms.try_into().ok()?);
         match &record.state {
             State::Prepared if age >= config.prepared_age => {
-                self.resolve(tid, at, Vec::new()).await;
+                self.resolver.resolve(tid, at, Vec::new()).await;
             }
             State::Committed(_) if age >= config.committed_age && self.is_over(tid, at, &record).await? => {
-                let ended = self.moment(tid.start_ms).map_or_else(Instant::now, |begun| begun + FORGET_AFTER);
+                let ended = self.shards.moment(tid.start_ms).map_or_else(Instant::now, |begun| begun + FORGET_AFTER);
                 for other in record.staged.iter().flat_map(|staged| &staged.participants) {
-                    self.leave_trail(other, Span::of(tid), ended);
+                    self.losses.leave_trail(other, Span::of(tid), ended);
                 }
                 self.forget_old(tid, at, Age::OldCommitted(config.committed_age)).await;
             }
@@ -292,7 +289,7 @@ impl Recovery {
                 self.forget_old(tid, at, Age::OldTombstone(config.aborted_age)).await
             }
             // A weft version without a ledger may have closed this record.
-            State::Committed(_) | State::Aborted => self.enlist(tid, at).await?,
+            State::Committed(_) | State::Aborted => self.losses.enlist(tid, at).await?,
             State::Prepared | State::Gone => {}
         }
         Some(())
@@ -302,9 +299,9 @@ impl Recovery {
     async fn is_over(&self, tid: TxnId, home: &Participant, record: &Record) -> Option<bool> {
         // A shard has finished all of its transactions before it was removed.
         for participant in record.staged.as_ref()?.participants.iter().filter(|at| *at != home && !self.shards.is_removed(at)) {
-            let other = self.inspect(tid, participant).await?;
+            let other = self.inspector.inspect(tid, participant).await?;
             if other.state == State::Prepared {
-                self.resolve(tid, home, Vec::new()).await;
+                self.resolver.resolve(tid, home, Vec::new()).await;
                 return Some(false);
             }
             // The records of a torn transaction name the rest of its keys.
@@ -317,7 +314,7 @@ impl Recovery {
 
     /// Whether no failover can take `at` back to where `tid` was prepared.
     async fn is_replicated(&self, tid: TxnId, at: &Participant) -> Option<bool> {
-        let (node, now) = (self.primary_of(at)?, Instant::now());
+        let (node, now) = (self.shards.primary_of(at)?, Instant::now());
         if self.shards.confirm(&node, at).await != Confirmation::Enough {
             return Some(false);
         }
@@ -325,14 +322,8 @@ impl Recovery {
             return Some(true);
         }
         self.shards.look_at(&node).await.then_some(())?;
-        let begun = self.moment(tid.start_ms).unwrap_or(now);
+        let begun = self.shards.moment(tid.start_ms).unwrap_or(now);
         self.shards.topology.replication().with(node.address(), |server| server.replicas.need(begun, now) < Need::Decision)
-    }
-
-    pub(crate) async fn inspect(&self, tid: TxnId, at: &Participant) -> Option<Record> {
-        let target = self.shards.target(at, None)?;
-        let reply = target.eval(Proto::Resp2, Script::Inspect, &fence::inspect(tid, at)).await.ok()?;
-        fence::answer(&reply).ok()
     }
 
     async fn forget_old(&self, tid: TxnId, at: &Participant, age: Age) {

@@ -49,7 +49,7 @@ impl LockedKeys for ShardKeys<'_> {
     }
 
     async fn resolve(&self, owner: TxnId) {
-        self.waits.recovery.resolve(owner, &self.batch.participant, self.batch.keys.clone()).await;
+        self.waits.recovery.resolver.resolve(owner, &self.batch.participant, self.batch.keys.clone()).await;
     }
 
     fn close_turnstile(&self, rivals: Rivals, stake: Stake, since: Instant) -> Option<Turnstile> {

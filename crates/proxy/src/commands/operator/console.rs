@@ -65,7 +65,7 @@ impl OperatorCommands {
                 let _ = answer.send(reports.collect());
             }
             Question::Losses(answer) => {
-                let _ = answer.send(self.engine.recovery.losses().await);
+                let _ = answer.send(self.engine.recovery.operator.losses().await);
             }
             Question::Transactions(inquiry, sight, answer) => {
                 let mut out = Vec::new();

@@ -5,8 +5,8 @@
 
 use weft_redis::resp::{Proto, Value};
 
+use super::LossDetector;
 use crate::protocol::{Participant, Script, State, TxnId, internal_keys};
-use crate::recovery::Recovery;
 use crate::shards::Shards;
 
 /// What follows the transaction's name in its seal.
@@ -23,14 +23,16 @@ pub(crate) async fn seal(shards: &Shards, tid: TxnId, at: &Participant) -> Optio
     shards.target(at, None)?.eval(Proto::Resp2, Script::Resolving, &request).await.ok().map(drop)
 }
 
-impl Recovery {
+impl LossDetector {
     /// Whether `at` has the effects of `tid`; `None` if it does not tell.
     pub(crate) async fn has_effects(&self, tid: TxnId, at: &Participant) -> Option<bool> {
-        if !matches!(self.inspect(tid, at).await?.state, State::Committed(_)) {
+        if !matches!(self.inspector.inspect(tid, at).await?.state, State::Committed(_)) {
             return Some(false);
         }
-        let members =
-            self.ask(at, &[&b"SMISMEMBER"[..], &internal_keys::resolved(at), tid.name().as_bytes(), seal_of(tid).as_bytes()]).await?;
+        let members = self
+            .inspector
+            .ask(at, &[&b"SMISMEMBER"[..], &internal_keys::resolved(at), tid.name().as_bytes(), seal_of(tid).as_bytes()])
+            .await?;
         match members.items()? {
             // The resolvers of version 0.2.0 add no seal.
             [Value::Integer(1), Value::Integer(0)] => self.has_replies(tid, at).await,
@@ -39,7 +41,7 @@ impl Recovery {
     }
 
     async fn has_replies(&self, tid: TxnId, at: &Participant) -> Option<bool> {
-        let record = self.ask(at, &[&b"GET"[..], &internal_keys::record(at, tid)]).await?;
+        let record = self.inspector.ask(at, &[&b"GET"[..], &internal_keys::record(at, tid)]).await?;
         // The head has 32 bytes, and ends with the length of the part before the replies.
         let (head, rest) = record.text()?.split_at_checked(32)?;
         Some(rest.len() > str::from_utf8(&head[24..]).ok()?.parse::<usize>().ok()?)

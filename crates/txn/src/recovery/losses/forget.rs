@@ -13,11 +13,11 @@ use weft_routing::route::Site;
 use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::{Need, Server};
 
+use super::LossDetector;
 use super::journal::{CHECKED_AT_ONCE, FORGET_AFTER};
 use crate::failpoint::{self, Deed, Moment};
 use crate::protocol::forget::{self, Age};
 use crate::protocol::{Participant, Refusal, Refused, Script, State, TxnId, bundle, part};
-use crate::recovery::Recovery;
 
 /// The record of a transaction at one participant.
 type Record = (Participant, TxnId);
@@ -75,7 +75,7 @@ impl Deletions {
     }
 }
 
-impl Recovery {
+impl LossDetector {
     /// Deletes `records`, many with each request. [`bundle::forgets`] explains `is_vouched`.
     pub(crate) async fn forget(&self, records: impl Iterator<Item = Record>, is_vouched: bool) {
         let (map, mut sites) = (self.shards.upstreams.map(), BTreeMap::<Site, Vec<Record>>::new());
@@ -123,13 +123,13 @@ impl Recovery {
                     Err(deletion) => self.deletions.borrow_mut().push(deletion),
                 }
             }
-            self.forget(again.into_iter().filter(|(_, tid)| !self.is_older(*tid, self.committed_age)), false).await;
+            self.forget(again.into_iter().filter(|(_, tid)| !self.shards.is_older(*tid, self.committed_age)), false).await;
         }
     }
 
     /// The records of a `deletion` that a shard may have undone, if all can go again. Otherwise it has to wait.
     async fn check(&self, deletion: Deletion) -> Result<Vec<Record>, Deletion> {
-        for (at, tid) in deletion.records.iter().filter(|(at, _)| self.primary_of(at).is_some()) {
+        for (at, tid) in deletion.records.iter().filter(|(at, _)| self.shards.primary_of(at).is_some()) {
             if self.is_spare(*tid, at).await != Some(true) {
                 return Err(deletion);
             }
@@ -139,10 +139,10 @@ impl Recovery {
 
     /// Whether no participant needs the record of `tid` at `home`. One that is back at *prepared* does, and is resolved.
     async fn is_spare(&self, tid: TxnId, home: &Participant) -> Option<bool> {
-        let record = self.inspect(tid, home).await?;
+        let record = self.inspector.inspect(tid, home).await?;
         for at in record.staged.iter().flat_map(|staged| &staged.participants).filter(|at| !self.shards.is_removed(at)) {
-            if self.inspect(tid, at).await?.state == State::Prepared {
-                self.resolve(tid, at, Vec::new()).await;
+            if self.inspector.inspect(tid, at).await?.state == State::Prepared {
+                self.resolver.resolve(tid, at, Vec::new()).await;
                 return Some(false);
             }
         }

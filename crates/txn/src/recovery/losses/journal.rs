@@ -22,11 +22,11 @@ use weft_shards::topology::{Need, Server};
 use weft_shards::upstream::{Confirmation, Node};
 
 use self::parts::PackedParts;
+use super::LossDetector;
 use super::repair::Checked;
 use super::torn::Tear;
 use crate::protocol::tear::Span;
 use crate::protocol::{Batch, KeyLock, Participant, TxnId, part};
-use crate::recovery::Recovery;
 use crate::step::ParticipantDriver;
 
 /// Committed transactions, the oldest first.
@@ -92,7 +92,7 @@ enum Fate {
     Doubtful(Vec<bool>),
 }
 
-impl Recovery {
+impl LossDetector {
     /// Enters `tid`, which has `begun` then. Each of `members` has answered commit, with these `replies` if all are integers.
     pub(crate) fn committed(&self, tid: TxnId, begun: Instant, members: &[ParticipantDriver], replies: &[i64]) {
         let mut journal = self.journal.borrow_mut();
@@ -170,7 +170,7 @@ impl Recovery {
     async fn answering(&self, entries: &[Entry]) -> Vec<(Rc<Node>, bool)> {
         let mut nodes: Vec<(Rc<Node>, Option<&Participant>)> = Vec::new();
         for (at, reached) in entries.iter().flat_map(|entry| &entry.participants) {
-            let Some(node) = self.primary_of(at) else { continue };
+            let Some(node) = self.shards.primary_of(at) else { continue };
             // A wait delays those of clients, and a successor has to be checked first anyway.
             let waited = reached.as_ref().is_none_or(|reached| !self.is_succeeded(reached)).then_some(at);
             match nodes.iter_mut().find(|(known, _)| Rc::ptr_eq(known, &node)) {
@@ -198,14 +198,10 @@ impl Recovery {
         node.is_closed() || self.shards.topology.replication().with(node.address(), |_| ()).is_none()
     }
 
-    pub(crate) fn primary_of(&self, participant: &Participant) -> Option<Rc<Node>> {
-        self.shards.upstreams.primary(part::place(&self.shards.upstreams.map(), participant)?.shard)
-    }
-
     fn fate(&self, entry: &Entry, answering: &[(Rc<Node>, bool)]) -> Fate {
         let (mut need, mut changed) = (Need::None, Vec::new());
         for (index, (at, reached)) in entry.participants.iter().enumerate().filter(|(_, (at, _))| !self.shards.is_removed(at)) {
-            let known = self.primary_of(at).and_then(|node| {
+            let known = self.shards.primary_of(at).and_then(|node| {
                 let (_, is_confirmed) = answering.iter().find(|(other, _)| Rc::ptr_eq(&node, other))?;
                 let needed = |server: &Server| if *is_confirmed { server.replicas.need(entry.begun, entry.ended) } else { Need::Decision };
                 self.shards.topology.replication().with(node.address(), |server| (server.since, needed(server)))

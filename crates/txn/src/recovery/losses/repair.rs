@@ -8,9 +8,8 @@ use weft_metrics::Counter;
 use weft_redis::resp::{Proto, Request};
 
 use super::journal::{Course, Entry};
-use super::tally;
+use super::{LossDetector, tally};
 use crate::protocol::{Batch, KeyLock, Participant, State, Step, Terms, TxnId, participants_text, reapply};
-use crate::recovery::Recovery;
 use crate::state::Event;
 use crate::step::{ParticipantDriver, Role, foreign_terms};
 
@@ -25,18 +24,18 @@ pub(crate) enum Checked {
     Later,
 }
 
-impl Recovery {
+impl LossDetector {
     /// The numbers of those `participants` whose history has `changed`, and that lack a part which another one has committed. `None` if
     /// that cannot be told yet.
     pub(crate) async fn find_losses(&self, tid: TxnId, participants: &[&Participant], changed: &[bool]) -> Option<Vec<usize>> {
         let doubtful = participants.iter().zip(changed).enumerate().filter(|(_, (_, changed))| **changed);
         let mut lost = Vec::new();
-        for (index, record) in join_all(doubtful.map(async |(index, (at, _))| (index, self.inspect(tid, at).await))).await {
+        for (index, record) in join_all(doubtful.map(async |(index, (at, _))| (index, self.inspector.inspect(tid, at).await))).await {
             match record?.state {
                 State::Committed(_) => {}
                 State::Gone | State::Aborted => lost.push(index),
                 State::Prepared => {
-                    self.resolve(tid, participants[index], Vec::new()).await;
+                    self.resolver.resolve(tid, participants[index], Vec::new()).await;
                     return None;
                 }
             }
@@ -60,7 +59,7 @@ impl Recovery {
         if matches!(entry.course, Course::Resolved) {
             let lost = Vec::from_iter(lost.iter().map(|index| batches[*index].0.clone()));
             let is_over =
-                self.complete_notes(entry.tid, &participants, &lost).await.is_some() || self.is_older(entry.tid, self.committed_age);
+                self.complete_notes(entry.tid, &participants, &lost).await.is_some() || self.shards.is_older(entry.tid, self.committed_age);
             return if is_over { Checked::Torn } else { Checked::Later };
         }
         let terms = Terms { participants: participants_text(entry.participants()).into(), ..foreign_terms(entry.tid, 0) };
@@ -69,7 +68,8 @@ impl Recovery {
         let Some(is_untouched) = self.is_untouched(&batches, lost).await else { return Checked::Later };
         let mut torn = Vec::new();
         for (_, (batch, _)) in batches.iter().enumerate().filter(|(index, _)| lost.contains(index)) {
-            let facts = self.primary_of(&batch.participant).and_then(|node| self.shards.topology.facts().get(node.address()).cloned());
+            let facts =
+                self.shards.primary_of(&batch.participant).and_then(|node| self.shards.topology.facts().get(node.address()).cloned());
             let is_safe = is_proven && is_untouched && facts.is_none_or(|facts| !facts.may_evict_records());
             // A part that wrote nothing only gets its record back, so that no sweeper takes it for lost.
             let is_safe = is_safe || !batch.keys.is_empty() && !batch.keys.iter().any(KeyLock::is_exclusive);
@@ -117,7 +117,7 @@ impl Recovery {
                 Event::Reapply(_, reapply::Answer::Found(State::Committed(_))) => return Checked::Whole,
                 Event::Reapply(_, reapply::Answer::TooLate) => return Checked::Torn,
                 Event::Reapply(_, reapply::Answer::Locked(locked)) if locked.lease_left_ms <= 0 => {
-                    self.resolve(locked.owner, &batch.participant, batch.keys.clone()).await;
+                    self.resolver.resolve(locked.owner, &batch.participant, batch.keys.clone()).await;
                 }
                 Event::Lost(..) => return Checked::Later,
                 _ => self.shards.pause(tries).await,

@@ -6,13 +6,13 @@
 use std::time::{Duration, Instant};
 
 use weft_metrics::Counter;
-use weft_redis::resp::Proto;
+use weft_redis::resp::{Proto, Value};
 use weft_shards::upstream::UpstreamError;
 
+use super::LossDetector;
 use super::journal::{Course, FORGET_AFTER};
 use crate::protocol::fence::Record;
-use crate::protocol::{Batch, Participant, Script, State, Terms, TxnId, parse_participants, participants_text, tear};
-use crate::recovery::Recovery;
+use crate::protocol::{Batch, Participant, Script, State, Terms, TxnId, commit, parse_participants, participants_text, tear};
 use crate::step::foreign_terms;
 
 /// What this worker has done about a torn transaction.
@@ -43,7 +43,7 @@ pub(crate) struct Suspect {
     changed: Vec<bool>,
 }
 
-impl Recovery {
+impl LossDetector {
     /// Notes that a coordinator has found the parts `lost` for good.
     pub(crate) async fn note_torn(&self, terms: &Terms, lost: &[Batch]) {
         let participants = parse_participants(&String::from_utf8_lossy(&terms.participants)).unwrap_or_default();
@@ -62,7 +62,7 @@ impl Recovery {
         tear.unnoted = lost.iter().map(|batch| batch.participant.clone()).collect();
         // Another shard may have lost its part earlier.
         for at in participants.iter().filter(|at| lost.first().is_some_and(|first| first.participant != **at)) {
-            if tear.count == Count::Open && !self.shards.is_removed(at) && self.inspect(tid, at).await?.is_torn() {
+            if tear.count == Count::Open && !self.shards.is_removed(at) && self.inspector.inspect(tid, at).await?.is_torn() {
                 tear.count = Count::Done;
             }
         }
@@ -91,7 +91,7 @@ impl Recovery {
     /// A resolver knows these keys. But it cannot tell a lost record from one that the coordinator is about to repair, or has deleted.
     pub(crate) async fn complete_notes(&self, tid: TxnId, participants: &[Participant], lost: &[Batch]) -> Option<()> {
         for batch in lost {
-            self.inspect(tid, &batch.participant).await.filter(Record::is_torn)?;
+            self.inspector.inspect(tid, &batch.participant).await.filter(Record::is_torn)?;
             self.write_note(tid, participants, batch).await.ok()?;
         }
         Some(())
@@ -106,20 +106,23 @@ impl Recovery {
 
     /// Whether a record of `tid` may be from a time of which a shard has lost writes.
     pub(crate) fn is_from_break(&self, tid: TxnId) -> bool {
-        self.moment(tid.start_ms).is_some_and(|begun| self.shards.topology.replication().may_have_lost(&(begun..=begun + FORGET_AFTER)))
+        self.shards
+            .moment(tid.start_ms)
+            .is_some_and(|begun| self.shards.topology.replication().may_have_lost(&(begun..=begun + FORGET_AFTER)))
     }
 
-    /// The moment at which the clock showed `unix_ms`.
-    pub(crate) fn moment(&self, unix_ms: u64) -> Option<Instant> {
-        Instant::now().checked_sub(Duration::from_millis(self.shards.unix_ms().saturating_sub(unix_ms)))
+    /// Enters the record of `tid` in the record index; `None` unless the shard takes that write.
+    pub(crate) async fn enlist(&self, tid: TxnId, at: &Participant) -> Option<()> {
+        let reply = self.shards.target(at, None)?.eval(Proto::Resp2, Script::Enlist, &commit::late_listing(tid, at)).await.ok()?;
+        Value::parse(&reply).ok()?.integer().map(drop)
     }
 
     /// The transaction of the committed `record` at `home`, if one of its shards has lost it with its history.
     ///
     /// An older one may lack a record for another reason: its coordinator has died while it forgot it.
     pub(crate) async fn suspect(&self, tid: TxnId, home: &Participant, record: &Record) -> Option<Suspect> {
-        let (begun, participants) = (self.moment(tid.start_ms)?, record.staged.as_ref()?.participants.clone());
-        let since = |at| self.shards.topology.replication().with(self.primary_of(at)?.address(), |server| server.since);
+        let (begun, participants) = (self.shards.moment(tid.start_ms)?, record.staged.as_ref()?.participants.clone());
+        let since = |at| self.shards.topology.replication().with(self.shards.primary_of(at)?.address(), |server| server.since);
         let during = begun..=begun + FORGET_AFTER;
         let may_lack = |since: Instant| self.shards.topology.replication().may_lack(since, &during);
         let changed = participants.iter().map(|at| since(at).is_some_and(may_lack)).collect();
@@ -127,7 +130,7 @@ impl Recovery {
         // While the shard refuses writes, the coordinator has had no chance to apply the part again.
         self.enlist(tid, &self.unnoted_losses(&suspect).await.first()?.participant).await?;
         for at in suspect.participants.iter().filter(|at| !self.shards.is_removed(at)) {
-            if is_anchor_of(&self.inspect(tid, at).await?, record) {
+            if is_anchor_of(&self.inspector.inspect(tid, at).await?, record) {
                 return None;
             }
         }
@@ -138,7 +141,7 @@ impl Recovery {
         let losses = self.find_losses(suspect.tid, &suspect.participants.iter().collect::<Vec<_>>(), &suspect.changed).await;
         let mut unnoted = Vec::new();
         for at in losses.unwrap_or_default().into_iter().map(|index| &suspect.participants[index]) {
-            if self.inspect(suspect.tid, at).await.is_some_and(|record| !record.is_torn()) {
+            if self.inspector.inspect(suspect.tid, at).await.is_some_and(|record| !record.is_torn()) {
                 unnoted.push(Batch::new(at.clone(), Vec::new(), Vec::new()));
             }
         }
@@ -149,7 +152,7 @@ impl Recovery {
     /// writes also has the records that are deleted everywhere else.
     async fn is_unforgotten(&self, Suspect { tid, home, .. }: &Suspect) -> bool {
         self.enlist(*tid, home).await.is_some()
-            && self.inspect(*tid, home).await.is_some_and(|record| matches!(record.state, State::Committed(_)))
+            && self.inspector.inspect(*tid, home).await.is_some_and(|record| matches!(record.state, State::Committed(_)))
     }
 
     /// Notes the losses of `suspects` that last. A coordinator that forgets, and a flush, reach one shard after the other.

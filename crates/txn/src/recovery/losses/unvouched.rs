@@ -28,9 +28,9 @@ use weft_routing::slot_map::{Mode, ShardId};
 use weft_settings::node_addr::NodeAddr;
 use weft_settings::threshold::Threshold;
 
+use super::LossDetector;
 use crate::protocol::tear::{self, Span};
 use crate::protocol::{Participant, Script, part};
-use crate::recovery::Recovery;
 
 /// What a worker remembers of the transactions that it has forgotten.
 #[derive(Default)]
@@ -114,10 +114,11 @@ impl Origin {
     }
 }
 
-impl Recovery {
+impl LossDetector {
     /// Remembers that the records of transactions over `at` are deleted. They have begun within `span`, and the last has `ended` then.
     pub(crate) fn leave_trail(&self, at: &Participant, span: Span, ended: Instant) -> Option<()> {
-        let offset = self.shards.topology.replication().with(self.primary_of(at)?.address(), |server| server.offset_covering(ended))?;
+        let offset =
+            self.shards.topology.replication().with(self.shards.primary_of(at)?.address(), |server| server.offset_covering(ended))?;
         self.extend_trail(at, Stretch { span, offset })
     }
 
@@ -175,7 +176,7 @@ impl Recovery {
             let has_history = self.shards.topology.replication().with(node.address(), |server| server.history().is_some())?;
             (!has_history || self.shards.look_at(&node).await).then_some(())
         };
-        let looks = join_all(self.shards.upstreams.map().ids().map(|shard| self.unless_silent(shard, look(shard)))).await;
+        let looks = join_all(self.shards.upstreams.map().ids().map(|shard| self.inspector.unless_silent(shard, look(shard)))).await;
         let have_told = looks.iter().all(Option::is_some);
         if !have_told {
             self.shards.topology.request_refresh();
@@ -223,7 +224,8 @@ impl Recovery {
         // The worker's map follows that of the process a moment later.
         let owner = part::place(&map, &trail.at).map(|place| place.shard).filter(|owner| since(*owner).is_some())?;
         let newer = map.ids().filter(|shard| since(*shard) > Some(trail.extended));
-        let origins = join_all(newer.map(async |shard| Some((shard, self.unless_silent(shard, self.origin(shard, trail)).await?)))).await;
+        let origins =
+            join_all(newer.map(async |shard| Some((shard, self.inspector.unless_silent(shard, self.origin(shard, trail)).await?)))).await;
         let histories: Vec<&str> = std::iter::once(trail.history.as_str()).chain(trail.later_history.as_deref()).collect();
         let (shard, origin) = match successor(&origins, &histories, map.shard_named(&trail.shard), owner) {
             Successor::Found(shard, origin) => (shard, origin),

@@ -12,17 +12,17 @@ use futures::{StreamExt as _, stream};
 use weft_metrics::Losses;
 use weft_routing::slot_map::ShardId;
 
+use super::Operator;
 use crate::protocol::tear::Span;
 use crate::protocol::{Participant, TxnId, internal_keys};
-use crate::recovery::Recovery;
-use crate::recovery::inspector::FoundKey;
+use crate::recovery::inspector::{FoundKey, Inspector};
 use crate::recovery::sweeper::tids;
 
-impl Recovery {
+impl Operator {
     /// The losses that are noted at the shards. The result lacks those that a shard does not report in time.
     pub async fn losses(&self) -> Losses {
-        let audit = Audit { recovery: self, torn: RefCell::default(), has_unvouched: Cell::new(false) };
-        let shards = self.shards.upstreams.map().ids().map(|shard| self.unless_silent(shard, audit.read_shard(shard)));
+        let audit = Audit { inspector: &self.inspector, torn: RefCell::default(), has_unvouched: Cell::new(false) };
+        let shards = self.shards.upstreams.map().ids().map(|shard| self.inspector.unless_silent(shard, audit.read_shard(shard)));
         let _ = tokio::time::timeout(AUDIT_TIME_MAX, join_all(shards)).await;
         Losses { torn: audit.torn.take().len() as u64, has_unvouched: audit.has_unvouched.get() }
     }
@@ -30,7 +30,7 @@ impl Recovery {
 
 /// What one pass over the shards has found so far.
 struct Audit<'a> {
-    recovery: &'a Recovery,
+    inspector: &'a Inspector,
     /// A transaction has a note at each participant that has lost its part.
     torn: RefCell<HashSet<TxnId>>,
     has_unvouched: Cell<bool>,
@@ -38,9 +38,9 @@ struct Audit<'a> {
 
 impl Audit<'_> {
     async fn read_shard(&self, shard: ShardId) -> Option<()> {
-        let Some(mut ledgers) = self.recovery.lists(shard).await else {
+        let Some(mut ledgers) = self.inspector.lists(shard).await else {
             // The server has refused the script that lists the ledgers.
-            for (at, tid) in self.recovery.records(shard).await? {
+            for (at, tid) in self.inspector.records(shard).await? {
                 self.read_record(tid, &at).await;
             }
             return Some(());
@@ -53,7 +53,7 @@ impl Audit<'_> {
     async fn read_ledger(&self, ledger: FoundKey) -> Option<()> {
         let mut cursor = Bytes::from_static(b"0");
         loop {
-            let page = self.recovery.ask(&ledger.at, &[&b"SSCAN"[..], &ledger.key, &cursor, b"COUNT", b"100"]).await?;
+            let page = self.inspector.ask(&ledger.at, &[&b"SSCAN"[..], &ledger.key, &cursor, b"COUNT", b"100"]).await?;
             let [next, members] = page.items()? else { return None };
             join_all(tids(members).map(|tid| self.read_record(tid, &ledger.at))).await;
             cursor = next.text()?.clone();
@@ -64,7 +64,7 @@ impl Audit<'_> {
     }
 
     async fn read_record(&self, tid: TxnId, at: &Participant) {
-        let Some(record) = self.recovery.inspect(tid, at).await else { return };
+        let Some(record) = self.inspector.inspect(tid, at).await else { return };
         if Span::noted_in(&record).is_some() {
             self.has_unvouched.set(true);
         } else if record.is_torn() {

@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Operator;
 use crate::protocol::fence::Record;
 use crate::protocol::{KeyLock, Participant, State, Step, TxnId};
-use crate::recovery::Recovery;
 use crate::state::Event;
 use crate::step::{ParticipantDriver, foreign_terms};
 
@@ -31,14 +31,14 @@ impl Stranded {
     }
 }
 
-impl Recovery {
+impl Operator {
     /// The transactions with a participant that `is_lost`, from the records of the shards that are not `lost`. It writes nothing. `None` if
     /// one of these shards does not tell.
     pub async fn stranded(&self, lost: &[String], is_lost: impl Fn(&Participant) -> bool) -> Option<Vec<Stranded>> {
         let (map, mut found) = (self.shards.upstreams.map(), BTreeMap::<TxnId, BTreeMap<Participant, Record>>::new());
         for (id, _) in map.ids().zip(map.shards()).filter(|(_, shard)| !lost.contains(&shard.name)) {
-            for (at, tid) in self.records(id).await? {
-                let record = self.inspect(tid, &at).await?;
+            for (at, tid) in self.inspector.records(id).await? {
+                let record = self.inspector.inspect(tid, &at).await?;
                 found.entry(tid).or_default().insert(at, record);
             }
         }

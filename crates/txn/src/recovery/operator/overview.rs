@@ -19,10 +19,10 @@ use futures::stream::{self, FuturesUnordered};
 use weft_redis::resp::{Proto, Value, elements};
 use weft_routing::slot_map::ShardId;
 
+use super::Operator;
 use crate::protocol::fence::{self, Record};
 use crate::protocol::tear::Span;
 use crate::protocol::{KeyLock, Participant, Refusal, Script, State, TxnId, internal_keys, part};
-use crate::recovery::Recovery;
 use crate::recovery::inspector::{FoundKey, Walk};
 use crate::state::Verdict;
 
@@ -141,7 +141,7 @@ impl TxnView {
     }
 }
 
-impl Recovery {
+impl Operator {
     /// The `count` oldest transactions of `scope` that started at least `least_age` ago.
     pub async fn overview(&self, scope: Scope, count: usize, least_age: Duration) -> Overview {
         let oldest = RefCell::new(Oldest { count, left_out: false, found: BTreeMap::new() });
@@ -160,13 +160,13 @@ impl Recovery {
             record.is_torn() && span.is_none()
         };
         let look = async |shard: ShardId| match scope {
-            Scope::Prepared => self.prepared(shard).await.map(|found| found.into_iter().for_each(|(at, tid)| note(at, tid))),
+            Scope::Prepared => self.inspector.prepared(shard).await.map(|found| found.into_iter().for_each(|(at, tid)| note(at, tid))),
             Scope::All | Scope::Torn => {
                 let visit = async |met: Vec<FoundKey>| {
                     let records = met.into_iter().filter_map(|FoundKey { key, at }| Some((at, internal_keys::tid_of(&key)?)));
                     let is_listed = async |at: &Participant, tid| {
                         scope == Scope::All || {
-                            let record = self.inspect(tid, at).await;
+                            let record = self.inspector.inspect(tid, at).await;
                             oldest.borrow_mut().left_out |= record.is_none();
                             record.is_some_and(|record| is_torn(at, record))
                         }
@@ -175,7 +175,7 @@ impl Recovery {
                     listed.into_iter().flatten().for_each(|(at, tid)| note(at, tid));
                     Walk::On
                 };
-                self.walk_records(shard, visit).await
+                self.inspector.walk_records(shard, visit).await
             }
         };
         let looks = futures::future::join(join_all(map.ids().map(look)), async { scope != Scope::Torn || self.are_losses_noted().await });
@@ -192,7 +192,7 @@ impl Recovery {
     /// Whether each primary still has the history that this process knows, and all proxies have had time to note what earlier ones lost.
     async fn are_losses_noted(&self) -> bool {
         let begun = Instant::now();
-        let have_told = self.refresh_histories().await;
+        let have_told = self.losses.refresh_histories().await;
         have_told && self.shards.topology.replication().last_doubt().is_none_or(|doubt| doubt + REPORT_TIME <= begun)
     }
 
@@ -213,7 +213,7 @@ impl Recovery {
             let have_answered = sighting.standings.iter().all(|standing| standing.found.is_some());
             return if have_answered { Resolution::Aborted } else { Resolution::Unresolved };
         };
-        let Some(resolving) = self.begin(tid, &home.participant, Vec::new()) else { return Resolution::Unresolved };
+        let Some(resolving) = self.resolver.begin(tid, &home.participant, Vec::new()) else { return Resolution::Unresolved };
         match resolving.ended.await {
             Ok(Verdict::Committed) => Resolution::Committed,
             Ok(Verdict::Aborted) => Resolution::Aborted,
@@ -234,7 +234,7 @@ impl Recovery {
                     found.borrow_mut().extend(met.into_iter().filter(|met| internal_keys::tid_of(&met.key) == Some(tid)).map(|met| met.at));
                     Walk::On
                 };
-                self.walk(shard, pattern, Duration::ZERO, &Cell::default(), visit).await
+                self.inspector.walk(shard, pattern, Duration::ZERO, &Cell::default(), visit).await
             }
         };
         let mut looks: FuturesUnordered<_> = self.shards.upstreams.map().ids().map(look).collect();
@@ -265,7 +265,7 @@ impl Recovery {
         ParticipantView {
             participant: at.clone(),
             address: id.and_then(|id| map.shard(id)).map(|shard| shard.address.to_string()).unwrap_or_default(),
-            found: async { self.unless_silent(id?, found).await }.await,
+            found: async { self.inspector.unless_silent(id?, found).await }.await,
         }
     }
 }

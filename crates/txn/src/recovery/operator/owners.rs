@@ -11,11 +11,11 @@ use weft_routing::route::Place;
 use weft_routing::slot_map::ShardId;
 use weft_shards::topology::ProxyId;
 
+use super::Operator;
 use super::overview::TxnView;
 use crate::one_phase;
 use crate::outcome::ExecError;
 use crate::protocol::{KeyLock, LockMode, Participant, TxnId, internal_keys, part};
-use crate::recovery::Recovery;
 use crate::shards::target::Attempt;
 
 /// A transaction that has a lock on a key, or on its group.
@@ -33,7 +33,7 @@ pub struct LockOwner {
     pub lock: KeyLock,
 }
 
-impl Recovery {
+impl Operator {
     /// The owners of the locks on `key` and its group, exclusive ones first.
     ///
     /// # Errors

@@ -25,12 +25,12 @@ use weft_metrics::{Counter, Doubts, Metrics, Snapshot};
 use weft_routing::slot_map::ShardId;
 use weft_settings::config::SweepConfig;
 
+use super::Sweeper;
 use super::turn::{Chore, Turn};
 use crate::protocol::{Participant, State, TxnId, part};
-use crate::recovery::Recovery;
 use crate::shards::ground::Standing;
 
-impl Recovery {
+impl Sweeper {
     /// Tells `metrics` which transactions are in doubt, for ever.
     pub async fn count_doubts(&self, config: &SweepConfig, metrics: &Metrics) {
         // Random, so that proxies do not look in step.
@@ -41,7 +41,7 @@ impl Recovery {
             sleep(pause).await;
             let (snapshot, begun) = (metrics.snapshot(), Instant::now());
             let has_met_trouble = std::mem::replace(&mut seen, troubles(&snapshot)) != seen || snapshot.resolving() > 0;
-            let is_shard_silent = self.shards.upstreams.map().ids().any(|shard| self.is_silent(shard));
+            let is_shard_silent = self.shards.upstreams.map().ids().any(|shard| self.inspector.is_silent(shard));
             let is_calm = doubts.is_empty() && !has_met_trouble && !is_shard_silent;
             if begun < round && is_calm {
                 pause = PAUSE_MIN;
@@ -55,15 +55,15 @@ impl Recovery {
             if begun >= round {
                 round = next_round();
                 // While a shard is silent, most resolutions would only wait for it.
-                let old = doubts.iter().filter(|(_, tid)| !is_shard_silent && self.is_older(*tid, config.prepared_age));
-                old.take(RESOLVED_AT_ONCE).for_each(|(at, tid)| drop(self.begin(*tid, at, Vec::new())));
+                let old = doubts.iter().filter(|(_, tid)| !is_shard_silent && self.shards.is_older(*tid, config.prepared_age));
+                old.take(RESOLVED_AT_ONCE).for_each(|(at, tid)| drop(self.resolver.begin(*tid, at, Vec::new())));
             }
         }
     }
 
     /// The transactions that are in doubt now, with their participants. Those that were `known` before need no second proof.
     async fn in_doubt(&self, known: BTreeSet<Standing>, recent: Duration) -> BTreeSet<Standing> {
-        let answering = self.shards.upstreams.map().ids().filter(|shard| !self.is_silent(*shard));
+        let answering = self.shards.upstreams.map().ids().filter(|shard| !self.inspector.is_silent(*shard));
         let found = BTreeSet::from_iter(join_all(answering.map(|shard| self.look(shard, recent))).await.into_iter().flatten().flatten());
         let checks = found.symmetric_difference(&known).map(async |standing| {
             let is_in_doubt = self.is_in_doubt(standing.1, &standing.0).await.unwrap_or_else(|| known.contains(standing));
@@ -80,12 +80,12 @@ impl Recovery {
             let standing = |(tid, at): (&str, &str)| Some((at.parse().ok()?, tid.parse().ok()?));
             return Some(std::str::from_utf8(note).ok()?.lines().filter_map(|line| standing(line.split_once(' ')?)).collect());
         }
-        let mut found = self.prepared(shard).await?;
+        let mut found = self.inspector.prepared(shard).await?;
         // Younger transactions are many, and end by themselves.
-        found.retain(|(_, tid)| self.is_older(*tid, PAUSE_MIN));
+        found.retain(|(_, tid)| self.shards.is_older(*tid, PAUSE_MIN));
         if let Turn::Own(claim, _) = &turn {
             let note = String::from_iter(found.iter().map(|(at, tid)| format!("{tid} {at}\n")));
-            self.unless_silent(shard, async { Some(self.keep_turn(claim, &note).await) }).await;
+            self.inspector.unless_silent(shard, async { Some(self.keep_turn(claim, &note).await) }).await;
         }
         Some(found)
     }
@@ -95,10 +95,10 @@ impl Recovery {
         let Some(place) = part::place(&self.shards.upstreams.map(), at) else {
             return self.shards.is_removed(at).then_some(false);
         };
-        if self.is_silent(place.shard) {
+        if self.inspector.is_silent(place.shard) {
             return None;
         }
-        let record = self.unless_silent(place.shard, self.inspect(tid, at)).await?;
+        let record = self.inspector.unless_silent(place.shard, self.inspector.inspect(tid, at)).await?;
         let is_late = record.staged.is_some_and(|staged| u64::try_from(record.age_ms).is_ok_and(|age_ms| age_ms >= staged.lease_ms));
         Some(record.state == State::Prepared && is_late)
     }

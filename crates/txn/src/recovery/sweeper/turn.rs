@@ -9,8 +9,8 @@ use bytes::Bytes;
 use weft_redis::resp::{Proto, Request, Value};
 use weft_routing::slot_map::ShardId;
 
+use super::Sweeper;
 use crate::protocol::{Participant, Script, TxnId, internal_keys};
-use crate::recovery::Recovery;
 
 /// Work that one proxy does for all.
 #[derive(Clone, Copy)]
@@ -63,7 +63,7 @@ impl Claim {
     }
 }
 
-impl Recovery {
+impl Sweeper {
     /// Asks for the turn at `chore`, which `lasts` so long. `None` if `shard` does not answer.
     pub(crate) async fn turn(&self, shard: ShardId, chore: Chore, lasts: Duration) -> Option<Turn> {
         let Some(at) = self.shards.first_participant(shard) else { return Some(Turn::Common) };
@@ -78,7 +78,7 @@ impl Recovery {
                 turn => Some(turn),
             }
         };
-        self.unless_silent(shard, asked).await
+        self.inspector.unless_silent(shard, asked).await
     }
 
     /// Prolongs the turn of `claim`, and leaves a `note`. False if another proxy has taken over.
@@ -96,7 +96,7 @@ impl Recovery {
 
     /// The participant with the turns of `shard`, if it has enough keys for them.
     async fn home_of_turns(&self, shard: ShardId) -> Option<Option<Participant>> {
-        let keys = self.databases(shard).await?.into_iter().fold(0, |sum: i64, (_, keys)| sum.saturating_add(keys));
+        let keys = self.inspector.databases(shard).await?.into_iter().fold(0, |sum: i64, (_, keys)| sum.saturating_add(keys));
         Some(self.shards.first_participant(shard).filter(|_| keys > FEW_KEYS))
     }
 
