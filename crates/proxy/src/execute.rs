@@ -3,12 +3,13 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `run` | [`Executor::run`], which starts each plan |
+//! | `run`, `exec` | [`Executor::run`] starts a plan, and [`Executor::exec`] a transaction |
 //! | `script` | scripts and functions whose keys are at one participant |
 //! | `cross_shard` | commands and scripts that need the values of several participants |
 //! | `noloop`, `notes` | writes that must not invalidate their own client's cache; what a script has published |
 
 pub(crate) mod cross_shard;
+mod exec;
 mod noloop;
 mod notes;
 mod run;
@@ -30,7 +31,8 @@ use weft_settings::config::{Config, Current, Isolation};
 use weft_shards::upstream::Upstreams;
 use weft_txn::{Engine, ExecError};
 
-pub(crate) use self::run::{Preconditions, Work};
+pub(crate) use self::exec::Exec;
+pub(crate) use self::run::Work;
 use crate::blocking::{Blocking, CrossShardRunner};
 use crate::clients::Users;
 use crate::monitor::Monitor;

@@ -27,7 +27,7 @@ use weft_settings::threshold::Threshold;
 use weft_shards::upstream::{Leased, Node, Upstreams};
 use weft_txn::path::is_redirect;
 use weft_txn::protocol::snapshot::{Found, Snapshot};
-use weft_txn::{Engine, ExecError};
+use weft_txn::{Engine, ExecError, single};
 
 use crate::clients::pause;
 
@@ -46,7 +46,7 @@ impl Detours {
 
     /// Carries out one command, by a detour if it only reads and its shard is paused.
     pub(crate) async fn single_command(&self, command: &Routed, proto: Proto, strict: bool) -> Result<Bytes, ExecError> {
-        let usual = pin!(self.engine.single(command.clone(), proto, strict));
+        let usual = pin!(single::command(&self.engine.waits, command.clone(), proto, strict));
         or_detour(usual, async || self.read(std::slice::from_ref(command), proto).await?.pop().map(Ok)).await
     }
 

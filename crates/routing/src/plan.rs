@@ -46,6 +46,8 @@ pub enum Plan {
     Copies(Placed),
     /// WATCH.
     Watch(Placed),
+    /// EXEC. Its way follows from the plans that the session has queued: see [`Way::of_transaction`].
+    Exec(Pending),
     /// The client may have to wait for a key.
     Blocking(Pending),
     /// The arguments do not say which ones are keys. A shard refuses the command, because only the server knows its exact error text.
@@ -110,7 +112,7 @@ impl Plan {
             Self::Copies(_) => Way::Copies,
             Self::Blocking(_) => Way::Blocking,
             Self::AllShards(_) => Way::AllShards,
-            Self::Proxy(_) | Self::Hello(_) | Self::Reply(_) => Way::Proxy,
+            Self::Proxy(_) | Self::Exec(_) | Self::Hello(_) | Self::Reply(_) => Way::Proxy,
         }
     }
 
@@ -136,6 +138,7 @@ impl Plan {
             | Self::AnyShard(pending)
             | Self::AllShards(pending)
             | Self::Proxy(pending)
+            | Self::Exec(pending)
             | Self::Hello(pending) => Some((pending.spec, &pending.request)),
             _ => self.placed().map(|placed| (placed.spec, &placed.request)),
         }
@@ -154,6 +157,7 @@ impl Plan {
             | Self::AnyShard(pending)
             | Self::AllShards(pending)
             | Self::Proxy(pending)
+            | Self::Exec(pending)
             | Self::Hello(pending) => pending.request.detach(),
             Self::Reply(_) => {}
         }
@@ -310,6 +314,7 @@ impl From<Plan> for Pending {
             | Plan::AnyShard(pending)
             | Plan::AllShards(pending)
             | Plan::Proxy(pending)
+            | Plan::Exec(pending)
             | Plan::Hello(pending) => pending,
             Plan::Reply(_) => unreachable!("a known reply is never planned again"),
         }

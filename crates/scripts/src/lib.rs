@@ -287,7 +287,7 @@ impl Computations {
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
         let keys = keys(job.commands).map(|(place, key, write, _)| (place, key, write));
         let checked = steps.search.conditions.iter().map(|condition| (condition.place, condition.key.clone(), false));
-        let mut hold = self.engine.hold_more_keys(steps.search.hold.take(), keys.chain(watched).chain(checked)).await?;
+        let mut hold = Hold::of_more_keys(&self.engine.waits, steps.search.hold.take(), keys.chain(watched).chain(checked)).await?;
         hold.conditions.clone_from(&steps.search.conditions);
         let (staged, replies) = match self.compute_under(&hold, steps, job, &mut items).await {
             Ok(computed) => computed,

@@ -21,7 +21,8 @@ use weft_redis::resp::{Proto, ReplyWriter, Request, Value, error_reply};
 use weft_routing::plan::{Placed, Way};
 use weft_routing::route::{self, Place, Route, RouteError, Routed};
 use weft_shards::upstream::{give_way_after, reply_room};
-use weft_txn::{ExecError, Executed};
+use weft_txn::hold::Hold;
+use weft_txn::{ExecError, Executed, single};
 
 use crate::{Computations, Round, Setback, integer, room};
 
@@ -47,7 +48,7 @@ impl Computations {
         let sort = Sort::parse(spec, request).map_err(|text| ExecError::Rejected(text.to_owned()))?;
         if let (Way::OneShard, Some((_, place))) = (way, keys.first()) {
             let routed = Routed::new(spec, request.clone(), *place, keys.iter().map(|(key, _)| *key).collect());
-            if let Some(reply) = self.engine.single_if_unlocked(routed, proto).await? {
+            if let Some(reply) = single::if_unlocked(&self.engine.waits, routed, proto).await? {
                 return Ok(reply);
             }
         }
@@ -82,7 +83,7 @@ impl Computations {
     async fn sort_reading(&self, sort: &Sort, mut reads: Reads, wanted: &mut Lookups, proto: Proto) -> Round<Bytes> {
         let together = reads.commands.windows(2).all(|pair| pair[0].place == pair[1].place);
         let replies = match together {
-            true => self.engine.batch(&reads.commands, Proto::Resp2).await?,
+            true => single::batch(&self.engine.waits, &reads.commands, Proto::Resp2).await?,
             false => self.engine.snapshots.read(std::mem::take(&mut reads.commands), Proto::Resp2).await?,
         };
         give_way_after(replies.len()).await;
@@ -96,7 +97,7 @@ impl Computations {
         let read = commands.iter().flat_map(|command| command.keys.iter().map(move |key| (command, key)));
         let read = read.map(|(command, key)| (command.place, command.request.arg_bytes(key.index as usize), false));
         let place = Place::of(&self.shards.upstreams.map(), db, destination).ok_or_else(unowned)?;
-        let hold = self.engine.hold_keys(read.chain([(place, destination.clone(), true)])).await?;
+        let hold = Hold::of_keys(&self.engine.waits, read.chain([(place, destination.clone(), true)])).await?;
         let arranged = async { self.arranged(sort, &reads, &hold.read(commands).await?.ok_or(Setback::Again)?, wanted) }.await;
         let values = match arranged {
             Ok(values) => values,

@@ -188,7 +188,7 @@ pub fn reach<'a>(links: impl Iterator<Item = &'a Link>) -> usize {
 }
 
 /// Sends `links` until the first has run. Returns the replies of those that have, or none if the server lacks the first one's script.
-pub(super) async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -> Result<Vec<LinkResult>, ExecError> {
+pub async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -> Result<Vec<LinkResult>, ExecError> {
     assert!(terms.kind == ChainKind::Transaction || reach(links.iter().copied()) == links.len(), "the links fit in one chain");
     let holder = terms.kind.holder();
     let is_atomic_alone = links.len() == 1 && (holder.is_some() || links[0].script.is_some());
@@ -219,7 +219,7 @@ pub(super) async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -
 }
 
 /// Sends `links` of plain commands without waiting. Fails with [`ExecError::LockWait`] if the first one cannot run now.
-pub(super) async fn try_once(waits: &Waits, links: &[&Link], proto: Proto) -> Result<Vec<LinkResult>, ExecError> {
+pub async fn try_once(waits: &Waits, links: &[&Link], proto: Proto) -> Result<Vec<LinkResult>, ExecError> {
     let writes = links.iter().any(|link| link.writes);
     for form in [Form::Digest, Form::Text] {
         let terms = ChainTerms { kind: ChainKind::Pipeline, proto, form, needs_own_conn: false };

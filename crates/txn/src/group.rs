@@ -46,7 +46,7 @@ use crate::coordinator::{Attempts, COMMANDS_AT_ONCE};
 use crate::outcome::{ExecError, Executed};
 use crate::policy::{Databases, Policy};
 use crate::protocol::part::{Parts, conditions, reply_survives_lua};
-use crate::protocol::{Condition, NAMED_MAX, eviction};
+use crate::protocol::{Condition, NAMED_MAX};
 use crate::shards::Shards;
 use crate::shards::health::Need;
 use crate::wait::key_timer::KeyTimer;
@@ -54,6 +54,14 @@ use crate::wait::latch::{LatchGuard, LatchRequest, Want};
 use crate::wait::lock_time::add_lock_time;
 use crate::wait::permits::{Permit, Permits};
 use crate::wait::{Admission, BRIEFLY, GiveUp, Waits};
+
+/// How a transaction was admitted.
+pub(super) enum Admitted {
+    /// It has its latches, and may wait for locks until this time.
+    Alone(Admission, Instant),
+    /// Its group has committed.
+    InGroup(Executed),
+}
 
 /// The transactions of a worker that wait to be admitted.
 pub(super) struct Groups {
@@ -75,32 +83,28 @@ impl Groups {
         self.policy.take();
     }
 
-    /// Carries out `parts` on all their participants or on none, once admitted.
-    ///
-    /// # Errors
-    /// See [`ExecError`].
-    pub(super) async fn exec(self: &Rc<Self>, parts: Rc<Parts>, proto: Proto) -> Result<Executed, ExecError> {
-        self.shards.refuse_unfit(parts.keys(), || !eviction::is_harmless(&parts))?;
+    /// Returns when the transaction of `parts` may prepare, or when it has run as a member of a group.
+    pub(super) async fn admit(self: &Rc<Self>, parts: &Rc<Parts>, proto: Proto) -> Result<Admitted, ExecError> {
         if parts.len() > COMMANDS_AT_ONCE {
             yield_now().await;
         }
         let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
         self.shards.admit(parts.keys(), Need::Votes, &mut deadline).await?;
-        let wanted = self.waits.latches.wanted(&*parts);
-        let joins = Optimization::Groups.is_allowed() && wanted.len() <= MEMBER_KEYS_MAX && joins(&parts, proto);
-        let key = GroupKey { awaited: Awaited::Permit, places: databases(&parts), proto };
+        let wanted = self.waits.latches.wanted(&**parts);
+        let joins = Optimization::Groups.is_allowed() && wanted.len() <= MEMBER_KEYS_MAX && joins(parts, proto);
+        let key = GroupKey { awaited: Awaited::Permit, places: databases(parts), proto };
         let mut needs_permit = joins && (self.policy.borrow().joins_at_once(&key.places) || self.open.borrow().contains_key(&key));
         if !needs_permit && let Ok(latched) = self.waits.latches.try_take(&wanted) {
             let permit = if joins { self.permits.try_enter(&key.places) } else { None };
             needs_permit = joins && permit.is_none();
             if !needs_permit {
-                return Attempts::new(&self.waits, &parts, proto, Admission::new(latched, permit), deadline).run().await;
+                return Ok(Admitted::Alone(Admission::new(latched, permit), deadline));
             }
         }
         if needs_permit {
             self.shards.counts.count(Counter::LaneWaits);
-            if let Some(result) = self.exec_together(key.clone(), &parts, wanted.clone(), deadline).await {
-                return result;
+            if let Some(result) = self.exec_together(key.clone(), parts, wanted.clone(), deadline).await {
+                return result.map(Admitted::InGroup);
             }
             self.shards.admit(parts.keys(), Need::Votes, &mut deadline).await?;
         }
@@ -109,13 +113,13 @@ impl Groups {
             Err(taken) => {
                 self.shards.counts.count(Counter::LockWaits);
                 let key = GroupKey { awaited: Awaited::Latch(taken), ..key };
-                if joins && let Some(result) = self.exec_together(key, &parts, wanted.clone(), deadline).await {
-                    return result;
+                if joins && let Some(result) = self.exec_together(key, parts, wanted.clone(), deadline).await {
+                    return result.map(Admitted::InGroup);
                 }
-                Box::pin(self.waits.turn(parts.keys(), Need::Votes, &wanted, &*parts, &mut deadline)).await?
+                Box::pin(self.waits.turn(parts.keys(), Need::Votes, &wanted, &**parts, &mut deadline)).await?
             }
         };
-        Attempts::new(&self.waits, &parts, proto, latched.into(), deadline).run().await
+        Ok(Admitted::Alone(latched.into(), deadline))
     }
 }
 

@@ -184,13 +184,13 @@ impl Hold {
     ///
     /// # Errors
     /// See [`ExecError`]; nothing is held then.
-    pub(super) async fn of_keys(waits: &Rc<Waits>, keys: impl IntoIterator<Item = (Place, Bytes, bool)>) -> Result<Self, ExecError> {
+    pub async fn of_keys(waits: &Rc<Waits>, keys: impl IntoIterator<Item = (Place, Bytes, bool)>) -> Result<Self, ExecError> {
         Self::of_more_keys(waits, None, keys).await
     }
 
     /// Like [`of_keys`](Self::of_keys), for a transaction that has held some of the keys `earlier`. These mostly stay locked meanwhile, but
     /// the caller must read them anew.
-    pub(super) async fn of_more_keys(
+    pub async fn of_more_keys(
         waits: &Rc<Waits>,
         earlier: Option<Self>,
         keys: impl IntoIterator<Item = (Place, Bytes, bool)>,

@@ -31,7 +31,7 @@ use self::questions::Questions;
 use crate::outcome::{ExecError, Executed};
 use crate::protocol::condition::{Condition, Deadline, RevivalLimits};
 use crate::protocol::part::{self, Part, Parts};
-use crate::protocol::{Batch, Participant, Script, Terms, TxnId, TxnIds, denial, internal_keys};
+use crate::protocol::{Batch, KeyLock, Participant, Script, Terms, TxnId, TxnIds, denial, internal_keys};
 
 /// What all transactions of a worker need to send a request.
 pub struct Shards {
@@ -183,6 +183,11 @@ impl Shards {
         let map = self.upstreams.map();
         let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
         Ok(part.batch(participant, map.affinity(), proto, || self.revival_limits()))
+    }
+
+    /// The locks that `parts` need.
+    pub(super) fn locks_of(&self, parts: &Parts) -> Result<Vec<(Place, Vec<KeyLock>)>, ExecError> {
+        parts.iter().map(|(place, part)| Ok((*place, self.batch_of_part(*place, part, Proto::Resp2)?.keys))).collect()
     }
 
     /// Which keys a transaction copies, because they may expire before its commit.

@@ -6,13 +6,14 @@ mod sender;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use weft_metrics::Counter;
 use weft_redis::command::Handling;
 use weft_redis::resp::Proto;
 use weft_routing::route::{Place, Routed};
-use weft_shards::upstream::{Confirmation, Node, needs_own_conn, overflow};
+use weft_shards::upstream::{Confirmation, Node, call_written, needs_own_conn, overflow};
 
-pub(super) use self::scatter::{scatter, scatter_each};
+pub use self::scatter::{scatter, scatter_each};
 use self::sender::Sender;
 use crate::one_phase;
 use crate::outcome::{ExecError, Executed};
@@ -27,7 +28,7 @@ use crate::wait::Waits;
 ///
 /// # Errors
 /// See [`ExecError`].
-pub(super) async fn command(waits: &Waits, command: Routed, proto: Proto, strict: bool) -> Result<Bytes, ExecError> {
+pub async fn command(waits: &Waits, command: Routed, proto: Proto, strict: bool) -> Result<Bytes, ExecError> {
     // A message changes no key, but it may have been delivered although its reply is lost.
     let write = command.writes() || command.spec.handling == Handling::PubSub;
     let duty = if strict { Duty::Strict } else { Duty::Relaxed };
@@ -49,7 +50,7 @@ pub(super) async fn command(waits: &Waits, command: Routed, proto: Proto, strict
 
 /// Runs `command` only if its static shard has no lock at all, so the command may read keys that it does not name. Returns `None` if the
 /// caller has to run it in another way.
-pub(super) async fn if_unlocked(waits: &Waits, command: Routed, proto: Proto) -> Result<Option<Bytes>, ExecError> {
+pub async fn if_unlocked(waits: &Waits, command: Routed, proto: Proto) -> Result<Option<Bytes>, ExecError> {
     let batch = waits.shards.batch_of(command.place, std::iter::once(&command), &[], proto)?;
     waits
         .persist(&batch, async |target| match one_phase::batched(&target, proto, &batch).await {
@@ -65,13 +66,22 @@ pub(super) async fn if_unlocked(waits: &Waits, command: Routed, proto: Proto) ->
 ///
 /// # Errors
 /// See [`ExecError`].
-pub(super) async fn batch(waits: &Waits, commands: &[Routed], proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+pub async fn batch(waits: &Waits, commands: &[Routed], proto: Proto) -> Result<Vec<Bytes>, ExecError> {
     batch_at(waits, commands, proto, Manner::Usual).await.map(|(replies, _)| replies)
 }
 
-/// Like [`batch`], without a wait.
-pub(super) async fn try_batch(waits: &Waits, commands: &[Routed], proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+/// Like [`batch`], but a lock or a redirect ends it at once, with [`ExecError::LockWait`].
+pub async fn try_batch(waits: &Waits, commands: &[Routed], proto: Proto) -> Result<Vec<Bytes>, ExecError> {
     batch_at(waits, commands, proto, Manner::Once).await.map(|(replies, _)| replies)
+}
+
+/// Asks at once whether a lock is in the way of `command`.
+pub fn is_locked(waits: &Waits, command: &Routed) -> impl Future<Output = bool> + use<> {
+    let (place, batch) = (command.place, waits.shards.batch_of(command.place, [command].into_iter(), &[], Proto::Resp2));
+    let asked = waits.shards.upstreams.primary(place.shard).zip(batch.ok()).map(|(node, batch)| {
+        call_written(&node.shared(place.db, Proto::Resp2), 1, |out| out.extend_from_slice(LockKeys::against(&batch).exists().bytes()))
+    });
+    async move { OptionFuture::from(asked).await.flatten().is_some_and(|found| found.iter().any(|count| count != ":0\r\n")) }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -52,7 +52,7 @@ use crate::shards::target::{Attempt, Redirect, Target};
 
 /// How a worker's commands and transactions wait for each other, and for those of other proxies.
 #[derive(Clone)]
-pub(super) struct Waits {
+pub struct Waits {
     pub(super) shards: Rc<Shards>,
     pub(super) recovery: Rc<Recovery>,
     /// Shared by all workers.

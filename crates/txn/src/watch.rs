@@ -9,15 +9,17 @@
 //! # How
 //!
 //! A server forgets all watches of a connection at EXEC, whatever its result. But another transaction's lock must not cost the client its
-//! watch. Usually no lock blocks, and EXEC carries the transaction out at once. That takes one step if one participant has everything
-//! (`watch/exec/one_phase.rs`), and two phases otherwise (`watch/exec/two_phase.rs`). If a lock does block, the watch is renewed before anything can change the keys
-//! (`watch/protection.rs`).
+//! watch. So every watched key has a watch or a lock at any moment.
 //!
-//! After that, the locks come first. EXEC [holds](crate::hold) all keys,
-//! which may take several attempts, and only then checks the watches. A prepare runs inside `MULTI … EXEC` on a connection that watches
-//! its participant alone. Nil there means that a watched key has changed, because no lock can block any more. Other connections are asked
-//! before. If a participant has commands but no watched key, all connections are asked, and watch their keys again under the locks. Then
-//! the transaction can start again when that participant's slot moves.
+//! | module | job |
+//! |---|---|
+//! | this one, `connection` | [`Watches::watch`] leases a connection to each shard, and watches the keys there |
+//! | `way`, `exec` | the table that chooses how EXEC runs, and the three ways |
+//! | `prepare` | prepare on a watching connection |
+//! | `protection`, `exec_start` | watches the keys again after a lock was in the way; the reply if that fails |
+//! | [`expiry`] | watched keys that expire during EXEC |
+//! | `queue` | clients that contend for keys take turns |
+//! | `parking`, `parked`, `scarcity` | idle watches share a connection |
 //!
 //! WATCH itself waits for transactions that hold one of the keys. A client may know of a transaction before all of its shards have applied it.
 //! Its writes must not break the watch of a client that was told of them before.
@@ -53,15 +55,14 @@ use crate::outcome::ExecError;
 use crate::protocol::hold::has_all;
 use crate::protocol::lock::named;
 use crate::protocol::watch::{Fate, WatchStep};
-use crate::protocol::{Batch, TxnId, internal_keys, part};
+use crate::protocol::{Batch, TxnId, part};
 use crate::shards::Shards;
 use crate::shards::target::Redirect;
 use crate::wait::{Poll, Stake, Waits};
 use crate::watch::connection::{Keys, Watching};
 use crate::watch::queue::{ContentionHint, QueueTicket};
-use crate::watch::way::Watchers;
 
-/// The watched keys of a client. Dropping it is UNWATCH. EXEC needs [`Watches::recall`] first.
+/// The watched keys of a client. Dropping it is UNWATCH. EXEC needs [`Watches::begin_exec`] first.
 #[derive(Default)]
 pub struct Watch {
     pub(super) connections: Vec<Watching>,
@@ -98,13 +99,6 @@ impl Watch {
         self.connections.is_empty()
     }
 
-    /// Counts the [wildcard](internal_keys::WILDCARD) among the watched keys, so that EXEC locks it with them. It never changes.
-    pub fn add_wildcard(&mut self) {
-        for (_, names) in self.connections.iter_mut().filter_map(|watching| watching.keys.first_mut()) {
-            names.push(Bytes::from_static(internal_keys::WILDCARD));
-        }
-    }
-
     /// The watched keys.
     #[inline]
     pub fn keys(&self) -> impl Iterator<Item = (&Place, &[u8])> {
@@ -115,18 +109,6 @@ impl Watch {
     #[inline]
     pub fn places(&self) -> impl Iterator<Item = (&Place, &[Bytes])> {
         self.connections.iter().flat_map(|watching| &watching.keys).map(|(place, names)| (place, &names[..]))
-    }
-
-    /// Its place in the WATCH queue, if it has one.
-    #[inline]
-    pub(super) fn ticket(&self) -> Option<&QueueTicket> {
-        self.ticket.as_ref()
-    }
-
-    /// Takes the place in the WATCH queue. EXEC keeps it until it ends.
-    #[inline]
-    pub(super) fn take_ticket(&mut self) -> Option<QueueTicket> {
-        self.ticket.take()
     }
 
     /// Whether a slot has moved or a server was replaced, so that the watch is lost.
@@ -157,16 +139,6 @@ impl Watch {
         }
         if self.is_lost(upstreams) || self.keys().any(|(place, key)| Place::of(&map, place.db, key) != Some(*place)) {
             (self.fate, self.connections) = (Fate::Lost, Vec::new());
-        }
-    }
-
-    /// What its connections watch.
-    #[inline]
-    pub(super) fn watchers(&self) -> Watchers {
-        match self.connections.iter().all(Watching::is_apart) {
-            _ if self.is_empty() => Watchers::None,
-            true => Watchers::Apart,
-            false => Watchers::Mixed,
         }
     }
 

@@ -14,13 +14,13 @@ use futures::future::join_all;
 use weft_metrics::Health;
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request, error_reply};
-use weft_routing::plan::{Pending, Way};
+use weft_routing::plan::Pending;
 use weft_routing::route::{self, Place, Route, RouteError, Routed};
 use weft_routing::slot_map::ShardId;
 use weft_settings::config::Isolation;
 use weft_shards::upstream::{Node, write_node};
 use weft_txn::protocol::gate;
-use weft_txn::{Condition, ExecError, Executed};
+use weft_txn::{Condition, ExecError, Executed, Transaction, single};
 
 use super::form::is_nothing;
 use super::{Blocking, CrossShardRunner};
@@ -60,14 +60,13 @@ impl<'a> Store<'a> {
             conditions.push(Condition::absent(self.place(key).ok_or(ExecError::Unreachable)?, key.clone()));
         }
         let replies = if engine.shards.may_lock(conditions.iter().map(|condition| &condition.place).chain([&routed.place])) {
-            let way = Way::atomic(conditions.iter().any(|condition| condition.place != routed.place), true);
-            match engine.exec_if(way, vec![routed.clone()], conditions, proto).await {
+            match engine.execute(Transaction { commands: vec![routed.clone()], conditions, watch: None }, proto).await {
                 Ok(Executed::Replies(replies)) => Some(replies),
                 Ok(Executed::WatchBroken) | Err(ExecError::Unmet(_)) => None,
                 Err(error) => return Err(error),
             }
         } else {
-            Some(engine.batch(std::slice::from_ref(&routed), proto).await?)
+            Some(single::batch(&engine.waits, std::slice::from_ref(&routed), proto).await?)
         };
         self.blocking.counts.count_try(routed.spec.name);
         let reply = replies.and_then(|mut replies| replies.pop());
@@ -91,12 +90,12 @@ impl<'a> Store<'a> {
         }
         let snapshot = pin!(async move {
             if reads.windows(2).all(|pair| pair[0].place == pair[1].place) {
-                engine.batch(&reads, Proto::Resp2).await
+                single::batch(&engine.waits, &reads, Proto::Resp2).await
             } else if engine.shards.may_lock(reads.iter().map(|read| &read.place)) {
                 engine.snapshots.read(reads, Proto::Resp2).await
             } else {
                 // Without transactions over these shards, nothing can fill two keys at once.
-                engine.scatter(reads, Proto::Resp2).await
+                single::scatter(&engine.waits, reads, Proto::Resp2).await
             }
         });
         let types = self.unless_stalled(keys, snapshot).await?;
@@ -119,7 +118,7 @@ impl<'a> Store<'a> {
     /// Runs a request whose keys are all at one participant.
     async fn run_at_one(self, request: &Request, proto: Proto, checks_locks: bool) -> Result<Bytes, ExecError> {
         let routed = self.route_to_one(request)?;
-        let result = self.blocking.engine.single(routed.clone(), proto, checks_locks).await;
+        let result = single::command(&self.blocking.engine.waits, routed.clone(), proto, checks_locks).await;
         if let Ok(reply) | Err(ExecError::Refused(reply)) = &result
             && let Some(error) = reply.strip_prefix(b"-")
         {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use weft_routing::route::Routed;
-use weft_txn::ExecError;
+use weft_txn::{ExecError, single};
 
 use super::Executor;
 use crate::tracking::tracker::echo::Echo;
@@ -26,6 +26,6 @@ impl Executor {
         {
             return replies.pop().ok_or(ExecError::OutcomeUnknown);
         }
-        self.services.engine.single(command.clone(), self.proto, self.services.is_strict()).await
+        single::command(&self.services.engine.waits, command.clone(), self.proto, self.services.is_strict()).await
     }
 }

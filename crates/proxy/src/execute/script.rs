@@ -28,8 +28,8 @@ use weft_redis::resp::{Request, error_reply};
 use weft_routing::route::{self, Reach, Route, Routed};
 use weft_scripts::CrossShardCommand;
 use weft_scripts::sandbox::{self, Remedy};
-use weft_txn::ExecError;
 use weft_txn::chain::{ChainKind, Form};
+use weft_txn::{ExecError, single};
 
 use self::call::{Outcome, Run, Script, ScriptCall, Strayed};
 use self::chain::Chained;
@@ -163,7 +163,7 @@ impl Executor {
         let first_line = if is_lua { &b"\n"[..] } else { flags };
         words[1] = [first_line, &b"do return end; "[..], code].concat().into();
         let trial = routed_to(call.routed.place, Request::new(&words)).ok_or(ExecError::Unreachable)?;
-        let reply = engine.single(trial, self.proto, true).await?;
+        let reply = single::command(&engine.waits, trial, self.proto, true).await?;
         if reply.starts_with(b"-") { Err(ExecError::Refused(reply)) } else { Ok(None) }
     }
 

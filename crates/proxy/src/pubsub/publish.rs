@@ -17,8 +17,8 @@ use weft_redis::resp::{Proto, Request, Value, error_reply};
 use weft_routing::route::{Place, Routed};
 use weft_routing::slot_map::{Mode, ShardId};
 use weft_shards::upstream::{ReplySink, SHARING_LEASE, Topic, TopicKind, UpstreamError, call_node, needs_own_conn};
-use weft_txn::ExecError;
 use weft_txn::path::is_redirect;
+use weft_txn::{ExecError, single};
 
 use super::PubSub;
 use super::counted::Counted;
@@ -162,7 +162,7 @@ impl PubSub {
 
     async fn publish_again(&self, message: &Request, proto: Proto) -> Result<Bytes, ExecError> {
         let (spec, place) = command::lookup(message).ok().zip(self.place_of(&topic_of(message))).ok_or(ExecError::Unreachable)?;
-        let send = |request| self.engine.single(Routed::new(spec, request, place, Keys::new()), proto, false);
+        let send = |request| single::command(&self.engine.waits, Routed::new(spec, request, place, Keys::new()), proto, false);
         if self.has_echoes(&topic_of(message)) {
             // A notice that may have been published tells nothing about the message.
             send(echoes::notice(message)).await.map_err(|_| ExecError::Unreachable)?;

@@ -29,7 +29,7 @@ use super::submit::REQUEST_BYTES_MAX;
 use crate::clients::state::Queued;
 use crate::commands::local;
 use crate::errors;
-use crate::execute::{Executor, Preconditions, Work};
+use crate::execute::{Exec, Executor, Work};
 use crate::order::Class;
 use crate::queue::{Queue, vet};
 use crate::window::{RequestClass, Shape, Window, add_receivers};
@@ -87,7 +87,7 @@ impl Session {
     /// Sends the queue like a plain write if that is possible, and hands it to the scheduler otherwise.
     fn forward_exec(&mut self, exec: Pending) -> Step {
         let place = self.forwardable_place().filter(|_| exec.request.argc() == 1);
-        let Some((place, queue)) = place.zip(self.mode.queue()) else { return self.submit(Plan::Proxy(exec)) };
+        let Some((place, queue)) = place.zip(self.mode.queue()) else { return self.submit(Plan::Exec(exec)) };
         let is_pipelined = !self.is_alone();
         let needs_credit = is_pipelined && queue.singles().any(|one| command::returns_data(one.spec, &one.request));
         // Without a wait for its jobs, a busy connection would never get back to the fast path.
@@ -96,7 +96,7 @@ impl Session {
         }
         let is_admitted = self.pipeline.admits(queue.singles(), &self.context.upstreams.map(), &self.window);
         if !is_admitted || !self.may_pass(Class::ATOMIC) || !self.send_queue(place) {
-            return self.submit(Plan::Proxy(exec));
+            return self.submit(Plan::Exec(exec));
         }
         self.context.counts.add(Counter::WayDirectCall, u64::from(is_pipelined));
         Step::Handled
@@ -343,17 +343,17 @@ impl Session {
             self.reply(|reply| errors::transaction(reply, &error, &context.upstreams));
             return false;
         }
+        let is_watching = watch.is_some();
         let broken = match &mut watch {
-            Some(watch) => context.engine.watches.recall(watch).await,
+            Some(watch) => {
+                context
+                    .engine
+                    .watches
+                    .begin_exec(watch, queue.plans.iter().flat_map(Plan::written), &mut self.watched.contention_hint)
+                    .await
+            }
             None => None,
         };
-        let contention_hint =
-            watch.as_ref().map(|watch| context.engine.watches.contention_hint(watch, queue.plans.iter().flat_map(Plan::written)));
-        if let Some(watch) = &mut watch
-            && context.upstreams.map().is_one_server()
-        {
-            watch.add_wildcard();
-        }
         let own_scripts = context.services.scripts.preload(&queue).await;
         let mut executor = self.executor();
         if queue.has_script_after_message() {
@@ -363,11 +363,10 @@ impl Session {
             broken
         } else {
             let plans = SmallVec::<[&Plan; 8]>::from_iter(&queue.plans);
-            executor.run(Work { way, plans: &plans, is_scheduled: false }, Some(&mut Preconditions { conditions, watch })).await
+            executor.exec(&mut Exec { work: Work { way, plans: &plans, is_scheduled: false }, conditions, watch }).await
         };
-        if let Some(mut contention_hint) = contention_hint {
-            contention_hint.set_broken(matches!(executed, Ok(Executed::WatchBroken)));
-            self.watched.contention_hint = contention_hint;
+        if is_watching {
+            self.watched.contention_hint.set_broken(matches!(executed, Ok(Executed::WatchBroken)));
         }
         let carried_out = matches!(executed, Ok(Executed::Replies(_)) | Err(ExecError::Unconfirmed));
         if !carried_out {

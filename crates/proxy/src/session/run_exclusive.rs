@@ -76,11 +76,12 @@ impl Session {
             }
             return None;
         }
-        if pending.spec.name == "exec" {
-            self.exec(&pending.request).await;
+        let plan = self.planner(&self.context.upstreams.map()).plan(pending);
+        // EXEC runs some of its queued commands by `run_plan`, so it cannot be one of that function's cases.
+        if let Ok(Plan::Exec(exec)) = &plan {
+            self.exec(&exec.request).await;
             return None;
         }
-        let plan = self.planner(&self.context.upstreams.map()).plan(pending);
         self.run_plan(plan).await
     }
 
@@ -171,7 +172,7 @@ impl Session {
         if let Some((spec, _)) = plan.request().filter(|_| plan.crosses_shards()) {
             context.counts.count_cross_shard(spec.name);
         }
-        let executed = self.executor().run(Work { way: plan.way(), plans: &[plan], is_scheduled: false }, None).await;
+        let executed = self.executor().run(Work { way: plan.way(), plans: &[plan], is_scheduled: false }).await;
         match (executed, plan) {
             (Ok(Executed::Replies(replies)), Plan::Parts(_, parts)) => {
                 self.window.reply_in_pieces(parts.merge(&replies, self.client.proto()))

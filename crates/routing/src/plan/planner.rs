@@ -61,6 +61,7 @@ impl Planner<'_> {
             Handling::Keyed | Handling::Blocking => Ok(Plan::Blocking(pending)),
             Handling::Split(_) | Handling::Move | Handling::Script | Handling::Learnt(Scope::Keys) => unreachable!("its keys decide"),
             Handling::Transaction if spec.name == "watch" => self.watch(pending),
+            Handling::Transaction if spec.name == "exec" => Ok(Plan::Exec(pending)),
             Handling::Transaction | Handling::Local | Handling::PubSub => Ok(Plan::Proxy(pending)),
             Handling::AnyShard => Ok(Plan::AnyShard(pending)),
             Handling::Everywhere | Handling::Keyspace(_) | Handling::Learnt(Scope::Index | Scope::Shard) => Ok(Plan::AllShards(pending)),

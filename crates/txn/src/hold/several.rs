@@ -6,11 +6,11 @@ use std::rc::Rc;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout_at};
-use weft_routing::route::Place;
 
 use super::Hold;
 use super::bundles::Bundling;
-use crate::protocol::{KeyLock, TxnId};
+use crate::protocol::TxnId;
+use crate::protocol::part::Parts;
 use crate::shards::health::Need;
 use crate::wait::{BRIEFLY, Waits};
 
@@ -20,13 +20,16 @@ impl Hold {
         self.terms.tid
     }
 
-    /// One hold for each of the `sets` of locks, which have no key in common. `None` if not all can be had soon. That also ends a
+    /// One hold for each of the `sets`, which have no key in common. `None` if not all can be had soon. That also ends a
     /// deadlock with another client that wants several.
-    pub(crate) async fn of_each(waits: &Rc<Waits>, sets: &[Vec<(Place, Vec<KeyLock>)>]) -> Option<Vec<Self>> {
+    pub async fn of_each(waits: &Rc<Waits>, sets: &[Parts]) -> Option<Vec<Self>> {
         let (shards, mut deadline) = (&waits.shards, Instant::now() + waits.shards.config.lock_wait_timeout);
         let places = sets.iter().flatten().map(|(place, _)| place);
         timeout_at(Instant::now() + shards.config.lease / 2, shards.admit(places, Need::Replies, &mut deadline)).await.ok()?.ok()?;
-        let take = async |index: usize| Some((index, Self::acquire(waits, sets[index].clone(), Bundling::Always, deadline).await.ok()?));
+        let take = async |index: usize| {
+            let locks = shards.locks_of(&sets[index]).ok()?;
+            Some((index, Self::acquire(waits, locks, Bundling::Always, deadline).await.ok()?))
+        };
         let (start, mut taking, mut holds) = (Instant::now(), (0..sets.len()).map(&take).collect::<FuturesUnordered<_>>(), BTreeMap::new());
         let mut end = start + shards.config.lease / 2;
         while let Some(taken) = timeout_at(end, taking.next()).await.ok()? {

@@ -17,7 +17,7 @@ use crate::wait::Waits;
 ///
 /// # Errors
 /// That of a failed command, inside [`ExecError::PartlyApplied`] if another one has written.
-pub(crate) async fn scatter(waits: &Waits, commands: Vec<Routed>, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
+pub async fn scatter(waits: &Waits, commands: Vec<Routed>, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
     let writes = commands.iter().any(Routed::writes);
     let results = scatter_each(waits, commands, proto).await;
     if writes { combine_writes(results) } else { results.into_iter().collect() }
@@ -25,7 +25,7 @@ pub(crate) async fn scatter(waits: &Waits, commands: Vec<Routed>, proto: Proto) 
 
 /// Runs `commands` concurrently, and returns the result of each. None is cancelled when another fails, because a write in flight would
 /// then apply after the client has got its error.
-pub(crate) async fn scatter_each(waits: &Waits, commands: Vec<Routed>, proto: Proto) -> Vec<Result<Bytes, ExecError>> {
+pub async fn scatter_each(waits: &Waits, commands: Vec<Routed>, proto: Proto) -> Vec<Result<Bytes, ExecError>> {
     let mut enqueued = Vec::with_capacity(commands.len());
     for command in &commands {
         give_way().await;

@@ -1,29 +1,93 @@
-//! An EXEC after WATCH, in the way that [`AfterWatch`] names. An EXEC that was [late](ExecError::Late) takes the last of these ways too.
+//! An EXEC after WATCH, in the way that [`Situation::way`] chooses. Without WATCH, a [late](ExecError::Late) EXEC takes [`lock_first`] too.
 
 mod one_phase;
 mod two_phase;
 
 use std::rc::Rc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 use weft_metrics::{Counter, Health};
-use weft_redis::resp::Proto;
-use weft_routing::route::Routed;
+use weft_redis::resp::{Proto, error_reply};
+use weft_routing::route::{Place, Routed};
 
 use crate::hold::Hold;
 use crate::outcome::{ExecError, Executed};
 use crate::protocol::condition::{self, Condition};
+use crate::protocol::internal_keys::WILDCARD;
 use crate::protocol::part::{self, Parts, divide_if};
 use crate::protocol::path::{Batcher, Duty, InFlight, Path};
+use crate::protocol::watch::Fate;
 use crate::shards::health::Need;
 use crate::single;
 use crate::wait::Waits;
-use crate::watch::Watch;
+use crate::watch::connection::Watching;
 use crate::watch::exec_start::ExecStart;
-use crate::watch::way::AfterWatch;
+use crate::watch::queue::ContentionHint;
+use crate::watch::way::{Situation, WatchWay};
+use crate::watch::{Watch, Watches, expiry};
 
-/// Carries out `commands` on all their participants or on none, if no key of `watch` has changed and the `conditions` hold.
-pub(crate) async fn if_unchanged(
+impl Watches {
+    /// Gets `watch` ready for an EXEC that writes the keys `written`, and leaves the `hint` for the client's next WATCH. Returns the result
+    /// of that EXEC if the watch is known to be broken.
+    pub async fn begin_exec<'a>(
+        &self,
+        watch: &mut Watch,
+        written: impl Iterator<Item = (&'a Place, &'a [u8])>,
+        hint: &mut ContentionHint,
+    ) -> Option<Result<Executed, ExecError>> {
+        watch.recall().await;
+        watch.follow(&self.shards.upstreams);
+        *hint = self.contention_hint(watch, written);
+        if self.shards.upstreams.map().is_one_server() {
+            // EXEC locks the wildcard like a watched key. It never changes.
+            for (_, names) in watch.connections.iter_mut().filter_map(|watching| watching.keys.first_mut()) {
+                names.push(Bytes::from_static(WILDCARD));
+            }
+        }
+        match watch.fate {
+            Fate::Unchanged => None,
+            Fate::Changed => Some(Ok(Executed::WatchBroken)),
+            // A nil would report a write for no other reason than load.
+            Fate::Lost if watch.is_in_doubt => Some(Err(ExecError::Rejected(error_reply::WATCH_IN_DOUBT.to_owned()))),
+            Fate::Lost => Some(Ok(self.shards.watch_lost())),
+        }
+    }
+
+    /// Runs `commands` at all their participants or at none, if no key of `watch` has changed and the `conditions` hold.
+    pub(crate) async fn exec(
+        &self,
+        mut commands: Vec<Routed>,
+        mut conditions: Vec<Condition>,
+        watch: Watch,
+        proto: Proto,
+    ) -> Result<Executed, ExecError> {
+        if !self.expires_soon(&watch) {
+            return if_unchanged(&self.waits, commands, conditions, watch, proto).await;
+        }
+        // Rare: boxed, so that not every EXEC reserves room for it.
+        let Some(mut revivals) = Box::pin(self.revivals(&commands, &watch)).await? else {
+            return single::counted(&self.waits, Ok(self.shards.watch_lost()));
+        };
+        let places = commands.iter().map(|command| &command.place).chain(watch.places().map(|(place, _)| place));
+        // A revival is a write, for which a cache would refuse a transaction that only reads.
+        if !self.shards.may_lock(places) && !commands.iter().any(Routed::writes) {
+            commands.extend(revivals.iter().map(expiry::life_check));
+            let executed = if_unchanged(&self.waits, commands, conditions, watch, proto).await?;
+            return Ok(expiry::if_alive(executed, revivals.len()));
+        }
+        for stale in revivals.extract_if(.., |revival| !expiry::is_guarded_by_watch(revival)) {
+            conditions.push(expiry::life_condition(&stale, conditions.len() as u32));
+        }
+        let revived = revivals.len();
+        commands.splice(..0, revivals);
+        let executed = if_unchanged(&self.waits, commands, conditions, watch, proto).await?;
+        Ok(expiry::without_revivals(executed, revived).await)
+    }
+}
+
+async fn if_unchanged(
     waits: &Rc<Waits>,
     commands: Vec<Routed>,
     conditions: Vec<Condition>,
@@ -46,43 +110,45 @@ pub(crate) async fn if_unchanged(
         admitted?;
     }
     // Keep the ticket until the end: the next client in the WATCH queue is admitted then.
-    let ticket = watch.take_ticket();
+    let ticket = watch.ticket.take();
     ticket.iter().for_each(|ticket| ticket.prolong(shards.config.lease));
     if watch.is_lost(&shards.upstreams) {
         return single::counted(waits, Ok(shards.watch_lost()));
     }
-    match AfterWatch::choose(parts.len(), path == Some(Path::Scripted), watch.watchers()) {
-        AfterWatch::AtOne => return Box::pin(exec_at_one(waits, &parts, watch, proto)).await,
-        AfterWatch::AtOnce => {
-            shards.counts.count(Counter::ExecAtOnce);
-            if let Some(executed) = two_phase::exec(waits, &parts, &mut watch, proto).await? {
-                return Ok(executed);
+    let mut situation = Situation {
+        participants: parts.len(),
+        fits_script: path == Some(Path::Scripted) && !watch.is_empty(),
+        shares_connection: !watch.connections.iter().all(Watching::is_apart),
+        ..Situation::default()
+    };
+    let mut latches = None;
+    loop {
+        situation.has_suspect_shard = shards.doubted(parts.keys()).is_some();
+        let is_short = |left| left < Duration::from_millis(shards.deadline().life_ms);
+        situation.may_expire = watch.may_lose_fields || watch.time_left().is_some_and(is_short);
+        let mut deadline = Instant::now() + shards.config.lock_wait_timeout;
+        match situation.way() {
+            WatchWay::OnePhase => return Box::pin(one_phase::exec(waits, &parts, watch, proto)).await,
+            // The wait for the latches can change the situation, so the table is asked again after it.
+            WatchWay::TwoPhase if latches.is_none() => {
+                shards.refuse_unfit(parts.keys(), || parts.values().any(|part| part.writes()))?;
+                latches = Some(waits.turn(parts.keys(), Need::Votes, &waits.latches.wanted(&parts), &parts, &mut deadline).await?.into());
+            }
+            WatchWay::TwoPhase => match two_phase::exec(waits, &parts, &mut watch, proto, latches.take()).await? {
+                Some(executed) => return Ok(executed),
+                None => situation.was_aborted = true,
+            },
+            WatchWay::LockFirst => {
+                // The hold takes the same latches.
+                drop(latches);
+                return Box::pin(lock_first(waits, parts, watch, proto, deadline)).await;
             }
         }
-        AfterWatch::Holding => {}
     }
-    // Rare: boxed, so that not every EXEC reserves room for it.
-    Box::pin(exec_holding(waits, parts, watch, proto, Instant::now() + shards.config.lock_wait_timeout)).await
-}
-
-/// Carries out EXEC as one step at the only participant of `parts`.
-async fn exec_at_one(waits: &Waits, parts: &Parts, mut watch: Watch, proto: Proto) -> Result<Executed, ExecError> {
-    let shards = &waits.shards;
-    shards.counts.count(Counter::ExecAtOne);
-    let exec_start = ExecStart::of(&watch);
-    let only = parts.first_key_value().and_then(|(place, part)| Some((place, part, watch.take_apart(*place)?)));
-    let Some((place, part, watching)) = only else { unreachable!("the only participant has the watched keys") };
-    let batch = shards.batch_of_part(*place, part, proto)?;
-    let node = part.commands.iter().any(|(_, command)| command.writes()).then(|| shards.upstreams.primary(place.shard)).flatten();
-    if node.is_some() {
-        shards.refuse_unconfirmable(std::iter::once(place)).await?;
-    }
-    let executed = watching.exec(waits, &batch, proto, &exec_start, &watch.expiring).await;
-    single::counted(waits, single::confirmed(waits, executed, node, &batch.participant).await)
 }
 
 /// Carries out EXEC by taking all locks first, for which it waits until `deadline`. The `watch` may be empty.
-pub(crate) async fn exec_holding(
+pub(crate) async fn lock_first(
     waits: &Rc<Waits>,
     mut parts: Parts,
     mut watch: Watch,
@@ -90,8 +156,7 @@ pub(crate) async fn exec_holding(
     deadline: Instant,
 ) -> Result<Executed, ExecError> {
     waits.shards.counts.count(Counter::ExecHolding);
-    let keys = parts.iter().map(|(place, part)| Ok((*place, waits.shards.batch_of_part(*place, part, proto)?.keys)));
-    let keys = keys.collect::<Result<Vec<_>, ExecError>>()?;
+    let keys = waits.shards.locks_of(&parts)?;
     parts.retain(|_, part| !part.commands.is_empty() || !part.conditions.is_empty());
     let (exec_start, is_watching) = (ExecStart::of(&watch), !watch.is_empty());
     // A condition that an expiry can meet must hold before any key is found alive for the last time.

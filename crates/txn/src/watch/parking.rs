@@ -15,13 +15,12 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 use weft_metrics::Counter;
-use weft_redis::resp::{Request, error_reply};
+use weft_redis::resp::Request;
 use weft_routing::slot_map::Mode;
 use weft_settings::threshold::Threshold;
 
 use super::parked::{Parked, Parking};
 use super::{Fate, Watch, Watches, Watching, each};
-use crate::outcome::{ExecError, Executed};
 use crate::policy::Policy;
 
 /// The connections of a watch that may be parked. Dropping this ends them and their tasks.
@@ -64,19 +63,6 @@ impl Watches {
                 Task { recall, result: spawn_local(Rc::clone(self).park(watching, recalled)) }
             };
             away.tasks.set(away.waiting.take().into_iter().map(task).collect());
-        }
-    }
-
-    /// Gives `watch` a connection to each of its shards again. Returns the result of EXEC if the watch is known to be broken.
-    pub async fn recall(&self, watch: &mut Watch) -> Option<Result<Executed, ExecError>> {
-        watch.recall().await;
-        watch.follow(&self.shards.upstreams);
-        match watch.fate {
-            Fate::Unchanged => None,
-            Fate::Changed => Some(Ok(Executed::WatchBroken)),
-            // A nil would report a write for no other reason than load.
-            Fate::Lost if watch.is_in_doubt => Some(Err(ExecError::Rejected(error_reply::WATCH_IN_DOUBT.to_owned()))),
-            Fate::Lost => Some(Ok(self.shards.watch_lost())),
         }
     }
 

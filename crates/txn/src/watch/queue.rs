@@ -114,12 +114,12 @@ impl QueueTurn {
 
 impl Watches {
     /// The hint that an EXEC with `watch` that writes `written` leaves for the session's next one.
-    pub fn contention_hint<'a>(&self, watch: &Watch, written: impl Iterator<Item = (&'a Place, &'a [u8])>) -> ContentionHint {
+    pub(super) fn contention_hint<'a>(&self, watch: &Watch, written: impl Iterator<Item = (&'a Place, &'a [u8])>) -> ContentionHint {
         let mut written: SmallVec<[(&Place, &[u8]); 8]> = written.collect();
         written.sort_unstable();
         let wrote = watch.keys().filter(|key| written.binary_search(key).is_ok());
         let hint = ContentionHint::of_writing(&self.waits.latches, wrote);
-        ContentionHint { had_turn: watch.ticket().is_some_and(QueueTicket::is_turn), ..hint }
+        ContentionHint { had_turn: watch.ticket.as_ref().is_some_and(QueueTicket::is_turn), ..hint }
     }
 
     /// Queues for a turn to watch `keys`. `None` if it need not queue, or has waited for too long.

@@ -1,45 +1,52 @@
-//! Chooses how an EXEC after WATCH begins. The first row that applies is used.
-//!
-//! | an EXEC after WATCH begins | if |
-//! |---|---|
-//! | [`AtOne`](AfterWatch::AtOne) | one participant has everything, and a script can run the commands |
-//! | [`AtOnce`](AfterWatch::AtOnce) | each connection watches one participant, and no anchors are needed |
-//! | [`Holding`](AfterWatch::Holding) | otherwise, and after `AtOnce` has met a lock |
+//! Chooses how an EXEC after WATCH runs.
 
 use weft_settings::ways::Optimization;
 
 use crate::protocol::NAMED_MAX;
 
-/// A way to begin an EXEC after WATCH.
+/// A way to run an EXEC after WATCH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AfterWatch {
-    /// One step on the watching connection.
-    AtOne,
-    /// All participants prepare at once, each under its watch.
-    AtOnce,
-    /// The transaction takes all locks first, and then asks the watches.
-    Holding,
+pub(super) enum WatchWay {
+    /// The commands run as one script on the watching connection.
+    OnePhase,
+    /// All participants prepare in parallel, each on its watching connection.
+    TwoPhase,
+    /// The transaction holds all keys, then checks the watches, and then prepares. That always works, but takes another round trip.
+    LockFirst,
 }
 
-/// The connections that watch a client's keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Watchers {
-    /// There is none: WATCH has failed.
-    None,
-    /// Each watches one participant.
-    Apart,
-    /// One watches several slots of its node.
-    Mixed,
+/// What the choice depends on.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Situation {
+    pub(super) participants: usize,
+    /// A script can run the commands, and a watching connection can carry it.
+    pub(super) fits_script: bool,
+    /// A connection watches several slots of its node.
+    pub(super) shares_connection: bool,
+    /// Some of the shards may not answer.
+    pub(super) has_suspect_shard: bool,
+    /// A watched key, or a field of it, may expire before all participants have prepared.
+    pub(super) may_expire: bool,
+    /// An attempt in the way `TwoPhase` was aborted, and the keys are watched again.
+    pub(super) was_aborted: bool,
 }
 
-impl AfterWatch {
-    /// The way for so many `participants`, whose commands may `fit_script`.
-    pub(crate) fn choose(participants: usize, fit_script: bool, watchers: Watchers) -> Self {
-        match (participants, watchers) {
-            (1, Watchers::Apart) if fit_script => Self::AtOne,
-            // Anchors prepare last, so the watch of an anchor would be left over when another participant refuses.
-            (..=NAMED_MAX, Watchers::Apart | Watchers::None) if Optimization::WatchAtOnce.is_allowed() => Self::AtOnce,
-            _ => Self::Holding,
+impl Situation {
+    /// The first row that matches decides.
+    pub(super) fn way(self) -> WatchWay {
+        match self {
+            Self { participants: 1, fits_script: true, .. } => WatchWay::OnePhase,
+            // Each prepare consumes its watch, so only a hold can wait for a lock.
+            Self { was_aborted: true, .. } => WatchWay::LockFirst,
+            // The prepare of one slot would consume the watches of the others.
+            Self { shares_connection: true, .. } => WatchWay::LockFirst,
+            // Suspect shards prepare first, and anchors last. After a refusal, the watches of the later participants would be left over.
+            Self { has_suspect_shard: true, .. } => WatchWay::LockFirst,
+            Self { participants, .. } if participants > NAMED_MAX => WatchWay::LockFirst,
+            // A watch covers its keys until its own prepare, but they must outlive all the others.
+            Self { participants: 2.., may_expire: true, .. } => WatchWay::LockFirst,
+            _ if Optimization::WatchAtOnce.is_allowed() => WatchWay::TwoPhase,
+            _ => WatchWay::LockFirst,
         }
     }
 }
@@ -50,17 +57,20 @@ mod tests {
 
     #[test]
     fn an_exec_after_watch_holds_its_keys_unless_each_watch_guards_one_prepare() {
+        let at = |participants| Situation { participants, fits_script: true, ..Situation::default() };
         let cases = [
-            (1, true, Watchers::Apart, AfterWatch::AtOne),
-            (1, false, Watchers::Apart, AfterWatch::AtOnce),
-            (1, true, Watchers::None, AfterWatch::AtOnce),
-            (2, true, Watchers::Apart, AfterWatch::AtOnce),
-            (NAMED_MAX, true, Watchers::Apart, AfterWatch::AtOnce),
-            (NAMED_MAX + 1, true, Watchers::Apart, AfterWatch::Holding),
-            (2, true, Watchers::Mixed, AfterWatch::Holding),
+            (at(1), WatchWay::OnePhase),
+            (Situation { fits_script: false, may_expire: true, ..at(1) }, WatchWay::TwoPhase),
+            (at(2), WatchWay::TwoPhase),
+            (at(NAMED_MAX), WatchWay::TwoPhase),
+            (at(NAMED_MAX + 1), WatchWay::LockFirst),
+            (Situation { shares_connection: true, ..at(2) }, WatchWay::LockFirst),
+            (Situation { has_suspect_shard: true, ..at(2) }, WatchWay::LockFirst),
+            (Situation { may_expire: true, ..at(2) }, WatchWay::LockFirst),
+            (Situation { was_aborted: true, ..at(2) }, WatchWay::LockFirst),
         ];
-        for (participants, fit_script, watchers, way) in cases {
-            assert_eq!(AfterWatch::choose(participants, fit_script, watchers), way, "{participants} {fit_script} {watchers:?}");
+        for (situation, way) in cases {
+            assert_eq!(situation.way(), way, "{situation:?}");
         }
     }
 }

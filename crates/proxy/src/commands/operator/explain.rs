@@ -110,7 +110,9 @@ fn round_trips(executor: &Executor, plan: &Plan, participants: usize) -> Option<
             2 + i64::from(has_group) + LOCKED_READ + commit(participants)
         }
         Plan::Sort(Way::OneShard, _) | Plan::Watch(_) | Plan::AnyShard(_) | Plan::Malformed(_) => 1,
-        Plan::Sort(..) | Plan::Blocking(_) | Plan::AllShards(_) | Plan::Proxy(_) | Plan::Hello(_) | Plan::Reply(_) => return None,
+        Plan::Sort(..) | Plan::Blocking(_) | Plan::AllShards(_) | Plan::Proxy(_) | Plan::Exec(_) | Plan::Hello(_) | Plan::Reply(_) => {
+            return None;
+        }
     })
 }
 

@@ -18,8 +18,9 @@ use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply
 use weft_routing::plan::{Placed, Way};
 use weft_routing::route::{Place, Reach, Routed};
 use weft_scripts::Search;
+use weft_txn::hold::Hold;
 use weft_txn::watch::expiry::without_revivals;
-use weft_txn::{ExecError, Executed, KEYS_PER_CONNECTION, combine_writes};
+use weft_txn::{ExecError, Executed, KEYS_PER_CONNECTION, combine_writes, single};
 
 use crate::execute::Services;
 use crate::paused::{self, or_detour};
@@ -37,8 +38,8 @@ impl Services {
         let Placed { spec, ref request, ref keys, .. } = *command;
         let commands = divide(spec, request, keys).ok_or_else(|| ExecError::Rejected(error_reply::SYNTAX.to_owned()))?;
         let replies = match way {
-            Way::Split if spec.is_write() => delivered(self.engine.scatter_each(commands, proto).await)?,
-            Way::Split => self.engine.scatter(commands, proto).await?,
+            Way::Split if spec.is_write() => delivered(single::scatter_each(&self.engine.waits, commands, proto).await)?,
+            Way::Split => single::scatter(&self.engine.waits, commands, proto).await?,
             Way::Snapshot => {
                 let detour = async || {
                     (keys.len() <= paused::KEYS_MAX).then_some(())?;
@@ -67,7 +68,7 @@ impl Services {
             let (part, first) = (commands.into_iter().next().ok_or(ExecError::Unreachable)?, first_of(keys) as usize);
             let word = |at| if (first..first + keys.len()).contains(&at) { part.request.arg(first) } else { request.arg(at) };
             let request = Request::new(&Vec::from_iter((0..request.argc()).map(word)));
-            return self.engine.single(Routed { request, ..part }, proto, false).await;
+            return single::command(&self.engine.waits, Routed { request, ..part }, proto, false).await;
         };
         let streams = || keys.iter().map(|(key, place)| (*place, request.arg(key.index as usize)));
         let lives = streams().map(|(place, key)| look(&[b"PTTL", key], place));
@@ -76,7 +77,9 @@ impl Services {
         let looks: Vec<Routed> = lives.chain(groups).collect::<Result<_, _>>()?;
         let is_soon = |left: &Bytes| matches!(Value::parse(left), Ok(Value::Integer(left)) if soon.contains(&left));
         while start.elapsed() < self.config.transactions.lock_wait_timeout {
-            let hold = self.engine.hold_keys(keys.iter().map(|(key, place)| (*place, request.arg_bytes(key.index as usize), true))).await?;
+            let hold =
+                Hold::of_keys(&self.engine.waits, keys.iter().map(|(key, place)| (*place, request.arg_bytes(key.index as usize), true)))
+                    .await?;
             let Some(mut found) = hold.read(&looks).await? else { continue };
             let expiring = Vec::from_iter(streams().zip(&found).filter(|(_, left)| is_soon(left)).map(|(stream, _)| stream));
             let Some(revivals) = self.engine.watches.revivals_of(expiring.iter().copied()).await? else { continue };

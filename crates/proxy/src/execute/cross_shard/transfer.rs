@@ -9,7 +9,8 @@ use weft_redis::command::{self, KeyRef, Keys};
 use weft_redis::resp::{Proto, Request, Value, error_reply};
 use weft_routing::plan::Placed;
 use weft_routing::route::{Place, Reach, Routed};
-use weft_txn::{ExecError, Executed};
+use weft_txn::hold::Hold;
+use weft_txn::{ExecError, Executed, single};
 
 use crate::execute::Services;
 
@@ -39,11 +40,11 @@ impl Services {
     async fn try_transfer(&self, transfer: &Transfer, proto: Proto) -> Result<Option<Bytes>, ExecError> {
         let Transfer { source, destination, .. } = transfer;
         // Most tries of blocked clients find nothing, and need no lock for that.
-        let element = self.engine.single(command(source, &[b"LINDEX", &source.1, transfer.index()])?, proto, true).await?;
+        let element = single::command(&self.engine.waits, command(source, &[b"LINDEX", &source.1, transfer.index()])?, proto, true).await?;
         if !element.starts_with(b"$") || element.starts_with(b"$-") {
             return Ok(Some(element));
         }
-        let hold = self.engine.hold_keys([source, destination].map(|(place, key)| (*place, key.clone(), true))).await?;
+        let hold = Hold::of_keys(&self.engine.waits, [source, destination].map(|(place, key)| (*place, key.clone(), true))).await?;
         let looks = [command(source, &[b"LINDEX", &source.1, transfer.index()])?, command(destination, &[b"TYPE", &destination.1])?];
         let Some(looks) = hold.read(&looks).await? else { return Ok(None) };
         let [element, kind] = &looks[..] else { return Err(ExecError::Unreachable) };

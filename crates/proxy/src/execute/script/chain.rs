@@ -1,10 +1,10 @@
-//! Sends scripts, and the commands between them, as a [chain](weft_txn::chain). Brings a script to a shard that lacks it.
+//! Sends scripts, and the commands between them, as a [chain]. Brings a script to a shard that lacks it.
 
 use std::time::Instant;
 
 use bytes::Bytes;
 use weft_redis::resp::error_reply;
-use weft_txn::chain::{ChainKind, ChainTerms, Form, Link, LinkResult, held};
+use weft_txn::chain::{self, ChainKind, ChainTerms, Form, Link, LinkResult, held};
 use weft_txn::{ExecError, TxnId};
 
 use super::call::{Outcome, ScriptCall, Strayed};
@@ -113,7 +113,7 @@ impl Executor {
         let terms = ChainTerms { kind, proto: self.proto, form, needs_own_conn };
         let _running = chain.iter().find_map(Chained::call).map(|call| call.begin_running(running));
         let sent = Instant::now();
-        let mut all = services.engine.run_chain(&links, terms).await?;
+        let mut all = chain::advance(&services.engine.waits, &links, terms).await?;
         if all.is_empty() {
             let needed = if kind == ChainKind::Transaction { chain } else { &chain[..1] };
             let mut recalled = Vec::new();
@@ -123,7 +123,7 @@ impl Executor {
                 }
                 recalled.push(&call.script.digest);
             }
-            all = Box::pin(services.engine.run_chain(&links, ChainTerms { form: Form::Reload, ..terms })).await?;
+            all = Box::pin(chain::advance(&services.engine.waits, &links, ChainTerms { form: Form::Reload, ..terms })).await?;
         }
         if all.is_empty() {
             return Err(ExecError::OutcomeUnknown);

@@ -15,17 +15,15 @@ use futures::future::join_all;
 use weft_metrics::Counter;
 use weft_redis::command::{CommandSpec, Handling};
 use weft_redis::resp::{Proto, Request};
-use weft_routing::plan::{Plan, Way};
-use weft_routing::route::{self, Reach, Routed};
+use weft_routing::route::{Reach, Routed};
 use weft_txn::chain::{ChainKind, Form, Link};
-use weft_txn::watch::Watch;
-use weft_txn::{Condition, ExecError, Executed, part};
+use weft_txn::{ExecError, Executed, part};
 
 use super::call::{Outcome, Run, Script, ScriptCall};
 use super::chain::Chained;
 use super::{as_unknown, is_found};
 use crate::clients::pause;
-use crate::execute::{Executor, Preconditions};
+use crate::execute::{Exec, Executor};
 use crate::scripts::{is_by_text, is_loaded_by};
 
 /// A command of the transaction.
@@ -59,26 +57,25 @@ impl Member {
 }
 
 impl Executor {
-    /// Runs a transaction whose `plans` each have one participant, or parts.
-    pub(crate) async fn exec_with_scripts(&self, mut plans: &[&Plan], preconditions: &mut Preconditions) -> Result<Executed, ExecError> {
+    /// Runs a transaction whose plans each have one participant, or parts.
+    pub(crate) async fn exec_with_scripts(&self, exec: &mut Exec<'_>) -> Result<Executed, ExecError> {
+        let mut plans = exec.work.plans;
         let services = &self.services;
         let mut members = Vec::new();
         for command in plans.iter().flat_map(|plan| plan.commands()) {
             members.push(self.member(command).await?);
         }
         if members.iter().filter_map(Member::call).any(|call| self.may_stray(call)) {
-            let is_watching = preconditions.watch.is_some();
-            match Box::pin(self.exec_on_copies(plans, preconditions)).await {
+            let is_watching = exec.watch.is_some();
+            match Box::pin(self.exec_on_copies(exec)).await {
                 // Nothing was applied: the values are too large, or the shards refuse locks. Running the commands where the keys are may
                 // work, unless the computation has used the watch up.
-                Err(ExecError::Rejected(_)) if preconditions.watch.is_some() == is_watching => {}
+                Err(ExecError::Rejected(_)) if exec.watch.is_some() == is_watching => {}
                 executed => return executed,
             }
         }
         let begun = Instant::now();
-        let conditions = std::mem::take(&mut preconditions.conditions);
-        let watch = preconditions.watch.take();
-        match services.blocking.writing(&mut plans, async |_| self.exec_members(&mut members, conditions, watch).await).await? {
+        match services.blocking.writing(&mut plans, async |_| self.exec_members(&mut members, exec).await).await? {
             Executed::Replies(replies) => Ok(Executed::Replies(self.read_members(&members, &replies, begun).await?)),
             Executed::WatchBroken => Ok(Executed::WatchBroken),
         }
@@ -106,9 +103,9 @@ impl Executor {
     }
 
     /// Runs `members` where their keys are. The replies are those of the shards.
-    async fn exec_members(&self, members: &mut [Member], conditions: Vec<Condition>, watch: Option<Watch>) -> Result<Executed, ExecError> {
+    async fn exec_members(&self, members: &mut [Member], exec: &mut Exec<'_>) -> Result<Executed, ExecError> {
         let services = &self.services;
-        let is_unconditional = watch.is_none() && conditions.is_empty();
+        let is_unconditional = exec.is_unconditional();
         if is_unconditional && self.noloop_client.is_some() {
             let commands = with_texts(members);
             if let Some(echo) = self.echo(&commands)
@@ -136,19 +133,8 @@ impl Executor {
             }
         }
         self.drop_flushed(members).await;
-        let commands = with_texts(members);
-        let exec = async {
-            match watch {
-                Some(watch) => Box::pin(services.engine.exec_watching(commands, conditions, watch, self.proto)).await,
-                None => {
-                    // The sandbox may have added a command that writes, so the way follows from what the shards get.
-                    let places = commands.iter().map(|command| &command.place).chain(conditions.iter().map(|condition| &condition.place));
-                    let way = Way::atomic(route::are_several(places), commands.iter().any(Routed::writes));
-                    Box::pin(services.engine.exec_if(way, commands, conditions, self.proto)).await
-                }
-            }
-        };
-        let (executed, unshared) = tokio::join!(exec, services.scripts.find_unshared(requests(members)));
+        let execute = Box::pin(services.engine.execute(exec.take_transaction(with_texts(members)), self.proto));
+        let (executed, unshared) = tokio::join!(execute, services.scripts.find_unshared(requests(members)));
         if matches!(executed, Ok(Executed::Replies(_))) {
             services.scripts.share_again(unshared).await;
         }

@@ -26,7 +26,7 @@ use weft_routing::route::Routed;
 use weft_settings::threshold::Threshold;
 use weft_txn::hold::Hold;
 use weft_txn::part::Parts;
-use weft_txn::{ExecError, Executed, Unmet, condition, lock_time, part};
+use weft_txn::{ExecError, Executed, Unmet, condition, lock_time, part, single};
 
 use self::layout::{Layout, Reads, ShardChains};
 use self::results::{Portion, Results};
@@ -233,7 +233,7 @@ impl Group<'_> {
             sets.push(self.parts(&Vec::from_iter(&self.layout.staged)));
         }
         self.find_popular_keys();
-        let Some(holds) = services.engine.hold_each(&sets).await else {
+        let Some(holds) = Hold::of_each(&services.engine.waits, &sets).await else {
             // Other tasks release the locks that the group has taken. They run first, or the next round would meet those locks.
             yield_now().await;
             return None;
@@ -255,8 +255,9 @@ impl Group<'_> {
             return;
         }
         let map = services.upstreams.map();
-        let ask =
-            |command: &Routed| (Vec::from_iter(command.key_names().map(|name| key_id(&map, name))), services.engine.is_locked(command));
+        let ask = |command: &Routed| {
+            (Vec::from_iter(command.key_names().map(|name| key_id(&map, name))), single::is_locked(&services.engine.waits, command))
+        };
         let asked = Vec::from_iter(self.jobs.iter().flat_map(|job| job.commands()).map(ask));
         // The group must not keep its locks for the answer of a silent shard.
         spawn_local(async move {

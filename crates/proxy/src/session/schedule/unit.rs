@@ -12,7 +12,7 @@ use weft_metrics::Counter;
 use weft_redis::command::returns_data;
 use weft_shards::upstream::reply_room::{self, ReplyRoom as _};
 use weft_txn::chain::{self, ChainKind, Form};
-use weft_txn::{ExecError, Executed};
+use weft_txn::{ExecError, Executed, single};
 
 use super::job::{Job, Stage};
 use super::profile::UnitKind;
@@ -20,7 +20,7 @@ use super::share::{READ_BYTES_MAX, Share};
 use crate::clients::budget::Claim;
 use crate::errors;
 use crate::execute::script::chain::{Chained, Ran};
-use crate::execute::{Executor, Preconditions, Work};
+use crate::execute::{Exec, Executor, Work};
 use crate::paused::or_detour;
 
 /// Jobs of one client in their order, while they run.
@@ -92,7 +92,11 @@ impl<'a> Unit<'a> {
     pub(super) async fn try_once(&self) {
         let Executor { services, proto, .. } = self.executor;
         let commands = Vec::from_iter(self.jobs.iter().flat_map(|job| job.unconditional_commands()).cloned());
-        match services.blocking.writing(&mut { self.jobs }, async |_| Box::pin(services.engine.try_batch(&commands, *proto)).await).await {
+        match services
+            .blocking
+            .writing(&mut { self.jobs }, async |_| Box::pin(single::try_batch(&services.engine.waits, &commands, *proto)).await)
+            .await
+        {
             Ok(replies) if self.may_hide_refusal(&replies) => mark_exclusive(self.jobs),
             Ok(replies) => {
                 let mut replies = replies.into_iter();
@@ -117,7 +121,8 @@ impl<'a> Unit<'a> {
         let chained = self.links();
         let links = Vec::from_iter(chained.iter().map(Chained::link));
         let mut sent = &self.jobs[..links.len()];
-        match services.blocking.writing(&mut sent, async |_| Box::pin(services.engine.try_chain(&links, *proto)).await).await {
+        match services.blocking.writing(&mut sent, async |_| Box::pin(chain::try_once(&services.engine.waits, &links, *proto)).await).await
+        {
             Ok(results) => {
                 for (job, result) in sent.iter().zip(results) {
                     job.conclude(result.map_err(ExecError::Unmet), services);
@@ -153,13 +158,15 @@ impl<'a> Unit<'a> {
     async fn execute(&self) -> Result<Vec<Bytes>, ExecError> {
         let plans = Vec::from_iter(self.jobs.iter().flat_map(|job| &job.plans));
         let work = Work { way: self.jobs[0].way, plans: &plans, is_scheduled: true };
-        let has_exec = self.jobs.iter().any(|job| job.is_exec);
-        let conditions = self.jobs.iter().flat_map(|job| &job.conditions).cloned().collect();
-        let mut preconditions = Preconditions { conditions, watch: None };
-        // With the allocation first, the large future is built in place.
-        let run = Box::write(Box::new_uninit(), self.executor.run(work, has_exec.then_some(&mut preconditions)));
+        // With the allocation first, the large futures are built in place.
+        let executed = if self.jobs.iter().any(|job| job.is_exec) {
+            let conditions = self.jobs.iter().flat_map(|job| &job.conditions).cloned().collect();
+            Box::into_pin(Box::write(Box::new_uninit(), self.executor.exec(&mut Exec { work, conditions, watch: None }))).await?
+        } else {
+            Box::into_pin(Box::write(Box::new_uninit(), self.executor.run(work))).await?
+        };
         // Nothing is watched, so there are always replies.
-        let Executed::Replies(replies) = Box::into_pin(run).await? else { return Err(ExecError::LockWait) };
+        let Executed::Replies(replies) = executed else { return Err(ExecError::LockWait) };
         // The engine has counted one transaction.
         for counter in self.jobs.iter().filter_map(|job| counter(job)).skip(1) {
             self.executor.services.counts.count(counter);

@@ -17,11 +17,10 @@ use bytes::Bytes;
 use tokio::time::timeout;
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request, elements};
-use weft_routing::plan::Way;
 use weft_routing::route::{self, Place, Route, Routed};
 use weft_settings::threshold::Threshold;
 use weft_shards::upstream::call;
-use weft_txn::{ExecError, Executed};
+use weft_txn::{ExecError, Executed, Transaction, single};
 
 use super::{Kind, State, Tracker};
 
@@ -71,8 +70,8 @@ impl Tracker {
         all.extend_from_slice(commands);
         all.push(question.clone());
         let executed = match is_exec {
-            true => Box::pin(self.engine.exec(Way::OneShard, all, proto)).await,
-            false => Box::pin(self.engine.batch(&all, proto)).await.map(Executed::Replies),
+            true => Box::pin(self.engine.execute(Transaction::of(all), proto)).await,
+            false => Box::pin(single::batch(&self.engine.waits, &all, proto)).await.map(Executed::Replies),
         };
         let replies = match executed {
             Ok(Executed::Replies(replies)) => replies,

@@ -7,25 +7,45 @@
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use weft_metrics::Counter;
 use weft_redis::resp::{Proto, Request};
 use weft_routing::route::Place;
 
 use crate::one_phase::refused;
 use crate::outcome::{ExecError, Executed};
 use crate::protocol::guarded::{self, Answer};
+use crate::protocol::part::Parts;
 use crate::protocol::protect::After;
 use crate::protocol::renewal::Renewal;
 use crate::protocol::watch::{Conditional, Fate, Safeguard};
 use crate::protocol::{Batch, Command, Refusal, Refused};
 use crate::shards::target::Attempt;
+use crate::single;
 use crate::wait::{Poll, Stake, Waits};
+use crate::watch::Watch;
 use crate::watch::connection::Watching;
 use crate::watch::exec_start::ExecStart;
 use crate::watch::protection::Protection;
 
+/// Carries out EXEC as one step at the only participant of `parts`.
+pub(super) async fn exec(waits: &Waits, parts: &Parts, mut watch: Watch, proto: Proto) -> Result<Executed, ExecError> {
+    let shards = &waits.shards;
+    shards.counts.count(Counter::ExecAtOne);
+    let exec_start = ExecStart::of(&watch);
+    let only = parts.first_key_value().and_then(|(place, part)| Some((place, part, watch.take_apart(*place)?)));
+    let Some((place, part, watching)) = only else { unreachable!("the only participant has the watched keys") };
+    let batch = shards.batch_of_part(*place, part, proto)?;
+    let node = part.commands.iter().any(|(_, command)| command.writes()).then(|| shards.upstreams.primary(place.shard)).flatten();
+    if node.is_some() {
+        shards.refuse_unconfirmable(std::iter::once(place)).await?;
+    }
+    let executed = watching.exec(waits, &batch, proto, &exec_start, &watch.expiring).await;
+    single::counted(waits, single::confirmed(waits, executed, node, &batch.participant).await)
+}
+
 impl Watching {
     /// Carries out `batch`, which has every watched key, if none of them has changed.
-    pub(crate) async fn exec(
+    async fn exec(
         mut self,
         waits: &Waits,
         batch: &Batch,

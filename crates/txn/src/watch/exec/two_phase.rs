@@ -7,11 +7,11 @@
 //! - A participant that refuses to prepare gives the transaction [shared locks](Renewal) on the watched keys in the same step.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
+use weft_metrics::Counter;
 use weft_redis::resp::Proto;
 
 use crate::coordinator;
@@ -21,38 +21,27 @@ use crate::protocol::path::Redirect;
 use crate::protocol::renewal::Renewal;
 use crate::protocol::watch::{Conditional, Fate};
 use crate::protocol::{Terms, TxnId};
-use crate::shards::health::Need;
 use crate::step::{ParticipantDriver, Role};
-use crate::wait::Waits;
+use crate::wait::{Admission, Waits};
 use crate::watch::Watch;
 use crate::watch::connection::Watching;
 use crate::watch::exec_start::ExecStart;
 use crate::watch::prepare::{LentWatch, ReturnedWatch, SharedLocks};
 use crate::watch::protection::Protection;
 
-/// Carries out `parts` if no key of `watch` has changed. `None`: it must hold its keys first, and `watch` is as it was before.
-///
-/// # Errors
-/// See [`ExecError`].
-pub(super) async fn exec(waits: &Rc<Waits>, parts: &Parts, watch: &mut Watch, proto: Proto) -> Result<Option<Executed>, ExecError> {
-    waits.shards.refuse_unfit(parts.keys(), || parts.values().any(|part| part.writes()))?;
-    let mut deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
-    let turn = waits.turn(parts.keys(), Need::Votes, &waits.latches.wanted(parts), parts, &mut deadline).await?.into();
-    // Only a hold can lock at a shard in doubt first.
-    if waits.shards.doubted(parts.keys()).is_some() {
-        return Ok(None);
-    }
-    let (mut terms, exec_start) = (waits.shards.terms_of(parts, proto), ExecStart::of(watch));
-    // A watch vouches for its keys at one prepare, and they must outlive all the others.
-    if watch.may_lose_fields && parts.len() > 1 {
-        return Ok(None);
-    }
-    if let Some(left) = watch.time_left().filter(|_| parts.len() > 1) {
-        let deadline = waits.shards.deadline();
-        if left < Duration::from_millis(deadline.life_ms) {
-            return Ok(None);
-        }
-        terms.deadline = Some(deadline);
+/// Makes one attempt at `parts`. `None`: it was aborted although no key has changed, and `watch` is as it was before.
+pub(super) async fn exec(
+    waits: &Rc<Waits>,
+    parts: &Parts,
+    watch: &mut Watch,
+    proto: Proto,
+    latches: Option<Admission>,
+) -> Result<Option<Executed>, ExecError> {
+    waits.shards.counts.count(Counter::ExecAtOnce);
+    let exec_start = ExecStart::of(watch);
+    let mut terms = waits.shards.terms_of(parts, proto);
+    if parts.len() > 1 && watch.time_left().is_some() {
+        terms.deadline = Some(waits.shards.deadline());
     }
     let (mut members, mut renewals) = (Vec::with_capacity(parts.len()), Vec::new());
     for (place, part) in parts {
@@ -68,7 +57,7 @@ pub(super) async fn exec(waits: &Rc<Waits>, parts: &Parts, watch: &mut Watch, pr
         members.push(ParticipantDriver::new(batch, role, parts.len(), waits.shards.abilities()));
     }
     assert!(watch.is_empty(), "a prepare vouches for each watching connection");
-    let executed = coordinator::exec_once(waits, terms.clone(), parts, members, &mut Some(turn)).await;
+    let executed = coordinator::exec_once(waits, terms.clone(), parts, members, &mut { latches }).await;
     match executed {
         Ok(None) | Err(ExecError::Late) => {}
         // Every participant has prepared, so none shares anything.
