@@ -71,6 +71,10 @@ struct Spec {
     lone_locks: bool,
     /// Whether transactions after the first prepare in order, and wait for locks.
     ordered: bool,
+    /// Whether one request has all of these prepares.
+    bundled: bool,
+    /// Whether the first participant prepares before the others, and clients may lose their patience.
+    suspect: bool,
     /// How many participants are anchors. With 0, each record names all participants.
     anchors: usize,
     /// Whether resolvers use only the record that they met first. This shows that any one record is enough for the verdict.
@@ -143,6 +147,8 @@ const SMALL: Spec = Spec {
     evicts: false,
     lone_locks: false,
     ordered: false,
+    bundled: false,
+    suspect: false,
     anchors: 0,
     first_record_only: false,
     native: false,
@@ -172,7 +178,7 @@ impl Model for Spec {
     fn next_state(&self, world: &World, act: Act) -> Option<World> {
         let mut next = world.clone();
         next.perform(self, act);
-        Some(next.in_order(!self.ordered && self.anchors == 0))
+        Some(next.in_order(!self.ordered && !self.suspect && self.anchors == 0))
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
@@ -256,6 +262,12 @@ fn two_resolvers_at_three_participants() {
 #[test]
 fn two_transactions_at_three_participants() {
     must_hold(Spec { participants: 3, transactions: 2, resolvers: 1, losses: 0, ..SMALL });
+}
+
+#[test]
+fn a_suspect_participant_prepares_first_and_ordered_prepares_share_a_request() {
+    must_hold(Spec { participants: 3, suspect: true, ..SMALL });
+    must_hold(Spec { transactions: 2, ordered: true, bundled: true, ..SMALL });
 }
 
 /// A resolver needs only records that name themselves and the anchors, whichever participant it begins at.

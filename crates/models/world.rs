@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::shard::{Cell, Link, Shard};
 use super::{Mutant, Spec};
 use weft_txn::protocol::fence::{Record, Staged};
-use weft_txn::protocol::{KeyLock, LockMode, Participant, State, Step, TxnId, prepare, reapply};
-use weft_txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Resolver};
+use weft_txn::protocol::{KeyLock, LockMode, Participant, State, Step, TxnId, prepare};
+use weft_txn::state::{Action, Actions, Coordinator, Event, Order, Outcome, Resolver, Sequence};
 
 /// The state of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -48,6 +48,15 @@ pub(super) struct Sent {
     pub(super) to: usize,
     pub(super) at: usize,
     pub(super) step: Step,
+    /// So many further participants are prepared in order by the same request.
+    pub(super) more: usize,
+}
+
+impl Sent {
+    /// The same request without its first participant.
+    fn rest(self) -> Option<Self> {
+        Some(Self { to: self.to + 1, at: self.at + 1, more: self.more.checked_sub(1)?, ..self })
+    }
 }
 
 /// A step that may be executed at any time, or never. Its sender does not hear of it.
@@ -79,6 +88,10 @@ pub(super) enum Act {
     Deliver(Sent),
     /// The sender gives up.
     GiveUp(Sent),
+    /// The client has waited long enough.
+    LosePatience(usize),
+    /// The driver drops a prepare that the coordinator does not want any more.
+    Skip(Sent),
     /// A step whose sender has given up is executed.
     Straggle(Orphan),
     /// A participant gives a transaction its lock, before anything is prepared.
@@ -146,8 +159,13 @@ impl World {
     fn begin(&mut self, spec: &Spec, transaction: usize) {
         let order = if spec.ordered && transaction > 0 { Order::Ordered } else { Order::Parallel };
         let all_at_once = spec.anchors == 0 || spec.mutant == Some(Mutant::AnchorsFirst);
-        let anchors: Vec<bool> = (0..spec.participants).map(|at| !all_at_once && spec.is_anchor(at)).collect();
-        let (coordinator, actions) = Coordinator::anchored(tid(transaction), &anchors, order);
+        let sequence = (0..spec.participants).map(|at| match order {
+            _ if !all_at_once && spec.is_anchor(at) => Sequence::Last,
+            Order::Parallel if spec.suspect && at == 0 => Sequence::First,
+            Order::Ordered if spec.bundled && at > 0 => Sequence::WithPrevious,
+            _ => Sequence::Usual,
+        });
+        let (coordinator, actions) = Coordinator::in_sequence(tid(transaction), sequence, order);
         self.coordinators[transaction] = Some(coordinator);
         self.act(spec, From::Coordinator, transaction, actions);
     }
@@ -156,6 +174,11 @@ impl World {
         acts.extend(self.sent.iter().copied().map(Act::Deliver));
         if self.losses < spec.losses {
             acts.extend(self.sent.iter().copied().map(Act::GiveUp));
+        }
+        if spec.suspect {
+            acts.extend((0..spec.transactions).map(Act::LosePatience));
+            let is_unwanted = |sent: &&Sent| self.coordinators[sent.transaction].as_ref().is_some_and(|machine| !machine.wants_prepares());
+            acts.extend(self.sent.iter().filter(|sent| sent.step == Step::Prepare).filter(is_unwanted).copied().map(Act::Skip));
         }
         if self.failovers < spec.failovers {
             (0..spec.participants).for_each(|at| self.possible_with_replica(spec, at, acts));
@@ -247,6 +270,12 @@ impl World {
                 if spec.mutant == Some(Mutant::ReapplyAfterLostCommit) && sent.from == From::Coordinator {
                     self.hear(spec, sent, Event::FailedOver(sent.at));
                 }
+                sent.rest().into_iter().for_each(|rest| self.perform(spec, Act::GiveUp(rest)));
+            }
+            Act::LosePatience(transaction) => self.coordinator_hears(spec, transaction, Event::Impatient),
+            Act::Skip(sent) => {
+                self.sent.remove(&sent);
+                self.hear(spec, sent, Event::Skipped(sent.at));
             }
             Act::Straggle(orphan) => {
                 let left = self.orphans.remove(&orphan).unwrap_or_default() - 1;
@@ -254,7 +283,7 @@ impl World {
                     self.orphans.insert(orphan, left);
                 }
                 let Orphan { transaction, to, step } = orphan;
-                self.execute(spec, Sent { from: From::Coordinator, transaction, to, at: to, step });
+                self.execute(spec, Sent { from: From::Coordinator, transaction, to, at: to, step, more: 0 });
             }
             Act::Hold(transaction, at) => {
                 self.holding.remove(&(transaction, at));
@@ -325,11 +354,12 @@ impl World {
                 return self.hear(spec, sent, Event::Lost(sent.at, sent.step));
             }
         }
-        if let Event::Reapply(_, reapply::Answer::Found(State::Prepared)) = event {
-            // txn/step.rs: the batch has to run natively, so commit follows.
-            self.sent.insert(Sent { step: Step::Commit, ..sent });
+        let has_prepared = matches!(event, Event::Prepare(_, prepare::Answer::Found(State::Prepared)));
+        self.hear(spec, sent, event);
+        if has_prepared {
+            self.sent.extend(sent.rest());
         } else {
-            self.hear(spec, sent, event);
+            (1..=sent.more).for_each(|later| self.hear(spec, sent, Event::Skipped(sent.at + later)));
         }
     }
 
@@ -392,8 +422,11 @@ impl World {
                         From::Coordinator => at,
                         From::Resolver(index) => place(self.resolvers[index].as_ref().unwrap().participant(at)),
                     };
-                    let sent = Sent { from, transaction, to, at, step };
+                    let sent = Sent { from, transaction, to, at, step, more: 0 };
                     assert!(self.sent.insert(sent), "{sent:?} was sent already");
+                }
+                Action::PrepareInOrder(run) => {
+                    self.sent.insert(Sent { from, transaction, to: run.start, at: run.start, step: Step::Prepare, more: run.len() - 1 });
                 }
                 Action::Wait(at, _) => assert!(self.waiting.insert((transaction, at))),
                 Action::Tell(outcome) => {
@@ -402,7 +435,7 @@ impl World {
                         self.releasing.extend((0..spec.participants).map(|at| (transaction, at)));
                     }
                     self.told[transaction] = match outcome {
-                        Outcome::Committed(_) => Told::Committed,
+                        Outcome::Committed(_) | Outcome::Unconfirmed(_) => Told::Committed,
                         Outcome::Aborted(_) => Told::Aborted,
                         Outcome::Pending | Outcome::Torn { .. } | Outcome::Unknown => Told::Unknown,
                     };

@@ -87,7 +87,9 @@ impl World {
                 for action in &actions {
                     match action {
                         Action::Tell(outcome) => self.tell(scenario, sent.transaction, outcome.clone()),
-                        Action::Torn(_) | Action::Repair(_) | Action::Wait(..) => panic!("nothing was lost: {action:?}"),
+                        Action::Torn(_) | Action::Repair(_) | Action::Wait(..) | Action::PrepareInOrder(_) => {
+                            panic!("nothing was lost: {action:?}")
+                        }
                         Action::Done => self.renew_no_more(scenario, sent.transaction),
                         Action::Send(..) | Action::Resend(..) | Action::Forget => {}
                     }
@@ -190,7 +192,7 @@ impl World {
                 self.complete(entry(transaction), read);
             }
             Outcome::Aborted(_) => self.history.void(entry(transaction)),
-            Outcome::Torn { .. } | Outcome::Unknown => panic!("nothing was in doubt"),
+            Outcome::Torn { .. } | Outcome::Unknown | Outcome::Unconfirmed(_) => panic!("nothing was in doubt"),
         }
         self.clients[client].unwatch();
         self.next(scenario, client);

@@ -27,9 +27,9 @@ use crate::protocol::condition::Deadline;
 use crate::protocol::part::{Part, Parts};
 use crate::protocol::{Batch, Locked, Refused, State, Step, Terms, TxnId, Unmet, condition, participants_text};
 use crate::shards::target::Attempt;
-use crate::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason};
+use crate::state::{Action, Actions, Coordinator, Event, Order, Outcome, Reason, Sequence};
 use crate::step::bundle::{self, StepResult};
-use crate::step::{ParticipantDriver, STEPS_AT_ONCE, unreachable};
+use crate::step::{ParticipantDriver, STEPS_AT_ONCE};
 use crate::wait::lock_time::part_of_command;
 use crate::wait::{Admission, GiveUp, Poll, Stake, Wait, Waits};
 
@@ -111,10 +111,10 @@ impl Started {
             }
         };
         // The task ends without an answer only when the worker stops, or its shards are left.
-        let told = told.unwrap_or(ClientOutcome { outcome: Outcome::Unknown, confirmed: false, stuck: None, unchecked: Vec::new() });
+        let told = told.unwrap_or(ClientOutcome { outcome: Outcome::Unknown, stuck: None, unchecked: Vec::new() });
         waits.shards.counts.count(counter(&told.outcome));
         let reason = match told.outcome {
-            Outcome::Committed(_) if !told.confirmed => return Err(ExecError::Unconfirmed),
+            Outcome::Unconfirmed(_) => return Err(ExecError::Unconfirmed),
             Outcome::Committed(replies) => return replies_of(parts, replies).map(Attempted::Executed),
             Outcome::Pending => return Err(ExecError::TxnPending),
             Outcome::Unknown => return Err(ExecError::TxnUnknown),
@@ -161,7 +161,7 @@ async fn first_unmet(waits: &Waits, parts: &Parts, unchecked: &[bool], found: Un
 
 /// The replies in `outcome`, if all are integers.
 fn integers_of(outcome: &Outcome) -> Option<SmallVec<[i64; 8]>> {
-    let Outcome::Committed(replies) = outcome else { return None };
+    let (Outcome::Committed(replies) | Outcome::Unconfirmed(replies)) = outcome else { return None };
     let mut integers = SmallVec::new();
     for of_participant in replies.iter().flatten() {
         for reply in of_participant {
@@ -174,7 +174,7 @@ fn integers_of(outcome: &Outcome) -> Option<SmallVec<[i64; 8]>> {
 /// The counter for an attempt's outcome.
 fn counter(outcome: &Outcome) -> Counter {
     match outcome {
-        Outcome::Committed(_) => Counter::TwoPhaseCommitted,
+        Outcome::Committed(_) | Outcome::Unconfirmed(_) => Counter::TwoPhaseCommitted,
         Outcome::Pending => Counter::TwoPhasePending,
         Outcome::Unknown | Outcome::Torn { .. } => Counter::TwoPhaseUnknown,
         Outcome::Aborted(Reason::Locked(_)) => Counter::TwoPhaseLocked,
@@ -189,8 +189,6 @@ fn counter(outcome: &Outcome) -> Counter {
 /// What the client is told.
 struct ClientOutcome {
     outcome: Outcome,
-    /// Whether replicas have confirmed it.
-    confirmed: bool,
     stuck: Option<Box<Stuck>>,
     /// After an unmet condition: for each participant, whether the attempt has ended without a check of its conditions.
     unchecked: Vec<bool>,
@@ -211,7 +209,7 @@ struct Driver {
     begun: std::time::Instant,
     /// The participants that have lost their parts for good.
     torn: RefCell<Vec<usize>>,
-    /// For each participant, whether its shard is in doubt. These prepare first, so that no other has locks while they fail to answer.
+    /// For each participant, whether its shard is suspect: see [`Sequence::First`].
     first: Option<Vec<bool>>,
     /// The lock for which the attempt has given up, if its owner is stuck.
     stuck: Cell<Option<Box<Stuck>>>,
@@ -262,29 +260,25 @@ impl Driver {
         Started { told, lease }
     }
 
-    /// Takes the prepares that have to wait for those [in doubt](Self::first) out of the first `actions`.
-    fn defer(&self, actions: &mut Actions) -> Vec<usize> {
-        let mut deferred = Vec::new();
-        if let Some(first) = &self.first {
-            actions.retain(|action| match action {
-                Action::Send(at, Step::Prepare) if !first[*at] => {
-                    deferred.push(*at);
-                    false
-                }
-                _ => true,
-            });
+    /// When the participant number `at` may be prepared.
+    fn sequence_of(&self, at: usize) -> Sequence {
+        let site = |at: usize| self.members[at].bundles_at(&self.waits.shards.upstreams.map(), Step::Prepare);
+        if self.anchors.as_ref().is_some_and(|anchors| anchors.are()[at]) {
+            Sequence::Last
+        } else if self.first.as_ref().is_some_and(|first| first[at]) {
+            Sequence::First
+        } else if self.order == Order::Ordered && at > 0 && site(at).is_some() && site(at) == site(at - 1) {
+            Sequence::WithPrevious
+        } else {
+            Sequence::Usual
         }
-        deferred
     }
 
-    /// Runs the state machine to its end.
+    /// Sends the steps that the state machine asks for, and gives it their answers, until it is done.
     async fn run(self, tell: oneshot::Sender<ClientOutcome>) {
         let mut tell = Some(tell);
-        let (mut machine, mut actions) = match &self.anchors {
-            Some(anchors) => Coordinator::anchored(self.terms.tid, anchors.are(), self.order),
-            None => Coordinator::new(self.terms.tid, self.members.len(), self.order),
-        };
-        let mut deferred = self.defer(&mut actions);
+        let sequence = (0..self.members.len()).map(|at| self.sequence_of(at));
+        let (mut machine, mut actions) = Coordinator::in_sequence(self.terms.tid, sequence, self.order);
         let mut queue = VecDeque::new();
         let slots = [pin!(None), pin!(None), pin!(None)];
         let mut steps = InFlight::new(slots);
@@ -300,17 +294,12 @@ impl Driver {
             if !self.act(actions, &mut tell, &mut queue) {
                 return;
             }
-            if under_way == 0 && queue.is_empty() {
-                queue.extend(deferred.drain(..).map(|at| PendingStep::Send(at, Step::Prepare, None)));
-            }
             self.bundle(&mut queue, waiting);
             while under_way < STEPS_AT_ONCE
                 && let Some(pending) = queue.pop_front()
             {
                 under_way += pending.members().len();
-                // Once the client has its answer, a reshard may move the keys.
-                let voting = machine.is_voting() && tell.is_some();
-                steps.push(|| self.carry_out(pending, voting));
+                steps.push(|| self.carry_out(pending, machine.wants_prepares()));
             }
             let results = tokio::select! {
                 biased;
@@ -318,45 +307,44 @@ impl Driver {
                     under_way -= size;
                     results
                 }
-                event = &mut patience, if !patience.is_terminated() => {
-                    // A prepare that is never sent makes the abort certain.
-                    deferred.drain(..).map(|at| unreachable(at, Step::Prepare)).chain([event]).map(StepResult::Event).collect()
-                }
+                event = &mut patience, if !patience.is_terminated() => SmallVec::from_buf([StepResult::Event(event)]),
                 else => return,
             };
             actions = Actions::new();
             for result in results {
-                let event = match result {
-                    StepResult::Event(event) => event,
-                    StepResult::Alone(at, step) => {
-                        queue.push_back(PendingStep::Send(at, step, None));
-                        continue;
-                    }
-                };
-                // An ordered attempt asks for this participant after the one before it. Both answers have come together.
-                if let Event::Prepare(at, _) = event
-                    && actions.last() == Some(&Action::Send(at, Step::Prepare))
-                {
-                    actions.pop();
+                match result {
+                    StepResult::Event(event) => machine = self.report(machine, event, &mut actions),
+                    StepResult::Alone(at, step) => queue.push_back(PendingStep::Send(at, step, None)),
                 }
-                if let Event::Prepare(at, answer) = &event {
-                    self.members[*at].checked.set(answer.has_checked());
-                    if answer.has_checked() {
-                        // The prepare has got past the locks, so its turnstiles may open.
-                        self.blocked.borrow_mut().remove(at);
-                    }
-                }
-                let mut follows;
-                if let Event::Commit(at, State::Gone | State::Aborted) = event
-                    && self.members[at].has_failed_over(&self.waits.shards.upstreams.map())
-                {
-                    (machine, follows) = machine.on(self.waits.shards.unix_ms(), Event::FailedOver(at));
-                    actions.extend(follows);
-                }
-                (machine, follows) = machine.on(self.waits.shards.unix_ms(), event);
-                actions.extend(follows);
             }
         }
+    }
+
+    /// Gives `event` to the state `machine`, after what its step has shown about the shard. Adds the `actions` that follow.
+    fn report(&self, mut machine: Coordinator, event: Event, actions: &mut Actions) -> Coordinator {
+        let shards = &self.waits.shards;
+        let mut give = |machine: Coordinator, event| {
+            let (machine, follows) = machine.on(shards.unix_ms(), event);
+            actions.extend(follows);
+            machine
+        };
+        match &event {
+            Event::Prepare(at, answer) if answer.has_checked() => {
+                self.members[*at].checked.set(true);
+                // The prepare has got past the locks, so its turnstiles may open.
+                self.blocked.borrow_mut().remove(at);
+            }
+            Event::Commit(at, State::Gone | State::Aborted) if self.members[*at].has_failed_over(&shards.upstreams.map()) => {
+                machine = give(machine, Event::FailedOver(*at));
+            }
+            _ => {}
+        }
+        if let Some(at) = event.participant()
+            && let Some(is_confirmed) = self.members[at].confirmed.take()
+        {
+            machine = give(machine, Event::Confirmed(at, is_confirmed));
+        }
+        give(machine, event)
     }
 
     /// Carries out the state machine's `actions`, or adds them to `queue`; false when the attempt is over.
@@ -366,23 +354,19 @@ impl Driver {
         for action in actions {
             match action {
                 Action::Send(at, step) => queue.push_back(PendingStep::Send(at, step, None)),
+                Action::PrepareInOrder(run) => queue.push_back(PendingStep::Bundle(Step::Prepare, run.collect())),
                 // The switch of a migration has finished it.
                 Action::Resend(..) if self.members.iter().all(|member| waits.shards.is_removed(&member.batch.participant)) => return false,
                 Action::Resend(at, step, refused) => queue.push_back(PendingStep::Send(at, step, Some(refused))),
                 Action::Wait(at, locked) => queue.push_back(PendingStep::Wait(at, locked)),
                 Action::Tell(outcome) => {
                     integers = integers_of(&outcome).unwrap_or_default();
-                    let confirmed = !self.members.iter().any(ParticipantDriver::is_unconfirmed);
-                    // A success would tell the client that its watched keys were unchanged.
-                    let is_known = matches!(outcome, Outcome::Aborted(_) | Outcome::Torn { .. })
-                        || !self.members.iter().any(|member| member.unwatched.get());
-                    let outcome = if is_known { outcome } else { Outcome::Unknown };
                     let unchecked = match outcome {
                         Outcome::Aborted(Reason::Unmet(_)) => self.members.iter().map(|member| !member.checked.get()).collect(),
                         _ => Vec::new(),
                     };
                     // The client may have gone.
-                    let _ = tell.take().map(|tell| tell.send(ClientOutcome { outcome, confirmed, stuck: self.stuck.take(), unchecked }));
+                    let _ = tell.take().map(|tell| tell.send(ClientOutcome { outcome, stuck: self.stuck.take(), unchecked }));
                 }
                 Action::Repair(at) => {
                     waits.shards.counts.count(Counter::Reapplied);
@@ -405,12 +389,11 @@ impl Driver {
         self.waits.recovery.losses.note_torn(&self.terms, &lost).await;
     }
 
-    /// Carries out `pending`, and returns the number of its participants with the results. Once the attempt has stopped `voting`, it
-    /// prepares no participant any more.
-    async fn carry_out(&self, pending: PendingStep, voting: bool) -> (usize, SmallVec<[StepResult; 1]>) {
+    /// Carries out `pending`, and returns the number of its participants with the results.
+    async fn carry_out(&self, pending: PendingStep, wants_prepares: bool) -> (usize, SmallVec<[StepResult; 1]>) {
         let size = pending.members().len();
-        if !voting && pending.prepares() {
-            return (size, pending.members().iter().map(|at| StepResult::Event(unreachable(*at, Step::Prepare))).collect());
+        if !wants_prepares && pending.prepares() {
+            return (size, pending.members().iter().map(|at| StepResult::Event(Event::Skipped(*at))).collect());
         }
         let event = match pending {
             PendingStep::Send(at, step, refused) => {

@@ -60,6 +60,7 @@ use crate::step::{ParticipantDriver, Role, STEPS_AT_ONCE};
 use crate::wait::latch::LatchGuard;
 use crate::wait::{Admission, GiveUp, Poll, Stake, Wait, Waits};
 use crate::watch::Watch;
+use crate::watch::prepare::LentWatch;
 
 /// Keys that a transaction holds at all of its participants. Dropping this releases them.
 pub struct Hold {
@@ -528,7 +529,7 @@ impl Hold {
             let batch = self.waits.shards.batch_of_part(*place, part, proto)?;
             assert!(covers(&held.keys, &batch.keys), "a transaction writes only keys that it holds exclusively");
             let watching = if keeps_watch { None } else { watch.take_apart(*place) };
-            let role = watching.map_or(Role::Held, |watching| Role::HeldWatched(Cell::new(Some(Box::new(watching)))));
+            let role = watching.map_or(Role::Held, |watching| Role::HeldWatched(Box::new(LentWatch::under_hold(watching))));
             members.push(ParticipantDriver::new(
                 Batch { keys: held.keys.clone(), ..batch },
                 role,

@@ -10,14 +10,15 @@
 mod coordinator;
 mod resolver;
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-pub use coordinator::{Coordinator, Order};
-pub use resolver::{Resolver, Verdict};
-
 use crate::protocol::fence::Record;
 use crate::protocol::{Locked, Refusal, Refused, State, Step, Unmet, prepare, reapply};
+pub use coordinator::{Coordinator, Order, Sequence};
+pub use resolver::{Resolver, Verdict};
 
 /// The result of an action.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -36,6 +37,10 @@ pub enum Event {
     Inspect(usize, Record),
     /// The EXEC around its prepare answered nil, or the watching connection broke or was redirected before prepare was sent.
     WatchBroken(usize),
+    /// The server refused the MULTI around prepare, which may have run although a watched key had changed.
+    Unwatched(usize),
+    /// Prepare has not run: see [`Action::PrepareInOrder`] and [`Coordinator::wants_prepares`].
+    Skipped(usize),
     /// The server refused to run the step.
     Refused(usize, Step, Refusal),
     /// No reply came, or none in time: the step may have run, may still run, or never will.
@@ -44,15 +49,17 @@ pub enum Event {
     Free(usize),
     /// The wait for the lock has lasted as long as an attempt that holds locks may wait.
     GaveUp(usize),
-    /// The participant's shard has had a failover since the last step that was lost there.
+    /// The participant's shard has had a failover since the last step that was lost there. Precedes the answer that shows this.
     FailedOver(usize),
+    /// Whether as many replicas as the settings require have the participant's next answer.
+    Confirmed(usize, bool),
     /// The client has waited long enough.
     Impatient,
 }
 
 impl Event {
     /// The number of the participant that the event concerns.
-    fn participant(&self) -> Option<usize> {
+    pub(crate) fn participant(&self) -> Option<usize> {
         match self {
             Self::Prepare(at, _)
             | Self::Commit(at, _)
@@ -61,6 +68,9 @@ impl Event {
             | Self::Fence(at, _)
             | Self::Inspect(at, _)
             | Self::WatchBroken(at)
+            | Self::Unwatched(at)
+            | Self::Skipped(at)
+            | Self::Confirmed(at, _)
             | Self::Refused(at, ..)
             | Self::Lost(at, _)
             | Self::Free(at)
@@ -76,6 +86,8 @@ impl Event {
 pub enum Action {
     /// Send the step to the participant.
     Send(usize, Step),
+    /// Prepare these participants in one request. It skips those behind the first one that refuses.
+    PrepareInOrder(Range<usize>),
     /// Send the step again, after doing what the refusal asks for: load the script, refresh the topology, follow the redirect, or back off.
     /// A lost reply counts as [`Refused::Later`].
     Resend(usize, Step, Refused),
@@ -101,6 +113,8 @@ pub type Actions = SmallVec<[Action; 4]>;
 pub enum Outcome {
     /// Applied everywhere; the replies of each participant's batch, unless they were too long to be kept.
     Committed(Vec<Option<Vec<Bytes>>>),
+    /// The same, but too few replicas have confirmed a vote: `TXNUNCONFIRMED`.
+    Unconfirmed(Vec<Option<Vec<Bytes>>>),
     /// Applied nowhere, and never will be.
     Aborted(Reason),
     /// Decided, but some participant has not answered yet: `TXNPENDING`.

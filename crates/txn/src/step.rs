@@ -25,13 +25,12 @@ use crate::policy::Policy;
 use crate::protocol::commit::Left;
 use crate::protocol::watch::Conditional;
 use crate::protocol::{
-    Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, memory, prepare,
-    reapply, record, unlock,
+    Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, prepare, reapply,
+    record, unlock,
 };
 use crate::shards::Shards;
 use crate::shards::target::Redirect;
 use crate::state::Event;
-use crate::watch::connection::Watching;
 use crate::watch::prepare::LentWatch;
 
 pub(super) mod bundle;
@@ -45,18 +44,14 @@ pub(super) struct ParticipantDriver {
     fits_bundle: bool,
     /// No script can run its commands.
     is_native: bool,
-    /// Send prepare by the script that runs although memory is full.
-    full: Cell<bool>,
     /// The node that ASK named, for the next step only.
     ask: Cell<Option<Rc<Node>>>,
     /// How many steps were sent again.
     tries: Cell<u32>,
     /// The node that the last step was sent to.
     reached: RefCell<Option<Rc<Node>>>,
-    /// Its vote counts although too few replicas have confirmed it.
-    unconfirmed: Cell<bool>,
-    /// Its prepare may have run although a watched key had changed.
-    pub(super) unwatched: Cell<bool>,
+    /// Whether the replicas that the settings require have its last answer, until the state machine is told.
+    pub(super) confirmed: Cell<Option<bool>>,
     /// A prepare has checked its conditions.
     pub(super) checked: Cell<bool>,
     /// The server run that the last step went to.
@@ -73,8 +68,8 @@ pub(super) enum Role {
     Watched(Box<LentWatch>),
     /// The locks of a [hold](crate::hold).
     Held,
-    /// The same, and the connection that watches keys here, until prepare is sent on it.
-    HeldWatched(Cell<Option<Box<Watching>>>),
+    /// These locks, and the client's watch.
+    HeldWatched(Box<LentWatch>),
     /// The transaction is another coordinator's, and its commands are not known.
     Foreign,
 }
@@ -82,6 +77,30 @@ pub(super) enum Role {
 impl Role {
     fn is_held(&self) -> bool {
         matches!(self, Self::Held | Self::HeldWatched(_))
+    }
+}
+
+/// Why a step has no answer.
+enum Failure {
+    Refused(Refusal),
+    /// It may have run.
+    Lost,
+    WatchBroken,
+    Unwatched,
+}
+
+impl Failure {
+    fn not_sent() -> Self {
+        Self::Refused(Refusal::unavailable())
+    }
+
+    fn into_event(self, at: usize, step: Step) -> Event {
+        match self {
+            Self::Refused(refusal) => Event::Refused(at, step, refusal),
+            Self::Lost => Event::Lost(at, step),
+            Self::WatchBroken => Event::WatchBroken(at),
+            Self::Unwatched => Event::Unwatched(at),
+        }
     }
 }
 
@@ -106,12 +125,10 @@ impl ParticipantDriver {
             is_native: false,
             checked: Cell::new(false),
             role,
-            full: Cell::new(false),
             ask: Cell::default(),
             tries: Cell::new(0),
             reached: RefCell::default(),
-            unconfirmed: Cell::new(false),
-            unwatched: Cell::new(false),
+            confirmed: Cell::new(None),
             run: RefCell::default(),
             unanswered: RefCell::default(),
         }
@@ -125,11 +142,6 @@ impl ParticipantDriver {
     /// Whether its commands were chosen for values that the transaction has read here, or depend on conditions here.
     pub(super) fn rests_on_reads(&self) -> bool {
         self.role.is_held() || matches!(self.role, Role::Watched(_)) || !self.batch.conditions.is_empty()
-    }
-
-    /// Whether too few replicas have confirmed the transaction's state here.
-    pub(super) fn is_unconfirmed(&self) -> bool {
-        self.unconfirmed.get()
     }
 
     /// The node that the last step was sent to.
@@ -159,76 +171,79 @@ impl ParticipantDriver {
         failpoint::hit(Moment::Before(Deed::Step(step)));
         let begun = is_sampled(terms.tid.sequence).then(Instant::now);
         let map = shards.upstreams.map();
-        let (participant, commands) = (&self.batch.participant, &self.batch.commands);
-        let event = match step {
-            Step::Prepare => self.prepare(shards, terms, at).await,
-            Step::Commit => self.commit(shards, terms, at).await,
-            Step::Reapply => {
-                let request = reapply::request(terms, &self.batch, &self.run_id(shards), self.rests_on_reads() && !self.batch.only_adds());
-                match self.eval(shards, terms.proto, at, step, &request, |reply| reapply::answer(reply, commands)).await {
-                    Ok(reapply::Answer::Found(State::Prepared)) => Box::pin(self.commit(shards, terms, at)).await,
-                    answer => answer.map(|answer| Event::Reapply(at, answer)),
-                }
-            }
-            Step::Abort => self.abort(shards, terms, at).await,
-            Step::Fence => {
-                let read = |reply: &Bytes| fence::answer(reply).map(|record| Event::Fence(at, record));
-                self.eval(shards, terms.proto, at, step, &fence::request(terms.tid, participant), read).await
-            }
-            Step::Inspect => {
-                let read = |reply: &Bytes| fence::answer(reply).map(|record| Event::Inspect(at, record));
-                self.eval(shards, terms.proto, at, step, &fence::inspect(terms.tid, participant), read).await
-            }
-            Step::Unlock => {
-                let request = unlock::request(terms.tid, participant, &self.batch.keys);
-                let answer = self.eval(shards, terms.proto, at, step, &request, unlock::answer).await;
-                answer.map(|(locks, record)| {
-                    if locks > 0 {
-                        shards.counts.add(Counter::LocksOrphaned, locks);
-                        tracing::warn!(tid = %terms.tid, %participant, locks, "took away overdue locks that have no record");
-                    }
-                    Event::Inspect(at, record)
-                })
-            }
-        };
+        let answer = self.ask_for(shards, terms, at, step).await;
         failpoint::hit(Moment::After(Deed::Step(step)));
         begun.inspect(|begun| shards.counts.time(Timed::Phase, step.name(), begun.elapsed()));
-        tracing::trace!(tid = %terms.tid, %participant, step = step.name(), answered = event.is_ok(), "a step has ended");
-        self.settled(shards, at, step, map, event).await
+        let participant = &self.batch.participant;
+        tracing::trace!(tid = %terms.tid, %participant, step = step.name(), answered = answer.is_ok(), "a step has ended");
+        let event = answer.unwrap_or_else(|failure| failure.into_event(at, step));
+        self.settle(shards, at, step, event, &map, &mut None).await
     }
 
-    /// Returns the event of `step`, which was sent when `map` was current. If there was no answer, the error is the event.
-    async fn settled(&self, shards: &Shards, at: usize, step: Step, map: Rc<SlotMap>, event: Result<Event, Event>) -> Event {
-        let confirms = step != Step::Commit && self.reached.borrow().as_ref().is_some_and(|node| shards.confirms_at(node));
-        let event = match event {
-            Ok(event) if confirms => Box::pin(self.confirmed(shards, at, step, event)).await,
-            Ok(event) | Err(event) => event,
-        };
-        self.note_doubt(step, &event, map);
-        event
+    async fn ask_for(&self, shards: &Shards, terms: &Terms, at: usize, step: Step) -> Result<Event, Failure> {
+        let Batch { participant, keys, commands, .. } = &self.batch;
+        let tid = terms.tid;
+        Ok(match step {
+            Step::Prepare => Event::Prepare(at, self.prepare(shards, terms).await?),
+            Step::Commit => Event::Commit(at, self.commit(shards, terms).await?),
+            Step::Abort => {
+                if let Role::Watched(lent) = &self.role {
+                    Box::pin(lent.renew(shards, tid, &self.batch)).await;
+                }
+                Event::Abort(at, self.eval(shards, terms, Script::Abort, &abort::request(tid, participant, keys), abort::answer).await?)
+            }
+            Step::Reapply => {
+                let request = reapply::request(terms, &self.batch, &self.run_id(shards), self.rests_on_reads() && !self.batch.only_adds());
+                Event::Reapply(at, self.eval(shards, terms, Script::Reapply, &request, |reply| reapply::answer(reply, commands)).await?)
+            }
+            Step::Fence => {
+                Event::Fence(at, self.eval(shards, terms, Script::Fence, &fence::request(tid, participant), fence::answer).await?)
+            }
+            Step::Inspect => {
+                Event::Inspect(at, self.eval(shards, terms, Script::Inspect, &fence::inspect(tid, participant), fence::answer).await?)
+            }
+            Step::Unlock => {
+                let request = unlock::request(tid, participant, keys);
+                let (locks, record) = self.eval(shards, terms, Script::Unlock, &request, unlock::answer).await?;
+                if locks > 0 {
+                    shards.counts.add(Counter::LocksOrphaned, locks);
+                    tracing::warn!(%tid, %participant, locks, "took away overdue locks that have no record");
+                }
+                Event::Inspect(at, record)
+            }
+        })
     }
 
-    /// Remembers `step`, which was sent when `map` was current, if its `event` leaves open whether it ran.
-    fn note_doubt(&self, step: Step, event: &Event, map: Rc<SlotMap>) {
-        let doubtful =
-            matches!(event, Event::Lost(..)) || matches!(event, Event::Refused(.., refusal) if refusal.kind == Refused::Malformed);
-        if doubtful && matches!(step, Step::Commit | Step::Reapply) {
-            self.unanswered.borrow_mut().push((self.run.borrow().clone(), map));
-        }
-    }
-
-    /// Holds a vote back until replicas have confirmed it. If the shard is lost before that, the vote is in doubt.
-    async fn confirmed(&self, shards: &Shards, at: usize, step: Step, event: Event) -> Event {
-        let vote = match (step, &event) {
-            (Step::Prepare, Event::Prepare(_, prepare::Answer::Found(_))) | (Step::Fence, _) => true,
-            // A re-applied part is not a vote: the participant was prepared before, and cannot go back.
-            (Step::Reapply, Event::Reapply(_, reapply::Answer::Found(_)) | Event::Commit(..)) => false,
+    /// Returns `event` once the state machine may rely on it. A vote counts only when the replicas have it (protocol §4).
+    ///
+    /// `map` was current when `step` was sent. The participants of a bundle share one `confirmation`, because they are at one node.
+    async fn settle(
+        &self,
+        shards: &Shards,
+        at: usize,
+        step: Step,
+        event: Event,
+        map: &Rc<SlotMap>,
+        confirmation: &mut Option<Confirmation>,
+    ) -> Event {
+        let is_vote = match &event {
+            Event::Prepare(_, prepare::Answer::Found(_)) | Event::Fence(..) => true,
+            // The participant was prepared before, and cannot go back.
+            Event::Reapply(_, reapply::Answer::Found(_)) => false,
+            Event::Lost(..) | Event::Refused(.., Refusal { kind: Refused::Malformed, .. })
+                if matches!(step, Step::Commit | Step::Reapply) =>
+            {
+                self.unanswered.borrow_mut().push((self.run.borrow().clone(), Rc::clone(map)));
+                return event;
+            }
             _ => return event,
         };
-        let Some(node) = self.reached() else { return event };
-        let confirmation = shards.confirm(&node, &self.batch.participant).await;
-        self.unconfirmed.set(confirmation != Confirmation::Enough && shards.config.wait.is_required());
-        if vote && confirmation == Confirmation::Lost { Event::Lost(at, step) } else { event }
+        if confirmation.is_none() {
+            let Some(node) = self.reached().filter(|node| shards.confirms_at(node)) else { return event };
+            *confirmation = Some(Box::pin(shards.confirm(&node, &self.batch.participant)).await);
+        }
+        self.confirmed.set(shards.config.wait.is_required().then_some(*confirmation == Some(Confirmation::Enough)));
+        if is_vote && *confirmation == Some(Confirmation::Lost) { Event::Lost(at, step) } else { event }
     }
 
     /// Whether the server that answered last got its data by a failover or a restart after every unanswered commit. Then such a commit has
@@ -241,144 +256,58 @@ impl ParticipantDriver {
         !unanswered.is_empty() && unanswered.iter().all(gave_way)
     }
 
-    /// Calls the script of `step` and reads its answer. If there is no answer, the error is the event.
+    /// Sends `request`, which calls `script`, and reads its answer.
     async fn eval<T>(
         &self,
         shards: &Shards,
-        proto: Proto,
-        at: usize,
-        step: Step,
+        terms: &Terms,
+        script: Script,
         request: &impl Frame,
         read: impl FnOnce(&Bytes) -> Result<T, Refusal>,
-    ) -> Result<T, Event> {
-        let target = shards.target(&self.batch.participant, self.ask.take()).ok_or_else(|| unreachable(at, step))?;
+    ) -> Result<T, Failure> {
+        let target = shards.target(&self.batch.participant, self.ask.take()).ok_or_else(Failure::not_sent)?;
         self.reached.replace(Some(Rc::clone(target.node())));
-        let result = target.eval(proto, Script::of(step, self.full.get()), request).await;
+        let result = target.eval(terms.proto, script, request).await;
         self.run.replace(target.run());
         match result {
-            Ok(reply) => read(&reply).map_err(|refusal| self.refused(shards, at, step, refusal)),
-            Err(UpstreamError::MaybeApplied) => Err(Event::Lost(at, step)),
+            Ok(reply) => read(&reply).map_err(|refusal| self.refused(shards, refusal)),
+            Err(UpstreamError::MaybeApplied) => Err(Failure::Lost),
             // The shard has another server, which the next attempt reaches.
-            Err(UpstreamError::NotSent) if target.node().is_closed() => Err(Event::Refused(at, step, Refusal::moving())),
-            Err(UpstreamError::NotSent) => Err(unreachable(at, step)),
+            Err(UpstreamError::NotSent) if target.node().is_closed() => Err(Failure::Refused(Refusal::moving())),
+            Err(UpstreamError::NotSent) => Err(Failure::not_sent()),
         }
     }
 
     /// Tells the node's breaker, and remembers the node that ASK names.
-    fn refused(&self, shards: &Shards, at: usize, step: Step, refusal: Refusal) -> Event {
+    fn refused(&self, shards: &Shards, refusal: Refusal) -> Failure {
         self.reached().inspect(|node| node.note_refusal(&refusal.text));
         if refusal.kind == Refused::Ask {
             let address = refusal.text.split(|byte| *byte == b' ').nth(2).map(|address| String::from_utf8_lossy(address).into_owned());
             self.ask.set(address.and_then(|address| shards.upstreams.known(&address)));
         }
-        Event::Refused(at, step, refusal)
+        Failure::Refused(refusal)
     }
 
-    async fn prepare(&self, shards: &Shards, terms: &Terms, at: usize) -> Result<Event, Event> {
+    async fn prepare(&self, shards: &Shards, terms: &Terms) -> Result<prepare::Answer, Failure> {
         shards.look_beside(&self.batch.participant);
-        // Rare ways are boxed, so that not every step reserves room for them.
-        match &self.role {
-            Role::Watched(lent) => {
-                shards.counts.count(Counter::PrepareWatched);
-                Box::pin(self.prepare_watched(shards, terms, at, lent)).await
-            }
-            Role::HeldWatched(watching) => {
-                shards.counts.count(Counter::PrepareHeldWatched);
-                Box::pin(self.prepare_by_script(shards, terms, at, watching.take())).await
-            }
-            Role::Free | Role::Held | Role::Foreign => {
-                shards.counts.count(if self.role.is_held() { Counter::PrepareHeld } else { Counter::PrepareScript });
-                self.prepare_by_script(shards, terms, at, None).await
-            }
-        }
-    }
-
-    /// Prepare by the script, under the watch of `watching` if there is one.
-    async fn prepare_by_script(&self, shards: &Shards, terms: &Terms, at: usize, watching: Option<Box<Watching>>) -> Result<Event, Event> {
-        if watching.is_some() && memory::needs_no_memory(&self.batch) {
-            // A refusal would consume the watch.
-            self.full.set(true);
-        }
-        let call = if self.full.get() { prepare::request_though_full } else { prepare::request };
-        let request = call(terms, &self.batch, &self.run_id(shards), self.role.is_held());
-        if let Some(watching) = watching
-            // Rare: boxed, so that not every step reserves room for it.
-            && let Some(event) = Box::pin(self.prepare_watching(shards, *watching, at, &request)).await
-        {
-            return event;
-        }
-        // If there was a watch, no watched key has changed, and from now on the locks protect the keys.
-        let read = |reply: &Bytes| prepare::answer(reply).map(|answer| Event::Prepare(at, answer));
-        match self.eval(shards, terms.proto, at, Step::Prepare, &request, read).await {
-            Err(Event::Refused(.., refusal))
-                if memory::is_refusal(&refusal.text) && memory::needs_no_memory(&self.batch) && !self.full.replace(true) =>
-            {
-                Box::pin(self.prepare_by_script(shards, terms, at, None)).await
-            }
-            event => event,
-        }
-    }
-
-    /// Prepare where it consumes a watch.
-    async fn prepare_watched(&self, shards: &Shards, terms: &Terms, at: usize, lent: &LentWatch) -> Result<Event, Event> {
-        self.reached.replace(lent.node());
-        let answer = lent.prepare(shards, terms, &self.batch, &self.run_id(shards)).await;
-        answer.map(|answer| Event::Prepare(at, answer)).map_err(|result| self.without_vote(shards, at, result))
-    }
-
-    /// The event for a prepare under a watch whose `result` is no vote.
-    fn without_vote(&self, shards: &Shards, at: usize, result: Conditional) -> Event {
-        self.unwatched.set(result == Conditional::Unwatched);
-        match result {
-            Conditional::Changed => Event::WatchBroken(at),
-            Conditional::Lost => {
-                shards.watch_lost();
-                Event::WatchBroken(at)
-            }
-            Conditional::Refused(error) => {
-                // Nothing ran, so the refusal is definite.
-                let refusal = error_in(&error).unwrap_or_else(Refusal::malformed);
-                let kind = if refusal.kind == Refused::Moving { Refused::Moving } else { Refused::Later };
-                Event::Refused(at, Step::Prepare, Refusal { kind, ..refusal })
-            }
-            // The script may have stopped half way: only a fence can tell.
-            Conditional::Ran(_) | Conditional::Protected(..) | Conditional::Unknown | Conditional::Unwatched => {
-                Event::Lost(at, Step::Prepare)
+        shards.counts.count(match self.role {
+            Role::Free | Role::Foreign => Counter::PrepareScript,
+            Role::Watched(_) => Counter::PrepareWatched,
+            Role::Held => Counter::PrepareHeld,
+            Role::HeldWatched(_) => Counter::PrepareHeldWatched,
+        });
+        let (script, request) = prepare::request(terms, &self.batch, &self.run_id(shards), self.role.is_held());
+        if let Role::Watched(lent) | Role::HeldWatched(lent) = &self.role {
+            self.reached.replace(lent.node());
+            // Boxed, so that not every step reserves room for it.
+            if let Some(answer) = Box::pin(lent.prepare(shards, terms, &self.batch, &request)).await {
+                return answer.map_err(|result| failure_under_watch(shards, result));
             }
         }
+        self.eval(shards, terms, script, &request, prepare::answer).await
     }
 
-    /// Prepare on the connection that watches keys here; its EXEC consumes the watch. The transaction holds all keys, so EXEC answers nil
-    /// only if a watched key has changed. `None`: no watched key has changed, and prepare did not run.
-    async fn prepare_watching(
-        &self,
-        shards: &Shards,
-        mut watching: Watching,
-        at: usize,
-        request: &impl Frame,
-    ) -> Option<Result<Event, Event>> {
-        self.reached.replace(Some(Rc::clone(watching.leased.node())));
-        let result = match watching.run_if_unchanged(request, None).await {
-            Conditional::Ran(reply) => match prepare::answer(&reply) {
-                Ok(answer) => return Some(Ok(Event::Prepare(at, answer))),
-                Err(refusal) if refusal.kind.is_passing() => return None,
-                Err(_) => Conditional::Ran(reply),
-            },
-            result => result,
-        };
-        Some(Err(self.without_vote(shards, at, result)))
-    }
-
-    async fn abort(&self, shards: &Shards, terms: &Terms, at: usize) -> Result<Event, Event> {
-        if let Role::Watched(lent) = &self.role {
-            Box::pin(lent.renew(shards, terms.tid, &self.batch)).await;
-        }
-        let request = abort::request(terms.tid, &self.batch.participant, &self.batch.keys);
-        let read = |reply: &Bytes| abort::answer(reply).map(|state| Event::Abort(at, state));
-        self.eval(shards, terms.proto, at, Step::Abort, &request, read).await
-    }
-
-    async fn commit(&self, shards: &Shards, terms: &Terms, at: usize) -> Result<Event, Event> {
+    async fn commit(&self, shards: &Shards, terms: &Terms) -> Result<State, Failure> {
         if matches!(self.role, Role::Foreign)
             && let Some(target) = shards.target(&self.batch.participant, None)
         {
@@ -392,31 +321,31 @@ impl ParticipantDriver {
                 // The commit script would only return the commands and the record's text, which are known here.
                 let commands = self.batch.commands.iter().map(|command| command.request.clone()).collect();
                 let left = Left { commands, about: record::about(terms, &self.batch, &self.run_id(shards)).into() };
-                return Box::pin(self.commit_natively(shards, terms, at, Some(left))).await;
+                return Box::pin(self.commit_natively(shards, terms, Some(left))).await;
             }
             // Only the script tells what prepare has staged. A very large call of it takes a leased connection, and must not wait for that
             // beside the one of the native commit.
             if !needs_own_conn([&self.commit_request(terms, false)]) {
-                return Box::pin(self.commit_natively(shards, terms, at, None)).await;
+                return Box::pin(self.commit_natively(shards, terms, None)).await;
             }
         }
-        match self.commit_by_script(shards, terms, at, false).await? {
+        match self.commit_by_script(shards, terms, false).await? {
             commit::Answer::Found(state) => {
                 shards.counts.count(Counter::CommitScript);
                 shards.counts.count_joined(Command::joined(&self.batch.commands));
                 if !self.batch.commands.is_empty() && self.batch.has_only_sets() {
                     shards.counts.count_joined(RECORD_WRITES);
                 }
-                Ok(Event::Commit(at, state))
+                Ok(state)
             }
-            commit::Answer::Native(left) => Box::pin(self.commit_natively(shards, terms, at, Some(left))).await,
+            commit::Answer::Native(left) => Box::pin(self.commit_natively(shards, terms, Some(left))).await,
         }
     }
 
     /// Commit by the script. It carries out `all` commands, or leaves a batch that has to run natively.
-    async fn commit_by_script(&self, shards: &Shards, terms: &Terms, at: usize, all: bool) -> Result<commit::Answer, Event> {
+    async fn commit_by_script(&self, shards: &Shards, terms: &Terms, all: bool) -> Result<commit::Answer, Failure> {
         let request = self.commit_request(terms, all);
-        self.eval(shards, terms.proto, at, Step::Commit, &request, |reply| commit::answer(reply, &self.batch.commands)).await
+        self.eval(shards, terms, Script::Commit, &request, |reply| commit::answer(reply, &self.batch.commands)).await
     }
 
     fn commit_request(&self, terms: &Terms, all: bool) -> Pieces {
@@ -433,10 +362,24 @@ pub(super) fn foreign_terms(tid: TxnId, kept_reply_bytes_max: u32) -> Terms {
     Terms { tid, participants: Bytes::new(), lease_ms: 0, proto: Proto::Resp2, kept_reply_bytes_max, is_frequent: false, deadline: None }
 }
 
-/// The event for a step that was not sent, and can be sent again.
-pub(super) fn unreachable(at: usize, step: Step) -> Event {
-    let text = Bytes::from_static(weft_redis::resp::error_reply::UPSTREAM_UNAVAILABLE.as_bytes());
-    Event::Refused(at, step, Refusal { kind: Refused::Later, text })
+/// The failure of a prepare on a watching connection whose `result` is no vote.
+fn failure_under_watch(shards: &Shards, result: Conditional) -> Failure {
+    match result {
+        Conditional::Changed => Failure::WatchBroken,
+        Conditional::Lost => {
+            shards.watch_lost();
+            Failure::WatchBroken
+        }
+        Conditional::Refused(error) => {
+            // Nothing ran, so the refusal is definite.
+            let refusal = error_in(&error).unwrap_or_else(Refusal::malformed);
+            let kind = if refusal.kind == Refused::Moving { Refused::Moving } else { Refused::Later };
+            Failure::Refused(Refusal { kind, ..refusal })
+        }
+        Conditional::Unwatched => Failure::Unwatched,
+        // The script may have stopped half way: only a fence can tell.
+        Conditional::Ran(_) | Conditional::Protected(..) | Conditional::Unknown => Failure::Lost,
+    }
 }
 
 fn error_in(reply: &Bytes) -> Option<Refusal> {

@@ -134,7 +134,7 @@ fn a_script_over_shards_whose_slot_begins_to_move_waits_until_it_has_moved() {
     let (mut client, keys) = (weft.client(), keys(&shards, 2, "k"));
     client.must_ok(&format!("MSET {} 1 {} 1", keys[0], keys[1]));
     // The script's transaction already holds its keys.
-    proxies[1].set(Way::Requests, Script::Prepare.sha1(), Fault::Hold);
+    proxies[1].set(Way::Requests, Script::PrepareFull.sha1(), Fault::Hold);
     client.send(&["EVAL", RAISE_BOTH, "2", &keys[0], &keys[1]]);
     proxies[1].must_spring();
     let moving = Move::begin(&shards, &keys[1], 1, 2);
@@ -156,7 +156,7 @@ fn a_watch_outlasts_the_move_of_a_slot_that_is_written_but_not_watched() {
         // With two watched slots on one connection, EXEC holds its keys first.
         let beside = shards.key_on(0, "beside");
         client.must_ok(&["WATCH", &keys[0], if computes { &keys[0] } else { &beside }]);
-        wire.proxy.set(Way::Requests, Script::Prepare.sha1(), Fault::Hold);
+        wire.proxy.set(Way::Requests, if computes { Script::PrepareFull } else { Script::Prepare }.sha1(), Fault::Hold);
         let script = format!("EVAL redis.call('incr',KEYS[1])return(redis.call('incr',KEYS[2])) 2 {} {}", keys[0], keys[1]);
         send_transaction(&mut client, if computes { vec![script] } else { keys[..2].iter().map(|key| format!("INCR {key}")).collect() });
         wire.proxy.must_spring();

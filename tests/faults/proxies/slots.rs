@@ -242,7 +242,7 @@ fn a_script_starts_again_if_one_of_many_held_slots_was_taken_away() {
     for taken in ["x:", "g"] {
         let (shards, proxies, weft, keys) = counters();
         let (mut client, key) = (weft.client(), one_on(&shards, 1, &keys));
-        proxies[1].set(Way::Requests, Script::Prepares.sha1(), Fault::Hold);
+        proxies[1].set(Way::Requests, Script::PreparesFull.sha1(), Fault::Hold);
         client.send(&script_over(&keys)[..]);
         proxies[1].must_spring();
         // As if another weft had found the lease over, and its client had written the key.

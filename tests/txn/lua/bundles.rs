@@ -15,8 +15,8 @@ fn calls(step: &str, terms: &Terms, batch: &Batch) -> [Pieces; 2] {
     let prepares = |requires| bundle::prepares(Script::Prepares, &[batch], &[terms], "run", requires);
     match step {
         "hold" => [hold::request(terms, batch, false), bundle::holds(terms, &[batch])],
-        "prepare" => [prepare::request(terms, batch, "run", false), prepares(Requires::Free)],
-        "prepare-held" => [prepare::request(terms, batch, "run", true), prepares(Requires::Held)],
+        "prepare" => [prepare::request(terms, batch, "run", false).1, prepares(Requires::Free)],
+        "prepare-held" => [prepare::request(terms, batch, "run", true).1, prepares(Requires::Held)],
         "commit" => [commit::request(tid, at, keys, terms.kept_reply_bytes_max, false), bundle::commits(terms, &[batch])],
         "abort" => [abort::request(tid, at, keys), bundle::aborts(tid, &[batch])],
         _ => [unlock::request(tid, at, keys), bundle::unlocks(tid, &[batch], step == "unlock-intact")],

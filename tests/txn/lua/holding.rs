@@ -61,8 +61,11 @@ fn a_step_that_uses_up_a_watch_in_vain_leaves_shared_locks_on_the_watched_keys()
             let (other, tid) = (shard.begin(0), shard.begin(0));
             shard.must_prepare(other, &batch("x:queue x:both", &["SET queue 1"]));
             let (own, terms) = (batch("x:queue s:job x:both", &["SET queue 2"]), shard.terms(tid));
-            let step =
-                if after == After::Guarded { guarded::watching(&own, terms.proto, false) } else { prepare::watched(&terms, &own, "run-1") };
+            let step = if after == After::Guarded {
+                guarded::watching(&own, terms.proto, false)
+            } else {
+                prepare::request(&terms, &own, "run-1", false).1
+            };
             let protect = protect::request(&terms, &own.participant, after, &[b"job", b"both"]);
             assert!(shard.call(&step).starts_with(format!("-WEFTLOCKED {other} ").as_bytes()));
             assert_eq!(protect::answer(&shard.call(&protect)), Some(vec![other]), "it may still write `both`, and has no lock on `job`");

@@ -99,19 +99,19 @@ impl Shard {
     }
 
     pub(crate) fn prepare(&mut self, tid: TxnId, batch: &Batch) -> Result<prepare::Answer, Refusal> {
-        let frame = self.call(&prepare::request(&self.terms(tid), batch, "run-1", false));
+        let frame = self.call(&prepare::request(&self.terms(tid), batch, "run-1", false).1);
         prepare::answer(&frame)
     }
 
     /// Prepares a batch that needs no memory.
     pub(crate) fn prepare_though_full(&mut self, tid: TxnId, batch: &Batch) -> Result<prepare::Answer, Refusal> {
-        let frame = self.call(&prepare::request_though_full(&self.terms(tid), batch, "run-1", false));
+        let frame = self.call(&prepare::request(&self.terms(tid), batch, "run-1", false).1);
         prepare::answer(&frame)
     }
 
     /// Prepares a batch whose locks `tid` is believed to hold.
     pub(crate) fn prepare_held(&mut self, tid: TxnId, batch: &Batch) -> Result<prepare::Answer, Refusal> {
-        let frame = self.call(&prepare::request(&self.terms(tid), batch, "run-1", true));
+        let frame = self.call(&prepare::request(&self.terms(tid), batch, "run-1", true).1);
         prepare::answer(&frame)
     }
 

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use weft_routing::route::Site;
-use weft_routing::slot_map::SlotMap;
 
 use super::Driver;
 use crate::policy::Policy;
@@ -46,7 +45,8 @@ impl Driver {
         let mut shards: BTreeMap<(Site, Step), Vec<usize>> = BTreeMap::new();
         for pending in queue.split_off(first) {
             match pending {
-                PendingStep::Send(at, Step::Prepare, None) if self.order == Order::Ordered => queue.push_back(self.prepare_from(at, &map)),
+                // The state machine bundles the prepares of an ordered attempt.
+                PendingStep::Send(_, Step::Prepare, None) if self.order == Order::Ordered => queue.push_back(pending),
                 PendingStep::Send(at, step, None) => match self.members[at].bundles_at(&map, step) {
                     Some(shard) => shards.entry((shard, step)).or_default().push(at),
                     None => queue.push_back(pending),
@@ -63,20 +63,5 @@ impl Driver {
                 next.is_some()
             });
         }
-    }
-
-    /// An ordered attempt prepares one participant after the other. Those that follow number `at` at the same shard are prepared in the
-    /// same request, in their order. An anchor is prepared alone, after all others.
-    fn prepare_from(&self, at: usize, map: &SlotMap) -> PendingStep {
-        let joins = |next: &usize| {
-            let is_anchor = self.anchors.as_ref().is_some_and(|anchors| anchors.are()[*next]);
-            self.members[*next].bundles_at(map, Step::Prepare).filter(|_| !is_anchor)
-        };
-        let shard = joins(&at);
-        // Where the attempt has waited for a lock, only the participant's own answer tells whether it is free.
-        let has_waited = self.blocked.borrow().contains_key(&at);
-        let follow = (at..self.members.len()).take_while(|next| shard.is_some() && joins(next) == shard).take(STEPS_MAX);
-        let members: Vec<usize> = if has_waited { Vec::new() } else { follow.collect() };
-        if members.len() < 2 { PendingStep::Send(at, Step::Prepare, None) } else { PendingStep::Bundle(Step::Prepare, members) }
     }
 }

@@ -4,7 +4,7 @@
 //! written. Anything else is a refusal of kind [`Refused::Malformed`], which says nothing about the step.
 
 use bytes::Bytes;
-use weft_redis::resp::{Value, elements};
+use weft_redis::resp::{Value, elements, error_reply};
 
 use super::TxnId;
 
@@ -89,6 +89,11 @@ impl Refusal {
     /// A step that changed nothing, because its participant is not where it was sent. No client sees this.
     pub(crate) fn moving() -> Self {
         Self { kind: Refused::Moving, text: Bytes::new() }
+    }
+
+    /// A step that was not sent, because its shard cannot be reached.
+    pub(crate) fn unavailable() -> Self {
+        Self { kind: Refused::Later, text: Bytes::from_static(error_reply::UPSTREAM_UNAVAILABLE.as_bytes()) }
     }
 
     /// A reply that is not an answer.

@@ -32,28 +32,14 @@ impl Answer {
 
 /// The prepare of `batch`. `run_id` is the run id of the shard, as far as the proxy knows it. `is_held`: the transaction
 /// [holds](crate::hold) the keys already, and the participant refuses if a lock was taken away meanwhile.
-pub fn request(terms: &Terms, batch: &Batch, run_id: &str, is_held: bool) -> Pieces {
-    request_by(Script::Prepare, terms, batch, run_id, is_held)
-}
-
-/// The same for a full memory, if the commands need none.
-pub fn request_though_full(terms: &Terms, batch: &Batch, run_id: &str, is_held: bool) -> Pieces {
-    request_by(Script::PrepareFull, terms, batch, run_id, is_held)
-}
-
-fn request_by(script: Script, terms: &Terms, batch: &Batch, run_id: &str, is_held: bool) -> Pieces {
+pub fn request(terms: &Terms, batch: &Batch, run_id: &str, is_held: bool) -> (Script, Pieces) {
+    let script = if memory::needs_no_memory(batch) { Script::PrepareFull } else { Script::Prepare };
     let is_lone = Command::staged_len(&batch.commands) == 1;
-    script.step(Names::of(terms.tid, batch, Locks::All), Some(batch), |fields| {
+    let request = script.step(Names::of(terms.tid, batch, Locks::All), Some(batch), |fields| {
         terms.to_lock(fields).text(&record::about(terms, batch, run_id)).flag(is_held).flag(is_lone);
         fields.deadline(terms.deadline).conditions(&batch.conditions)
-    })
-}
-
-/// The prepare of `batch` inside EXEC, on a connection that watches keys. [`protect`](super::protect) follows it.
-///
-/// A refusal by the server consumes the watch. So this calls the script for a full memory at once, if the commands need no memory.
-pub fn watched(terms: &Terms, batch: &Batch, run_id: &str) -> Pieces {
-    request_by(if memory::needs_no_memory(batch) { Script::PrepareFull } else { Script::Prepare }, terms, batch, run_id, false)
+    });
+    (script, request)
 }
 
 /// Reads the answer.

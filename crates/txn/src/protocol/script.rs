@@ -13,7 +13,7 @@ use weft_redis::resp::{FrameWriter, Pieces, Request};
 
 use super::fields::Fields;
 use super::internal_keys::{EXCLUSIVE, GATE, RECORD, SHARED, write};
-use super::{Batch, KeyLock, Participant, Step, TxnId, linker};
+use super::{Batch, KeyLock, Participant, TxnId, linker};
 
 /// Declares the scripts: variant, file in `lua/`, and flags.
 macro_rules! scripts {
@@ -140,20 +140,6 @@ impl Script {
             // A server computes the digest of a text at each call.
             Self::Protect => format!("#!lua{flags}\n{}", linker::squeezed(&code)),
             _ => format!("#!lua{flags}\n-- weft {name} 2\n{code}"),
-        }
-    }
-
-    /// The script that carries out `step`, at a server whose memory may be `full`.
-    pub(crate) fn of(step: Step, full: bool) -> Self {
-        match step {
-            Step::Prepare if full => Self::PrepareFull,
-            Step::Prepare => Self::Prepare,
-            Step::Commit => Self::Commit,
-            Step::Reapply => Self::Reapply,
-            Step::Abort => Self::Abort,
-            Step::Fence => Self::Fence,
-            Step::Inspect => Self::Inspect,
-            Step::Unlock => Self::Unlock,
         }
     }
 

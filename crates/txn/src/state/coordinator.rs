@@ -10,6 +10,7 @@ use smallvec::smallvec;
 
 use self::participant::{ParticipantState, Stand};
 use super::{Action, Actions, BELIEVED_MS, Event, Outcome, Reason, Refused, State};
+use crate::protocol::bundle::STEPS_MAX;
 use crate::protocol::{Locked, Refusal, Step, TxnId, prepare, reapply};
 
 /// The order in which an attempt prepares its participants.
@@ -19,6 +20,19 @@ pub enum Order {
     Parallel,
     /// One after another in the global order of participants. Such an attempt may wait while it holds locks: no cycle can form.
     Ordered,
+}
+
+/// When a participant is prepared. A parallel attempt asks those of one kind after all of the earlier kinds have prepared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Sequence {
+    /// Its shard may not answer, and no other participant shall have locks meanwhile.
+    First,
+    /// Any other participant.
+    Usual,
+    /// Only in an ordered attempt: it can share a request with the participant before it.
+    WithPrevious,
+    /// It is an anchor (`coordinator/anchor.rs`).
+    Last,
 }
 
 /// One attempt at a transaction.
@@ -34,6 +48,8 @@ pub struct Coordinator {
     preparing: usize,
     told: bool,
     repaired: bool,
+    /// A prepare may have run although a watched key had changed.
+    is_unwatched: bool,
 }
 
 /// The phase of the whole attempt.
@@ -64,17 +80,64 @@ enum Evidence {
 impl Coordinator {
     /// Begins an attempt with `participants` participants; at least one.
     pub fn new(tid: TxnId, participants: usize, order: Order) -> (Self, Actions) {
-        Self::anchored(tid, &vec![false; participants], order)
+        Self::in_sequence(tid, std::iter::repeat_n(Sequence::Usual, participants), order)
     }
 
-    /// Begins an attempt with one participant for each element of `anchors`. The anchors among them prepare last.
-    pub fn anchored(tid: TxnId, anchors: &[bool], order: Order) -> (Self, Actions) {
-        let member = |&is_anchor| ParticipantState { stand: Stand::Idle, is_anchor, unanswered: false, refusal: None };
-        let (start_ms, members) = (tid.start_ms, anchors.iter().map(member).collect());
-        let mut attempt = Self { start_ms, order, phase: Phase::Voting, members, under_way: 0, preparing: 0, told: false, repaired: false };
+    /// Begins an attempt with one participant for each element of `sequence`.
+    pub fn in_sequence(tid: TxnId, sequence: impl IntoIterator<Item = Sequence>, order: Order) -> (Self, Actions) {
+        let member = |sequence| ParticipantState { stand: Stand::Idle, sequence, is_unconfirmed: false, unanswered: false, refusal: None };
+        let (start_ms, members) = (tid.start_ms, sequence.into_iter().map(member).collect());
+        let mut attempt = Self {
+            start_ms,
+            order,
+            phase: Phase::Voting,
+            members,
+            under_way: 0,
+            preparing: 0,
+            told: false,
+            repaired: false,
+            is_unwatched: false,
+        };
         let mut actions = smallvec![];
         attempt.proceed(&mut actions);
         (attempt, actions)
+    }
+
+    /// The two-phase commit (protocol §4): sends the steps that the answers so far allow.
+    fn proceed(&mut self, actions: &mut Actions) {
+        match self.phase {
+            Phase::Voting if !self.all(Stand::has_voted_yes) => self.send_prepares(actions),
+            // Every participant has been prepared, so the transaction is committed. If a resolver was faster, commit fetches the replies.
+            Phase::Voting => {
+                self.phase = Phase::Committing;
+                self.send_where(|stand| !matches!(stand, Stand::Committed(Some(_))), Step::Commit, actions);
+                self.proceed_committing(actions);
+            }
+            // Tells the client when all participants have answered commit.
+            Phase::Committing => self.proceed_committing(actions),
+            // A participant has refused, so those that have prepared get an abort.
+            Phase::Aborting(..) => self.proceed_aborting(actions),
+            Phase::Surveying => self.proceed_surveying(actions),
+            Phase::Done => {}
+        }
+    }
+
+    /// Sends prepare to the participants whose turn has come.
+    fn send_prepares(&mut self, actions: &mut Actions) {
+        let is_open = |member: &ParticipantState| !member.stand.has_voted_yes();
+        if self.order == Order::Parallel {
+            let earliest = self.members.iter().filter(|member| is_open(member)).map(|member| member.sequence).min();
+            for at in 0..self.members.len() {
+                if self.members[at].stand == Stand::Idle && Some(self.members[at].sequence) == earliest {
+                    self.send(at, Step::Prepare, actions);
+                }
+            }
+        } else if let Some(next) = self.members.iter().position(is_open).filter(|next| self.members[*next].stand == Stand::Idle) {
+            let joins = |member: &&ParticipantState| member.sequence == Sequence::WithPrevious && member.stand == Stand::Idle;
+            let run = next..next + 1 + self.members[next + 1..].iter().take(STEPS_MAX - 1).take_while(joins).count();
+            run.clone().for_each(|at| self.stands(at, Stand::Preparing));
+            actions.push(if run.len() == 1 { Action::Send(next, Step::Prepare) } else { Action::PrepareInOrder(run) });
+        }
     }
 
     /// Handles an event that happened at `now_ms`.
@@ -88,6 +151,13 @@ impl Coordinator {
         match event {
             Event::Impatient => self.impatient(&mut actions),
             Event::FailedOver(at) => self.members[at].unanswered = false,
+            Event::Confirmed(at, is_confirmed) => self.members[at].is_unconfirmed = !is_confirmed,
+            Event::Skipped(at) if self.wants_prepares() => self.stands(at, Stand::Idle),
+            Event::Skipped(at) => self.no(at, Reason::Refused(Refusal::unavailable())),
+            Event::Unwatched(at) => {
+                self.is_unwatched = true;
+                self.lost(at, Step::Prepare, &mut actions);
+            }
             Event::Refused(at, step, refusal) => self.refused(at, step, refusal, &mut actions),
             Event::Lost(at, step) => self.lost(at, step, &mut actions),
             Event::Free(at) => self.free(at, &mut actions),
@@ -110,9 +180,10 @@ impl Coordinator {
         (self, actions)
     }
 
-    /// Whether the attempt is undecided. Otherwise no participant needs to be prepared any more.
-    pub fn is_voting(&self) -> bool {
-        matches!(self.phase, Phase::Voting)
+    /// Whether a prepare that has waited in the driver's queue may still be sent. Otherwise the driver reports [`Event::Skipped`].
+    pub fn wants_prepares(&self) -> bool {
+        // Once the client has its answer, a reshard may move the keys.
+        matches!(self.phase, Phase::Voting) && !self.told
     }
 
     /// Whether every participant is known to have been prepared.
@@ -179,6 +250,8 @@ impl Coordinator {
     fn reapplied(&mut self, at: usize, answer: reapply::Answer, actions: &mut Actions) {
         match answer {
             reapply::Answer::Found(State::Committed(replies)) => self.stands(at, Stand::Committed(replies)),
+            // The batch has to run natively.
+            reapply::Answer::Found(State::Prepared) => self.send(at, Step::Commit, actions),
             reapply::Answer::Found(_) => self.send(at, Step::Reapply, actions),
             reapply::Answer::Locked(locked) => self.wait(at, locked, Step::Reapply, actions),
             reapply::Answer::TooLate => self.tear(at, actions),
@@ -239,6 +312,11 @@ impl Coordinator {
     }
 
     fn impatient(&mut self, actions: &mut Actions) {
+        // A suspect shard has not answered. The other participants are never prepared, so the abort is certain.
+        let is_held_back = |member: &ParticipantState| member.stand == Stand::Idle && member.sequence == Sequence::Usual;
+        if let (Order::Parallel, Some(at)) = (self.order, self.members.iter().position(is_held_back)) {
+            return self.no(at, Reason::Refused(Refusal::unavailable()));
+        }
         let outcome = if self.phase == Phase::Committing { Outcome::Pending } else { Outcome::Unknown };
         self.tell(outcome, actions);
     }
@@ -255,44 +333,6 @@ impl Coordinator {
             Phase::Committing if self.members[at].stand == Stand::Prepared => self.send(at, Step::Commit, actions),
             Phase::Aborting(..) if self.members[at].stand == Stand::Prepared => self.send(at, Step::Abort, actions),
             _ => {}
-        }
-    }
-
-    /// Sends all steps that are now possible or necessary.
-    fn proceed(&mut self, actions: &mut Actions) {
-        match self.phase {
-            Phase::Voting => self.proceed_voting(actions),
-            Phase::Committing => self.proceed_committing(actions),
-            Phase::Surveying => self.proceed_surveying(actions),
-            Phase::Aborting(..) => self.proceed_aborting(actions),
-            Phase::Done => {}
-        }
-    }
-
-    fn proceed_voting(&mut self, actions: &mut Actions) {
-        if self.all(|stand| matches!(stand, Stand::Prepared | Stand::Committed(_))) {
-            self.phase = Phase::Committing;
-            // Commit also fetches the replies of a participant that has committed.
-            self.send_where(|stand| !matches!(stand, Stand::Committed(Some(_))), Step::Commit, actions);
-            return self.proceed_committing(actions);
-        }
-        match self.order {
-            Order::Parallel => {
-                let is_open =
-                    |member: &ParticipantState| !member.is_anchor && !matches!(member.stand, Stand::Prepared | Stand::Committed(_));
-                let anchors_too = !self.members.iter().any(is_open);
-                for at in 0..self.members.len() {
-                    if self.members[at].stand == Stand::Idle && (anchors_too || !self.members[at].is_anchor) {
-                        self.send(at, Step::Prepare, actions);
-                    }
-                }
-            }
-            Order::Ordered => {
-                let next = self.members.iter().position(|member| !matches!(member.stand, Stand::Prepared | Stand::Committed(_)));
-                if let Some(next) = next.filter(|next| self.members[*next].stand == Stand::Idle) {
-                    self.send(next, Step::Prepare, actions);
-                }
-            }
         }
     }
 
@@ -398,6 +438,12 @@ impl Coordinator {
     }
 
     fn tell(&mut self, outcome: Outcome, actions: &mut Actions) {
+        let outcome = match outcome {
+            // A success would tell the client that its watched keys were unchanged.
+            Outcome::Committed(_) | Outcome::Pending if self.is_unwatched => Outcome::Unknown,
+            Outcome::Committed(replies) if self.members.iter().any(|member| member.is_unconfirmed) => Outcome::Unconfirmed(replies),
+            outcome => outcome,
+        };
         if !std::mem::replace(&mut self.told, true) {
             actions.push(Action::Tell(outcome));
         }

@@ -51,7 +51,7 @@ fn all_prepare_then_all_commit_then_the_client_learns_the_replies() {
 
 #[test]
 fn anchors_prepare_when_all_others_have() {
-    let (machine, actions) = Coordinator::anchored(TID, &[true, false, false], Order::Parallel);
+    let (machine, actions) = Coordinator::in_sequence(TID, [Sequence::Last, Sequence::Usual, Sequence::Usual], Order::Parallel);
     assert_eq!(actions.to_vec(), [Action::Send(1, Step::Prepare), Action::Send(2, Step::Prepare)]);
     let (machine, actions) = machine.on(NOW, yes(2));
     assert_eq!(actions.to_vec(), []);
@@ -59,6 +59,14 @@ fn anchors_prepare_when_all_others_have() {
     assert_eq!(actions.to_vec(), [Action::Send(0, Step::Prepare)]);
     let (_, actions) = machine.on(NOW, yes(0));
     assert_eq!(actions.to_vec(), [0, 1, 2].map(|at| Action::Send(at, Step::Commit)));
+}
+
+#[test]
+fn a_commit_is_no_plain_success_without_its_watch_or_its_replicas() {
+    let told = |doubt| parallel([doubt, yes(0), yes(1), committed(0, "+A\r\n"), committed(1, "+B\r\n")]).remove(0);
+    assert_eq!(told(Event::Unwatched(0)), Action::Tell(Outcome::Unknown));
+    assert!(matches!(told(Event::Confirmed(0, false)), Action::Tell(Outcome::Unconfirmed(_))));
+    assert!(matches!(told(Event::Confirmed(0, true)), Action::Tell(Outcome::Committed(_))));
 }
 
 #[test]

@@ -16,9 +16,9 @@ use weft_metrics::Counter;
 use weft_redis::resp::elements;
 use weft_routing::route::{Place, Site};
 use weft_routing::slot_map::SlotMap;
-use weft_shards::upstream::{Confirmation, UpstreamError};
+use weft_shards::upstream::UpstreamError;
 
-use super::{ParticipantDriver, Role, unreachable};
+use super::{Failure, ParticipantDriver, Role};
 use crate::failpoint::{self, Deed, Moment};
 use crate::protocol::bundle::{self, DONE, Requires};
 use crate::protocol::{Batch, Command, Refused, Script, State, Step, Terms, memory, part, prepare};
@@ -80,8 +80,7 @@ type Member<'a> = (usize, &'a ParticipantDriver, Cow<'a, Terms>);
 
 /// Sends `step`, a prepare, commit or abort, to all `members` at once. They are at the same site.
 ///
-/// If `order` is [`Order::Ordered`], a participant is prepared only if all before it are. Then the results end where a participant was left
-/// out, because the next question of the attempt is about that one.
+/// If `order` is [`Order::Ordered`], a participant is prepared only if all before it are.
 pub(crate) async fn send(shards: &Shards, step: Step, order: Order, members: &[Member<'_>]) -> Vec<StepResult> {
     let Some((_, first, _)) = members.first() else { return Vec::new() };
     assert!(members.iter().all(|(_, member, _)| member.is_bundled(step)), "a bundle's script knows neither watches nor native commands");
@@ -102,11 +101,8 @@ pub(crate) async fn send(shards: &Shards, step: Step, order: Order, members: &[M
         None => Err(UpstreamError::NotSent),
     };
     members.iter().for_each(|_| failpoint::hit(Moment::After(Deed::Step(step))));
-    // One question is enough for all: they are at the same node.
-    let confirmation = match &target {
-        Some(target) if step == Step::Prepare && answers.is_ok() => shards.confirm(target.node(), &first.batch.participant).await,
-        _ => Confirmation::Enough,
-    };
+    let mut confirmation = None;
+    let mut has_stopped = false;
     let mut results = Vec::with_capacity(members.len());
     for (index, (at, member, _)) in members.iter().enumerate() {
         if let Some(target) = &target {
@@ -114,28 +110,21 @@ pub(crate) async fn send(shards: &Shards, step: Step, order: Order, members: &[M
             member.run.replace(target.run());
         }
         let event = match &answers {
-            Ok(answers) => match answers.get(index).and_then(|answer| member.read(shards, *at, step, answer)) {
-                Some(_) if confirmation == Confirmation::Lost => Event::Lost(*at, step),
-                Some(event) => event,
-                None if in_order && index > 0 => break,
-                None => {
-                    results.push(StepResult::Alone(*at, step));
-                    if in_order { break } else { continue }
-                }
-            },
-            Err(UpstreamError::MaybeApplied) => Event::Lost(*at, step),
-            Err(UpstreamError::NotSent) => unreachable(*at, step),
+            Ok(_) if has_stopped => Some(Event::Skipped(*at)),
+            Ok(answers) => answers.get(index).and_then(|answer| member.read(shards, *at, step, answer)),
+            Err(UpstreamError::MaybeApplied) => Some(Event::Lost(*at, step)),
+            Err(UpstreamError::NotSent) => Some(Failure::not_sent().into_event(*at, step)),
         };
-        if step == Step::Prepare {
-            member.unconfirmed.set(confirmation == Confirmation::TooFew);
-        }
+        has_stopped |= in_order && event.is_none();
         match event {
-            Event::Prepare(..) => shards.counts.count(Counter::PrepareBundled),
-            Event::Commit(..) => shards.counts.count(Counter::CommitBundled),
+            Some(Event::Prepare(..)) => shards.counts.count(Counter::PrepareBundled),
+            Some(Event::Commit(..)) => shards.counts.count(Counter::CommitBundled),
             _ => {}
         }
-        member.note_doubt(step, &event, Rc::clone(&map));
-        results.push(StepResult::Event(event));
+        results.push(match event {
+            Some(event) => StepResult::Event(member.settle(shards, *at, step, event, &map, &mut confirmation).await),
+            None => StepResult::Alone(*at, step),
+        });
     }
     results
 }
@@ -154,16 +143,13 @@ async fn call(shards: &Shards, target: &Target, step: Step, in_order: bool, memb
         Script::Aborts => bundle::aborts(terms.tid, &batches),
         _ => bundle::prepares(script, &batches, &each, &first.run_id(shards), requires),
     };
-    let mut script = match step {
+    let script = match step {
+        Step::Prepare if batches.iter().all(|batch| memory::needs_no_memory(batch)) => Script::PreparesFull,
         Step::Prepare => Script::Prepares,
         Step::Abort => Script::Aborts,
         _ => Script::Commits,
     };
-    let mut reply = target.eval(terms.proto, script, &request(script)).await?;
-    if step == Step::Prepare && memory::is_refusal(&reply) && batches.iter().all(|batch| memory::needs_no_memory(batch)) {
-        script = Script::PreparesFull;
-        reply = target.eval(terms.proto, script, &request(script)).await?;
-    }
+    let reply = target.eval(terms.proto, script, &request(script)).await?;
     match elements(&reply) {
         _ if bundle::has_not_run(script, &reply) => Ok(Vec::new()),
         // The number of slots says that all are done.

@@ -9,34 +9,32 @@ use weft_metrics::Counter;
 use weft_redis::resp::{Request, Value, elements};
 use weft_shards::upstream::Leased;
 
-use super::{ParticipantDriver, error_in, unreachable};
+use super::{Failure, ParticipantDriver, error_in};
 use crate::protocol::commit::{self, Left};
 use crate::protocol::lock::named;
-use crate::protocol::{State, Step, Terms, TxnId, internal_keys, memory, migration_guard, record};
+use crate::protocol::{State, Terms, TxnId, internal_keys, memory, migration_guard, record};
 use crate::shards::Shards;
-use crate::state::Event;
 
 impl ParticipantDriver {
     /// Commit with the commands as they are. The connection watches the record and has seen it prepared; then one MULTI holds the closing
     /// step and the commands. A command that the server never queues keeps its error as its reply; the others run without it.
     ///
     /// Unless the caller knows what is `left`, the commit script is asked beside the first look at the record.
-    pub(super) async fn commit_natively(&self, shards: &Shards, terms: &Terms, at: usize, left: Option<Left>) -> Result<Event, Event> {
-        let not_sent = || unreachable(at, Step::Commit);
-        let target = shards.target(&self.batch.participant, self.ask.take()).ok_or_else(not_sent)?;
+    pub(super) async fn commit_natively(&self, shards: &Shards, terms: &Terms, left: Option<Left>) -> Result<State, Failure> {
+        let target = shards.target(&self.batch.participant, self.ask.take()).ok_or_else(Failure::not_sent)?;
         self.reached.replace(Some(Rc::clone(target.node())));
-        let mut leased = target.lease(terms.proto, NATIVE_LEASE_WAIT).await.map_err(|_| not_sent())?;
+        let mut leased = target.lease(terms.proto, NATIVE_LEASE_WAIT).await.map_err(|_| Failure::not_sent())?;
         self.run.replace(leased.run());
         let left = async {
             match left {
                 Some(left) => Ok(commit::Answer::Native(left)),
-                None => self.commit_by_script(shards, terms, at, false).await,
+                None => self.commit_by_script(shards, terms, false).await,
             }
         };
-        let (left, mut look) = join(left, self.look_at_record(shards, terms.tid, at, &mut leased)).await;
+        let (left, mut look) = join(left, self.look_at_record(shards, terms.tid, &mut leased)).await;
         let Left { commands, about } = match left? {
             commit::Answer::Native(left) => left,
-            commit::Answer::Found(state) => return Ok(Event::Commit(at, state)),
+            commit::Answer::Found(state) => return Ok(state),
         };
         assert!(!commands.is_empty(), "only commands make a batch native");
         let revivals = if self.batch.conditions.is_empty() { 0 } else { commands.len().saturating_sub(self.batch.commands.len()) };
@@ -44,7 +42,7 @@ impl ParticipantDriver {
         loop {
             let committed = match look? {
                 (State::Prepared, time) => record::committed(&time, &about),
-                (state, _) => return Ok(Event::Commit(at, state)),
+                (state, _) => return Ok(state),
             };
             let mut closing = commit::native_closing(terms.tid, &self.batch.participant, &self.batch.keys, &committed);
             closing.extend(migration_guard::look(&self.batch.participant, commands.iter()));
@@ -54,48 +52,48 @@ impl ParticipantDriver {
             let reminded = migration_guard::reminded(&self.batch.participant, accepted);
             requests.extend(reminded.iter().map(|(request, _)| request.clone()));
             requests.extend([Request::new(&["EXEC"]), commit::listing(terms.tid, &self.batch.participant)]);
-            let replies = leased.call(&requests).await.map_err(|_| Event::Lost(at, Step::Commit))?;
+            let replies = leased.call(&requests).await.map_err(|_| Failure::Lost)?;
             leased.set_watching(false);
-            let [_, queued @ .., executed, _] = &replies[..] else { return Err(not_sent()) };
+            let [_, queued @ .., executed, _] = &replies[..] else { return Err(Failure::not_sent()) };
             if let Some(refusal) = queued.iter().filter_map(error_in).find(|refusal| refusal.kind.is_passing()) {
                 // The script may need a leased connection itself.
                 drop(leased);
                 if memory::is_refusal(&refusal.text)
                     && memory::can_run(commands.iter(), |_| true)
-                    && let commit::Answer::Found(state) = self.commit_by_script(shards, terms, at, true).await?
+                    && let commit::Answer::Found(state) = self.commit_by_script(shards, terms, true).await?
                 {
-                    return Ok(Event::Commit(at, state));
+                    return Ok(state);
                 }
-                return Err(self.refused(shards, at, Step::Commit, refusal));
+                return Err(self.refused(shards, refusal));
             }
             let wanted = errors.iter_mut().filter(|error| error.is_none());
             let refused = wanted
                 .zip(migration_guard::of_commands(&reminded, queued.iter().skip(closing.len())))
                 .filter(|(_, reply)| error_in(reply).is_some());
             if refused.map(|(error, reply)| *error = Some(reply.clone())).count() > 0 {
-                look = self.look_at_record(shards, terms.tid, at, &mut leased).await;
+                look = self.look_at_record(shards, terms.tid, &mut leased).await;
                 continue;
             }
             if let Some(refusal) = error_in(executed) {
-                return Err(self.refused(shards, at, Step::Commit, refusal));
+                return Err(self.refused(shards, refusal));
             }
             // Nil: the record has changed meanwhile. The step is sent again.
-            let inner = elements(executed).ok().flatten().ok_or_else(not_sent)?;
+            let inner = elements(executed).ok().flatten().ok_or_else(Failure::not_sent)?;
             shards.counts.count(Counter::CommitNative);
             let mut ran = migration_guard::of_commands(&reminded, inner.into_iter().skip(closing.len()));
             let replies = errors.into_iter().filter_map(|error| error.or_else(|| ran.next())).skip(revivals).collect();
-            return Ok(Event::Commit(at, State::Committed(Some(replies))));
+            return Ok(State::Committed(Some(replies)));
         }
     }
 
     /// Watches the record, and reads its state and when it was written.
-    async fn look_at_record(&self, shards: &Shards, tid: TxnId, at: usize, leased: &mut Leased) -> Result<(State, Bytes), Event> {
+    async fn look_at_record(&self, shards: &Shards, tid: TxnId, leased: &mut Leased) -> Result<(State, Bytes), Failure> {
         let record = internal_keys::record(&self.batch.participant, tid);
         leased.set_watching(true);
         let look = [named(b"WATCH", std::iter::once(&record)), Request::new(&[&b"GETRANGE"[..], &record[..], b"0", b"14"])];
-        let replies = leased.call(&look).await.map_err(|_| unreachable(at, Step::Commit))?;
+        let replies = leased.call(&look).await.map_err(|_| Failure::not_sent())?;
         if let Some(refusal) = replies.iter().find_map(error_in) {
-            return Err(self.refused(shards, at, Step::Commit, refusal));
+            return Err(self.refused(shards, refusal));
         }
         let head = replies.last().and_then(|reply| Value::parse(reply).ok()).and_then(|value| value.text().cloned());
         Ok(record::read(&head.unwrap_or_default()))

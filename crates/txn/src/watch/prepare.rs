@@ -1,13 +1,14 @@
-//! The watch at one participant during a prepare that may meet a lock.
+//! Prepare on a watching connection, as `MULTI, prepare, EXEC`. The server runs it only if no watched key has changed, and ends the watch.
 //!
-//! Prepare runs in the coordinator's task, and consumes the watch. If the attempt fails, the client's task needs the connection back for the
-//! next one. It gets a [`ReturnedWatch`].
+//! Prepare runs in the coordinator's task, so the client's task lends it the connection. If the attempt is aborted, the client's task needs
+//! the watch for the next one, and gets a [`ReturnedWatch`]. Under a hold that is not needed, because no lock can be in the way.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use weft_redis::resp::Pieces;
 use weft_shards::upstream::Node;
 
 use super::connection::Watching;
@@ -21,9 +22,12 @@ use crate::shards::Shards;
 /// The watch at one participant, which prepare consumes and abort renews.
 pub(crate) struct LentWatch {
     watching: RefCell<Option<Watching>>,
+    is_under_hold: bool,
     /// The client's task has the other end.
     client: RefCell<Option<oneshot::Sender<ReturnedWatch>>>,
 }
+
+type Vote = Result<prepare::Answer, Conditional>;
 
 /// A watch after an attempt that has failed.
 pub(crate) enum ReturnedWatch {
@@ -48,7 +52,12 @@ impl LentWatch {
     pub(crate) fn new(watching: Watching) -> (Self, oneshot::Receiver<ReturnedWatch>) {
         assert!(watching.is_apart(), "a prepare renews the watch of its own participant only");
         let (client, returned) = oneshot::channel();
-        (Self { watching: RefCell::new(Some(watching)), client: RefCell::new(Some(client)) }, returned)
+        (Self { watching: RefCell::new(Some(watching)), is_under_hold: false, client: RefCell::new(Some(client)) }, returned)
+    }
+
+    /// For a transaction that holds its keys.
+    pub(crate) fn under_hold(watching: Watching) -> Self {
+        Self { watching: RefCell::new(Some(watching)), is_under_hold: true, client: RefCell::default() }
     }
 
     /// The node of the watching connection.
@@ -56,17 +65,26 @@ impl LentWatch {
         self.watching.borrow().as_ref().map(|watching| Rc::clone(watching.leased.node()))
     }
 
-    /// Prepares `batch` if no watched key has changed. The error says why there is no answer.
-    pub(crate) async fn prepare(
-        &self,
-        shards: &Shards,
-        terms: &Terms,
-        batch: &Batch,
-        run_id: &str,
-    ) -> Result<prepare::Answer, Conditional> {
+    /// Sends the prepare `request` of `batch`. The error says why there is no answer. `None`: no key has changed, and the hold keeps it so,
+    /// but the server could not run the script. The caller then sends it on a shared connection.
+    pub(crate) async fn prepare(&self, shards: &Shards, terms: &Terms, batch: &Batch, request: &Pieces) -> Option<Vote> {
+        if !self.is_under_hold {
+            return Some(self.prepare_or_protect(shards, terms, batch, request).await);
+        }
+        match self.watching.take()?.run_if_unchanged(request, None).await {
+            Conditional::Ran(reply) => match prepare::answer(&reply) {
+                Err(refusal) if refusal.kind.is_passing() => None,
+                answer => Some(answer.map_err(|_| Conditional::Unknown)),
+            },
+            ended => Some(Err(ended)),
+        }
+    }
+
+    /// Sends prepare, and behind it the script that takes shared locks on the watched keys if prepare has refused.
+    async fn prepare_or_protect(&self, shards: &Shards, terms: &Terms, batch: &Batch, request: &Pieces) -> Vote {
         let Some(mut watching) = self.watching.take() else { return Err(Conditional::Lost) };
         let safeguard = Safeguard::new(terms, &batch.participant, After::Prepare, shards.upstreams.map().affinity(), &watching.keys);
-        let reply = match watching.run_if_unchanged(&prepare::watched(terms, batch, run_id), Some(&safeguard)).await {
+        let reply = match watching.run_if_unchanged(request, Some(&safeguard)).await {
             Conditional::Ran(reply) => reply,
             // No further attempt can succeed.
             Conditional::Protected(reply, _) if denial::is_denial(&reply) => {

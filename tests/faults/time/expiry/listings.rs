@@ -89,7 +89,7 @@ fn scan_finds_a_key_that_has_expired_since_a_script_has_read_it() {
         let key = wire.keys[1].as_str();
         let shard = &wire.shards.servers()[1];
         writer.must_int(&["EXPIRE", key, "10"], 1);
-        wire.proxy.set(Way::Requests, Script::Prepare.sha1(), Fault::Hold);
+        wire.proxy.set(Way::Requests, Script::PrepareFull.sha1(), Fault::Hold);
         writer.send(&["EVAL", "redis.call('GET', KEYS[1]) return redis.call('PERSIST', KEYS[2])", "2", &wire.keys[0], key]);
         wire.proxy.must_spring();
         expire(&wire, &clock, 11);

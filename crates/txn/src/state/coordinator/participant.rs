@@ -2,14 +2,16 @@
 
 use bytes::Bytes;
 
+use super::Sequence;
 use crate::protocol::{Locked, Refusal, Step};
 
 /// What the coordinator knows of one participant. There may be thousands, so what is rare is boxed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ParticipantState {
     pub(super) stand: Stand,
-    /// An [anchor](crate::coordinator::anchor) is prepared after all others.
-    pub(super) is_anchor: bool,
+    pub(super) sequence: Sequence,
+    /// Its vote counts although too few replicas have confirmed it.
+    pub(super) is_unconfirmed: bool,
     /// A commit or reapply went unanswered, so a missing record does not prove a missing effect.
     pub(super) unanswered: bool,
     /// Why its prepare is in doubt, if a server gave an error.
@@ -44,6 +46,10 @@ pub(super) enum Stand {
 }
 
 impl Stand {
+    pub(super) fn has_voted_yes(&self) -> bool {
+        matches!(self, Self::Prepared | Self::Committed(_))
+    }
+
     /// Whether an event is still expected for the participant.
     pub(super) fn is_under_way(&self) -> bool {
         match self {
