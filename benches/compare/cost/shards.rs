@@ -20,7 +20,7 @@ use crate::cost::callgrind::{Callgrind, total};
 use crate::cost::relay::Process;
 use crate::cost::served::{KEYS, Stage};
 use crate::cost::tape::{Player, Recorder};
-use crate::cost::traffic::{COUNT, JOB, LIMIT, MGET, SANDBOXED_JOB, Traffic, UNORDERED, WEB};
+use crate::cost::traffic::{COUNT, JOB, LIMIT, MGET, ORDER, SANDBOXED_JOB, Traffic, UNORDERED, WEB};
 use crate::keyspace::Placement;
 use crate::operation::Step::{Eval, Exec, Get, MSet, Multi, Set};
 use crate::operation::{A, B, CHECKED_TRANSFER, Draw, TRANSFER, WATCH_LOOP};
@@ -67,6 +67,7 @@ const COMMON_ROWS: &[Row] = &[
 
 const SHARDED_ROWS: &[Row] = &[
     ("MULTI of two SETs", Traffic::drawn(&[&[Multi, Set(A), Set(B), Exec]], Draw::TwoShards), 300),
+    ("MULTI of six commands", ORDER, 300),
     ("transfer on one server", Traffic::drawn(TRANSFER, Draw::SameShard), 300),
     ("transfer with conditions", Traffic::drawn(CHECKED_TRANSFER, Draw::TwoShards), 300),
     ("WATCH loop on one server", Traffic::drawn(WATCH_LOOP, Draw::SameShard), 300),

@@ -20,7 +20,7 @@ pub(super) struct Traffic {
 enum Requests {
     /// An operation of the load generator, whose keys are chosen by their shards.
     Drawn { hops: &'static [&'static [Step]], draw: Draw },
-    /// Operations that each stay on one shard. The client repeats the `cycle`. Semicolons separate the commands of an operation. `$sha`
+    /// Operations that are given as text. The client repeats the `cycle`. Semicolons separate the commands of an operation. `$sha`
     /// stands for the digest of `script`, `$key` for the next key of the keyspace, and `$tag` for the next of ten hash tags.
     Local { script: Option<&'static str>, cycle: &'static [&'static str] },
 }
@@ -33,6 +33,12 @@ pub(super) const JOB: Traffic = Traffic::local(Some(script::JOB), &["EVALSHA $sh
 pub(super) const SANDBOXED_JOB: Traffic = Traffic::local(Some(UNPROVEN_JOB), &["EVALSHA $sha 3 $tag.id $tag.wait $tag.due $tag. mail"]);
 /// A MULTI of one key.
 pub(super) const COUNT: Traffic = Traffic::local(None, &["MULTI; INCR $key; EXPIRE $key 3600; EXEC"]);
+/// A MULTI with three different commands on tagged keys at each of two shards.
+pub(super) const ORDER: Traffic = Traffic::local(
+    None,
+    &["MULTI; INCR {a}:next; HSET {a}:order state new; SADD {a}:open $tag; \
+    DECR {b}:stock; ZADD {b}:sold 1 $tag; SET {b}:last $tag; EXEC"],
+);
 /// A web service: nine GETs for each call of the rate limiter.
 pub(super) const WEB: Traffic = Traffic::local(Some(LIMITER), &[GET, GET, GET, GET, GET, HIT, GET, GET, GET, GET]);
 /// An MGET of five keys on each of two shards.
