@@ -242,7 +242,7 @@ fn a_repeated_commit_returns_the_resp3_replies_of_native_commands_that_ran_in_lu
         let tid = shard.begin(0);
         shard.must_prepare(tid, &reads);
         // A resolver commits in this way when the shard's memory is full.
-        shard.call(&commit::request(tid, &shard.at, &reads.keys, shard.kept_reply_bytes_max, true));
+        shard.call(&commit::from_record(tid, &shard.at, &reads.keys, shard.kept_reply_bytes_max, true));
         shard.must_commit(tid, &reads, &["%1\r\n$1\r\nf\r\n$1\r\nv\r\n", "*2\r\n_\r\n$1\r\nv\r\n"]);
     });
 }
@@ -372,10 +372,10 @@ fn a_full_memory_refuses_prepare_and_writes_but_neither_what_needs_none_nor_anyt
         shard.must_prepare(first, &write);
         shard.must_prepare(second, &batch("x:j", &[]));
         shard.must("CONFIG SET maxmemory 1", "+OK\r\n");
-        assert_refused(shard.prepare(third, &batch("x:l", &[])), Refused::Later, "OOM");
+        assert_refused(shard.prepare(third, &batch("x:l", &["SET l v"])), Refused::Later, "OOM");
         assert_refused(shard.guarded(&batch("x:l", &["SET l v"])), Refused::Later, "OOM");
         let (fifth, delete) = (shard.begin(0), batch("x:m", &["DEL m"]));
-        assert_eq!(shard.prepare_though_full(fifth, &delete), Ok(prepare::Answer::Found(State::Prepared)));
+        assert_eq!(shard.prepare(fifth, &delete), Ok(prepare::Answer::Found(State::Prepared)));
         shard.must_commit(fifth, &delete, &[":1\r\n"]);
         assert_eq!(shard.guarded_though_full(&batch("x:n", &["DEL n"])), Ok(guarded::Answer::Done(vec![":1\r\n".into()])));
         shard.must_commit(first, &write, &["+OK\r\n"]);

@@ -205,7 +205,9 @@ fn in_time(request: &Request) -> Vec<u8> {
     let mut words = Vec::from_iter(request.args_from(0).map(<[u8]>::to_vec));
     // The packed fields follow the keys. Their first time is the transaction's start, and a second one is the deadline.
     if let [_, script, keys, rest @ ..] = &mut words[..]
-        && [Script::Prepare, Script::Prepares].iter().any(|prepare| script == prepare.sha1().as_bytes())
+        && [Script::Prepare, Script::PrepareFull, Script::Prepares, Script::PreparesFull]
+            .iter()
+            .any(|prepare| script == prepare.sha1().as_bytes())
         && let Some(fields) = String::from_utf8_lossy(keys).parse().ok().and_then(|keys: usize| rest.get_mut(keys))
         && let Some(at) = (0..fields.len()).filter(|at| matches!(fields[*at..], [0xcf, 0, 0, 1 | 2, ..])).nth(1)
         && let Some(due) = fields[at + 1..].first_chunk_mut()

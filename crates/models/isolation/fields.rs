@@ -13,6 +13,7 @@ pub(super) fn unpack(mut packed: &[u8]) -> Vec<bytes::Bytes> {
                 let len = if first == 0xdb { number(take(4)) } else { usize::from(first - 0xa0) };
                 fields.push(take(len).to_vec().into());
             }
+            0xcd => fields.push(number(take(2)).to_string().into()),
             0xcf => fields.push(number(take(8)).to_string().into()),
             0xc2 | 0xc3 => fields.push((first & 1).to_string().into()),
             _ => fields.push(first.to_string().into()),

@@ -71,10 +71,9 @@ impl Server {
 
     /// `crates/txn/src/protocol/lua/hold.lua`.
     fn hold(&mut self, keys: &[Bytes], fields: &[Bytes]) -> Bytes {
-        let [tid, _prefix, exclusive, .., is_held] = fields else { panic!("{fields:?}") };
-        let count = (keys.len() - 2) / 3;
-        let modes = Vec::from_iter((0..count).map(|at| if at < parse(exclusive) { b'x' } else { b's' }));
-        let (tid, locks) = (owner(tid).parse().unwrap(), KeyLock::zip(keys[1 + 2 * count..1 + 3 * count].to_vec(), &modes).unwrap());
+        let [tid, _start, _lease, is_held, _is_frequent, _lock_set, last_pair, ..] = fields else { panic!("{fields:?}") };
+        let modes = Vec::from_iter((0..keys.len()).map(|at| if 2 + 2 * at < parse(last_pair) { b'x' } else { b's' }));
+        let (tid, locks) = (owner(tid).parse().unwrap(), KeyLock::zip(keys.to_vec(), &modes).unwrap());
         if is_held == "1" && !self.is_held(tid, &locks) {
             return array(vec![bulk(b"gone")]);
         }

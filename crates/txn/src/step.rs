@@ -23,6 +23,7 @@ use weft_shards::upstream::{Confirmation, Node, ServerRun, UpstreamError, needs_
 use crate::failpoint::{self, Deed, Moment};
 use crate::policy::Policy;
 use crate::protocol::commit::Left;
+use crate::protocol::prepare::Requires;
 use crate::protocol::watch::Conditional;
 use crate::protocol::{
     Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, prepare, reapply,
@@ -44,6 +45,8 @@ pub(super) struct ParticipantDriver {
     fits_bundle: bool,
     /// No script can run its commands.
     is_native: bool,
+    /// Where prepare has put the batch in the record. The first commit takes it.
+    batch_offset: Cell<Option<usize>>,
     /// The node that ASK named, for the next step only.
     ask: Cell<Option<Rc<Node>>>,
     /// How many steps were sent again.
@@ -81,6 +84,7 @@ impl Role {
 }
 
 /// Why a step has no answer.
+#[derive(Clone)]
 enum Failure {
     Refused(Refusal),
     /// It may have run.
@@ -125,6 +129,7 @@ impl ParticipantDriver {
             is_native: false,
             checked: Cell::new(false),
             role,
+            batch_offset: Cell::new(None),
             ask: Cell::default(),
             tries: Cell::new(0),
             reached: RefCell::default(),
@@ -296,7 +301,10 @@ impl ParticipantDriver {
             Role::Held => Counter::PrepareHeld,
             Role::HeldWatched(_) => Counter::PrepareHeldWatched,
         });
-        let (script, request) = prepare::request(terms, &self.batch, &self.run_id(shards), self.role.is_held());
+        let requires = if self.role.is_held() { Requires::Held } else { Requires::Free };
+        let prepare::Call { script, request, batch_offsets } =
+            prepare::request(&[(terms, &self.batch)], false, &self.run_id(shards), requires);
+        self.batch_offset.set(Some(batch_offsets[0]));
         if let Role::Watched(lent) | Role::HeldWatched(lent) = &self.role {
             self.reached.replace(lent.node());
             // Boxed, so that not every step reserves room for it.
@@ -332,9 +340,9 @@ impl ParticipantDriver {
         match self.commit_by_script(shards, terms, false).await? {
             commit::Answer::Found(state) => {
                 shards.counts.count(Counter::CommitScript);
-                shards.counts.count_joined(Command::joined(&self.batch.commands));
+                shards.counts.count_joined(self.joined());
                 if !self.batch.commands.is_empty() && self.batch.has_only_sets() {
-                    shards.counts.count_joined(RECORD_WRITES);
+                    shards.counts.count_joined(RECORD_WRITE);
                 }
                 Ok(state)
             }
@@ -349,7 +357,16 @@ impl ParticipantDriver {
     }
 
     fn commit_request(&self, terms: &Terms, all: bool) -> Pieces {
-        commit::request(terms.tid, &self.batch.participant, &self.batch.keys, terms.kept_reply_bytes_max, all)
+        match self.batch_offset.take().filter(|_| !self.is_native) {
+            Some(offset) => commit::request(terms, &[(&self.batch, offset)], false),
+            None => commit::from_record(terms.tid, &self.batch.participant, &self.batch.keys, terms.kept_reply_bytes_max, all),
+        }
+    }
+
+    /// The SETs and MSETs that the commit script runs as other MSETs. INFO corrects the shards' statistics by them.
+    fn joined(&self) -> Joined {
+        let commands = &self.batch.commands;
+        if self.batch.pairs_offset().is_some() { Command::joined_as_one(commands) } else { Command::joined(commands) }
     }
 
     fn run_id(&self, shards: &Shards) -> String {
@@ -386,8 +403,8 @@ fn error_in(reply: &Bytes) -> Option<Refusal> {
     crate::protocol::answer::error_or_lock(reply).err()
 }
 
-/// Prepare and commit each write the record by an MSET. INFO must not add these to the client's SETs and MSETs that they carry.
-const RECORD_WRITES: Joined = Joined { sets: 0, msets: 0, given: 2 };
+/// Prepare writes the record by an MSET. INFO must not add that to the client's SETs and MSETs that it carries.
+const RECORD_WRITE: Joined = Joined { sets: 0, msets: 0, given: 1 };
 
 /// How many steps of one transaction are under way at once: other requests at a shard wait for no more than these.
 pub(super) const STEPS_AT_ONCE: usize = 256;

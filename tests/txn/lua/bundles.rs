@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use weft_redis::resp::{Pieces, Request, Value};
-use weft_txn::protocol::bundle::{self, Requires};
-use weft_txn::protocol::{hold, unlock};
-use weft_txn::{Batch, Script, Terms, abort, commit, prepare};
+use weft_txn::protocol::forget::{self, Age};
+use weft_txn::protocol::prepare::Requires;
+use weft_txn::protocol::{bundle, hold, unlock};
+use weft_txn::{Batch, Terms, abort, commit, prepare};
 
 use super::on_each;
 use super::participant::{Shard, batch};
@@ -12,13 +13,16 @@ use super::participant::{Shard, batch};
 /// The call of `step` for one participant, and in a bundle.
 fn calls(step: &str, terms: &Terms, batch: &Batch) -> [Pieces; 2] {
     let (tid, at, keys) = (terms.tid, &batch.participant, &batch.keys);
-    let prepares = |requires| bundle::prepares(Script::Prepares, &[batch], &[terms], "run", requires);
+    let prepares = |requires| prepare::request(&[(terms, batch)], true, "run", requires);
     match step {
         "hold" => [hold::request(terms, batch, false), bundle::holds(terms, &[batch])],
-        "prepare" => [prepare::request(terms, batch, "run", false).1, prepares(Requires::Free)],
-        "prepare-held" => [prepare::request(terms, batch, "run", true).1, prepares(Requires::Held)],
-        "commit" => [commit::request(tid, at, keys, terms.kept_reply_bytes_max, false), bundle::commits(terms, &[batch])],
-        "abort" => [abort::request(tid, at, keys), bundle::aborts(tid, &[batch])],
+        "prepare" => [prepare::request(&[(terms, batch)], false, "run", Requires::Free).request, prepares(Requires::Free).request],
+        "prepare-held" => [prepare::request(&[(terms, batch)], false, "run", Requires::Held).request, prepares(Requires::Held).request],
+        "commit" => [
+            commit::from_record(tid, at, keys, terms.kept_reply_bytes_max, false),
+            commit::request(terms, &[(batch, prepares(Requires::Free).batch_offsets[0])], true),
+        ],
+        "abort" => [abort::request(tid, at, keys), abort::bundle(tid, &[batch])],
         _ => [unlock::request(tid, at, keys), bundle::unlocks(tid, &[batch], step == "unlock-intact")],
     }
 }
@@ -40,7 +44,7 @@ fn contents(shard: &mut Shard) -> Bytes {
 fn takes(shard: &mut Shard, step: &str, terms: &Terms, batch: &Batch) -> bool {
     let before = contents(shard);
     let answers = Value::parse(&shard.call(&calls(step, terms, batch)[1])).unwrap();
-    let is_taken = answers.items().map_or(Some(&answers), <[Value]>::first).and_then(Value::integer) == Some(1);
+    let is_taken = answers.text().is_some_and(|word| word == "prepared") || answers.items() == Some(&[Value::Integer(1)]);
     assert_eq!(contents(shard) != before, is_taken);
     is_taken
 }
@@ -141,20 +145,20 @@ fn a_bundle_leaves_the_locks_of_other_transactions() {
 fn a_bundle_forgets_only_committed_records() {
     on_each(|mut shard| {
         let (tid, batch) = (shard.begin(0), batch("x:a", &["DEL a"]));
-        let (terms, forget) = (shard.terms(tid), |is_vouched| bundle::forgets(&[(&batch.participant, tid)], is_vouched));
-        let must_stay = |shard: &mut Shard, is_vouched| {
+        let (terms, forget) = (shard.terms(tid), |age| forget::request(&[(batch.participant.clone(), tid)], true, age));
+        let must_stay = |shard: &mut Shard, age| {
             let before = contents(shard);
-            assert_eq!(shard.call(&forget(is_vouched)), ":0\r\n");
+            assert_eq!(shard.call(&forget(age)), ":0\r\n");
             assert_eq!(contents(shard), before);
         };
-        for is_vouched in [true, false] {
+        for age in [Age::Confirmed, Age::CommittedEverywhere] {
             assert!(takes(&mut shard, "prepare", &terms, &batch));
-            must_stay(&mut shard, is_vouched);
+            must_stay(&mut shard, age);
             shard.call(&calls("commit", &terms, &batch)[1]);
-            shard.call(&forget(is_vouched));
+            shard.call(&forget(age));
             assert_eq!(contents(&mut shard), "*0\r\n");
         }
         shard.call(&weft_txn::protocol::fence::request(tid, &batch.participant));
-        must_stay(&mut shard, false);
+        must_stay(&mut shard, Age::CommittedEverywhere);
     });
 }

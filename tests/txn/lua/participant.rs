@@ -99,19 +99,13 @@ impl Shard {
     }
 
     pub(crate) fn prepare(&mut self, tid: TxnId, batch: &Batch) -> Result<prepare::Answer, Refusal> {
-        let frame = self.call(&prepare::request(&self.terms(tid), batch, "run-1", false).1);
-        prepare::answer(&frame)
-    }
-
-    /// Prepares a batch that needs no memory.
-    pub(crate) fn prepare_though_full(&mut self, tid: TxnId, batch: &Batch) -> Result<prepare::Answer, Refusal> {
-        let frame = self.call(&prepare::request(&self.terms(tid), batch, "run-1", false).1);
+        let frame = self.call(&prepare::request(&[(&self.terms(tid), batch)], false, "run-1", prepare::Requires::Free).request);
         prepare::answer(&frame)
     }
 
     /// Prepares a batch whose locks `tid` is believed to hold.
     pub(crate) fn prepare_held(&mut self, tid: TxnId, batch: &Batch) -> Result<prepare::Answer, Refusal> {
-        let frame = self.call(&prepare::request(&self.terms(tid), batch, "run-1", true).1);
+        let frame = self.call(&prepare::request(&[(&self.terms(tid), batch)], false, "run-1", prepare::Requires::Held).request);
         prepare::answer(&frame)
     }
 
@@ -135,7 +129,7 @@ impl Shard {
     }
 
     pub(crate) fn commit(&mut self, tid: TxnId, batch: &Batch) -> Result<State, Refusal> {
-        let frame = self.call(&commit::request(tid, &self.at, &batch.keys, self.kept_reply_bytes_max, false));
+        let frame = self.call(&commit::from_record(tid, &self.at, &batch.keys, self.kept_reply_bytes_max, false));
         commit::answer(&frame, &batch.commands).map(|answer| match answer {
             commit::Answer::Found(state) => state,
             commit::Answer::Native(left) => panic!("to be run natively: {left:?}"),
@@ -145,7 +139,7 @@ impl Shard {
     /// Checks that commit leaves the whole batch to the caller, which runs it natively.
     #[track_caller]
     pub(crate) fn must_leave_to_native(&mut self, tid: TxnId, batch: &Batch) {
-        let frame = self.call(&commit::request(tid, &self.at, &batch.keys, self.kept_reply_bytes_max, false));
+        let frame = self.call(&commit::from_record(tid, &self.at, &batch.keys, self.kept_reply_bytes_max, false));
         let Ok(commit::Answer::Native(commit::Left { commands, .. })) = commit::answer(&frame, &[]) else { panic!("{frame:?}") };
         let bytes = |request: &Request| request.bytes().clone();
         let expected: Vec<Bytes> = batch.commands.iter().map(|command| bytes(&command.request)).collect();
@@ -189,7 +183,7 @@ impl Shard {
     }
 
     pub(crate) fn forget(&mut self, tids: &[TxnId], age: forget::Age) -> u64 {
-        let frame = self.call(&forget::request(tids, &self.at, age));
+        let frame = self.call(&forget::request(&Vec::from_iter(tids.iter().map(|tid| (self.at.clone(), *tid))), false, age));
         forget::answer(&frame).unwrap()
     }
 

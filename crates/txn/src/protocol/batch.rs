@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 use weft_metrics::Joined;
 use weft_redis::resp::{FrameWriter, Proto, Request};
 
+use super::script::SCRIPT_ARGS_MAX;
 use super::{Condition, Participant, native_reply};
 
 /// How a transaction holds a key between prepare and commit.
@@ -251,9 +252,28 @@ impl Batch {
         Command::staged(&self.commands).for_each(|staged| staged.write(out));
     }
 
+    /// For each staged command the number of its words and their offset, as two big-endian numbers of four bytes. The batch begins at
+    /// `offset`. With these, a script passes the words straight to the server, and builds no table.
+    pub(super) fn positions(&self, mut offset: usize) -> SmallVec<[u8; 32]> {
+        let mut positions = SmallVec::new();
+        offset += ARRAY_BYTES;
+        for staged in Command::staged(&self.commands) {
+            positions.extend_from_slice(&(staged.argc().min(SCRIPT_ARGS_MAX) as u32).to_be_bytes());
+            positions.extend_from_slice(&((offset + ARRAY_BYTES + KIND_BYTES) as u32).to_be_bytes());
+            offset += staged.packed_len();
+        }
+        positions
+    }
+
+    /// If the batch is staged as one SET without options or one MSET, the offset of its arguments.
+    pub(crate) fn pairs_offset(&self) -> Option<usize> {
+        let name = if let [only] = &self.commands[..] { only.request.arg(0) } else { MSET };
+        (self.has_only_sets() && Command::staged_len(&self.commands) == 1).then(|| 2 * ARRAY_BYTES + KIND_BYTES + 1 + name.len())
+    }
+
     /// How many bytes [`write`](Self::write) will write.
     pub(crate) fn packed_len(&self) -> usize {
-        5 + Command::staged(&self.commands).map(|staged| staged.packed_len()).sum::<usize>()
+        ARRAY_BYTES + Command::staged(&self.commands).map(|staged| staged.packed_len()).sum::<usize>()
     }
 }
 
@@ -267,15 +287,23 @@ enum StagedCommand<'a> {
 }
 
 impl StagedCommand<'_> {
+    fn argc(&self) -> usize {
+        match self {
+            Self::One(command) => command.request.argc(),
+            Self::Sets(sets) => 1 + sets.iter().map(Command::words).sum::<usize>(),
+        }
+    }
+
     fn packed_len(&self) -> usize {
         let string = |text: &[u8]| text.len() + if text.len() < STR_BYTES_MIN { 1 } else { 5 };
         let strings = |request: &Request, from| request.args_from(from).map(string).sum::<usize>();
-        5 + match self {
-            Self::One(Command { request, kind }) => string(kind.letter()) + strings(request, 0),
-            Self::Sets(sets) => {
-                string(Kind::Plain.letter()) + string(MSET) + sets.iter().map(|set| strings(&set.request, 1)).sum::<usize>()
+        ARRAY_BYTES
+            + match self {
+                Self::One(Command { request, kind }) => string(kind.letter()) + strings(request, 0),
+                Self::Sets(sets) => {
+                    string(Kind::Plain.letter()) + string(MSET) + sets.iter().map(|set| strings(&set.request, 1)).sum::<usize>()
+                }
             }
-        }
     }
 
     fn write(&self, out: &mut FrameWriter) {
@@ -286,14 +314,13 @@ impl StagedCommand<'_> {
                 out.share(request, index);
             }
         };
+        out.copy(&array(1 + self.argc()));
         match self {
             Self::One(Command { request, kind }) => {
-                out.copy(&array(1 + request.argc()));
                 string(out, kind.letter());
                 strings(out, request, 0);
             }
             Self::Sets(sets) => {
-                out.copy(&array(2 + sets.iter().map(Command::words).sum::<usize>()));
                 string(out, Kind::Plain.letter());
                 string(out, MSET);
                 sets.iter().for_each(|set| strings(out, &set.request, 1));
@@ -303,6 +330,10 @@ impl StagedCommand<'_> {
 }
 
 const MSET: &[u8] = b"MSET";
+
+/// The packed sizes of the head of an array, and of a command's kind.
+const ARRAY_BYTES: usize = 5;
+const KIND_BYTES: usize = 2;
 
 /// The maximum number of keys and values in one joined MSET: Lua passes on some 8,000 arguments.
 const WORDS_MAX: usize = 2048;

@@ -8,15 +8,54 @@ use bytes::Bytes;
 use weft_redis::resp::{Pieces, Request, Value, elements};
 
 use super::answer::{self, Said};
-use super::script::{Locks, Names};
-use super::{Command, KeyLock, LockMode, Participant, Refusal, Script, State, TxnId, internal_keys};
+use super::bundle::SLOT_BYTES;
+use super::fields::{Fields, VALUES_MAX};
+use super::internal_keys::LEDGER;
+use super::script::Locks;
+use super::{Batch, Command, KeyLock, LockMode, Participant, Refusal, Script, State, Terms, TxnId, batch, internal_keys};
 
-/// The commit at `participant`, whose record has `keys`. With `all`, the script also runs a batch that should run natively, if it can run
-/// all of its commands.
-pub fn request(tid: TxnId, participant: &Participant, keys: &[KeyLock], kept_reply_bytes_max: u32, all: bool) -> Pieces {
-    let names = Names { tid, at: participant, keys, locks: Locks::Own };
-    Script::Commit.step(names, None, |fields| fields.number(kept_reply_bytes_max.into()).flag(all))
+/// The coordinator's commit of one participant, or of a bundle of slots at one shard. Each batch comes with its offset in the record, so
+/// `lua/commit.lua` need not parse that. No command may be native. The script refuses while a slot moves key by key.
+pub fn request(terms: &Terms, parts: &[(&Batch, usize)], is_bundle: bool) -> Pieces {
+    let (first, _) = parts[0];
+    // The rights may have changed since prepare. An MSET needs only those that a probe checks, which costs less than declared keys.
+    let is_probed = !is_bundle && first.pairs_offset().is_some() && first.keys.len() <= VALUES_MAX / 2;
+    let (declared, probed) = first.keys.split_at(if is_probed { 1 } else { first.keys.len() });
+    let size = SLOT_BYTES * parts.len();
+    let mut call = if is_bundle {
+        Script::Commits.begin(0, parts.len(), size)
+    } else {
+        Script::Commit.declaring(&first.participant, declared, 1, size)
+    };
+    for (number, &(batch, offset)) in parts.iter().enumerate() {
+        let pairs_at = batch.pairs_offset().filter(|_| terms.kept_reply_bytes_max >= PACKED_OK_BYTES).map(|pairs| offset + pairs);
+        let mut fields = Fields::default();
+        fields.number((offset + batch.packed_len()) as u64).number(offset as u64).text(&batch.positions(offset)).optional(pairs_at);
+        fields.text(batch::proto(terms.proto)).flag(false).number(terms.kept_reply_bytes_max.into());
+        if number == 0 {
+            fields.probe(probed);
+        } else {
+            fields.flag(false);
+        }
+        call.arg(fields.name(&batch.participant, LEDGER, b"").release(terms.tid, &batch.participant, &batch.keys, false).bytes());
+    }
+    call.finish()
 }
+
+/// The commit at `participant` that knows only the `keys` of the record, and declares all that it uses. Resolvers send it, and so does a
+/// coordinator after a refusal. With `all`, the script also runs a batch that should run natively, if it can run all of its commands.
+pub fn from_record(tid: TxnId, participant: &Participant, keys: &[KeyLock], kept_reply_bytes_max: u32, all: bool) -> Pieces {
+    let mut fields = Fields::default();
+    // The script finds these five in the record.
+    fields.nil().nil().nil().nil().nil();
+    fields.flag(all).number(kept_reply_bytes_max.into()).probe([]).name(participant, LEDGER, b"").release(tid, participant, keys, true);
+    let mut call = Script::Commit.declaring_all(tid, participant, keys, Locks::Own, 1);
+    call.arg(fields.bytes());
+    call.finish()
+}
+
+/// The length of `PACKED_OK` in the script.
+const PACKED_OK_BYTES: u32 = 8;
 
 /// A participant's answer to commit.
 #[derive(Clone, Debug)]
@@ -39,7 +78,7 @@ pub struct Left {
 /// Reads the answer. `commands` are those of the batch, if they are known. They bring the replies into the form that the client expects.
 pub fn answer(frame: &Bytes, commands: &[Command]) -> Result<Answer, Refusal> {
     if let Some(reply) = lone_reply(frame) {
-        return Ok(Answer::Found(State::Committed(Some(vec![frame.slice_ref(reply)])).restored(commands)));
+        return Ok(Answer::Found(State::Committed(Some(vec![reply])).restored(commands)));
     }
     if let Some(replies) = frame.strip_prefix(DONE) {
         return Ok(Answer::Found(State::Committed(elements(&frame.slice_ref(replies))?).restored(commands)));
@@ -57,10 +96,14 @@ pub fn answer(frame: &Bytes, commands: &[Command]) -> Result<Answer, Refusal> {
     }
 }
 
-/// The reply in the short answer for a lone integer or OK. That answer is a string: `committed`, and the reply's line.
-fn lone_reply(frame: &[u8]) -> Option<&[u8]> {
-    let [b'$', _, _, text @ ..] = frame else { return None };
-    text.strip_prefix(b"\r\ncommitted\r\n")
+/// The reply in a short answer. A server writes one string ten times as fast as two arrays. So the word `committed` stands for a lone OK,
+/// and a lone integer follows that word as a line of RESP.
+fn lone_reply(frame: &Bytes) -> Option<Bytes> {
+    match &frame[..] {
+        b"$9\r\ncommitted\r\n" => Some(Bytes::from_static(b"+OK\r\n")),
+        [b'$', _, _, text @ ..] => Some(frame.slice_ref(text.strip_prefix(b"\r\ncommitted\r\n")?)),
+        _ => None,
+    }
 }
 
 /// The beginning of the answer for other replies: `Committed`. The replies follow.

@@ -63,17 +63,9 @@ pub struct Unmet {
 impl Unmet {
     /// Reads the answer of a script, which is an integer only if a condition is unmet.
     pub(super) fn of(frame: &[u8]) -> Option<Self> {
-        integer(frame).map(Self::of_code)
+        let code: u32 = str::from_utf8(frame.strip_prefix(b":")?).ok()?.trim_end().parse().ok()?;
+        Some(Self { number: code / 2, is_wrong_type: code % 2 == 1 })
     }
-
-    pub(super) fn of_code(code: u32) -> Self {
-        Self { number: code / 2, is_wrong_type: code % 2 == 1 }
-    }
-}
-
-/// The number in `frame`, if it is one that a script can answer about conditions.
-pub(super) fn integer(frame: &[u8]) -> Option<u32> {
-    str::from_utf8(frame.strip_prefix(b":")?).ok()?.trim_end().parse().ok()
 }
 
 impl Condition {
@@ -154,7 +146,7 @@ pub fn may_end_within(conditions: &[Condition], replies: &[Bytes], time: Duratio
 }
 
 impl Fields {
-    /// Adds the `deadline` as `steps.prepare` reads it in `lua/lib/steps.lua`, or false.
+    /// Adds the `deadline` as `lua/prepare.lua` reads it, or false.
     pub(super) fn deadline(&mut self, deadline: Option<Deadline>) -> &mut Self {
         let Some(deadline) = deadline else { return self.flag(false) };
         self.table(2);

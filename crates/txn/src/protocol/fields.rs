@@ -11,7 +11,7 @@ pub(crate) struct Fields(Vec<u8>);
 impl Default for Fields {
     /// Reserves room for a usual prepare. One allocation costs less than appending a few fields to a `SmallVec`.
     fn default() -> Self {
-        Self(Vec::with_capacity(256))
+        Self(Vec::with_capacity(320))
     }
 }
 
@@ -29,6 +29,7 @@ impl Fields {
     pub(super) fn number(&mut self, number: u64) -> &mut Self {
         match u8::try_from(number) {
             Ok(small @ ..0x80) => self.put(&[small]),
+            _ if number <= u16::MAX.into() => self.put(&[0xcd]).put(&number.to_be_bytes()[6..]),
             _ => self.put(&[0xcf]).put(&number.to_be_bytes()),
         }
     }
@@ -67,9 +68,21 @@ impl Fields {
         self
     }
 
-    /// The prefix of weft's names, and how many of `keys` are exclusive.
-    pub(super) fn participant(&mut self, at: &Participant, keys: &[KeyLock]) -> &mut Self {
-        self.name(at, b"", b"").number(keys.iter().filter(|lock| lock.is_exclusive()).count() as u64)
+    /// The arguments of an MSET of `keys`, packed as one text. With them a script checks the right to write keys that it has not declared.
+    pub(super) fn probe<'a>(&mut self, keys: impl IntoIterator<Item = &'a KeyLock>) -> &mut Self {
+        let mut words = Self(Vec::new());
+        for lock in keys {
+            words.text(&lock.key).text(b"");
+        }
+        self.text(words.bytes())
+    }
+
+    /// The `number`, or false.
+    pub(super) fn optional(&mut self, number: Option<usize>) -> &mut Self {
+        match number {
+            Some(number) => self.number(number as u64),
+            None => self.flag(false),
+        }
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
@@ -82,3 +95,6 @@ impl Fields {
         self
     }
 }
+
+/// The most fields of one list that a script gets as separate values. Lua's stack holds 8,000.
+pub(super) const VALUES_MAX: usize = 4000;

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use weft_redis::resp::{Pieces, Request, Value};
 
 use super::answer::{self, Said};
-use super::script::{Locks, Names};
 use super::{Batch, KeyLock, LockMode, Locked, Participant, Refusal, Script, State, Terms, TxnId, gate, internal_keys};
 
 /// A participant's answer to hold.
@@ -74,7 +73,11 @@ impl Taking {
 
 /// The request to hold the keys of `batch`, whose commands do not matter yet. `again` renews the lease, if no lock was taken away.
 pub fn request(terms: &Terms, batch: &Batch, again: bool) -> Pieces {
-    Script::Hold.step(Names::of(terms.tid, batch, Locks::All), None, |fields| terms.to_lock(fields).flag(again))
+    let mut fields = terms.to_lock(again);
+    fields.lock_names(terms.tid, batch);
+    let mut call = Script::Hold.declaring(&batch.participant, &batch.keys, 1, fields.bytes().len());
+    call.arg(fields.bytes());
+    call.finish()
 }
 
 /// Reads the answer.

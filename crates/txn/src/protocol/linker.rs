@@ -56,7 +56,7 @@ static FUNCTIONS: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
     definitions.filter_map(named).collect()
 });
 
-const LIBRARIES: [&str; 11] = [
+const LIBRARIES: [&str; 10] = [
     include_str!("lua/lib/clock.lua"),
     include_str!("lua/lib/commands.lua"),
     include_str!("lua/lib/conditions.lua"),
@@ -65,7 +65,6 @@ const LIBRARIES: [&str; 11] = [
     include_str!("lua/lib/participants.lua"),
     include_str!("lua/lib/record.lua"),
     include_str!("lua/lib/rights.lua"),
-    include_str!("lua/lib/steps.lua"),
     include_str!("lua/lib/turns.lua"),
     include_str!("lua/lib/values.lua"),
 ];

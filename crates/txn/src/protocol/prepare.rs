@@ -1,12 +1,13 @@
 //! prepare: *absent → prepared*. The participant takes the locks and stores the batch, or refuses and stores nothing.
 
 use bytes::Bytes;
-use weft_redis::resp::Pieces;
+use smallvec::SmallVec;
+use weft_redis::resp::{Pieces, Request};
 
 use super::answer::{self, Said};
-use super::fields::Fields;
-use super::script::{Locks, Names};
-use super::{Batch, Command, Locked, Refusal, Refused, Script, State, Terms, Unmet, denial, memory, record};
+use super::fields::{Fields, VALUES_MAX};
+use super::internal_keys::{self, EXCLUSIVE, GATE, RECORD, SHARED};
+use super::{Batch, Locked, Refusal, Refused, Script, State, Terms, TxnId, Unmet, denial, memory, record};
 
 /// A participant's answer to prepare.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -30,16 +31,55 @@ impl Answer {
     }
 }
 
-/// The prepare of `batch`. `run_id` is the run id of the shard, as far as the proxy knows it. `is_held`: the transaction
-/// [holds](crate::hold) the keys already, and the participant refuses if a lock was taken away meanwhile.
-pub fn request(terms: &Terms, batch: &Batch, run_id: &str, is_held: bool) -> (Script, Pieces) {
-    let script = if memory::needs_no_memory(batch) { Script::PrepareFull } else { Script::Prepare };
-    let is_lone = Command::staged_len(&batch.commands) == 1;
-    let request = script.step(Names::of(terms.tid, batch, Locks::All), Some(batch), |fields| {
-        terms.to_lock(fields).text(&record::about(terms, batch, run_id)).flag(is_held).flag(is_lone);
-        fields.deadline(terms.deadline).conditions(&batch.conditions)
-    });
-    (script, request)
+/// What a prepare requires of a participant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Requires {
+    /// The keys are free.
+    Free,
+    /// The same, and all participants before it in the bundle are prepared.
+    Order,
+    /// The transaction [holds](crate::hold) the keys, and none of its locks was taken away.
+    Held,
+}
+
+/// A call of `lua/prepare.lua`.
+pub struct Call {
+    /// The variant of that script. If the commands need no memory, it also runs at a server that is full.
+    pub script: Script,
+    /// What to send.
+    pub request: Pieces,
+    /// For each participant, where the batch begins in its record. [Commit](super::commit) needs that.
+    pub batch_offsets: SmallVec<[usize; 2]>,
+}
+
+/// The prepare of one participant, or of a bundle of slots at one shard. Their terms differ only in the participants that they name.
+/// `run_id` is that of the shard, as far as the proxy knows it.
+pub fn request(parts: &[(&Terms, &Batch)], is_bundle: bool, run_id: &str, requires: Requires) -> Call {
+    let script = match (is_bundle, parts.iter().all(|(_, batch)| memory::needs_no_memory(batch))) {
+        (false, false) => Script::Prepare,
+        (false, true) => Script::PrepareFull,
+        (true, false) => Script::Prepares,
+        (true, true) => Script::PreparesFull,
+    };
+    let (terms, first) = parts[0];
+    let mut fields = terms.to_lock(requires == Requires::Held);
+    fields.flag(requires == Requires::Order).deadline(terms.deadline);
+    let mut abouts = SmallVec::<[Vec<u8>; 1]>::new();
+    let mut size = 0;
+    for (terms, batch) in parts {
+        let about = record::about(terms, batch, run_id);
+        fields.lock_names(terms.tid, batch).rights(batch, about.len(), is_bundle).conditions(&batch.conditions);
+        size += about.len() + batch.packed_len().min(COPIED_BYTES_MAX);
+        abouts.push(about);
+    }
+    size += fields.bytes().len();
+    let mut call =
+        if is_bundle { script.begin(0, 1 + parts.len(), size) } else { script.declaring(&first.participant, &first.keys, 2, size) };
+    call.arg(fields.bytes());
+    for ((_, batch), about) in parts.iter().zip(&abouts) {
+        record::write_body(&mut call, about, batch);
+    }
+    Call { script, request: call.finish(), batch_offsets: abouts.iter().map(|about| record::batch_offset(about)).collect() }
 }
 
 /// Reads the answer.
@@ -63,11 +103,62 @@ pub fn answer(frame: &Bytes) -> Result<Answer, Refusal> {
 }
 
 impl Terms {
-    /// Adds the fields of each script that locks keys.
-    pub(super) fn to_lock<'a>(&self, fields: &'a mut Fields) -> &'a mut Fields {
-        fields.number(self.tid.start_ms).number(self.lease_ms.into()).flag(self.is_frequent)
+    /// The first fields of each script that takes locks.
+    pub(super) fn to_lock(&self, is_held: bool) -> Fields {
+        let mut fields = Fields::default();
+        fields.text(self.tid.name().as_bytes()).number(self.tid.start_ms).number(self.lease_ms.into()).flag(is_held).flag(self.is_frequent);
+        fields
     }
 }
+
+impl Fields {
+    /// Adds the names that a script checks and writes to lock the keys of `batch`. `lua/lib/locks.lua` describes their order.
+    pub(super) fn lock_names(&mut self, tid: TxnId, batch: &Batch) -> &mut Self {
+        let at = &batch.participant;
+        let written = batch.keys.iter().filter(|lock| lock.is_exclusive());
+        let read = batch.keys.iter().filter(|lock| !lock.is_exclusive());
+        let last_pair = 2 + 2 * written.clone().count();
+        let last_blocker = 3 + 2 * batch.keys.len();
+        let count = last_blocker + read.clone().count();
+        self.name(at, GATE, b"").number(last_pair as u64).number(last_blocker as u64);
+        if count > VALUES_MAX {
+            self.number(1).list(count);
+        } else {
+            self.number(count as u64);
+        }
+        self.name(at, RECORD, tid.name().as_bytes()).name(at, EXCLUSIVE, &internal_keys::beginning(at));
+        for lock in written {
+            self.name(at, EXCLUSIVE, &lock.key).name(at, SHARED, &lock.key);
+        }
+        self.name(at, SHARED, &internal_keys::waiters(at));
+        for lock in read.clone() {
+            self.name(at, EXCLUSIVE, &lock.key).name(at, EXCLUSIVE, &internal_keys::shared_lock(at, &lock.key));
+        }
+        for lock in read {
+            self.name(at, SHARED, &lock.key);
+        }
+        self
+    }
+
+    /// Adds what the script must be allowed to run: an MSET of the keys, and the commands at some positions behind `offset`. Without
+    /// positions, or if the server forbids one of these, the script examines each command.
+    fn rights(&mut self, batch: &Batch, offset: usize, is_bundle: bool) -> &mut Self {
+        // Redis 7.0 lacks WITHSCORE, and only that examination finds it.
+        let is_rank = |request: &Request| [&b"ZRANK"[..], b"ZREVRANK"].iter().any(|name| name.eq_ignore_ascii_case(request.arg(0)));
+        if batch.keys.is_empty() || batch.commands.iter().any(|command| command.request.argc() > 3 && is_rank(&command.request)) {
+            return self.flag(false).flag(false);
+        }
+        // The probe stands for a staged MSET too, so the script need not decode the values.
+        let is_mset = batch.pairs_offset().is_some() && (is_bundle || batch.commands.len() > 1 || batch.commands[0].request.argc() > 3);
+        if is_mset && batch.keys.len() <= VALUES_MAX / 2 {
+            return self.probe(&batch.keys).text(b"");
+        }
+        if is_bundle { self.probe(&batch.keys) } else { self.flag(false) }.text(&batch.positions(offset))
+    }
+}
+
+/// Beyond this size, commands share their arguments instead of copying them.
+const COPIED_BYTES_MAX: usize = 64 * 1024;
 
 /// The usual answer, `Prepared`.
 const YES: &[u8] = b"$8\r\nprepared\r\n";

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use weft_redis::resp::Pieces;
 
 use super::answer::{self, Said};
-use super::script::{Locks, Names};
+use super::script::Locks;
 use super::{Batch, Command, Locked, Refusal, Script, State, Terms, record};
 
 /// A participant's answer to reapply.
@@ -23,9 +23,10 @@ pub enum Answer {
 
 /// The reapply of `batch`. If it was `computed` from values that it replaces, it is refused where a key has a value and has lost its lock.
 pub fn request(terms: &Terms, batch: &Batch, run_id: &str, computed: bool) -> Pieces {
-    Script::Reapply.step(Names::of(terms.tid, batch, Locks::All), Some(batch), |fields| {
-        terms.to_lock(fields).text(&record::about(terms, batch, run_id)).number(terms.kept_reply_bytes_max.into()).flag(computed)
-    })
+    let mut call = Script::Reapply.declaring_all(terms.tid, &batch.participant, &batch.keys, Locks::All, 2);
+    call.arg(terms.to_lock(false).number(terms.kept_reply_bytes_max.into()).flag(computed).lock_names(terms.tid, batch).bytes());
+    record::write_body(&mut call, &record::about(terms, batch, run_id), batch);
+    call.finish()
 }
 
 /// Reads the answer; `commands` are those of the batch.

@@ -1,6 +1,7 @@
 //! The text of a record, as far as weft writes and reads it outside Lua: `lua/lib/record.lua` describes the format.
 
 use bytes::Bytes;
+use weft_redis::resp::FrameWriter;
 
 use super::batch::{self, array, string};
 use super::{Batch, KeyLock, Participant, State, Terms, parse_participants};
@@ -25,6 +26,19 @@ pub(crate) fn about(terms: &Terms, batch: &Batch, run_id: &str) -> Vec<u8> {
     let len = digits(text.len() - HEAD_BYTES);
     text[HEAD_BYTES - len.len()..HEAD_BYTES].copy_from_slice(&len);
     text
+}
+
+/// Writes the text of a prepared record behind its time, as an argument. The script adds the state and the time.
+pub(super) fn write_body(call: &mut FrameWriter, about: &[u8], batch: &Batch) {
+    call.arg_of(about.len() + batch.packed_len(), |body| {
+        body.copy(about);
+        batch.write(body);
+    });
+}
+
+/// The offset of the batch in a record with this `about`.
+pub(super) fn batch_offset(about: &[u8]) -> usize {
+    b"2p".len() + TIME_BYTES + about.len()
 }
 
 /// The text of a committed record without replies. `time` is when it was written, as the record had it.

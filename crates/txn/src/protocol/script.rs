@@ -1,19 +1,20 @@
 //! The Lua scripts that make each step atomic at its participant.
 //!
-//! A script declares in KEYS every key it may touch, so that a shard redirects it before it runs. It checks everything before its first
-//! write, because a script that fails half way is not undone. It answers with the state it found. Scripts for many slots cannot declare keys
-//! (`bundle.rs`, `runs.rs`).
+//! weft builds the names and the texts that a step needs, and the script checks and applies them. It checks everything before its first
+//! write, because a script that fails half way is not undone. It answers with the state that it found.
+//!
+//! A server redirects a call and checks its rights by the keys that it declares. Each costs some 2,000 instructions, so the usual prepare
+//! and commit declare only the client's keys. Scripts for many slots cannot declare any (`bundle.rs`, `runs.rs`).
 //!
 //! The flags in its first line make the server refuse the whole script or none of it. With `allow-oom`, steps that a full memory must not
 //! stop run then, too. Some scripts have a twin that differs in this flag alone, for commands that need no memory (`memory.rs`).
 
 use std::sync::LazyLock;
 
-use weft_redis::resp::{FrameWriter, Pieces, Request};
+use weft_redis::resp::{FrameWriter, Request};
 
-use super::fields::Fields;
 use super::internal_keys::{EXCLUSIVE, GATE, RECORD, SHARED, write};
-use super::{Batch, KeyLock, Participant, TxnId, linker};
+use super::{KeyLock, Participant, TxnId, linker};
 
 /// Declares the scripts: variant, file in `lua/`, and flags.
 macro_rules! scripts {
@@ -76,15 +77,15 @@ scripts! {
     /// Prepare, also when memory is full.
     PrepareFull = "prepare", "allow-oom";
     /// Prepare for many participants.
-    Prepares = "prepares", "allow-cross-slot-keys";
+    Prepares = "prepare", "allow-cross-slot-keys";
     /// Prepares, also when memory is full.
-    PreparesFull = "prepares", "allow-oom,allow-cross-slot-keys";
+    PreparesFull = "prepare", "allow-oom,allow-cross-slot-keys";
     /// Commit for many participants.
-    Commits = "commits", "allow-oom,allow-cross-slot-keys";
+    Commits = "commit", "allow-oom,allow-cross-slot-keys";
     /// Abort for many participants.
-    Aborts = "aborts", "allow-oom,allow-cross-slot-keys";
+    Aborts = "abort", "allow-oom,allow-cross-slot-keys";
     /// Forget for many participants.
-    Forgets = "forgets", "allow-oom,allow-cross-slot-keys";
+    Forgets = "forget", "allow-oom,allow-cross-slot-keys";
     /// Guarded for many participants.
     Runs = "runs", "allow-cross-slot-keys";
     /// One command in a slot that moves key by key.
@@ -184,21 +185,29 @@ impl Script {
         call
     }
 
-    /// The call of a step at one participant, which declares its `names`. The packed fields are the transaction, the prefix, the number of
-    /// exclusive keys, and what `more` adds. A `staged` batch is the second argument.
-    pub(super) fn step(self, names: Names<'_>, staged: Option<&Batch>, more: impl FnOnce(&mut Fields) -> &mut Fields) -> Pieces {
-        let (tid, mut fields) = (names.tid.name(), Fields::default());
-        more(fields.text(tid.as_bytes()).participant(names.at, names.keys));
-        let batch_len = staged.map_or(0, Batch::packed_len);
-        let size = names.size() + fields.bytes().len() + batch_len.min(COPIED_BYTES_MAX);
-        let mut call = self.begin(2 + names.locks.names_per_key() * names.keys.len(), 1 + usize::from(staged.is_some()), size);
-        names.each(tid.as_bytes(), |kind, rest| match kind {
-            Some(kind) => write(&mut call, names.at, kind, rest),
-            None => call.arg(rest),
-        });
-        call.arg(fields.bytes());
-        staged.inspect(|batch| call.arg_of(batch_len, |arg| batch.write(arg)));
-        call.finish()
+    /// Like [`begin`](Self::begin), and declares the client's `keys` at a participant, or its lock set if there are none.
+    pub(super) fn declaring(self, at: &Participant, keys: &[KeyLock], args: usize, size: usize) -> FrameWriter {
+        let mut call = self.begin(keys.len().max(1), args, size + size_of_keys(keys));
+        KeyLock::exclusive_first(keys).for_each(|lock| call.arg(&lock.key));
+        if keys.is_empty() {
+            write(&mut call, at, GATE, b"");
+        }
+        call
+    }
+
+    /// Declares all keys of a step: the record, the `locks`, the client's `keys`, and the lock set. While a slot moves key by key, such a
+    /// call runs at the node that has all of them.
+    pub(super) fn declaring_all(self, tid: TxnId, at: &Participant, keys: &[KeyLock], locks: Locks, args: usize) -> FrameWriter {
+        let per_key = if locks == Locks::All { 3 } else { 2 };
+        let mut call = self.begin(2 + per_key * keys.len(), args, 2 * per_key * size_of_keys(keys));
+        write(&mut call, at, RECORD, tid.name().as_bytes());
+        for (kind, is_exclusive) in [(EXCLUSIVE, true), (SHARED, false)] {
+            let locked = keys.iter().filter(|lock| locks == Locks::All || lock.is_exclusive() == is_exclusive);
+            locked.for_each(|lock| write(&mut call, at, kind, &lock.key));
+        }
+        keys.iter().for_each(|lock| call.arg(&lock.key));
+        write(&mut call, at, GATE, b"");
+        call
     }
 
     /// `EVALSHA` of this script.
@@ -211,36 +220,9 @@ impl Script {
     }
 }
 
-/// The keys of a step at one participant: the record, the locks, the client's keys, and the gate.
-#[derive(Clone, Copy)]
-pub(super) struct Names<'a> {
-    pub(super) tid: TxnId,
-    pub(super) at: &'a Participant,
-    pub(super) keys: &'a [KeyLock],
-    pub(super) locks: Locks,
-}
-
-impl<'a> Names<'a> {
-    pub(super) fn of(tid: TxnId, batch: &'a Batch, locks: Locks) -> Self {
-        Self { tid, at: &batch.participant, keys: &batch.keys, locks }
-    }
-
-    /// Calls `name` with the kind of each key and the rest of its name. A client's key has no kind. `tid` is the transaction as a text.
-    pub(super) fn each(self, tid: &[u8], mut name: impl FnMut(Option<&[u8]>, &[u8])) {
-        let keys = || KeyLock::exclusive_first(self.keys);
-        name(Some(RECORD), tid);
-        match self.locks {
-            Locks::All => [EXCLUSIVE, SHARED].into_iter().for_each(|kind| keys().for_each(|lock| name(Some(kind), &lock.key))),
-            Locks::Own => keys().for_each(|lock| name(Some(if lock.is_exclusive() { EXCLUSIVE } else { SHARED }), &lock.key)),
-        }
-        keys().for_each(|lock| name(None, &lock.key));
-        name(Some(GATE), b"");
-    }
-
-    /// Their approximate size in a call.
-    pub(super) fn size(self) -> usize {
-        4 * NAME_BYTES + self.locks.names_per_key() * self.keys.iter().map(|lock| lock.key.len() + NAME_BYTES).sum::<usize>()
-    }
+/// The approximate size of `keys` and one more name in a call.
+fn size_of_keys(keys: &[KeyLock]) -> usize {
+    NAME_BYTES + keys.iter().map(|lock| lock.key.len() + NAME_BYTES).sum::<usize>()
 }
 
 /// Which locks of its keys a script uses.
@@ -251,15 +233,6 @@ pub(crate) enum Locks {
     /// The lock that the transaction holds on each key: x-locks, then s-locks.
     Own,
 }
-
-impl Locks {
-    fn names_per_key(self) -> usize {
-        if self == Self::All { 3 } else { 2 }
-    }
-}
-
-/// Beyond this size, commands share their arguments instead of copying them.
-const COPIED_BYTES_MAX: usize = 64 * 1024;
 
 /// The approximate size of a call's head without its script, and of a transaction's name or the overhead of a key's name.
 const HEAD_BYTES: usize = 56;

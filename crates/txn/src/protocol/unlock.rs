@@ -11,12 +11,15 @@ use bytes::Bytes;
 use weft_redis::resp::{Pieces, Value, elements};
 
 use super::fence::{self, Record};
-use super::script::{Locks, Names};
+use super::fields::Fields;
+use super::script::Locks;
 use super::{KeyLock, Participant, Refusal, Script, TxnId};
 
 /// The unlock at `participant`, for those of `keys` that the transaction has locked.
 pub fn request(tid: TxnId, participant: &Participant, keys: &[KeyLock]) -> Pieces {
-    Script::Unlock.step(Names { tid, at: participant, keys, locks: Locks::All }, None, |fields| fields)
+    let mut call = Script::Unlock.declaring_all(tid, participant, keys, Locks::All, 1);
+    call.arg(Fields::default().text(tid.name().as_bytes()).name(participant, b"", b"").number(1 + 2 * keys.len() as u64).bytes());
+    call.finish()
 }
 
 /// Reads the answer: how many locks were deleted, and the record.

@@ -329,7 +329,7 @@ impl Sweeper {
     async fn forget_old(&self, tid: TxnId, at: &Participant, age: Age) {
         let Some(target) = self.shards.target(at, None) else { return };
         // The next round finds what is not deleted now.
-        let reply = target.eval(Proto::Resp2, Script::Forget, &forget::request(&[tid], at, age)).await;
+        let reply = target.eval(Proto::Resp2, Script::Forget, &forget::request(&[(at.clone(), tid)], false, age)).await;
         let counter = if matches!(age, Age::OldTombstone(_)) { Counter::SweptAborted } else { Counter::SweptCommitted };
         self.shards.counts.add(counter, reply.ok().and_then(|reply| forget::answer(&reply).ok()).unwrap_or(0));
     }

@@ -4,9 +4,9 @@
 //! compared with the cost of its script call, its reply and its future. So a transaction with many participants sends its steps in bundles.
 //! The protocol does not change: each participant has a record of its own, and each answer is an event of its own.
 //!
-//! A bundle's script leaves out each slot where something stands in the way: a lock, a slot that is elsewhere, a command that must run
-//! natively. The driver sends that step again alone, and its answer tells the reason. If the server refuses the whole bundle, all its steps
-//! are sent alone: some services run no script without keys.
+//! The scripts are those for one participant, but they declare no keys, so no server can redirect them. They leave out a slot that is
+//! elsewhere, and the driver sends that step again alone. If the server refuses the whole bundle, all its steps are sent alone: some
+//! services run no script without keys.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -20,8 +20,8 @@ use weft_shards::upstream::UpstreamError;
 
 use super::{Failure, ParticipantDriver, Role};
 use crate::failpoint::{self, Deed, Moment};
-use crate::protocol::bundle::{self, DONE, Requires};
-use crate::protocol::{Batch, Command, Refused, Script, State, Step, Terms, memory, part, prepare};
+use crate::protocol::prepare::Requires;
+use crate::protocol::{Refused, Script, State, Step, Terms, abort, bundle, commit, part, prepare};
 use crate::shards::Shards;
 use crate::shards::target::Target;
 use crate::state::{Event, Order};
@@ -48,7 +48,7 @@ impl ParticipantDriver {
         match step {
             // A watch guards only a prepare on its own connection.
             Step::Prepare => matches!(self.role, Role::Free | Role::Held),
-            Step::Commit => !self.is_native,
+            Step::Commit => !self.is_native && self.batch_offset.get().is_some(),
             // That abort has to renew the watch first.
             Step::Abort => !matches!(self.role, Role::Watched(_)),
             Step::Reapply | Step::Fence | Step::Inspect | Step::Unlock => false,
@@ -58,18 +58,12 @@ impl ParticipantDriver {
     /// The event for the `answer` to `step`; `None` if the participant was left out.
     fn read(&self, shards: &Shards, at: usize, step: Step, answer: &Bytes) -> Option<Event> {
         match step {
-            Step::Prepare if answer == DONE => Some(Event::Prepare(at, prepare::Answer::Found(State::Prepared))),
-            Step::Prepare if answer.starts_with(b"-") => prepare::answer(answer).err().map(|refusal| Event::Refused(at, step, refusal)),
-            Step::Prepare => bundle::refusal(answer).map(|refusal| Event::Prepare(at, refusal)),
-            Step::Abort => (answer == DONE).then_some(Event::Abort(at, State::Gone)),
-            _ if answer == DONE => {
-                shards.counts.count_joined(Command::joined_as_one(&self.batch.commands));
-                Some(Event::Commit(at, State::Committed(Some(vec![Bytes::from_static(b"+OK\r\n"); self.batch.commands.len()]))))
-            }
+            Step::Prepare => Some(Event::Prepare(at, prepare::answer(answer).ok()?)),
+            Step::Abort => Some(Event::Abort(at, abort::answer(answer).ok()?)),
             _ => {
-                let replies = elements(answer).ok()??;
-                shards.counts.count_joined(Command::joined(&self.batch.commands));
-                Some(Event::Commit(at, State::Committed(Some(replies)).restored(&self.batch.commands)))
+                let commit::Answer::Found(state) = commit::answer(answer, &self.batch.commands).ok()? else { return None };
+                shards.counts.count_joined(self.joined());
+                Some(Event::Commit(at, state))
             }
         }
     }
@@ -93,12 +87,8 @@ pub(crate) async fn send(shards: &Shards, step: Step, order: Order, members: &[M
     }
     let target = shards.target(&first.batch.participant, None);
     let answers = match &target {
-        Some(target) => match call(shards, target, step, in_order, members).await {
-            // The shard has another server, which each step finds alone.
-            Err(UpstreamError::NotSent) if target.node().is_closed() => Ok(Vec::new()),
-            answers => answers,
-        },
-        None => Err(UpstreamError::NotSent),
+        Some(target) => call(shards, target, step, in_order, members).await,
+        None => Err(Failure::not_sent()),
     };
     members.iter().for_each(|_| failpoint::hit(Moment::After(Deed::Step(step))));
     let mut confirmation = None;
@@ -112,10 +102,9 @@ pub(crate) async fn send(shards: &Shards, step: Step, order: Order, members: &[M
         let event = match &answers {
             Ok(_) if has_stopped => Some(Event::Skipped(*at)),
             Ok(answers) => answers.get(index).and_then(|answer| member.read(shards, *at, step, answer)),
-            Err(UpstreamError::MaybeApplied) => Some(Event::Lost(*at, step)),
-            Err(UpstreamError::NotSent) => Some(Failure::not_sent().into_event(*at, step)),
+            Err(failure) => Some(failure.clone().into_event(*at, step)),
         };
-        has_stopped |= in_order && event.is_none();
+        has_stopped |= in_order && !matches!(event, Some(Event::Prepare(_, prepare::Answer::Found(State::Prepared))));
         match event {
             Some(Event::Prepare(..)) => shards.counts.count(Counter::PrepareBundled),
             Some(Event::Commit(..)) => shards.counts.count(Counter::CommitBundled),
@@ -130,35 +119,39 @@ pub(crate) async fn send(shards: &Shards, step: Step, order: Order, members: &[M
 }
 
 /// Calls the script, and returns its answer for each of `members`; none if the server refused to run it.
-async fn call(shards: &Shards, target: &Target, step: Step, in_order: bool, members: &[Member<'_>]) -> Result<Vec<Bytes>, UpstreamError> {
+async fn call(shards: &Shards, target: &Target, step: Step, in_order: bool, members: &[Member<'_>]) -> Result<Vec<Bytes>, Failure> {
     let Some((_, first, terms)) = members.first() else { return Ok(Vec::new()) };
-    let (batches, each): (Vec<&Batch>, Vec<&Terms>) = members.iter().map(|(_, member, terms)| (&member.batch, &**terms)).unzip();
-    let requires = match () {
-        () if first.role.is_held() => Requires::Held,
-        () if in_order => Requires::Order,
-        () => Requires::Free,
+    let drivers = members.iter().map(|(_, member, _)| *member);
+    let (script, request) = match step {
+        Step::Prepare => {
+            let free = if in_order { Requires::Order } else { Requires::Free };
+            let parts = Vec::from_iter(members.iter().map(|(_, member, terms)| (&**terms, &member.batch)));
+            let call = prepare::request(&parts, true, &first.run_id(shards), if first.role.is_held() { Requires::Held } else { free });
+            drivers.zip(call.batch_offsets).for_each(|(member, offset)| member.batch_offset.set(Some(offset)));
+            (call.script, call.request)
+        }
+        Step::Abort => (Script::Aborts, abort::bundle(terms.tid, &Vec::from_iter(drivers.map(|member| &member.batch)))),
+        _ => {
+            let parts = Vec::from_iter(drivers.map(|member| (&member.batch, member.batch_offset.take().unwrap_or_default())));
+            (Script::Commits, commit::request(terms, &parts, true))
+        }
     };
-    let request = |script| match script {
-        Script::Commits => bundle::commits(terms, &batches),
-        Script::Aborts => bundle::aborts(terms.tid, &batches),
-        _ => bundle::prepares(script, &batches, &each, &first.run_id(shards), requires),
+    let reply = match target.eval(terms.proto, script, &request).await {
+        Ok(reply) => reply,
+        // The shard has another server, which each step finds alone.
+        Err(UpstreamError::NotSent) if target.node().is_closed() => return Ok(Vec::new()),
+        Err(UpstreamError::NotSent) => return Err(Failure::not_sent()),
+        Err(UpstreamError::MaybeApplied) => return Err(Failure::Lost),
     };
-    let script = match step {
-        Step::Prepare if batches.iter().all(|batch| memory::needs_no_memory(batch)) => Script::PreparesFull,
-        Step::Prepare => Script::Prepares,
-        Step::Abort => Script::Aborts,
-        _ => Script::Commits,
-    };
-    let reply = target.eval(terms.proto, script, &request(script)).await?;
     match elements(&reply) {
         _ if bundle::has_not_run(script, &reply) => Ok(Vec::new()),
-        // The number of slots says that all are done.
-        _ if reply.starts_with(b":") => Ok(vec![Bytes::from_static(DONE); members.len()]),
+        // One word is the answer of all slots.
+        _ if reply.starts_with(b"$") => Ok(vec![reply; members.len()]),
         Ok(Some(answers)) => Ok(answers),
-        // The script has stopped half way. Fences follow as after a lost answer, but the client learns the reason.
-        _ if step == Step::Prepare && prepare::answer(&reply).is_err_and(|refusal| refusal.kind == Refused::Error) => {
-            Ok(vec![reply; members.len()])
-        }
-        _ => Err(UpstreamError::MaybeApplied),
+        _ => match prepare::answer(&reply) {
+            // The script has stopped half way. Fences follow as after a lost answer, but the client learns the reason.
+            Err(refusal) if step == Step::Prepare && refusal.kind == Refused::Error => Err(Failure::Refused(refusal)),
+            _ => Err(Failure::Lost),
+        },
     }
 }

@@ -1,5 +1,19 @@
--- prepared -> gone. Leaves every other state as it is. KEYS: as for commit. ARGV: the packed fields below.
-local steps = require('steps')
-local tid, _, exclusive = cmsgpack.unpack(ARGV[1])
+-- prepared -> gone: releases the locks, and deletes the record. Leaves every other state as it is. `abort.rs` builds the call.
+-- KEYS: all keys of the step; none for a bundle of slots, which gets a list of answers.
+-- ARGV: for each participant the packed parameters of `abort`.
+local locks, record = require('locks'), require('record')
 
-return steps.abort(KEYS, exclusive, tid)
+local function abort(tid, key, lock_set, shared, more, ...)
+  local state, reply = record.state_at(key)
+  if state ~= 'prepared' then return reply.err and reply or { state or 'gone' } end
+  if KEYS[1] and #KEYS ~= 2 + 2 * record.count_at(key) then return { err = 'ERR weft abort: these are not the keys of the record' } end
+  local deleted = redis.pcall('DEL', key, ...)
+  if type(deleted) == 'table' then return deleted end
+  locks.release_rest(tid, shared, more)
+  redis.call('SREM', lock_set, tid)
+  return { 'gone' }
+end
+
+local answers = {}
+for number = 1, #ARGV do answers[number] = abort(cmsgpack.unpack(ARGV[number])) end
+return KEYS[1] and answers[1] or answers

@@ -2,7 +2,7 @@
 -- another flush has closed a door. Sent again, it gives the doors a new lease. A door is the x-lock of a key whose name no client can use:
 -- the prefix of the internal keys. Only prepare and hold respect it. ARGV: as in `lib/participants.lua`, then tid, lease, and 1 if the answer
 -- shall include transactions that hold keys. Otherwise the flush has stopped waiting for these, and the script revokes their holds.
-local clock, participants, steps = require('clock'), require('participants'), require('steps')
+local clock, participants, locks = require('clock'), require('participants'), require('locks')
 
 local now, found, tid, is_refused = clock.now(), {}, ARGV[3], false
 local owner = tid .. ' ' .. string.format('%d', now + ARGV[4])
@@ -29,6 +29,6 @@ participants.each(function(prefix)
 end, true)
 if is_refused then return false end
 if ARGV[5] ~= '1' then
-  participants.each(steps.revoke_holds, true)
+  participants.each(locks.revoke_holds, true)
 end
 return found

@@ -1,18 +1,34 @@
--- Deletes those of the records that have a certain state, and at least a certain age in milliseconds. Answers their number. It also removes
--- missing records from the ledger, which is not declared.
--- KEYS: the records, the prefix of weft's names. ARGV: the state, the age.
--- No key has the prefix as its name. So the server refuses the call while the slot moves key by key, and the ledger may be elsewhere.
+-- Deletes the records that have the state `wanted`, and at least an `age` in milliseconds. It also removes missing records from the record
+-- index. Answers the number of deleted records, or nil if the server has refused to read one, as in a slot that is elsewhere.
+-- `forget.rs` builds the call. ARGV: the packed fields below, then for each participant the packed parameters of `forget`.
 local clock, record = require('clock'), require('record')
-local records, prefix, wanted, age = KEYS, KEYS[#KEYS], ARGV[1], ARGV[2]
+local wanted, age, is_certain = cmsgpack.unpack(ARGV[1])
+local try, state_at, time_at = redis.pcall, record.state_at, record.time_at
+local latest = age > 0 and clock.now() - age
+local deleted, is_complete = 0, true
 
-local due, tids, state_at, time_at = {}, {}, record.state_at, record.time_at
-local latest = age ~= '0' and clock.now() - age
-for i = 1, #records - 1 do
-  local state = state_at(records[i])
-  local is_due = state == wanted and (not latest or tonumber(time_at(records[i])) <= latest)
-  if is_due then due[#due + 1] = records[i] end
-  if is_due or state == 'gone' then tids[#tids + 1] = string.sub(records[i], #prefix + 3) end
+-- The key of each record is `prefix` and a tid.
+local function keys_of(prefix, tid, ...)
+  if ... then return prefix .. tid, keys_of(prefix, ...) end
+  return prefix .. tid
 end
-if #due > 0 then redis.call('DEL', unpack(due)) end
-if #tids > 0 then redis.pcall('SREM', prefix .. 'r', unpack(tids)) end
-return #due
+
+-- The remaining parameters are `count` tids.
+local function forget(index, prefix, count, ...)
+  -- A failover may have come since the caller was certain. A record that it has taken back to prepared is not in the index.
+  local removed = is_certain and try('SREM', index, ...) == count and try('DEL', keys_of(prefix, ...))
+  if removed == count then
+    deleted = deleted + count
+    return
+  end
+  for _, tid in ipairs({ ... }) do
+    local state, reply = state_at(prefix .. tid)
+    local is_due = state == wanted and (not latest or tonumber(time_at(prefix .. tid)) <= latest)
+    if is_due then deleted = deleted + redis.call('DEL', prefix .. tid) end
+    if is_due or state == 'gone' then try('SREM', index, tid) end
+    is_complete = is_complete and not reply.err
+  end
+end
+
+for at = 2, #ARGV do forget(cmsgpack.unpack(ARGV[at])) end
+return is_complete and deleted

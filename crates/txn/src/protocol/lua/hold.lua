@@ -1,16 +1,19 @@
 -- Takes the locks that prepare would take and writes no record, or refuses and writes nothing.
--- KEYS: as for prepare. ARGV: the packed fields below. If `is_held`, it renews the lease, unless one of the locks is gone.
+-- KEYS: the client's keys. ARGV: the packed fields below. If `is_held`, it renews the lease, unless one of the locks is gone.
 local clock, locks = require('clock'), require('locks')
-local tid, prefix, exclusive, start, lease, is_frequent, is_held = cmsgpack.unpack(ARGV[1])
+local offset, tid, start, lease, is_held, is_frequent = cmsgpack.unpack_limit(ARGV[1], 5)
+local _, lock_set, names, last_pair, last_blocker = locks.read(ARGV[1], offset)
 
-local now, lease_end = clock.lease(start, lease)
-if not now then return { 'clock' } end
-local refusal = locks.obstacle(KEYS, prefix, exclusive, tid, is_held)
-if refusal then return refusal end
-locks.take(KEYS, exclusive, tid, lease_end, nil, is_held)
+local now, is_in_time = clock.now(start)
+if not is_in_time then return { 'clock' } end
+if is_held or last_blocker > 4000 or redis.pcall('EXISTS', unpack(names, 1, last_blocker)) ~= 0 then
+  local refusal = locks.obstacle(lock_set, names, last_pair, last_blocker, tid, is_held)
+  if refusal then return refusal end
+end
+locks.take(lock_set, names, last_pair, last_blocker, tid, string.format('%s %d', tid, now + lease), is_held)
 -- The list of holds names the locks that no record names, so that they can be counted.
-redis.pcall('HSET', prefix .. 'h', tid, cmsgpack.pack(locks.taken(KEYS, exclusive)))
+redis.pcall('HSET', locks.prefix(lock_set) .. 'h', tid, cmsgpack.pack(locks.taken(names, last_pair, last_blocker)))
 if is_frequent then
-  locks.make_all_frequent(KEYS, exclusive)
+  locks.make_all_frequent(lock_set, names, last_pair, last_blocker)
 end
 return { 'held' }

@@ -6,8 +6,9 @@ local clock = require('clock')
 local call, try, decode = redis.call, redis.pcall, cmsgpack.unpack
 local tid, start, lease, probe = decode(ARGV[1])
 
-local now, lease_end = clock.lease(start, lease)
-if not now or not redis.acl_check_cmd('MSET', decode(probe)) then return {} end
+local now, is_in_time = clock.now(start)
+if not is_in_time or not redis.acl_check_cmd('MSET', decode(probe)) then return {} end
+local lease_end = string.format('%d', now + lease)
 local owner = tid .. ' ' .. lease_end
 
 -- `listed` is the packed list of the `count` locks to take, of which the first ones are `exclusive`. The remaining parameters must not

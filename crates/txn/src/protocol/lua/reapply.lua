@@ -1,26 +1,42 @@
 -- gone or aborted -> committed, for a transaction that is committed elsewhere and whose record was lost here. A batch that must run
 -- natively is prepared again instead, and commit follows.
--- KEYS: as for prepare. ARGV: the packed fields below, and the packed batch. If that `is_computed` from values, it must not replace one
--- that others may have written.
-local clock, locks, record, steps = require('clock'), require('locks'), require('record'), require('steps')
-local tid, prefix, exclusive, start, lease, is_frequent, about, kept_max, is_computed = cmsgpack.unpack(ARGV[1])
-local batch, count = ARGV[2], (#KEYS - 2) / 3
+-- KEYS: all keys of the step. ARGV: the packed fields below, and the text of the record behind the time. If the batch `is_computed` from
+-- values, it must not replace one that others may have written.
+local clock, commands, locks, record = require('clock'), require('commands'), require('locks'), require('record')
+local offset, tid, start, lease, _, is_frequent, kept_max, is_computed = cmsgpack.unpack_limit(ARGV[1], 7)
+local _, lock_set, names, last_pair, last_blocker = locks.read(ARGV[1], offset)
+local call, key, prefix = redis.call, names[1], locks.prefix(lock_set)
 
-local found = record.outcome(redis.call('GET', KEYS[1]) or '')
+local found = record.outcome(call('GET', key) or '')
 if found[1] == 'committed' or found[1] == 'prepared' then return found end
 local now = clock.now()
 if now > start + 600000 then return { 'clock' } end
-local refusal = locks.conflict(KEYS, 2, 1 + count + exclusive, tid)
+local refusal = locks.rival(names, last_pair, last_blocker, tid, false)
 if refusal then return refusal end
-for i = 1, is_computed and exclusive or 0 do
-  if redis.call('EXISTS', KEYS[1 + i]) == 0 and redis.call('EXISTS', KEYS[1 + 2 * count + i]) == 1 then return { 'exists' } end
+for i = 3, is_computed and last_pair or 0, 2 do
+  local written = string.match(names[i], '^x:(.*)', #prefix + 1)
+  if call('EXISTS', names[i]) == 0 and call('EXISTS', written) == 1 then return { 'exists' } end
 end
 
-local text, own = string.format('2p%d', now) .. about .. batch, locks.taken(KEYS, exclusive)
-table.insert(own, 1, KEYS[1])
-for i = 2 + 2 * count, #KEYS do own[#own + 1] = KEYS[i] end
-local replies = steps.commit(own, prefix, exclusive, tid, text, kept_max)
-if replies then return { 'committed', replies } end
-locks.take(KEYS, exclusive, tid, string.format('%d', now + lease), text)
-if is_frequent then locks.make_all_frequent(KEYS, exclusive) end
-return { 'prepared' }
+local text = string.format('2p%d', now) .. ARGV[2]
+local batch, proto, _, batch_at = record.open(text)
+if commands.native_refusal(batch) then
+  locks.take(lock_set, names, last_pair, last_blocker, tid, string.format('%s %d', tid, now + lease), false, text)
+  if is_frequent then locks.make_all_frequent(lock_set, names, last_pair, last_blocker) end
+  return { 'prepared' }
+end
+
+-- As in commit, the record is closed before the commands run.
+local closed = '2c' .. string.sub(text, 3, batch_at)
+call('MSET', key, closed)
+redis.setresp(tonumber(proto))
+commands.run_batch(batch, proto)
+redis.setresp(2)
+local kept = cmsgpack.pack(batch)
+if #kept <= kept_max then call('MSET', key, closed .. kept) end
+-- Locks may have outlived the lost record.
+for i = 3, last_pair, 2 do call('DEL', names[i]) end
+for i = last_blocker + 1, #names do call('HDEL', names[i], tid) end
+call('SREM', lock_set, tid)
+record.enlist(key)
+return { 'committed', batch }

@@ -2,7 +2,7 @@
 -- tid has a record, or where the server refuses to tell.
 -- ARGV: the packed fields below, then the packed parameters of `unlock` for each participant.
 -- `is_intact`: tid has taken exactly the given locks, and has sent no prepare.
-local steps = require('steps')
+local locks = require('locks')
 local try, decode = redis.pcall, cmsgpack.unpack
 local tid, is_intact = decode(ARGV[1])
 
@@ -23,7 +23,7 @@ local function unlock(lock_set, holds, exclusive, ...)
     for i = exclusive + 1, #taken do redis.call('HDEL', taken[i], tid) end
     return true
   end
-  return steps.unlock_among(taken, 1, #taken, prefix, tid)
+  return locks.unlock(taken, 1, #taken, prefix, tid)
 end
 
 local answers = {}

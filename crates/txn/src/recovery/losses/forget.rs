@@ -17,7 +17,7 @@ use super::LossDetector;
 use super::journal::{CHECKED_AT_ONCE, FORGET_AFTER};
 use crate::failpoint::{self, Deed, Moment};
 use crate::protocol::forget::{self, Age};
-use crate::protocol::{Participant, Refusal, Refused, Script, State, TxnId, bundle, part};
+use crate::protocol::{Participant, Refusal, Refused, Script, State, TxnId, part};
 
 /// The record of a transaction at one participant.
 type Record = (Participant, TxnId);
@@ -76,8 +76,8 @@ impl Deletions {
 }
 
 impl LossDetector {
-    /// Deletes `records`, many with each request. [`bundle::forgets`] explains `is_vouched`.
-    pub(crate) async fn forget(&self, records: impl Iterator<Item = Record>, is_vouched: bool) {
+    /// Deletes `records`, many with each request.
+    pub(crate) async fn forget(&self, records: impl Iterator<Item = Record>, age: Age) {
         let (map, mut sites) = (self.shards.upstreams.map(), BTreeMap::<Site, Vec<Record>>::new());
         for (place, record) in records.filter_map(|record| Some((part::place(&map, &record.0)?, record))) {
             sites.entry(place.site()).or_default().push(record);
@@ -86,7 +86,7 @@ impl LossDetector {
             records.sort_by(|(one, _), (other, _)| one.cmp(other));
             let primary = self.shards.upstreams.primary(shard).map(|node| node.address().clone());
             let sent = Instant::now();
-            let missed = self.forget_at_site(&records, is_vouched).await;
+            let missed = self.forget_at_site(&records, age).await;
             let left = records.extract_if(.., |(at, _)| missed.binary_search(at).is_ok()).collect();
             let (mut deletions, answered) = (self.deletions.borrow_mut(), Instant::now());
             deletions.push(Deletion { records, sent, answered, done_by: primary });
@@ -123,7 +123,8 @@ impl LossDetector {
                     Err(deletion) => self.deletions.borrow_mut().push(deletion),
                 }
             }
-            self.forget(again.into_iter().filter(|(_, tid)| !self.shards.is_older(*tid, self.committed_age)), false).await;
+            self.forget(again.into_iter().filter(|(_, tid)| !self.shards.is_older(*tid, self.committed_age)), Age::CommittedEverywhere)
+                .await;
         }
     }
 
@@ -150,39 +151,39 @@ impl LossDetector {
     }
 
     /// Deletes `records`, which are of one database of one shard, and sorted. Returns the participants that may still have some, sorted.
-    async fn forget_at_site(&self, records: &[Record], is_vouched: bool) -> Vec<Participant> {
+    async fn forget_at_site(&self, records: &[Record], age: Age) -> Vec<Participant> {
         let (mut missed, mut singly) = (Vec::new(), Vec::new());
         if self.shards.abilities().allow_undeclared_slots() && matches!(records.first(), Some((Participant::Slot(..), _))) {
             for bundle in records.chunks(FORGET_SLOTS) {
-                let slots: Vec<_> = bundle.iter().map(|(slot, tid)| (slot, *tid)).collect();
                 let answer = match bundle.first() {
                     Some((slot, _)) if missed.is_empty() => {
-                        self.send_forget(slot, Script::Forgets, &bundle::forgets(&slots, is_vouched)).await
+                        self.send_forget(slot, Script::Forgets, &forget::request(bundle, true, age)).await
                     }
                     _ => None,
                 };
                 match answer {
-                    Some(Ok(0)) => {}
+                    Some(Ok(_)) => {}
                     // The script names no keys, so these are about the whole node.
                     None | Some(Err(Refusal { kind: Refused::Later | Refused::Moving, .. })) => missed.extend(bundle),
-                    Some(_) => singly.extend(bundle),
+                    Some(_) => singly.push(bundle),
                 }
             }
         } else {
-            singly.extend(records);
+            singly.push(records);
         }
         // With a round trip for each slot, records would come faster than they go.
-        let participants = stream::iter(singly.chunk_by(|one, other| one.0 == other.0)).map(|records| self.forget_at(records));
+        let participants = stream::iter(singly.into_iter().flat_map(|records| records.chunk_by(|one, other| one.0 == other.0)))
+            .map(|records| self.forget_at(records, age));
         missed.extend(participants.buffer_unordered(FORGET_SLOTS).collect::<Vec<_>>().await.into_iter().flatten());
         missed.sort_by_key(|(at, _)| at);
         missed.into_iter().map(|(at, _)| at.clone()).collect()
     }
 
     /// Deletes `records`, which are of one participant. Returns the first one that may be left.
-    async fn forget_at<'a>(&self, records: &[&'a Record]) -> Option<&'a Record> {
+    async fn forget_at<'a>(&self, records: &'a [Record], age: Age) -> Option<&'a Record> {
         for batch in records.chunks(FORGET_BATCH) {
-            let (first, tids) = (*batch.first()?, batch.iter().map(|(_, tid)| *tid).collect::<Vec<_>>());
-            let request = forget::request(&tids, &first.0, Age::CommittedEverywhere);
+            let first = batch.first()?;
+            let request = forget::request(batch, false, age);
             match self.send_forget(&first.0, Script::Forget, &request).await {
                 Some(Ok(_)) => continue,
                 Some(Err(Refusal { kind: Refused::Moved, .. })) => self.shards.topology.request_refresh(),

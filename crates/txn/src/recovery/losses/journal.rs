@@ -25,6 +25,7 @@ use self::parts::PackedParts;
 use super::LossDetector;
 use super::repair::Checked;
 use super::torn::Tear;
+use crate::protocol::forget::Age;
 use crate::protocol::tear::Span;
 use crate::protocol::{Batch, KeyLock, Participant, TxnId, part};
 use crate::step::ParticipantDriver;
@@ -149,7 +150,7 @@ impl LossDetector {
         safe.retain(|entry| matches!(entry.course, Course::Usual));
         self.leave_trails(&safe);
         let records = safe.into_iter().flat_map(|entry| entry.participants.into_iter().map(move |(at, _)| (at, entry.tid)));
-        tokio::join!(self.forget(records, true), self.check_all(doubtful));
+        tokio::join!(self.forget(records, Age::Confirmed), self.check_all(doubtful));
     }
 
     /// Leaves one stretch for all of `forgotten` in the trail of each of their shards.

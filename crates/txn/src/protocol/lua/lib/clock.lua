@@ -1,17 +1,11 @@
 -- The server's clock.
 local clock = {}
 
--- The time in milliseconds.
-function clock.now()
+-- The time in milliseconds, and whether it is within five minutes of a transaction's `start`.
+function clock.now(start)
   local time = redis.call('TIME')
   local millis = time[1] * 1000 + time[2] / 1000
-  return millis - millis % 1
-end
-
--- The time and the end of a lease that begins now, as texts. Returns nothing if the transaction's start is more than five minutes off.
-function clock.lease(start, lease)
-  local now, format = clock.now(), string.format
-  if now - start <= 300000 and start - now <= 300000 then return format('%d', now), format('%d', now + lease) end
+  return millis - millis % 1, start and millis - start <= 300000 and start - millis <= 300000
 end
 
 return clock

@@ -10,9 +10,28 @@ function commands.run(kind, args, first, last, proto)
   end
   local reply = redis.pcall(unpack(args, first, last)) or false
   if kind == '.' or type(reply) ~= 'number' or reply < 2 ^ 53 and reply > -2 ^ 53 then return reply end
-  -- Lua's numbers are doubles, so the digits of this integer go as a string.
-  if kind == 's' then return redis.pcall('GET', args[first + 1]) end
-  return redis.pcall('HGET', args[first + 1], args[first + 2])
+  return commands.exact(reply, kind, unpack(args, first, first + 2))
+end
+
+-- The exact form of a command's `reply` beyond 2^53. Lua's numbers are doubles, so the digits go as a string.
+function commands.exact(reply, kind, _, key, field)
+  return kind == 's' and redis.pcall('GET', key) or kind == 'h' and redis.pcall('HGET', key, field) or reply
+end
+
+-- Runs the commands of a record's `batch`. Each reply takes the place of its command.
+function commands.run_batch(batch, proto)
+  local run = commands.run
+  for i = 1, #batch do batch[i] = run(batch[i][1], batch[i], 2, #batch[i], proto) end
+end
+
+-- Commit's answer if `batch` has native commands, unless the script `runs_all` of them. `about` is that of its record.
+function commands.native_refusal(batch, runs_all, about)
+  for _, command in ipairs(batch) do
+    if command[1] == 'n' then
+      local refusal = not runs_all and { 'native', batch, about } or rights.stand_in_denial(command, 2)
+      if refusal then return refusal end
+    end
+  end
 end
 
 -- Runs `count` commands that begin at args[at], each as the number of its words, its kind, and its words. Appends their replies to

@@ -4,6 +4,7 @@
 -- - `value`: the string to compare, for IFEQ and IFNE
 -- - `needs_key`: true for XX and IFEQ, false for their opposites NX and IFNE
 -- - `revival`: the limits for a copy of the key, if the commands rely on it (`expiry.lua`)
+local expiry = require('expiry')
 local conditions = {}
 
 -- The answer for the first unmet condition in `list`, or nil. It is twice the condition's number, plus 1 if the key has the wrong type.
@@ -22,6 +23,16 @@ function conditions.first_unmet(list)
     end
     if is_found ~= condition.needs_key then return 2 * condition.number end
   end
+end
+
+-- Prepare's check of `list`. Returns the refusal, or nil and the `body` of the record, to which it may have added revivals.
+function conditions.check(list, body, now, deadline)
+  local unmet = conditions.first_unmet(list)
+  if unmet then return unmet end
+  if deadline and not expiry.all_outlive(list, now + deadline.life) then return { 'late' } end
+  body = expiry.with_revivals(body, list, now)
+  -- Without a body, the transaction starts again until the key has expired.
+  return not body and { 'gone' }, body
 end
 
 return conditions

@@ -40,18 +40,19 @@ function expiry.copy(key, left, limits, room)
   return type(copy) == 'string' and #copy <= room and copy
 end
 
--- The packed `batch` with the command `words` in front, in the forms of msgpack that `batch.rs` writes.
-function expiry.prepend(words, batch)
+-- The `body` of a record, its text behind the time, with `words` as its first command. It uses the forms of msgpack that `batch.rs` writes.
+function expiry.prepend(words, body)
   local ARRAY_32, STR_32 = 0xdd, 0xdb
-  local count = struct.unpack('>I4', batch, 2)
+  local batch_at = 17 + string.sub(body, 10, 17)
+  local count = struct.unpack('>I4', body, batch_at + 2)
   local head = struct.pack('>BI4BI4', ARRAY_32, count + 1, ARRAY_32, #words)
   for _, word in ipairs(words) do head = head .. struct.pack('>BI4', STR_32, #word) .. word end
-  return head .. string.sub(batch, 6)
+  return string.sub(body, 1, batch_at) .. head .. string.sub(body, batch_at + 6)
 end
 
--- The packed `batch` with a revival (`txn/watch/expiry.rs`) for each key in `list` that needs one. Returns nil if such a key cannot be
+-- That `body` with a revival (`txn/watch/expiry.rs`) for each key in `list` that needs one. Returns nil if such a key cannot be
 -- copied and is in its last 50 ms.
-function expiry.with_revivals(batch, list, now)
+function expiry.with_revivals(body, list, now)
   local copied = 0
   for _, condition in ipairs(list) do
     local limits = condition.revival
@@ -61,12 +62,12 @@ function expiry.with_revivals(batch, list, now)
       local copy = expiry.copy(condition.key, left, limits, limits.bytes_max - copied)
       if copy == false and left < 50 then return nil end
       if copy then
-        batch = expiry.prepend({ '.', 'RESTORE', condition.key, '2', copy }, batch)
+        body = expiry.prepend({ '.', 'RESTORE', condition.key, '2', copy }, body)
         copied = copied + #copy
       end
     end
   end
-  return batch
+  return body
 end
 
 return expiry

@@ -1,9 +1,15 @@
 -- Locks. An x-lock is the string 'tid deadline', an s-lock a hash from tid to deadline.
 --
--- `names` are the KEYS of prepare: the record, the x-locks of all keys, their s-locks, the keys, the gate. Each of the three lists begins
--- with the `exclusive` keys, so the locks that can block a transaction are adjacent. All of weft's names begin with `prefix`.
+-- A step that takes locks gets a list of `names` from `prepare.rs`:
+-- - 1 and 2: the record, and the flush lock
+-- - up to `last_pair`: the x-lock and the s-lock of each key that the transaction writes
+-- - one name whose s-locks list the turnstiles that stop writers (`txn/wait/turnstile.rs`)
+-- - up to `last_blocker`: the x-lock and the turnstile of each key that it only reads
+-- - the rest: the s-locks of these keys
+--
+-- So nothing is in its way if none of the names up to `last_blocker` exists.
 -- Lua passes on some 8,000 values at once, so long lists go in slices of 4,000.
-local clock, record = require('clock'), require('record')
+local clock, record, rights = require('clock'), require('record'), require('rights')
 local locks = {}
 
 -- The error that names a holder of `lock` other than `own`, and the milliseconds left of its lease; nil if there is none.
@@ -40,28 +46,40 @@ function locks.conflict(list, first, last, own)
   end
 end
 
--- Whether tid still has all of its locks.
-function locks.are_owned(names, exclusive, tid)
-  local count, owner = (#names - 2) / 3, tid .. ' '
-  for i = 2, 1 + exclusive do
-    if string.find(redis.call('GET', names[i]) or '', owner, 1, true) ~= 1 then return false end
-  end
-  for i = 2 + count + exclusive, 1 + 2 * count do
-    if redis.call('HEXISTS', names[i], tid) == 0 then return false end
-  end
-  return redis.call('SISMEMBER', names[#names], tid) == 1
+-- The same for the locks of the keys among `names`, x-locks first, and if wanted for the `turnstiles` of the keys that tid only reads.
+function locks.rival(names, last_pair, last_blocker, tid, turnstiles)
+  local list = {}
+  for i = 3, last_pair, 2 do list[#list + 1] = names[i] end
+  for i = last_pair + 2, last_blocker, 2 do list[#list + 1] = names[i] end
+  for i = 4, last_pair, 2 do list[#list + 1] = names[i] end
+  for i = last_pair + 3, turnstiles and last_blocker or 0, 2 do list[#list + 1] = names[i] end
+  return locks.conflict(list, 1, #list, tid)
 end
 
--- The error for a turnstile that keeps tid from a new exclusive lock, or nil. The hash `waiters` names the owners of such turnstiles.
-function locks.turnstile(names, prefix, exclusive, tid, waiters)
-  local count, owners = (#names - 2) / 3, redis.call('HGETALL', waiters)
+-- Reads a participant's names at `offset` of the packed `fields`. The first result is the offset behind them.
+function locks.read(fields, offset)
+  local at, lock_set, last_pair, last_blocker, count = cmsgpack.unpack_limit(fields, 4, offset)
+  local names = { cmsgpack.unpack_limit(fields, count, at) }
+  -- A long list comes as one array, which takes twice the time to decode.
+  return table.remove(names, 1), lock_set, count > 1 and names or names[1], last_pair, last_blocker
+end
+
+-- The prefix of weft's names at the participant of `lock_set`. No key has it as its name.
+function locks.prefix(lock_set)
+  return string.sub(lock_set, 1, -2)
+end
+
+-- The error for a turnstile that keeps tid from a new exclusive lock, or nil.
+function locks.turnstile(lock_set, names, last_pair, tid)
+  local waiters = names[last_pair + 1]
+  local owners = redis.call('HGETALL', waiters)
   -- A hold that grows passes, because the owner of the turnstile may be waiting for it to finish.
-  if #owners == 0 or redis.call('SISMEMBER', names[#names], tid) == 1 then return end
-  local exemptions = waiters .. string.match(tid, '^%x*')
+  if #owners == 0 or redis.call('SISMEMBER', lock_set, tid) == 1 then return end
+  local prefix, exemptions = locks.prefix(lock_set), waiters .. string.match(tid, '^%x*')
   for at = 1, #owners, 2 do
     local owner, deadline = owners[at], owners[at + 1]
     if redis.call('HEXISTS', exemptions, owner) == 0 then
-      for i = 2 + count, 1 + count + exclusive do
+      for i = 4, last_pair, 2 do
         local writes = redis.call('GET', prefix .. 'x:' .. names[i]) == owner .. ' ' .. deadline
         if writes or redis.call('HEXISTS', prefix .. 's:' .. names[i], owner) == 1 then
           return { err = string.format('WEFTLOCKED %s %d', owner, (tonumber(deadline) or 0) - clock.now()) }
@@ -72,65 +90,64 @@ function locks.turnstile(names, prefix, exclusive, tid, waiters)
 end
 
 -- The answer that keeps tid from its locks, or nil. If `is_held`, tid must have them already.
-function locks.obstacle(names, prefix, exclusive, tid, is_held)
-  local door, count = prefix .. 'x:' .. prefix, (#names - 2) / 3
-  local waiters = prefix .. 's:' .. prefix .. 'y'
-  local checked, last = names, is_held and 1 or 1 + count + exclusive
-  -- A new shared lock also waits at its turnstile (`txn/wait/turnstile.rs`).
-  if count > exclusive and not is_held then
-    local all = { names[1], 0, 0, 0, 0 }
-    for i = 2, 1 + 2 * count do all[i] = i <= last and names[i] or prefix .. 'x:' .. names[i] end
-    checked, last = all, 1 + 2 * count
+function locks.obstacle(lock_set, names, last_pair, last_blocker, tid, is_held)
+  local call, key, flush_lock = redis.call, names[1], names[2]
+  local found = redis.pcall('EXISTS', key, flush_lock)
+  if type(found) == 'table' then
+    -- A server that allows this command refuses it only if the slot is elsewhere, or moves key by key.
+    return rights.denial({ 'EXISTS', key }, 1, 2) or { err = 'TRYAGAIN the slot moves' }
   end
-  -- The server refuses this EXISTS if the slot is elsewhere, or moves key by key.
-  local found = redis.pcall('EXISTS', door, waiters, unpack(checked, 1, last < 4000 and last or 4000))
-  if found ~= 0 and type(found) == 'table' then return found end
   if is_held then
-    if not locks.are_owned(names, exclusive, tid) then return { 'gone' } end
+    for i = 3, last_pair, 2 do
+      if string.find(call('GET', names[i]) or '', tid .. ' ', 1, true) ~= 1 then return { 'gone' } end
+    end
+    for i = last_blocker + 1, #names do
+      if call('HEXISTS', names[i], tid) == 0 then return { 'gone' } end
+    end
+    if call('SISMEMBER', lock_set, tid) == 0 then return { 'gone' } end
   end
-  if found == 0 and last <= 4000 then return end
-
-  if redis.call('EXISTS', names[1]) == 1 then
-    local state = record.state_at(names[1])
+  if found > 0 and call('EXISTS', key) == 1 then
+    local state = record.state_at(key)
     return state and { state } or { err = 'WEFTFORMAT ?' }
   end
-  -- At the door of a flush a transaction starts again: it must not wait with locks that the flush waits for. One that holds its keys goes on.
-  local deadline = not is_held and string.match(redis.call('GET', door) or '', ' (%d+)$')
+  if is_held then return end
+
+  -- At a flush lock a transaction starts again: it must not wait with locks that the flush waits for.
+  local deadline = found > 0 and string.match(call('GET', flush_lock), ' (%d+)$')
   if deadline then
     if clock.now() < tonumber(deadline) then return { 'gone' } end
-    redis.call('DEL', door)
+    call('DEL', flush_lock)
   end
-  local refusal = locks.conflict(checked, 2, last, tid)
-  if refusal or is_held then return refusal end
-  return locks.turnstile(names, prefix, exclusive, tid, waiters)
+  return locks.rival(names, last_pair, last_blocker, tid, true) or locks.turnstile(lock_set, names, last_pair, tid)
 end
 
--- Takes the locks of tid, or renews them if `is_held`. With a `text`, it writes the record in the same command.
-function locks.take(names, exclusive, tid, deadline, text, is_held)
-  local call, count, gate, owner = redis.call, (#names - 2) / 3, names[#names], tid .. ' ' .. deadline
-  local words, last = { names[1], text, names[2], owner }, 2 + 2 * exclusive
-  for i = 3, 1 + exclusive do words[2 * i - 1], words[2 * i] = names[i], owner end
-  for from = text and 1 or 3, last, 4000 do call('MSET', unpack(words, from, last < from + 3999 and last or from + 3999)) end
-  -- Watches of the gate must notice new locks, even if tid has been left in it.
-  if not is_held and call('SADD', gate, tid) == 0 then
-    call('SREM', gate, tid)
-    call('SADD', gate, tid)
+-- Takes the locks of tid, or renews them if `is_held`. `owner` is the value of an x-lock. With a `text`, it writes the record too.
+function locks.take(lock_set, names, last_pair, last_blocker, tid, owner, is_held, text)
+  local call = redis.call
+  -- The second name of each pair has been checked. With a value in its place, the pairs are the arguments of MSET.
+  names[2] = text or false
+  for i = 4, last_pair, 2 do names[i] = owner end
+  for from = text and 1 or 3, last_pair, 4000 do call('MSET', unpack(names, from, last_pair < from + 3999 and last_pair or from + 3999)) end
+  -- Watches of the lock set must notice new locks, even if tid has been left in it.
+  if not is_held and call('SADD', lock_set, tid) == 0 then
+    call('SREM', lock_set, tid)
+    call('SADD', lock_set, tid)
   end
-  for i = 2 + count + exclusive, 1 + 2 * count do call('HSET', names[i], tid, deadline) end
+  for i = last_blocker + 1, #names do call('HSET', names[i], tid, string.sub(owner, #tid + 2)) end
 end
 
 -- The locks among `names` that their transaction takes.
-function locks.taken(names, exclusive)
-  local count, taken = (#names - 2) / 3, {}
-  for i = 1, count do taken[i] = names[i <= exclusive and 1 + i or 1 + count + i] end
+function locks.taken(names, last_pair, last_blocker)
+  local taken = {}
+  for i = 3, last_pair, 2 do taken[#taken + 1] = names[i] end
+  for i = last_blocker + 1, #names do taken[#taken + 1] = names[i] end
   return taken
 end
 
--- Releases the locks of tid. `own` are the KEYS of commit: the record, the locks that tid has taken, the keys, the gate.
-function locks.release(own, exclusive, tid)
-  local last = 1 + exclusive
-  for from = 2, last, 4000 do redis.call('DEL', unpack(own, from, last < from + 3999 and last or from + 3999)) end
-  for i = last + 1, #own / 2 do redis.call('HDEL', own[i], tid) end
+-- Releases the `shared` locks of tid, and `more` x-locks than one command could take. Either list may be false.
+function locks.release_rest(tid, shared, more)
+  for i = 1, shared and #shared or 0 do redis.call('HDEL', shared[i], tid) end
+  for from = 1, more and #more or 0, 4000 do redis.call('DEL', unpack(more, from, math.min(#more, from + 3999))) end
 end
 
 -- Gives `key` the highest frequency, which later writes keep. A server that evicts by frequency takes fresh keys first. Others ignore FREQ.
@@ -139,11 +156,46 @@ function locks.make_frequent(key)
   if type(payload) == 'string' then redis.pcall('RESTORE', key, '0', payload, 'REPLACE', 'FREQ', '255') end
 end
 
--- Gives the record, the locks and the gate the highest frequency.
-function locks.make_all_frequent(names, exclusive)
+-- Gives the record, the locks and the lock set the highest frequency.
+function locks.make_all_frequent(lock_set, names, last_pair, last_blocker)
   locks.make_frequent(names[1])
-  for _, lock in ipairs(locks.taken(names, exclusive)) do locks.make_frequent(lock) end
-  locks.make_frequent(names[#names])
+  for _, lock in ipairs(locks.taken(names, last_pair, last_blocker)) do locks.make_frequent(lock) end
+  locks.make_frequent(lock_set)
+end
+
+-- Deletes the locks of tid, which has no prepared record: those that the list of holds names, or else those among list[first..last].
+-- Returns their number.
+function locks.unlock(list, first, last, prefix, tid)
+  local count = 0
+  redis.call('SREM', prefix .. 'g', tid)
+  local listed = redis.pcall('HGET', prefix .. 'h', tid)
+  if type(listed) == 'string' then
+    list = cmsgpack.unpack(listed)
+    first, last = 1, #list
+    redis.call('HDEL', prefix .. 'h', tid)
+  end
+  for i = first, last do
+    local kind = redis.pcall('TYPE', list[i]).ok
+    if kind == 'string' and string.match(redis.call('GET', list[i]), '^%S+') == tid then count = count + redis.call('DEL', list[i]) end
+    if kind == 'hash' then count = count + redis.call('HDEL', list[i], tid) end
+  end
+  return count
+end
+
+-- Releases the holds of a participant that may still write there, as a resolver does after their lease.
+function locks.revoke_holds(prefix)
+  -- The error for a slot that is elsewhere has no elements.
+  local holds = redis.pcall('HGETALL', prefix .. 'h')
+  for i = 1, #holds, 2 do
+    local tid = holds[i]
+    local key, lock_set = prefix .. 't:' .. tid, prefix .. 'g'
+    local first_lock = cmsgpack.unpack(holds[i + 1])[1] or ''
+    local is_exclusive = string.find(first_lock, prefix .. 'x:', 1, true) == 1
+    -- The lock set exists, and no record does. The server refuses this EXISTS while the slot moves key by key.
+    if is_exclusive and redis.pcall('EXISTS', key, lock_set) == 1 then
+      locks.unlock({}, 1, 0, prefix, tid)
+    end
+  end
 end
 
 return locks

@@ -38,19 +38,16 @@ function record.describe(key)
   return { state, string.format('%d', clock.now() - record.time_at(key)), unpack(record.description_at(key) or {}) }
 end
 
--- Takes the text of a prepared record apart. Returns the batch, the RESP version, the number of keys as a text, and the body: the time
--- and `about`. Returns nothing for any other text.
+-- Takes the text of a prepared record apart. Returns the batch, the RESP version, the number of keys, and the offset of the batch.
 function record.open(text)
-  if string.sub(text, 1, 2) ~= '2p' then return end
   local proto, count, length = struct.unpack('c1c8c8', text, 16)
-  local behind = 32 + length
-  local _, batch = cmsgpack.unpack_one(text, behind)
-  return batch, proto, count, string.sub(text, 3, behind)
+  local _, batch = cmsgpack.unpack_one(text, 32 + length)
+  return batch, proto, count, 32 + length
 end
 
--- `about` in the body of a record.
-function record.about(body)
-  return string.sub(body, 14)
+-- `about` in the text of a record.
+function record.about(text, batch_at)
+  return string.sub(text, 16, batch_at)
 end
 
 -- The state in the text of a record, and the replies if it has kept them.

@@ -13,29 +13,13 @@ function rights.denial(args, first, last)
   return { err = "ERR unknown command '" .. args[first] .. "'" }
 end
 
--- The error for the first command of a packed batch that this server would refuse, or nil.
-function rights.batch_denial(packed, is_lone)
+-- The error for the first command of a record's `batch` that this server would refuse, or nil.
+function rights.batch_denial(batch)
   local denial = rights.denial
-  if is_lone then
-    -- The words of a lone command follow the heads of two arrays and its kind. Without the arrays they take half the time.
-    local words = { cmsgpack.unpack_limit(packed, 4001, 12) }
-    return denial(words, 2, #words)
-  end
-  local batch = cmsgpack.unpack(packed)
   for i = 1, #batch do
     local refusal = denial(batch[i], 2, #batch[i])
     if refusal then return refusal end
   end
-end
-
--- Whether there are keys among prepare's `names`, and this user may write all of them. A server checks only declared keys by itself, and a
--- refusal at commit would come too late.
-function rights.may_write(names)
-  local count = (#names - 2) / 3
-  for i = 2 + 2 * count, #names - 1 do
-    if not redis.acl_check_cmd('MSET', names[i], '') then return false end
-  end
-  return count > 0
 end
 
 -- The error for the command that begins at args[first], if `run_native` would call another one in its place that this user may not run.
