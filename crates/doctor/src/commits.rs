@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
+use weft_redis::resp::Info;
 use weft_routing::slot_map::Shard;
 use weft_settings::config::{Config, WaitConfig, WaitFsync};
 use weft_shards::topology::{ServerFacts, Version, introduce};
@@ -51,7 +52,7 @@ async fn refused_writes(server: &mut MultiplexedConnection) -> Option<Finding> {
 
 async fn cluster_down(server: &mut MultiplexedConnection) -> Option<Finding> {
     let info: String = redis::cmd("CLUSTER").arg("INFO").query_async(server).await.ok()?;
-    info.contains("cluster_state:fail").then(|| problems::CLUSTER_DOWN.found("it says that the cluster is down"))
+    Info::new(&info).has("cluster_state", "fail").then(|| problems::CLUSTER_DOWN.found("it says that the cluster is down"))
 }
 
 async fn unconfirmed(server: &mut MultiplexedConnection, wait: WaitConfig, facts: &ServerFacts) -> Option<Finding> {
@@ -88,7 +89,7 @@ async fn replicas_without_file(config: &Config, shard: &Shard) -> Option<Finding
     let lacks_file = async |replica| {
         let (mut replica, _) = introduce(&config.upstream, replica).await.ok()?;
         let info: String = redis::cmd("INFO").arg("persistence").query_async(&mut replica).await.ok()?;
-        info.contains("aof_enabled:0").then_some(())
+        Info::new(&info).has("aof_enabled", "0").then_some(())
     };
     let lacking = join_all(shard.replicas.iter().map(lacks_file)).await.into_iter().flatten().count();
     let problem = format!("{lacking} of its replicas have no append-only file, and `transactions.wait_fsync` is all");

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::sleep;
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Info, Proto, Request, Value};
 use weft_routing::slot_map::SlotMap;
 use weft_settings::config::{Config, StaticConfig, TopologyConfig};
 use weft_shards::topology::layout::{Layout, key_text};
@@ -114,7 +114,10 @@ async fn ensure_failed(engine: &Engine, map: &SlotMap, lost: &[String]) -> Resul
         let has_failed = flags.split(',').any(|flag| flag == "fail" || flag == "fail?");
         ensure!(!is_concerned || has_failed, "the shard is not lost: the cluster still counts on its node at {address}");
     }
-    ensure!(ask("INFO").await?.contains("cluster_state:ok"), "the cluster is down; set `cluster-require-full-coverage no` on its nodes");
+    ensure!(
+        Info::new(&ask("INFO").await?).has("cluster_state", "ok"),
+        "the cluster is down; set `cluster-require-full-coverage no` on its nodes"
+    );
     Ok(())
 }
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::sleep;
 use weft_doctor::Finding;
+use weft_redis::resp::Info;
 use weft_settings::affinity::{self, Rule};
 use weft_settings::config::{Config, StaticConfig, StaticShard, TopologyConfig};
 use weft_shards::topology::layout::{Change, Head, KEY, Layout};
@@ -155,7 +156,7 @@ async fn admit(fleet: &Fleet, shard: &StaticShard, runs: &mut Vec<String>) -> Re
     runs.push(facts.run_id);
     let stored: Option<Vec<u8>> = redis::cmd("GET").arg(KEY).query_async(&mut server).await?;
     let keyspace: String = redis::cmd("INFO").arg("keyspace").query_async(&mut server).await?;
-    let count = weft_txn::sizes(&keyspace).map(|(_, count)| count).sum::<i64>() - i64::from(stored.is_some());
+    let count = Info::new(&keyspace).databases().map(|(_, count)| count).sum::<i64>() - i64::from(stored.is_some());
     ensure!(count == 0, "it has {}, and a new shard must be empty", counted(count, "key", "keys"));
     let is_free = stored.is_none_or(|stored| Head::parse(&stored).is_some_and(|head| head.member == Head::REMOVED));
     ensure!(is_free, "it is a shard of other proxies; if it is not any more, empty it with FLUSHALL");

@@ -15,12 +15,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use memchr::memmem;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use weft_metrics::Health;
 use weft_redis::command;
-use weft_redis::resp::{Proto, Request};
+use weft_redis::resp::{Info, Proto, Request};
 use weft_routing::plan::Plan;
 use weft_routing::route::{Place, Routed, Site};
 use weft_settings::threshold::Threshold;
@@ -117,7 +116,7 @@ impl Detours {
             let node = self.upstreams.primary(place.shard).filter(|node| !node.is_hard_to_reach())?;
             let mut conn = node.lease_to_watch(place.db, proto, LATE.duration()).await.ok()?;
             let (info, _) = ask_primary(&mut conn, []).await?;
-            Some((conn, memmem::find(&info, b"\nblocked_clients:0\r").is_none()))
+            Some((conn, !Info::new(&info).has("blocked_clients", "0")))
         };
         let (conns, paused): (_, Vec<bool>) = join_all(places.map(lease)).await.into_iter().collect::<Option<_>>()?;
         paused.contains(&true).then_some(conns)
@@ -164,7 +163,7 @@ async fn ask_primary<'a>(conn: &mut Leased, requests: impl IntoIterator<Item = &
     // Unlike `call`, this sends no check of the role.
     let mut replies = conn.write(&Vec::from_iter([info].into_iter().chain(requests.into_iter().cloned()))).await.ok()?;
     let info = replies.remove(0);
-    memmem::find(&info, b"\nrole:master\r").is_some().then_some((info, replies))
+    Info::new(&info).has("role", "master").then_some((info, replies))
 }
 
 /// Hardly any read takes so long at a shard that works.

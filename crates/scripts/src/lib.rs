@@ -51,7 +51,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use weft_metrics::Counter;
 use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
-use weft_redis::resp::{Proto, Request, Value, error_reply};
+use weft_redis::resp::{Proto, Request, Value, error_reply, is_error};
 use weft_routing::plan::Placed;
 use weft_routing::route::{Place, Reach, Routed};
 use weft_shards::upstream::{give_way_after, reply_room};
@@ -313,7 +313,7 @@ impl Computations {
             }
             Some(Executed::WatchBroken) => Ok(Executed::WatchBroken),
             Some(Executed::Replies(applied)) => {
-                match applied.into_iter().zip(staged.may_fail).find(|(reply, may_fail)| reply.starts_with(b"-") && !may_fail) {
+                match applied.into_iter().zip(staged.may_fail).find(|(reply, may_fail)| is_error(reply) && !may_fail) {
                     None => Ok(Executed::Replies(replies)),
                     Some((error, _)) => {
                         tracing::error!(error = %String::from_utf8_lossy(&error), "a shard did not take over a computed value");

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
 use weft_metrics::Counter;
-use weft_redis::resp::Proto;
+use weft_redis::resp::{Proto, ServerError};
 use weft_routing::route::Place;
 use weft_shards::upstream::{UpstreamError, give_way_after, read_node};
 use weft_txn::hold::Hold;
@@ -164,7 +164,9 @@ impl Computations {
             Err(_) => return Err(Setback::Again),
         };
         // A shard that takes no writes cannot have the copies, but another one can.
-        if tries + 1 < places.len() && replies.iter().any(|reply| reply.starts_with(b"-MISCONF ") || reply.starts_with(b"-NOREPLICAS ")) {
+        if tries + 1 < places.len()
+            && replies.iter().any(|reply| ServerError::Misconf.matches(reply) || ServerError::NoReplicas.matches(reply))
+        {
             return Err(Setback::Again);
         }
         let worked = if let Some(requests) = script.apart(&replies) {
@@ -182,7 +184,7 @@ impl Computations {
             script.read(&replies).map(Some)
         };
         give_way_after(replies.len()).await;
-        let is_forgotten = |reply: &Bytes| given.sent.is_some() && reply.starts_with(b"-NOSCRIPT");
+        let is_forgotten = |reply: &Bytes| given.sent.is_some() && ServerError::NoScript.matches(reply);
         match worked {
             Err(ExecError::Refused(error)) if is_forgotten(&error) => {
                 for db in BTreeSet::from_iter(commands.iter().map(|command| command.db)) {

@@ -49,7 +49,7 @@ use bytes::Bytes;
 use memchr::memmem;
 use weft_redis::command::script::{Analysis, split};
 use weft_redis::command::{self, Flags, Touch, Writes};
-use weft_redis::resp::{Request, error_reply};
+use weft_redis::resp::{Request, error_reply, is_error};
 use weft_routing::slot_map::{Mode, ShardId};
 use weft_settings::affinity::Affinity;
 use weft_txn::ExecError;
@@ -269,7 +269,7 @@ impl SandboxedScript {
 
     /// Turns `reply` to a call with `token` into the client's reply. If it is a refusal, also returns what may help.
     pub fn read(&self, reply: &Bytes, token: Token) -> (Bytes, Option<Remedy>) {
-        if reply.first() != Some(&b'-') {
+        if !is_error(reply) {
             return (reply.clone(), None);
         }
         let reply = self.source.in_its_words(reply, &self.digest);
@@ -425,7 +425,7 @@ pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], tok
         let text = |error: &[u8]| String::from_utf8_lossy(&error[1..]).trim_end().to_owned();
         match token.refusal(reply) {
             Some(Refusal { error, .. }) => Some(ExecError::Rejected(text(&error))),
-            None if reply.first() != Some(&b'-') => None,
+            None if !is_error(reply) => None,
             None => memmem::find(reply, error_reply::SCRIPT_KILLED).map(|_| ExecError::Rejected(text(reply))),
         }
     })

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use weft_metrics::Counter;
 use weft_redis::command::{self, Arranged, Known, Lookup, Sort};
-use weft_redis::resp::{Proto, ReplyWriter, Request, Value, error_reply};
+use weft_redis::resp::{Proto, ReplyWriter, Request, ServerError, Value, error_reply};
 use weft_routing::plan::{Placed, Way};
 use weft_routing::route::{self, Place, Route, RouteError, Routed};
 use weft_shards::upstream::{give_way_after, reply_room};
@@ -180,7 +180,7 @@ fn value(reply: &Bytes) -> Result<Option<Bytes>, ExecError> {
     match Value::parse(reply) {
         Ok(Value::Bulk(value)) => Ok(Some(value)),
         Ok(Value::Null) => Ok(None),
-        Ok(Value::Error(error)) if error.starts_with(b"WRONGTYPE") => Ok(None),
+        Ok(Value::Error(error)) if ServerError::of_text(&error) == ServerError::WrongType => Ok(None),
         Ok(Value::Error(_)) => Err(ExecError::Refused(reply.clone())),
         _ => Err(ExecError::Unreachable),
     }

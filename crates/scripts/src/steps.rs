@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use weft_redis::command::{self, KeyError, Keys, Lookup, Sort};
-use weft_redis::resp::Proto;
+use weft_redis::resp::{Proto, is_error};
 use weft_txn::ExecError;
 
 use crate::copy::home::Worked;
@@ -170,7 +170,7 @@ impl Sorting {
             return Ok(None);
         }
         let count = values.map_or(0, |values| values.len());
-        let reply = reply.or_else(|| stored.iter().find(|reply| reply.first() == Some(&b'-')).cloned());
+        let reply = reply.or_else(|| stored.iter().find(|reply| is_error(reply)).cloned());
         Ok(Some(reply.unwrap_or_else(|| Bytes::from(format!(":{count}\r\n")))))
     }
 }

@@ -67,7 +67,6 @@ pub use recovery::{Decision, Found, LockOwner, Overview, ParticipantView, Resolu
 pub use recovery::{Recovery, TORN_AGE};
 pub use shards::Shards;
 pub use shards::durable::{TRACE, trace};
-pub use shards::ground::sizes;
 pub use shards::target::{Attempt, Redirect};
 pub use snapshot::{KEYS_PER_CONNECTION, Snapshots, is_watchable};
 pub use wait::latch::Latches;

@@ -8,7 +8,7 @@ pub(super) mod migrating;
 use std::time::Duration;
 
 use bytes::Bytes;
-use weft_redis::resp::{EXEC, MULTI, Proto, Request, elements};
+use weft_redis::resp::{EXEC, Info, MULTI, Proto, Request, ServerError, elements, is_error};
 use weft_shards::upstream::{Leased, UpstreamError, call_armed};
 
 use crate::outcome::ExecError;
@@ -40,7 +40,9 @@ pub(super) async fn check(target: &Target, proto: Proto, exists: &Request) -> At
 pub(super) async fn read(target: &Target, proto: Proto, batch: &Batch, wait: Duration) -> Attempt<Vec<Bytes>> {
     let locks = LockKeys::against(batch);
     match target.call(proto, &checked_transaction(&locks, batch)).await {
-        Ok(replies) if replies.iter().any(|reply| reply.starts_with(b"-OOM")) => Box::pin(read_watching(target, proto, batch, wait)).await,
+        Ok(replies) if replies.iter().any(|reply| ServerError::Oom.matches(reply)) => {
+            Box::pin(read_watching(target, proto, batch, wait)).await
+        }
         Ok(replies) => checked_replies(&replies, batch),
         // A read changes nothing.
         Err(error) => lost(error, false),
@@ -83,7 +85,7 @@ pub(super) async fn batched(target: &Target, proto: Proto, batch: &Batch) -> Opt
 /// Commands whose replies survive Lua.
 pub(super) async fn scripted(target: &Target, proto: Proto, batch: &Batch) -> Attempt<Vec<Bytes>> {
     match target.eval(proto, Script::Guarded, &guarded::request(batch, proto)).await {
-        Ok(reply) if memory::is_refusal(&reply) && memory::needs_no_memory(batch) => full::scripted(target, proto, batch).await,
+        Ok(reply) if ServerError::Oom.matches(&reply) && memory::needs_no_memory(batch) => full::scripted(target, proto, batch).await,
         Ok(reply) => guarded_answer(&reply, batch),
         Err(error) => lost(error, true),
     }
@@ -111,7 +113,7 @@ pub(super) async fn native(target: &Target, proto: Proto, batch: &Batch, wait: D
         // script behind MULTI, but alone only scripts that write.
         return match leased.call(std::slice::from_ref(&only.request)).await {
             // A cluster redirects no command without keys. A script may make up this error, so the node is asked.
-            Ok(replies) if replies.iter().any(|reply| reply.starts_with(b"-READONLY ")) && is_replica(&mut leased).await => {
+            Ok(replies) if replies.iter().any(|reply| ServerError::ReadOnly.matches(reply)) && is_replica(&mut leased).await => {
                 Attempt::Redirected(Redirect::Refresh)
             }
             Ok(replies) => Attempt::Done(replies),
@@ -128,7 +130,7 @@ pub(super) async fn native(target: &Target, proto: Proto, batch: &Batch, wait: D
             leased.set_watching(false);
             let skipped = usize::from(target.is_asking());
             let replies = &replies[skipped..];
-            match replies.iter().find(|reply| memory::is_refusal(reply)) {
+            match replies.iter().find(|reply| ServerError::Oom.matches(reply)) {
                 Some(_) if memory::needs_no_memory(batch) => {
                     drop(leased);
                     full::scripted(target, proto, batch).await
@@ -143,7 +145,7 @@ pub(super) async fn native(target: &Target, proto: Proto, batch: &Batch, wait: D
 
 async fn is_replica(leased: &mut Leased) -> bool {
     let replies = leased.call(&[Request::new(&["INFO", "replication"])]).await;
-    replies.iter().flatten().any(|info| memchr::memmem::find(info, b"\nrole:slave\r").is_some())
+    replies.iter().flatten().any(|info| Info::new(info).has("role", "slave"))
 }
 
 /// The result of a lock check.
@@ -159,7 +161,7 @@ pub enum Look {
 impl Look {
     /// Reads the replies to [`LockKeys::watch_and_look`].
     pub fn of(replies: &[Bytes]) -> Self {
-        match replies.iter().find(|reply| reply.first() == Some(&b'-')) {
+        match replies.iter().find(|reply| is_error(reply)) {
             Some(error) => Self::Other(error.clone()),
             None if replies.iter().any(|found| found == ":0\r\n") => Self::Free,
             None => Self::Locked,
@@ -209,7 +211,7 @@ pub(super) fn checked_transaction(locks: &LockKeys, batch: &Batch) -> Vec<Reques
 /// Reads the replies to [`checked_transaction`]. [`Attempt::Locked`] also means that a key that the connection watches has changed.
 pub(super) fn checked_replies(replies: &[Bytes], batch: &Batch) -> Attempt<Vec<Bytes>> {
     let [_, queued @ .., executed] = replies else { return Attempt::Failed(ExecError::Unreachable) };
-    if let Some(error) = queued.iter().find(|reply| reply.first() == Some(&b'-')) {
+    if let Some(error) = queued.iter().find(|reply| is_error(reply)) {
         return refused(error.clone());
     }
     match elements(executed) {
@@ -229,7 +231,7 @@ pub fn native_replies(replies: &[Bytes], count: usize) -> Attempt<Vec<Bytes>> {
     if queued.iter().any(|queued| ran_without_multi(multi, queued)) {
         return Attempt::Failed(ExecError::OutcomeUnknown);
     }
-    if let Some(error) = queued.iter().find(|reply| reply.first() == Some(&b'-')) {
+    if let Some(error) = queued.iter().find(|reply| is_error(reply)) {
         return refused(error.clone());
     }
     match elements(executed) {

@@ -1,6 +1,7 @@
 //! What becomes of a command or a transaction. Each error says whether anything was applied.
 
 use bytes::Bytes;
+use weft_redis::resp::is_error;
 
 use crate::protocol::condition::{self, Condition, Unmet};
 
@@ -107,7 +108,7 @@ pub fn combine_writes(parts: Vec<Result<Bytes, ExecError>>) -> Result<Vec<Bytes>
         match part {
             Err(error) if error.may_be_applied() => return Err(error.clone()),
             Err(error) => failure = Some(error.clone()),
-            Ok(reply) if reply.starts_with(b"-") => failure = Some(ExecError::Refused(reply.clone())),
+            Ok(reply) if is_error(reply) => failure = Some(ExecError::Refused(reply.clone())),
             // A DEL that has found no key has changed nothing.
             Ok(reply) => has_written |= reply != ":0\r\n",
         }

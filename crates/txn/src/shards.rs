@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::task::{AbortHandle, JoinSet};
 use weft_metrics::{Counter, WorkerMetrics};
-use weft_redis::resp::{Proto, Request, Value, error_reply};
+use weft_redis::resp::{Proto, Request, ServerError, Value, error_reply};
 use weft_routing::route::{Place, Routed};
 use weft_routing::slot_map::ShardId;
 use weft_settings::config::{Current, TransactionConfig};
@@ -236,7 +236,7 @@ impl Shards {
         let request = denial::request(commands);
         let ask = async |request: &Request| self.one_shard(shard, request, 0, Proto::Resp2).await.unwrap_or_default();
         let mut reply = ask(&request).await;
-        if reply.starts_with(b"-NOSCRIPT") {
+        if ServerError::NoScript.matches(&reply) {
             reply = ask(&by_text(&request, Script::Vet.text().as_bytes())).await;
         }
         if denial::is_denial(&reply) { Err(ExecError::Refused(reply)) } else { Ok(()) }
@@ -284,7 +284,7 @@ impl Shards {
             let node = self.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
             match weft_shards::upstream::call_node(&node, db, proto, requests, &mut None).await {
                 // A node that has become a replica redirects no command without keys.
-                Ok(replies) if replies.iter().any(|reply| reply.starts_with(b"-READONLY ")) && Instant::now() < deadline => {
+                Ok(replies) if replies.iter().any(|reply| ServerError::ReadOnly.matches(reply)) && Instant::now() < deadline => {
                     self.follow(target::Redirect::Refresh, tries).await;
                     tries += 1;
                 }

@@ -43,7 +43,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::Instant;
-use weft_redis::resp::{Frame, Proto, Request};
+use weft_redis::resp::{Frame, Proto, Request, is_error};
 use weft_routing::route::{Place, Site};
 use weft_routing::slot_map::ShardId;
 use weft_shards::upstream::{Pool, Upstreams, Wanted, lease_several};
@@ -220,7 +220,7 @@ impl Watching {
 }
 
 fn unrefused(replies: Vec<Bytes>) -> Result<Vec<Bytes>, Obstacle> {
-    match replies.iter().find(|reply| reply.first() == Some(&b'-')) {
+    match replies.iter().find(|reply| is_error(reply)) {
         None => Ok(replies),
         Some(error) => Err(Redirect::parse(error).map_or_else(|| Obstacle::Refused(error.clone()), Obstacle::Moved)),
     }

@@ -46,7 +46,7 @@ fn must_see(client: &mut Client, keys: &BTreeSet<String>) {
 
 /// How many keys `node` stores, with those of slots that it does not own.
 fn stored(node: &mut Client) -> i64 {
-    weft_txn::sizes(&node.call("INFO keyspace").text().unwrap()).map(|(_, count)| count).sum()
+    weft_redis::resp::Info::new(&node.call("INFO keyspace").text().unwrap()).databases().map(|(_, count)| count).sum()
 }
 
 #[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]

@@ -16,6 +16,7 @@ use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+use weft_redis::resp::Info;
 use weft_redis::slot::Slot;
 use weft_routing::route::is_internal;
 use weft_routing::slot_map::Mode;
@@ -201,7 +202,7 @@ async fn has_moves(source: &mut Servers) -> Result<bool> {
         return Ok(false);
     }
     let views = source.each(async |_, server| Ok(server.text(&["CLUSTER", "INFO"]).await.unwrap_or_default())).await?;
-    Ok(views.concat().lines().filter_map(|line| line.strip_prefix("cluster_slot_migration_active_tasks:")).any(|count| count != "0"))
+    Ok(views.iter().filter_map(|view| Info::new(view).get("cluster_slot_migration_active_tasks")).any(|count| count != "0"))
 }
 
 const CUTS_TRIED: u32 = 30;

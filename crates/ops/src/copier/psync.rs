@@ -15,7 +15,7 @@ use anyhow::{Context as _, Error, Result, anyhow, bail, ensure};
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use weft_redis::resp::Request;
+use weft_redis::resp::{Info, Request, ServerError};
 use weft_settings::config::UpstreamConfig;
 use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::{introduce, set_name};
@@ -48,7 +48,7 @@ impl Origin {
         let _ = set_name(&mut connection, NAME).await;
         loop {
             let info: String = redis::cmd("INFO").arg("server").query_async(&mut connection).await?;
-            if info.contains("\nshutdown_in_milliseconds:") {
+            if Info::new(&info).get("shutdown_in_milliseconds").is_some() {
                 return Ok(());
             }
             sleep(SHUTDOWN_POLL).await;
@@ -183,7 +183,7 @@ impl Psync {
         // A server that lacks a command repeats its arguments, which may be a password.
         let Some(error) = reply.strip_prefix('-').and_then(|error| error.split(", with args").next()) else { return Ok(reply) };
         let text = format!("{} is answered with {error}", words[0]);
-        Err(if PASSING.iter().any(|code| error.starts_with(code)) { anyhow!(text) } else { Error::from(Unfit(text)) })
+        Err(if ServerError::of_text(error).is_transient() { anyhow!(text) } else { Error::from(Unfit(text)) })
     }
 
     async fn send(&mut self, words: &[&str]) -> Result<()> {
@@ -214,9 +214,6 @@ const NAME: &str = "weft-reader";
 
 /// About so long, the reader delays a shutdown.
 const SHUTDOWN_POLL: Duration = Duration::from_millis(200);
-
-/// Errors that end by themselves.
-const PASSING: [&str; 4] = ["BUSY", "LOADING", "NOMASTERLINK", "MASTERDOWN"];
 
 /// The default of `repl-timeout`. An idle server sends a PING every ten seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(60);

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::sleep;
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Info, Proto, Request, ServerError, Value};
 use weft_routing::slot_map::ShardId;
 use weft_settings::config::UpstreamConfig;
 use weft_settings::node_addr::NodeAddr;
@@ -177,7 +177,8 @@ impl Server {
     /// What it means that the server has answered `error`.
     pub(crate) fn refusal(&self, error: &[u8]) -> Error {
         let text = format!("`{}` answers {}", self.name, String::from_utf8_lossy(error).replace(char::is_control, " "));
-        if LASTING.iter().any(|code| error.starts_with(code.as_bytes())) { Lasting(text).into() } else { anyhow!(text) }
+        let needs_operator = matches!(ServerError::of_text(error), ServerError::Err | ServerError::Oom | ServerError::NoPerm);
+        if needs_operator { Lasting(text).into() } else { anyhow!(text) }
     }
 
     /// The keys that it has reported as changed since the last call, as far as the replies so far have brought them.
@@ -216,7 +217,7 @@ impl Server {
 
     /// A field of its INFO; empty if it lacks that.
     pub(crate) fn field(&self, name: &str) -> &str {
-        self.info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default()
+        Info::new(&self.info).get(name).unwrap_or_default()
     }
 
     /// A figure of its INFO; 0 if it lacks that.
@@ -234,7 +235,7 @@ impl Server {
 
     /// The databases that have keys, each with their number.
     pub(crate) fn sizes(&self) -> impl Iterator<Item = (u32, u64)> {
-        weft_txn::sizes(&self.info).map(|(db, count)| (db, count.unsigned_abs()))
+        Info::new(&self.info).databases().map(|(db, count)| (db, count.unsigned_abs()))
     }
 
     /// How many keys it has.
@@ -259,7 +260,7 @@ impl Server {
 
     /// The names of its modules. Valkey's engine for scripts has no values.
     pub(crate) fn modules(&self) -> impl Iterator<Item = &str> {
-        self.info.lines().filter_map(|line| line.strip_prefix("module:name=")?.split(',').next()).filter(|name| *name != "lua")
+        Info::new(&self.info).modules()
     }
 
     /// The value of a setting. Managed services refuse CONFIG.
@@ -335,9 +336,6 @@ fn statistics<'a>(info: &'a str, commands: &[&str]) -> impl Iterator<Item = &'a 
 
 /// Commands that change whole databases or slots; a copier can follow the first. Resetting the counts may hide one.
 const EMPTYING: [&str; 5] = ["flush", "swapdb", "sflush", "cluster|flushslot", "config|resetstat"];
-
-/// Errors that an operator has to remedy.
-const LASTING: [&str; 3] = ["ERR", "OOM", "NOPERM"];
 
 /// For how long a lost connection is tried again before the attempt fails.
 pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(5);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use weft_metrics::Metrics;
 use weft_redis::dump::Format;
-use weft_redis::resp::{Request, Value};
+use weft_redis::resp::{Request, ServerError, Value};
 use weft_redis::slot::{SLOT_COUNT, Slot};
 use weft_routing::route::is_internal;
 use weft_routing::slot_map::{Mode, ShardId, SlotMap};
@@ -352,7 +352,7 @@ impl Servers {
 /// The slot and the address of a MOVED or an ASK, and whether it is an ASK.
 fn redirect(error: &[u8]) -> Option<(Slot, &str, bool)> {
     let mut words = str::from_utf8(error).ok()?.split(' ');
-    let is_asking = words.next().filter(|code| ["MOVED", "ASK"].contains(code))? == "ASK";
+    let is_asking = words.next().map(ServerError::of_text).filter(|code| code.is_redirect())? == ServerError::Ask;
     Some((Slot::new(words.next()?.parse().ok()?)?, words.next()?, is_asking))
 }
 

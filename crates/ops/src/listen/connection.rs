@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use weft_redis::resp::{ReplyScanner, Request, Value};
+use weft_redis::resp::{ReplyScanner, Request, ServerError, Value};
 use weft_settings::config::UpstreamConfig;
 use weft_settings::node_addr::NodeAddr;
 use weft_shards::transport::{ShardStream, dial};
@@ -30,7 +30,7 @@ impl Connection {
         match reply.strip_prefix('-') {
             None if reply == "+OK" => Ok(self.0),
             None => bail!("it does not answer like Redis; for TLS, write rediss://"),
-            Some(error) if error.starts_with("NOAUTH") => bail!("it needs a password; set WEFT_UPSTREAM_PASSWORD"),
+            Some(error) if ServerError::of_text(error) == ServerError::NoAuth => bail!("it needs a password; set WEFT_UPSTREAM_PASSWORD"),
             Some(error) => bail!("it refuses MONITOR: {error}"),
         }
     }

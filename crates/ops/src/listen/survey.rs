@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::timeout;
 use weft_advise::{Source, SourceKind};
 use weft_redis::command;
-use weft_redis::resp::Value;
+use weft_redis::resp::{Info, Value};
 use weft_routing::route::is_internal;
 use weft_settings::affinity::{RULES_MAX, Rule};
 use weft_settings::config::UpstreamConfig;
@@ -52,14 +52,14 @@ impl<'a> Survey<'a> {
     async fn scan_databases(&self, names: &mut Vec<Box<[u8]>>) -> Result<()> {
         let mut connection = Connection::open(self.server, self.upstream).await?;
         let info = text(&connection.call(&["INFO", "keyspace"]).await?);
-        let mut databases = Vec::from_iter(info.lines().filter_map(database_size).take(DATABASES_MAX));
+        let mut databases = Vec::from_iter(Info::new(&info).databases().map(|(db, keys)| (db, keys as f64)).take(DATABASES_MAX));
         if databases.is_empty() {
-            databases.push(("0", 1.0));
+            databases.push((0, 1.0));
         }
         let total: f64 = databases.iter().map(|(_, keys)| keys).sum();
         for (number, keys) in databases {
-            if number != "0" {
-                ensure!(connection.call(&["SELECT", number]).await?.error().is_none(), "SELECT has failed");
+            if number != 0 {
+                ensure!(connection.call(&["SELECT", &number.to_string()]).await?.error().is_none(), "SELECT has failed");
             }
             let wanted = (SAMPLE_KEYS * keys / total).ceil() as usize;
             names.extend(scan(&mut connection, wanted).await?);
@@ -90,7 +90,7 @@ async fn scan(connection: &mut Connection, wanted: usize) -> Result<Vec<Box<[u8]
 
 /// Interprets the reply to INFO, which is empty if the server gave none.
 fn source_of(info: &str) -> Source {
-    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    let field = |name: &str| Info::new(&info).get(name);
     let mut source = Source { kind: SourceKind::Server, ..Source::default() };
     if field("weft_version").is_some() {
         source.kind = SourceKind::Weft;
@@ -123,13 +123,6 @@ fn learn(rows: &Value) {
     if first.is_some_and(|columns| columns.len() > KEY_SPECS_COLUMN) {
         command::learn(rows);
     }
-}
-
-/// The number of the database and of its keys in a line such as `db0:keys=5,expires=0`.
-fn database_size(line: &str) -> Option<(&str, f64)> {
-    let (number, fields) = line.strip_prefix("db")?.split_once(":keys=")?;
-    let keys: u64 = fields.split(',').next()?.parse().ok()?;
-    Some((number, keys as f64))
 }
 
 /// The text of `reply`, or nothing if it is an error.

@@ -5,11 +5,11 @@
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
-use weft_redis::resp::{Proto, Request, error_reply};
+use weft_redis::resp::{Proto, Request, ServerError, error_reply, is_error};
 use weft_txn::ExecError;
 
 use super::form::Operation;
-use super::store::{Store, is_transient, is_wrong_type};
+use super::store::{Store, is_transient};
 use super::waiters::{Release, Tokens, WakeToken};
 use super::{Blocked, Blocking, CrossShardRunner};
 
@@ -70,7 +70,9 @@ impl<'a> Attempt<'a> {
         // A partly applied XREADGROUP has delivered no entries, so it can be repeated like one that has failed as a whole.
         let is_retryable = match result.as_ref().map_err(ExecError::cause) {
             // A blocked XREAD treats a key that has changed its type as missing.
-            Ok(Some(reply)) | Err(ExecError::Refused(reply)) => is_transient(reply) || self.client.is_xread() && is_wrong_type(reply),
+            Ok(Some(reply)) | Err(ExecError::Refused(reply)) => {
+                is_transient(reply) || self.client.is_xread() && ServerError::WrongType.matches(reply)
+            }
             Err(ExecError::Unreachable | ExecError::LockWait) => true,
             _ => false,
         };
@@ -98,7 +100,7 @@ impl<'a> Attempt<'a> {
             };
             match result.as_ref().map_err(ExecError::cause) {
                 Ok(None) | Err(ExecError::LockWait) => {}
-                Ok(Some(reply)) if reply.starts_with(b"-") => {}
+                Ok(Some(reply)) if is_error(reply) => {}
                 Err(ExecError::Unreachable | ExecError::Refused(_)) => self.refresh_health().await,
                 _ => return result,
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use weft_redis::resp::{Proto, ReplyWriter, Request, elements, error_reply};
+use weft_redis::resp::{Proto, ReplyWriter, Request, elements, error_reply, is_error};
 
 use crate::blocking::waiters::{Family, QueueName};
 
@@ -101,7 +101,7 @@ impl Try {
             return None;
         }
         let parts = match &self.answer {
-            _ if frame.first() == Some(&b'-') => return Some(frame),
+            _ if is_error(&frame) => return Some(frame),
             Answer::Same => return Some(frame),
             Answer::Behind(key) => {
                 let mut name = Vec::new();

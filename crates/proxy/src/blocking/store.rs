@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use weft_metrics::Health;
 use weft_redis::command;
-use weft_redis::resp::{Proto, Request, error_reply};
+use weft_redis::resp::{Proto, Request, ServerError, error_reply, is_error};
 use weft_routing::plan::Pending;
 use weft_routing::route::{self, Place, Route, RouteError, Routed};
 use weft_routing::slot_map::ShardId;
@@ -99,7 +99,7 @@ impl<'a> Store<'a> {
             }
         });
         let types = self.unless_stalled(keys, snapshot).await?;
-        match types.iter().find(|reply| reply.starts_with(b"-")) {
+        match types.iter().find(|reply| is_error(reply)) {
             Some(error) => Err(ExecError::Refused(error.clone())),
             None => Ok(types),
         }
@@ -184,7 +184,7 @@ impl<'a> Store<'a> {
         let probes = slots.into_iter().map(|(shard, slot)| async move {
             let node = self.blocking.upstreams.primary(shard)?;
             let reply = write_node(&node, 0, Proto::Resp2, &gate::empty_write(slot), &mut None).await.ok()?;
-            if reply.starts_with(b"-") && !is_wrong_type(&reply) {
+            if is_error(&reply) && !ServerError::WrongType.matches(&reply) {
                 return None;
             }
             self.blocking.counts.count_try("hdel");
@@ -248,11 +248,7 @@ pub(super) async fn read_each<T>(keys: &[Bytes], read: impl AsyncFn(&Bytes) -> O
 
 /// Whether `reply` is a server's error that goes away by itself.
 pub(super) fn is_transient(reply: &[u8]) -> bool {
-    TRANSIENT_ERRORS.iter().any(|code| reply.starts_with(code.as_bytes()))
-}
-
-pub(super) fn is_wrong_type(reply: &[u8]) -> bool {
-    reply.starts_with(b"-WRONGTYPE")
+    ServerError::of(reply).is_some_and(ServerError::is_transient)
 }
 
 /// Returns the result of `work`, or `None` once `condition` holds.
@@ -268,8 +264,6 @@ async fn cancel_if<T>(condition: impl Fn() -> bool, work: impl Future<Output = T
         result = work => Some(result),
     }
 }
-
-const TRANSIENT_ERRORS: [&str; 7] = ["-LOADING", "-CLUSTERDOWN", "-MASTERDOWN", "-READONLY", "-TRYAGAIN", "-BUSY", "-NOREPLICAS"];
 
 /// The worker updates the health of its servers at this interval.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(100);

@@ -9,13 +9,13 @@ use std::pin::pin;
 use bytes::Bytes;
 use futures::future::join;
 use tokio::time::{Instant, timeout};
-use weft_redis::resp::{Request, Value, error_reply};
+use weft_redis::resp::{Request, ServerError, Value, error_reply, is_error};
 use weft_txn::ExecError;
 
 use super::SERVING_MAX;
 use super::attempt::Attempt;
 use super::form::{self, Form, Operation, is_nothing};
-use super::store::{Store, is_transient, is_wrong_type, read_each};
+use super::store::{Store, is_transient, read_each};
 use super::waiters::Family;
 
 impl Attempt<'_> {
@@ -63,7 +63,7 @@ impl Attempt<'_> {
     /// Sends an XREAD of `keys`. A key that has changed its type while the client waits does not hide the entries of the others.
     async fn xread(&self, request: &Request, keys: &[Bytes]) -> Result<Bytes, ExecError> {
         let error = match self.store.unless_stalled(keys, pin!(self.send(request))).await {
-            Ok(error) | Err(ExecError::Refused(error)) if is_wrong_type(&error) && self.client.has_waited() => error,
+            Ok(error) | Err(ExecError::Refused(error)) if ServerError::WrongType.matches(&error) && self.client.has_waited() => error,
             result => return result,
         };
         let is_stream = read_each(keys, async |key| Some(self.is_stream(key).await)).await;
@@ -82,7 +82,7 @@ impl Attempt<'_> {
         probed?;
         let reply = self.send(request).await?;
         // Before 7.2, a server has special errors for a blocked client whose stream or group is deleted.
-        let is_missing = reply.starts_with(b"-NOGROUP") || is_wrong_type(&reply);
+        let is_missing = ServerError::NoGroup.matches(&reply) || ServerError::WrongType.matches(&reply);
         if is_missing && existed && !self.blocking.is_since_7_2() {
             if !self.are_streams(keys).await {
                 return Err(ExecError::Rejected(error_reply::STREAM_GONE.to_owned()));
@@ -188,7 +188,7 @@ pub(super) async fn resolve_last_ids(store: Store<'_>, form: &mut Form) -> Resul
             Err(ExecError::Unreachable | ExecError::Rejected(_)) => {}
             Ok(error) | Err(ExecError::Refused(error)) if is_transient(&error) => {}
             Err(error) => result = Err(error),
-            Ok(error) if error.starts_with(b"-") => result = Err(ExecError::Refused(error)),
+            Ok(error) if is_error(&error) => result = Err(ExecError::Refused(error)),
             Ok(entries) => {
                 args[first_id + index] = first_entry_id(&entries).unwrap_or(Bytes::from_static(b"0-0"));
                 result = result.and(Ok(true));

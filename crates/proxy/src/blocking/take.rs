@@ -12,13 +12,13 @@
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
-use weft_redis::resp::error_reply;
+use weft_redis::resp::{ServerError, error_reply};
 use weft_txn::ExecError;
 
 use super::SERVING_MAX;
 use super::attempt::Attempt;
 use super::form::{Operation, is_nothing};
-use super::store::{is_wrong_type, read_each};
+use super::store::read_each;
 
 /// The result of one pass over a client's keys.
 enum Taken {
@@ -93,7 +93,7 @@ impl Attempt<'_> {
         }
         Ok(match self.pop_at_server(&keys).await? {
             // A key that changes its type does not by itself unblock a client.
-            Some(reply) if self.client.has_waited() && is_wrong_type(&reply) => None,
+            Some(reply) if self.client.has_waited() && ServerError::WrongType.matches(&reply) => None,
             Some(reply) => Some(Taken::Reply(reply)),
             None if leading.len() == candidates.len() => Some(Taken::Nothing),
             None => None,
@@ -121,7 +121,7 @@ impl Attempt<'_> {
             }
             // A destination of the wrong type ends the command too.
             if let Some(reply) = self.pop_from(source).await?
-                && (is_move || !is_wrong_type(&reply))
+                && (is_move || !ServerError::WrongType.matches(&reply))
             {
                 return Ok(Taken::Reply(reply));
             }

@@ -15,7 +15,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures::future::join;
 use weft_redis::command::{self, CommandSpec, Flags, Handling, Scope};
-use weft_redis::resp::{Proto, Request, error_reply};
+use weft_redis::resp::{Info, Proto, Request, error_reply};
 use weft_redis::{acl, slot};
 use weft_routing::plan::Pending;
 use weft_routing::slot_map::Mode;
@@ -84,7 +84,8 @@ impl LearntCommands {
             let (question, info) = (Request::new(&["COMMAND", "INFO", "search.clusterinfo"]), Request::new(&["INFO", "modules"]));
             let (command, info) =
                 join(catalogue::description(shards, shard, &question), shards.one_shard(shard, &info, 0, Proto::Resp2)).await;
-            let has_port = info.is_ok_and(|info| memchr::memmem::find(&info, b"coordinator_server_listening_port:").is_some());
+            let has_port =
+                info.is_ok_and(|info| Info::new(&info).fields().any(|(name, _)| name.ends_with("coordinator_server_listening_port")));
             self.searches_together.set(version.filter(|_| command.is_ok() || has_port));
         }
         self.searches_together.get() == version

@@ -6,6 +6,7 @@
 use std::pin::{Pin, pin};
 
 use bytes::Bytes;
+use weft_redis::resp::{ServerError, is_error};
 use weft_routing::plan::{Pending, Plan, Way};
 use weft_routing::route::{self, Routed};
 use weft_shards::upstream::give_way_after;
@@ -130,7 +131,7 @@ impl Executor {
         }
         let replies = self.services.detours.read(&commands_of(plans), self.proto).await?;
         // Inside MULTI, the server might have given another error in place of QUEUED, and discarded the transaction.
-        let has_run = |reply: &Bytes| !reply.starts_with(b"-") || reply.starts_with(b"-WRONGTYPE ");
+        let has_run = |reply: &Bytes| !is_error(reply) || ServerError::WrongType.matches(reply);
         (!is_exec || replies.iter().all(has_run)).then_some(Executed::Replies(replies))
     }
 }

@@ -24,7 +24,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use weft_redis::command;
-use weft_redis::resp::{Request, error_reply};
+use weft_redis::resp::{Request, ServerError, error_reply, is_error};
 use weft_routing::route::{self, Reach, Route, Routed};
 use weft_scripts::CrossShardCommand;
 use weft_scripts::sandbox::{self, Remedy};
@@ -164,7 +164,7 @@ impl Executor {
         words[1] = [first_line, &b"do return end; "[..], code].concat().into();
         let trial = routed_to(call.routed.place, Request::new(&words)).ok_or(ExecError::Unreachable)?;
         let reply = single::command(&engine.waits, trial, self.proto, true).await?;
-        if reply.starts_with(b"-") { Err(ExecError::Refused(reply)) } else { Ok(None) }
+        if is_error(&reply) { Err(ExecError::Refused(reply)) } else { Ok(None) }
     }
 
     /// Leaves `routed` to the server, which answers that it knows no such script unless weft is in front of a single server.
@@ -174,7 +174,7 @@ impl Executor {
         let mut command = self.without_text(&routed);
         let mut result = services.blocking.writing(&mut command, async |command| self.pass_through(command).await).await;
         // Outside MULTI a full server decides script by script, but only a guard can check locks there.
-        if matches!(&result, Err(ExecError::Refused(error)) if error.starts_with(b"-OOM ")) {
+        if matches!(&result, Err(ExecError::Refused(error)) if ServerError::Oom.matches(error)) {
             if !routed.keys.is_empty() {
                 if let Some(script) = Script::function(self, &routed).await? {
                     return self.call(script, routed).await;
@@ -215,7 +215,7 @@ impl Executor {
 
 /// Whether a server knows the script or function of a call that it has answered with `reply`.
 fn is_found(reply: &[u8]) -> bool {
-    !reply.starts_with(b"-NOSCRIPT") && !reply.starts_with(b"-ERR Function not found")
+    !ServerError::NoScript.matches(reply) && !reply.starts_with(b"-ERR Function not found")
 }
 
 /// `routed`, a call of a script whose text weft lacks, as the call of a script that no server has.

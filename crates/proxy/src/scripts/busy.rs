@@ -14,7 +14,7 @@
 
 use bytes::Bytes;
 use weft_redis::command::Flags;
-use weft_redis::resp::{Proto, Request};
+use weft_redis::resp::{Proto, Request, ServerError};
 use weft_routing::plan::Pending;
 use weft_routing::route::{self, Place, Route};
 use weft_routing::slot_map::ShardId;
@@ -59,7 +59,7 @@ impl Scripts {
             let is_paused = async || self.detours.is_paused(Place { slot: None, shard, db: 0 }, Proto::Resp2).await.then_some(None);
             let asking = async { Ok(Box::pin(or_detour(asked, is_paused)).await) };
             let reply = self.engine.shards.unless_silent(shard, asking).await.unwrap_or_default();
-            let busy = reply.filter(|reply| reply.starts_with(b"-BUSY"));
+            let busy = reply.filter(|reply| ServerError::Busy.matches(reply));
             running.note(shard, busy.as_ref());
             if busy.is_some() {
                 return busy;

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 use weft_redis::command::{CommandSpec, Flags};
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Info, Proto, Request, ServerError, Value};
 use weft_routing::route::Place;
 use weft_settings::threshold::Threshold;
 use weft_txn::{ExecError, internal_keys, part};
@@ -56,7 +56,7 @@ impl Scripts {
     /// Looks the script with this digest up, and returns whether that failed because the store is down or loading.
     pub(crate) async fn cannot_find(&self, digest: &[u8]) -> bool {
         match self.unless_store_is_down(self.find_text(digest)).await {
-            Err(ExecError::Refused(error)) => error.starts_with(b"-LOADING "),
+            Err(ExecError::Refused(error)) => ServerError::Loading.matches(&error),
             found => found.is_err(),
         }
     }
@@ -207,8 +207,7 @@ impl Scripts {
         }
         // Redis never evicts a loaded script, so this must not undo an eviction. A small cache shows that there was none.
         let info = self.call_store(&[b"INFO", b"memory"]).await.ok()?;
-        let info = String::from_utf8_lossy(info.text()?);
-        let cached: usize = info.lines().find_map(|line| line.strip_prefix("number_of_cached_scripts:"))?.parse().ok()?;
+        let cached: usize = Info::new(info.text()?).number("number_of_cached_scripts")?;
         if cached < SERVER_EVAL_SCRIPTS_MAX {
             self.call_store(&[b"SCRIPT", b"LOAD", text]).await.ok()?;
         }

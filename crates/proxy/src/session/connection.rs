@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use weft_redis::command::Handling;
-use weft_redis::resp::error_reply;
+use weft_redis::resp::{ServerError, error_reply};
 use weft_routing::plan::{Pending, Plan};
 use weft_txn::ContentionHint;
 
@@ -74,7 +74,7 @@ impl Session {
         if self.client.reply_mode != reply_mode {
             self.follow_reply_mode();
         }
-        if out.starts_with(b"-WRONGPASS")
+        if ServerError::WrongPass.matches(&out)
             && let Some(times) = context.warnings.wrong_password.due(context.engine.now())
         {
             tracing::warn!(address = %self.client.peer().addr, times, "a client gave a wrong user or password");

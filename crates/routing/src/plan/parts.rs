@@ -4,7 +4,7 @@ use std::cell::OnceCell;
 
 use bytes::Bytes;
 use weft_redis::command::{KeyRef, Keys, SplitKind};
-use weft_redis::resp::{Proto, ReplyScanner, ReplyWriter, Request, Value, elements, write_head};
+use weft_redis::resp::{Proto, ReplyScanner, ReplyWriter, Request, Value, elements, is_error, write_head};
 
 use super::Placed;
 use crate::route::{Reach, Routed};
@@ -46,7 +46,7 @@ impl Parts {
     /// Merges the `replies` to the parts into one reply, in pieces. Large values are not copied. If a part has failed, its error is the
     /// reply.
     pub fn merge(&self, replies: &[Bytes], proto: Proto) -> Vec<Bytes> {
-        if let Some(error) = replies.iter().find(|reply| reply.first() == Some(&b'-')) {
+        if let Some(error) = replies.iter().find(|reply| is_error(reply)) {
             return vec![error.clone()];
         }
         if let Some(reply) = self.copy_values(replies) {

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use weft_redis::command::{self, Access, KeyRef, ValueType};
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Proto, Request, ServerError, Value};
 use weft_routing::route::Routed;
 use weft_shards::upstream::{give_way, reply_room};
 use weft_txn::hold::Hold;
@@ -41,7 +41,7 @@ impl Computations {
                 Some(hold) => hold.read_as(&commands, proto).await?.ok_or(Setback::Again)?,
                 None => self.engine.snapshots.try_read(commands, proto).await?.ok_or(Setback::UnderLocks)?,
             };
-            if !replies.iter().any(|reply| reply.starts_with(b"-NOSCRIPT")) {
+            if !replies.iter().any(|reply| ServerError::NoScript.matches(reply)) {
                 break;
             }
         }

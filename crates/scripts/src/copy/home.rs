@@ -28,12 +28,12 @@ use bytes::Bytes;
 use memchr::memmem;
 use weft_redis::command::{Flags, Handling, KeyRef, Touch, ValueType, may_wait, with_least_wait};
 use weft_redis::dump;
-use weft_redis::resp::{EXEC, MULTI, Proto, Request, Value, elements};
+use weft_redis::resp::{EXEC, MULTI, Proto, Request, ServerError, Value, elements, is_error};
 use weft_routing::route::Place;
 use weft_routing::slot_map::ShardId;
 use weft_shards::upstream::give_way;
 use weft_txn::ExecError;
-use weft_txn::protocol::{Participant, denial, memory};
+use weft_txn::protocol::{Participant, denial};
 
 use super::image::{Content, HEAVY_BYTES, Image, Item, Name, Version, Words, texts};
 use super::trial;
@@ -269,7 +269,7 @@ impl<'a> Script<'a> {
         let may_run = self.commands.iter().all(|command| !command.spec.flags.contains(Flags::DENYOOM));
         // A server checks that it has and allows a command before it checks its memory.
         let is_denied = replies.iter().any(|reply| denial::is_denial(reply));
-        if !may_run || is_denied || !replies.iter().any(|reply| memory::is_refusal(reply)) {
+        if !may_run || is_denied || !replies.iter().any(|reply| ServerError::Oom.matches(reply)) {
             return None;
         }
         let inner = self.requests.get(1..self.requests.len() - 1)?;
@@ -291,7 +291,7 @@ impl<'a> Script<'a> {
     /// When the server has refused the computation itself.
     pub(crate) fn read(&self, replies: &[Bytes]) -> Result<Worked, ExecError> {
         let [_, queued @ .., executed] = replies else { return Err(ExecError::Unreachable) };
-        match queued.iter().zip(&self.roles).find(|(reply, _)| reply.starts_with(b"-")) {
+        match queued.iter().zip(&self.roles).find(|(reply, _)| is_error(reply)) {
             Some((error, Role::Copy(index))) if trial::is_unreadable(error) => {
                 Ok(Worked { refused: vec![(*index, error.clone())], ..self.worked(&[])? })
             }
@@ -319,7 +319,7 @@ impl<'a> Script<'a> {
         for (at, (role, reply)) in self.roles.iter().zip(inner).enumerate() {
             match role {
                 Role::Copy(index) if trial::is_unreadable(reply) => worked.refused.push((*index, reply.clone())),
-                Role::Scaffold | Role::Copy(_) | Role::Deleted(_) if reply.starts_with(b"-") => {
+                Role::Scaffold | Role::Copy(_) | Role::Deleted(_) if is_error(reply) => {
                     return Err(ExecError::Refused(reply.clone()));
                 }
                 Role::Scaffold | Role::Copy(_) | Role::Deleted(_) | Role::Expiry => {}
@@ -440,7 +440,7 @@ impl<'a> Script<'a> {
     /// string (LMPOP, XREAD).
     fn unnamed(&self, command: &CrossShardCommand, reply: &Bytes) -> Bytes {
         // The name of a copy is this prefix and the client's name.
-        let (prefix, is_error) = (self.name(b""), reply.first() == Some(&b'-'));
+        let (prefix, is_error) = (self.name(b""), is_error(reply));
         let mut named = memmem::find_iter(reply, &prefix).peekable();
         let names: HashSet<&[u8]> = match named.peek() {
             Some(_) => command.keys.iter().map(|(key, _)| command.request.arg(key.index as usize)).collect(),

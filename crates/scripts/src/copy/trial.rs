@@ -25,7 +25,7 @@ use futures::future::join_all;
 use memchr::memmem;
 use weft_metrics::Counter;
 use weft_redis::dump::{self, Format};
-use weft_redis::resp::{Proto, Request, Value, error_reply};
+use weft_redis::resp::{Info, Proto, Request, Value, error_reply, is_error};
 use weft_routing::route::{Place, Site};
 use weft_routing::slot_map::ShardId;
 use weft_shards::upstream::{Node, give_way, read_node};
@@ -95,7 +95,7 @@ impl Computations {
             self.shards.follow(redirect, 0).await;
             return Err(Setback::Again);
         }
-        if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-") && !is_unreadable(reply)) {
+        if let Some(error) = replies.iter().find(|reply| is_error(reply) && !is_unreadable(reply)) {
             return Err(ExecError::Refused(error.clone()).into());
         }
         if !replies.iter().skip(tried.len()).all(is_without_rules) {
@@ -129,7 +129,7 @@ fn is_series(image: Option<&Image>) -> bool {
 /// Whether `reply` says that a server cannot read a DUMP, or has no fields that expire.
 pub(crate) fn is_unreadable(reply: &Bytes) -> bool {
     let texts = ["DUMP payload version", "Bad data format", "unknown command 'HPEXPIREAT'"];
-    reply.starts_with(b"-") && texts.iter().any(|text| memmem::find(reply, text.as_bytes()).is_some())
+    is_error(reply) && texts.iter().any(|text| memmem::find(reply, text.as_bytes()).is_some())
 }
 
 /// The client's error if a server has answered such an `error`, and nothing helps.
@@ -166,10 +166,9 @@ pub(crate) async fn within_memory(node: &Rc<Node>, bytes: usize) -> Result<(), E
         return Ok(());
     }
     let info = read_node(node, 0, Proto::Resp2, &[Request::new(&["INFO", "memory"])]).await.unwrap_or_default().concat();
-    let info = String::from_utf8_lossy(&info);
-    let number = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.parse::<usize>().ok()).unwrap_or(0);
-    let (limit, used) = (number("maxmemory:"), number("used_memory:").saturating_sub(number("mem_not_counted_for_evict:")));
-    let room = if info.contains("maxmemory_policy:noeviction") { limit.saturating_sub(used).max(limit / 16) } else { limit };
+    let number = |name| Info::new(&info).number::<usize>(name).unwrap_or(0);
+    let (limit, used) = (number("maxmemory"), number("used_memory").saturating_sub(number("mem_not_counted_for_evict")));
+    let room = if Info::new(&info).has("maxmemory_policy", "noeviction") { limit.saturating_sub(used).max(limit / 16) } else { limit };
     if limit == 0 || bytes <= room { Ok(()) } else { Err(ExecError::Rejected(error_reply::NO_ROOM_FOR_VALUE.to_owned())) }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use weft_redis::command::Touch;
-use weft_redis::resp::{Proto, ReplyWriter, Request, Value};
+use weft_redis::resp::{Proto, ReplyWriter, Request, Value, is_error};
 
 use crate::call::CallId;
 use crate::copy::image::{Words, with_key};
@@ -39,7 +39,7 @@ impl Hint {
 
     /// The client's reply, if the home has given `reply` to the command `name` on an excerpt that has `omitted` so many elements.
     pub(crate) fn reply(&self, name: &str, omitted: Option<i64>, reply: Bytes) -> Bytes {
-        let reply = self.answer.clone().filter(|_| self.head.is_none() || !reply.starts_with(b"-")).unwrap_or(reply);
+        let reply = self.answer.clone().filter(|_| self.head.is_none() || !is_error(&reply)).unwrap_or(reply);
         match self.more.or_else(|| omitted.filter(|_| Touch::of(name.as_bytes()).answers_length())) {
             Some(more @ 1..) if let Ok(Value::Integer(count @ 0..)) = Value::parse(&reply) => format!(":{}\r\n", count + more).into(),
             _ => reply,

@@ -1,6 +1,7 @@
 //! The rules for commands that take a key of any type, and touch none of its elements.
 
 use weft_redis::command::{Part, ValueType, Writes};
+use weft_redis::resp::ServerError;
 
 use super::trace::{Trace, plain};
 use super::{Call, Hint};
@@ -17,7 +18,7 @@ pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
         _ if call.name == "type" && kind != ValueType::Other || call.name == "mget" && is_collection => {}
         _ if destination.is_some() && call.keys.iter().all(|at| Some(*at) == destination || !trace.is_at(call, *at)) => {}
         // The excerpt has the type of the value.
-        _ if call.keys.len() == 1 && call.frame.starts_with(b"-WRONGTYPE") && is_collection => {}
+        _ if call.keys.len() == 1 && ServerError::WrongType.matches(&call.frame) && is_collection => {}
         _ => return None,
     }
     plain()

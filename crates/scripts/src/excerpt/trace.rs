@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use bytes::Bytes;
 use memchr::memmem;
 use weft_redis::command::{Part, ValueType};
-use weft_redis::resp::{Request, Value};
+use weft_redis::resp::{Request, Value, is_error};
 use weft_txn::protocol::denial;
 
 use super::wanted::{End, Question, Wanted, Wants};
@@ -165,7 +165,7 @@ impl<'a> Trace<'a> {
         let deleted = HashSet::from_iter(self.effects.commands.iter().flat_map(|effect| effect.args_from(2)));
         let is_stale = |answer: &Bytes| !deleted.is_empty() && Value::parse(answer).is_ok_and(|answer| has_any(&answer, &deleted));
         // The shard may lack or forbid the command. Its refusal is no reply: the home decides then, as for a small value.
-        let is_unusable = |answer: &Bytes| is_stale(answer) || answer.starts_with(b"-") && denial::is_denial(answer);
+        let is_unusable = |answer: &Bytes| is_stale(answer) || is_error(answer) && denial::is_denial(answer);
         (!answer.as_ref().is_some_and(is_unusable)).then(|| Hint { answer, more: Some(0), ..Hint::default() })
     }
 

@@ -12,7 +12,7 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use weft_redis::resp::{Value, error_reply};
+use weft_redis::resp::{Value, error_reply, is_error};
 use weft_txn::protocol::lua_text::{code, digest, replace};
 
 /// The text of a script, and what the client knows it as.
@@ -41,7 +41,7 @@ impl Source {
 
     /// Restores the client's name in `reply` to an EVAL of the text.
     pub fn as_called(&self, reply: &Bytes) -> Bytes {
-        if reply.first() == Some(&b'-') { self.in_its_words(reply, &digest(&self.text)) } else { reply.clone() }
+        if is_error(reply) { self.in_its_words(reply, &digest(&self.text)) } else { reply.clone() }
     }
 
     /// Restores the client's name in `error`, from a server that knows the text as `as_run`.

@@ -5,6 +5,7 @@ pub(super) mod probe;
 use std::fmt;
 use std::str::FromStr;
 
+use weft_redis::resp::Info;
 use weft_routing::slot_map::Mode;
 
 use super::facts::probe::Probed;
@@ -59,7 +60,7 @@ impl ServerFacts {
         let mut libraries = "";
         let mut used_memory = "";
         let mut maxmemory = "";
-        for (name, value) in info.lines().filter_map(|line| line.split_once(':')) {
+        for (name, value) in Info::new(info).fields() {
             let field = match name {
                 "redis_version" => &mut version,
                 "valkey_version" => &mut valkey_version,

@@ -14,6 +14,7 @@ use redis::{AsyncConnectionConfig, ErrorKind, FromRedisValue, ProtocolVersion, R
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
+use weft_redis::resp::Info;
 use weft_redis::slot::Slot;
 use weft_routing::slot_map::{Mode, SlotMap};
 use weft_settings::config::{Renewal, UpstreamConfig};
@@ -483,5 +484,5 @@ fn login(upstream: &UpstreamConfig) -> RedisConnectionInfo {
 }
 
 fn epoch_of(info: &str) -> u64 {
-    info.lines().find_map(|line| line.trim_end().strip_prefix("cluster_current_epoch:")?.parse().ok()).unwrap_or(0)
+    Info::new(info).number("cluster_current_epoch").unwrap_or(0)
 }

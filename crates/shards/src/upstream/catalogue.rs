@@ -6,7 +6,7 @@ use futures::future::join_all;
 use tokio::time::timeout;
 use weft_metrics::Health;
 use weft_redis::command;
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Proto, Request, ServerError, Value};
 
 use super::node::Node;
 use super::node::call::call_dedicated;
@@ -19,7 +19,7 @@ pub async fn learn_catalogue(nodes: &[Rc<Node>]) -> bool {
         (node.health() != Health::Silent).then_some(())?;
         // The reply has hundreds of kilobytes, which clients should not wait behind.
         let replies = timeout(node.reply_timeout(), call_dedicated(node, 0, Proto::Resp2, &question, &mut None)).await.ok()?.ok()?;
-        let reply = replies.first().filter(|reply| !reply.starts_with(b"-BUSY") && !reply.starts_with(b"-LOADING"))?;
+        let reply = replies.first().filter(|reply| !ServerError::of(reply).is_some_and(ServerError::is_occupied))?;
         command::learn(&Value::parse(reply).ok()?);
         Some(())
     };

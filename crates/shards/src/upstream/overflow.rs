@@ -18,7 +18,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use weft_redis::command::{CommandSpec, lookup, returns_data};
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Proto, Request, ServerError, Value};
 
 use super::conn::framed::FramedStream;
 use super::conn::link::{Link, connect};
@@ -81,7 +81,7 @@ async fn may_have_overflowed(link: &Link, run: &ServerRun) -> io::Result<bool> {
     let replies = FramedStream::new(connected.stream).exchange(&[Request::new(&OutputLimit::QUESTION)]).await?;
     let answer = replies.first().and_then(|reply| Value::parse(reply).ok()).unwrap_or(Value::Null);
     let words = Vec::from_iter(answer.items().into_iter().flatten().filter_map(Value::text).map(|word| String::from_utf8_lossy(word)));
-    let is_busy = replies.iter().any(|reply| reply.starts_with(b"-BUSY"));
+    let is_busy = replies.iter().any(|reply| ServerError::Busy.matches(reply));
     Ok(connected.run.is_some_and(|now| now.id() == run.id()) && !is_busy && OutputLimit::read(&words) != OutputLimit::None)
 }
 

@@ -17,7 +17,7 @@ use futures::future::join_all;
 use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
-use weft_redis::resp::{Proto, Request};
+use weft_redis::resp::{Info, Proto, Request, is_error};
 use weft_routing::slot_map::{Mode, ShardId};
 use weft_settings::config::{ReadFrom, ReplicaConfig};
 use weft_settings::node_addr::NodeAddr;
@@ -186,7 +186,7 @@ impl Pin {
         };
         // The replica's age is known only for the server behind the shared connection. Any error may be about the replica itself.
         let is_same_server = run.is_some() && run == self.conn(key)?.run();
-        (is_same_server && !reply.starts_with(b"-")).then_some(reply)
+        (is_same_server && !is_error(&reply)).then_some(reply)
     }
 }
 
@@ -207,12 +207,12 @@ impl ReplicaSet {
         let now = *asked.insert(Instant::now());
         self.due.set(now + self.lag_max / SAMPLES_PER_LAG);
         let info = ask(&self.upstreams.primary(self.key.0)?.shared(self.key.1, self.key.2), &self.round_trip).await?;
-        if self.version != self.upstreams.version() || field(&info, "role:") != Some("master") {
+        if self.version != self.upstreams.version() || Info::new(&info).get("role") != Some("master") {
             return None;
         }
         self.samples.borrow_mut().retain(|(at, _)| at.elapsed() <= self.lag_max);
         self.samples.borrow_mut().truncate(SAMPLES_MAX);
-        self.samples.borrow_mut().push_front((now, position(&info, "master_repl_offset:")?));
+        self.samples.borrow_mut().push_front((now, position(&info, "master_repl_offset")?));
         // A replica that owes an answer is not waited for again.
         let replicas = self.replicas_in(&info).into_iter().filter(|replica| !replica.is_asked.replace(true));
         timeout(PATIENCE.duration(), join_all(replicas.map(|replica| spawn_local(Rc::clone(&self).probe(replica))))).await.ok().map(drop)
@@ -220,8 +220,8 @@ impl ReplicaSet {
 
     async fn probe(self: Rc<Self>, replica: Rc<Replica>) {
         let losses = replica.conn.losses();
-        let info = ask(&replica.conn, &replica.round_trip).await.filter(|info| field(info, "master_link_status:") == Some("up"));
-        let as_of = info.and_then(|info| position(&info, "slave_repl_offset:")).and_then(|(id, offset)| {
+        let info = ask(&replica.conn, &replica.round_trip).await.filter(|info| Info::new(info).get("master_link_status") == Some("up"));
+        let as_of = info.and_then(|info| position(&info, "slave_repl_offset")).and_then(|(id, offset)| {
             self.samples.borrow().iter().find(|(_, sample)| sample.0 == id && sample.1 <= offset).map(|(at, _)| (*at, losses))
         });
         replica.as_of.set(as_of);
@@ -293,12 +293,8 @@ async fn ask(conn: &Rc<SharedConn>, round_trip: &Cell<Duration>) -> Option<Strin
     Some(String::from_utf8_lossy(&reply).into_owned())
 }
 
-fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
-    info.lines().find_map(|line| line.strip_prefix(name))
-}
-
 fn position(info: &str, offset: &str) -> Option<Position> {
-    Some((field(info, "master_replid:")?.to_owned(), field(info, offset)?.parse().ok()?))
+    Some((Info::new(info).get("master_replid")?.to_owned(), Info::new(info).get(offset)?.parse().ok()?))
 }
 
 /// A replica that lags by three quarters of the limit still counts as recent.

@@ -12,6 +12,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use weft_redis::resp::{ServerError, is_error};
 use weft_routing::slot_map::SlotMap;
 
 use super::guarded::Stop;
@@ -69,7 +70,7 @@ impl<'a> Flight<'a> {
     pub(super) fn read(&self, replies: &[Bytes]) -> Result<Vec<LinkResult>, Stop> {
         for (script, reply) in self.probes.iter().zip(replies) {
             let answer = script.read(reply, &self.requests.token)?;
-            if answer.starts_with(b"-") {
+            if is_error(&answer) {
                 return Err(Stop::Refused(answer));
             }
         }
@@ -100,7 +101,7 @@ impl<'a> Flight<'a> {
     /// A script of weft's that the server lacks by these `replies`. If its step is not the first, no retry would bring its text.
     pub(super) fn missing_script(&self, replies: &[Bytes]) -> Option<&'a Guarded> {
         self.steps[1..].iter().find_map(|sent| match sent.step.work {
-            Work::Commands { script, .. } if replies[sent.positions.start].starts_with(b"-NOSCRIPT") => Some(script),
+            Work::Commands { script, .. } if ServerError::NoScript.matches(&replies[sent.positions.start]) => Some(script),
             _ => None,
         })
     }

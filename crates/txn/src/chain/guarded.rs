@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use memchr::memmem;
-use weft_redis::resp::Request;
+use weft_redis::resp::{Request, ServerError, is_error};
 
 use crate::protocol::lua_text::{code, digest, replace, wrapped};
 use crate::protocol::path::Redirect;
@@ -82,13 +82,13 @@ impl Guarded {
         if let Some(rest) = reply.strip_prefix(b"+").and_then(|status| status.strip_prefix(token.as_bytes())) {
             return Err(if rest.starts_with(b" lost") { Stop::HoldLost } else { Stop::Blocked });
         }
-        if !reply.starts_with(b"-") {
+        if !is_error(reply) {
             return Ok(reply.clone());
         }
         // A script may make up any error. The guard marks one that it returns, and the server says where it has raised one.
         let mark = format!(" {token}");
         let has_run = memmem::find(reply, mark.as_bytes()).is_some() || memmem::find(reply, b" script: ").is_some();
-        if !has_run && reply.starts_with(b"-NOSCRIPT") {
+        if !has_run && ServerError::NoScript.matches(reply) {
             return Err(Stop::NoScript);
         }
         if !has_run && let Some(redirect) = Redirect::parse(reply) {

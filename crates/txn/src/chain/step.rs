@@ -1,7 +1,7 @@
 //! Links of a chain that share a check of their locks: a client's script, or adjacent plain commands (pure).
 
 use bytes::Bytes;
-use weft_redis::resp::{Proto, Request, elements};
+use weft_redis::resp::{Proto, Request, elements, is_error};
 use weft_routing::route::Routed;
 use weft_settings::affinity::Affinity;
 
@@ -109,7 +109,7 @@ impl<'a> Step<'a> {
                 return Err(Stop::Refused(reply.clone()));
             }
         }
-        if check.starts_with(b"-") {
+        if is_error(check) {
             Err(Stop::Refused(check.clone()))
         } else if is_held && check != ":1\r\n" {
             Err(Stop::HoldLost)

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 use weft_metrics::Counter;
-use weft_redis::resp::{Proto, Request, Value, elements};
+use weft_redis::resp::{Info, Proto, Request, Value, elements, is_error};
 use weft_routing::route::is_hidden;
 use weft_routing::slot_map::ShardId;
 
@@ -30,7 +30,7 @@ use super::{ByDatabase, Keyspace};
 use crate::one_phase;
 use crate::outcome::ExecError;
 use crate::protocol::{Batch, Participant, Script, State, TxnId, gate, internal_keys};
-use crate::shards::ground::{Ground, Standing, sizes};
+use crate::shards::ground::{Ground, Standing};
 use crate::shards::target::Attempt;
 
 /// What a shard has counted in one step.
@@ -81,7 +81,7 @@ impl Keyspace {
     pub async fn sizes(&self, db: u32) -> Result<Vec<i64>, ExecError> {
         let counts = self.count(Some(db)).await?;
         let all = counts.iter().map(async |count| {
-            let present = sizes(&count.text).find(|(other, _)| *other == db).map_or(0, |(_, size)| size);
+            let present = Info::new(&count.text).databases().find(|(other, _)| *other == db).map_or(0, |(_, size)| size);
             let returned = self.existing(db, &count.absent, None).await?;
             Ok(present.saturating_add(returned.len() as i64))
         });
@@ -147,7 +147,7 @@ impl Keyspace {
     /// The `keyspace` section of `shard` without the copies of a reshard, as far as a database is small enough to list its keys.
     async fn without_copies(&self, shard: ShardId, keyspace: &str) -> Result<String, ExecError> {
         let (map, mut text) = (self.shards.upstreams.map(), keyspace.to_owned());
-        for (db, count) in sizes(keyspace).filter(|(_, count)| *count <= LISTED_MAX) {
+        for (db, count) in Info::new(keyspace).databases().filter(|(_, count)| *count <= LISTED_MAX) {
             let names = Value::parse(&self.shards.one_shard(shard, &Request::new(&["KEYS", "*"]), db, Proto::Resp2).await?);
             let Ok(Value::Array(names)) = names else { continue };
             let own = names.iter().filter_map(Value::text).filter(|name| !is_hidden(&map, shard, name)).count();
@@ -211,7 +211,7 @@ impl Keyspace {
         let batch = Batch::new(at.clone(), Vec::new(), Vec::new());
         self.waits
             .persist(&batch, async |target| match one_phase::unguarded(&target, Proto::Resp2, request, false).await {
-                Attempt::Done(error) if error.first() == Some(&b'-') => Attempt::Failed(ExecError::Refused(error)),
+                Attempt::Done(error) if is_error(&error) => Attempt::Failed(ExecError::Refused(error)),
                 attempt => attempt,
             })
             .await

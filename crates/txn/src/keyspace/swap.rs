@@ -16,7 +16,7 @@
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_metrics::Counter;
-use weft_redis::resp::{Proto, Request, error_reply};
+use weft_redis::resp::{Proto, Request, error_reply, is_error};
 use weft_routing::slot_map::{Mode, ShardId};
 
 use super::Keyspace;
@@ -62,7 +62,7 @@ impl Keyspace {
         let mut leased = node.lease(0, proto, self.shards.config.lock_wait_timeout).await.map_err(|_| ExecError::Unreachable)?;
         leased.set_watching(true);
         let seen = leased.call(&looks(databases)).await.map_err(|_| ExecError::Unreachable)?;
-        if let Some(error) = seen.iter().find(|reply| reply.first() == Some(&b'-')) {
+        if let Some(error) = seen.iter().find(|reply| is_error(reply)) {
             return Err(ExecError::Refused(error.clone()));
         }
         if seen.chunks_exact(LOOK).any(|replies| replies[LOOK - 1].as_ref() != b":0\r\n") {

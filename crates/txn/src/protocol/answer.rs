@@ -4,7 +4,7 @@
 //! written. Anything else is a refusal of kind [`Refused::Malformed`], which says nothing about the step.
 
 use bytes::Bytes;
-use weft_redis::resp::{Value, elements, error_reply};
+use weft_redis::resp::{ServerError, Value, elements, error_reply};
 
 use super::TxnId;
 
@@ -81,8 +81,17 @@ impl Refused {
 
 impl Refusal {
     fn of_error(text: Bytes) -> Self {
-        let code = text.split(|byte| *byte == b' ').next().unwrap_or_default();
-        let kind = CODES.iter().find(|(known, _)| known.as_bytes() == code).map_or(Refused::Error, |(_, kind)| *kind);
+        let kind = match ServerError::of_text(&text) {
+            ServerError::NoScript => Refused::NoScript,
+            ServerError::Moved => Refused::Moved,
+            ServerError::Ask => Refused::Ask,
+            ServerError::TryAgain | ServerError::ReadOnly => Refused::Moving,
+            // A decided transaction must not be given up over memory or a permission, which an operator can grant.
+            ServerError::Oom | ServerError::NoPerm => Refused::Later,
+            code if code.stops_writes() => Refused::Later,
+            _ if text.starts_with(b"WEFTFORMAT ") => Refused::Foreign,
+            _ => Refused::Error,
+        };
         Self { kind, text }
     }
 
@@ -113,25 +122,6 @@ impl From<weft_redis::resp::ReplyError> for Refusal {
         Self::malformed()
     }
 }
-
-/// The errors that a server gives before it runs a script, and the one that a script gives. `NOPERM` is among them because a decided
-/// transaction must not be given up over a permission that an operator can grant.
-const CODES: [(&str, Refused); 14] = [
-    ("NOSCRIPT", Refused::NoScript),
-    ("MOVED", Refused::Moved),
-    ("ASK", Refused::Ask),
-    ("TRYAGAIN", Refused::Moving),
-    ("CLUSTERDOWN", Refused::Later),
-    ("MASTERDOWN", Refused::Later),
-    ("READONLY", Refused::Moving),
-    ("LOADING", Refused::Later),
-    ("BUSY", Refused::Later),
-    ("OOM", Refused::Later),
-    ("MISCONF", Refused::Later),
-    ("NOREPLICAS", Refused::Later),
-    ("NOPERM", Refused::Later),
-    ("WEFTFORMAT", Refused::Foreign),
-];
 
 /// A script's answer: a word and what belongs to it, or the lock that it met.
 pub(crate) enum Said {

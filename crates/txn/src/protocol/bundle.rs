@@ -3,7 +3,7 @@
 //! A server accepts declared keys of one slot only. So these scripts declare none, and no server can redirect them. Each leaves out the
 //! slots where something stands in the way, and changes nothing there.
 
-use weft_redis::resp::{Pieces, Proto};
+use weft_redis::resp::{Pieces, Proto, is_error};
 
 use super::fields::Fields;
 use super::internal_keys::{EXCLUSIVE, GATE, HOLDS, RECORD, SHARED};
@@ -12,7 +12,7 @@ use super::{Batch, KeyLock, Participant, Terms, TxnId, batch, internal_keys};
 
 /// Whether `reply` says that the server has refused to run `script`. The error of a script that has stopped half way names the script.
 pub(crate) fn has_not_run(script: Script, reply: &[u8]) -> bool {
-    reply.starts_with(b"-") && memchr::memmem::find(reply, script.sha1().as_bytes()).is_none()
+    is_error(reply) && memchr::memmem::find(reply, script.sha1().as_bytes()).is_none()
 }
 
 /// Whether `batch` may be in a bundle. For a larger one, the script call is a small part of a step's cost.

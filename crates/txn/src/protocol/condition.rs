@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use weft_redis::command::{self, Access, KeyRef, Keys, Test};
-use weft_redis::resp::{Request, Value};
+use weft_redis::resp::{Request, ServerError, Value, is_error};
 use weft_routing::route::{Place, Routed};
 
 use super::fields::Fields;
@@ -109,7 +109,7 @@ pub fn probes(conditions: &[Condition]) -> impl Iterator<Item = Routed> {
 /// The error is a server's refusal of a probe.
 pub fn first_unmet(conditions: &[Condition], replies: &mut impl Iterator<Item = Bytes>) -> Result<Option<Unmet>, Bytes> {
     let mut next = || match replies.next().unwrap_or_default() {
-        refusal if refusal.starts_with(b"-") && !refusal.starts_with(b"-WRONGTYPE") => Err(refusal),
+        refusal if is_error(&refusal) && !ServerError::WrongType.matches(&refusal) => Err(refusal),
         reply => Ok(reply),
     };
     let mut first = None;
@@ -123,7 +123,7 @@ pub fn first_unmet(conditions: &[Condition], replies: &mut impl Iterator<Item = 
             Test::Equal(value) => is_equal(value),
             Test::Unequal(value) => !is_equal(value),
         };
-        let is_wrong_type = head.starts_with(b"-");
+        let is_wrong_type = is_error(&head);
         first = first.into_iter().chain((is_wrong_type || !holds).then_some(Unmet { number: condition.number, is_wrong_type })).min();
     }
     Ok(first)

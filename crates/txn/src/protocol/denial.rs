@@ -3,7 +3,7 @@
 //! On one server such a command aborts its whole transaction. Inside a script it only fails. So every script that runs or stages a client's
 //! commands asks the server first (`lua/lib/rights.lua`), and answers with the server's words for the refusal.
 
-use weft_redis::resp::Request;
+use weft_redis::resp::{Request, is_error};
 use weft_routing::route::Routed;
 
 use super::Script;
@@ -20,7 +20,7 @@ pub(crate) fn test_for(command: &Routed) -> fn(&[u8]) -> bool {
         // A script may reply anything.
         _ if command.is_script() => |_| false,
         // Redis 7.0 lacks WITHSCORE. Other commands complain of their arguments' number when they run, too.
-        "zrank" | "zrevrank" if command.request.argc() == 4 => |reply| reply.starts_with(b"-") && is_denial(reply),
+        "zrank" | "zrevrank" if command.request.argc() == 4 => |reply| is_error(reply) && is_denial(reply),
         _ => |reply| reply.strip_prefix(b"-").is_some_and(|text| NEVER_RAN.iter().any(|start| text.starts_with(start))),
     }
 }

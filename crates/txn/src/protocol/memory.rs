@@ -6,11 +6,6 @@ use weft_redis::resp::Request;
 use super::batch::{Batch, Kind};
 use super::script::fits_script;
 
-/// Whether `error`, with or without its leading `-`, says that the memory is full.
-pub fn is_refusal(error: &[u8]) -> bool {
-    error.strip_prefix(b"-").unwrap_or(error).starts_with(b"OOM ")
-}
-
 /// Whether `batch` can run by a script while the server's memory is full.
 pub(crate) fn needs_no_memory(batch: &Batch) -> bool {
     let others = batch.commands.iter().filter(|command| command.kind != Kind::Lean);

@@ -19,7 +19,7 @@
 //! write, they are sent in one batch or script, or the later one waits for the reply to the earlier one.
 
 use bytes::Bytes;
-use weft_redis::resp::{EXEC, MULTI, Proto};
+use weft_redis::resp::{EXEC, MULTI, Proto, ServerError, is_error};
 use weft_routing::route::{Place, Routed};
 use weft_settings::affinity::Affinity;
 use weft_shards::upstream::needs_own_conn;
@@ -258,17 +258,17 @@ impl Reader {
     pub fn read(&mut self, frame: &[u8]) -> Option<Verdict> {
         match self {
             Self::Reply => return Some(if is_redirect(frame) { Verdict::Redirected } else { Verdict::Done(0) }),
-            Self::Replica => return Some(if frame.starts_with(b"-") { Verdict::Redirected } else { Verdict::Done(0) }),
+            Self::Replica => return Some(if is_error(frame) { Verdict::Redirected } else { Verdict::Done(0) }),
             Self::Check => *self = if frame == b":0\r\n" { Self::Reply } else { Self::Discard },
             Self::Discard => return Some(Verdict::Locked),
             Self::Atomic { queued: queued @ ..3, error } => {
                 *queued += 1;
-                if frame.starts_with(b"-") {
+                if is_error(frame) {
                     *error = Some(Bytes::copy_from_slice(frame));
                 }
             }
             // While its memory is full, a server refuses to queue even a read.
-            Self::Atomic { error: Some(error), .. } if is_redirect(error) || error.starts_with(b"-OOM") => {
+            Self::Atomic { error: Some(error), .. } if is_redirect(error) || ServerError::Oom.matches(error) => {
                 return Some(Verdict::Redirected);
             }
             Self::Atomic { error: Some(error), .. } => return Some(Verdict::Failed(error.clone())),
@@ -296,16 +296,11 @@ pub enum Redirect {
 impl Redirect {
     /// Parses `frame` as a redirect, if it is one.
     pub fn parse(frame: &[u8]) -> Option<Self> {
-        let text = frame.strip_prefix(b"-")?;
-        if text.starts_with(b"MOVED ") || text.starts_with(b"CLUSTERDOWN") || text.starts_with(b"READONLY") {
-            Some(Self::Refresh)
-        } else if text.starts_with(b"TRYAGAIN") {
-            Some(Self::TryAgain)
-        } else if text.starts_with(b"ASK ") {
-            let address = text.split(|byte| *byte == b' ').nth(2)?;
-            Some(Self::Ask(String::from_utf8_lossy(address).trim_end().to_owned()))
-        } else {
-            None
+        match ServerError::of(frame)? {
+            ServerError::Moved | ServerError::ClusterDown | ServerError::ReadOnly => Some(Self::Refresh),
+            ServerError::TryAgain => Some(Self::TryAgain),
+            ServerError::Ask => Some(Self::Ask(String::from_utf8_lossy(frame).split_whitespace().nth(2)?.to_owned())),
+            _ => None,
         }
     }
 }
@@ -313,7 +308,7 @@ impl Redirect {
 /// Whether `frame` says that the command did not run because its slot is on another node.
 #[inline(always)]
 pub fn is_redirect(frame: &[u8]) -> bool {
-    frame.first() == Some(&b'-') && Redirect::parse(frame).is_some()
+    is_error(frame) && Redirect::parse(frame).is_some()
 }
 
 /// The start of EXEC's reply for a read of several keys, if none of them was locked.

@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use weft_redis::resp::{EXEC, MULTI, write_head};
+use weft_redis::resp::{EXEC, MULTI, is_error, write_head};
 use weft_redis::slot::Slot;
 use weft_routing::route::{Place, Routed};
 use weft_settings::affinity::Affinity;
@@ -75,7 +75,7 @@ impl Snapshot {
         }
         let (mut values, mut replies) = (Vec::with_capacity(replies.len() / 2), replies.into_iter());
         for (commands, _) in &self.batches {
-            if let Some(refusal) = replies.next().filter(|watched| watched.starts_with(b"-")) {
+            if let Some(refusal) = replies.next().filter(|watched| is_error(watched)) {
                 return Err(refusal);
             }
             values.extend(replies.by_ref().take(*commands));

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use weft_redis::resp::{EXEC, Frame, MULTI, Pieces, Request, elements};
+use weft_redis::resp::{EXEC, Frame, MULTI, Pieces, Request, ServerError, elements, is_error};
 use weft_routing::route::Place;
 use weft_settings::affinity::Affinity;
 
@@ -105,8 +105,8 @@ impl Conditional {
         if ran_without_multi(multi, queued) {
             return Self::Unwatched;
         }
-        match replies[1..].iter().find(|reply| reply.starts_with(b"-")) {
-            Some(error) if error.starts_with(b"-MOVED ") || error.starts_with(b"-ASK ") => Self::Lost,
+        match replies[1..].iter().find(|reply| is_error(reply)) {
+            Some(error) if ServerError::of(error).is_some_and(ServerError::is_redirect) => Self::Lost,
             Some(error) => Self::Refused(error.clone()),
             None => match elements(executed) {
                 Ok(None) => Self::Changed,
@@ -124,7 +124,7 @@ impl Conditional {
 /// Whether a command with the reply `queued` may have run by itself, because the MULTI before it was refused. A server that refuses every
 /// command gives both the same error.
 pub(crate) fn ran_without_multi(multi: &Bytes, queued: &Bytes) -> bool {
-    multi.starts_with(b"-") && multi != queued
+    is_error(multi) && multi != queued
 }
 
 /// The next round trip, or the result.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use weft_metrics::Health;
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Info, Proto, Request, Value};
 use weft_redis::slot::Slot;
 use weft_routing::route::Place;
 use weft_routing::slot_map::{Mode, ShardId, SlotMap};
@@ -20,7 +20,7 @@ use crate::outcome::ExecError;
 use crate::protocol::fence::{self, Record};
 use crate::protocol::{Participant, Script, TxnId, internal_keys, part};
 use crate::shards::Shards;
-use crate::shards::ground::{Standing, sizes};
+use crate::shards::ground::Standing;
 
 /// An internal key, and the participant that it belongs to.
 pub(super) struct FoundKey {
@@ -134,7 +134,7 @@ impl Inspector {
         }
         let node = self.shards.upstreams.primary(shard)?;
         let info = self.unless_silent(shard, ask(&node, 0, &Request::new(&["INFO", "keyspace"]))).await?;
-        Some(info.text().map(|text| sizes(&String::from_utf8_lossy(text)).collect()).unwrap_or_default())
+        Some(info.text().map(|text| Info::new(text).databases().collect()).unwrap_or_default())
     }
 
     /// The gates, ledgers and other keys of `shard` that list transactions, however many keys it has; `None` if it does not tell.

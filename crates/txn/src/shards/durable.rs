@@ -47,7 +47,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_metrics::Counter;
-use weft_redis::resp::{Request, Value, error_reply};
+use weft_redis::resp::{Request, ServerError, Value, error_reply};
 use weft_routing::route::Place;
 use weft_settings::config::{WaitConfig, WaitFsync};
 use weft_settings::threshold::Threshold;
@@ -266,8 +266,9 @@ fn read_error(text: &[u8]) -> Confirmation {
 
 /// Whether the error `text` is that of a primary which cannot write or cannot wait.
 pub(super) fn is_unable(text: &[u8]) -> bool {
-    let code = text.split(|byte| *byte == b' ').next().unwrap_or_default();
-    [&b"ERR"[..], b"NOREPLICAS", b"MISCONF", b"NOPERM", b"OOM"].contains(&code) && memchr::memmem::find(text, b"replica instance").is_none()
+    use ServerError::{Err, Misconf, NoPerm, NoReplicas, Oom};
+    matches!(ServerError::of_text(text), Err | NoReplicas | Misconf | NoPerm | Oom)
+        && memchr::memmem::find(text, b"replica instance").is_none()
 }
 
 /// For how long a wait that was met lets the next transaction begin without one.

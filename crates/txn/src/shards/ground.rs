@@ -6,7 +6,7 @@ mod by_slot;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use weft_redis::resp::{Proto, Value};
+use weft_redis::resp::{Proto, ServerError, Value, is_error};
 use weft_redis::slot::{SLOT_COUNT, Slot};
 use weft_routing::route::Place;
 use weft_routing::slot_map::{Mode, ShardId};
@@ -73,11 +73,11 @@ impl Shards {
         let db = ground.db.map(|db| db.to_string()).unwrap_or_default();
         let args = [&[db.as_bytes(), &ground.prefixes], args].concat();
         let reply = target.eval(Proto::Resp2, script, &script.call(&NO_KEYS, &args)).await.map_err(|_| ExecError::Unreachable)?;
-        if reply.starts_with(b"-READONLY") {
+        if ServerError::ReadOnly.matches(&reply) {
             self.topology.request_refresh();
             return Err(ExecError::Unreachable);
         }
-        if reply.first() == Some(&b'-') { Err(ExecError::Refused(reply)) } else { Ok(reply) }
+        if is_error(&reply) { Err(ExecError::Refused(reply)) } else { Ok(reply) }
     }
 }
 
@@ -112,12 +112,6 @@ impl Ground {
             Participant::Shard { name, .. } => Participant::Shard { name: Arc::clone(name), db },
         }
     }
-}
-
-/// The databases in INFO's `keyspace` section, each with the number of its keys.
-pub fn sizes(keyspace: &str) -> impl Iterator<Item = (u32, i64)> {
-    let lines = keyspace.lines().filter_map(|line| line.strip_prefix("db")?.split_once(":keys="));
-    lines.filter_map(|(db, rest)| Some((db.parse().ok()?, rest.split(',').next()?.parse().ok()?)))
 }
 
 /// A slot's prefix has 13 bytes. It is in the ground, in the request, and in the buffer of the connection, and buffers grow by doubling.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 use weft_metrics::{Counter, Health};
-use weft_redis::resp::{Proto, Request, error_reply};
+use weft_redis::resp::{Proto, Request, ServerError, error_reply};
 use weft_redis::slot::SLOT_COUNT;
 use weft_routing::route::Place;
 use weft_routing::slot_map::{Mode, ShardId};
@@ -200,7 +200,7 @@ impl Shards {
         let mut result = Err(ExecError::Unreachable);
         for shard in self.by_health() {
             match self.unless_silent(shard, self.one_shard(shard, request, 0, proto)).await {
-                Ok(reply) if !is_loading(&reply) => return Ok(reply),
+                Ok(reply) if !ServerError::Loading.matches(&reply) => return Ok(reply),
                 failed => result = result.or(failed),
             }
         }
@@ -214,13 +214,9 @@ impl Shards {
     pub async fn answering_shards(&self, request: &Request, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
         let map = self.upstreams.map();
         let replies = join_all(map.ids().map(|shard| self.unless_silent(shard, self.one_shard(shard, request, 0, proto)))).await;
-        let (loading, serving): (Vec<_>, Vec<_>) = replies.into_iter().flatten().partition(|reply| is_loading(reply));
+        let (loading, serving): (Vec<_>, Vec<_>) = replies.into_iter().flatten().partition(|reply| ServerError::Loading.matches(reply));
         [serving, loading].into_iter().find(|replies| !replies.is_empty()).ok_or(ExecError::Unreachable)
     }
-}
-
-fn is_loading(reply: &[u8]) -> bool {
-    reply.starts_with(b"-LOADING ")
 }
 
 /// How often a request that waits reads the state again. It changes with the worker's ticks.

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use weft_metrics::Counter;
-use weft_redis::resp::{Frame, Proto};
+use weft_redis::resp::{Frame, Proto, ServerError, is_error};
 use weft_routing::route::Place;
 use weft_shards::upstream::{ConnIndex, Leased, Node, ServerRun, UpstreamError, WriteBatcher, by_text, call_node, write_node};
 
 use super::Shards;
 use crate::outcome::ExecError;
 pub use crate::protocol::path::Redirect;
-use crate::protocol::{Locked, Participant, Script, gate, memory, part};
+use crate::protocol::{Locked, Participant, Script, gate, part};
 
 /// The result of one attempt at a step that was not carried out yet.
 pub enum Attempt<T> {
@@ -92,22 +92,22 @@ impl Target {
         } else {
             self.call(proto, std::slice::from_ref(request)).await?.remove(0)
         };
-        if !reply.starts_with(b"-NOSCRIPT") {
+        if !ServerError::NoScript.matches(&reply) {
             return Ok(reply);
         }
         // Rare: boxed, so that not every step reserves room for it.
         let again = Box::pin(async {
             loop {
                 let loaded = self.call(proto, &[script.load()]).await.map_err(|_| UpstreamError::NotSent)?.remove(0);
-                if memory::is_refusal(&loaded) {
+                if ServerError::Oom.matches(&loaded) {
                     return Ok(self.call(proto, &[by_text(request, script.text().as_bytes())]).await?.remove(0));
                 }
                 let reply = self.call(proto, std::slice::from_ref(request)).await?.remove(0);
                 // Another SCRIPT FLUSH may come between the two.
-                if !reply.starts_with(b"-NOSCRIPT") {
+                if !ServerError::NoScript.matches(&reply) {
                     return Ok(reply);
                 }
-                if loaded.starts_with(b"-") {
+                if is_error(&loaded) {
                     return Ok(loaded);
                 }
             }

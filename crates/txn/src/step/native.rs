@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join;
 use weft_metrics::Counter;
-use weft_redis::resp::{Request, Value, elements};
+use weft_redis::resp::{Request, ServerError, Value, elements};
 use weft_shards::upstream::Leased;
 
 use super::{Failure, ParticipantDriver, error_in};
@@ -58,7 +58,7 @@ impl ParticipantDriver {
             if let Some(refusal) = queued.iter().filter_map(error_in).find(|refusal| refusal.kind.is_passing()) {
                 // The script may need a leased connection itself.
                 drop(leased);
-                if memory::is_refusal(&refusal.text)
+                if ServerError::of_text(&refusal.text) == ServerError::Oom
                     && memory::can_run(commands.iter(), |_| true)
                     && let commit::Answer::Found(state) = self.commit_by_script(shards, terms, true).await?
                 {

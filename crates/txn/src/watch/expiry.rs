@@ -25,7 +25,7 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 use weft_redis::command::{self, Access, KeyRef, Keys, Test};
 use weft_redis::dump::{self, Format};
-use weft_redis::resp::{Proto, Request, Value, head_len, write_head};
+use weft_redis::resp::{Proto, Request, Value, head_len, is_error, write_head};
 use weft_routing::route::{Place, Routed};
 
 use super::{Watch, Watches};
@@ -53,7 +53,7 @@ pub(super) fn encoding(key: &[u8]) -> Bytes {
 
 /// Whether a key may have fields that expire, by the `reply` to [`encoding`]. No command tells when its first field does.
 pub(super) fn may_lose_fields(reply: &Bytes) -> bool {
-    reply.starts_with(b"-") || reply.ends_with(b"\nhashtable\r\n") || reply.ends_with(b"\nlistpackex\r\n")
+    is_error(reply) || reply.ends_with(b"\nhashtable\r\n") || reply.ends_with(b"\nlistpackex\r\n")
 }
 
 /// [`time_left`] for a whole `reply`. Most keys do not expire.

@@ -16,7 +16,7 @@ use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 use tokio::sync::Mutex;
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Proto, Request, Value, is_error};
 use weft_routing::slot_map::ShardId;
 use weft_shards::upstream::{Leased, Node};
 
@@ -159,7 +159,7 @@ impl Conn {
                 _ => self.flushed = self.heard,
             }
         }
-        replies.iter().all(|reply| !reply.starts_with(b"-")).then_some(replies)
+        replies.iter().all(|reply| !is_error(reply)).then_some(replies)
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use weft_redis::dump::{self, Content, Format};
-use weft_redis::resp::{Request, Value};
+use weft_redis::resp::{Request, ServerError, Value};
 use weft_shards::topology::layout::key_text;
 use weft_txn::internal_keys;
 
@@ -137,7 +137,7 @@ async fn takes(at: usize, command: &str, args: &[&[u8]], mut servers: Servers) -
     let request = Request::new(&[&[command.as_bytes(), &internal_keys::replication_probe(&participant)], args].concat());
     let answers = servers.send(0, vec![(at, vec![request])]).await;
     // A server that is full has read the request too.
-    let is_read = |error: &Bytes| is_refusal_of_dump(error) || error.starts_with(b"OOM");
+    let is_read = |error: &Bytes| is_refusal_of_dump(error) || ServerError::of_text(error) == ServerError::Oom;
     answers.is_ok_and(|answers| answers[0].1.iter().filter_map(Value::error).all(is_read))
 }
 

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use anyhow::Result;
 use bytes::Bytes;
-use weft_redis::resp::{Request, Value};
+use weft_redis::resp::{Request, ServerError, Value};
 use weft_redis::slot::Slot;
 use weft_txn::internal_keys;
 
@@ -100,7 +100,10 @@ impl<'a> Scratch<'a> {
             let Some(error) = replies.iter().find_map(Value::error) else { continue };
             let refusal = target.servers.all[at].refusal(error);
             // Other errors come from the server's state, and would meet every key.
-            if !["ERR", "WRONGTYPE", "NOGROUP", "BUSYGROUP"].iter().any(|code| error.starts_with(code.as_bytes())) {
+            if !matches!(
+                ServerError::of_text(error),
+                ServerError::Err | ServerError::WrongType | ServerError::NoGroup | ServerError::BusyGroup
+            ) {
                 return Err(refusal.context("cannot replay a write of the backup"));
             }
             target.rejected += 1;

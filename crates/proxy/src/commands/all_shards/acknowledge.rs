@@ -23,7 +23,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::command::Handling;
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Proto, Request, Value, is_error};
 use weft_redis::slot::{SLOT_COUNT, Slot};
 use weft_routing::plan::{Pending, Plan};
 use weft_routing::route::{self, Located};
@@ -118,7 +118,7 @@ impl Writes {
         let ask = async |(shard, trace)| {
             let reply = acknowledged_by(shards, shard, trace, &request).await?;
             let kept = self.may_be_had_by(shards.upstreams.primary_since(shard));
-            Ok(if kept || reply.starts_with(b"-") { reply } else { Counts::default().reply_to(&request) })
+            Ok(if kept || is_error(&reply) { reply } else { Counts::default().reply_to(&request) })
         };
         let replies = join_all(traces.into_iter().map(ask)).await;
         self.is_writing = false;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_redis::command::{CommandSpec, ResponsePolicy};
-use weft_redis::resp::{Proto, Request, Value, error_reply};
+use weft_redis::resp::{Info, Proto, Request, error_reply};
 use weft_routing::route;
 use weft_routing::slot_map::ShardId;
 use weft_txn::{ExecError, Shards};
@@ -29,11 +29,8 @@ pub(super) async fn save(shards: &Shards) -> Result<Vec<Bytes>, ExecError> {
 async fn saved_by(shards: &Shards, shard: ShardId) -> Result<Bytes, ExecError> {
     loop {
         let reply = shards.one_shard(shard, &Request::new(&["INFO", "persistence"]), 0, Proto::Resp2).await?;
-        let info = Value::parse(&reply).ok();
-        let info = info.as_ref().and_then(Value::text).map(|text| String::from_utf8_lossy(text)).unwrap_or_default();
-        let says = |field: &str| info.lines().any(|line| line == field);
-        if !says("rdb_bgsave_in_progress:1") {
-            let done = says("rdb_last_bgsave_status:ok");
+        if !Info::new(&reply).has("rdb_bgsave_in_progress", "1") {
+            let done = Info::new(&reply).has("rdb_last_bgsave_status", "ok");
             return if done { Ok(Bytes::from_static(b"+OK\r\n")) } else { super::error(error_reply::SAVE_FAILED) };
         }
         tokio::time::sleep(PAUSE).await;

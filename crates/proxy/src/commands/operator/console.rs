@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use weft_metrics::Losses;
 use weft_redis::acl::{self, Entry, Reason};
 use weft_redis::command;
-use weft_redis::resp::{Proto, ReplyWriter, Request, Value};
+use weft_redis::resp::{Info, Proto, ReplyWriter, Request, Value};
 use weft_routing::slot_map::ShardId;
 use weft_shards::topology::Report;
 
@@ -82,7 +82,7 @@ impl OperatorCommands {
         let latency = asked.elapsed();
         let info = Value::parse(&ask(&["INFO", "memory", "stats", "replication"]).await?).ok()?;
         let info = String::from_utf8_lossy(info.text()?).into_owned();
-        let fields = info.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| REPORTED.contains(name));
+        let fields = Info::new(&info).fields().filter(|(name, _)| REPORTED.contains(name));
         let addresses = Report::read(&info, asked).map(|report| report.addresses()).unwrap_or_default();
         let mut replicas = Vec::from_iter(addresses.iter().map(ToString::to_string));
         replicas.sort();

@@ -14,7 +14,7 @@ use std::pin::pin;
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::command::{self, Access, CommandSpec, KeyRef, Keys};
-use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply};
+use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply, is_error};
 use weft_routing::plan::{Placed, Way};
 use weft_routing::route::{Place, Reach, Routed};
 use weft_scripts::Search;
@@ -175,7 +175,7 @@ fn merge(request: &Request, keys: &[(KeyRef, Place)], replies: &[Bytes], proto: 
     }
     // Entries that XREADGROUP has delivered count as delivered, so return them even if another participant failed.
     if (streams.is_empty() || request.arg(0).eq_ignore_ascii_case(b"xread"))
-        && let Some(error) = replies.iter().find(|reply| reply.first() == Some(&b'-'))
+        && let Some(error) = replies.iter().find(|reply| is_error(reply))
     {
         return error.clone();
     }

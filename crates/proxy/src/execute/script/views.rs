@@ -4,11 +4,11 @@
 //! again with it. As outside scripts, the shards do not answer at the same instant, and weft's own keys are hidden.
 
 use bytes::Bytes;
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Info, Proto, Request, Value, is_error};
 use weft_routing::route;
 use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_scripts::room;
-use weft_txn::{ExecError, sizes};
+use weft_txn::ExecError;
 
 use crate::execute::Services;
 
@@ -20,7 +20,7 @@ impl Services {
         let request = match command {
             b"dbsize" => {
                 let keyspaces = self.engine.keyspace.keyspaces(Some(db)).await?;
-                let counts = keyspaces.iter().flat_map(|keyspace| sizes(keyspace)).filter(|(other, _)| *other == db);
+                let counts = keyspaces.iter().flat_map(|keyspace| Info::new(keyspace).databases()).filter(|(other, _)| *other == db);
                 return Ok(vec![counts.map(|(_, count)| count).sum::<i64>().to_string().into()]);
             }
             b"randomkey" => Request::new(&["EVAL", SAMPLE, "0"]),
@@ -29,7 +29,7 @@ impl Services {
         };
         let replies = self.engine.keyspace.between_handovers(|| self.engine.shards.every_shard(&request, db, Proto::Resp2)).await?;
         // KEYS may be renamed.
-        if command == b"keys" && replies.iter().any(|reply| reply.starts_with(b"-")) {
+        if command == b"keys" && replies.iter().any(|reply| is_error(reply)) {
             return self.scan_all(db, kind, pattern).await;
         }
         room::afford(room::of_elements(&replies)).await?;

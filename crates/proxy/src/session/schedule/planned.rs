@@ -5,6 +5,7 @@ use std::hash::BuildHasher as _;
 use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 use weft_redis::command::Handling;
+use weft_redis::resp::is_error;
 use weft_routing::plan::{Plan, Way};
 use weft_routing::route::Routed;
 use weft_routing::slot_map::SlotMap;
@@ -132,7 +133,7 @@ fn can_be_scheduled(plan: &Plan) -> bool {
         Plan::OneShard(command) => !command.keys.is_empty(),
         Plan::Parts(..) | Plan::Streams(..) | Plan::Move(_) | Plan::Copies(_) => true,
         // Only the session counts the errors inside the reply to an EXEC.
-        Plan::Reply(reply) => !reply.starts_with(b"-"),
+        Plan::Reply(reply) => !is_error(reply),
         // This includes a queued PUBLISH. It goes to its shard after the commands with keys, and later requests have to wait for it.
         _ => false,
     }

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use weft_metrics::Counter;
 use weft_redis::command::returns_data;
+use weft_redis::resp::is_error;
 use weft_shards::upstream::reply_room::{self, ReplyRoom as _};
 use weft_txn::chain::{self, ChainKind, Form};
 use weft_txn::{ExecError, Executed, single};
@@ -146,7 +147,7 @@ impl<'a> Unit<'a> {
     /// Whether an error among `replies` might have been an EXECABORT. A unit sends the reads of a transaction without MULTI, so the server
     /// has had no chance to refuse one of them when it was queued.
     fn may_hide_refusal(&self, replies: &[Bytes]) -> bool {
-        self.share.is_for_reads() && self.jobs.iter().any(|job| job.is_exec) && replies.iter().any(|reply| reply.starts_with(b"-"))
+        self.share.is_for_reads() && self.jobs.iter().any(|job| job.is_exec) && replies.iter().any(|reply| is_error(reply))
     }
 
     /// Whether the shards of its jobs are healthy.

@@ -6,6 +6,7 @@ use futures::future::join;
 use redis::aio::MultiplexedConnection;
 use redis::{RedisError, RedisResult, Value};
 use weft_redis::command::{self, CommandSpec, Handling};
+use weft_redis::resp::Info;
 
 use super::ServerFacts;
 use crate::topology::output_limit::OutputLimit;
@@ -64,7 +65,7 @@ impl Probed {
 
     /// Reads `info`, which the server wrote between the two `moments`.
     fn from_info(info: &str, moments: [SystemTime; 2]) -> Self {
-        let number = |field: &str| info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse::<u64>().ok());
+        let number = |field: &str| Info::new(info).number::<u64>(field);
         let [asked, answered] = moments.map(|moment| moment.duration_since(UNIX_EPOCH).unwrap_or_default());
         let time = number("server_time_usec").map(Duration::from_micros);
         let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
@@ -74,16 +75,11 @@ impl Probed {
             clock_ahead_ms: time.map_or(0, |time| millis(time.saturating_sub(answered)) - millis(asked.saturating_sub(time))),
             scarce_connections: connections.filter(|(open, max)| CONNECTIONS_OF_A_WEFT.max(*open) >= max / 2),
             replicas: number("connected_slaves").map(|all| all.saturating_sub(readers)),
-            modules: info.contains("# Modules").then(|| modules(info).map(str::to_owned).collect()),
+            modules: info.contains("# Modules").then(|| Info::new(info).modules().map(str::to_owned).collect()),
             lacks_aof: number("aof_enabled") == Some(0),
             ..Self::default()
         }
     }
-}
-
-/// The names of the modules in the text of `INFO`. Valkey 9.1 lists its engine for Lua there, which other servers have built in.
-fn modules(info: &str) -> impl Iterator<Item = &str> {
-    info.lines().filter_map(|line| line.strip_prefix("module:name=")?.split(',').next()).filter(|name| *name != "lua")
 }
 
 /// The tries at one server.
@@ -111,7 +107,7 @@ impl Probe {
             // A connection without a name whose last command is a script looks like a client that writes past weft.
             let _ = redis::cmd("TIME").exec_async(&mut connection.clone()).await;
         } else if let Ok(info) = redis::cmd("INFO").arg("persistence").query_async::<String>(&mut connection.clone()).await {
-            self.is_loading = info.lines().any(|line| line == "loading:1");
+            self.is_loading = Info::new(&info).has("loading", "1");
         }
     }
 

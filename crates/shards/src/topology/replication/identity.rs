@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use tokio::time::timeout;
+use weft_redis::resp::Info;
 use weft_settings::config::{Credentials, UpstreamConfig};
 use weft_settings::node_addr::NodeAddr;
 
@@ -152,16 +153,16 @@ impl<'a> Examiner<'a> {
         if let Some(report) = Report::read(&info, Instant::now()) {
             return Ok(if report.predecessor.as_deref() == Some(history) { Identity::Successor } else { Identity::Unknown });
         }
-        if !info.lines().any(|line| line.strip_prefix("master_replid:") == Some(history)) {
+        if !Info::new(&info).has("master_replid", history) {
             return Ok(Identity::Unknown);
         }
         let declines = if self.roll.as_ref().is_some_and(|roll| roll.sentinels.is_none()) {
             let nodes: String = redis::cmd("CLUSTER").arg("NODES").query_async(&mut connection).await.unwrap_or_default();
             nodes.lines().filter_map(|line| line.split(' ').nth(2)).any(|flags| flags.contains("myself") && flags.contains("nofailover"))
         } else {
-            info.lines().any(|line| line == "slave_priority:0")
+            Info::new(&info).has("slave_priority", "0")
         };
-        let is_writable = info.lines().any(|line| line == "slave_read_only:0");
+        let is_writable = Info::new(&info).has("slave_read_only", "0");
         Ok(Identity::Replica { is_promotable: !declines, is_writable })
     }
 }

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Instant;
 
+use weft_redis::resp::Info;
 use weft_settings::node_addr::NodeAddr;
 
 /// What a primary says about its replication.
@@ -41,7 +42,7 @@ impl Report {
         let mut report =
             Self { asked, history: String::new(), predecessor: None, inherited: 0, offset: 0, online: Vec::new(), readers: Vec::new() };
         let mut is_primary = false;
-        for (name, value) in info.lines().filter_map(|line| line.split_once(':')) {
+        for (name, value) in Info::new(info).fields() {
             match name {
                 "role" => is_primary = value != "slave",
                 "master_replid" => value.clone_into(&mut report.history),
@@ -94,8 +95,8 @@ impl Report {
 
 /// Reads `ip=10.0.0.2,port=6379,state=online,offset=14,lag=0`.
 fn listed(fields: &str) -> Option<Listed> {
-    let field = |name: &str| fields.split(',').find_map(|field| field.strip_prefix(name));
+    let field = |name: &str| Info::part(fields, name);
     let number = |name| field(name).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
-    let address = || NodeAddr::new(field("ip=")?, field("port=")?.parse().ok()?);
-    (field("state=")? == "online").then(|| Listed { address: address(), offset: number("offset="), silence: number("lag=") })
+    let address = || NodeAddr::new(field("ip")?, field("port")?.parse().ok()?);
+    (field("state")? == "online").then(|| Listed { address: address(), offset: number("offset"), silence: number("lag") })
 }

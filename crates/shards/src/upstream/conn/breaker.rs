@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use weft_metrics::Health;
+use weft_redis::resp::ServerError;
 use weft_settings::threshold::Threshold;
 
 /// What is known of one server.
@@ -140,7 +141,7 @@ impl Breaker {
 
     /// Notes the text of an `error`, if it says that the server takes no write at all.
     pub(in crate::upstream) fn note_error(&self, error: &[u8]) {
-        if UNABLE.iter().any(|code| error.starts_with(code.as_bytes())) {
+        if ServerError::of_text(error).stops_writes() {
             self.refusal.set(REFUSAL_TICKS);
         }
     }
@@ -207,9 +208,6 @@ const REFUSAL_TICKS: u32 = 20;
 
 /// Between two probes of a server that refuses.
 const REST_TICKS: u32 = 5;
-
-/// A full server is not among these, because it runs what frees memory.
-const UNABLE: [&str; 6] = ["MISCONF ", "NOREPLICAS ", "LOADING ", "BUSY ", "CLUSTERDOWN ", "MASTERDOWN "];
 
 #[cfg(test)]
 mod tests {

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Proto, Request, ServerError, Value, is_error};
 use weft_routing::slot_map::{IdCheck, Mode, SlotMap};
 use weft_settings::config::Credentials;
 use weft_settings::node_addr::NodeAddr;
@@ -86,7 +86,7 @@ impl Handshake {
     /// Returns whether they are to be sent again. A switch would not find a connection without a name.
     pub(in crate::upstream) fn names_by_hello(&self, proto: Proto, requests: &mut [Request], replies: &[Bytes]) -> bool {
         let refused =
-            requests.iter_mut().zip(replies).find(|(request, reply)| request.arg(0) == b"CLIENT" && reply.starts_with(b"-NOPERM "));
+            requests.iter_mut().zip(replies).find(|(request, reply)| request.arg(0) == b"CLIENT" && ServerError::NoPerm.matches(reply));
         let Some(((naming, _), register)) = refused.zip(self.register.as_ref()) else { return false };
         *naming = Request::new(&["HELLO", if proto == Proto::Resp3 { "3" } else { "2" }, "SETNAME", register.name()]);
         true
@@ -114,7 +114,10 @@ impl Handshake {
                 Some("the server has another layout than this proxy".to_owned())
             }
             b"CLUSTER" => match error_text(reply) {
-                Some(error) if self.id_check == IdCheck::Required || !error.starts_with("BUSY") && !error.starts_with("NOPERM") => {
+                Some(error)
+                    if self.id_check == IdCheck::Required
+                        || !matches!(ServerError::of_text(&error), ServerError::Busy | ServerError::NoPerm) =>
+                {
                     Some(error)
                 }
                 Some(error) if dns::withdrawn(address).is_some() => Some(error),
@@ -128,5 +131,5 @@ impl Handshake {
 
 /// The error text in `reply`, if it is an error.
 pub(in crate::upstream) fn error_text(reply: &Bytes) -> Option<String> {
-    (reply.first() == Some(&b'-')).then(|| String::from_utf8_lossy(&reply[1..]).trim_end().to_owned())
+    is_error(reply).then(|| String::from_utf8_lossy(&reply[1..]).trim_end().to_owned())
 }

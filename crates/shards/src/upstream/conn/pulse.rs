@@ -19,7 +19,7 @@ use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
-use weft_redis::resp::Request;
+use weft_redis::resp::{Request, ServerError};
 
 use super::framed::FramedStream;
 use super::link::{Link, greet};
@@ -139,7 +139,7 @@ async fn ask(link: &Link) -> State {
     };
     match timeout(link.config.reply_timeout, answer).await {
         Err(_) => State::Mute,
-        Ok(Ok(replies)) if replies.iter().any(|reply| reply.starts_with(b"-BUSY")) => State::Busy,
+        Ok(Ok(replies)) if replies.iter().any(|reply| ServerError::Busy.matches(reply)) => State::Busy,
         Ok(_) => State::Free,
     }
 }

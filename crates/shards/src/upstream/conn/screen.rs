@@ -19,7 +19,7 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use weft_redis::command::{self, Flags};
-use weft_redis::resp::{EXEC, Limits, MULTI, ReplyScanner, Request, RequestDecoder, Value};
+use weft_redis::resp::{EXEC, Limits, MULTI, ReplyScanner, Request, RequestDecoder, ServerError, Value};
 use weft_routing::tenure::Tenure;
 
 use super::link::Link;
@@ -29,7 +29,7 @@ use crate::transport::{Filter, ShardStream};
 
 /// Whether `reply` is from a server that will be ready later.
 pub(in crate::upstream) fn is_unready(reply: &[u8]) -> bool {
-    reply.starts_with(b"-LOADING ") || reply.starts_with(b"-BUSY ")
+    ServerError::of(reply).is_some_and(ServerError::is_occupied)
 }
 
 /// `stream` behind a screen. It was made along `link`, and its server has not shown `register` its layout.

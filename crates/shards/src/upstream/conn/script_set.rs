@@ -6,13 +6,12 @@
 //!
 //! Newer versions of Valkey load nothing while their memory is full. They still run EVAL, so a call then [brings its text](by_text).
 
-use std::io;
-use std::slice;
 use std::time::Duration;
+use std::{io, slice};
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
-use weft_redis::resp::{Frame, Request, Value};
+use weft_redis::resp::{Frame, Request, ServerError, Value};
 
 use super::framed::FramedStream;
 
@@ -55,7 +54,7 @@ impl ScriptSet {
     pub(in crate::upstream) async fn load(&self, wire: &mut FramedStream, patience: Duration) -> io::Result<()> {
         let start = Instant::now();
         let claimed = wire.exchange(&self.claim).await?;
-        if claimed.last().is_some_and(|loaded| loaded.starts_with(b"-OOM ")) {
+        if claimed.last().is_some_and(|loaded| ServerError::Oom.matches(loaded)) {
             return Ok(());
         }
         let is_claimed = claimed.first().is_some_and(Self::is_yes);

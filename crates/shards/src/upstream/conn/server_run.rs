@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use weft_redis::resp::Value;
+use weft_redis::resp::Info;
 use weft_routing::slot_map::{Mode, Shard, SlotMap};
 use weft_settings::node_addr::NodeAddr;
 
@@ -21,10 +21,8 @@ struct Life {
 impl ServerRun {
     /// The run that the server at `address` reports in its reply to `INFO`; `None` if it reports none.
     pub(in crate::upstream) fn read(address: &NodeAddr, info: &Bytes) -> Option<Self> {
-        let info = Value::parse(info).ok()?;
-        let text = String::from_utf8_lossy(info.text()?);
-        let id = text.lines().find_map(|line| line.strip_prefix("run_id:")).filter(|id| !id.is_empty())?;
-        let major = text.lines().find_map(|line| line.strip_prefix("valkey_version:")?.split('.').next()?.parse::<u32>().ok());
+        let id = Info::new(info).get("run_id").filter(|id| !id.is_empty())?;
+        let major = Info::new(info).get("valkey_version").and_then(|version| version.split('.').next()?.parse::<u32>().ok());
         Some(Self(Rc::new(Life { address: address.clone(), id: id.to_owned(), may_stall: major >= Some(9) })))
     }
 

@@ -3,6 +3,7 @@
 use std::os::fd::{AsFd as _, AsRawFd as _};
 
 use rustix::process::{Resource, getrlimit};
+use weft_redis::resp::Info;
 
 /// How many connections are open, and how many may be.
 #[derive(Clone, Copy, Debug)]
@@ -16,9 +17,8 @@ pub struct ConnectionUsage {
 impl ConnectionUsage {
     /// Reads a reply to `INFO clients`. A server that names no limit has Redis's default.
     pub fn of_server(info: &[u8]) -> Self {
-        let text = String::from_utf8_lossy(info);
-        let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
-        Self { open: field("connected_clients:").unwrap_or(0), max: field("maxclients:").unwrap_or(10_000) }
+        let info = Info::new(info);
+        Self { open: info.number("connected_clients").unwrap_or(0), max: info.number("maxclients").unwrap_or(10_000) }
     }
 
     /// The file descriptors of this process. A new one gets the lowest free number, so at least that many are open.

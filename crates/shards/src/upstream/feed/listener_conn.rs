@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes, BytesMut};
 use futures::future::OptionFuture;
 use tokio::io::{AsyncReadExt, AsyncWrite};
-use weft_redis::resp::{ReplyScanner, Request};
+use weft_redis::resp::{ReplyScanner, Request, ServerError};
 use weft_routing::tenure::Pass;
 use weft_settings::config::Renewal;
 
@@ -289,7 +289,7 @@ pub(in crate::upstream) async fn run(listener: Rc<impl Listens>, link: Link) {
 
 /// Whether `frame` answers the PING of a connection that sends no write. A server that cannot save refuses PING, but goes on reporting.
 pub(in crate::upstream) fn answers_ping(frame: &[u8]) -> bool {
-    frame == b"+PONG\r\n" || frame.starts_with(b"-MISCONF ")
+    frame == b"+PONG\r\n" || ServerError::Misconf.matches(frame)
 }
 
 /// Never returns.

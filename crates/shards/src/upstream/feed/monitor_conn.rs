@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
+use weft_redis::resp::ServerError;
 
 use super::listener_conn::{self, ListenerConn, Listens};
 use crate::upstream::conn::link::Link;
@@ -78,7 +79,7 @@ impl Listens for Inner {
             _ => {
                 tracing::warn!(reply = %String::from_utf8_lossy(frame).trim_end(), "a shard does not tell what it carries out");
                 // Do not ask again: the refusal is permanent.
-                if [&b"-NOPERM"[..], b"-ERR"].iter().any(|code| frame.starts_with(code)) {
+                if matches!(ServerError::of(frame), Some(ServerError::NoPerm | ServerError::Err)) {
                     self.wire.close();
                     self.settle();
                 }

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use weft_metrics::Seldom;
-use weft_redis::resp::{Request, elements};
+use weft_redis::resp::{Request, ServerError, elements};
 use weft_redis::slot::Slot;
 use weft_settings::config::Credentials;
 
@@ -319,23 +319,23 @@ impl Subscriber {
 
     /// Takes in an error. False if no request is in flight, or if only the end of the connection can end its subscriptions.
     fn refuse(&self, text: &str) -> bool {
-        let mut words = text.split(' ');
-        let code = words.next().unwrap_or_default();
+        let code = ServerError::of_text(text);
         let mut state = self.state.borrow_mut();
         // The end of a slot's subscriptions reads like the confirmation of a SUNSUBSCRIBE, whose real answer is then a MOVED too many.
-        let slot = words.next().and_then(|slot| Slot::new(slot.parse().ok()?));
-        let is_meant =
-            |Change { topic, .. }: &Change| code != "MOVED" || (topic.kind == TopicKind::Shard && slot == Some(Slot::of(&topic.name)));
+        let slot = text.split(' ').nth(1).and_then(|slot| Slot::new(slot.parse().ok()?));
+        let is_meant = |Change { topic, .. }: &Change| {
+            code != ServerError::Moved || (topic.kind == TopicKind::Shard && slot == Some(Slot::of(&topic.name)))
+        };
         let Some(Change { topic, from, to, .. }) = state.take_change(is_meant) else {
             drop(state);
-            return code == "MOVED" || self.take_pong();
+            return code == ServerError::Moved || self.take_pong();
         };
         let Some(wish) = state.topics.get_mut(&topic) else { return false };
-        let interrupted = (code == "MOVED" && wish.granted > 0).then(|| topic.clone());
-        (wish.granted, wish.asked) = (if code == "MOVED" { 0 } else { wish.granted }, None);
+        let interrupted = (code == ServerError::Moved && wish.granted > 0).then(|| topic.clone());
+        (wish.granted, wish.asked) = (if code == ServerError::Moved { 0 } else { wish.granted }, None);
         let refusal = match code {
-            "MOVED" | "ASK" | "TRYAGAIN" | "CLUSTERDOWN" => Refusal::Moved,
-            "NOPERM" if to > from && (wish.granted > 0 || topic.is_marker()) => Refusal::Uncounted,
+            ServerError::Moved | ServerError::Ask | ServerError::TryAgain | ServerError::ClusterDown => Refusal::Moved,
+            ServerError::NoPerm if to > from && (wish.granted > 0 || topic.is_marker()) => Refusal::Uncounted,
             _ => Refusal::Error(text.to_owned()),
         };
         if matches!(refusal, Refusal::Moved) {
@@ -433,7 +433,7 @@ impl Listens for Subscriber {
 
     fn answers_login(&self, frame: &[u8], _: bool) -> bool {
         // A MOVED may be one too many; see `refuse`.
-        let is_reply = !frame.starts_with(b"*") && !frame.starts_with(b"-MOVED ");
+        let is_reply = !frame.starts_with(b"*") && !ServerError::Moved.matches(frame);
         is_reply && matches!(self.state.borrow().due.front(), Some(Due::Login))
     }
 

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use weft_redis::command;
-use weft_redis::resp::{Frame, Proto};
+use weft_redis::resp::{Frame, Proto, ServerError};
 
 use super::{Node, Pool};
 use crate::topology::OutputLimit;
@@ -82,7 +82,7 @@ pub async fn write_node(
         exchange(&node.shared(db, proto), requests, run, Effect::Writes).await?
     };
     let reply = replies.remove(0);
-    if reply.starts_with(b"-READONLY ") {
+    if ServerError::ReadOnly.matches(&reply) {
         node.doubt_role();
     }
     Ok(reply)

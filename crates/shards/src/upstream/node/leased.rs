@@ -20,7 +20,7 @@ use futures::future::{Either, select};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Sleep;
 use weft_metrics::Counter;
-use weft_redis::resp::{Frame, MULTI, Proto, Request};
+use weft_redis::resp::{Frame, MULTI, Proto, Request, ServerError};
 use weft_routing::tenure::Pass;
 use weft_settings::config::Renewal;
 
@@ -70,7 +70,7 @@ impl Leased {
         let Some(mut conn) = self.seat.take() else { return Err(UpstreamError::NotSent) };
         let answered = conn.call(self.node.role_check().filter(|_| checks_role), requests, &self.node).await;
         if let Ok((role, replies)) = &answered
-            && role.starts_with(READONLY)
+            && ServerError::ReadOnly.matches(role)
         {
             return Err(Box::pin(self.met_replica(conn, replies)).await);
         }
@@ -83,8 +83,11 @@ impl Leased {
     /// The result of a call that began at a replica. Its `replies` to reads may be old. It has refused every write, unless it became a
     /// primary again in the middle of the call.
     async fn met_replica(&self, mut conn: Box<LeasedConn>, replies: &[Bytes]) -> UpstreamError {
-        let is_refused = replies.last().is_some_and(|last| last.starts_with(READONLY) || last.starts_with(b"-EXECABORT "))
-            || conn.call(self.node.role_check(), &[] as &[Request], &self.node).await.is_ok_and(|(role, _)| role.starts_with(READONLY));
+        let is_refused = replies.last().is_some_and(|last| ServerError::ReadOnly.matches(last) || ServerError::ExecAbort.matches(last))
+            || conn
+                .call(self.node.role_check(), &[] as &[Request], &self.node)
+                .await
+                .is_ok_and(|(role, _)| ServerError::ReadOnly.matches(&role));
         self.node.left().await;
         if is_refused { UpstreamError::NotSent } else { UpstreamError::MaybeApplied }
     }
@@ -300,7 +303,7 @@ impl LeasedConn {
             node.meter.time(start);
         }
         if let (Some(request), Some(reply)) = (requests.first(), answered.1.first())
-            && reply.starts_with(b"-NOPERM ")
+            && ServerError::NoPerm.matches(reply)
             && request.pieces().first() == Some(&MULTI)
         {
             self.link.complain_of_multi();
@@ -322,5 +325,4 @@ impl LeasedConn {
 /// How often a long call checks whether to wait on.
 const LOOK: Duration = Duration::from_millis(100);
 
-const READONLY: &[u8] = b"-READONLY ";
 const UNWATCH: &[u8] = b"*1\r\n$7\r\nUNWATCH\r\n";

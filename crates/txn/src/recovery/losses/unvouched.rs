@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use weft_metrics::Counter;
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Info, Proto, Request, Value};
 use weft_routing::slot_map::{Mode, ShardId};
 use weft_settings::node_addr::NodeAddr;
 use weft_settings::threshold::Threshold;
@@ -84,7 +84,7 @@ struct Origin {
 
 impl Origin {
     fn field(&self, name: &str) -> &str {
-        self.info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default()
+        Info::new(&self.info).get(name).unwrap_or_default()
     }
 
     /// Up to which offset it has `history`, if it continues that one.
@@ -284,7 +284,7 @@ impl LossDetector {
             is_same_server: if is_cluster { primary.name == trail.shard } else { primary.address == trail.address },
             was_replica: trail.replicas.contains(&primary.name),
             ancestry: Vec::new(),
-            is_cluster_down: state.first().is_some_and(|state| String::from_utf8_lossy(state).contains("cluster_state:fail")),
+            is_cluster_down: state.first().is_some_and(|state| Info::new(state).has("cluster_state", "fail")),
         };
         if let Ok(next @ 1..) = origin.field("second_repl_offset").parse::<u64>() {
             origin.ancestry = self.shards.topology.replication().ancestry(origin.field("master_replid2"), next - 1);

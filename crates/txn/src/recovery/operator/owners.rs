@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Proto, Request, Value, is_error};
 use weft_routing::route::Place;
 use weft_routing::slot_map::ShardId;
 use weft_shards::topology::ProxyId;
@@ -115,7 +115,7 @@ impl Operator {
         for tries in 0..REDIRECTS_MAX {
             let target = self.shards.target(at, importer.take()).ok_or(ExecError::Unreachable)?;
             match one_phase::unguarded(&target, Proto::Resp2, request, false).await {
-                Attempt::Done(error) if error.starts_with(b"-") => return Err(ExecError::Refused(error)),
+                Attempt::Done(error) if is_error(&error) => return Err(ExecError::Refused(error)),
                 Attempt::Done(reply) => return Value::parse(&reply).map_err(|_| ExecError::Unreachable),
                 Attempt::Redirected(redirect) => importer = self.shards.follow(redirect, tries).await,
                 Attempt::Failed(error) => return Err(error),

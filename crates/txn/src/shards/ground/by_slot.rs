@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements};
+use weft_redis::resp::{Info, Proto, ReplyWriter, Request, Value, elements, is_error};
 use weft_redis::slot::Slot;
 use weft_routing::slot_map::ShardId;
 
@@ -86,8 +86,7 @@ impl Shards {
         let (count, found) = self.count(shard, occupied).await?;
         // A service may leave this section out.
         let info = self.ask_shard(shard, &["INFO", "keyspace"]).await.ok().and_then(|info| info.text().cloned()).unwrap_or_default();
-        let info = String::from_utf8_lossy(&info);
-        let rest = info.lines().find_map(|line| line.strip_prefix("db0:")?.split_once(',')).map_or("expires=0,avg_ttl=0", |(_, rest)| rest);
+        let rest = Info::new(&info).get("db0").and_then(|counts| counts.split_once(',')).map_or("expires=0,avg_ttl=0", |(_, rest)| rest);
         let mut text = Vec::new();
         ReplyWriter::new(&mut text, Proto::Resp2).bulk(format!("db0:keys={count},{rest}\r\n").as_bytes());
         Ok(array(&[text.into(), array(&found), ":1\r\n".into(), array(&[])]))
@@ -143,7 +142,7 @@ impl Shards {
             self.topology.request_refresh();
             return Err(ExecError::Unreachable);
         }
-        if reply.starts_with(b"-") { Err(ExecError::Refused(reply)) } else { Ok(reply) }
+        if is_error(&reply) { Err(ExecError::Refused(reply)) } else { Ok(reply) }
     }
 }
 

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use weft_redis::resp::Info;
+
 /// Adds up the keyspace sections of the shards' primaries. Their lines have the form `dbN:keys=…,expires=…,avg_ttl=…`.
 ///
 /// Counts are added. `avg_ttl` is the mean over the keys that expire. A count that only newer servers report is kept if any server reports
 /// it. Lines of another form are left out, as are databases without keys, which servers leave out too.
 pub(crate) fn aggregate<S: AsRef<str>>(sections: &[S]) -> String {
     let mut databases: BTreeMap<u32, Database> = BTreeMap::new();
-    for line in sections.iter().flat_map(|section| section.as_ref().lines()) {
-        if let Some((index, fields)) = database(line) {
-            databases.entry(index).or_default().add(&fields);
-        }
+    for (index, fields) in sections.iter().flat_map(|section| Info::new(section.as_ref()).fields()).filter_map(database) {
+        databases.entry(index).or_default().add(&fields);
     }
     databases.iter().filter(|(_, database)| database.has_keys()).map(|(index, database)| database.line(*index)).collect()
 }
@@ -51,11 +51,10 @@ impl Database {
 }
 
 /// The number and the fields of a line.
-fn database(line: &str) -> Option<(u32, Vec<(&str, u64)>)> {
-    let (index, fields) = line.trim_end().strip_prefix("db")?.split_once(':')?;
+fn database<'a>((name, fields): (&str, &'a str)) -> Option<(u32, Vec<(&'a str, u64)>)> {
     let fields: Option<_> =
         fields.split(',').map(|field| field.split_once('=').and_then(|(name, value)| Some((name, value.parse().ok()?)))).collect();
-    Some((index.parse().ok()?, fields?))
+    Some((name.strip_prefix("db")?.parse().ok()?, fields?))
 }
 
 const AVG_TTL: &str = "avg_ttl";

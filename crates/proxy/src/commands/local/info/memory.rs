@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use weft_redis::resp::Info;
+
 use super::statistics::add;
 
 /// The memory figures of the shards' primaries, added up. Without figures if a shard did not answer.
@@ -18,7 +20,7 @@ impl Memory {
     pub(crate) fn of_shards<S: AsRef<str>>(sections: &[S]) -> Self {
         let mut memory = Self::default();
         let mut limits = Vec::new();
-        let fields = sections.iter().flat_map(|section| section.as_ref().lines()).filter_map(|line| line.trim_end().split_once(':'));
+        let fields = sections.iter().flat_map(|section| Info::new(section.as_ref()).fields());
         for (name, value) in fields {
             // A server prints a negative difference, such as the dataset of an empty one, as a number near 2^64.
             let bytes = || value.parse::<u64>().ok().filter(|bytes| *bytes < 1 << 63).unwrap_or(0);

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use weft_redis::resp::Info;
+
 /// What the shards' primaries report about their files.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Persistence(BTreeMap<&'static str, String>);
@@ -10,7 +12,7 @@ impl Persistence {
     /// Combines the replies of all shards to INFO with the section `persistence`.
     pub(crate) fn of_shards<S: AsRef<str>>(sections: &[S]) -> Self {
         let mut fields: BTreeMap<&'static str, String> = BTreeMap::new();
-        let told = sections.iter().flat_map(|section| section.as_ref().lines()).filter_map(|line| line.trim_end().split_once(':'));
+        let told = sections.iter().flat_map(|section| Info::new(section.as_ref()).fields());
         for (name, value) in told {
             let Some((name, join)) = FIELDS.iter().find(|(known, _)| *known == name) else { continue };
             let joined = match fields.get(name) {

@@ -19,6 +19,7 @@
 use std::collections::BTreeMap;
 
 use weft_metrics::Joined;
+use weft_redis::resp::Info;
 
 /// The statistics of all shards' primaries, added up.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -41,9 +42,7 @@ impl Statistics {
     /// Adds up the replies of shards to INFO with these sections. Lines of another form are left out.
     pub(crate) fn of_shards<S: AsRef<str>>(sections: &[S]) -> Self {
         let mut sum = Self::default();
-        for (name, fields) in
-            sections.iter().flat_map(|section| section.as_ref().lines()).filter_map(|line| line.trim_end().split_once(':'))
-        {
+        for (name, fields) in sections.iter().flat_map(|section| Info::new(section.as_ref()).fields()) {
             let field = |wanted: &str| {
                 let values = fields.split(',').filter_map(|field| field.split_once('='));
                 values.into_iter().find_map(|(name, value)| (name == wanted).then(|| value.parse().ok()).flatten()).unwrap_or(0)

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use weft_redis::resp::is_error;
 
 use super::results::{Portion, Results};
 use crate::execute::Executor;
@@ -32,7 +33,7 @@ impl Snapshot<'_> {
         let read = Box::pin(executor.services.engine.snapshots.try_read_after(&commands, executor.proto, locked));
         let replies = self.share.try_reads(REPLY_BYTES_MAX / READ_BYTES_MAX, read).await??;
         // The reads went without MULTI, so an error may be a refusal that has to abort an EXEC.
-        let may_hide_refusal = jobs().any(|job| job.is_exec) && replies.iter().any(|reply| reply.starts_with(b"-"));
+        let may_hide_refusal = jobs().any(|job| job.is_exec) && replies.iter().any(|reply| is_error(reply));
         (!may_hide_refusal).then_some(replies)
     }
 

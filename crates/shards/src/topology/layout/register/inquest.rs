@@ -17,6 +17,7 @@ use futures::future::join_all;
 use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
 use tokio::time::timeout;
+use weft_redis::resp::Info;
 use weft_settings::config::{StaticShard, UpstreamConfig};
 use weft_settings::node_addr::NodeAddr;
 
@@ -53,11 +54,11 @@ enum Visit {
     /// A server that is frozen, busy or loading, or sentinels that refuse this process.
     Reticent,
     /// A server, and its layout as it stores it.
-    Met(Info, Vec<u8>),
+    Met(ServerInfo, Vec<u8>),
 }
 
 /// A server's INFO.
-struct Info(String);
+struct ServerInfo(String);
 
 impl Inquest {
     /// Begins to ask. The verdict says why `suspect` must not be used.
@@ -71,7 +72,7 @@ impl Inquest {
 
     async fn judge(&self, suspect: &mut MultiplexedConnection) -> Result<(), String> {
         let doubt = |why: String| format!("its server may be a copy, whose layout leads to live servers: {why}");
-        let info = Info::of(suspect).await.map_err(|error| doubt(format!("it does not answer INFO: {error}")))?;
+        let info = ServerInfo::of(suspect).await.map_err(|error| doubt(format!("it does not answer INFO: {error}")))?;
         let was_promoted = info.has_been_replica();
         // A replica keeps its scripts when it takes another server's data and layout.
         let is_native = !was_promoted && has_stored_layout(suspect).await;
@@ -125,7 +126,7 @@ impl Keeper {
     async fn visit(&self, upstream: &UpstreamConfig) -> Visit {
         let meet = async |name: &str, mut server: MultiplexedConnection| {
             let stored: Option<Vec<u8>> = query(name, redis::cmd("GET").arg(key(name)), &mut server).await?;
-            Ok(Visit::Met(Info::of(&mut server).await?, stored.unwrap_or_default()))
+            Ok(Visit::Met(ServerInfo::of(&mut server).await?, stored.unwrap_or_default()))
         };
         let visit = async {
             match self {
@@ -159,13 +160,13 @@ impl Display for Keeper {
     }
 }
 
-impl Info {
+impl ServerInfo {
     async fn of(server: &mut MultiplexedConnection) -> RedisResult<Self> {
         redis::cmd("INFO").arg(&["server", "stats", "replication"]).query_async(server).await.map(Self)
     }
 
     fn field(&self, name: &str) -> Option<&str> {
-        self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+        Info::new(&self.0).get(name)
     }
 
     /// Whether it is `primary` or follows it. A server that loads a snapshot, or is promoted, takes a new replication ID.

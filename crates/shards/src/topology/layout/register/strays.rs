@@ -11,6 +11,7 @@ use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
 use tokio::time::Instant;
 use tracing::warn;
+use weft_redis::resp::Info;
 
 use super::{Disagreement, Register};
 use crate::topology::layout::{Layout, Sample};
@@ -45,7 +46,7 @@ impl Register {
     /// Some keys of each database of `server` that clients can select, with its number.
     pub(super) async fn some_keys(&self, server: &mut MultiplexedConnection) -> RedisResult<Vec<(u32, Vec<Vec<u8>>)>> {
         let keyspace: String = redis::cmd("INFO").arg("keyspace").query_async(server).await?;
-        let filled = keyspace.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':')?.0.parse().ok());
+        let filled = Info::new(&keyspace).databases().map(|(db, _)| db);
         let databases: Vec<u32> = filled.filter(|db| *db < self.file.databases.into()).collect();
         let count = (KEYS_MAX / databases.len().max(1)).clamp(KEYS_OF_DATABASE.0, KEYS_OF_DATABASE.1);
         let pages = try_join_all(databases.iter().map(|db| first_keys(server.clone(), *db, count))).await?;

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
-use weft_redis::resp::ReplyError;
+use weft_redis::resp::{ReplyError, ServerError};
 use weft_routing::tenure::Tenure;
 
 use super::congestion::Congestion;
@@ -81,9 +81,6 @@ impl From<ReplyError> for Desync {
         Self
     }
 }
-
-/// The beginning of a replica's answer to a command that writes.
-const READONLY: &[u8] = b"-READONLY ";
 
 /// How much is read at once.
 const READ_BYTES: usize = 32 * 1024;
@@ -259,7 +256,7 @@ impl SharedConn {
         match next.due {
             Due::Gate => {
                 state.gate.answered(frame);
-                if frame.starts_with(READONLY) {
+                if ServerError::ReadOnly.matches(frame) {
                     state.doubt();
                     self.tenure.iter().for_each(Tenure::doubt);
                 }
@@ -278,7 +275,7 @@ impl SharedConn {
                 }
             }
             Due::Doubtful { sink, ticket, is_told } => {
-                let is_refusal = frame.starts_with(READONLY);
+                let is_refusal = ServerError::ReadOnly.matches(frame);
                 if next.frames > 1 {
                     // After a refusal the sink still waits for its other frames.
                     let due = Due::Doubtful { sink: Rc::clone(&sink), ticket, is_told: is_told || !is_refusal };

@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use weft_redis::resp::{EXEC, MULTI, Request};
+use weft_redis::resp::{EXEC, MULTI, Request, is_error};
 
 use super::{Condition, Due, ReplyPart, ReplySink, SharedConn, State};
 use crate::upstream::error::UpstreamError;
@@ -92,7 +92,7 @@ impl Multi {
         let batch = self.batch.take();
         match array_of(batch.replies(), frame) {
             Some(replies) => batch.deliver(replies, whole),
-            None if frame.starts_with(b"-") && !self.is_refused.get() => batch.give_back(),
+            None if is_error(frame) && !self.is_refused.get() => batch.give_back(),
             None => batch.fail(UpstreamError::MaybeApplied),
         }
     }

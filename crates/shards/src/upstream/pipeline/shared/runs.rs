@@ -16,7 +16,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use weft_metrics::{Counter, WorkerMetrics};
-use weft_redis::resp::{ReplyScanner, Request, write_head};
+use weft_redis::resp::{ReplyScanner, Request, ServerError, is_error, write_head};
 use weft_settings::ways::Optimization;
 
 use super::{Condition, Due, LARGE_FRAME_BYTES, ReplyPart, ReplySink, SharedConn, State};
@@ -151,8 +151,8 @@ impl Call {
         let replies = match array_of(self.commands.len(), frame) {
             Some(replies) => replies,
             None if self.is_all_ok(frame) => return self.commands.iter().for_each(|set| set.sink.frame(set.ticket, b"+OK\r\n")),
-            None if frame.starts_with(b"-") => {
-                self.is_forgotten.set(frame.starts_with(b"-NOSCRIPT"));
+            None if is_error(frame) => {
+                self.is_forgotten.set(ServerError::NoScript.matches(frame));
                 return self.gated(0);
             }
             None => return self.failed(0, UpstreamError::MaybeApplied),
