@@ -366,7 +366,7 @@ impl ParticipantDriver {
     /// The SETs and MSETs that the commit script runs as other MSETs. INFO corrects the shards' statistics by them.
     fn joined(&self) -> Joined {
         let commands = &self.batch.commands;
-        if self.batch.pairs_offset().is_some() { Command::joined_as_one(commands) } else { Command::joined(commands) }
+        if self.batch.is_one_set() { Command::joined_as_one(commands) } else { Command::joined(commands) }
     }
 
     fn run_id(&self, shards: &Shards) -> String {

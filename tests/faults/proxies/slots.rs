@@ -114,8 +114,9 @@ fn one_of_many_slots_that_begins_to_move_is_committed_once_when_it_has_moved() {
 fn many_slots_whose_commits_are_lost_are_committed_once() {
     let (shards, proxies, weft, keys) = counters();
     let mut client = weft.client();
-    proxies[1].set(Way::Replies, "*32\r\n*1\r\n:2\r\n", Fault::Cut);
+    proxies[1].set(Way::Replies, "*32\r\n$12\r\ncommitted", Fault::Cut);
     send_transaction(&mut client, increments(&keys));
+    proxies[1].must_spring();
     assert_eq!(client.receive(), integers([2; KEYS]));
     must_have_no_locks(&shards);
 }
@@ -277,7 +278,7 @@ fn sets_in_many_slots_keep_their_replies_for_a_commit_that_is_sent_again() {
     proxies[1].set(Way::Requests, Script::Commits.sha1(), Fault::Hold);
     send_transaction(&mut client, keys.iter().map(|key| format!("SET {key} 2")));
     proxies[1].must_spring();
-    proxies[1].set(Way::Replies, ":32\r\n", Fault::Cut);
+    proxies[1].set(Way::Replies, "$9\r\ncommitted\r\n", Fault::Cut);
     proxies[1].release();
     proxies[1].must_spring();
     assert_eq!(client.receive(), Reply::Array(vec![Reply::ok(); KEYS]));

@@ -222,7 +222,7 @@ fn a_part_that_rests_on_a_watch_overwrites_no_later_write() {
     let weft = Weft::setup(&shards).through(&wire, &shards.servers()[0]).start();
     let mut client = weft.client();
     client.must_ok(&format!("WATCH {} {}", keys[0], keys[1]));
-    wire.set(Way::Requests, format!("{}\r\n$1\r\n4", weft_txn::Script::Commit.sha1()), Fault::Hold);
+    wire.set(Way::Requests, crate::faults::wire::call_of(weft_txn::Script::Commit), Fault::Hold);
     send_transaction(&mut client, keys.iter().map(|key| format!("SET {key} computed EX 100")));
     wire.must_spring();
     let mut direct = shards.server(0).client();

@@ -6,7 +6,7 @@ use weft_redis::resp::Pieces;
 use super::answer::{self, Said};
 use super::bundle::SLOT_BYTES;
 use super::fields::{Fields, VALUES_MAX};
-use super::internal_keys::{EXCLUSIVE, GATE, RECORD, SHARED};
+use super::internal_keys::{EXCLUSIVE, SHARED};
 use super::script::Locks;
 use super::{Batch, KeyLock, Participant, Refusal, Script, State, TxnId};
 
@@ -27,32 +27,26 @@ pub fn bundle(tid: TxnId, batches: &[&Batch]) -> Pieces {
 }
 
 impl Fields {
-    /// Adds what commit and abort need to release the locks on `keys`: the transaction, its record, the lock set, the list of shared locks,
-    /// a list of the exclusive locks that one DEL cannot take, and the arguments of that DEL.
+    /// Adds what commit and abort need to release the locks on `keys`: the transaction, the prefix of weft's names, the locks that one
+    /// DEL cannot release (`locks.release_rest`), and the arguments of that DEL.
     ///
     /// Unless all keys `are_declared`, a slot's DEL also names a key that never exists. Its server then refuses it while the slot moves key
     /// by key, when some of the keys may be at the other node.
     pub(super) fn release(&mut self, tid: TxnId, at: &Participant, keys: &[KeyLock], are_declared: bool) -> &mut Self {
-        let tid = tid.name();
         let written = keys.iter().filter(|lock| lock.is_exclusive());
-        self.text(tid.as_bytes()).name(at, RECORD, tid.as_bytes()).name(at, GATE, b"");
-        self.locks(at, SHARED, keys.iter().filter(|lock| !lock.is_exclusive()));
-        self.locks(at, EXCLUSIVE, written.clone().skip(VALUES_MAX));
+        let at_once = written.clone().count().min(VALUES_MAX);
+        self.text(tid.name().as_bytes()).name(at, b"", b"");
+        match keys.len() - at_once {
+            0 => self.nil(),
+            rest => self.list(1 + rest).number((written.clone().count() - at_once) as u64),
+        };
+        for lock in KeyLock::exclusive_first(keys).skip(at_once) {
+            self.name(at, if lock.is_exclusive() { EXCLUSIVE } else { SHARED }, &lock.key);
+        }
         for lock in written.take(VALUES_MAX) {
             self.name(at, EXCLUSIVE, &lock.key);
         }
         if !are_declared && at.slot().is_some() { self.name(at, b"", b"") } else { self }
-    }
-
-    /// Adds the list of the locks of one `kind` on `keys`, or false if there are none.
-    fn locks<'a>(&mut self, at: &Participant, kind: &[u8], keys: impl Iterator<Item = &'a KeyLock> + Clone) {
-        match keys.clone().count() {
-            0 => self.flag(false),
-            count => self.list(count),
-        };
-        for lock in keys {
-            self.name(at, kind, &lock.key);
-        }
     }
 }
 

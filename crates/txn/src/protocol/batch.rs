@@ -252,23 +252,19 @@ impl Batch {
         Command::staged(&self.commands).for_each(|staged| staged.write(out));
     }
 
-    /// For each staged command the number of its words and their offset, as two big-endian numbers of four bytes. The batch begins at
-    /// `offset`. With these, a script passes the words straight to the server, and builds no table.
-    pub(super) fn positions(&self, mut offset: usize) -> SmallVec<[u8; 32]> {
-        let mut positions = SmallVec::new();
-        offset += ARRAY_BYTES;
-        for staged in Command::staged(&self.commands) {
-            positions.extend_from_slice(&(staged.argc().min(SCRIPT_ARGS_MAX) as u32).to_be_bytes());
-            positions.extend_from_slice(&((offset + ARRAY_BYTES + KIND_BYTES) as u32).to_be_bytes());
+    /// For each staged command the number of its words and their offset, if the batch begins at `offset`. With these, a script passes the
+    /// words straight from the record to the server.
+    pub(super) fn positions(&self, mut offset: usize) -> impl Iterator<Item = [u32; 2]> {
+        Command::staged(&self.commands).map(move |staged| {
+            let first = offset + 2 * ARRAY_BYTES + KIND_BYTES;
             offset += staged.packed_len();
-        }
-        positions
+            [staged.argc().min(SCRIPT_ARGS_MAX) as u32, first as u32]
+        })
     }
 
-    /// If the batch is staged as one SET without options or one MSET, the offset of its arguments.
-    pub(crate) fn pairs_offset(&self) -> Option<usize> {
-        let name = if let [only] = &self.commands[..] { only.request.arg(0) } else { MSET };
-        (self.has_only_sets() && Command::staged_len(&self.commands) == 1).then(|| 2 * ARRAY_BYTES + KIND_BYTES + 1 + name.len())
+    /// Whether it is staged as one SET without options, or as one MSET.
+    pub(crate) fn is_one_set(&self) -> bool {
+        self.has_only_sets() && Command::staged_len(&self.commands) == 1
     }
 
     /// How many bytes [`write`](Self::write) will write.

@@ -10,7 +10,6 @@ use weft_redis::resp::{Pieces, Request, Value, elements};
 use super::answer::{self, Said};
 use super::bundle::SLOT_BYTES;
 use super::fields::{Fields, VALUES_MAX};
-use super::internal_keys::LEDGER;
 use super::script::Locks;
 use super::{Batch, Command, KeyLock, LockMode, Participant, Refusal, Script, State, Terms, TxnId, batch, internal_keys};
 
@@ -19,7 +18,7 @@ use super::{Batch, Command, KeyLock, LockMode, Participant, Refusal, Script, Sta
 pub fn request(terms: &Terms, parts: &[(&Batch, usize)], is_bundle: bool) -> Pieces {
     let (first, _) = parts[0];
     // The rights may have changed since prepare. An MSET needs only those that a probe checks, which costs less than declared keys.
-    let is_probed = !is_bundle && first.pairs_offset().is_some() && first.keys.len() <= VALUES_MAX / 2;
+    let is_probed = !is_bundle && first.is_one_set() && first.keys.len() <= VALUES_MAX / 2;
     let (declared, probed) = first.keys.split_at(if is_probed { 1 } else { first.keys.len() });
     let size = SLOT_BYTES * parts.len();
     let mut call = if is_bundle {
@@ -27,17 +26,21 @@ pub fn request(terms: &Terms, parts: &[(&Batch, usize)], is_bundle: bool) -> Pie
     } else {
         Script::Commit.declaring(&first.participant, declared, 1, size)
     };
+    let mut fields = Fields::default();
     for (number, &(batch, offset)) in parts.iter().enumerate() {
-        let pairs_at = batch.pairs_offset().filter(|_| terms.kept_reply_bytes_max >= PACKED_OK_BYTES).map(|pairs| offset + pairs);
-        let mut fields = Fields::default();
-        fields.number((offset + batch.packed_len()) as u64).number(offset as u64).text(&batch.positions(offset)).optional(pairs_at);
-        fields.text(batch::proto(terms.proto)).flag(false).number(terms.kept_reply_bytes_max.into());
-        if number == 0 {
-            fields.probe(probed);
-        } else {
-            fields.flag(false);
-        }
-        call.arg(fields.name(&batch.participant, LEDGER, b"").release(terms.tid, &batch.participant, &batch.keys, false).bytes());
+        let [count, _] = batch.positions(offset).next().unwrap_or_default();
+        fields.number((offset + batch.packed_len()) as u64).number(offset as u64).number(count.into()).text(batch::proto(terms.proto));
+        match Command::staged_len(&batch.commands) {
+            1 if batch.has_only_sets() && terms.kept_reply_bytes_max >= PACKED_OK_BYTES => fields.number(SETS),
+            1 => fields.number(ONE),
+            _ => fields.positions(batch.positions(offset)),
+        };
+        fields.number(terms.kept_reply_bytes_max.into());
+        match number {
+            0 => fields.probe(probed),
+            _ => fields.nil(),
+        };
+        fields.release(terms.tid, &batch.participant, &batch.keys, false).write(&mut call);
     }
     call.finish()
 }
@@ -45,16 +48,20 @@ pub fn request(terms: &Terms, parts: &[(&Batch, usize)], is_bundle: bool) -> Pie
 /// The commit at `participant` that knows only the `keys` of the record, and declares all that it uses. Resolvers send it, and so does a
 /// coordinator after a refusal. With `all`, the script also runs a batch that should run natively, if it can run all of its commands.
 pub fn from_record(tid: TxnId, participant: &Participant, keys: &[KeyLock], kept_reply_bytes_max: u32, all: bool) -> Pieces {
-    let mut fields = Fields::default();
-    // The script finds these five in the record.
-    fields.nil().nil().nil().nil().nil();
-    fields.flag(all).number(kept_reply_bytes_max.into()).probe([]).name(participant, LEDGER, b"").release(tid, participant, keys, true);
     let mut call = Script::Commit.declaring_all(tid, participant, keys, Locks::Own, 1);
-    call.arg(fields.bytes());
+    let mut fields = Fields::default();
+    // The script finds the first four in the record.
+    fields.nil().nil().nil().nil().number(if all { NATIVE_TOO } else { 0 }).number(kept_reply_bytes_max.into()).probe([]);
+    fields.release(tid, participant, keys, true).write(&mut call);
     call.finish()
 }
 
-/// The length of `PACKED_OK` in the script.
+/// The values of the script's `way`.
+const SETS: u64 = 1;
+const ONE: u64 = 2;
+const NATIVE_TOO: u64 = 3;
+
+/// What a record needs to keep a lone OK.
 const PACKED_OK_BYTES: u32 = 8;
 
 /// A participant's answer to commit.
@@ -97,13 +104,26 @@ pub fn answer(frame: &Bytes, commands: &[Command]) -> Result<Answer, Refusal> {
 }
 
 /// The reply in a short answer. A server writes one string ten times as fast as two arrays. So the word `committed` stands for a lone OK,
-/// and a lone integer follows that word as a line of RESP.
+/// and a lone integer follows that word in msgpack.
 fn lone_reply(frame: &Bytes) -> Option<Bytes> {
     match &frame[..] {
         b"$9\r\ncommitted\r\n" => Some(Bytes::from_static(b"+OK\r\n")),
-        [b'$', _, _, text @ ..] => Some(frame.slice_ref(text.strip_prefix(b"\r\ncommitted\r\n")?)),
+        [b'$', _, _, text @ ..] => {
+            let number = unpack_integer(text.strip_prefix(b"\r\ncommitted\r\n")?.strip_suffix(b"\r\n")?)?;
+            Some([b":", itoa::Buffer::new().format(number).as_bytes(), b"\r\n"].concat().into())
+        }
         _ => None,
     }
+}
+
+fn unpack_integer(packed: &[u8]) -> Option<i64> {
+    let (start, rest) = match packed {
+        // Unsigned, signed, and within one byte.
+        [0xcc..=0xcf, rest @ ..] => (0, rest),
+        [0xd0..=0xd3, first, rest @ ..] | [first @ (..0x80 | 0xe0..), rest @ ..] => (first.cast_signed().into(), rest),
+        _ => return None,
+    };
+    Some(rest.iter().fold(start, |number, byte| number << 8 | i64::from(*byte)))
 }
 
 /// The beginning of the answer for other replies: `Committed`. The replies follow.

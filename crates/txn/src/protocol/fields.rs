@@ -2,6 +2,8 @@
 //!
 //! Each argument costs a server some 1,300 instructions, and Lua takes as many to read a number from it. A packed field costs a fifth.
 
+use weft_redis::resp::FrameWriter;
+
 use super::batch::{array, string_head};
 use super::{KeyLock, Participant, internal_keys};
 
@@ -11,7 +13,7 @@ pub(crate) struct Fields(Vec<u8>);
 impl Default for Fields {
     /// Reserves room for a usual prepare. One allocation costs less than appending a few fields to a `SmallVec`.
     fn default() -> Self {
-        Self(Vec::with_capacity(320))
+        Self(Vec::with_capacity(256))
     }
 }
 
@@ -77,12 +79,16 @@ impl Fields {
         self.text(words.bytes())
     }
 
-    /// The `number`, or false.
-    pub(super) fn optional(&mut self, number: Option<usize>) -> &mut Self {
-        match number {
-            Some(number) => self.number(number as u64),
-            None => self.flag(false),
-        }
+    /// The `positions` of commands as one text, with four bytes for each number.
+    pub(super) fn positions(&mut self, positions: impl Iterator<Item = [u32; 2]>) -> &mut Self {
+        self.text(&Vec::from_iter(positions.flatten().flat_map(u32::to_be_bytes)))
+    }
+
+    /// Writes the fields as the next argument of `call`, and begins anew.
+    pub(super) fn write(&mut self, call: &mut FrameWriter) -> &mut Self {
+        call.arg(&self.0);
+        self.0.clear();
+        self
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {

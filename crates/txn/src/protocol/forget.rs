@@ -8,7 +8,7 @@ use bytes::Bytes;
 use weft_redis::resp::{Pieces, Value};
 
 use super::fields::Fields;
-use super::internal_keys::{LEDGER, RECORD};
+use super::internal_keys::LEDGER;
 use super::{Participant, Refusal, Script, TxnId, answer, internal_keys};
 
 /// Which records may be deleted. These ages are higher than all that relies on the records: a shard refuses a prepare five minutes after
@@ -40,14 +40,14 @@ pub fn request(records: &[(Participant, TxnId)], is_bundle: bool, age: Age) -> P
         internal_keys::write(&mut call, &records[0].0, LEDGER, b"");
         internal_keys::write(&mut call, &records[0].0, b"", b"");
     }
-    call.arg(Fields::default().text(state.as_bytes()).number(least.as_millis() as u64).flag(age == Age::Confirmed).bytes());
+    let mut fields = Fields::default();
+    fields.text(state.as_bytes()).number(least.as_millis() as u64).flag(age == Age::Confirmed).write(&mut call);
     for group in groups() {
-        let mut fields = Fields::for_names(2 * group.len() + 1);
-        fields.name(&group[0].0, LEDGER, b"").name(&group[0].0, RECORD, b"").number(group.len() as u64);
+        fields.name(&group[0].0, b"", b"").number(group.len() as u64);
         for (_, tid) in group {
             fields.text(tid.name().as_bytes());
         }
-        call.arg(fields.bytes());
+        fields.write(&mut call);
     }
     call.finish()
 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use weft_redis::resp::{Pieces, Request, Value};
 
 use super::answer::{self, Said};
+use super::bundle::SLOT_BYTES;
 use super::{Batch, KeyLock, LockMode, Locked, Participant, Refusal, Script, State, Terms, TxnId, gate, internal_keys};
 
 /// A participant's answer to hold.
@@ -73,10 +74,8 @@ impl Taking {
 
 /// The request to hold the keys of `batch`, whose commands do not matter yet. `again` renews the lease, if no lock was taken away.
 pub fn request(terms: &Terms, batch: &Batch, again: bool) -> Pieces {
-    let mut fields = terms.to_lock(again);
-    fields.lock_names(terms.tid, batch);
-    let mut call = Script::Hold.declaring(&batch.participant, &batch.keys, 1, fields.bytes().len());
-    call.arg(fields.bytes());
+    let mut call = Script::Hold.declaring(&batch.participant, &batch.keys, 3, SLOT_BYTES * (1 + batch.keys.len()));
+    terms.to_lock(again).write(&mut call).lock_bounds(batch).write(&mut call).lock_names(terms.tid, batch).write(&mut call);
     call.finish()
 }
 

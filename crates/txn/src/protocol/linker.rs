@@ -37,13 +37,22 @@ fn write(source: &'static str, margin: usize, in_scope: &mut Vec<(&'static str, 
     }
 }
 
-/// `code` on one line, with only the blanks that Lua needs. Its strings must have none.
+/// `code` on one line, with only the blanks that Lua needs, and one letter for each local variable. Its strings must have neither blanks
+/// nor the names of these variables.
 pub(super) fn squeezed(code: &str) -> String {
     let is_word = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-    code.split_whitespace().fold(String::new(), |text, next| {
-        let blank = if text.ends_with(is_word) && next.starts_with(is_word) { " " } else { "" };
-        text + blank + next
-    })
+    let declarations = code.lines().filter_map(|line| line.strip_prefix("local ")?.split(" = ").next());
+    let letters: HashMap<&str, char> = declarations.flat_map(|names| names.split(", ")).zip('A'..='Z').collect();
+    let mut text = String::new();
+    for piece in code.split_inclusive(|letter| !is_word(letter)) {
+        let (word, sign) = piece.split_at(piece.find(|letter| !is_word(letter)).unwrap_or(piece.len()));
+        if !word.is_empty() && text.ends_with(is_word) {
+            text.push(' ');
+        }
+        text.push_str(&letters.get(word).map_or(word.to_owned(), char::to_string));
+        text.push_str(sign.trim());
+    }
+    text
 }
 
 /// The definition of each function of the libraries, by its name.

@@ -5,6 +5,7 @@ use smallvec::SmallVec;
 use weft_redis::resp::{Pieces, Request};
 
 use super::answer::{self, Said};
+use super::bundle::SLOT_BYTES;
 use super::fields::{Fields, VALUES_MAX};
 use super::internal_keys::{self, EXCLUSIVE, GATE, RECORD, SHARED};
 use super::{Batch, Locked, Refusal, Refused, Script, State, Terms, TxnId, Unmet, denial, memory, record};
@@ -62,24 +63,22 @@ pub fn request(parts: &[(&Terms, &Batch)], is_bundle: bool, run_id: &str, requir
         (true, true) => Script::PreparesFull,
     };
     let (terms, first) = parts[0];
+    let size = |(terms, batch): &(&Terms, &Batch)| {
+        terms.participants.len() + (SLOT_BYTES * (1 + batch.keys.len()) + batch.packed_len()).min(COPIED_BYTES_MAX)
+    };
+    let (args, size) = (1 + 3 * parts.len(), parts.iter().map(size).sum());
+    let mut call = if is_bundle { script.begin(0, args, size) } else { script.declaring(&first.participant, &first.keys, args, size) };
     let mut fields = terms.to_lock(requires == Requires::Held);
-    fields.flag(requires == Requires::Order).deadline(terms.deadline);
-    let mut abouts = SmallVec::<[Vec<u8>; 1]>::new();
-    let mut size = 0;
+    fields.flag(requires == Requires::Order).deadline(terms.deadline).write(&mut call);
+    let mut batch_offsets = SmallVec::new();
     for (terms, batch) in parts {
         let about = record::about(terms, batch, run_id);
-        fields.lock_names(terms.tid, batch).rights(batch, about.len(), is_bundle).conditions(&batch.conditions);
-        size += about.len() + batch.packed_len().min(COPIED_BYTES_MAX);
-        abouts.push(about);
+        fields.lock_bounds(batch).rights(batch, about.len(), is_bundle).conditions(&batch.conditions).write(&mut call);
+        fields.lock_names(terms.tid, batch).write(&mut call);
+        record::write_body(&mut call, &about, batch);
+        batch_offsets.push(record::batch_offset(&about));
     }
-    size += fields.bytes().len();
-    let mut call =
-        if is_bundle { script.begin(0, 1 + parts.len(), size) } else { script.declaring(&first.participant, &first.keys, 2, size) };
-    call.arg(fields.bytes());
-    for ((_, batch), about) in parts.iter().zip(&abouts) {
-        record::write_body(&mut call, about, batch);
-    }
-    Call { script, request: call.finish(), batch_offsets: abouts.iter().map(|about| record::batch_offset(about)).collect() }
+    Call { script, request: call.finish(), batch_offsets }
 }
 
 /// Reads the answer.
@@ -112,19 +111,19 @@ impl Terms {
 }
 
 impl Fields {
+    /// Adds the lock set, and `last_pair` and `last_blocker` of the [`lock_names`](Self::lock_names).
+    pub(super) fn lock_bounds(&mut self, batch: &Batch) -> &mut Self {
+        let written = batch.keys.iter().filter(|lock| lock.is_exclusive()).count();
+        self.name(&batch.participant, GATE, b"").number(2 + 2 * written as u64).number(last_blocker(batch) as u64)
+    }
+
     /// Adds the names that a script checks and writes to lock the keys of `batch`. `lua/lib/locks.lua` describes their order.
     pub(super) fn lock_names(&mut self, tid: TxnId, batch: &Batch) -> &mut Self {
         let at = &batch.participant;
         let written = batch.keys.iter().filter(|lock| lock.is_exclusive());
         let read = batch.keys.iter().filter(|lock| !lock.is_exclusive());
-        let last_pair = 2 + 2 * written.clone().count();
-        let last_blocker = 3 + 2 * batch.keys.len();
-        let count = last_blocker + read.clone().count();
-        self.name(at, GATE, b"").number(last_pair as u64).number(last_blocker as u64);
-        if count > VALUES_MAX {
-            self.number(1).list(count);
-        } else {
-            self.number(count as u64);
+        if last_blocker(batch) > VALUES_MAX {
+            self.list(last_blocker(batch) + read.clone().count());
         }
         self.name(at, RECORD, tid.name().as_bytes()).name(at, EXCLUSIVE, &internal_keys::beginning(at));
         for lock in written {
@@ -140,21 +139,30 @@ impl Fields {
         self
     }
 
-    /// Adds what the script must be allowed to run: an MSET of the keys, and the commands at some positions behind `offset`. Without
-    /// positions, or if the server forbids one of these, the script examines each command.
+    /// Adds what the script must be allowed to run: the first command and the later ones of a batch at `offset`, and an MSET of the keys.
+    /// Without any of these, or if the server forbids one, the script examines each command.
     fn rights(&mut self, batch: &Batch, offset: usize, is_bundle: bool) -> &mut Self {
         // Redis 7.0 lacks WITHSCORE, and only that examination finds it.
         let is_rank = |request: &Request| [&b"ZRANK"[..], b"ZREVRANK"].iter().any(|name| name.eq_ignore_ascii_case(request.arg(0)));
         if batch.keys.is_empty() || batch.commands.iter().any(|command| command.request.argc() > 3 && is_rank(&command.request)) {
-            return self.flag(false).flag(false);
+            return self.nil().nil().nil().nil();
         }
         // The probe stands for a staged MSET too, so the script need not decode the values.
-        let is_mset = batch.pairs_offset().is_some() && (is_bundle || batch.commands.len() > 1 || batch.commands[0].request.argc() > 3);
+        let is_mset = batch.is_one_set() && (is_bundle || batch.commands.len() > 1 || batch.commands[0].request.argc() > 3);
         if is_mset && batch.keys.len() <= VALUES_MAX / 2 {
-            return self.probe(&batch.keys).text(b"");
+            return self.number(0).nil().nil().probe(&batch.keys);
         }
-        if is_bundle { self.probe(&batch.keys) } else { self.flag(false) }.text(&batch.positions(offset))
+        let mut positions = batch.positions(offset);
+        match positions.next() {
+            Some([count, first]) => self.number(count.into()).number(first.into()).positions(positions),
+            None => self.number(0).nil().nil(),
+        };
+        if is_bundle { self.probe(&batch.keys) } else { self.nil() }
     }
+}
+
+fn last_blocker(batch: &Batch) -> usize {
+    3 + 2 * batch.keys.len()
 }
 
 /// Beyond this size, commands share their arguments instead of copying them.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use weft_redis::resp::Pieces;
 
 use super::answer::{self, Said};
+use super::fields::Fields;
 use super::script::Locks;
 use super::{Batch, Command, Locked, Refusal, Script, State, Terms, record};
 
@@ -23,8 +24,9 @@ pub enum Answer {
 
 /// The reapply of `batch`. If it was `computed` from values that it replaces, it is refused where a key has a value and has lost its lock.
 pub fn request(terms: &Terms, batch: &Batch, run_id: &str, computed: bool) -> Pieces {
-    let mut call = Script::Reapply.declaring_all(terms.tid, &batch.participant, &batch.keys, Locks::All, 2);
-    call.arg(terms.to_lock(false).number(terms.kept_reply_bytes_max.into()).flag(computed).lock_names(terms.tid, batch).bytes());
+    let mut call = Script::Reapply.declaring_all(terms.tid, &batch.participant, &batch.keys, Locks::All, 4);
+    terms.to_lock(false).number(terms.kept_reply_bytes_max.into()).flag(computed).write(&mut call);
+    Fields::default().lock_bounds(batch).write(&mut call).lock_names(terms.tid, batch).write(&mut call);
     record::write_body(&mut call, &record::about(terms, batch, run_id), batch);
     call.finish()
 }

@@ -3,14 +3,15 @@
 -- ARGV: for each participant the packed parameters of `abort`.
 local locks, record = require('locks'), require('record')
 
-local function abort(tid, key, lock_set, shared, more, ...)
+local function abort(tid, prefix, rest, ...)
+  local key = prefix .. 't:' .. tid
   local state, reply = record.state_at(key)
   if state ~= 'prepared' then return reply.err and reply or { state or 'gone' } end
   if KEYS[1] and #KEYS ~= 2 + 2 * record.count_at(key) then return { err = 'ERR weft abort: these are not the keys of the record' } end
   local deleted = redis.pcall('DEL', key, ...)
   if type(deleted) == 'table' then return deleted end
-  locks.release_rest(tid, shared, more)
-  redis.call('SREM', lock_set, tid)
+  if rest then locks.release_rest(tid, rest) end
+  redis.call('SREM', prefix .. 'g', tid)
   return { 'gone' }
 end
 

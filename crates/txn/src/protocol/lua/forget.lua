@@ -7,14 +7,15 @@ local try, state_at, time_at = redis.pcall, record.state_at, record.time_at
 local latest = age > 0 and clock.now() - age
 local deleted, is_complete = 0, true
 
--- The key of each record is `prefix` and a tid.
+-- The key of the record of each tid.
 local function keys_of(prefix, tid, ...)
-  if ... then return prefix .. tid, keys_of(prefix, ...) end
-  return prefix .. tid
+  if ... then return prefix .. 't:' .. tid, keys_of(prefix, ...) end
+  return prefix .. 't:' .. tid
 end
 
 -- The remaining parameters are `count` tids.
-local function forget(index, prefix, count, ...)
+local function forget(prefix, count, ...)
+  local index = prefix .. 'r'
   -- A failover may have come since the caller was certain. A record that it has taken back to prepared is not in the index.
   local removed = is_certain and try('SREM', index, ...) == count and try('DEL', keys_of(prefix, ...))
   if removed == count then
@@ -22,9 +23,9 @@ local function forget(index, prefix, count, ...)
     return
   end
   for _, tid in ipairs({ ... }) do
-    local state, reply = state_at(prefix .. tid)
-    local is_due = state == wanted and (not latest or tonumber(time_at(prefix .. tid)) <= latest)
-    if is_due then deleted = deleted + redis.call('DEL', prefix .. tid) end
+    local state, reply = state_at(prefix .. 't:' .. tid)
+    local is_due = state == wanted and (not latest or tonumber(time_at(prefix .. 't:' .. tid)) <= latest)
+    if is_due then deleted = deleted + redis.call('DEL', prefix .. 't:' .. tid) end
     if is_due or state == 'gone' then try('SREM', index, tid) end
     is_complete = is_complete and not reply.err
   end

@@ -1,10 +1,11 @@
 -- Takes the locks that prepare would take and writes no record, or refuses and writes nothing.
--- KEYS: the client's keys. ARGV: the packed fields below. If `is_held`, it renews the lease, unless one of the locks is gone.
+-- KEYS: the client's keys. ARGV: as for prepare, without a body. If `is_held`, it renews the lease, unless one of the locks is gone.
 local clock, locks = require('clock'), require('locks')
-local offset, tid, start, lease, is_held, is_frequent = cmsgpack.unpack_limit(ARGV[1], 5)
-local _, lock_set, names, last_pair, last_blocker = locks.read(ARGV[1], offset)
+local tid, start, lease, is_held, is_frequent = cmsgpack.unpack(ARGV[1])
+local lock_set, last_pair, last_blocker = cmsgpack.unpack(ARGV[2])
+local names = last_blocker > 4000 and cmsgpack.unpack(ARGV[3]) or { cmsgpack.unpack(ARGV[3]) }
 
-local now, is_in_time = clock.now(start)
+local now, is_in_time = clock.stamped(start)
 if not is_in_time then return { 'clock' } end
 if is_held or last_blocker > 4000 or redis.pcall('EXISTS', unpack(names, 1, last_blocker)) ~= 0 then
   local refusal = locks.obstacle(lock_set, names, last_pair, last_blocker, tid, is_held)

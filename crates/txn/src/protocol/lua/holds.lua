@@ -6,7 +6,7 @@ local clock = require('clock')
 local call, try, decode = redis.call, redis.pcall, cmsgpack.unpack
 local tid, start, lease, probe = decode(ARGV[1])
 
-local now, is_in_time = clock.now(start)
+local now, is_in_time = clock.stamped(start)
 if not is_in_time or not redis.acl_check_cmd('MSET', decode(probe)) then return {} end
 local lease_end = string.format('%d', now + lease)
 local owner = tid .. ' ' .. lease_end

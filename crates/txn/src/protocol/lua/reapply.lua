@@ -1,10 +1,11 @@
 -- gone or aborted -> committed, for a transaction that is committed elsewhere and whose record was lost here. A batch that must run
 -- natively is prepared again instead, and commit follows.
--- KEYS: all keys of the step. ARGV: the packed fields below, and the text of the record behind the time. If the batch `is_computed` from
--- values, it must not replace one that others may have written.
+-- KEYS: all keys of the step. ARGV: as for prepare. If the batch `is_computed` from values, it must not replace one that others may have
+-- written.
 local clock, commands, locks, record = require('clock'), require('commands'), require('locks'), require('record')
-local offset, tid, start, lease, _, is_frequent, kept_max, is_computed = cmsgpack.unpack_limit(ARGV[1], 7)
-local _, lock_set, names, last_pair, last_blocker = locks.read(ARGV[1], offset)
+local tid, start, lease, _, is_frequent, kept_max, is_computed = cmsgpack.unpack(ARGV[1])
+local lock_set, last_pair, last_blocker = cmsgpack.unpack(ARGV[2])
+local names = last_blocker > 4000 and cmsgpack.unpack(ARGV[3]) or { cmsgpack.unpack(ARGV[3]) }
 local call, key, prefix = redis.call, names[1], locks.prefix(lock_set)
 
 local found = record.outcome(call('GET', key) or '')
@@ -18,7 +19,7 @@ for i = 3, is_computed and last_pair or 0, 2 do
   if call('EXISTS', names[i]) == 0 and call('EXISTS', written) == 1 then return { 'exists' } end
 end
 
-local text = string.format('2p%d', now) .. ARGV[2]
+local text = string.format('2p%d', now) .. ARGV[4]
 local batch, proto, _, batch_at = record.open(text)
 if commands.native_refusal(batch) then
   locks.take(lock_set, names, last_pair, last_blocker, tid, string.format('%s %d', tid, now + lease), false, text)
@@ -26,17 +27,10 @@ if commands.native_refusal(batch) then
   return { 'prepared' }
 end
 
--- As in commit, the record is closed before the commands run.
-local closed = '2c' .. string.sub(text, 3, batch_at)
-call('MSET', key, closed)
-redis.setresp(tonumber(proto))
-commands.run_batch(batch, proto)
-redis.setresp(2)
-local kept = cmsgpack.pack(batch)
-if #kept <= kept_max then call('MSET', key, closed .. kept) end
+local replies = commands.apply(key, '2c' .. string.sub(text, 3, batch_at), proto, kept_max, batch)
 -- Locks may have outlived the lost record.
 for i = 3, last_pair, 2 do call('DEL', names[i]) end
 for i = last_blocker + 1, #names do call('HDEL', names[i], tid) end
 call('SREM', lock_set, tid)
 record.enlist(key)
-return { 'committed', batch }
+return { 'committed', replies }

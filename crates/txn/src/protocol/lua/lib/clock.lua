@@ -1,11 +1,20 @@
 -- The server's clock.
 local clock = {}
 
--- The time in milliseconds, and whether it is within five minutes of a transaction's `start`.
-function clock.now(start)
+-- The time in milliseconds.
+function clock.now()
   local time = redis.call('TIME')
   local millis = time[1] * 1000 + time[2] / 1000
-  return millis - millis % 1, start and millis - start <= 300000 and start - millis <= 300000
+  return millis - millis % 1
+end
+
+-- The same, and also as a text unless a transaction's `start` is more than five minutes off. That text costs less than string.format.
+function clock.stamped(start)
+  local time = redis.call('TIME')
+  local seconds, micros = time[1], time[2]
+  local stamp = seconds .. string.sub(#micros < 6 and '00000' .. micros or micros, -6, -4)
+  local now = stamp + 0
+  return now, now - start <= 300000 and start - now <= 300000 and stamp
 end
 
 return clock

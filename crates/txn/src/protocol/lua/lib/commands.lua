@@ -18,10 +18,35 @@ function commands.exact(reply, kind, _, key, field)
   return kind == 's' and redis.pcall('GET', key) or kind == 'h' and redis.pcall('HGET', key, field) or reply
 end
 
--- Runs the commands of a record's `batch`. Each reply takes the place of its command.
-function commands.run_batch(batch, proto)
-  local run = commands.run
-  for i = 1, #batch do batch[i] = run(batch[i][1], batch[i], 2, #batch[i], proto) end
+-- The same for the command of `count` words from the offset `first` of a record's `text`. Its kind takes the two bytes before them.
+function commands.exact_at(reply, text, count, first)
+  return commands.exact(reply, select(2, cmsgpack.unpack_limit(text, count + 1, first - 2)))
+end
+
+-- Runs the commands of the record at `key`, and sets that to `closed` with their replies. Returns the replies and their packed size.
+-- The commands are a decoded `batch`, or else lie at `positions` of the record's `text` (`batch.rs`).
+function commands.apply(key, closed, proto, kept_max, batch, text, positions)
+  local replies, decode = {}, cmsgpack.unpack_limit
+  -- If the script failed between two commands, another commit would run the first one again. So the record is closed before them.
+  redis.call('MSET', key, closed)
+  if proto == '3' then redis.setresp(3) end
+  for i = 1, batch and #batch or #positions / 8 do
+    if batch then
+      replies[i] = commands.run(batch[i][1], batch[i], 2, #batch[i], proto)
+    else
+      local count, first = struct.unpack('>I4I4', positions, 8 * i - 7)
+      local reply = redis.pcall(select(2, decode(text, count, first))) or false
+      if type(reply) == 'number' and (reply >= 2 ^ 53 or reply <= -2 ^ 53) then
+        reply = commands.exact_at(reply, text, count, first)
+      end
+      replies[i] = reply
+    end
+  end
+  -- Only in RESP2 does false become a null for a client of either version.
+  if proto == '3' then redis.setresp(2) end
+  local kept = cmsgpack.pack(replies)
+  if #kept <= kept_max then redis.call('MSET', key, closed .. kept) end
+  return replies, #kept
 end
 
 -- Commit's answer if `batch` has native commands, unless the script `runs_all` of them. `about` is that of its record.

@@ -8,7 +8,7 @@
 -- - the rest: the s-locks of these keys
 --
 -- So nothing is in its way if none of the names up to `last_blocker` exists.
--- Lua passes on some 8,000 values at once, so long lists go in slices of 4,000.
+-- Lua passes on some 8,000 values at once. So a long list is packed as one array, and goes to the server in slices of 4,000.
 local clock, record, rights = require('clock'), require('record'), require('rights')
 local locks = {}
 
@@ -54,14 +54,6 @@ function locks.rival(names, last_pair, last_blocker, tid, turnstiles)
   for i = 4, last_pair, 2 do list[#list + 1] = names[i] end
   for i = last_pair + 3, turnstiles and last_blocker or 0, 2 do list[#list + 1] = names[i] end
   return locks.conflict(list, 1, #list, tid)
-end
-
--- Reads a participant's names at `offset` of the packed `fields`. The first result is the offset behind them.
-function locks.read(fields, offset)
-  local at, lock_set, last_pair, last_blocker, count = cmsgpack.unpack_limit(fields, 4, offset)
-  local names = { cmsgpack.unpack_limit(fields, count, at) }
-  -- A long list comes as one array, which takes twice the time to decode.
-  return table.remove(names, 1), lock_set, count > 1 and names or names[1], last_pair, last_blocker
 end
 
 -- The prefix of weft's names at the participant of `lock_set`. No key has it as its name.
@@ -144,10 +136,11 @@ function locks.taken(names, last_pair, last_blocker)
   return taken
 end
 
--- Releases the `shared` locks of tid, and `more` x-locks than one command could take. Either list may be false.
-function locks.release_rest(tid, shared, more)
-  for i = 1, shared and #shared or 0 do redis.call('HDEL', shared[i], tid) end
-  for from = 1, more and #more or 0, 4000 do redis.call('DEL', unpack(more, from, math.min(#more, from + 3999))) end
+-- Releases the locks of tid that one DEL could not. The first element of `rest` is the number of x-locks, and s-locks follow these.
+function locks.release_rest(tid, rest)
+  local last = 1 + rest[1]
+  for from = 2, last, 4000 do redis.call('DEL', unpack(rest, from, math.min(last, from + 3999))) end
+  for i = last + 1, #rest do redis.call('HDEL', rest[i], tid) end
 end
 
 -- Gives `key` the highest frequency, which later writes keep. A server that evicts by frequency takes fresh keys first. Others ignore FREQ.
