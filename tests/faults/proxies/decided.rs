@@ -6,6 +6,11 @@ use super::*;
 use crate::faults::wire::{Wire, call_of};
 use crate::support::{Fault, PATIENCE, Way, eventually};
 
+/// A weft whose leases outlast the test, so that no other weft finishes its transactions.
+fn without_resolvers(mode: Mode) -> Wire {
+    Wire::with(mode, |setup| setup.set("transactions.lease_ms", 60_000))
+}
+
 /// Holds the next commit at the second shard.
 fn hold(wire: &Wire) {
     wire.proxy.set(Way::Requests, call_of(Script::Commit), Fault::Hold);
@@ -24,9 +29,8 @@ fn half_applied(wire: &Wire) -> Client {
 #[test]
 fn its_client_and_all_readers_wait_for_the_last_commit() {
     for mode in Mode::ALL {
-        let wire = Wire::start(mode);
-        // Starting a weft may take longer than the lease.
-        let other = short_lease(&wire.shards).start();
+        let wire = without_resolvers(mode);
+        let other = Weft::setup(&wire.shards).start();
         let mut writer = half_applied(&wire);
         let second = &wire.keys[1];
         let mut asking = vec![
@@ -54,9 +58,9 @@ fn what_one_proxy_has_decided_is_counted_and_listed_by_another() {
     let plain = crate::support::Server::start(Flavor::main(), &[]);
     plain.client().must_ok("MSET a 1 b 1");
     for mode in Mode::ALL {
-        let wire = Wire::start(mode);
+        let wire = without_resolvers(mode);
         let _client = half_applied(&wire);
-        let other = short_lease(&wire.shards).start();
+        let other = Weft::setup(&wire.shards).start();
         let mut asking = [
             (other.client(), "DBSIZE", Reply::Integer(2)),
             (other.client(), "KEYS *", Reply::Integer(2)),
@@ -78,9 +82,8 @@ fn what_one_proxy_has_decided_is_counted_and_listed_by_another() {
 #[test]
 fn a_scan_and_a_flush_begin_behind_what_was_decided() {
     for mode in Mode::ALL {
-        let wire = Wire::start(mode);
-        // Its start must not use up the lease. It would resolve the transaction then, and the flush would keep the records.
-        let other = short_lease(&wire.shards).start();
+        let wire = without_resolvers(mode);
+        let other = Weft::setup(&wire.shards).start();
         let (mut scanning, mut flushing) = (other.client(), other.client());
         let _client = half_applied(&wire);
         scanning.send("SCAN 0 COUNT 100");
@@ -97,7 +100,7 @@ fn a_scan_and_a_flush_begin_behind_what_was_decided() {
 
 #[test]
 fn a_transaction_that_also_counts_keys_counts_those_that_it_sets() {
-    let wire = Wire::start(Mode::Static);
+    let wire = without_resolvers(Mode::Static);
     let mut client = wire.weft.client();
     hold(&wire);
     send_transaction(&mut client, wire.keys.iter().map(|key| format!("SET {key} 1")).chain(["DBSIZE".to_owned()]));
