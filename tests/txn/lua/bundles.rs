@@ -162,3 +162,39 @@ fn a_bundle_forgets_only_committed_records() {
         must_stay(&mut shard, Age::CommittedEverywhere);
     });
 }
+
+#[test]
+fn the_coordinators_commit_answers_and_leaves_the_same_as_a_resolvers() {
+    let widths =
+        [7, 8, 15, 16, 31, 32, 53, 62].into_iter().flat_map(|bits| [(1_i64 << bits) - 1, 1 << bits, -(1 << bits), -(1 << bits) - 1]);
+    let mut lines = Vec::from_iter(widths.chain([0, -1, -32, -33, 10, 13]).map(|number| format!("INCRBY a {number}")));
+    let others = [
+        "",
+        "GET a",
+        "SET a 1",
+        "set a 1 KEEPTTL",
+        "MSET a 1 c 2",
+        "SET a 1;SET c 2",
+        "INCRBY a x",
+        "SET a 1;GET c;HINCRBY c f 9007199254740993",
+    ];
+    lines.extend(others.map(String::from));
+    on_each(|mut shard| {
+        let tid = shard.begin(0);
+        for (line, kept_max) in lines.iter().flat_map(|line| [0, 7, 8, 1024].map(|kept_max| (line, kept_max))) {
+            let terms = Terms { kept_reply_bytes_max: kept_max, ..shard.terms(tid) };
+            let batch = batch("x:a s:b x:c", &Vec::from_iter(line.split_terminator(';')));
+            let prepare = prepare::request(&[(&terms, &batch)], false, "run", Requires::Free);
+            // With a wrong offset, the record has another length than the coordinator expects.
+            let own = |offset| commit::request(&terms, &[(&batch, offset)], false);
+            let resolvers = commit::from_record(tid, &batch.participant, &batch.keys, kept_max, false);
+            let [expected, results @ ..] = [resolvers, own(prepare.batch_offsets[0]), own(40)].map(|request| {
+                shard.run("FLUSHALL");
+                assert_eq!(shard.call(&prepare.request), "$8\r\nprepared\r\n");
+                let first_and_again = [(); 2].map(|()| commit::answer(&shard.call(&request), &batch.commands).unwrap());
+                (format!("{first_and_again:?}"), contents(&mut shard))
+            });
+            assert_eq!(results, [expected.clone(), expected], "{line}, keeping {kept_max}");
+        }
+    });
+}
