@@ -116,9 +116,6 @@ impl Engine {
     }
 
     /// Runs `transaction` at all of its participants or at none. The replies are for a client of `proto`.
-    ///
-    /// # Errors
-    /// See [`ExecError`].
     pub async fn execute(&self, transaction: Transaction, proto: Proto) -> Result<Executed, ExecError> {
         let Transaction { commands, conditions, watch } = transaction;
         match watch {

@@ -495,9 +495,6 @@ impl Hold {
     /// write only keys that are held exclusively. `None`: keys were taken away meanwhile or the watch was lost, and nothing was applied.
     ///
     /// This ends the watch. Only after `None` it may still watch all of its keys, for another attempt; otherwise it is empty.
-    ///
-    /// # Errors
-    /// See [`ExecError`].
     pub async fn exec(self, commands: Vec<Routed>, watch: Option<&mut Watch>, proto: Proto) -> Result<Option<Executed>, ExecError> {
         self.exec_parts(&part::divide(commands), watch, proto).await
     }

@@ -25,9 +25,6 @@ use crate::wait::Waits;
 
 /// Carries out one command at its participant, respecting locks if `strict`. Users' scripts always respect them: they need a connection
 /// of their own anyway, and an error that a script makes up must not be taken for a redirect.
-///
-/// # Errors
-/// See [`ExecError`].
 pub async fn command(waits: &Waits, command: Routed, proto: Proto, strict: bool) -> Result<Bytes, ExecError> {
     // A message changes no key, but it may have been delivered although its reply is lost.
     let write = command.writes() || command.spec.handling == Handling::PubSub;
@@ -63,9 +60,6 @@ pub async fn if_unlocked(waits: &Waits, command: Routed, proto: Proto) -> Result
 }
 
 /// Carries out `commands`, at least one and all at one participant, in one atomic step.
-///
-/// # Errors
-/// See [`ExecError`].
 pub async fn batch(waits: &Waits, commands: &[Routed], proto: Proto) -> Result<Vec<Bytes>, ExecError> {
     batch_at(waits, commands, proto, Manner::Usual).await.map(|(replies, _)| replies)
 }

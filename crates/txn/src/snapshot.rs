@@ -67,17 +67,11 @@ impl Snapshots {
     }
 
     /// Carries out `commands`, none of which writes, at one moment on all their participants.
-    ///
-    /// # Errors
-    /// See [`ExecError`].
     pub async fn read(&self, commands: Vec<Routed>, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
         self.read_or_lock(commands, proto, Effort::WithLocks).await?.ok_or(ExecError::LockWait)
     }
 
     /// Like [`read`](Self::read), but `None` where that would take locks.
-    ///
-    /// # Errors
-    /// See [`ExecError`].
     pub async fn try_read(&self, commands: Vec<Routed>, proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
         self.read_or_lock(commands, proto, Effort::WithoutLocks).await
     }

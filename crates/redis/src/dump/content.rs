@@ -79,11 +79,6 @@ impl Content {
     pub fn into_string(self) -> Option<Bytes> {
         if let Value::String(text) = self.0 { Some(text) } else { None }
     }
-
-    /// The members, if it is a set.
-    pub fn into_members(self) -> Option<Vec<Bytes>> {
-        if let Value::Set(members) = self.0 { Some(members) } else { None }
-    }
 }
 
 impl Value {

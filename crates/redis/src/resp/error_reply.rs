@@ -83,10 +83,6 @@ pub const MODULES_DISABLED: &str = "ERR MODULE command not allowed. If the enabl
                                     restart the server.";
 /// SCAN with a cursor that is not a number.
 pub const INVALID_CURSOR: &str = "ERR invalid cursor";
-/// A connection from another host while no password is set. The beginning is Redis's; the remedies are weft's.
-pub const PROTECTED_MODE: &str = "DENIED weft is running in protected mode because no password is set. In this mode connections are only \
-                                  accepted from the loopback interface. If you want to connect from external computers, set a password in \
-                                  the configuration and restart weft.";
 
 /// BLPOP or a similar command with a time-out that is not a number.
 pub const TIMEOUT_NOT_A_FLOAT: &str = "ERR timeout is not a float or out of range";

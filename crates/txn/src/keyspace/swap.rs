@@ -27,9 +27,6 @@ use crate::shards::target::Attempt;
 
 impl Keyspace {
     /// Carries out `request`, a SWAPDB, if one shard has all data, in its first `databases` databases.
-    ///
-    /// # Errors
-    /// See [`ExecError`].
     pub async fn swap_databases(&self, request: &Request, databases: u16, proto: Proto) -> Result<Bytes, ExecError> {
         let shard = self.only_shard()?;
         let start = Instant::now();

@@ -63,9 +63,6 @@ impl Readers {
 
 impl Snapshots {
     /// Like [`read`](Self::read), for the parts of an MGET or the like.
-    ///
-    /// # Errors
-    /// See [`ExecError`].
     pub async fn read_with_others(self: &Rc<Self>, commands: Vec<Routed>, proto: Proto) -> Result<Vec<Bytes>, ExecError> {
         let is_small = commands.iter().map(|command| command.keys.len()).sum::<usize>() <= KEYS_MAX
             && commands.iter().map(|command| command.request.bytes().len()).sum::<usize>() <= REQUEST_BYTES_MAX;
