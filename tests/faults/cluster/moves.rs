@@ -394,7 +394,7 @@ fn held_beside_a_ledger(commands: impl FnOnce(&[String]) -> Vec<String>, way: Wa
     let wire = Wire::with(Mode::Cluster, |setup| setup.set("upstream.reply_timeout_ms", 20_000));
     let mut client = wire.weft.client();
     wire.keys.iter().for_each(|key| client.must_ok(&["SET", key, "1"]));
-    let ledger = String::from_utf8(internal_keys::ledger(&wire.shards.participant(&wire.keys[1])).to_vec()).unwrap();
+    let ledger = String::from_utf8(internal_keys::record_index(&wire.shards.participant(&wire.keys[1])).to_vec()).unwrap();
     wire.shards.servers()[1].client().must_int(&["SADD", &ledger, "1-1-1-1"], 1);
     wire.proxy.set(way, pattern, Fault::Hold);
     send_transaction(&mut client, commands(&wire.keys));

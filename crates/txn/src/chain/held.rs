@@ -14,7 +14,7 @@ use crate::one_phase::native_replies;
 use crate::outcome::ExecError;
 use crate::protocol::bundle::{self, HeldChain};
 use crate::protocol::fields::Fields;
-use crate::protocol::internal_keys::{self, GATE, SHARED};
+use crate::protocol::internal_keys::{self, LOCK_SET, SHARED};
 use crate::protocol::lua_text::ARGUMENTS;
 use crate::protocol::{Batch, Participant, Script, TxnId, migration_guard, part};
 use crate::shards::Shards;
@@ -105,7 +105,7 @@ pub async fn run_scripts(shards: &Shards, links: &[&Link], holder: TxnId, proto:
 /// The lock set, the `holder` that it must have, and the shared locks that must not exist.
 fn checked_names(batch: &Batch, holder: TxnId) -> Fields {
     let mut names = Fields::default();
-    names.name(&batch.participant, GATE, b"").text(holder.name().as_bytes());
+    names.name(&batch.participant, LOCK_SET, b"").text(holder.name().as_bytes());
     for lock in batch.keys.iter().filter(|lock| lock.is_exclusive()) {
         names.name(&batch.participant, SHARED, &lock.key);
     }

@@ -6,7 +6,7 @@
 use weft_redis::resp::{Pieces, Proto, is_error};
 
 use super::fields::Fields;
-use super::internal_keys::{EXCLUSIVE, GATE, HOLDS, RECORD, SHARED};
+use super::internal_keys::{EXCLUSIVE, HOLDS, LOCK_SET, RECORD, SHARED};
 use super::script::Script;
 use super::{Batch, KeyLock, Participant, Terms, TxnId, batch, internal_keys};
 
@@ -32,7 +32,7 @@ pub fn holds(terms: &Terms, batches: &[&Batch]) -> Pieces {
         write_own_locks(listed.list(keys.len()), at, keys);
         let exclusive = keys.iter().filter(|lock| lock.is_exclusive()).count();
         let mut fields = Fields::for_names(6 + 3 * keys.len());
-        fields.name(at, GATE, b"").name(at, HOLDS, b"").number(keys.len() as u64).number(exclusive as u64).packed(&listed);
+        fields.name(at, LOCK_SET, b"").name(at, HOLDS, b"").number(keys.len() as u64).number(exclusive as u64).packed(&listed);
         // These are the names that `locks.obstacle` checks in `lua/lib/locks.lua`.
         for lock in KeyLock::exclusive_first(keys) {
             fields.name(at, EXCLUSIVE, &lock.key);
@@ -59,7 +59,7 @@ pub fn unlocks(tid: TxnId, batches: &[&Batch], is_intact: bool) -> Pieces {
     for Batch { participant: at, keys, .. } in batches {
         let exclusive = keys.iter().filter(|lock| lock.is_exclusive()).count();
         let mut fields = Fields::for_names(2 + keys.len());
-        fields.name(at, GATE, b"").name(at, HOLDS, b"").number(exclusive as u64);
+        fields.name(at, LOCK_SET, b"").name(at, HOLDS, b"").number(exclusive as u64);
         write_own_locks(&mut fields, at, keys);
         call.arg(fields.bytes());
     }
@@ -95,7 +95,7 @@ pub(crate) fn held_chains(holder: TxnId, chains: &[HeldChain], proto: Proto) -> 
         let mut commands = batch.commands.iter();
         let mut fields = Fields::default();
         let written = batch.keys.iter().filter(|lock| lock.is_exclusive());
-        fields.name(&batch.participant, GATE, b"").number(written.clone().count() as u64);
+        fields.name(&batch.participant, LOCK_SET, b"").number(written.clone().count() as u64);
         for lock in written {
             fields.name(&batch.participant, SHARED, &lock.key);
         }

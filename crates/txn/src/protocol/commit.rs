@@ -153,15 +153,15 @@ pub fn native_closing(tid: TxnId, participant: &Participant, keys: &[KeyLock], c
     closing
 }
 
-/// Enters the record in the ledger, after the EXEC of the closing step. Inside the MULTI, a slot that moves key by key would prevent the
-/// commit.
+/// Enters the record in the record index, after the EXEC of the closing step. Inside the MULTI, a slot that moves key by key would prevent
+/// the commit.
 pub fn listing(tid: TxnId, participant: &Participant) -> Request {
-    Request::new(&[b"SADD", &internal_keys::ledger(participant)[..], tid.name().as_bytes()])
+    Request::new(&[b"SADD", &internal_keys::record_index(participant)[..], tid.name().as_bytes()])
 }
 
 /// [`listing`] for the sweeper, which has seen the record a round trip ago. The coordinator or a flush may have deleted it since.
 pub fn late_listing(tid: TxnId, participant: &Participant) -> Request {
-    Script::Enlist.call(&[internal_keys::record(participant, tid), internal_keys::ledger(participant)], &[tid.name().as_bytes()])
+    Script::Enlist.call(&[internal_keys::record(participant, tid), internal_keys::record_index(participant)], &[tid.name().as_bytes()])
 }
 
 /// What a resolver sends before commit, so that a flush keeps the record for the coordinator.

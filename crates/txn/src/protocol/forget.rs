@@ -8,7 +8,7 @@ use bytes::Bytes;
 use weft_redis::resp::{Pieces, Value};
 
 use super::fields::Fields;
-use super::internal_keys::LEDGER;
+use super::internal_keys::RECORD_INDEX;
 use super::{Participant, Refusal, Script, TxnId, answer, internal_keys};
 
 /// Which records may be deleted. These ages are higher than all that relies on the records: a shard refuses a prepare five minutes after
@@ -37,7 +37,7 @@ pub fn request(records: &[(Participant, TxnId)], is_bundle: bool, age: Age) -> P
     let mut call = if is_bundle { Script::Forgets.begin(0, args, size) } else { Script::Forget.begin(2, args, size) };
     if !is_bundle {
         // No key has the prefix as its name. So the server refuses the call while the slot moves key by key.
-        internal_keys::write(&mut call, &records[0].0, LEDGER, b"");
+        internal_keys::write(&mut call, &records[0].0, RECORD_INDEX, b"");
         internal_keys::write(&mut call, &records[0].0, b"", b"");
     }
     let mut fields = Fields::default();

@@ -64,7 +64,7 @@ pub fn of_slot(slot: Slot) -> Bytes {
 
 /// Appends the name of the gate of `slot`, or of a static shard, as a word of a request.
 pub(crate) fn write_name(out: &mut Vec<u8>, slot: Option<Slot>) {
-    internal_keys::write_name(out, slot, internal_keys::GATE, b"");
+    internal_keys::write_name(out, slot, internal_keys::LOCK_SET, b"");
 }
 
 /// Whether `tid` is in the gate of `participant`: `:1` says that none of its locks there was taken away.

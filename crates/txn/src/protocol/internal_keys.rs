@@ -21,9 +21,9 @@ pub(super) const EXCLUSIVE: &[u8] = b"x:";
 pub(crate) const SHARED: &[u8] = b"s:";
 pub(super) const RECORD: &[u8] = b"t:";
 pub(super) const HOLDS: &[u8] = b"h";
-pub(crate) const GATE: &[u8] = b"g";
+pub(crate) const LOCK_SET: &[u8] = b"g";
 pub(super) const PROBE: &[u8] = b"w:";
-pub(super) const LEDGER: &[u8] = b"r";
+pub(super) const RECORD_INDEX: &[u8] = b"r";
 
 /// Whether `key` is internal: refused as a client's key, and hidden from clients that list keys.
 pub fn is_internal(key: &[u8]) -> bool {
@@ -96,12 +96,12 @@ pub fn beginning(participant: &Participant) -> Bytes {
 /// The gate: the set of the transactions that hold locks here. It exists exactly while locks are held, and every new lock changes it; see
 /// [`gate`](super::gate).
 pub fn gate(participant: &Participant) -> Bytes {
-    internal(participant, GATE, b"")
+    internal(participant, LOCK_SET, b"")
 }
 
-/// The ledger: the set of the transactions whose records here are closed and not yet forgotten. DBSIZE uses it.
-pub fn ledger(participant: &Participant) -> Bytes {
-    internal(participant, LEDGER, b"")
+/// The record index: the set of the transactions whose records here are closed and not yet forgotten. DBSIZE uses it.
+pub fn record_index(participant: &Participant) -> Bytes {
+    internal(participant, RECORD_INDEX, b"")
 }
 
 /// The list of holds: a hash from each transaction that has locks without a record to their names. DBSIZE uses it.

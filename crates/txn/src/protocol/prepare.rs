@@ -7,7 +7,7 @@ use weft_redis::resp::{Pieces, Request};
 use super::answer::{self, Said};
 use super::bundle::SLOT_BYTES;
 use super::fields::{Fields, VALUES_MAX};
-use super::internal_keys::{self, EXCLUSIVE, GATE, RECORD, SHARED};
+use super::internal_keys::{self, EXCLUSIVE, LOCK_SET, RECORD, SHARED};
 use super::{Batch, Locked, Refusal, Refused, Script, State, Terms, TxnId, Unmet, denial, memory, record};
 
 /// A participant's answer to prepare.
@@ -114,7 +114,7 @@ impl Fields {
     /// Adds the lock set, and `last_pair` and `last_blocker` of the [`lock_names`](Self::lock_names).
     pub(super) fn lock_bounds(&mut self, batch: &Batch) -> &mut Self {
         let written = batch.keys.iter().filter(|lock| lock.is_exclusive()).count();
-        self.name(&batch.participant, GATE, b"").number(2 + 2 * written as u64).number(last_blocker(batch) as u64)
+        self.name(&batch.participant, LOCK_SET, b"").number(2 + 2 * written as u64).number(last_blocker(batch) as u64)
     }
 
     /// Adds the names that a script checks and writes to lock the keys of `batch`. `lua/lib/locks.lua` describes their order.

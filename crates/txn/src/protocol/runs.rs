@@ -15,7 +15,7 @@ use weft_routing::route::Routed;
 use weft_settings::affinity::Affinity;
 use weft_shards::upstream::{Coding, RunScript};
 
-use super::internal_keys::{EXCLUSIVE, GATE, SHARED, write_name};
+use super::internal_keys::{EXCLUSIVE, LOCK_SET, SHARED, write_name};
 use super::{Kind, Script, batch, part};
 
 /// How to call the script for clients of `proto`.
@@ -42,7 +42,7 @@ pub fn coding(command: &Routed, proto: Proto) -> Coding {
 pub fn write(out: &mut Vec<u8>, affinity: &Affinity, commands: &[Routed], proto: Proto) -> usize {
     let Some(first) = commands.first() else { return 0 };
     if commands.len() == 1 && first.place.slot.is_some() && is_one_set(first) && affinity.group(first.request.arg(1)).is_none() {
-        write_name(out, first.place.slot, GATE, b"");
+        write_name(out, first.place.slot, LOCK_SET, b"");
         out.extend_from_slice(first.request.behind_name());
         return 3;
     }

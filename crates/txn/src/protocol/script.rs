@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 
 use weft_redis::resp::{FrameWriter, Request};
 
-use super::internal_keys::{EXCLUSIVE, GATE, RECORD, SHARED, write};
+use super::internal_keys::{EXCLUSIVE, LOCK_SET, RECORD, SHARED, write};
 use super::{KeyLock, Participant, TxnId, linker};
 
 /// Declares the scripts: variant, file in `lua/`, and flags.
@@ -56,7 +56,7 @@ scripts! {
     Inspect = "inspect", "no-writes";
     /// Committed or aborted to gone.
     Forget = "forget", "allow-oom";
-    /// Enters a closed record in the ledger.
+    /// Enters a closed record in the record index.
     Enlist = "enlist", "allow-oom";
     /// Deletes locks without a record.
     Unlock = "unlock", "allow-oom";
@@ -108,7 +108,7 @@ scripts! {
     Turn = "turn", "allow-oom";
     /// Asks whether another proxy has it.
     Peek = "peek", "no-writes";
-    /// Names the gates and ledgers of a whole shard.
+    /// Names the gates and record indexes of a whole shard.
     Lists = "lists", "no-writes,allow-cross-slot-keys";
     /// Counts weft's keys at one participant.
     Own = "own", "no-writes";
@@ -190,7 +190,7 @@ impl Script {
         let mut call = self.begin(keys.len().max(1), args, size + size_of_keys(keys));
         KeyLock::exclusive_first(keys).for_each(|lock| call.arg(&lock.key));
         if keys.is_empty() {
-            write(&mut call, at, GATE, b"");
+            write(&mut call, at, LOCK_SET, b"");
         }
         call
     }
@@ -206,7 +206,7 @@ impl Script {
             locked.for_each(|lock| write(&mut call, at, kind, &lock.key));
         }
         keys.iter().for_each(|lock| call.arg(&lock.key));
-        write(&mut call, at, GATE, b"");
+        write(&mut call, at, LOCK_SET, b"");
         call
     }
 

@@ -137,7 +137,7 @@ impl Inspector {
         Some(info.text().map(|text| Info::new(text).databases().collect()).unwrap_or_default())
     }
 
-    /// The gates, ledgers and other keys of `shard` that list transactions, however many keys it has; `None` if it does not tell.
+    /// The gates, record indexes and other keys of `shard` that list transactions, however many keys it has; `None` if it does not tell.
     pub(super) async fn lists(&self, shard: ShardId) -> Option<Vec<FoundKey>> {
         let (ground, map) = (self.shards.ground(shard, None)?, self.shards.upstreams.map());
         let reply = self.unless_silent(shard, async { self.shards.call_ground(&ground, Script::Lists, &[]).await.ok() }).await?;

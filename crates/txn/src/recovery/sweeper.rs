@@ -1,8 +1,8 @@
 //! The sweeper (protocol §4): resolves the records that no lock leads to, and deletes those that are no longer needed.
 //!
 //! Every proxy has one, because any proxy may be the last one alive. They [take turns](self::turn) at each shard. A round visits what the
-//! gates and ledgers name. What these lack is rare, and only a scan finds it. So each round scans a stretch of the keys, in small steps, from
-//! where the last one has ended. The sweeper handles:
+//! gates and record indexes name. What these lack is rare, and only a scan finds it. So each round scans a stretch of the keys, in small
+//! steps, from where the last one has ended. The sweeper handles:
 //!
 //! | what | at the age of | becomes |
 //! |---|---|---|
@@ -12,8 +12,8 @@
 //! | an aborted one, a tombstone | `aborted_age` | deleted |
 //! | a lock without a record | `prepared_age` | deleted ([`unlock`]); the age of a hold counts from the end of its lease |
 //! | a flush lock | its lease | deleted |
-//! | a transaction without a record in the gate, the list of holds or the ledger | `prepared_age` | removed |
-//! | a closed record that is not in the ledger | `prepared_age` | entered |
+//! | a transaction without a record in the gate, the list of holds or the record index | `prepared_age` | removed |
+//! | a closed record that is not in the record index | `prepared_age` | entered |
 //! | a copy on which a server was to compute | `prepared_age` without use | deleted |
 //!
 //! Ages are by the shard's clock. A committed record tells a resolver that the other participants must commit too, so it must outlive every
@@ -127,8 +127,8 @@ impl Sweeper {
                 self.tend_holders(config, [b"SMEMBERS", &key], &at).await;
             } else if key == internal_keys::holds(&at) {
                 self.tend_holders(config, [b"HKEYS", &key], &at).await;
-            } else if key == internal_keys::ledger(&at) || key == internal_keys::resolved(&at) {
-                self.tend_ledger(config, shard, &key, &at, &mut suspects).await;
+            } else if key == internal_keys::record_index(&at) || key == internal_keys::resolved(&at) {
+                self.tend_index(config, shard, &key, &at, &mut suspects).await;
             } else if key == internal_keys::turns(&at) {
                 self.tend_turns(shard, &at).await;
             }
@@ -219,18 +219,18 @@ impl Sweeper {
         Some(reply.is_ok_and(|reply| reply.as_ref() == b":1\r\n"))
     }
 
-    /// Visits the records that the ledger names, or the set of resolved transactions.
-    async fn tend_ledger(
+    /// Visits the records that the record index names, or the set of resolved transactions.
+    async fn tend_index(
         &self,
         config: &SweepConfig,
         shard: ShardId,
-        ledger: &Bytes,
+        index: &Bytes,
         at: &Participant,
         suspects: &mut Vec<Suspect>,
     ) -> Option<()> {
         let mut cursor = Bytes::from_static(b"0");
         loop {
-            let page = self.inspector.ask(at, &[&b"SSCAN"[..], ledger, &cursor, b"COUNT", b"500"]).await?;
+            let page = self.inspector.ask(at, &[&b"SSCAN"[..], index, &cursor, b"COUNT", b"500"]).await?;
             let [next, members] = page.items()? else { return None };
             // A cache may have evicted the turns themselves.
             if members.items()?.iter().filter_map(Value::text).any(|member| member == "u") {
@@ -242,7 +242,7 @@ impl Sweeper {
                     self.tend(config, tid, at).await;
                 }
             }
-            self.strike_gone(ledger, at, tids(members).filter(|tid| self.shards.is_older(*tid, config.prepared_age)).collect()).await?;
+            self.strike_gone(index, at, tids(members).filter(|tid| self.shards.is_older(*tid, config.prepared_age)).collect()).await?;
             cursor = next.text()?.clone();
             if cursor.as_ref() == b"0" {
                 return Some(());
@@ -251,8 +251,8 @@ impl Sweeper {
         }
     }
 
-    /// Removes those of `tids` from `ledger` whose records are gone: an older weft has deleted them.
-    async fn strike_gone(&self, ledger: &Bytes, at: &Participant, tids: Vec<TxnId>) -> Option<()> {
+    /// Removes those of `tids` from `index` whose records are gone: an older weft has deleted them.
+    async fn strike_gone(&self, index: &Bytes, at: &Participant, tids: Vec<TxnId>) -> Option<()> {
         let exists =
             Vec::from_iter([Bytes::from_static(b"EXISTS")].into_iter().chain(tids.iter().map(|tid| internal_keys::record(at, *tid))));
         if tids.is_empty() || self.inspector.ask(at, &exists).await?.integer() == Some(tids.len() as i64) {
@@ -260,7 +260,7 @@ impl Sweeper {
         }
         for tid in tids {
             if self.inspector.inspect(tid, at).await?.state == State::Gone {
-                self.inspector.ask(at, &[&b"SREM"[..], ledger, tid.name().as_bytes(), seal_of(tid).as_bytes()]).await?;
+                self.inspector.ask(at, &[&b"SREM"[..], index, tid.name().as_bytes(), seal_of(tid).as_bytes()]).await?;
             }
         }
         Some(())
@@ -288,7 +288,7 @@ impl Sweeper {
             State::Aborted if age >= config.aborted_age && (!record.is_torn() || age >= TORN_AGE) => {
                 self.forget_old(tid, at, Age::OldTombstone(config.aborted_age)).await
             }
-            // A weft version without a ledger may have closed this record.
+            // A weft version without a record index may have closed this record.
             State::Committed(_) | State::Aborted => self.losses.enlist(tid, at).await?,
             State::Prepared | State::Gone => {}
         }

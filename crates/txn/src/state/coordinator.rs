@@ -8,7 +8,7 @@ mod participant;
 
 use smallvec::smallvec;
 
-use self::participant::{ParticipantState, Stand};
+use self::participant::{ParticipantState, Status};
 use super::{Action, Actions, BELIEVED_MS, Event, Outcome, Reason, Refused, State};
 use crate::protocol::bundle::STEPS_MAX;
 use crate::protocol::{Locked, Refusal, Step, TxnId, prepare, reapply};
@@ -85,7 +85,8 @@ impl Coordinator {
 
     /// Begins an attempt with one participant for each element of `sequence`.
     pub fn in_sequence(tid: TxnId, sequence: impl IntoIterator<Item = Sequence>, order: Order) -> (Self, Actions) {
-        let member = |sequence| ParticipantState { stand: Stand::Idle, sequence, is_unconfirmed: false, unanswered: false, refusal: None };
+        let member =
+            |sequence| ParticipantState { status: Status::Idle, sequence, is_unconfirmed: false, unanswered: false, refusal: None };
         let (start_ms, members) = (tid.start_ms, sequence.into_iter().map(member).collect());
         let mut attempt = Self {
             start_ms,
@@ -106,11 +107,11 @@ impl Coordinator {
     /// The two-phase commit (protocol §4): sends the steps that the answers so far allow.
     fn proceed(&mut self, actions: &mut Actions) {
         match self.phase {
-            Phase::Voting if !self.all(Stand::has_voted_yes) => self.send_prepares(actions),
+            Phase::Voting if !self.all(Status::has_voted_yes) => self.send_prepares(actions),
             // Every participant has been prepared, so the transaction is committed. If a resolver was faster, commit fetches the replies.
             Phase::Voting => {
                 self.phase = Phase::Committing;
-                self.send_where(|stand| !matches!(stand, Stand::Committed(Some(_))), Step::Commit, actions);
+                self.send_where(|status| !matches!(status, Status::Committed(Some(_))), Step::Commit, actions);
                 self.proceed_committing(actions);
             }
             // Tells the client when all participants have answered commit.
@@ -124,18 +125,18 @@ impl Coordinator {
 
     /// Sends prepare to the participants whose turn has come.
     fn send_prepares(&mut self, actions: &mut Actions) {
-        let is_open = |member: &ParticipantState| !member.stand.has_voted_yes();
+        let is_open = |member: &ParticipantState| !member.status.has_voted_yes();
         if self.order == Order::Parallel {
             let earliest = self.members.iter().filter(|member| is_open(member)).map(|member| member.sequence).min();
             for at in 0..self.members.len() {
-                if self.members[at].stand == Stand::Idle && Some(self.members[at].sequence) == earliest {
+                if self.members[at].status == Status::Idle && Some(self.members[at].sequence) == earliest {
                     self.send(at, Step::Prepare, actions);
                 }
             }
-        } else if let Some(next) = self.members.iter().position(is_open).filter(|next| self.members[*next].stand == Stand::Idle) {
-            let joins = |member: &&ParticipantState| member.sequence == Sequence::WithPrevious && member.stand == Stand::Idle;
+        } else if let Some(next) = self.members.iter().position(is_open).filter(|next| self.members[*next].status == Status::Idle) {
+            let joins = |member: &&ParticipantState| member.sequence == Sequence::WithPrevious && member.status == Status::Idle;
             let run = next..next + 1 + self.members[next + 1..].iter().take(STEPS_MAX - 1).take_while(joins).count();
-            run.clone().for_each(|at| self.stands(at, Stand::Preparing));
+            run.clone().for_each(|at| self.set_status(at, Status::Preparing));
             actions.push(if run.len() == 1 { Action::Send(next, Step::Prepare) } else { Action::PrepareInOrder(run) });
         }
     }
@@ -152,7 +153,7 @@ impl Coordinator {
             Event::Impatient => self.impatient(&mut actions),
             Event::FailedOver(at) => self.members[at].unanswered = false,
             Event::Confirmed(at, is_confirmed) => self.members[at].is_unconfirmed = !is_confirmed,
-            Event::Skipped(at) if self.wants_prepares() => self.stands(at, Stand::Idle),
+            Event::Skipped(at) if self.wants_prepares() => self.set_status(at, Status::Idle),
             Event::Skipped(at) => self.no(at, Reason::Refused(Refusal::unavailable())),
             Event::Unwatched(at) => {
                 self.is_unwatched = true;
@@ -199,8 +200,8 @@ impl Coordinator {
 
     fn voted(&mut self, at: usize, answer: prepare::Answer, actions: &mut Actions) {
         match answer {
-            prepare::Answer::Found(State::Prepared) => self.stands(at, Stand::Prepared),
-            prepare::Answer::Found(State::Committed(replies)) => self.stands(at, Stand::Committed(replies)),
+            prepare::Answer::Found(State::Prepared) => self.set_status(at, Status::Prepared),
+            prepare::Answer::Found(State::Committed(replies)) => self.set_status(at, Status::Committed(replies)),
             prepare::Answer::Found(State::Aborted | State::Gone) => self.no(at, Reason::Resolved),
             prepare::Answer::Unmet(unmet) => self.no(at, Reason::Unmet(unmet)),
             prepare::Answer::Late => self.no(at, Reason::Late),
@@ -215,7 +216,7 @@ impl Coordinator {
     /// A definite no: the participant has no record, and no further prepare is sent to it.
     fn no(&mut self, at: usize, reason: Reason) {
         let evidence = if reason == Reason::Resolved { Evidence::Absence } else { Evidence::Refusal };
-        self.stands(at, Stand::Nothing);
+        self.set_status(at, Status::Nothing);
         // As at one server, a broken watch counts before the conditions, and these count in their order.
         let counts = match (&self.phase, &reason) {
             (Phase::Aborting(Reason::Unmet(known), _), Reason::Unmet(unmet)) => unmet < known,
@@ -234,13 +235,13 @@ impl Coordinator {
         if absent && decides && now_ms > self.start_ms.saturating_add(BELIEVED_MS) {
             return self.disbelieve(actions);
         }
-        let stand = match state {
-            State::Prepared => Stand::Prepared,
-            State::Committed(replies) => Stand::Committed(replies),
-            State::Aborted | State::Gone if self.phase == Phase::Committing => Stand::Lost,
-            State::Aborted | State::Gone => Stand::Nothing,
+        let status = match state {
+            State::Prepared => Status::Prepared,
+            State::Committed(replies) => Status::Committed(replies),
+            State::Aborted | State::Gone if self.phase == Phase::Committing => Status::Lost,
+            State::Aborted | State::Gone => Status::Nothing,
         };
-        self.stands(at, stand);
+        self.set_status(at, status);
         if absent && self.phase == Phase::Voting {
             let reason = self.members[at].refusal.take().map_or(Reason::Resolved, |refusal| Reason::Refused(*refusal));
             self.phase = Phase::Aborting(reason, Evidence::Absence);
@@ -249,7 +250,7 @@ impl Coordinator {
 
     fn reapplied(&mut self, at: usize, answer: reapply::Answer, actions: &mut Actions) {
         match answer {
-            reapply::Answer::Found(State::Committed(replies)) => self.stands(at, Stand::Committed(replies)),
+            reapply::Answer::Found(State::Committed(replies)) => self.set_status(at, Status::Committed(replies)),
             // The batch has to run natively.
             reapply::Answer::Found(State::Prepared) => self.send(at, Step::Commit, actions),
             reapply::Answer::Found(_) => self.send(at, Step::Reapply, actions),
@@ -261,7 +262,7 @@ impl Coordinator {
     fn refused(&mut self, at: usize, step: Step, refusal: Refusal, actions: &mut Actions) {
         match (step, refusal.kind) {
             (Step::Prepare, Refused::NoScript | Refused::Moved | Refused::Ask) if self.phase != Phase::Voting => {
-                self.stands(at, Stand::Nothing);
+                self.set_status(at, Status::Nothing);
             }
             (Step::Prepare, Refused::Later | Refused::Moving) => self.no(at, Reason::Refused(refusal)),
             // A script that stopped half way also answers an error: only a fence tells what is there.
@@ -284,7 +285,7 @@ impl Coordinator {
             // A commit finds out whether reapply was applied.
             Step::Reapply => {
                 self.members[at].unanswered = true;
-                self.stands(at, Stand::Committing);
+                self.set_status(at, Status::Committing);
                 actions.push(Action::Resend(at, Step::Commit, Refused::Later));
             }
             Step::Abort | Step::Fence | Step::Inspect | Step::Unlock => actions.push(Action::Resend(at, step, Refused::Later)),
@@ -292,28 +293,28 @@ impl Coordinator {
     }
 
     fn wait(&mut self, at: usize, locked: Locked, step: Step, actions: &mut Actions) {
-        self.stands(at, Stand::Waiting(Box::new(locked), step));
+        self.set_status(at, Status::Waiting(Box::new(locked), step));
         actions.push(Action::Wait(at, locked));
     }
 
     fn free(&mut self, at: usize, actions: &mut Actions) {
-        if let Stand::Waiting(_, step) = self.members[at].stand {
+        if let Status::Waiting(_, step) = self.members[at].status {
             self.send(at, step, actions);
         }
     }
 
     /// Giving up a prepare is a no. A reapply is certain, so it is sent again until the lock is gone or it is too late.
     fn gave_up(&mut self, at: usize, actions: &mut Actions) {
-        match self.members[at].stand {
-            Stand::Waiting(ref locked, Step::Prepare) => self.no(at, Reason::Locked(**locked)),
-            Stand::Waiting(_, step) => self.send(at, step, actions),
+        match self.members[at].status {
+            Status::Waiting(ref locked, Step::Prepare) => self.no(at, Reason::Locked(**locked)),
+            Status::Waiting(_, step) => self.send(at, step, actions),
             _ => {}
         }
     }
 
     fn impatient(&mut self, actions: &mut Actions) {
         // A suspect shard has not answered. The other participants are never prepared, so the abort is certain.
-        let is_held_back = |member: &ParticipantState| member.stand == Stand::Idle && member.sequence == Sequence::Usual;
+        let is_held_back = |member: &ParticipantState| member.status == Status::Idle && member.sequence == Sequence::Usual;
         if let (Order::Parallel, Some(at)) = (self.order, self.members.iter().position(is_held_back)) {
             return self.no(at, Reason::Refused(Refusal::unavailable()));
         }
@@ -330,24 +331,24 @@ impl Coordinator {
     /// Sends the next step to a participant that has answered, while others are under way.
     fn follow(&mut self, at: usize, actions: &mut Actions) {
         match self.phase {
-            Phase::Committing if self.members[at].stand == Stand::Prepared => self.send(at, Step::Commit, actions),
-            Phase::Aborting(..) if self.members[at].stand == Stand::Prepared => self.send(at, Step::Abort, actions),
+            Phase::Committing if self.members[at].status == Status::Prepared => self.send(at, Step::Commit, actions),
+            Phase::Aborting(..) if self.members[at].status == Status::Prepared => self.send(at, Step::Abort, actions),
             _ => {}
         }
     }
 
     /// Repair begins after every commit was answered: only then is it known whether the decision left a trace.
     fn proceed_committing(&mut self, actions: &mut Actions) {
-        self.send_where(|stand| *stand == Stand::Prepared, Step::Commit, actions);
-        if !self.all(|stand| matches!(stand, Stand::Committed(_) | Stand::Lost | Stand::Torn)) {
+        self.send_where(|status| *status == Status::Prepared, Step::Commit, actions);
+        if !self.all(|status| matches!(status, Status::Committed(_) | Status::Lost | Status::Torn)) {
             return;
         }
-        if !self.any(|stand| matches!(stand, Stand::Committed(_))) {
+        if !self.any(|status| matches!(status, Status::Committed(_))) {
             self.phase = Phase::Surveying;
-            return self.send_where(|stand| *stand == Stand::Lost, Step::Fence, actions);
+            return self.send_where(|status| *status == Status::Lost, Step::Fence, actions);
         }
         for at in 0..self.members.len() {
-            if self.members[at].stand != Stand::Lost {
+            if self.members[at].status != Status::Lost {
                 continue;
             }
             if self.members[at].unanswered {
@@ -358,17 +359,17 @@ impl Coordinator {
                 self.send(at, Step::Reapply, actions);
             }
         }
-        if self.all(|stand| matches!(stand, Stand::Committed(_) | Stand::Torn)) {
+        if self.all(|status| matches!(status, Status::Committed(_) | Status::Torn)) {
             self.finish(actions);
         }
     }
 
     /// Ends the attempt: every participant has committed, or has lost its part for good.
     fn finish(&mut self, actions: &mut Actions) {
-        let torn = self.any(|stand| *stand == Stand::Torn);
-        let is_certain = self.members.iter().any(|member| member.stand == Stand::Torn && !member.unanswered);
-        let replies = self.members.iter_mut().map(|member| match &mut member.stand {
-            Stand::Committed(replies) => replies.take(),
+        let torn = self.any(|status| *status == Status::Torn);
+        let is_certain = self.members.iter().any(|member| member.status == Status::Torn && !member.unanswered);
+        let replies = self.members.iter_mut().map(|member| match &mut member.status {
+            Status::Committed(replies) => replies.take(),
             _ => None,
         });
         let outcome = Outcome::Committed(replies.collect());
@@ -380,10 +381,10 @@ impl Coordinator {
     }
 
     fn proceed_surveying(&mut self, actions: &mut Actions) {
-        if self.any(|stand| *stand == Stand::Fencing) {
+        if self.any(|status| *status == Status::Fencing) {
             return;
         }
-        if self.any(|stand| matches!(stand, Stand::Committed(_))) {
+        if self.any(|status| matches!(status, Status::Committed(_))) {
             return self.stand_by_decision(actions);
         }
         self.phase = Phase::Aborting(Reason::AllLost, Evidence::Absence);
@@ -394,8 +395,8 @@ impl Coordinator {
     fn stand_by_decision(&mut self, actions: &mut Actions) {
         self.phase = Phase::Committing;
         for at in 0..self.members.len() {
-            let lost = self.members[at].stand == Stand::Nothing;
-            self.stands(at, if lost { Stand::Lost } else { Stand::Prepared });
+            let lost = self.members[at].status == Status::Nothing;
+            self.set_status(at, if lost { Status::Lost } else { Status::Prepared });
         }
         self.proceed_committing(actions);
     }
@@ -408,16 +409,16 @@ impl Coordinator {
         if evidence == Evidence::Refusal && !(awaits_votes && self.preparing > 0) {
             self.tell(Outcome::Aborted(reason.clone()), actions);
         }
-        self.send_where(|stand| *stand == Stand::Prepared, Step::Abort, actions);
+        self.send_where(|status| *status == Status::Prepared, Step::Abort, actions);
         for at in 0..self.members.len() {
-            if matches!(self.members[at].stand, Stand::Idle | Stand::Waiting(..)) {
-                self.stands(at, Stand::Nothing);
+            if matches!(self.members[at].status, Status::Idle | Status::Waiting(..)) {
+                self.set_status(at, Status::Nothing);
             }
         }
-        if !self.all(|stand| matches!(stand, Stand::Nothing | Stand::Committed(_))) {
+        if !self.all(|status| matches!(status, Status::Nothing | Status::Committed(_))) {
             return;
         }
-        let committed = self.members.iter().position(|member| matches!(member.stand, Stand::Committed(_)));
+        let committed = self.members.iter().position(|member| matches!(member.status, Status::Committed(_)));
         match (committed, evidence) {
             (None, _) => {
                 let doubt = self.members.iter().any(|member| member.unanswered);
@@ -426,14 +427,14 @@ impl Coordinator {
             }
             (Some(_), Evidence::Absence) => self.stand_by_decision(actions),
             (Some(_), Evidence::Refusal) => {
-                actions.extend((0..self.members.len()).filter(|at| self.members[*at].stand == Stand::Nothing).map(Action::Torn));
+                actions.extend((0..self.members.len()).filter(|at| self.members[*at].status == Status::Nothing).map(Action::Torn));
                 self.done(actions);
             }
         }
     }
 
     fn tear(&mut self, at: usize, actions: &mut Actions) {
-        self.stands(at, Stand::Torn);
+        self.set_status(at, Status::Torn);
         actions.push(Action::Torn(at));
     }
 
@@ -455,40 +456,40 @@ impl Coordinator {
         }
     }
 
-    fn send_where(&mut self, is: impl Fn(&Stand) -> bool, step: Step, actions: &mut Actions) {
+    fn send_where(&mut self, is: impl Fn(&Status) -> bool, step: Step, actions: &mut Actions) {
         for at in 0..self.members.len() {
-            if is(&self.members[at].stand) {
+            if is(&self.members[at].status) {
                 self.send(at, step, actions);
             }
         }
     }
 
     fn send(&mut self, at: usize, step: Step, actions: &mut Actions) {
-        let stand = match step {
-            Step::Prepare => Stand::Preparing,
-            Step::Commit => Stand::Committing,
-            Step::Reapply => Stand::Reapplying,
-            Step::Abort => Stand::Aborting,
-            Step::Fence | Step::Inspect | Step::Unlock => Stand::Fencing,
+        let status = match step {
+            Step::Prepare => Status::Preparing,
+            Step::Commit => Status::Committing,
+            Step::Reapply => Status::Reapplying,
+            Step::Abort => Status::Aborting,
+            Step::Fence | Step::Inspect | Step::Unlock => Status::Fencing,
         };
-        self.stands(at, stand);
+        self.set_status(at, status);
         actions.push(Action::Send(at, step));
     }
 
-    /// The only place where a participant's `stand` changes.
-    fn stands(&mut self, at: usize, stand: Stand) {
-        self.under_way += usize::from(stand.is_under_way());
-        self.preparing += usize::from(stand == Stand::Preparing);
-        let before = std::mem::replace(&mut self.members[at].stand, stand);
+    /// The only place where a participant's `status` changes.
+    fn set_status(&mut self, at: usize, status: Status) {
+        self.under_way += usize::from(status.is_under_way());
+        self.preparing += usize::from(status == Status::Preparing);
+        let before = std::mem::replace(&mut self.members[at].status, status);
         self.under_way -= usize::from(before.is_under_way());
-        self.preparing -= usize::from(before == Stand::Preparing);
+        self.preparing -= usize::from(before == Status::Preparing);
     }
 
-    fn all(&self, is: impl Fn(&Stand) -> bool) -> bool {
-        self.members.iter().all(|member| is(&member.stand))
+    fn all(&self, is: impl Fn(&Status) -> bool) -> bool {
+        self.members.iter().all(|member| is(&member.status))
     }
 
-    fn any(&self, is: impl Fn(&Stand) -> bool) -> bool {
-        self.members.iter().any(|member| is(&member.stand))
+    fn any(&self, is: impl Fn(&Status) -> bool) -> bool {
+        self.members.iter().any(|member| is(&member.status))
     }
 }

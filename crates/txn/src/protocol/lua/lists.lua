@@ -1,4 +1,5 @@
--- Names the keys of this server that list transactions, each after its database: gates, lists of holds, ledgers, and sets of the resolved.
+-- Names the keys of this server that list transactions, each after its database: gates, lists of holds, record indexes, and sets of the
+-- resolved.
 -- ARGV: as in `lib/participants.lua`.
 local participants = require('participants')
 

@@ -1,6 +1,6 @@
 //! Counts the notes of torn transactions at the shards, for `weft doctor` and the console. It writes nothing.
 //!
-//! It reads the ledgers instead of scanning the keys, so its cost does not grow with the data.
+//! It reads the record indexes instead of scanning the keys, so its cost does not grow with the data.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
@@ -38,24 +38,24 @@ struct Audit<'a> {
 
 impl Audit<'_> {
     async fn read_shard(&self, shard: ShardId) -> Option<()> {
-        let Some(mut ledgers) = self.inspector.lists(shard).await else {
-            // The server has refused the script that lists the ledgers.
+        let Some(mut indexes) = self.inspector.lists(shard).await else {
+            // The server has refused the script that lists the record indexes.
             for (at, tid) in self.inspector.records(shard).await? {
                 self.read_record(tid, &at).await;
             }
             return Some(());
         };
-        ledgers.retain(|list| list.key == internal_keys::ledger(&list.at));
-        stream::iter(ledgers).map(|ledger| self.read_ledger(ledger)).buffer_unordered(LEDGERS_AT_ONCE).count().await;
+        indexes.retain(|list| list.key == internal_keys::record_index(&list.at));
+        stream::iter(indexes).map(|index| self.read_index(index)).buffer_unordered(INDEXES_AT_ONCE).count().await;
         Some(())
     }
 
-    async fn read_ledger(&self, ledger: FoundKey) -> Option<()> {
+    async fn read_index(&self, index: FoundKey) -> Option<()> {
         let mut cursor = Bytes::from_static(b"0");
         loop {
-            let page = self.inspector.ask(&ledger.at, &[&b"SSCAN"[..], &ledger.key, &cursor, b"COUNT", b"100"]).await?;
+            let page = self.inspector.ask(&index.at, &[&b"SSCAN"[..], &index.key, &cursor, b"COUNT", b"100"]).await?;
             let [next, members] = page.items()? else { return None };
-            join_all(tids(members).map(|tid| self.read_record(tid, &ledger.at))).await;
+            join_all(tids(members).map(|tid| self.read_record(tid, &index.at))).await;
             cursor = next.text()?.clone();
             if cursor.as_ref() == b"0" {
                 return Some(());
@@ -75,5 +75,5 @@ impl Audit<'_> {
 
 const AUDIT_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// A node of a cluster has a ledger for each slot.
-const LEDGERS_AT_ONCE: usize = 16;
+/// A node of a cluster has a record index for each slot.
+const INDEXES_AT_ONCE: usize = 16;

@@ -1,7 +1,8 @@
 //! Proxies take turns at the chores whose cost grows with a shard's keys, so that the shard pays for one proxy and not for all.
 //!
-//! A turn lasts for a certain time after its holder was last heard. Then the next proxy that asks gets it, with the holder's note. Turns only
-//! save work: any number of proxies may do a chore at once. So they do at a shard that has few keys, or that refuses to store the turns.
+//! A turn lasts for a certain time after its holder was last heard. Then the next proxy that asks gets it, with the holder's note. Turns
+//! only save work: any number of proxies may do a chore at once. So they do at a shard that has few keys, or that refuses to store the
+//! turns.
 
 use std::time::Duration;
 
@@ -108,7 +109,7 @@ impl Sweeper {
     /// Sends `request` on a connection of its own, so that a server which pauses writes holds no client's read back behind it. That is
     /// closed afterwards, unless it `is_needed_soon`.
     ///
-    /// It follows no redirect: a ledger that it made at an importing node would make the slot's move fail.
+    /// It follows no redirect: a record index that it made at an importing node would make the slot's move fail.
     async fn write_turns(&self, at: &Participant, request: Request, is_needed_soon: bool) -> Option<Bytes> {
         let mut leased = self.shards.target(at, None)?.lease(Proto::Resp2, self.shards.config.lock_wait_timeout).await.ok()?;
         if !is_needed_soon {
@@ -119,7 +120,7 @@ impl Sweeper {
 }
 
 fn request(script: Script, at: &Participant, args: &[&str]) -> Request {
-    script.call(&[internal_keys::turns(at), internal_keys::ledger(at)], args)
+    script.call(&[internal_keys::turns(at), internal_keys::record_index(at)], args)
 }
 
 const SHORT_TURN: Duration = Duration::from_secs(5);

@@ -148,11 +148,11 @@ impl Shards {
 
 /// Asks for the keys with which `participants.count_own` begins. These name all others.
 fn look(at: &Participant) -> Request {
-    use internal_keys::{door, gate, holds, ledger, resolved, texts, turns};
+    use internal_keys::{door, gate, holds, record_index, resolved, texts, turns};
     Request::new(&[
         "EXISTS".into(),
         gate(at),
-        ledger(at),
+        record_index(at),
         holds(at),
         resolved(at),
         turns(at),

@@ -8,7 +8,7 @@ use crate::protocol::{Locked, Refusal, Step};
 /// What the coordinator knows of one participant. There may be thousands, so what is rare is boxed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ParticipantState {
-    pub(super) stand: Stand,
+    pub(super) status: Status,
     pub(super) sequence: Sequence,
     /// Its vote counts although too few replicas have confirmed it.
     pub(super) is_unconfirmed: bool,
@@ -20,7 +20,7 @@ pub(super) struct ParticipantState {
 
 /// The state of a participant, or the step that is under way to it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Stand {
+pub(super) enum Status {
     /// Nothing was sent.
     Idle,
     /// Prepare is under way.
@@ -45,7 +45,7 @@ pub(super) enum Stand {
     Torn,
 }
 
-impl Stand {
+impl Status {
     pub(super) fn has_voted_yes(&self) -> bool {
         matches!(self, Self::Prepared | Self::Committed(_))
     }

@@ -46,19 +46,19 @@ function participants.look(found, prefix, db, holds)
 end
 
 -- The number of weft's internal keys at a participant. The gate names the prepared transactions. Each has a record, an x-lock for each key
--- that it will write, and a part in the s-locks of the others. The ledger names the other records. One participant stores the texts of
--- clients' scripts. Adds to `found` what `look` does.
+-- that it will write, and a part in the s-locks of the others. The record index names the other records. One participant stores the texts
+-- of clients' scripts. Adds to `found` what `look` does.
 --
 -- The list of holds names the locks of transactions without a record. The second result is true if the gate names such a transaction. The
 -- third is true if the list lacks it: its record may be lost, and the number lacks its locks.
 function participants.count_own(found, prefix, db)
-  local gate, ledger = prefix .. 'g', prefix .. 'r'
-  local count = redis.pcall('EXISTS', gate, ledger, prefix .. 'h', prefix .. 'k', prefix .. 'm', prefix .. 'o', prefix .. 'u',
+  local gate, index = prefix .. 'g', prefix .. 'r'
+  local count = redis.pcall('EXISTS', gate, index, prefix .. 'h', prefix .. 'k', prefix .. 'm', prefix .. 'o', prefix .. 'u',
     prefix .. 'x:' .. prefix, prefix .. 'l:loaded', prefix .. 'l:run')
   if type(count) == 'table' then found[#found + 1] = string.format('%d %s', db, prefix) end
   if count == 0 or type(count) == 'table' then return 0 end
-  -- The turns are counted above. A cache may have evicted either them or the ledger.
-  count = count + redis.call('SCARD', ledger) - redis.call('SISMEMBER', ledger, 'u')
+  -- The turns are counted above. A cache may have evicted either them or the record index.
+  count = count + redis.call('SCARD', index) - redis.call('SISMEMBER', index, 'u')
   local counted, is_held, is_unknown = {}, false, false
   for _, tid in ipairs(redis.call('SMEMBERS', gate)) do
     local key = prefix .. 't:' .. tid

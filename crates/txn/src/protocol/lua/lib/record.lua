@@ -67,8 +67,8 @@ function record.without_replies(key)
   return redis.call('GETRANGE', key, '0', 31 + redis.call('GETRANGE', key, '24', '31'))
 end
 
--- Enters the tombstone at `key` in the ledger. While a slot moves key by key, the ledger may be at another node, and a second one would make
--- MIGRATE fail. The server refuses the EXISTS then.
+-- Enters the tombstone at `key` in the record index. While a slot moves key by key, the record index may be at another node, and a second
+-- one would make MIGRATE fail. The server refuses the EXISTS then.
 function record.enlist(key)
   local prefix, tid = string.match(key, '^(__weft:{?%w*}?)t:(.*)$')
   if type(redis.pcall('EXISTS', key, prefix .. 'r')) == 'number' then redis.pcall('SADD', prefix .. 'r', tid) end

@@ -1,5 +1,5 @@
--- The turns are a hash from each chore to 'format time holder note'. The ledger names that hash, so that every version of weft leaves it out
--- of DBSIZE. KEYS: the turns, the ledger. ARGV: the chore, the caller, and for how many milliseconds a turn lasts.
+-- The turns are a hash from each chore to 'format time holder note'. The record index names that hash, so that every version of weft leaves
+-- it out of DBSIZE. KEYS: the turns, the record index. ARGV: the chore, the caller, and for how many milliseconds a turn lasts.
 local turns = {}
 
 -- Returns 0 if another caller has the turn, or else 1. Then the note that the last holder has left.
