@@ -271,7 +271,7 @@ impl Shards {
         let mut shard = self.servers[self.shard_of(key)].client();
         let (lock, value) = (self.lock_of(key), format!("{owner} {deadline}"));
         eventually(PATIENCE, "nobody holds the key", || shard.call(&["SET", &lock, &value, "NX"]) == Reply::ok());
-        shard.must_int(&[b"SADD", &internal_keys::gate(&self.participant(key))[..], owner.as_bytes()], 1);
+        shard.must_int(&[b"SADD", &internal_keys::lock_set(&self.participant(key))[..], owner.as_bytes()], 1);
     }
 
     /// Undoes [`Self::lock`].
@@ -279,7 +279,7 @@ impl Shards {
     pub(crate) fn unlock(&self, key: &str, owner: &str) {
         let mut shard = self.servers[self.shard_of(key)].client();
         shard.must_int(&format!("DEL {}", self.lock_of(key)), 1);
-        shard.must_int(&[b"SREM", &internal_keys::gate(&self.participant(key))[..], owner.as_bytes()], 1);
+        shard.must_int(&[b"SREM", &internal_keys::lock_set(&self.participant(key))[..], owner.as_bytes()], 1);
     }
 
     /// weft's internal keys on the shards, each with the index of its shard. There are none when no transaction is in progress. The texts

@@ -111,7 +111,7 @@ impl Server {
 
     /// `locks.take`.
     pub(super) fn take(&mut self, tid: TxnId, keys: &[KeyLock]) {
-        self.add(internal_keys::gate(&any()), tid);
+        self.add(internal_keys::lock_set(&any()), tid);
         self.take_locks(tid, keys);
     }
 
@@ -139,7 +139,7 @@ impl Server {
             LockMode::Shared => internal_keys::shared_lock(&any(), key),
             LockMode::Exclusive | LockMode::ExclusiveAbsent => internal_keys::exclusive_lock(&any(), key),
         };
-        keys.iter().map(lock).chain([internal_keys::gate(&any())]).all(own)
+        keys.iter().map(lock).chain([internal_keys::lock_set(&any())]).all(own)
     }
 
     /// `crates/txn/src/protocol/lua/unlock.lua`: releases locks without a prepared record, for their owner or for a resolver.
@@ -147,7 +147,7 @@ impl Server {
         if self.state(tid, &any()) == State::Prepared {
             return;
         }
-        self.remove(&internal_keys::gate(&any()), tid);
+        self.remove(&internal_keys::lock_set(&any()), tid);
         for KeyLock { key, .. } in keys {
             self.remove(&internal_keys::exclusive_lock(&any(), key), tid);
             self.remove(&internal_keys::shared_lock(&any(), key), tid);

@@ -183,7 +183,7 @@ impl Server {
         self.write(record, Bytes::from_static(b"prepared"));
         let writes = batch.keys.iter().any(|lock| lock.mode != LockMode::Shared);
         if !scenario.has(Mutant::GateBehindLocks) && (writes || !scenario.has(Mutant::GateOfWriters)) {
-            self.add(internal_keys::gate(&batch.participant), tid);
+            self.add(internal_keys::lock_set(&batch.participant), tid);
         }
         self.take_locks(tid, &batch.keys);
         prepare::Answer::Found(State::Prepared)
@@ -212,7 +212,7 @@ impl Server {
 
     /// Adds `tid` to the gate or removes it, in a separate step.
     pub(super) fn turn_gate(&mut self, tid: TxnId, participant: &Participant) {
-        let gate = internal_keys::gate(participant);
+        let gate = internal_keys::lock_set(participant);
         if self.at_the_gate(participant).contains(&tid) { self.remove(&gate, tid) } else { self.add(gate, tid) }
     }
 
@@ -262,7 +262,7 @@ impl Server {
     }
 
     fn release(&mut self, tid: TxnId, batch: &Batch, scenario: &Scenario) {
-        let gate = internal_keys::gate(&batch.participant);
+        let gate = internal_keys::lock_set(&batch.participant);
         if scenario.has(Mutant::GateOfOne) {
             self.delete(&gate)
         } else {
@@ -306,7 +306,7 @@ impl Server {
 
     /// The transactions that keep the gate closed.
     pub(super) fn at_the_gate(&self, participant: &Participant) -> Vec<TxnId> {
-        self.keys.get(&internal_keys::gate(participant)).into_iter().flat_map(words).map(|owner| owner.parse().unwrap()).collect()
+        self.keys.get(&internal_keys::lock_set(participant)).into_iter().flat_map(words).map(|owner| owner.parse().unwrap()).collect()
     }
 }
 

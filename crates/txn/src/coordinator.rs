@@ -399,7 +399,7 @@ impl Driver {
             PendingStep::Send(at, step, refused) => {
                 let member = &self.members[at];
                 if let Some(refused) = refused {
-                    member.prepare_again(&self.waits.shards, refused).await;
+                    member.before_resend(&self.waits.shards, refused).await;
                 }
                 member.send(&self.waits.shards, &self.terms_at(at), at, step).await
             }

@@ -1,11 +1,11 @@
 //! Transactions over several participants: the commit protocol.
 //!
-//! A transaction is applied at all of its participants or at none, and no client sees a part of it. A *participant* is the unit inside which
-//! Redis itself runs several keys atomically: a slot of a cluster, or a database of a static shard ([`Participant`]).
+//! A transaction is applied at all of its participants or at none, and no client sees a part of it. A *participant* is the unit inside
+//! which Redis itself runs several keys atomically: a slot of a cluster, or a database of a static shard ([`Participant`]).
 //!
 //! [`Engine::execute`] runs a [`Transaction`]. [`prepare`] locks its keys at each participant, and stores its commands there in a record.
-//! [`commit`] runs them, and releases the locks. **A transaction is committed if and only if every participant has been prepared.** So every
-//! proxy can read the decision off the records, and finish what a dead one began.
+//! [`commit`] runs them, and releases the locks. **A transaction is committed if and only if every participant has been prepared.** So
+//! every proxy can read the decision off the records, and finish what a dead one began.
 //!
 //! `docs/protocol.md` explains the protocol, and what happens after each kind of failure. Comments refer to its sections as "protocol §4".
 //!

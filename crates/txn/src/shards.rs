@@ -245,7 +245,7 @@ impl Shards {
     /// The first words of an EVAL of `text` at `shard`. The script uses no key, but an endpoint needs one.
     pub fn eval_at(&self, shard: ShardId, text: &'static str) -> Vec<Bytes> {
         match self.abilities().keep_to_one_slot().then(|| self.first_participant(shard)).flatten() {
-            Some(at) => vec!["EVAL".into(), text.into(), "1".into(), internal_keys::gate(&at)],
+            Some(at) => vec!["EVAL".into(), text.into(), "1".into(), internal_keys::lock_set(&at)],
             None => vec!["EVAL".into(), text.into(), "0".into()],
         }
     }

@@ -155,7 +155,7 @@ impl ParticipantDriver {
     }
 
     /// Does what a refusal asks for, before the step is sent again.
-    pub(super) async fn prepare_again(&self, shards: &Shards, refused: Refused) {
+    pub(super) async fn before_resend(&self, shards: &Shards, refused: Refused) {
         let tries = self.tries.replace(self.tries.get() + 1);
         match refused {
             // The code that read the refusal has already loaded the script, or noted the node to ask.

@@ -90,5 +90,5 @@ impl Sink for Log<'_> {
 /// The slot whose gate `key` is.
 pub(super) fn gate_of(db: u32, key: &[u8]) -> Option<Participant> {
     let participant = (key.ends_with(b"}g") && is_internal(key)).then(|| Participant::Slot(Slot::of(key), db));
-    participant.filter(|participant| internal_keys::gate(participant) == key)
+    participant.filter(|participant| internal_keys::lock_set(participant) == key)
 }

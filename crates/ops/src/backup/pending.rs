@@ -49,7 +49,7 @@ pub(super) async fn read(source: &mut Servers, gated: &BTreeSet<Participant>, co
 
 /// The prepared records at `participants`.
 async fn prepared(source: &mut Servers, participants: Vec<Participant>) -> Result<HashMap<TxnId, BTreeMap<Participant, Prepared>>> {
-    let gates = ask(source, participants.iter().map(|at| (at, Request::new(&[&b"SMEMBERS"[..], &internal_keys::gate(at)])))).await?;
+    let gates = ask(source, participants.iter().map(|at| (at, Request::new(&[&b"SMEMBERS"[..], &internal_keys::lock_set(at)])))).await?;
     let mut holders: Vec<(TxnId, &Participant)> = Vec::new();
     for (at, gate) in participants.iter().zip(&gates) {
         holders

@@ -111,7 +111,7 @@ impl<'a> Requests<'a> {
             list.text(lock);
         }
         fields.packed(&list);
-        let lock_set = internal_keys::gate(&self.participant);
+        let lock_set = internal_keys::lock_set(&self.participant);
         if is_lone {
             fields.nil();
             return vec![lock_set];

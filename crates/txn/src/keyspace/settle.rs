@@ -168,7 +168,7 @@ impl Keyspace {
 
     /// The transactions in the gate of `at`, wherever that participant is.
     async fn at_the_gate(&self, at: Participant) -> Result<Vec<Standing>, ExecError> {
-        let reply = self.read_at(&at, &Request::new(&[&b"SMEMBERS"[..], &internal_keys::gate(&at)])).await?;
+        let reply = self.read_at(&at, &Request::new(&[&b"SMEMBERS"[..], &internal_keys::lock_set(&at)])).await?;
         let reply = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
         let names = reply.items().unwrap_or_default().iter().filter_map(|name| std::str::from_utf8(name.text()?).ok()?.parse().ok());
         Ok(names.map(|tid| (at.clone(), tid)).collect())

@@ -28,14 +28,13 @@ pub fn request(terms: &Terms, parts: &[(&Batch, usize)], is_bundle: bool) -> Pie
     };
     let mut fields = Fields::default();
     for (number, &(batch, offset)) in parts.iter().enumerate() {
-        let [count, _] = batch.positions(offset).next().unwrap_or_default();
-        fields.number((offset + batch.packed_len()) as u64).number(offset as u64).number(count.into()).text(batch::proto(terms.proto));
-        match Command::staged_len(&batch.commands) {
-            1 if batch.has_only_sets() && terms.kept_reply_bytes_max >= PACKED_OK_BYTES => fields.number(SETS),
-            1 => fields.number(ONE),
-            _ => fields.positions(batch.positions(offset)),
+        fields.number((offset + batch.packed_len()) as u64).number(offset as u64).text(batch::proto(terms.proto));
+        match batch.positions(offset).next() {
+            Some([count, _]) if Command::staged_len(&batch.commands) == 1 => fields.number(count.into()).nil(),
+            _ => fields.nil().positions(batch.positions(offset)),
         };
-        fields.number(terms.kept_reply_bytes_max.into());
+        let is_set = batch.has_only_sets() && terms.kept_reply_bytes_max >= PACKED_OK_BYTES;
+        fields.flag(is_set).flag(false).number(terms.kept_reply_bytes_max.into());
         match number {
             0 => fields.probe(probed),
             _ => fields.nil(),
@@ -50,16 +49,11 @@ pub fn request(terms: &Terms, parts: &[(&Batch, usize)], is_bundle: bool) -> Pie
 pub fn from_record(tid: TxnId, participant: &Participant, keys: &[KeyLock], kept_reply_bytes_max: u32, all: bool) -> Pieces {
     let mut call = Script::Commit.declaring_all(tid, participant, keys, Locks::Own, 1);
     let mut fields = Fields::default();
-    // The script finds the first four in the record.
-    fields.nil().nil().nil().nil().number(if all { NATIVE_TOO } else { 0 }).number(kept_reply_bytes_max.into()).probe([]);
+    // The script finds the first five in the record.
+    fields.nil().nil().nil().nil().nil().flag(false).flag(all).number(kept_reply_bytes_max.into()).probe([]);
     fields.release(tid, participant, keys, true).write(&mut call);
     call.finish()
 }
-
-/// The values of the script's `way`.
-const SETS: u64 = 1;
-const ONE: u64 = 2;
-const NATIVE_TOO: u64 = 3;
 
 /// What a record needs to keep a lone OK.
 const PACKED_OK_BYTES: u32 = 8;
@@ -142,7 +136,7 @@ pub fn native_closing(tid: TxnId, participant: &Participant, keys: &[KeyLock], c
     let name = tid.to_string();
     let mut closing = vec![
         Request::new(&[b"SET", &internal_keys::record(participant, tid)[..], committed]),
-        Request::new(&[b"SREM", &internal_keys::gate(participant)[..], name.as_bytes()]),
+        Request::new(&[b"SREM", &internal_keys::lock_set(participant)[..], name.as_bytes()]),
     ];
     closing.extend(keys.iter().map(|lock| match lock.mode {
         LockMode::Shared => Request::new(&[b"HDEL", &internal_keys::shared_lock(participant, &lock.key)[..], name.as_bytes()]),

@@ -102,5 +102,5 @@ impl Fields {
     }
 }
 
-/// The most fields of one list that a script gets as separate values. Lua's stack holds 8,000.
+/// The most fields of one list that a script gets as separate values. Lua's stack holds 8,000. The scripts have the same number.
 pub(super) const VALUES_MAX: usize = 4000;

@@ -59,7 +59,7 @@ pub fn watch() -> Request {
 
 /// The name of the gate of `slot`.
 pub fn of_slot(slot: Slot) -> Bytes {
-    internal_keys::gate(&Participant::Slot(slot, 0))
+    internal_keys::lock_set(&Participant::Slot(slot, 0))
 }
 
 /// Appends the name of the gate of `slot`, or of a static shard, as a word of a request.
@@ -72,7 +72,7 @@ pub(crate) fn write_name(out: &mut Vec<u8>, slot: Option<Slot>) {
 /// [`unlock`](super::unlock) removes a transaction from the gate with the first lock that it takes away, or without any. From then on plain
 /// writes may change the other keys, although their locks exist. So a transaction that relies on locks without a record asks for this, too.
 pub fn names(participant: &Participant, tid: TxnId) -> Request {
-    Request::new(&[&b"SISMEMBER"[..], &internal_keys::gate(participant), tid.name().as_bytes()])
+    Request::new(&[&b"SISMEMBER"[..], &internal_keys::lock_set(participant), tid.name().as_bytes()])
 }
 
 static LOOK: LazyLock<Request> = LazyLock::new(|| Request::new(&[b"HDEL", &static_gate()[..], b""]));
@@ -81,7 +81,7 @@ static WATCH_AND_LOOK: LazyLock<Bytes> = LazyLock::new(|| [&watch().bytes()[..],
 
 /// The gate has the same name in every database of every static shard.
 fn static_gate() -> Bytes {
-    internal_keys::gate(&Participant::Shard { name: "".into(), db: 0 })
+    internal_keys::lock_set(&Participant::Shard { name: "".into(), db: 0 })
 }
 
 #[cfg(test)]

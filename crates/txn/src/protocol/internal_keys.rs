@@ -93,9 +93,9 @@ pub fn beginning(participant: &Participant) -> Bytes {
     internal(participant, b"", b"")
 }
 
-/// The gate: the set of the transactions that hold locks here. It exists exactly while locks are held, and every new lock changes it; see
+/// The lock set: the transactions that hold locks here. It exists exactly while locks are held, and every new lock changes it; see
 /// [`gate`](super::gate).
-pub fn gate(participant: &Participant) -> Bytes {
+pub fn lock_set(participant: &Participant) -> Bytes {
     internal(participant, LOCK_SET, b"")
 }
 

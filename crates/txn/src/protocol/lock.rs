@@ -37,7 +37,7 @@ impl LockKeys {
 
     /// The same, watched by the gate of `participant`.
     pub fn by_gate(self, participant: &Participant) -> Self {
-        Self { gate: Some(internal_keys::gate(participant)), ..self }
+        Self { gate: Some(internal_keys::lock_set(participant)), ..self }
     }
 
     /// The locks that may block a transaction on `keys`.

@@ -149,7 +149,7 @@ async fn run(
             steps.push(
                 async move {
                     if let Some(refused) = refused {
-                        member.prepare_again(shards, refused).await;
+                        member.before_resend(shards, refused).await;
                     }
                     if step == Step::Commit {
                         effects::seal(shards, tid, &member.batch.participant).await;

@@ -123,7 +123,7 @@ impl Sweeper {
                 self.tend_lock(config, &key, lock, &at).await;
             } else if internal_keys::is_copy(&key) {
                 self.tend_copy(config, &key, &at).await;
-            } else if key == internal_keys::gate(&at) {
+            } else if key == internal_keys::lock_set(&at) {
                 self.tend_holders(config, [b"SMEMBERS", &key], &at).await;
             } else if key == internal_keys::holds(&at) {
                 self.tend_holders(config, [b"HKEYS", &key], &at).await;

@@ -1,7 +1,7 @@
-//! Prepare on a watching connection, as `MULTI, prepare, EXEC`. The server runs it only if no watched key has changed, and ends the watch.
+//! Prepare on a watching connection, as `MULTI, prepare, protect, EXEC`. The server runs it only if no watched key has changed, and ends the watch.
 //!
 //! Prepare runs in the coordinator's task, so the client's task lends it the connection. If the attempt is aborted, the client's task needs
-//! the watch for the next one, and gets a [`ReturnedWatch`]. Under a hold that is not needed, because no lock can be in the way.
+//! the watch for the next one, and gets a [`ReturnedWatch`]. Under a hold neither that nor protect is needed, because no lock can be in the way.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -2,7 +2,7 @@
 -- index. Answers the number of deleted records, or nil if the server has refused to read one, as in a slot that is elsewhere.
 -- `forget.rs` builds the call. ARGV: the packed fields below, then for each participant the packed parameters of `forget`.
 local clock, record = require('clock'), require('record')
-local wanted, age, is_certain = cmsgpack.unpack(ARGV[1])
+local wanted, age, is_confirmed = cmsgpack.unpack(ARGV[1])
 local try, state_at, time_at = redis.pcall, record.state_at, record.time_at
 local latest = age > 0 and clock.now() - age
 local deleted, is_complete = 0, true
@@ -16,8 +16,8 @@ end
 -- The remaining parameters are `count` tids.
 local function forget(prefix, count, ...)
   local index = prefix .. 'r'
-  -- A failover may have come since the caller was certain. A record that it has taken back to prepared is not in the index.
-  local removed = is_certain and try('SREM', index, ...) == count and try('DEL', keys_of(prefix, ...))
+  -- A failover may have come since the shard has confirmed the commits. A record that it has taken back to prepared is not in the index.
+  local removed = is_confirmed and try('SREM', index, ...) == count and try('DEL', keys_of(prefix, ...))
   if removed == count then
     deleted = deleted + count
     return

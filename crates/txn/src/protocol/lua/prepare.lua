@@ -1,11 +1,12 @@
 -- absent -> prepared: takes the locks and writes the record, or refuses and writes nothing. `prepare.rs` builds the call.
 -- KEYS: the client's keys at the only participant; none for a bundle of slots.
--- ARGV: the packed fields of the attempt. Then for each participant: its packed fields, its packed `names` (`lib/locks.lua`), and the `body`
--- of its record, which follows the time.
+-- ARGV: the packed fields of the attempt. Then for each participant: its packed fields, its packed `names` (`lib/locks.lua`), and the
+-- `body` of its record, which follows the time.
 -- Answers 'prepared' if all participants are. Otherwise it answers the refusal, or for a bundle the list of all answers.
 local clock, conditions, locks = require('clock'), require('conditions'), require('locks')
 local record, rights = require('record'), require('rights')
 local args, decode = ARGV, cmsgpack.unpack
+-- Times are in milliseconds. `Terms` in `protocol.rs` and `Requires` in `prepare.rs` explain these fields.
 local tid, start, lease, is_held, is_frequent, is_ordered, deadline = decode(args[1])
 
 local now, stamp = clock.stamped(start)
@@ -16,6 +17,8 @@ local answers = nil
 
 for at = 2, #args, 3 do
   -- The first command has `count` words from the offset `first` of the body. `later` has the same two numbers for each further command.
+  -- Without a `first` no command needs a check, and without a `count` all need the thorough one. `probe` has the packed arguments of an
+  -- MSET of the client's keys. `checks` are the conditions. 4,000 is `VALUES_MAX` in `fields.rs`.
   local lock_set, last_pair, last_blocker, count, first, later, probe, checks = decode(args[at])
   local names = last_blocker > 4000 and decode(args[at + 1]) or { decode(args[at + 1]) }
   local body = args[at + 2]
@@ -29,7 +32,8 @@ for at = 2, #args, 3 do
     is_allowed = is_allowed and verdict == true
   end
   if not is_allowed then
-    refusal = rights.batch_denial((record.open(string.format('2p%d', now) .. body))) or not KEYS[1] and { err = 'TRYAGAIN with declared keys' } or refusal
+    local batch = record.open(string.format('2p%d', now) .. body)
+    refusal = rights.batch_denial(batch) or not KEYS[1] and { err = 'TRYAGAIN with declared keys' } or refusal
   end
 
   if is_held or last_blocker > 4000 or redis.pcall('EXISTS', unpack(names, 1, last_blocker)) ~= 0 then

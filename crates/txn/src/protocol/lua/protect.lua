@@ -1,6 +1,7 @@
 -- Follows guarded or prepare in the MULTI that consumes a client's watch. Unless that step has happened, tid takes shared locks on the
 -- watched keys, and the answer is their x-locks. It travels as a text, so that it also runs where the step's script is missing: keep it short.
--- KEYS: what the step leaves if it happens. ARGV: the command that finds that, and the packed fields below.
+-- ARGV[1] and KEYS[1] tell whether the step has happened: EXISTS of prepare's record, or DEL of a key that guarded has left.
+-- ARGV[2] has the packed fields below. 'g' is the lock set, and 'h' the list of holds.
 local call = redis.pcall
 if call(ARGV[1], KEYS[1]) == 1 then return end
 local tid, prefix, lease, keys = cmsgpack.unpack(ARGV[2])

@@ -79,7 +79,7 @@ impl Operator {
                 match member.send(&self.shards, &terms, 0, step).await {
                     Event::Fence(_, record) => return (record.state, record.staged.map(|staged| staged.keys).unwrap_or_default()),
                     Event::Commit(_, state) | Event::Abort(_, state) => return (state, Vec::new()),
-                    Event::Refused(.., refusal) => member.prepare_again(&self.shards, refusal.kind).await,
+                    Event::Refused(.., refusal) => member.before_resend(&self.shards, refusal.kind).await,
                     _ => self.shards.pause(5).await,
                 }
             }

@@ -109,7 +109,7 @@ impl Shards {
     async fn call_each(&self, slots: &[Participant], script: Script, args: &[&[u8]]) -> Result<Vec<Bytes>, ExecError> {
         let call = |at: &Participant| {
             let prefix = internal_keys::prefixes(std::iter::once(at.clone()));
-            script.call(&[internal_keys::gate(at)], &[&[&b"0"[..], prefix.trim_ascii_end()], args].concat())
+            script.call(&[internal_keys::lock_set(at)], &[&[&b"0"[..], prefix.trim_ascii_end()], args].concat())
         };
         self.ask_each(slots, script, call).await
     }
@@ -148,10 +148,10 @@ impl Shards {
 
 /// Asks for the keys with which `participants.count_own` begins. These name all others.
 fn look(at: &Participant) -> Request {
-    use internal_keys::{door, gate, holds, record_index, resolved, texts, turns};
+    use internal_keys::{door, holds, lock_set, record_index, resolved, texts, turns};
     Request::new(&[
         "EXISTS".into(),
-        gate(at),
+        lock_set(at),
         record_index(at),
         holds(at),
         resolved(at),
