@@ -201,6 +201,18 @@ fn abort_gives_back_what_prepare_took_and_never_touches_committed() {
 }
 
 #[test]
+fn prepare_is_refused_without_full_rights_to_wefts_own_keys() {
+    on_each(|mut shard| {
+        for rule in ["~other", "%R~__weft:*", "%W~__weft:*"] {
+            shard.must(&format!("ACL SETUSER default resetkeys ~k {rule}"), "+OK\r\n");
+            let tid = shard.begin(0);
+            assert_refused(shard.prepare(tid, &batch("x:k", &["SET k v"])), Refused::Later, "NOPERM");
+            shard.must("DBSIZE", ":0\r\n");
+        }
+    });
+}
+
+#[test]
 fn commit_and_abort_refuse_keys_that_are_not_those_of_the_record() {
     on_each(|mut shard| {
         let (tid, right) = (shard.begin(0), batch("x:k s:r", &["SET k v"]));

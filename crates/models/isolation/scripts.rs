@@ -17,7 +17,7 @@ impl Server {
         match script {
             Some(Script::Guarded) => self.guarded(at, keys, args).unwrap_or_else(|owner| locked(&owner)),
             Some(Script::Protect) => self.protect(&keys[0], &fields::unpack(&args[1])),
-            Some(Script::Hold) => self.hold(keys, &fields::unpack(&args[..2].concat())),
+            Some(Script::Hold) => self.hold(&keys[..keys.len() - 1], &fields::unpack(&args[..2].concat())),
             Some(Script::Unlock) => {
                 let names = &keys[1 + 2 * ((keys.len() - 2) / 3)..keys.len() - 1];
                 let keys = Vec::from_iter(names.iter().map(|key| KeyLock { key: key.clone(), mode: LockMode::Exclusive }));

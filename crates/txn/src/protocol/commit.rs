@@ -24,7 +24,7 @@ pub fn request(terms: &Terms, parts: &[(&Batch, usize)], is_bundle: bool) -> Pie
     let mut call = if is_bundle {
         Script::Commits.begin(0, parts.len(), size)
     } else {
-        Script::Commit.declaring(&first.participant, declared, 1, size)
+        Script::Commit.declaring(declared, declared.is_empty().then_some(&first.participant), 1, size)
     };
     let mut fields = Fields::default();
     for (number, &(batch, offset)) in parts.iter().enumerate() {

@@ -74,7 +74,7 @@ impl Taking {
 
 /// The request to hold the keys of `batch`, whose commands do not matter yet. `again` renews the lease, if no lock was taken away.
 pub fn request(terms: &Terms, batch: &Batch, again: bool) -> Pieces {
-    let mut call = Script::Hold.declaring(&batch.participant, &batch.keys, 3, SLOT_BYTES * (1 + batch.keys.len()));
+    let mut call = Script::Hold.declaring(&batch.keys, Some(&batch.participant), 3, SLOT_BYTES * (1 + batch.keys.len()));
     terms.to_lock(again).write(&mut call).lock_bounds(batch).write(&mut call).lock_names(terms.tid, batch).write(&mut call);
     call.finish()
 }

@@ -67,7 +67,8 @@ pub fn request(parts: &[(&Terms, &Batch)], is_bundle: bool, run_id: &str, requir
         terms.participants.len() + (SLOT_BYTES * (1 + batch.keys.len()) + batch.packed_len()).min(COPIED_BYTES_MAX)
     };
     let (args, size) = (1 + 3 * parts.len(), parts.iter().map(size).sum());
-    let mut call = if is_bundle { script.begin(0, args, size) } else { script.declaring(&first.participant, &first.keys, args, size) };
+    let mut call =
+        if is_bundle { script.begin(0, args, size) } else { script.declaring(&first.keys, Some(&first.participant), args, size) };
     let mut fields = terms.to_lock(requires == Requires::Held);
     fields.flag(requires == Requires::Order).deadline(terms.deadline).write(&mut call);
     let mut batch_offsets = SmallVec::new();

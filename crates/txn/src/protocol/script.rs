@@ -4,7 +4,7 @@
 //! write, because a script that fails half way is not undone. It answers with the state that it found.
 //!
 //! A server redirects a call and checks its rights by the keys that it declares. Each costs some 2,000 instructions, so the usual prepare
-//! and commit declare only the client's keys. Scripts for many slots cannot declare any (`bundle.rs`, `runs.rs`).
+//! and commit declare no lock and no record. Scripts for many slots cannot declare any (`bundle.rs`, `runs.rs`).
 //!
 //! The flags in its first line make the server refuse the whole script or none of it. With `allow-oom`, steps that a full memory must not
 //! stop run then, too. Some scripts have a twin that differs in this flag alone, for commands that need no memory (`memory.rs`).
@@ -185,13 +185,12 @@ impl Script {
         call
     }
 
-    /// Like [`begin`](Self::begin), and declares the client's `keys` at a participant, or its lock set if there are none.
-    pub(super) fn declaring(self, at: &Participant, keys: &[KeyLock], args: usize, size: usize) -> FrameWriter {
-        let mut call = self.begin(keys.len().max(1), args, size + size_of_keys(keys));
+    /// Like [`begin`](Self::begin), and declares the client's `keys`. With the participant `lock_set_at`, it also declares the lock set
+    /// there, so that the server checks the rights to weft's own keys.
+    pub(super) fn declaring(self, keys: &[KeyLock], lock_set_at: Option<&Participant>, args: usize, size: usize) -> FrameWriter {
+        let mut call = self.begin(keys.len() + usize::from(lock_set_at.is_some()), args, size + size_of_keys(keys));
         KeyLock::exclusive_first(keys).for_each(|lock| call.arg(&lock.key));
-        if keys.is_empty() {
-            write(&mut call, at, LOCK_SET, b"");
-        }
+        lock_set_at.inspect(|at| write(&mut call, at, LOCK_SET, b""));
         call
     }
 

@@ -1,5 +1,5 @@
 -- Takes the locks that prepare would take and writes no record, or refuses and writes nothing.
--- KEYS: the client's keys. ARGV: as for prepare, without a body. If `is_held`, it renews the lease, unless one of the locks is gone.
+-- KEYS and ARGV: as for prepare, without a body. If `is_held`, it renews the lease, unless one of the locks is gone.
 local clock, locks = require('clock'), require('locks')
 local tid, start, lease, is_held, is_frequent = cmsgpack.unpack(ARGV[1])
 local lock_set, last_pair, last_blocker = cmsgpack.unpack(ARGV[2])

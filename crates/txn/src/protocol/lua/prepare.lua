@@ -1,5 +1,5 @@
 -- absent -> prepared: takes the locks and writes the record, or refuses and writes nothing. `prepare.rs` builds the call.
--- KEYS: the client's keys at the only participant; none for a bundle of slots.
+-- KEYS: the client's keys and the lock set of the only participant; none for a bundle of slots.
 -- ARGV: the packed fields of the attempt. Then for each participant: its packed fields, its packed `names` (`lib/locks.lua`), and the
 -- `body` of its record, which follows the time.
 -- Answers 'prepared' if all participants are. Otherwise it answers the refusal, or for a bundle the list of all answers.
