@@ -19,7 +19,7 @@ WITH_TOOLS = PATH="$(CURDIR)/tests/.venv/bin:$$PATH"
 
 .DEFAULT_GOAL := help
 .PHONY: help run test test-all check-platforms test-build test-compose test-console redis-suite applications versions versions-previous model soak bench sweep scale bench-capacity bench-advise bench-forecast bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
-.PHONY: manifests test-chart dist-image checksums draft-release toolchain lint-workflows
+.PHONY: manifests test-chart dist-image checksums draft-release toolchain lint-workflows previous-release
 
 help: ## Print this list
 	@awk -F ': ## ' '/^[a-z-]*: ## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -82,6 +82,9 @@ PREVIOUS_RELEASE = 62d93ec9
 # Runs the tests that have one of the words $(2) in their names, and none of $(3), with the release of commit $(1).
 with_release = WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier $(1)) && export WEFT_EARLIER && \
 	cargo test $(OPTIMIZED) --test main -- $(2) --ignored --test-threads 4 $(addprefix --skip=,$(3)) $(ARGS)
+
+previous-release:
+	@tests/earlier.sh $(TARGET_DIR)/earlier $(PREVIOUS_RELEASE)
 
 versions-previous: ## Run this weft beside the previous release, and on what that has stored
 	@deploy/need.sh cargo cc redis-server redis-cli git
