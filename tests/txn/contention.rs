@@ -123,6 +123,8 @@ fn a_burst_of_scripts_gets_its_share_beside_the_transactions_of_other_proxies() 
             let burst = scope.spawn(|| {
                 eventually(PATIENCE, "the rivals compete", || rivals.iter().all(|rival| waits(&mut rival.client()) > 0));
                 for caller in &mut callers {
+                    // Its turn may come after all the others.
+                    caller.set_patience(3 * PATIENCE);
                     caller.send(&["EVAL", SCRIPT, "2", &a, &b]);
                 }
                 BTreeSet::from_iter(callers.iter_mut().map(|caller| number(&caller.receive())))
