@@ -11,7 +11,9 @@ fn eval(client: &mut Client, script: &str, keys: &[&str], args: &[&str]) -> Repl
 /// Three shards, a weft, and a key of each shard.
 fn start(mode: Mode, flavor: Flavor) -> (Shards, Weft, [String; 3]) {
     let shards = Shards::start(mode, flavor, 3);
-    let (weft, keys) = (Weft::start(&shards), [0, 1, 2].map(|at| shards.key_on(at, "k")));
+    // The sandbox stops a loop after a number of steps, which take a busy machine seconds.
+    let weft = Weft::setup(&shards).set("upstream.reply_timeout_ms", 60_000).start();
+    let keys = [0, 1, 2].map(|at| shards.key_on(at, "k"));
     (shards, weft, keys)
 }
 

@@ -90,6 +90,12 @@ impl Shards {
     /// A cluster of primaries with these command-line options.
     #[track_caller]
     pub(crate) fn cluster_with(flavor: Flavor, count: usize, options: &[&str]) -> Self {
+        // Nodes may wait for a share of their time-out before they connect again. So a test's own applies only to the formed cluster.
+        if let Some(at) = options.iter().position(|option| *option == "--cluster-node-timeout") {
+            let mut shards = Self::cluster_with(flavor, count, &[&options[..at], &options[at + 2..]].concat());
+            shards.servers.iter_mut().for_each(|server| server.set_option("cluster-node-timeout", options[at + 1]));
+            return shards;
+        }
         let start = || introduced((0..count).map(|_| node(flavor, options, None)).collect());
         let (spares, is_common) = (Spares::shared(), flavor == Flavor::main() && options.is_empty() && count <= 3);
         Self::once_formed(if is_common { spares.take(count, start) } else { start() })
