@@ -174,8 +174,13 @@ fn what_was_called_is_told_of_all_shards_together() {
     client.must_ok("CONFIG RESETSTAT");
     (0..5).for_each(|_| client.must_bulk(&format!("GET {a}"), "1"));
     client.must_nil("GET nothing");
+    // weft's own reads of the layout are hits too, and may come at any time.
+    let hits = |stats: &str| weft_redis::resp::Info::new(stats).number::<u64>("keyspace_hits").unwrap();
+    let at_shards = || shards.servers().iter().map(|server| hits(&told(&mut server.client(), "stats"))).sum::<u64>();
+    let before = at_shards();
     let stats = told(&mut client, "stats");
-    for field in ["keyspace_hits:5", "keyspace_misses:1", "expired_keys:0", "evicted_keys:0"] {
+    assert!(before >= 5 && (before..=at_shards()).contains(&hits(&stats)), "{before} hits in {stats}");
+    for field in ["keyspace_misses:1", "expired_keys:0", "evicted_keys:0"] {
         assert!(stats.contains(&format!("\r\n{field}\r\n")), "{field} in {stats}");
     }
     assert!(told(&mut client, "memory").contains("\r\nmem_fragmentation_ratio:"));
