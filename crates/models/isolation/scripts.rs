@@ -132,7 +132,7 @@ impl Server {
         owners.into_iter().any(|owner| self.state(owner, &any()) == State::Prepared)
     }
 
-    /// `locks.are_owned`: whether `tid` still has all of its locks.
+    /// `locks.obstacle` under a hold: whether `tid` still has all of its locks.
     pub(super) fn is_held(&self, tid: TxnId, keys: &[KeyLock]) -> bool {
         let own = |lock: Bytes| self.keys.get(&lock).into_iter().flat_map(words).any(|owner| owner == tid.to_string());
         let lock = |KeyLock { key, mode }: &KeyLock| match mode {

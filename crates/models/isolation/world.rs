@@ -212,7 +212,7 @@ impl World {
         (0..self.servers.len()).all(|server| {
             let keys = [A, B, C].into_iter().filter(|key| home(key) == server);
             let owners: BTreeSet<_> = keys.flat_map(|key| self.servers[server].owners(key).concat()).collect();
-            scenario.leases || owners.into_iter().eq(self.servers[server].at_the_gate(&participant(server)))
+            scenario.leases || owners == BTreeSet::from_iter(self.servers[server].at_the_gate(&participant(server)))
         })
     }
 
