@@ -72,6 +72,22 @@ fn a_transaction_is_waited_for_and_nothing_else() {
 }
 
 #[test]
+fn no_worker_accepts_a_client_that_the_stop_has_disconnected() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 1);
+    // With more workers than cores, some of them notice the stop late.
+    let setup = Weft::setup(&shards).set("workers", 32);
+    for _ in 0..10 {
+        let mut weft = setup.clone().start();
+        let mut client = weft.client();
+        client.must_bulk("PING x", "x");
+        weft.process().signal(Signal::TERM);
+        client.must_be_closed();
+        assert!(Client::try_connect(weft.address()).is_err());
+        assert_eq!(weft.process().must_exit().code(), Some(0));
+    }
+}
+
+#[test]
 fn a_second_signal_waits_for_nobody() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let mut weft = Weft::setup(&shards).set("transactions.patience_ms", 600_000).start();

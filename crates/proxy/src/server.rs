@@ -83,6 +83,8 @@ pub(crate) struct Shared {
     pub(crate) pulses: Arc<[Pulse]>,
     /// Whether the process is to stop.
     pub(crate) stop: watch::Receiver<Stop>,
+    /// Each worker keeps a receiver of this channel while it listens for clients.
+    pub(crate) accepting: watch::Sender<()>,
     /// What the admin port asks the first worker.
     pub(crate) questions: mpsc::Sender<Question>,
 }
@@ -247,6 +249,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         metrics,
         pulses: (0..workers).map(|_| Pulse::start()).collect(),
         stop: stop_seen,
+        accepting: watch::Sender::new(()),
         questions,
         config,
         running,
@@ -255,8 +258,9 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
     let (mut threads, mut asked) = (Vec::new(), Some(asked));
     for (index, sockets) in listeners.into_iter().enumerate() {
         let (shared, asked) = (shared.clone(), asked.take());
+        let accepting = shared.accepting.subscribe();
         let thread = std::thread::Builder::new().name(format!("weft-{index}"));
-        threads.push(thread.spawn(move || worker::run(index, sockets, shared, asked)).context("cannot start a worker thread")?);
+        threads.push(thread.spawn(move || worker::run(index, sockets, accepting, shared, asked)).context("cannot start a worker thread")?);
     }
     admin.enter(Stage::Serving(Arc::new(shared.clone())));
     let ServerIdentity { proxy_id, host, .. } = &*shared.identity;

@@ -57,16 +57,27 @@ use crate::tracking::tracker::Tracker;
 ///
 /// # Errors
 /// When the runtime or the listener cannot be set up, or requests do not end at the stop.
-pub(super) fn run(index: usize, sockets: Sockets, shared: Shared, questions: Option<mpsc::Receiver<Question>>) -> Result<()> {
+pub(super) fn run(
+    index: usize,
+    sockets: Sockets,
+    accepting: watch::Receiver<()>,
+    shared: Shared,
+    questions: Option<mpsc::Receiver<Question>>,
+) -> Result<()> {
     let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default()).context("cannot start a runtime")?;
-    runtime.block_on(work(index, sockets, shared, questions))
+    runtime.block_on(work(index, sockets, accepting, shared, questions))
 }
 
-async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<mpsc::Receiver<Question>>) -> Result<()> {
+async fn work(
+    index: usize,
+    sockets: Sockets,
+    accepting: watch::Receiver<()>,
+    shared: Shared,
+    questions: Option<mpsc::Receiver<Question>>,
+) -> Result<()> {
     let listeners = Listeners::new(sockets)?;
     reply_room::set_for_others(Rc::new(CommonRoom(Arc::clone(&shared.budget))));
     trust_scripts(Script::ALL.map(|script| script.head()[1]).into_iter().chain([TRACE]));
-    let mut stop = shared.stop.clone();
     shared.topology.report_drained(index, 0);
     let context = context(index, &shared);
     follow_abilities(&context);
@@ -77,7 +88,7 @@ async fn work(index: usize, sockets: Sockets, shared: Shared, questions: Option<
     let mut sessions = JoinSet::new();
     let mut aborted = 0;
     tokio::select! {
-        count = admit_all(index, listeners, &handshakes, &context, &mut sessions, &mut stop) => aborted = count,
+        count = admit_all(index, listeners, accepting, &handshakes, &context, &mut sessions, &shared) => aborted = count,
         () = lasting(|| context.services.tracker.deliver()) => {}
         () = lasting(|| housekeeping(index, &context, &shared.metrics, &shared.pulses[index])) => {}
         () = lasting(|| forget(&context)) => {}
@@ -266,11 +277,13 @@ fn databases(topology: &TopologyConfig, map: &SlotMap) -> Databases {
 async fn admit_all(
     index: usize,
     listeners: Listeners,
+    accepting: watch::Receiver<()>,
     handshakes: &Rc<Handshakes>,
     context: &Rc<Context>,
     sessions: &mut JoinSet<()>,
-    stop: &mut watch::Receiver<Stop>,
+    shared: &Shared,
 ) -> usize {
+    let mut stop = shared.stop.clone();
     tokio::select! {
         () = accept(index, &listeners, handshakes, context, sessions) => {}
         _ = stop.wait_for(|stop| *stop != Stop::No) => {}
@@ -280,9 +293,14 @@ async fn admit_all(
         admit(index, accepted, handshakes, context, sessions);
     }
     drop(listeners);
-    let stops = stop.clone();
+    drop(accepting);
+    let drained = async {
+        // A client that is disconnected connects again at once. It must not reach another worker that is about to disconnect it too.
+        shared.accepting.closed().await;
+        drain::drain(index, context, sessions, &shared.stop).await
+    };
     tokio::select! {
-        aborted = drain::drain(index, context, sessions, &stops) => aborted,
+        aborted = drained => aborted,
         _ = stop.wait_for(|stop| *stop == Stop::Now) => {
             tracing::warn!(clients = context.clients.registry.connected(), "stopping at once: requests that have not begun are dropped");
             0
