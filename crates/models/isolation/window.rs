@@ -85,10 +85,10 @@ impl World {
     }
 
     /// Asks weft's own machine for the path of `op`.
-    fn choose(&self, op: Op, in_flight: InFlight, expects_no_locks: bool) -> Option<Way> {
+    fn choose(&self, op: Op, in_flight: InFlight, prefers_gate: bool) -> Option<Way> {
         let server = server_of(op);
         let commands = Vec::from_iter(op.requests(server).iter().map(|request| routed(server, request)));
-        let mut known = Known { is_batcher_ready: self.pools[server].is_ready(), expects_no_locks };
+        let mut known = Known { is_batcher_ready: self.pools[server].is_ready(), prefers_gate };
         Path::choose(commands.iter(), Duty::Strict, Proto::Resp2, in_flight, &mut known).map(|path| match path {
             Path::Gated => Way::Gated,
             Path::Checked => Way::Check,
@@ -220,7 +220,7 @@ impl World {
 /// What a client knows of a pool.
 struct Known {
     is_batcher_ready: bool,
-    expects_no_locks: bool,
+    prefers_gate: bool,
 }
 
 impl Connections for Known {
@@ -228,7 +228,7 @@ impl Connections for Known {
         self.is_batcher_ready
     }
 
-    fn expects_no_locks(&mut self) -> bool {
-        self.expects_no_locks
+    fn prefers_gate(&mut self) -> bool {
+        self.prefers_gate
     }
 }

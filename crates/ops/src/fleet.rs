@@ -197,7 +197,7 @@ pub(crate) fn engine(config: &'static Config, topology: &Topology) -> (Rc<Engine
     let counts = Metrics::default().worker();
     let handshake = Handshake {
         credentials: config.upstream.credentials.clone(),
-        role_check: topology.register().map(|_| gate::look().clone()),
+        role_check: topology.register().map(|_| gate::role_check()),
         register: topology.register().cloned(),
         ..Handshake::default()
     };

@@ -7,8 +7,8 @@ use weft_routing::route::Routed;
 use weft_settings::affinity::Affinity;
 use weft_shards::upstream::{ReplySink, SharedConn};
 
-use crate::protocol::gate;
 use crate::protocol::path::Path;
+use crate::protocol::{gate, lock};
 
 impl Path {
     /// Queues `command` and its lock check on `conn`. The replies go to `sink`, under `ticket`. Returns `false` if `conn` is closed.
@@ -18,6 +18,17 @@ impl Path {
         let is_open = match self {
             Self::Gated => conn.send_gated(sink, ticket, gate::look().bytes(), |out| Self::Gated.write(out, affinity, command)),
             Self::Plain if place.slot.is_none() && is_plain_set(spec, request) => conn.send_set(sink, ticket, request.behind_name()),
+            // One command can check a single lock and the server's role.
+            Self::Checked
+                if conn.wants_role_check()
+                    && let Some(key) = command.key_names().next()
+                    && affinity.group(key).is_none() =>
+            {
+                conn.send_with_role_check(sink, ticket, self.frames(), |out| {
+                    lock::write_hdel(out, key);
+                    out.extend_from_slice(request.bytes());
+                })
+            }
             _ => conn.send(sink, ticket, self.frames(), |out| self.write(out, affinity, command)),
         };
         if is_open && spec.may_break_lines_of(request) {

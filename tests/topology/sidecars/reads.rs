@@ -90,7 +90,7 @@ fn the_part_of_a_split_command_that_meets_a_lock_waits_alone() {
         let weft = one_worker(&shards).set("transactions.multi_key", "split").start();
         let (mut client, [a, b]) = (weft.client(), [0, 1].map(|shard| shards.key_on(shard, "k")));
         let steps = [
-            (if mode == Mode::Cluster { "set" } else { "mset" }, format!("MSET {b} 2 {a} 1"), Reply::ok()),
+            ("set", format!("MSET {b} 2 {a} 1"), Reply::ok()),
             ("mget", format!("MGET {b} {a} {b}"), Reply::array(["2", "1", "2"])),
             ("unlink", format!("UNLINK {a} {b}"), Reply::Integer(2)),
         ];

@@ -184,7 +184,7 @@ impl<'a> Store<'a> {
         let probes = slots.into_iter().map(|(shard, slot)| async move {
             let node = self.blocking.upstreams.primary(shard)?;
             let reply = write_node(&node, 0, Proto::Resp2, &gate::empty_write(slot), &mut None).await.ok()?;
-            if is_error(&reply) && !ServerError::WrongType.matches(&reply) {
+            if is_error(&reply) {
                 return None;
             }
             self.blocking.counts.count_try("hdel");

@@ -174,7 +174,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
     let handshake = Handshake {
         credentials: upstream.credentials.clone(),
         scripts: Some(Rc::new(ScriptSet::new(&Script::ALL.map(Script::text)))),
-        role_check: (shared.config.isolation == Isolation::Strict).then(|| gate::look().clone()),
+        role_check: (shared.config.isolation == Isolation::Strict).then(gate::role_check),
         register: shared.topology.register().cloned(),
         name: Some(shared.identity.proxy_id.connection_name().into()),
         ..Handshake::default()

@@ -412,10 +412,24 @@ impl Connections for Towards<'_> {
         self.batcher.is_some()
     }
 
+    /// A pipeline always waits, because its later writes follow the path of the first.
     #[inline(always)]
-    fn expects_no_locks(&mut self) -> bool {
+    fn would_wait_needlessly(&mut self) -> bool {
+        let session = &self.session;
+        if session.intake.has_more_input {
+            return false;
+        }
+        let Some(batcher) = &self.batcher else { return false };
+        let Some(flying) = batcher.flying() else { return false };
+        let scripted = session.shared(self.place, true).map_or(0, |conn| conn.commands_in_runs());
+        !Policy::waits_for_batch(flying + batcher.waiting() + scripted)
+            && session.context.engine.shards.abilities().allow_undeclared_slots()
+    }
+
+    #[inline(always)]
+    fn prefers_gate(&mut self) -> bool {
         self.shared = self.session.shared(self.place, false);
-        self.shared.as_ref().is_some_and(|conn| conn.expects_no_locks())
+        self.shared.as_ref().is_some_and(|conn| conn.prefers_gate())
     }
 
     #[inline(always)]

@@ -34,11 +34,16 @@ pub fn look() -> &'static Request {
     &LOOK
 }
 
+/// Asks a static shard whether it is a primary. This is a write to a key that never exists, so it fails only where writes are refused.
+pub fn role_check() -> Request {
+    Request::new(&[b"HDEL", internal_keys::PREFIX, b""])
+}
+
 /// A write that changes nothing, for the node of `slot` or for a static shard. A server that has paused writes holds it back.
 pub fn empty_write(slot: Option<Slot>) -> Request {
     match slot {
-        Some(slot) => Request::new(&[b"HDEL", &of_slot(slot)[..], b""]),
-        None => look().clone(),
+        Some(slot) => Request::new(&[b"HDEL", &internal_keys::beginning(&Participant::Slot(slot, 0))[..], b""]),
+        None => role_check(),
     }
 }
 

@@ -92,6 +92,15 @@ pub fn write_exists<'a>(out: &mut Vec<u8>, slot: Option<Slot>, affinity: &Affini
     }
 }
 
+/// Hot: appends an `HDEL` of the x-lock of `key` at a static shard. Like `EXISTS`, it changes nothing, and answers 0 only if the lock is
+/// free: a lock is no hash. Unlike `EXISTS`, a replica refuses it.
+#[inline]
+pub(crate) fn write_hdel(out: &mut Vec<u8>, key: &[u8]) {
+    out.extend_from_slice(b"*3\r\n$4\r\nHDEL\r\n");
+    write_name(out, None, EXCLUSIVE, key);
+    out.extend_from_slice(b"$0\r\n\r\n");
+}
+
 /// Hot: the locks that may block `call`, as a packed list. The call may write all of its keys, and reaches no further than their groups.
 pub(crate) fn pack_against(affinity: &Affinity, call: &Routed) -> Fields {
     let mut locks = SmallVec::<[(&[u8], &[u8]); 16]>::new();

@@ -7,11 +7,11 @@
 //! |---|---|
 //! | a client's script, outside a [chain](crate::chain) | [`Native`](Path::Native) |
 //! | in relaxed isolation, outside a transaction | [`Plain`](Path::Plain) |
-//! | writes, while a static shard has no locks | [`Batched`](Path::Batched) |
+//! | writes, while a static shard has no locks, unless they would wait for a small batch | [`Batched`](Path::Batched) |
 //! | writes, or any commands after WATCH, if Lua returns their replies unchanged | [`Scripted`](Path::Scripted) |
 //! | other writes | [`Native`](Path::Native) |
 //! | a read that follows unanswered writes of its client | the path of those writes |
-//! | a read of one key, while a static shard has no locks | [`Gated`](Path::Gated) |
+//! | a read of one key that leaves with others, while a static shard has no locks | [`Gated`](Path::Gated) |
 //! | a read of one key | [`Checked`](Path::Checked) |
 //! | reads of several keys | [`Atomic`](Path::Atomic) |
 //!
@@ -36,7 +36,7 @@ pub enum Path {
     Replica,
     /// The command, after a check that the shard's [lock set](super::gate) is empty. Reads that are sent together share that check.
     Gated,
-    /// `EXISTS` of the locks, then the command, adjacent in the pipeline.
+    /// A check of the key's own locks, then the command, adjacent in the pipeline.
     Checked,
     /// `MULTI, EXISTS locks, commands, EXEC`.
     Atomic,
@@ -98,8 +98,13 @@ pub trait Connections {
         false
     }
 
-    /// Whether recent checks suggest that the shard's lock set is empty.
-    fn expects_no_locks(&mut self) -> bool {
+    /// Whether the write batcher, which is ready, would make a write wait although few others share its batch.
+    fn would_wait_needlessly(&mut self) -> bool {
+        false
+    }
+
+    /// Whether a read is likely to share a check of the shard's lock set with others, and to find it empty.
+    fn prefers_gate(&mut self) -> bool {
         false
     }
 
@@ -160,7 +165,8 @@ impl Path {
                 return Some(Self::Native);
             }
             if may_batch && duty != Duty::Watched && connections.is_batcher_ready() {
-                return Some(Self::Batched);
+                let prefers_script = may_send_alone && connections.would_wait_needlessly() && may_use_lua();
+                return Some(if prefers_script { Self::Scripted } else { Self::Batched });
             }
             if !may_use_lua() {
                 return Some(Self::Native);
@@ -171,7 +177,7 @@ impl Path {
             let single_read = last.filter(|_| duty == Duty::Strict);
             return Some(match single_read.map(|read| read.keys.len()) {
                 Some(0) => Self::Plain,
-                Some(1) if is_static && connections.expects_no_locks() => Self::Gated,
+                Some(1) if is_static && connections.prefers_gate() => Self::Gated,
                 Some(1) => Self::Checked,
                 _ => Self::Atomic,
             });

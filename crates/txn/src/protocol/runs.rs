@@ -3,7 +3,7 @@
 //! A *run* is what one session sends to one participant at once. The script does for each run what guarded does: it checks the same locks,
 //! and runs all commands or none. So a call is a sequence of guarded steps with nothing in between, which is one of the schedules that the
 //! isolation model explores. Each run has a check of its own: nothing stands for a whole node, and no proxy's slot map matters. A lone SET
-//! checks the [gate](super::gate) of its slot first, and its own locks only if that exists.
+//! checks the [gate](super::gate) of its participant first, and its own locks only if that exists.
 //!
 //! Calling a script costs a server more than a SET with its check. This way the writes that leave together share that cost.
 
@@ -41,7 +41,7 @@ pub fn coding(command: &Routed, proto: Proto) -> Coding {
 /// Appends the arguments for the run of `commands`, and returns their number.
 pub fn write(out: &mut Vec<u8>, affinity: &Affinity, commands: &[Routed], proto: Proto) -> usize {
     let Some(first) = commands.first() else { return 0 };
-    if commands.len() == 1 && first.place.slot.is_some() && is_one_set(first) && affinity.group(first.request.arg(1)).is_none() {
+    if commands.len() == 1 && is_one_set(first) && affinity.group(first.request.arg(1)).is_none() {
         write_name(out, first.place.slot, LOCK_SET, b"");
         out.extend_from_slice(first.request.behind_name());
         return 3;

@@ -107,8 +107,8 @@ impl Connections for Sender<'_> {
         self.may_batch && self.target.write_batcher(self.proto).is_some_and(|batcher| batcher.is_ready())
     }
 
-    fn expects_no_locks(&mut self) -> bool {
-        self.shared().expects_no_locks()
+    fn prefers_gate(&mut self) -> bool {
+        self.shared().prefers_gate()
     }
 }
 

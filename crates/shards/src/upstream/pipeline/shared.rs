@@ -15,9 +15,9 @@
 //! primary (see [`Handshake::role_check`](crate::upstream::Handshake)). If it is a replica, nothing that it answers afterwards counts. Requests that
 //! a replica refuses by itself [need no check](SharedConn::send_unchecked).
 //!
-//! The same check says whether the participant's gate is free, which some requests need (see `txn::gate`). The first of them puts the check
-//! into the output. The following ones share it as long as none of its bytes was sent. After that the next request brings its own check,
-//! because the shard may have answered the old one before that request was made.
+//! A read's lock check can serve as that check, so it costs no further command: the check of its own lock, or that of the participant's gate
+//! (see `txn::gate`). The first request that needs a check puts it into the output. The following ones share it as long as none of its bytes
+//! was sent. After that the next request brings its own check, because the shard may have answered the old one before that request was made.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -47,6 +47,7 @@ pub use self::split::ReplyPart;
 use self::trust::Trust;
 use super::batch::Batch;
 use super::flush_delay::FlushDelay;
+use super::gate_backoff::GateBackoff;
 use crate::transport::ShardStream;
 use crate::upstream::conn::PING;
 use crate::upstream::conn::link::Link;
@@ -111,6 +112,13 @@ struct State {
     /// How often the connection was lost. State that lived in it (a watch) is gone when this has changed.
     losses: u64,
     gate: Gate,
+    gate_backoff: GateBackoff,
+    /// The stream offset of the last request that checks the server's role.
+    role_checked_at: Option<u64>,
+    /// The server has refused the last such check, for example because it has too few replicas.
+    refuses_writes: bool,
+    /// The number of requests that have left together last.
+    last_gathered: usize,
     /// The number of buffered requests, and whether they wait for more.
     gathered: usize,
     flush_delay: FlushDelay,
@@ -151,6 +159,8 @@ struct Pending {
 enum Due {
     /// A check of the gate.
     Gate,
+    /// A check of the server's role.
+    Role,
     /// The request sent with `ticket`.
     Frame { sink: Rc<dyn ReplySink>, ticket: u64, condition: Condition },
     /// The same, sent to a server that had become a replica. `is_told`: the sink has heard that no further frame will come.
@@ -168,6 +178,8 @@ enum Due {
 enum Condition {
     None,
     FreeGate,
+    /// The frame answers a check of the server's role.
+    Primary,
 }
 
 impl SharedConn {
@@ -192,6 +204,10 @@ impl SharedConn {
                 cuts: VecDeque::new(),
                 losses: 0,
                 gate: Gate::default(),
+                gate_backoff: GateBackoff::default(),
+                role_checked_at: None,
+                refuses_writes: false,
+                last_gathered: 0,
                 waker: None,
                 gathered: 0,
                 flush_delay: FlushDelay::new(),
@@ -224,10 +240,26 @@ impl SharedConn {
             return !self.state.borrow().closed;
         }
         self.gather(sink, ticket, |state, sink| {
-            if let Some(check) = &self.role_check {
-                state.check_gate(check.bytes());
+            if let Some(check) = &self.role_check
+                && state.needs_role_check()
+            {
+                state.append_check(Due::Role, 1, |out| out.extend_from_slice(check.bytes()));
             }
             state.append(Due::Frame { sink, ticket, condition: Condition::None }, frames, write);
+        })
+    }
+
+    /// Whether the next request would need a role check, and the server is likely to accept one.
+    #[inline(always)]
+    pub fn wants_role_check(&self) -> bool {
+        let state = self.state.borrow();
+        self.role_check.is_some() && state.needs_role_check() && !state.refuses_writes
+    }
+
+    /// Like [`send`](Self::send), for requests of which the first is a write that changes nothing. That one serves as the role check.
+    pub fn send_with_role_check(&self, sink: Rc<dyn ReplySink>, ticket: u64, frames: u32, write: impl FnOnce(&mut Vec<u8>)) -> bool {
+        self.gather(sink, ticket, |state, sink| {
+            state.append_check(Due::Frame { sink, ticket, condition: Condition::Primary }, frames, write)
         })
     }
 
@@ -276,11 +308,12 @@ impl SharedConn {
         true
     }
 
-    /// Whether the next request should rely on the gate. After the gate was found closed, requests avoid it for a while, because relying on
-    /// it would fail.
+    /// Whether the next read should rely on the gate: other requests are likely to share that check, and it is likely to pass.
     #[inline(always)]
-    pub fn expects_no_locks(&self) -> bool {
-        Optimization::Gate.is_taken(self.state.borrow_mut().gate.is_trusted())
+    pub fn prefers_gate(&self) -> bool {
+        let mut state = self.state.borrow_mut();
+        let is_shared = state.last_gathered.max(state.gathered) >= GATE_SHARERS_MIN;
+        Optimization::Gate.is_taken(is_shared && state.gate_backoff.admit())
     }
 
     /// How often the connection was lost. State that the server keeps for it (a watch) holds only while this stays the same.
@@ -407,6 +440,7 @@ impl SharedConn {
             state.partial = None;
             state.renewal = None;
             state.gate.forget();
+            state.role_checked_at = None;
             (std::mem::take(&mut state.pending), written, std::mem::take(&mut state.room))
         };
         if pending.front().is_some_and(|next| next.is_asked(written)) {
@@ -415,7 +449,7 @@ impl SharedConn {
         for entry in pending {
             let error = if entry.start < written { UpstreamError::MaybeApplied } else { UpstreamError::NotSent };
             match entry.due {
-                Due::Gate | Due::Life | Due::Login => {}
+                Due::Gate | Due::Role | Due::Life | Due::Login => {}
                 Due::Doubtful { is_told: true, .. } => {}
                 Due::Doubtful { sink, ticket, .. } => sink.failed(ticket, error),
                 // The shard may have another server, or take another connection.
@@ -506,7 +540,9 @@ impl SharedConn {
             }
         }
         assert!(state.pending.back().is_none_or(|last| last.is_asked(state.written)), "every request that is owed a frame has left");
-        state.gathered = 0;
+        if state.gathered > 0 {
+            state.last_gathered = std::mem::take(&mut state.gathered);
+        }
         state.out.shed(KEPT_BYTES);
         let room = std::mem::take(&mut state.room);
         drop(state);
@@ -545,9 +581,22 @@ impl State {
         self.join_sets();
         let needs_check = self.gate.needs_check(self.written, self.end());
         if needs_check {
-            self.append(Due::Gate, 1, |out| out.extend_from_slice(check));
+            self.append_check(Due::Gate, 1, |out| out.extend_from_slice(check));
         }
         needs_check
+    }
+
+    #[inline(always)]
+    fn needs_role_check(&self) -> bool {
+        self.role_checked_at.is_none_or(|at| at < self.written)
+    }
+
+    /// Like [`append`](Self::append), for requests of which the first checks the server's role.
+    #[inline(always)]
+    fn append_check(&mut self, due: Due, frames: u32, write: impl FnOnce(&mut Vec<u8>)) {
+        self.join_sets();
+        self.role_checked_at = Some(self.end());
+        self.append(due, frames, write);
     }
 
     /// Puts an AUTH into the output if the password has changed. Returns whether it did.
@@ -595,3 +644,6 @@ impl State {
 
 /// An empty buffer larger than this is freed.
 const KEPT_BYTES: usize = 1024 * 1024;
+
+/// With fewer requests, a shared check saves little, and any other client's lock would make them all go twice.
+const GATE_SHARERS_MIN: usize = 4;

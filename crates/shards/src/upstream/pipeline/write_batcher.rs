@@ -46,6 +46,7 @@ use weft_settings::ways::Optimization;
 use self::arming::{Arming, GateGuard, Heard};
 use super::batch::Batch;
 use super::flush_delay::FlushDelay;
+use super::gate_backoff::GateBackoff;
 use super::shared::{FlushPolicy, ReplyPart, ReplySink, SharedConn};
 use crate::upstream::conn::link::Link;
 use crate::upstream::contain::{CONNECTION, contained};
@@ -68,8 +69,8 @@ struct State {
     gathered: VecDeque<Batch>,
     /// The buffer of the batch that was sent last.
     spare: Vec<u8>,
-    /// How many writes avoid the connection until it is armed again, and how many avoid it after the next failure.
-    avoid: (u32, u32),
+    /// Delays the next attempt to arm the connection.
+    backoff: GateBackoff,
     flush_delay: FlushDelay,
     /// Wakes the task that sends.
     waker: Option<Waker>,
@@ -88,7 +89,7 @@ impl WriteBatcher {
                 flying: Batch::default(),
                 gathered: VecDeque::new(),
                 spare: Vec::new(),
-                avoid: (0, 0),
+                backoff: GateBackoff::default(),
                 flush_delay: FlushDelay::new(),
                 waker: None,
                 closed: false,
@@ -119,9 +120,7 @@ impl WriteBatcher {
     /// Sends an empty batch, whose tail sets the watch, unless the gate was recently found closed.
     #[cold]
     fn prepare_watch(&self, state: &mut State) {
-        let pays = state.avoid.0 == 0;
-        state.avoid.0 = state.avoid.0.saturating_sub(1);
-        if Optimization::Gate.is_taken(pays) && state.gathered.is_empty() {
+        if Optimization::Gate.is_taken(state.backoff.admit()) && state.gathered.is_empty() {
             state.gathered.push_back(Batch::default());
             state.wake();
         }
@@ -263,7 +262,7 @@ impl ReplySink for WriteBatcher {
         let mut arming = state.arming;
         let Heard::Ran(_) = arming.read(head, &self.guard, self.conn.losses()) else { return None };
         state.arming = arming;
-        self.counts.count_joined(state.flying.joined());
+        self.note_ran(&mut state);
         Some(std::mem::take(&mut state.flying).split())
     }
 
@@ -304,6 +303,13 @@ impl ReplySink for WriteBatcher {
 }
 
 impl WriteBatcher {
+    /// Counts the batch in flight, which the server has run.
+    #[inline]
+    fn note_ran(&self, state: &mut State) {
+        self.counts.count_joined(state.flying.joined());
+        state.backoff.succeed(state.flying.commands());
+    }
+
     /// Tells the senders of `batches` that nothing ran.
     fn give_back(&self, batches: VecDeque<Batch>) {
         self.conn.forget_behind(batches.iter().map(Batch::size).sum());
@@ -319,13 +325,12 @@ impl WriteBatcher {
         match state.arming.read(frame, &self.guard, self.conn.losses()) {
             Heard::Nothing => {}
             Heard::Ran(replies) => {
-                self.counts.count_joined(state.flying.joined());
+                self.note_ran(&mut state);
                 landed(state).deliver(replies, whole);
             }
             Heard::NotRun => landed(state).give_back(),
             Heard::Unknown => landed(state).fail(UpstreamError::MaybeApplied),
             Heard::Armed => {
-                state.avoid = (0, 0);
                 if !state.gathered.is_empty() {
                     state.wake();
                 }
@@ -348,12 +353,8 @@ impl State {
 
     /// The gate was not free, or its state is unknown. Returns the buffered batches, to be given back.
     fn disarm(&mut self) -> VecDeque<Batch> {
-        let next = self.avoid.1.clamp(AVOID.0, AVOID.1);
-        self.avoid = (next, next * 2);
+        self.backoff.fail();
         self.arming = Arming::Unarmed;
         std::mem::take(&mut self.gathered)
     }
 }
-
-/// How many writes avoid a gate that was closed: at first, and at most.
-const AVOID: (u32, u32) = (16, 1024);

@@ -1,4 +1,4 @@
-//! What the connection knows of its participant's gate, and how far to rely on it.
+//! What the connection knows of its participant's gate.
 
 /// The gate checks that were sent, and the last answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -7,8 +7,6 @@ pub struct Gate {
     asked_at: Option<u64>,
     /// Whether the last answered check found the gate free: no transaction held a lock.
     free: bool,
-    /// How many requests avoid the gate, with checks of their own, until it is tried again. Then how many avoid it after the next failure.
-    avoid: (u32, u32),
 }
 
 impl Gate {
@@ -25,8 +23,6 @@ impl Gate {
     /// Takes in the answer to a check.
     pub fn answered(&mut self, frame: &[u8]) {
         self.free = frame == b":0\r\n";
-        let next = self.avoid.1.clamp(AVOID.0, AVOID.1);
-        self.avoid = if self.free { (0, AVOID.0) } else { (next, next * 2) };
     }
 
     /// Whether replies behind the last answered check count.
@@ -34,20 +30,8 @@ impl Gate {
         self.free
     }
 
-    /// Whether the next request should rely on the gate.
-    #[inline]
-    pub fn is_trusted(&mut self) -> bool {
-        let avoid = &mut self.avoid.0;
-        let trusted = *avoid == 0;
-        *avoid = avoid.saturating_sub(1);
-        trusted
-    }
-
     /// Outstanding checks will not be answered.
     pub fn forget(&mut self) {
         self.asked_at = None;
     }
 }
-
-/// How many requests avoid a gate that was closed: at first, and at most.
-const AVOID: (u32, u32) = (32, 1024);

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
-use weft_redis::resp::{ReplyError, ServerError};
+use weft_redis::resp::{ReplyError, ServerError, is_error};
 use weft_routing::tenure::Tenure;
 
 use super::congestion::Congestion;
@@ -231,6 +231,14 @@ impl SharedConn {
         let counts = match *condition {
             Condition::None => true,
             Condition::FreeGate => gate.is_free(),
+            Condition::Primary => {
+                *condition = Condition::None;
+                if is_error(frame.bytes()) {
+                    drop(state);
+                    return self.hand_on_failed_check(frame);
+                }
+                true
+            }
         };
         let (sink, ticket) = (Rc::clone(sink), *ticket);
         *frames -= 1;
@@ -247,6 +255,23 @@ impl SharedConn {
         Ok(Some(sink))
     }
 
+    /// Delivers the error `frame` of a request that served as the role check.
+    #[cold]
+    #[inline(never)]
+    fn hand_on_failed_check(&self, frame: Frame<'_>) -> Result<Option<Rc<dyn ReplySink>>, Desync> {
+        self.note_role(&mut self.state.borrow_mut(), frame.bytes());
+        self.hand_on(frame)
+    }
+
+    /// Takes in the answer to a role check. WRONGTYPE only says that the check has found a lock.
+    fn note_role(&self, state: &mut State, frame: &[u8]) {
+        state.refuses_writes = is_error(frame) && !ServerError::WrongType.matches(frame);
+        if state.refuses_writes && ServerError::ReadOnly.matches(frame) {
+            state.doubt();
+            self.tenure.iter().for_each(Tenure::doubt);
+        }
+    }
+
     /// Takes in a `frame` that does not simply go to one sink.
     #[inline(never)]
     fn take_in(&self, frame: &[u8]) -> Result<Option<Rc<dyn ReplySink>>, Desync> {
@@ -256,11 +281,14 @@ impl SharedConn {
         match next.due {
             Due::Gate => {
                 state.gate.answered(frame);
-                if ServerError::ReadOnly.matches(frame) {
-                    state.doubt();
-                    self.tenure.iter().for_each(Tenure::doubt);
+                if state.gate.is_free() {
+                    state.gate_backoff.succeed(1)
+                } else {
+                    state.gate_backoff.fail()
                 }
+                self.note_role(&mut state, frame);
             }
+            Due::Role => self.note_role(&mut state, frame),
             Due::Sets(sets) => {
                 drop(state);
                 if frame == b"+OK\r\n" {

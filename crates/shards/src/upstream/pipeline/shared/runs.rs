@@ -41,8 +41,16 @@ pub(super) struct Runs {
     bytes: Vec<u8>,
     args: usize,
     commands: Vec<Command>,
+    calls: Rc<Calls>,
+}
+
+/// What the calls in flight report to their connection.
+#[derive(Default)]
+struct Calls {
     /// The server has answered NOSCRIPT.
-    is_forgotten: Rc<Cell<bool>>,
+    is_forgotten: Cell<bool>,
+    /// The number of their commands.
+    commands: Cell<usize>,
 }
 
 /// Where the reply to a command goes. The commands of an EXEC have the same ticket.
@@ -69,10 +77,22 @@ struct Call {
     commands: Vec<Command>,
     /// The next frame answers SCRIPT LOAD.
     is_loading: Cell<bool>,
-    is_forgotten: Rc<Cell<bool>>,
+    calls: Rc<Calls>,
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.calls.commands.update(|count| count - self.commands.len());
+    }
 }
 
 impl SharedConn {
+    /// The number of commands in runs that are buffered or in flight.
+    pub fn commands_in_runs(&self) -> usize {
+        let runs = &self.state.borrow().runs;
+        runs.commands.len() + runs.calls.commands.get()
+    }
+
     /// Sends the run whose arguments `write` appends and counts. `commands` has for each of its commands the ticket with which `sink` gets
     /// the reply, and the coding of that reply.
     pub fn send_run(
@@ -118,9 +138,9 @@ impl State {
         let runs = &mut self.runs;
         assert!(!runs.commands.is_empty() && runs.args >= runs.commands.len(), "a call has commands, and words for each");
         counts.add(Counter::WayRun, u64::from(senders(&runs.commands).nth(1).is_some()));
-        let (mut bytes, args, loads) = (std::mem::take(&mut runs.bytes), std::mem::take(&mut runs.args), runs.is_forgotten.take());
-        let call =
-            Call { commands: runs.commands.drain(..).collect(), is_loading: Cell::new(loads), is_forgotten: Rc::clone(&runs.is_forgotten) };
+        let (mut bytes, args, loads) = (std::mem::take(&mut runs.bytes), std::mem::take(&mut runs.args), runs.calls.is_forgotten.take());
+        runs.calls.commands.update(|count| count + runs.commands.len());
+        let call = Call { commands: runs.commands.drain(..).collect(), is_loading: Cell::new(loads), calls: Rc::clone(&runs.calls) };
         self.append(Due::Frame { sink: Rc::new(call), ticket: 0, condition: Condition::None }, 1 + u32::from(loads), |out| {
             if loads {
                 out.extend_from_slice(script.load.bytes());
@@ -152,7 +172,7 @@ impl Call {
             Some(replies) => replies,
             None if self.is_all_ok(frame) => return self.commands.iter().for_each(|set| set.sink.frame(set.ticket, b"+OK\r\n")),
             None if is_error(frame) => {
-                self.is_forgotten.set(ServerError::NoScript.matches(frame));
+                self.calls.is_forgotten.set(ServerError::NoScript.matches(frame));
                 return self.gated(0);
             }
             None => return self.failed(0, UpstreamError::MaybeApplied),
