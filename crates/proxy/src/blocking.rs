@@ -5,8 +5,8 @@
 //! lock check (protocol §7). Between two attempts, a client costs only a timer.
 //!
 //! A client makes an attempt when this process writes one of its keys, when a shard reports that another process did, and once more at
-//! its timeout. While a shard does not report changes, the client polls. Clients that wait for the same key form a queue, in which only
-//! the first makes attempts.
+//! its timeout. While a shard does not report changes, the client polls. Clients that have found the same key empty form a queue, in which
+//! only the first makes attempts.
 //!
 //! A client that disconnects loses only what an attempt was fetching at that moment, as in Redis. If the outcome of an attempt is unknown,
 //! the command fails with an error that says so, because another attempt could take a second element.
@@ -18,12 +18,14 @@
 //! | `blocked` | the state of one blocked client, and the time of its next attempt |
 //! | `attempt` | runs one attempt, by `take` for lists and sorted sets, or by `streams` |
 //! | `store` | sends the requests of an attempt, and knows which shards are healthy |
+//! | `deliveries` | the keys that have just delivered, and so need no probe |
 //! | `wake` | orders the writes of this process with the attempts that they affect |
 //! | `alarm` | wakes clients after the writes of other processes |
 
 mod alarm;
 mod attempt;
 mod blocked;
+mod deliveries;
 mod form;
 mod store;
 mod streams;
@@ -50,6 +52,7 @@ use weft_txn::{Engine, ExecError};
 use self::alarm::Alarm;
 use self::attempt::Attempt;
 pub(crate) use self::blocked::Blocked;
+use self::deliveries::Deliveries;
 use self::store::Store;
 use self::waiters::WaitingRoom;
 
@@ -57,6 +60,7 @@ use self::waiters::WaitingRoom;
 pub(crate) struct Blocking {
     waiting: Arc<WaitingRoom>,
     alarm: Alarm,
+    deliveries: Deliveries,
     config: Current<Config>,
     engine: Rc<Engine>,
     upstreams: Rc<Upstreams>,
@@ -87,7 +91,17 @@ impl Blocking {
         counts: Arc<WorkerMetrics>,
     ) -> Rc<Self> {
         let alarm = Alarm::new(Rc::clone(&upstreams), Arc::clone(&waiting));
-        Rc::new(Self { waiting, alarm, config: Current::new(config), engine, upstreams, topology, metrics, counts })
+        Rc::new(Self {
+            waiting,
+            alarm,
+            deliveries: Deliveries::default(),
+            config: Current::new(config),
+            engine,
+            upstreams,
+            topology,
+            metrics,
+            counts,
+        })
     }
 
     /// Applies a reloaded configuration.
@@ -124,7 +138,8 @@ impl Blocking {
         }
         let ticket = self.waiting.join(client, form.queues(db));
         let has_read = streams::resolve_last_ids(Store::new(self, db), &mut form).await?;
-        let mut blocked = Blocked::new(command, form, ticket, db, proto);
+        let expects_backlog = form.keys.iter().map(|key| self.deliveries.is_recent(db, key)).collect();
+        let mut blocked = Blocked::new(command, form, ticket, expects_backlog, db, proto);
         blocked.attempts = u32::from(has_read);
         Ok(blocked)
     }

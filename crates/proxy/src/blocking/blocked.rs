@@ -26,6 +26,8 @@ pub(crate) struct Blocked {
     pub(super) ticket: Ticket,
     pub(super) db: u32,
     pub(super) proto: Proto,
+    /// For each key, whether it had just delivered an element when the client came.
+    pub(super) expects_backlog: Vec<bool>,
     /// The number of finished attempts.
     pub(super) attempts: u32,
     /// The last attempt did not find all keys empty: it failed, skipped a key, or stopped at one where another client is ahead.
@@ -41,7 +43,7 @@ pub(crate) struct Blocked {
 }
 
 impl Blocked {
-    pub(super) fn new(sent: Pending, form: Form, ticket: Ticket, db: u32, proto: Proto) -> Self {
+    pub(super) fn new(sent: Pending, form: Form, ticket: Ticket, expects_backlog: Vec<bool>, db: u32, proto: Proto) -> Self {
         Self {
             deadline: form.timeout.and_then(|timeout| Instant::now().checked_add(timeout)),
             sent,
@@ -50,6 +52,7 @@ impl Blocked {
             ticket,
             db,
             proto,
+            expects_backlog,
             attempts: 0,
             is_inconclusive: false,
             streams_digest: None,
@@ -113,6 +116,16 @@ impl Blocked {
     /// Whether the first attempt is over, so that a server would have blocked the client.
     pub(super) fn has_waited(&self) -> bool {
         self.attempts > 0
+    }
+
+    /// Whether the client may take from the key with this `index` now. At a backlog, its first attempt yields only to clients that a server
+    /// would have blocked. Elsewhere, the attempt of an earlier client may be finding the key empty just now.
+    pub(super) fn has_turn_at(&self, index: usize) -> bool {
+        if self.expects_backlog[index] && !self.has_waited() {
+            !self.ticket.is_behind_starved(index)
+        } else {
+            self.ticket.is_next_at(index)
+        }
     }
 
     pub(super) fn is_timed_out(&self) -> bool {

@@ -3,6 +3,8 @@
 //! A read is cancelled when its shard stops answering. A pop is not, because it may have taken an element. So a pop goes only to a
 //! server that has just answered a read or a [probe](Store::probe) of the same attempt. An older reply proves nothing: the server may have
 //! frozen since, and the pop would then keep the client far beyond its timeout.
+//!
+//! A key that has [just delivered](super::deliveries) an element needs no probe.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -155,6 +157,19 @@ impl<'a> Store<'a> {
     /// pop that follows meets them too.
     pub(super) async fn probe(self, keys: &[Bytes]) -> Result<(), ExecError> {
         self.accepting_shards(keys).await.map(drop).ok_or(ExecError::Unreachable)
+    }
+
+    /// Whether `key` has just taken part in a successful pop or move, and its server gives no reason for doubt.
+    pub(super) fn has_just_delivered(self, key: &[u8]) -> bool {
+        self.blocking.deliveries.is_recent(self.db, key) && !self.is_suspect(key)
+    }
+
+    /// Notes the `reply` of a pop or move with these `keys`. It is `None` if they were empty.
+    pub(super) fn note_pop<'k>(self, keys: impl IntoIterator<Item = &'k Bytes>, reply: Option<&Bytes>) {
+        let has_delivered = reply.is_some_and(|reply| !is_error(reply));
+        for key in keys {
+            self.blocking.deliveries.note(self.db, key, has_delivered);
+        }
     }
 
     /// The shards of `keys` that count as unhealthy because of a recent refusal, but can serve a command now. If the command

@@ -7,8 +7,8 @@
 //! - For the other keys, TYPE shows which is the first with an element. The pop is then a transaction, on condition that the keys before
 //!   it still do not exist. If the condition fails, weft reads the types again, as a snapshot.
 //!
-//! A client leaves an element to the clients that are ahead of it at that key, and then tries no later key. At its timeout it waits for
-//! their attempts, and then checks once more.
+//! A client leaves an element to the clients that have blocked before it at that key, and then tries no later key. At its timeout it waits
+//! for their attempts, and then checks once more.
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
@@ -69,7 +69,9 @@ impl Attempt<'_> {
         if self.client.has_waited() {
             hint = self.narrow_by_hints(&mut candidates).await;
         }
-        if let Some(taken) = self.take_leading(&candidates).await? {
+        if !self.expects_later_key(&candidates)
+            && let Some(taken) = self.take_leading(&candidates).await?
+        {
             return Ok(taken);
         }
         if !self.client.has_waited() {
@@ -81,6 +83,12 @@ impl Attempt<'_> {
         self.take_first_ready(&candidates, hint, None).await
     }
 
+    /// Whether a first attempt is likely to find its element behind the leading `candidates`, so that a pop from those is not worthwhile.
+    fn expects_later_key(&self, candidates: &[usize]) -> bool {
+        let delivering = candidates.iter().position(|index| self.client.expects_backlog[*index]);
+        !self.client.has_waited() && delivering.is_some_and(|at| at >= self.count_leading(candidates))
+    }
+
     /// Pops from the leading `candidates` among which one server can choose. `None` if that does not decide the attempt.
     async fn take_leading(&self, candidates: &[usize]) -> Result<Option<Taken>, ExecError> {
         let leading = &candidates[..self.count_leading(candidates)];
@@ -88,7 +96,7 @@ impl Attempt<'_> {
             return Ok(None);
         }
         let keys = self.client.keys_at(leading);
-        if !self.client.has_waited() {
+        if !self.client.has_waited() && !keys.iter().any(|key| self.store.has_just_delivered(key)) {
             self.store.probe(&keys).await?;
         }
         Ok(match self.pop_at_server(&keys).await? {
@@ -111,12 +119,12 @@ impl Attempt<'_> {
         let is_move = matches!(self.client.form.operation, Operation::Move(_));
         loop {
             let source = match (hint.take(), deadline) {
-                (Some(hint), _) if self.client.ticket.is_next_at(hint.index) => Some(hint),
+                (Some(hint), _) if self.client.has_turn_at(hint.index) => Some(hint),
                 (_, Some(deadline)) => timeout_at(deadline, self.find_source(candidates)).await.unwrap_or(Err(ExecError::LockWait))?,
                 (_, None) => self.find_source(candidates).await?,
             };
             let Some(source) = source else { return Ok(Taken::Nothing) };
-            if !self.client.ticket.is_next_at(source.index) {
+            if !self.client.has_turn_at(source.index) {
                 return Ok(Taken::ReservedAt(source.index));
             }
             // A destination of the wrong type ends the command too.
@@ -132,8 +140,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// Reads the types of `candidates` without a lock check, and removes those that are not worth a pop. Returns the likely source, if
-    /// missing keys precede it.
+    /// Reads the types of `candidates` without a lock check, and removes those that are not worth a pop. Returns the likely source.
     async fn narrow_by_hints(&self, candidates: &mut Vec<usize>) -> Option<Source> {
         let wanted = self.client.form.family.type_reply();
         // The types end at the first key whose shard does not answer, because no later key may serve the client.
@@ -141,11 +148,11 @@ impl Attempt<'_> {
         let first_ready = types.iter().position(|reply| reply == wanted);
         let first_existing = types.iter().position(|reply| reply != ABSENT);
         let likely = first_ready.filter(|_| first_ready == first_existing);
-        let source = likely.filter(|at| *at > 0).map(|at| Source { index: candidates[at], absent: candidates[..at].to_vec() });
+        let source = likely.map(|at| Source { index: candidates[at], absent: candidates[..at].to_vec() });
         let are_all_absent = first_existing.is_none() && types.len() == candidates.len();
         if self.client.has_waited() {
             candidates.truncate(first_ready.map_or(0, |at| at + 1));
-        } else if are_all_absent || likely.is_some_and(|at| !self.client.ticket.is_next_at(candidates[at])) {
+        } else if are_all_absent || likely.is_some_and(|at| !self.client.has_turn_at(candidates[at])) {
             candidates.clear();
         }
         source
@@ -170,7 +177,7 @@ impl Attempt<'_> {
     fn count_leading(&self, indexes: &[usize]) -> usize {
         let place = |index: usize| self.store.place(&self.client.form.keys[index]);
         let first = indexes.first().and_then(|index| place(*index));
-        indexes.iter().take_while(|index| place(**index) == first && self.client.ticket.is_next_at(**index)).count()
+        indexes.iter().take_while(|index| place(**index) == first && self.client.has_turn_at(**index)).count()
     }
 
     /// Pops from `source`, unless a key before it has been filled.
@@ -183,7 +190,9 @@ impl Attempt<'_> {
                 let (absent, last) = keys.split_at(keys.len() - 1);
                 let command = pop.from(last);
                 let reply = self.store.pop_if_absent(&command.request, absent, self.client.proto).await?;
-                Ok(reply.and_then(|reply| command.reply(reply, self.client.proto)))
+                let reply = reply.and_then(|reply| command.reply(reply, self.client.proto));
+                self.store.note_pop(last, reply.as_ref());
+                Ok(reply)
             }
             _ => self.pop_at_server(&keys).await,
         }
@@ -195,18 +204,23 @@ impl Attempt<'_> {
             Operation::Pop(pop) => {
                 let command = pop.from(keys);
                 let reply = self.send(&command.request).await?;
-                Ok(command.reply(reply, self.client.proto))
+                let reply = command.reply(reply, self.client.proto);
+                self.store.note_pop(keys, reply.as_ref());
+                Ok(reply)
             }
             Operation::Move(request) | Operation::Read(request) => {
                 // Only the shard of the source has answered so far.
                 let shard = |key: &Bytes| self.store.place(key).map(|place| place.shard);
-                if let Some(destination) = self.client.form.destination()
-                    && shard(&destination) != keys.first().and_then(shard)
+                let destination = self.client.form.destination();
+                if let Some(key) = &destination
+                    && shard(key) != keys.first().and_then(shard)
+                    && !self.store.has_just_delivered(key)
                 {
-                    self.store.probe(&[destination]).await?;
+                    self.store.probe(destination.as_slice()).await?;
                 }
-                let reply = self.send(request).await?;
-                Ok(Some(reply).filter(|reply| !is_nothing(reply)))
+                let reply = Some(self.send(request).await?).filter(|reply| !is_nothing(reply));
+                self.store.note_pop(keys.iter().chain(&destination), reply.as_ref());
+                Ok(reply)
             }
         }
     }

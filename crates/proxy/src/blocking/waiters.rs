@@ -5,8 +5,9 @@
 //! a queue of its own. Clients in XREAD take nothing away, so they do not wait for each other. A writer in this process wakes the clients
 //! that wait for its keys. The shards report the writes of other processes, or the clients poll.
 //!
-//! A consumer that comes while its group has a backlog does not wait for its turn, so a group works off a backlog in parallel. It only
-//! leaves entries to consumers for which the stream once had nothing: see [`Queue::starved_below`].
+//! Redis keeps that order only among clients that have blocked. So a client that comes to a key with a backlog does not wait for its turn,
+//! and workers drain a queue in parallel. It only leaves elements to clients for which the key once had nothing: see
+//! [`Queue::starved_below`].
 //!
 //! In Redis, a writer gets its reply when all clients that the write serves have been served, including chains of moves. Here a [`WakeToken`]
 //! does that:
@@ -24,7 +25,7 @@ mod tokens;
 mod underway;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -99,8 +100,8 @@ struct State {
 struct Queue {
     /// Clients in the order of their numbers.
     waiters: VecDeque<Arc<Waiter>>,
-    /// The stream has had nothing for the consumers with lower numbers, so a server would have blocked them. From a try that finds nothing
-    /// until the first consumer leaves, that holds for all who come.
+    /// The key has had nothing for the clients with lower numbers, so a server would have blocked them. From a try that finds nothing
+    /// until the first client leaves, that holds for all who come.
     starved_below: u64,
 }
 
@@ -117,6 +118,8 @@ struct Waiter {
     tokens: Mutex<Tokens>,
     /// `Some` until the client has read the stream that it came to. It contains the tokens of commands that let it read first.
     arrival: Mutex<Option<Tokens>>,
+    /// The client has found nothing at its first attempt.
+    is_blocked: AtomicBool,
     /// One of [`Release`], as a number. 0 is none.
     release: AtomicU8,
 }
@@ -206,6 +209,7 @@ impl WaitingRoom {
             wakeup: Notify::new(),
             tokens: Mutex::default(),
             arrival,
+            is_blocked: AtomicBool::new(false),
             release: AtomicU8::new(0),
         });
         all.come += 1;
@@ -219,7 +223,7 @@ impl WaitingRoom {
         all.by_client.insert(id, Arc::clone(&waiter));
         self.count.store(all.by_client.len(), Ordering::Relaxed);
         drop(all);
-        Ticket { room: Arc::clone(self), id, waiter, names, blocked: false }
+        Ticket { room: Arc::clone(self), id, waiter, names }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -238,6 +242,12 @@ impl State {
     /// The clients whose turn it is at `key`.
     fn firsts<'a>(&'a self, (db, key): &Key) -> impl Iterator<Item = &'a Arc<Waiter>> + use<'a> {
         self.at(*db, key).filter(|(name, _)| name.has_turns()).filter_map(|(_, queue)| queue.front())
+    }
+
+    /// Whether a client in one of the queues `names` is past its first attempt.
+    fn has_blocked(&self, names: &[QueueName]) -> bool {
+        let mut waiters = names.iter().filter_map(|name| self.by_key.get(name)).flat_map(|queue| &queue.waiters);
+        waiters.any(|waiter| waiter.is_blocked.load(Ordering::Relaxed))
     }
 
     /// Takes `waiter` out of the queues `names`. Returns the clients that get its turns.
@@ -283,15 +293,13 @@ pub(crate) struct Ticket {
     id: u64,
     waiter: Arc<Waiter>,
     names: Arc<[QueueName]>,
-    /// The client has found nothing at its first attempt.
-    blocked: bool,
 }
 
 impl Ticket {
     /// Notes that the client has found nothing at its first attempt.
     pub(crate) fn block(&mut self) {
         self.settle();
-        if !std::mem::replace(&mut self.blocked, true) {
+        if !self.waiter.is_blocked.swap(true, Ordering::Relaxed) {
             self.room.blocked.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -313,14 +321,14 @@ impl Ticket {
         self.names.get(number).is_some_and(|name| self.is_next(name))
     }
 
-    /// Whether a consumer is ahead at the stream with this `number`, for which the stream once had nothing.
+    /// Whether a client is ahead at the key with this `number`, for which that key once had nothing.
     pub(crate) fn is_behind_starved(&self, number: usize) -> bool {
         let state = self.room.lock();
         let Some(queue) = self.names.get(number).and_then(|name| state.by_key.get(name)) else { return false };
         queue.waiters.front().is_some_and(|first| first.number < self.waiter.number.min(queue.starved_below))
     }
 
-    /// Notes that the streams for which `were_read` says so have nothing for this consumer's group.
+    /// Notes that the keys for which `were_read` says so have nothing for this client, and so for the others in their queues.
     pub(crate) fn found_nothing(&self, were_read: &[bool]) {
         let mut state = self.room.lock();
         for (name, _) in self.names.iter().zip(were_read).filter(|(_, was_read)| **was_read) {
@@ -353,7 +361,12 @@ impl Ticket {
     pub(crate) fn leave(&mut self, moving: Option<&Underway>, mut tokens: Tokens) {
         let mut state = self.room.lock();
         tokens.add(self.tokens());
+        let has_blocked = state.has_blocked(&self.names);
         let mut next = state.remove(&self.waiter, &self.names);
+        // The workers at a full queue come and go for ever, so they would never drop a writer's token.
+        if !has_blocked {
+            hand(Tokens::default(), std::mem::take(&mut next));
+        }
         for place in moving.map(|moving| state.in_flight.moved_on(&self.names, moving)).unwrap_or_default() {
             next.extend(state.firsts(&place).cloned());
         }
@@ -375,7 +388,7 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         self.settle();
-        if self.blocked {
+        if self.waiter.is_blocked.load(Ordering::Relaxed) {
             self.room.blocked.fetch_sub(1, Ordering::Relaxed);
         }
         let mut all = self.room.lock();
