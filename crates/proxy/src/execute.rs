@@ -31,6 +31,7 @@ use weft_settings::config::{Config, Current, Isolation};
 use weft_shards::upstream::Upstreams;
 use weft_txn::{Engine, ExecError};
 
+use self::cross_shard::transfer::TransferQueues;
 pub(crate) use self::exec::Exec;
 pub(crate) use self::run::Work;
 use crate::blocking::{Blocking, CrossShardRunner};
@@ -67,6 +68,8 @@ pub(crate) struct Services {
     pub(crate) engine: Rc<Engine>,
     /// Runs commands on copies of their keys.
     pub(crate) computations: Computations,
+    /// The moves between participants that wait for their sources.
+    pub(crate) transfers: TransferQueues,
     /// Reads from shards that have paused their writes.
     pub(crate) detours: Rc<Detours>,
     /// The texts of scripts and functions.

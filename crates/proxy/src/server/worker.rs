@@ -46,6 +46,7 @@ use crate::commands::local::{Databases, LocalSettings};
 use crate::commands::operator::OperatorCommands;
 use crate::commands::operator::console::{Question, answer_questions};
 use crate::execute::Services;
+use crate::execute::cross_shard::transfer::TransferQueues;
 use crate::monitor::Monitor;
 use crate::paused::Detours;
 use crate::pubsub::PubSub;
@@ -137,6 +138,7 @@ fn services(index: usize, shared: &Shared, engine: &Rc<Engine>) -> Rc<Services> 
         counts: Arc::clone(&shared.counts[index]),
         engine: Rc::clone(engine),
         computations: Computations::new(Rc::clone(engine)),
+        transfers: TransferQueues::default(),
         detours,
         scripts,
         tracker: Tracker::new(

@@ -2,13 +2,25 @@
 //!
 //! weft locks both keys and reads the element. Then it removes the element from one list and adds it to the other, under the same locks. If
 //! the source has no elements, this costs only a read.
+//!
+//! A move keeps its source locked for four round trips. So the moves that wait for the same source commit as one group, like other
+//! transactions that wait for a key. All are waiting when it starts, and none is answered before it ends, so they may take effect in their
+//! order of arrival. If a group fails with nothing applied, each member runs alone and gets its own error.
+
+use std::cell::RefCell;
+use std::collections::{HashMap, VecDeque};
+use std::pin::pin;
+use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
-use tokio::time::Instant;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout, timeout_at};
+use weft_metrics::Counter;
 use weft_redis::command::{self, KeyRef, Keys};
 use weft_redis::resp::{Proto, Request, Value, error_reply};
 use weft_routing::plan::Placed;
 use weft_routing::route::{Place, Reach, Routed};
+use weft_settings::ways::Optimization;
 use weft_txn::hold::Hold;
 use weft_txn::{ExecError, Executed, single};
 
@@ -21,54 +33,164 @@ struct Transfer {
     /// The commands that remove and add an element.
     take: &'static str,
     add: &'static str,
+    /// Set from the moment when a group takes this move.
+    outcome: RefCell<Option<Outcome>>,
+}
+
+/// The reply in RESP2. `Ok(None)` if nothing was applied, and the move has to be tried again.
+type Outcome = Result<Option<Bytes>, ExecError>;
+
+/// The moves of a worker that wait for their sources.
+#[derive(Default)]
+pub(crate) struct TransferQueues(RefCell<HashMap<ListEnd, Weak<Queue>>>);
+
+/// A list's place and key, and the command that takes from it.
+type ListEnd = (Place, Vec<u8>, &'static str);
+
+#[derive(Default)]
+struct Queue {
+    waiting: RefCell<VecDeque<Weak<Transfer>>>,
+    /// The move that runs a group holds this lock. It is fair, so the members get it next, and find their outcomes.
+    leader: Mutex<()>,
+}
+
+impl TransferQueues {
+    /// Whether other moves take from the same end of the same list.
+    fn is_busy(&self, transfer: &Transfer) -> bool {
+        self.0.borrow().get(&transfer.list_end()).is_some_and(|queue| queue.strong_count() > 0)
+    }
+
+    fn join(&self, transfer: &Rc<Transfer>) -> Rc<Queue> {
+        let mut queues = self.0.borrow_mut();
+        if queues.len() == queues.capacity() {
+            queues.retain(|_, queue| queue.strong_count() > 0);
+        }
+        let entry = queues.entry(transfer.list_end()).or_default();
+        let queue = entry.upgrade().unwrap_or_default();
+        *entry = Rc::downgrade(&queue);
+        queue.waiting.borrow_mut().push_back(Rc::downgrade(transfer));
+        queue
+    }
+}
+
+impl Queue {
+    /// Takes `leader` and the first other moves out of the queue.
+    fn next_group(&self, leader: &Rc<Transfer>) -> Vec<Rc<Transfer>> {
+        let mut waiting = self.waiting.borrow_mut();
+        waiting.retain(|member| member.as_ptr() != Rc::as_ptr(leader));
+        let others = std::iter::from_fn(|| waiting.pop_front()).filter_map(|member| member.upgrade());
+        std::iter::once(Rc::clone(leader)).chain(others).take(GROUP_MAX).collect()
+    }
 }
 
 impl Services {
     /// Runs an LMOVE or RPOPLPUSH whose keys are at different places.
     pub(crate) async fn transfer(&self, command: &Placed, proto: Proto) -> Result<Bytes, ExecError> {
         let transfer = Transfer::of(&command.request, &command.keys).ok_or_else(|| ExecError::Rejected(error_reply::SYNTAX.to_owned()))?;
-        let start = Instant::now();
-        while start.elapsed() < self.config.transactions.lock_wait_timeout {
-            if let Some(reply) = self.try_transfer(&transfer, proto).await? {
-                return Ok(reply);
+        let transfer = Rc::new(transfer);
+        let deadline = Instant::now() + self.config.transactions.lock_wait_timeout;
+        let mut may_group = Optimization::Groups.is_allowed() && self.engine.shards.is_well(transfer.destination.0.shard);
+        while Instant::now() < deadline {
+            // Most tries of blocked clients find nothing, and need no lock for that. But while other moves run, a read would wait for them.
+            if !(may_group && self.transfers.is_busy(&transfer)) {
+                let element = single::command(&self.engine.waits, transfer.read(0)?, proto, true).await?;
+                if !element.starts_with(b"$") || element.starts_with(b"$-") {
+                    return Ok(element);
+                }
+                may_group &= element.len() <= MEMBER_BYTES_MAX;
+            }
+            let outcome = match std::mem::take(&mut may_group) {
+                true => self.transfer_in_group(&transfer, deadline).await,
+                false => self.run_group(std::slice::from_ref(&transfer)).await,
+            };
+            if let Some(reply) = outcome? {
+                return Ok(in_words_of(proto, reply));
             }
         }
         Err(ExecError::LockWait)
     }
 
-    /// The reply. `None` if a slot was moving.
-    async fn try_transfer(&self, transfer: &Transfer, proto: Proto) -> Result<Option<Bytes>, ExecError> {
-        let Transfer { source, destination, .. } = transfer;
-        // Most tries of blocked clients find nothing, and need no lock for that.
-        let element = single::command(&self.engine.waits, command(source, &[b"LINDEX", &source.1, transfer.index()])?, proto, true).await?;
-        if !element.starts_with(b"$") || element.starts_with(b"$-") {
-            return Ok(Some(element));
+    /// Waits until an earlier move has run `transfer` in its group, or else runs the next group.
+    async fn transfer_in_group(&self, transfer: &Rc<Transfer>, deadline: Instant) -> Outcome {
+        let queue = self.transfers.join(transfer);
+        let mut turn = pin!(queue.leader.lock());
+        let _leader = match timeout_at(deadline, &mut turn).await {
+            Ok(leader) => leader,
+            Err(_) if transfer.outcome.borrow().is_some() => turn.await,
+            Err(_) => return Err(ExecError::LockWait),
+        };
+        match transfer.outcome.take() {
+            Some(outcome) => outcome,
+            None => self.run_group(&queue.next_group(transfer)).await,
         }
-        let hold = Hold::of_keys(&self.engine.waits, [source, destination].map(|(place, key)| (*place, key.clone(), true))).await?;
-        let looks = [command(source, &[b"LINDEX", &source.1, transfer.index()])?, command(destination, &[b"TYPE", &destination.1])?];
-        let Some(looks) = hold.read(&looks).await? else { return Ok(None) };
-        let [element, kind] = &looks[..] else { return Err(ExecError::Unreachable) };
-        let Ok(Value::Bulk(value)) = Value::parse(element) else { return Ok(Some(in_words_of(proto, element))) };
-        if !matches!(&kind[..], b"+none\r\n" | b"+list\r\n") {
-            return Err(ExecError::Rejected(error_reply::WRONGTYPE.to_owned()));
+    }
+
+    /// Runs the moves of `group` in one transaction. Returns the outcome of the first, and stores those of the others.
+    async fn run_group(&self, group: &[Rc<Transfer>]) -> Outcome {
+        // This outcome stays if the leader's task ends early.
+        for member in group {
+            member.outcome.replace(Some(Err(ExecError::TxnUnknown)));
         }
-        let commands = vec![
-            command(source, &[transfer.take.as_bytes(), &source.1])?,
-            command(destination, &[transfer.add.as_bytes(), &destination.1, &value])?,
-        ];
-        match hold.exec(commands.clone(), None, proto).await? {
-            None | Some(Executed::WatchBroken) => Ok(None),
-            Some(Executed::Replies(_)) => {
-                commands.iter().for_each(|command| self.blocking.signal_key_ready(command));
-                Ok(Some(element.clone()))
+        let outcomes = match self.try_transfers(group).await {
+            Ok(Some(outcomes)) => outcomes,
+            Err(error) if group.len() == 1 || error.may_be_applied() => vec![Err(error); group.len()],
+            Ok(None) | Err(_) => vec![Ok(None); group.len()],
+        };
+        for (member, outcome) in group.iter().zip(outcomes) {
+            member.outcome.replace(Some(outcome));
+        }
+        group[0].outcome.take().unwrap_or(Err(ExecError::TxnUnknown))
+    }
+
+    /// The outcome of each move of `group`. `None` if a slot was moving.
+    async fn try_transfers(&self, group: &[Rc<Transfer>]) -> Result<Option<Vec<Outcome>>, ExecError> {
+        let hold = self.hold_lists(group).await?;
+        let mut reads = Vec::new();
+        for (position, member) in group.iter().enumerate() {
+            reads.push(member.read(position)?);
+            reads.push(command(&member.destination, &[b"TYPE", &member.destination.1])?);
+        }
+        let Some(replies) = hold.read(&reads).await? else { return Ok(None) };
+        let mut commands = Vec::new();
+        let mut outcomes = Vec::new();
+        let mut moved = 0;
+        for (position, member) in group.iter().enumerate() {
+            let Transfer { source, destination, take, add, .. } = &**member;
+            let element = &replies[2 * moved];
+            if let Ok(Value::Bulk(value)) = Value::parse(element) {
+                if !matches!(&replies[2 * position + 1][..], b"+none\r\n" | b"+list\r\n") {
+                    outcomes.push(Err(ExecError::Rejected(error_reply::WRONGTYPE.to_owned())));
+                    continue;
+                }
+                commands.push(command(source, &[take.as_bytes(), &source.1])?);
+                commands.push(command(destination, &[add.as_bytes(), &destination.1, &value])?);
+                moved += 1;
             }
+            outcomes.push(Ok(Some(element.clone())));
         }
+        if moved > 0 {
+            let Some(Executed::Replies(_)) = hold.exec(commands.clone(), None, Proto::Resp2).await? else { return Ok(None) };
+            commands.iter().for_each(|command| self.blocking.signal_key_ready(command));
+            self.counts.add(Counter::TwoPhaseCommitted, moved as u64 - 1);
+            self.counts.add(Counter::WayGroup, u64::from(moved > 1));
+        }
+        Ok(Some(outcomes))
+    }
+
+    /// Locks the lists of `group`. Several moves wait only for a part of their time, because the lock in their way may concern only one.
+    async fn hold_lists(&self, group: &[Rc<Transfer>]) -> Result<Hold, ExecError> {
+        let lists = group.iter().flat_map(|member| [&member.source, &member.destination]);
+        let hold = Hold::of_keys(&self.engine.waits, lists.map(|(place, key)| (*place, key.clone(), true)));
+        if group.len() == 1 {
+            return hold.await;
+        }
+        timeout(self.config.transactions.lock_wait_timeout / 4, hold).await.unwrap_or(Err(ExecError::LockWait))
     }
 }
 
 /// Converts `reply` from RESP2 to `proto`. It is an element, a null or an error.
-fn in_words_of(proto: Proto, reply: &Bytes) -> Bytes {
-    if proto == Proto::Resp3 && reply.starts_with(b"$-") { Bytes::from_static(b"_\r\n") } else { reply.clone() }
+fn in_words_of(proto: Proto, reply: Bytes) -> Bytes {
+    if proto == Proto::Resp3 && reply.starts_with(b"$-") { Bytes::from_static(b"_\r\n") } else { reply }
 }
 
 impl Transfer {
@@ -88,11 +210,18 @@ impl Transfer {
             destination: named(destination),
             take: if from_left { "LPOP" } else { "RPOP" },
             add: if to_left { "LPUSH" } else { "RPUSH" },
+            outcome: RefCell::default(),
         })
     }
 
-    fn index(&self) -> &'static [u8] {
-        if self.take == "LPOP" { b"0" } else { b"-1" }
+    fn list_end(&self) -> ListEnd {
+        (self.source.0, self.source.1.to_vec(), self.take)
+    }
+
+    /// Reads the element that this move takes after so many `earlier` ones.
+    fn read(&self, earlier: usize) -> Result<Routed, ExecError> {
+        let index = if self.take == "LPOP" { earlier.to_string() } else { format!("-{}", earlier + 1) };
+        command(&self.source, &[b"LINDEX", &self.source.1, index.as_bytes()])
     }
 }
 
@@ -112,3 +241,9 @@ fn command((place, _): &(Place, Bytes), args: &[&[u8]]) -> Result<Routed, ExecEr
     command::keys(spec, &request, &mut keys).map_err(|_| ExecError::Unreachable)?;
     Ok(Routed { spec, request, place: *place, keys, reach: Reach::Keys })
 }
+
+/// A group's elements are in memory together, and its commit keeps a shard from other clients.
+const GROUP_MAX: usize = 16;
+
+/// A move of a larger element starts no group.
+const MEMBER_BYTES_MAX: usize = 64 * 1024;
