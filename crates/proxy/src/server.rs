@@ -45,6 +45,7 @@ use self::sockets::ListeningSockets;
 use self::startup::Startup;
 use crate::blocking::waiters::WaitingRoom;
 use crate::clients::{Budget, ClientRegistry, SlowLog, Users};
+use crate::commands::info::KeyspaceCache;
 use crate::commands::local::info::ServerIdentity;
 use crate::commands::operator::console::Question;
 use crate::monitor::Monitors;
@@ -75,6 +76,7 @@ pub(crate) struct Shared {
     pub(crate) invalidations: Arc<InvalidationQueues>,
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) identity: Arc<ServerIdentity>,
+    pub(crate) keyspace_cache: Arc<KeyspaceCache>,
     pub(crate) latches: Arc<Latches>,
     pub(crate) metrics: Arc<Metrics>,
     /// One for each worker.
@@ -242,6 +244,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         monitors: Arc::default(),
         tracking: Arc::new(TrackingTotals::new(config.limits.tracked_keys_max, Arc::clone(&budget))),
         budget,
+        keyspace_cache: Arc::default(),
         latches: Arc::default(),
         slow_log: Arc::default(),
         identity: Arc::new(identity(&running, &topology, workers)),

@@ -1,8 +1,10 @@
 //! Collects what INFO reports, from the shards and from weft's own state. [`local::info`](super::local::info) formats it.
 
+mod keyspace_cache;
+
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -13,6 +15,7 @@ use weft_settings::config::Isolation;
 use weft_settings::platform::ProcessUsage;
 use weft_txn::Engine;
 
+pub(crate) use self::keyspace_cache::KeyspaceCache;
 use crate::blocking::waiters::WaitingRoom;
 use crate::clients::{ClientRegistry, ClientState};
 use crate::commands::local::LocalSettings;
@@ -33,12 +36,19 @@ pub(crate) struct InfoCommand {
     pub(crate) waiting: Arc<WaitingRoom>,
     pub(crate) tracking: Arc<TrackingTotals>,
     pub(crate) scripts: Arc<ScriptCache>,
+    pub(crate) keyspace_cache: Arc<KeyspaceCache>,
 }
 
 impl InfoCommand {
     /// The reply to an INFO for these `sections`.
     pub(crate) async fn run(&self, sections: Sections, client: &ClientState) -> Bytes {
-        let keyspace = async { if sections.contains(Sections::KEYSPACE) { self.keyspace().await } else { String::new() } };
+        let keyspace = async {
+            match sections {
+                Sections::DEFAULT => self.keyspace_cache.get(Instant::now(), self.keyspace()).await,
+                _ if sections.contains(Sections::KEYSPACE) => self.keyspace().await,
+                _ => String::new(),
+            }
+        };
         let told = async |flag, name| if sections.contains(flag) { self.engine.shards.infos(name).await } else { Rc::default() };
         let statistics =
             async { if sections.intersects(Sections::ASKED_FOR_STATISTICS) { self.statistics().await } else { Statistics::default() } };

@@ -255,6 +255,7 @@ fn commands(shared: &Shared, services: &Services, settings: &Rc<LocalSettings>) 
             waiting: Arc::clone(&shared.waiting),
             tracking: Arc::clone(&shared.tracking),
             scripts: Arc::clone(&shared.scripts),
+            keyspace_cache: Arc::clone(&shared.keyspace_cache),
         },
         learnt: LearntCommands::new(Rc::clone(&engine.shards)),
         operator: OperatorCommands {

@@ -45,18 +45,21 @@ bitflags! {
 }
 
 impl Sections {
+    /// Those of an INFO without arguments.
+    pub(crate) const DEFAULT: Self = Self::all().difference(Self::COMMANDSTATS);
+
     /// The sections that INFO's arguments name. Without arguments, and for `default`, these are all except the counts for each command.
     /// `all` and `everything` name all sections. A name that does not exist adds nothing, as in Redis.
     pub(crate) fn named<'a>(names: impl ExactSizeIterator<Item = &'a [u8]>) -> Self {
         if names.len() == 0 {
-            return Self::all() - Self::COMMANDSTATS;
+            return Self::DEFAULT;
         }
         names.map(Self::of_name).collect()
     }
 
     fn of_name(name: &[u8]) -> Self {
         if name.eq_ignore_ascii_case(b"default") {
-            return Self::all() - Self::COMMANDSTATS;
+            return Self::DEFAULT;
         }
         if ["all", "everything"].iter().any(|word| name.eq_ignore_ascii_case(word.as_bytes())) {
             return Self::all();
