@@ -18,7 +18,7 @@ VERSION = $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 WITH_TOOLS = PATH="$(CURDIR)/tests/.venv/bin:$$PATH"
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all check-platforms test-build test-compose test-console redis-suite applications versions versions-previous model soak bench sweep scale bench-capacity bench-advise bench-forecast bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
+.PHONY: help run test test-all check-platforms test-build test-compose test-console redis-suite applications versions versions-previous model soak bench sweep scale bench-capacity bench-advise bench-forecast bench-queues bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
 .PHONY: manifests test-chart dist-image checksums draft-release toolchain lint-workflows previous-release
 
 help: ## Print this list
@@ -144,6 +144,13 @@ bench-forecast: ## Follow `weft advise` for nine applications, and hold its fore
 	cargo build --release --bin weft
 	@benches/advise/forecast.py --weft $(TARGET_DIR)/release/weft --packages $(TARGET_DIR)/applications $(ARGS)
 
+bench-queues: ## Drain full queues of Sidekiq, Celery and BullMQ on one Redis and through weft; ARGS='--only Celery' narrows it
+	@deploy/need.sh cargo cc redis-server redis-cli
+	@tests/setup.sh --servers
+	@tests/applications/setup.sh $(TARGET_DIR)/applications
+	cargo build --release --bin weft
+	@benches/queues/drain.py --weft $(TARGET_DIR)/release/weft --packages $(TARGET_DIR)/applications $(ARGS)
+
 bench-idle: ## Hold what 200 idle wefts cost a shard against its limits; needs 6 GB, and ARGS='--only static-tls' a quarter
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench -p weft --bench compare -- idle $(ARGS)
@@ -230,7 +237,7 @@ lint: ## Check formatting, clippy, the documentation's links, the shell and Lua 
 	luacheck --quiet crates/txn/src/protocol/lua crates/txn/src/chain crates/proxy/src/tracking $(patsubst %,crates/scripts/src/sandbox/lua/%.lua,chance cursors globals meter notes options random undo*)
 	@$(MAKE) --silent $(RUFF) $(TARGET_DIR)/mypy/bin/mypy
 	$(RUFF) check
-	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/advise benches/migrate examples
+	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/advise benches/migrate benches/queues examples
 	@$(MAKE) --silent lua
 	@# A linked function stands inside its caller, so its lines are longer, and its names may shadow the caller's.
 	luacheck --quiet --no-max-line-length --no-redefined $(TARGET_DIR)/lua
