@@ -1,5 +1,6 @@
 //! Blocking commands compared with a plain server, with keys on any shard.
 
+mod backlog;
 mod crowds;
 mod outage;
 mod several_keys;

@@ -474,3 +474,20 @@ fn info_adds_up_the_expired_fields_of_all_shards() {
     (0..2).for_each(|index| client.must_int(&format!("HSETEX {} PX 1 FIELDS 1 f v", shards.key_on(index, "k")), 1));
     eventually(PATIENCE, "both have expired", || client.call("INFO stats").text().unwrap().contains("expired_fields:2\r"));
 }
+
+#[test]
+fn frequent_plain_infos_count_the_keys_once_a_second_and_other_counts_stay_exact() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let start = std::time::Instant::now();
+    let mut exact = 0;
+    for keys in 1..=50 {
+        let line = format!("db0:keys={keys},");
+        client.must_ok(&format!("SET key{keys} 1"));
+        exact += u64::from(client.call("INFO").text().unwrap().contains(&line));
+        assert!(client.call("INFO keyspace").text().unwrap().contains(&line));
+        client.must_int("DBSIZE", keys);
+    }
+    assert!((2..=2 + 3 * start.elapsed().as_secs()).contains(&exact), "{exact}");
+}

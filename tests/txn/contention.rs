@@ -1,6 +1,7 @@
 //! The guarantees when many clients want the same keys: every client succeeds, clients of one proxy in the order of arrival, and no write
 //! is lost.
 
+mod bystanders;
 mod lanes;
 mod readers;
 mod watching;

@@ -433,6 +433,7 @@ mod tests {
         let carried = first.tokens();
         assert!(carried.len() == 1 && second.tokens().len() == 0);
         // It was served, and has moved something to the other key.
+        first.block();
         first.leave(Some(&room.begin_write([(0, b.key)])), carried);
         assert_eq!(done.try_recv(), Err(oneshot::error::TryRecvError::Empty));
         // Neither finds anything.
@@ -440,6 +441,18 @@ mod tests {
         assert_eq!(done.try_recv(), Err(oneshot::error::TryRecvError::Empty));
         drop(other);
         assert_eq!(done.try_recv(), Err(oneshot::error::TryRecvError::Closed));
+    }
+
+    #[test]
+    fn a_writer_does_not_wait_for_one_worker_of_a_full_queue_after_the_other() {
+        let room = Arc::new(WaitingRoom::default());
+        let queue = name(Family::List, "a");
+        let mut first = room.join(1, vec![queue.clone()]);
+        let second = room.join(2, vec![queue.clone()]);
+        let (token, _served) = tokio::sync::oneshot::channel();
+        room.begin_write([]).finish([(0, queue.key)], WakeToken::new(token));
+        first.leave(None, Tokens::default());
+        assert_eq!(second.tokens().len(), 0);
     }
 
     #[test]
