@@ -8,12 +8,12 @@
 //! - **Declared keys.** A script whose keys are at one place runs there, on the keys themselves. It may use the keys that it declares and
 //!   those of their groups ([`affinity`](weft_settings::affinity)). These live there too, and the group's lock guards them
 //!   (`crates/txn/src/protocol/part.rs`). Its writes stay unless a command is refused: the shim notes before each write how to undo it
-//!   (`sandbox/lua/undo.lua`).
+//!   (`sandbox/lua/lib/undo.lua`).
 //! - **Copies.** A script whose keys are on several participants runs on copies of those that it declares ([`compute`](super)). The copies'
 //!   names replace the keys' names. In the first run other keys count as absent, and questions about all keys stay unanswered. Then weft
 //!   fetches what the script has [noted](self::notes).
 //! - **A single server.** The shim only keeps the script from weft's internal keys, and only if the script may reach them
-//!   (`sandbox/lua/alone.lua`).
+//!   (`sandbox/lua/scope/alone.lua`).
 //!
 //! A call that [provably](proven_reach) keeps to its keys and their groups needs no sandbox. If it gets one for its messages or its
 //! caller's rights, the shim keeps no undo log.
@@ -25,7 +25,7 @@
 //! the script once more with that key as if the client had declared it, wherever the key is. Such a key is **hidden**: it is the last of
 //! KEYS for the server, and the script does not see it.
 //!
-//! If the caller of the script may not do everything, the shim also checks each call against the caller's rights (`sandbox/lua/rights.lua`): at the
+//! If the caller of the script may not do everything, the shim also checks each call against the caller's rights (`sandbox/lua/acl/checked.lua`): at the
 //! shards, the script runs as weft's own user. Such a refusal is an error as on one server, and the script goes on after it.
 //!
 //! A script can tell this `redis` from the server's only by its type: `redis.call` is a table that can be called.
@@ -94,7 +94,7 @@ impl Sandbox {
         };
         let rare = include_str!("sandbox/lua/declared_rare.lua").replace("@refusal@", refusal).replace("@patterns@", &patterns.join(", "));
         let kind = Kind {
-            head: include_str!("sandbox/lua/declared.lua"),
+            head: include_str!("sandbox/lua/scope/declared.lua"),
             rare: &rare.replace("@tags@", &affinity.has_tags().to_string()),
             direct: include_str!("sandbox/lua/direct.lua"),
             refused_command: error_reply::SCRIPT_COMMAND_HERE,
@@ -105,7 +105,7 @@ impl Sandbox {
     /// For a single server, which has all keys: it only keeps scripts from weft's internal keys.
     pub fn alone() -> Self {
         let kind =
-            Kind { head: include_str!("sandbox/lua/alone.lua"), refused_command: error_reply::SCRIPT_COMMAND_HERE, ..Kind::default() };
+            Kind { head: include_str!("sandbox/lua/scope/alone.lua"), refused_command: error_reply::SCRIPT_COMMAND_HERE, ..Kind::default() };
         Self { shims: kind.shims(), affinity: Affinity::none() }
     }
 
@@ -339,7 +339,7 @@ pub fn with_hidden(call: &Request, keys: usize, more: &[Bytes]) -> Request {
     Request::new(&words)
 }
 
-/// What `sandbox/lua/copies.lua` gets for one run of a script.
+/// What `sandbox/lua/scope/copies.lua` gets for one run of a script.
 pub(super) struct Terms {
     /// Further letters for weft's argument.
     pub(super) letters: String,
@@ -433,7 +433,7 @@ pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], tok
 
 /// The shims for a script that runs on copies, without and with a check of its caller's rights.
 static COPIES: LazyLock<[Bytes; 2]> = LazyLock::new(|| {
-    Kind { head: include_str!("sandbox/lua/copies.lua"), refused_command: error_reply::SCRIPT_COMMAND, ..Kind::default() }.shims()
+    Kind { head: include_str!("sandbox/lua/scope/copies.lua"), refused_command: error_reply::SCRIPT_COMMAND, ..Kind::default() }.shims()
 });
 
 /// The parts in which the kinds of the shim differ.
@@ -441,7 +441,7 @@ static COPIES: LazyLock<[Bytes; 2]> = LazyLock::new(|| {
 struct Kind<'a> {
     /// Defines which keys the script may use.
     head: &'a str,
-    /// Further definitions, which only `sandbox/lua/general.lua` needs.
+    /// Further definitions, which only `sandbox/lua/lib/general.lua` needs.
     rare: &'a str,
     /// Carries out the commands that need no such general check.
     direct: &'a str,
@@ -458,31 +458,31 @@ impl Kind<'_> {
 fn line(kind: &Kind<'_>, is_checked: bool) -> String {
     let parts = [
         ("@granted@", TAKE_RIGHTS),
-        ("@permits@", include_str!("sandbox/lua/rights.lua")),
+        ("@permits@", include_str!("sandbox/lua/acl/checked.lua")),
         ("@answers@", include_str!("sandbox/lua/acl_check_cmd.lua")),
         ("@denies@", "local denied = permits(name, args, n) if denied then return { err = denied }, n end"),
     ];
     let common = [
         ("@head@", kind.head),
         ("@direct@", if is_checked { "" } else { kind.direct }),
-        ("@general@", include_str!("sandbox/lua/general.lua")),
+        ("@general@", include_str!("sandbox/lua/lib/general.lua")),
         ("@rare@", kind.rare),
-        ("@chance@", include_str!("sandbox/lua/chance.lua")),
-        ("@cursors@", include_str!("sandbox/lua/cursors.lua")),
-        ("@excerpts@", include_str!("sandbox/lua/excerpts.lua")),
-        ("@meter@", include_str!("sandbox/lua/meter.lua")),
-        ("@undo@", include_str!("sandbox/lua/undo.lua")),
-        ("-- @ways@", include_str!("sandbox/lua/undo_ways.lua")),
-        ("-- @streams@", include_str!("sandbox/lua/undo_streams.lua")),
-        ("-- @consumers@", include_str!("sandbox/lua/undo_consumers.lua")),
-        ("-- @elements@", include_str!("sandbox/lua/undo_elements.lua")),
-        ("-- @lists@", include_str!("sandbox/lua/undo_lists.lua")),
-        ("-- @keys@", include_str!("sandbox/lua/undo_keys.lua")),
-        ("-- @restore@", include_str!("sandbox/lua/undo_restore.lua")),
-        ("@globals@", include_str!("sandbox/lua/globals.lua")),
-        ("@learn@", include_str!("sandbox/lua/learn.lua")),
-        ("@options@", include_str!("sandbox/lua/options.lua")),
-        ("@random@", include_str!("sandbox/lua/random.lua")),
+        ("@chance@", include_str!("sandbox/lua/lib/chance.lua")),
+        ("@cursors@", include_str!("sandbox/lua/lib/cursors.lua")),
+        ("@excerpts@", include_str!("sandbox/lua/lib/excerpts.lua")),
+        ("@meter@", include_str!("sandbox/lua/lib/meter.lua")),
+        ("@undo@", include_str!("sandbox/lua/lib/undo.lua")),
+        ("-- @ways@", include_str!("sandbox/lua/lib/undo_ways.lua")),
+        ("-- @streams@", include_str!("sandbox/lua/lib/undo_streams.lua")),
+        ("-- @consumers@", include_str!("sandbox/lua/lib/undo_consumers.lua")),
+        ("-- @elements@", include_str!("sandbox/lua/lib/undo_elements.lua")),
+        ("-- @lists@", include_str!("sandbox/lua/lib/undo_lists.lua")),
+        ("-- @keys@", include_str!("sandbox/lua/lib/undo_keys.lua")),
+        ("-- @restore@", include_str!("sandbox/lua/lib/undo_restore.lua")),
+        ("@globals@", include_str!("sandbox/lua/lib/globals.lua")),
+        ("@learn@", include_str!("sandbox/lua/lib/rules.lua")),
+        ("@options@", include_str!("sandbox/lua/lib/options.lua")),
+        ("@random@", include_str!("sandbox/lua/lib/random.lua")),
     ];
     let text = common.iter().fold(include_str!("sandbox/lua/shim.lua").to_owned(), |text, (mark, part)| filled(text, mark, part));
     let text = code(&parts.iter().fold(text, |text, (mark, part)| filled(text, mark, if is_checked { part } else { "" })));

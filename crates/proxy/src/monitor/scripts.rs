@@ -3,7 +3,7 @@
 //! A shard's MONITOR shows the call of a script first, and then the commands that the script calls, as coming from `lua`. No other command
 //! comes in between. weft's own scripts name keys of weft's own. Users' scripts do so only in a chain, where they have a mark.
 //!
-//! Inside a user's script, weft calls some commands itself, to be able to undo the script's writes (`crates/scripts/src/sandbox/lua/undo.lua`). It spells
+//! Inside a user's script, weft calls some commands itself, to be able to undo the script's writes (`crates/scripts/src/sandbox/lua/lib/undo.lua`). It spells
 //! those in a special way: `gET`.
 
 use std::cell::{Cell, RefCell};

@@ -8,7 +8,7 @@
 //! | EXEC | the same for each queued command, because the rights may have changed |
 //! | a blocked client tries again | the same, if the shards are of 7.2 or later, which do that too |
 //! | SORT BY or GET | whether the user may read all keys, since patterns can name any |
-//! | a script calls a command | the same as for a request, in the sandbox of the script: `crates/scripts/src/sandbox/lua/rights.lua` |
+//! | a script calls a command | the same as for a request, in the sandbox of the script: `crates/scripts/src/sandbox/lua/acl/checked.lua` |
 //! | a user's rules change | whether its subscribers may still hear their channels |
 
 use std::sync::Arc;

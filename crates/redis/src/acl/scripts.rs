@@ -1,4 +1,4 @@
-//! A user's rights in the form in which a script checks them: text that `crates/scripts/src/sandbox/lua/rights.lua` reads.
+//! A user's rights in the form in which a script checks them: text that `crates/scripts/src/sandbox/lua/acl/checked.lua` reads.
 //!
 //! Scripts run at the shards as weft's own user. So the sandbox before a script (`crates/scripts/src/sandbox.rs`) checks each call of the script against
 //! the rights of its caller. Patterns become Lua's own, which match faster than Lua code for Redis's.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `crates/scripts/src/excerpt.rs` | which elements of a large value a call needs |
 //! | `crates/scripts/src/effects.rs` | which command does the same at commit |
-//! | `crates/scripts/src/sandbox/lua/undo.lua` | what to keep before a write |
+//! | `crates/scripts/src/sandbox/lua/lib/undo.lua` | what to keep before a write |
 //! | [`effect`](super::effect()) | whether a call has written a key |
 //! | `crates/txn/src/recovery/losses/tally.rs` | which commands only add to a number |
 //!

@@ -44,7 +44,7 @@ local function fetch(key, size, wanted)
     if is_made and made then return made end
   end
 
-  -- Each scan gets all pages from its cursor on, for `txn/compute/sandbox/lua/cursors.lua`.
+  -- Each scan gets all pages from its cursor on, for `txn/compute/sandbox/lua/lib/cursors.lua`.
   for index, packed in ipairs(scans) do
     local pages, scan, cursor, count = {}, cmsgpack.unpack(packed)
     local name, _, pattern, options = cmsgpack.unpack(scan)
