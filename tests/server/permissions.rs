@@ -1,6 +1,8 @@
 //! The permissions that weft's user needs on the shards. The manual lists them, and here weft does all kinds of work as exactly such a
 //! user.
 
+use weft_scripts::sandbox::Scope;
+
 use crate::support::{Flavor, Mode, PATIENCE, Reply, Server, Shards, Weft, eventually};
 
 /// Commands, one client a line. For each line, weft's user may call what the manual lists and the commands of that line, nothing else.
@@ -40,8 +42,8 @@ fn the_manual_grants_each_command_that_the_sandbox_of_scripts_names() {
     let (server, user) = (Server::start(Flavor::main(), &[]), described_user());
     let granted = Vec::from_iter(user.split(" +").filter_map(|right| right.split('|').next()));
     let mut client = server.client();
-    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/crates/scripts/src/sandbox/lua")).unwrap() {
-        let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
+    let shims = [Scope::Declared, Scope::Copies, Scope::Alone].map(|scope| scope.linked(true));
+    for text in shims.iter().map(String::as_str).chain([include_str!("../../crates/scripts/src/sandbox/lua/notes.lua")]) {
         let is_name = |word: &&str| word.len() > 2 && word.bytes().skip(1).all(|letter| letter.is_ascii_uppercase());
         for name in text.split('\'').filter(is_name).map(str::to_lowercase) {
             let is_command = client.call(&["COMMAND", "INFO", &name]) != Reply::Array(vec![Reply::Nil]);

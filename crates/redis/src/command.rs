@@ -27,7 +27,7 @@ pub use effect::{Effect, effect};
 pub use keys::{Access, KeyError, KeyRef, Keys, keys, without_keys};
 pub use learnt::{UNKNOWN, blocks_connection, learn, question};
 pub use lookup::{LookupError, all, index_of, lookup, named};
-pub use lua::{DRAWING, lua_corrections, lua_description, lua_needs, lua_rules};
+pub use lua::{DRAWING, IGNORING_CONTENT, lua_corrections, lua_description, lua_needs, lua_rules};
 pub use needs::{Needed, Needs, needs};
 pub use sort::{Arranged, Known, Lookup, Pattern, Sort, Source};
 pub use spec::{

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use weft_redis::command::{self, Flags, Keys, Part, Touch, Writes};
-use weft_redis::resp::{Proto, Request, Value, elements};
+use weft_redis::resp::{Proto, Request, Value};
 use weft_shards::upstream::give_way;
 use weft_txn::ExecError;
 
-use crate::copy::image::{Name, Words, texts};
+use crate::copy::image::{Name, Words};
 use crate::excerpt::Run;
+use crate::sandbox::packed::Packed;
 
 /// The index of a command, and for a call of its script the name that `excerpts.lua` gives it.
 pub(super) type CallId = (usize, Bytes);
@@ -89,13 +90,15 @@ impl Call {
         Self { id, name, touch, request, db, proto, keys, touched, written, reply, frame, look, may_ask, driver: None }
     }
 
-    /// Reads a `note` of `copies.lua`.
+    /// Reads a `note` of `calls.lua`.
     fn noted(id: CallId, db: u32, note: &Bytes) -> Option<Self> {
-        let [words, touched, written, reply, look, proto] = &elements(note).ok()??[..] else { return None };
-        let list = |array| texts(&Value::parse(array).ok()?);
-        let keys = [list(touched)?, list(written)?].map(|keys| keys.into_iter().map(|key| (db, key)).collect());
-        let proto = if proto == ":3\r\n" { Proto::Resp3 } else { Proto::Resp2 };
-        Some(Self::new(id, Request::new(&list(words)?), db, proto, keys, [Some(reply), Some(look)]))
+        let mut note = note.clone();
+        let prefix = Packed::read(&mut note, b"")?.text()?;
+        let [version, words, touched, written, reply, look] = std::array::from_fn(|_| Packed::read(&mut note, &prefix));
+        let proto = if matches!(version?, Packed::Number(3)) { Proto::Resp3 } else { Proto::Resp2 };
+        let words = words?.texts().filter(|words| !words.is_empty())?;
+        let keys = [touched?.texts()?, written?.texts()?].map(|keys| keys.into_iter().map(|key| (db, key)).collect());
+        Some(Self::new(id, Request::new(&words), db, proto, keys, [Some(&reply?.reply()), Some(&look?.reply())]))
     }
 
     pub(super) fn is_among(&self, names: &str) -> bool {

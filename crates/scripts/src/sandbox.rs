@@ -36,29 +36,32 @@
 
 pub(super) mod meter;
 pub mod notes;
+pub(super) mod packed;
 mod proof;
 pub(super) mod sent;
+mod shim;
 pub mod source;
 pub(super) mod text;
 mod token;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use memchr::memmem;
+use weft_redis::command::Flags;
 use weft_redis::command::script::{Analysis, split};
-use weft_redis::command::{self, Flags, Touch, Writes};
 use weft_redis::resp::{Request, error_reply, is_error};
 use weft_routing::slot_map::{Mode, ShardId};
 use weft_settings::affinity::Affinity;
 use weft_txn::ExecError;
-use weft_txn::protocol::lua_text::{ARGUMENTS, code, digest, replace};
+use weft_txn::protocol::lua_text::{ARGUMENTS, digest, replace};
 pub use weft_txn::protocol::lua_text::{NOBODY, keys_of};
 use weft_txn::protocol::{Participant, internal_keys};
 
 pub use self::proof::proven_reach;
 use self::sent::{SentScripts, Variant};
+pub use self::shim::Scope;
 use self::source::Source;
 use self::text::{joined, parted};
 pub use self::token::{Refusal, Remedy, Token};
@@ -67,8 +70,8 @@ use crate::CrossShardCommand;
 /// The shim that confines scripts to their declared keys and groups, ready to go before them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sandbox {
-    /// The second one also checks the rights of the script's caller.
-    shims: [Bytes; 2],
+    scope: Scope,
+    mode: Mode,
     affinity: Affinity,
 }
 
@@ -84,29 +87,19 @@ pub struct Caller {
 }
 
 impl Sandbox {
-    /// For the groups of `affinity`, in a deployment of `mode`. With static shards a refusal suggests a rule that would help, in a cluster
-    /// a hash tag.
+    /// For the groups of `affinity`, in a deployment of `mode`.
     pub fn new(affinity: &Affinity, mode: Mode) -> Self {
-        let patterns: Vec<String> = affinity.lua_patterns().collect();
-        let refusal = match mode {
-            Mode::Static => include_str!("sandbox/lua/refuse_by_rule.lua"),
-            Mode::Cluster => include_str!("sandbox/lua/refuse_by_tag.lua"),
-        };
-        let rare = include_str!("sandbox/lua/declared_rare.lua").replace("@refusal@", refusal).replace("@patterns@", &patterns.join(", "));
-        let kind = Kind {
-            head: include_str!("sandbox/lua/scope/declared.lua"),
-            rare: &rare.replace("@tags@", &affinity.has_tags().to_string()),
-            direct: include_str!("sandbox/lua/direct.lua"),
-            refused_command: error_reply::SCRIPT_COMMAND_HERE,
-        };
-        Self { shims: kind.shims(), affinity: affinity.clone() }
+        Self { scope: Scope::Declared, mode, affinity: affinity.clone() }
     }
 
     /// For a single server, which has all keys: it only keeps scripts from weft's internal keys.
     pub fn alone() -> Self {
-        let kind =
-            Kind { head: include_str!("sandbox/lua/scope/alone.lua"), refused_command: error_reply::SCRIPT_COMMAND_HERE, ..Kind::default() };
-        Self { shims: kind.shims(), affinity: Affinity::none() }
+        Self { scope: Scope::Alone, mode: Mode::Static, affinity: Affinity::none() }
+    }
+
+    fn shim(&self, is_checked: bool) -> Bytes {
+        let affinity = shim::affinity_table(&self.affinity, self.mode);
+        replace(&self.scope.shim(is_checked).into(), shim::AFFINITY.as_bytes(), affinity.as_bytes())
     }
 
     /// What defines its groups.
@@ -116,7 +109,7 @@ impl Sandbox {
 
     /// Puts `source`, which has this `analysis`, into the sandbox. If `is_checked`, for callers that may not do everything.
     pub fn hold(&self, source: &Source, analysis: Arc<Analysis>, is_checked: bool) -> SandboxedScript {
-        let text = joined(source.text(), &self.shims[usize::from(is_checked)], false);
+        let text = joined(source.text(), &self.shim(is_checked), false);
         let publishes = source.text().windows(PUBLISH.len()).any(|word| word.eq_ignore_ascii_case(PUBLISH));
         SandboxedScript {
             digest: digest(&text),
@@ -134,7 +127,7 @@ impl Sandbox {
     /// The client's script for `call`, an EVAL or EVALSHA as a server got it, as an EVAL without a sandbox. `known` has texts to find a
     /// digest among. `None` if it is not there, or if the sandbox is of an unknown form or checks rights.
     pub fn release<'a>(&self, call: &Request, mut known: impl Iterator<Item = &'a Bytes>) -> Option<Request> {
-        let (name, shim) = (call.arg(1), &self.shims[0]);
+        let (name, shim) = (call.arg(1), &self.shim(false));
         let text = match call.arg(0).eq_ignore_ascii_case(b"EVAL") {
             true => call.arg_bytes(1),
             false if name == NOBODY.as_bytes() => Bytes::new(),
@@ -396,7 +389,7 @@ pub(super) fn request(
 fn on_copies(source: &[u8], is_checked: bool) -> Bytes {
     let (flags, code) = split(source);
     let flags = replace(&Bytes::copy_from_slice(flags), NO_WRITES, b"allow-oom");
-    joined(&[&flags[..], code].concat(), &COPIES[usize::from(is_checked)], true)
+    joined(&[&flags[..], code].concat(), Scope::Copies.shim(is_checked).as_bytes(), true)
 }
 
 /// The flag of a read-only script.
@@ -431,98 +424,6 @@ pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], tok
     })
 }
 
-/// The shims for a script that runs on copies, without and with a check of its caller's rights.
-static COPIES: LazyLock<[Bytes; 2]> = LazyLock::new(|| {
-    Kind { head: include_str!("sandbox/lua/scope/copies.lua"), refused_command: error_reply::SCRIPT_COMMAND, ..Kind::default() }.shims()
-});
-
-/// The parts in which the kinds of the shim differ.
-#[derive(Default)]
-struct Kind<'a> {
-    /// Defines which keys the script may use.
-    head: &'a str,
-    /// Further definitions, which only `sandbox/lua/lib/general.lua` needs.
-    rare: &'a str,
-    /// Carries out the commands that need no such general check.
-    direct: &'a str,
-    refused_command: &'a str,
-}
-
-impl Kind<'_> {
-    fn shims(&self) -> [Bytes; 2] {
-        [false, true].map(|is_checked| line(self, is_checked).into())
-    }
-}
-
-/// The shim of this `kind` as one line. If `is_checked`, it checks the rights of the script's caller.
-fn line(kind: &Kind<'_>, is_checked: bool) -> String {
-    let parts = [
-        ("@granted@", TAKE_RIGHTS),
-        ("@permits@", include_str!("sandbox/lua/acl/checked.lua")),
-        ("@answers@", include_str!("sandbox/lua/acl_check_cmd.lua")),
-        ("@denies@", "local denied = permits(name, args, n) if denied then return { err = denied }, n end"),
-    ];
-    let common = [
-        ("@head@", kind.head),
-        ("@direct@", if is_checked { "" } else { kind.direct }),
-        ("@general@", include_str!("sandbox/lua/lib/general.lua")),
-        ("@rare@", kind.rare),
-        ("@chance@", include_str!("sandbox/lua/lib/chance.lua")),
-        ("@cursors@", include_str!("sandbox/lua/lib/cursors.lua")),
-        ("@excerpts@", include_str!("sandbox/lua/lib/excerpts.lua")),
-        ("@meter@", include_str!("sandbox/lua/lib/meter.lua")),
-        ("@undo@", include_str!("sandbox/lua/lib/undo.lua")),
-        ("-- @ways@", include_str!("sandbox/lua/lib/undo_ways.lua")),
-        ("-- @streams@", include_str!("sandbox/lua/lib/undo_streams.lua")),
-        ("-- @consumers@", include_str!("sandbox/lua/lib/undo_consumers.lua")),
-        ("-- @elements@", include_str!("sandbox/lua/lib/undo_elements.lua")),
-        ("-- @lists@", include_str!("sandbox/lua/lib/undo_lists.lua")),
-        ("-- @keys@", include_str!("sandbox/lua/lib/undo_keys.lua")),
-        ("-- @restore@", include_str!("sandbox/lua/lib/undo_restore.lua")),
-        ("@globals@", include_str!("sandbox/lua/lib/globals.lua")),
-        ("@learn@", include_str!("sandbox/lua/lib/rules.lua")),
-        ("@options@", include_str!("sandbox/lua/lib/options.lua")),
-        ("@random@", include_str!("sandbox/lua/lib/random.lua")),
-    ];
-    let text = common.iter().fold(include_str!("sandbox/lua/shim.lua").to_owned(), |text, (mark, part)| filled(text, mark, part));
-    let text = code(&parts.iter().fold(text, |text, (mark, part)| filled(text, mark, if is_checked { part } else { "" })));
-    let needs = if is_checked { command::lua_needs() } else { String::new() };
-    let marks = [
-        ("@needs@", &needs[..]),
-        ("@denied_command@", error_reply::acl::SCRIPT_COMMAND),
-        ("@denied_key@", error_reply::acl::SCRIPT_KEY),
-        ("@denied_database@", error_reply::acl::SCRIPT_DATABASE),
-        ("@denied_channel@", error_reply::acl::SCRIPT_CHANNEL),
-        ("@denied_by@", error_reply::acl::SORT_BY),
-        ("@denied_get@", error_reply::acl::SORT_GET),
-        ("@key@", error_reply::SCRIPT_KEY),
-        ("@own@", error_reply::SCRIPT_OWN_KEY),
-        ("@key_rule@", error_reply::SCRIPT_KEY_RULE),
-        ("@key_tag@", error_reply::SCRIPT_KEY_TAG),
-        ("@key_hash_tag@", error_reply::SCRIPT_KEY_HASH_TAG),
-        ("@key_no_tag@", error_reply::SCRIPT_KEY_NO_TAG),
-        ("@command@", kind.refused_command),
-        ("@drawing@", &Vec::from_iter(command::DRAWING.iter().map(|name| format!("name == '{name}'"))).join(" or ")),
-        ("@mark@", error_reply::SCRIPT_REFUSED),
-        ("@read_only@", error_reply::READ_ONLY_SCRIPT),
-        ("@longest@", LONGEST_KEY),
-        ("@corrected@", &command::lua_corrections()),
-        ("@counting@", &Touch::for_lua(Touch::answers_length)),
-        ("@placed@", &Touch::for_lua(Touch::writes_bytes)),
-        ("@touches@", &Touch::for_lua(|touch| touch.writes != Writes::Never)),
-        ("@rules@", &command::lua_rules()),
-    ];
-    marks.iter().fold(text, |code, (mark, text)| filled(code, mark, text))
-}
-
-/// `text` with `part` for each `mark`. Each worker builds the shim for each new map, and `str::replace` would take most of that time.
-fn filled(mut text: String, mark: &str, part: &str) -> String {
-    for at in Vec::from_iter(memmem::find_iter(text.as_bytes(), mark)).into_iter().rev() {
-        text = [&text[..at], part, &text[at + mark.len()..]].concat();
-    }
-    text
-}
-
 /// How the shim of every version begins.
 const BEGINNING: &[u8] = b"local redis, server, _G, loadstring";
 
@@ -531,9 +432,6 @@ const ENDING: &[u8] = b"step, repeated, finish end) ";
 
 /// Only a shim that checks its caller's rights has this statement.
 const TAKE_RIGHTS: &str = "local granted = table.remove(ARGV, 1)";
-
-/// A refusal does not tell a longer key, so the script cannot run again with it.
-const LONGEST_KEY: &str = "1024";
 
 /// What the text of a script that publishes contains, in any case, unless the script composes the command's name.
 const PUBLISH: &[u8] = b"publish";
@@ -547,10 +445,13 @@ mod tests {
     fn the_text_is_one_line_before_the_first_line_of_code() {
         let by_rule = Sandbox::new(&Affinity::new(vec!["bull:{queue}:*".parse().unwrap()]), Mode::Static);
         let by_tag = Sandbox::new(&Affinity::default(), Mode::Cluster);
-        for shim in COPIES.iter().chain([by_rule, by_tag, Sandbox::alone()].iter().flat_map(|sandbox| &sandbox.shims)) {
-            let text = std::str::from_utf8(shim).unwrap();
-            assert!(!text.contains('\n') && !text.contains('@') && !text.contains("--"), "{text}");
+        let on_copies = Sandbox { scope: Scope::Copies, ..Sandbox::alone() };
+        for shim in [by_rule, by_tag, on_copies, Sandbox::alone()].iter().flat_map(|sandbox| [sandbox.shim(false), sandbox.shim(true)]) {
+            let text = std::str::from_utf8(&shim).unwrap();
+            assert!(!text.contains('\n') && !text.contains("constant.") && !text.contains("--"), "{text}");
+            // A backup of another version finds the shim by these.
             assert!(shim.starts_with(BEGINNING));
+            assert_eq!(memmem::find(&shim, ENDING), Some(shim.len() - ENDING.len()));
         }
     }
 
@@ -564,8 +465,8 @@ mod tests {
             let words: [&[u8]; 6] = [b"EVAL", &text, b"1", b"key", b"for the shim", b"argument"];
             sandbox.release(&Request::new(&words), std::iter::empty()).map(Request::into_bytes)
         };
-        assert_eq!(release(&sandbox.shims[0]), Some(Request::new(&["EVAL", "return 1", "1", "key", "argument"]).into_bytes()));
-        assert_eq!(release(&sandbox.shims[1]), None);
+        assert_eq!(release(&sandbox.shim(false)), Some(Request::new(&["EVAL", "return 1", "1", "key", "argument"]).into_bytes()));
+        assert_eq!(release(&sandbox.shim(true)), None);
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub mod bundle;
 pub mod denial;
 pub(super) mod fields;
 mod id;
-mod linker;
+pub mod linker;
 mod native_reply;
 mod participant;
 pub mod record;

@@ -163,6 +163,6 @@ fn a_script_counts_and_scans_all_keys_where_keys_is_renamed() {
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     fill(&mut client, "k", 20);
-    let script = "redis.call('SET', 'new', 1) return { redis.call('DBSIZE'), #redis.call('SCAN', 0, 'MATCH', 'k*')[2] }";
+    let script = "redis.call('SET', 'new', 1) return { redis.call('DBSIZE'), #redis.call('SCAN', 0, 'MATCH', 'k*', 'COUNT', 100)[2] }";
     assert_eq!(eval(&mut client, script, &["k1"], &[]), Reply::array([21, 20]));
 }

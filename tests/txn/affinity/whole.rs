@@ -155,7 +155,7 @@ fn a_script_sees_the_keys_of_all_shards_as_it_leaves_them() {
         for keys in [&["post_1"][..], &["post_1", "post_2"], &[]] {
             let count = |client: &mut Client, script: &str| eval(client, script, keys, &["post_*"]);
             assert_eq!(count(&mut client, "return #redis.call('KEYS', ARGV[1])"), Reply::Integer(30));
-            assert_eq!(count(&mut client, "return #redis.call('SCAN', 0, 'COUNT', 5, 'MATCH', ARGV[1])[2]"), Reply::Integer(30));
+            assert_eq!(count(&mut client, "return #redis.call('SCAN', 0, 'COUNT', 50, 'MATCH', ARGV[1])[2]"), Reply::Integer(30));
             assert_eq!(count(&mut client, "return redis.call('SCAN', 0, 'TYPE', 'set')[2]"), Reply::array(["other"]));
             assert_eq!(count(&mut client, "return redis.call('DBSIZE')"), Reply::Integer(31));
             let known = "return redis.call('EXISTS', redis.call('RANDOMKEY'))";

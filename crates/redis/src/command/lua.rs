@@ -48,6 +48,9 @@ pub fn lua_description(spec: &CommandSpec) -> Option<String> {
 /// The commands whose replies the sandbox must repeat if a script runs again.
 pub const DRAWING: &[&str] = &["time", "spop", "srandmember", "hrandfield", "zrandmember", "vrandmember"];
 
+/// The commands that need to know only whether their keys exist, and when they expire.
+pub const IGNORING_CONTENT: &[&str] = &["del", "unlink", "exists", "ttl", "pttl", "expiretime", "pexpiretime"];
+
 /// The rules of the modules' commands that a shard describes with too few keys, as the fields of a Lua table.
 pub fn lua_corrections() -> String {
     let field = |(name, keys): &(&str, &[KeySpec])| {

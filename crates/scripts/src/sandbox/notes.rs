@@ -19,13 +19,15 @@ pub struct Notes {
     pub keys: Vec<Bytes>,
     /// What it took each of them for.
     pub(crate) guesses: Vec<Guess>,
+    /// Those that it has deleted without reading them.
+    pub(crate) deleted: Vec<Bytes>,
     /// A note has made a full server accept writes that it would have refused.
     pub(crate) overdrew: bool,
     /// What it has drawn anew, for the next run to repeat.
     pub(crate) draws: Vec<u8>,
     /// It has ended at a scan for which it lacks pages: the key, and what `cursors.lua` asks of its shard.
     pub(crate) scan: Option<[Bytes; 2]>,
-    /// Its writes and its calls on excerpts, in order: the name of each, and what `copies.lua` notes of it.
+    /// Its writes and its calls on excerpts, in order: the name of each, and what `calls.lua` notes of it.
     pub(crate) calls: Vec<[Bytes; 2]>,
     /// It has used up the steps or the memory that this run allows.
     pub(crate) was_stopped: bool,
@@ -84,7 +86,8 @@ impl Notes {
         let (mut words, mut notes) = (words.iter().filter_map(Value::text).cloned(), Self::default());
         while let (Some(kind), Some(name), Some(text)) = (words.next(), words.next(), words.next()) {
             match &kind[..] {
-                b"key" => {
+                b"key" | b"deleted" => {
+                    notes.deleted.extend((kind == "deleted" && text.is_empty()).then(|| name.clone()));
                     notes.keys.push(name);
                     notes.guesses.push(Guess::read(&text));
                 }

@@ -8,33 +8,55 @@ use std::sync::LazyLock;
 
 use foldhash::HashMap;
 
-/// `source` with the functions that it uses, and without comments.
-pub(super) fn link(source: &'static str) -> String {
-    let mut text = String::new();
-    write(source, 0, &mut Vec::new(), &mut text);
-    text
+/// The definition of each function of some libraries, by its name.
+pub struct Linker(HashMap<&'static str, &'static str>);
+
+impl Linker {
+    /// A linker for the functions that begin in the first column of `libraries`.
+    pub fn new(libraries: impl IntoIterator<Item = &'static str>) -> Self {
+        let definitions = libraries.into_iter().flat_map(|library| library.split_inclusive("\nend\n"));
+        let named = |text: &'static str| {
+            let definition = &text[text.find("\nfunction ")? + 1..];
+            Some((definition.split([' ', '(']).nth(1)?, definition))
+        };
+        Self(definitions.filter_map(named).collect())
+    }
+
+    /// `source` with the functions that it uses, and without comments.
+    pub fn link(&self, source: &'static str) -> String {
+        let mut text = String::new();
+        self.write(source, 0, &mut Vec::new(), &mut text);
+        text
+    }
+
+    /// Appends `source`, `margin` columns to the right. `in_scope` has the functions that are defined there, each with its indentation.
+    fn write(&self, source: &'static str, margin: usize, in_scope: &mut Vec<(&'static str, usize)>, text: &mut String) {
+        for line in source.lines() {
+            let code = line.trim_start();
+            if code.is_empty() || code.starts_with("--") || code.contains("= require(") {
+                continue;
+            }
+            let indentation = margin + line.len() - code.len();
+            in_scope.retain(|(_, defined_at)| *defined_at <= indentation);
+            let mut linked =
+                [" ".repeat(indentation).as_str(), if line.starts_with("function ") { "local " } else { "" }, code, "\n"].concat();
+            let words = code.split(|letter: char| !letter.is_ascii_alphanumeric() && !matches!(letter, '_' | '.'));
+            for (name, definition) in words.filter(|word| word.contains('.')).filter_map(|word| self.0.get_key_value(&word)) {
+                if in_scope.iter().all(|(defined, _)| defined != name) {
+                    in_scope.push((name, indentation));
+                    self.write(definition, indentation, in_scope, text);
+                }
+                linked = linked.replace(name, &name.replace('.', "_"));
+            }
+            text.push_str(&linked);
+        }
+    }
 }
 
-/// Appends `source`, `margin` columns to the right. `in_scope` has the functions that are defined there, each with its indentation.
-fn write(source: &'static str, margin: usize, in_scope: &mut Vec<(&'static str, usize)>, text: &mut String) {
-    for line in source.lines() {
-        let code = line.trim_start();
-        if code.is_empty() || code.starts_with("--") || code.contains("= require(") {
-            continue;
-        }
-        let indentation = margin + line.len() - code.len();
-        in_scope.retain(|(_, defined_at)| *defined_at <= indentation);
-        let mut linked = [" ".repeat(indentation).as_str(), if line.starts_with("function ") { "local " } else { "" }, code, "\n"].concat();
-        let words = code.split(|letter: char| !letter.is_ascii_alphanumeric() && !matches!(letter, '_' | '.'));
-        for (name, definition) in words.filter(|word| !word.is_empty()).filter_map(|word| FUNCTIONS.get_key_value(&word)) {
-            if in_scope.iter().all(|(defined, _)| defined != name) {
-                in_scope.push((name, indentation));
-                write(definition, indentation, in_scope, text);
-            }
-            linked = linked.replace(name, &name.replace('.', "_"));
-        }
-        text.push_str(&linked);
-    }
+/// Links a script of the protocol.
+pub(super) fn link(source: &'static str) -> String {
+    static LINKER: LazyLock<Linker> = LazyLock::new(|| Linker::new(LIBRARIES));
+    LINKER.link(source)
 }
 
 /// `code` on one line, with only the blanks that Lua needs, and one letter for each local variable. Its strings must have neither blanks
@@ -54,16 +76,6 @@ pub(super) fn squeezed(code: &str) -> String {
     }
     text
 }
-
-/// The definition of each function of the libraries, by its name.
-static FUNCTIONS: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
-    let definitions = LIBRARIES.iter().flat_map(|library| library.split_inclusive("\nend\n"));
-    let named = |text: &'static str| {
-        let definition = &text[text.find("\nfunction ")? + 1..];
-        Some((definition.split([' ', '(']).nth(1)?, definition))
-    };
-    definitions.filter_map(named).collect()
-});
 
 const LIBRARIES: [&str; 10] = [
     include_str!("lua/lib/clock.lua"),

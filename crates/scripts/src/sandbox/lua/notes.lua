@@ -4,7 +4,7 @@
 -- It keeps to one slot and ends with a call on a key, so it also serves as the reminder of `txn/protocol/migration_guard.rs`.
 local notes = redis.call('LRANGE', KEYS[1], '0', '-1')
 for index = 1, #notes, 3 do
-  if notes[index] == 'key' then
+  if notes[index] == 'key' or notes[index] == 'deleted' then
     local copy = KEYS[1] .. ':' .. notes[index + 1]
     local payload = notes[index + 2] == '' and redis.call('DUMP', copy)
     if payload then notes[index + 2] = string.format('%d ', math.max(redis.call('PEXPIRETIME', copy), 0)) .. payload end

@@ -1,7 +1,22 @@
 -- Checks what a script calls against the rights of its caller, as the server would check the caller. `granted` holds the rights; `acl::scripts`
 -- writes them. Patterns are Lua's own there. `needs` tells what each command needs on its keys; `command::lua` defines it.
-permits = (function()
-  local needs, from, selectors, is_confined = '@needs@', 1, {}, false
+local argument, constant, rules = require('argument'), require('constant'), require('rules')
+local shard = require('shard')
+local acl = {}
+
+-- Removes the rights from ARGV. A backup recognizes a sandbox that checks rights by this statement.
+function acl.take()
+  local granted = table.remove(ARGV, 1)
+  return granted
+end
+
+-- Returns a function that gives the error for a command that the caller may not call. With `is_asked`, the script only asks about it.
+function acl.open(run, all_rules, rule_of)
+  local find, sub, match, gsub, lower = string.find, string.sub, string.match, string.gsub, string.lower
+  local upper = string.upper
+  local word, option = argument.word, argument.option
+  local granted, db = run.granted, run.db
+  local needs, from, selectors, is_confined = constant.needs, 1, {}, false
   local function field()
     local length, start = match(granted, '^(%d+):()', from)
     from = start + length
@@ -52,11 +67,11 @@ permits = (function()
   -- read any key.
   local function keys_of(entry, args, n)
     local found, looks = {}, nil
-    each_key(entry, args, n, function(index, _, letter)
+    rules.each_key(run, entry, args, n, function(index, _, letter)
       local name = word(args, index)
       if letter == 'g' or letter == 'f' then letter = by_arguments(letter, args, n) end
       if type(name) == 'string' then found[#found + 1] = { name = name, letter = letter or 'w', index = index } end
-    end, function(name, is_pattern) looks = looks or (name == 'get' or is_pattern) and upper(name) end)
+    end, function(name, _, is_pattern) looks = looks or (name == 'get' or is_pattern) and upper(name) end)
     return found, looks
   end
 
@@ -76,9 +91,7 @@ permits = (function()
   -- What the server says of the commands that weft's table lacks: their `entry` as in `needs`, and their `categories` if they have any.
   local learnt = {}
   local function learn(name)
-    real.setresp(2)
-    local row = real.pcall('cOMMAND', 'INFO', name)[1]
-    if resp == 3 then real.setresp(3) end
+    local row = shard.describe(run, name)
     local rule, categories = rule_of(name) or '', nil
     for _, category in ipairs(row and row[7] or {}) do
       categories = categories or {}
@@ -97,8 +110,7 @@ permits = (function()
     local allowed = categories and not selector.adds or selector.denies_none
     for sign, target in string.gmatch(selector.later, '(%S)(%S+)') do
       local fits = target == name or find(name, target .. '|', 1, true) == 1
-      -- A category. Its sign cannot be written here, where it begins the marks that weft replaces.
-      if byte(target) == 64 then fits = categories and categories[target] or not categories and sign == '-' end
+      if find(target, '^@') then fits = categories and categories[target] or not categories and sign == '-' end
       if fits then allowed = sign == '+' end
     end
     return allowed
@@ -143,18 +155,16 @@ permits = (function()
     return 'channel', channel, math.huge
   end
 
-  local texts = { command = [[@denied_command@]], key = [[@denied_key@]], channel = [[@denied_channel@]] }
-  texts.database = [[@denied_database@]]
-  -- The error for a command that the caller may not call. `is_asked`: the command is not to be called.
+  local texts = { command = constant.denied_command, key = constant.denied_key, channel = constant.denied_channel }
+  texts.database = constant.denied_database
   return function(name, args, n, is_asked)
-    local heading = upper(sub(name, 1, 1)) .. sub(name, 2) .. '='
-    local _, at = find(needs, heading, 1, true)
-    if not at and not learnt[name] then
+    local entry = rules.find(needs, name)
+    if not entry and not learnt[name] then
       -- The server itself refuses what no script may call.
-      if find(rules, ' ' .. heading, 1, true) then return end
+      if rules.find(all_rules, name) then return end
       learn(name)
     end
-    local keys, looks = keys_of(at and match(needs, '^%S*', at + 1) or learnt[name].entry, args, n)
+    local keys, looks = keys_of(entry or learnt[name].entry, args, n)
     local channel = (name == 'publish' or name == 'spublish') and n > 1 and tostring(word(args, 2))
     local reason, object, most, is_allowed = 'command', name, 0, false
     for _, selector in ipairs(selectors) do
@@ -166,8 +176,22 @@ permits = (function()
         reason, object, most = lacking, what, says
       end
     end
-    if is_allowed then return looks == 'GET' and [[@denied_get@]] or [[@denied_by@]] end
-    if find(rights, 'l', 1, true) and not is_asked then real.pcall('rPUSH', notes, 'acl', reason, object) end
+    if is_allowed then return looks == 'GET' and constant.denied_get or constant.denied_by end
+    if find(run.letters, 'l', 1, true) and not is_asked then redis.pcall('rPUSH', run.notes, 'acl', reason, object) end
     return texts[reason]
   end
-end)()
+end
+
+-- Returns the script's `redis.acl_check_cmd`. The server's would answer for weft's own user, but still finds unknown commands.
+function acl.check_cmd(checker)
+  local lower = string.lower
+  return function(...)
+    local args, n = { ... }, select('#', ...)
+    if not redis.acl_check_cmd(...) then return false end
+    local name = lower(args[1])
+    if checker().rule_of(name) == '>' and n > 1 then name = name .. '|' .. lower(args[2]) end
+    return not checker().denial(name, args, n, true)
+  end
+end
+
+return acl

@@ -1,91 +1,103 @@
 -- Draws chance and time once for a call. Each run repeats the `draws` of the runs before it, and adds its own. Otherwise an outcome that
 -- makes the script run again would have to be drawn twice, and keys that are named after a draw would never be found.
 -- `draws` has a packed name and value before each comma. They are escaped, because they also travel in an error.
--- luacheck: read globals real draws token perform drew touched option lower gsub format byte sub
-local chance, earlier, fresh, numbers = {}, {}, {}, {}
-for entry in string.gmatch(draws, '[^,]+') do
-  local id, value = cmsgpack.unpack((gsub(entry, '%%(..)', function(digits) return string.char(tonumber(digits, 16)) end)))
-  earlier[id] = value
-end
+local argument = require('argument')
+local chance = {}
 
-local function record(id, value)
-  fresh[#fresh + 1] = cmsgpack.pack(id, value)
-  if drew then drew() end
-  return value
-end
-
--- The draws since the last call of this, in the form of `draws`.
-function chance.take()
-  local entries = fresh
-  fresh = {}
-  for at, entry in ipairs(entries) do entries[at] = gsub(entry, '%W', function(letter) return format('%%%02x', byte(letter)) end) .. ',' end
-  return table.concat(entries)
-end
-
--- A number in [0, 1), by L'Ecuyer's combined generator. The server's own has seeds of only 31 bits, and other scripts share it.
-local state
-function chance.random()
-  state = state or earlier.seed or record('seed', {
-    math.random(2 ^ 30) + tonumber(sub(token, 1, 7), 16), math.random(2 ^ 30) + tonumber(sub(token, 8, 14), 16) })
-  state[1], state[2] = state[1] * 40014 % 2147483563, state[2] * 40692 % 2147483399
-  return (state[1] - state[2]) % 2147483562 / 2147483562
-end
-
--- The clock of Redis 7.0 runs during a script, which may wait for it. So only the first readings are repeated, and it runs on from there.
-local readings, lag = 0, 0
-local function time(reply)
-  if reply.err then return reply end
-  local now = reply[1] * 1e6 + reply[2]
-  readings = readings + 1
-  if readings <= 16 then lag = now - (earlier[readings] or record(readings, now - lag)) end
-  now = now - lag
-  return { format('%d', (now - now % 1e6) / 1e6), format('%d', now % 1e6) }
-end
-
--- The elements in the reply to a pick of `n` words, in either protocol. Each is a list with its value, if the reply has values.
-local function elements(reply, n)
-  if n == 2 then return { { reply } } end
-  local found, is_flat = {}, n == 4 and type(reply[1]) == 'string'
-  for member in pairs(reply.set or {}) do found[#found + 1] = { member } end
-  for at = 1, #reply, is_flat and 2 or 1 do found[#found + 1] = is_flat and { reply[at], reply[at + 1] } or n == 4 and reply[at] or { reply[at] } end
-  return found
-end
-
-local function plain(value) return type(value) == 'table' and value.double or value end
-
--- Whether the pick in `args` could still give `reply`. If so, SPOP removes those members.
-local function repeats(name, args, n, reply)
-  local kind = sub(name, 1, 1)
-  local test, length = kind == 'h' and 'hGET' or kind == 'z' and 'zSCORE' or kind .. 'ISMEMBER', kind == 'h' and 'hLEN' or kind .. 'CARD'
-  local chosen = elements(reply, n)
-  local is_possible = n == 2 or #chosen == math.abs(args[3]) or #chosen == perform(lower(length), { length, args[2] }, 2)
-  -- It asks for every element, so that an excerpt gets them all at once.
-  for _, element in ipairs(chosen) do
-    local found = perform(lower(test), { test, args[2], element[1] }, 3)
-    if not found or found == 0 or type(plain(found)) == 'table' or n == 4 and plain(found) ~= plain(element[2]) then is_possible = false end
+-- `policy` is that of `general.lua`.
+function chance.open(run, policy)
+  local sub, gsub, format, lower, byte = string.sub, string.gsub, string.format, string.lower, string.byte
+  local option = argument.option
+  local perform, drew = policy.perform, policy.drew
+  local source, earlier, fresh, numbers = {}, {}, {}, {}
+  for entry in string.gmatch(run.draws, '[^,]+') do
+    local id, value = cmsgpack.unpack((gsub(entry, '%%(..)', function(digits) return string.char(tonumber(digits, 16)) end)))
+    earlier[id] = value
   end
-  for _, element in ipairs(is_possible and name == 'spop' and chosen or {}) do perform('srem', { 'sREM', args[2], element[1] }, 3, true) end
-  return is_possible
-end
 
--- Carries out TIME, or a command that picks elements of the client's `key`.
-function chance.perform(name, args, n, writes, key)
-  if name == 'time' then return time(real.pcall(unpack(args, 1, n))) end
-  local like = name .. ' ' .. n .. option(args, 3) .. option(args, 4) .. ' ' .. tostring(key)
-  numbers[like] = (numbers[like] or 0) + 1
-  local call = like .. ' ' .. numbers[like]
-  local id = call
-  while earlier[id] do
-    -- While a set is an excerpt, weft itself keeps what it has drawn (`txn/compute/excerpt/set.rs`).
-    if touched and earlier[id].is_kept then return (perform(name, args, n, writes, call)) end
-    if repeats(name, args, n, earlier[id].reply) then return earlier[id].reply end
-    id = id .. '+'
+  local function record(id, value)
+    fresh[#fresh + 1] = cmsgpack.pack(id, value)
+    if drew then drew() end
+    return value
   end
-  local reply, is_answered = perform(name, args, n, writes, call)
-  if reply and not reply.err and (is_answered or not touched) then
-    record(id, { reply = reply, is_kept = touched and sub(name, 1, 1) == 's' and (tonumber(args[3]) or 1) >= 0 })
+
+  -- The draws since the last call of this, in the form of `draws`.
+  function source.take()
+    local entries = fresh
+    fresh = {}
+    for at, entry in ipairs(entries) do entries[at] = gsub(entry, '%W', function(letter) return format('%%%02x', byte(letter)) end) .. ',' end
+    return table.concat(entries)
   end
-  return reply
+
+  -- A number in [0, 1), by L'Ecuyer's combined generator. The server's own has seeds of only 31 bits, and other scripts share it.
+  local state
+  function source.random()
+    state = state or earlier.seed or record('seed', {
+      math.random(2 ^ 30) + tonumber(sub(run.token, 1, 7), 16), math.random(2 ^ 30) + tonumber(sub(run.token, 8, 14), 16) })
+    state[1], state[2] = state[1] * 40014 % 2147483563, state[2] * 40692 % 2147483399
+    return (state[1] - state[2]) % 2147483562 / 2147483562
+  end
+
+  -- The clock of Redis 7.0 runs during a script, which may wait for it. So only the first readings are repeated, and it runs on from there.
+  local readings, lag = 0, 0
+  local function time(reply)
+    if reply.err then return reply end
+    local now = reply[1] * 1e6 + reply[2]
+    readings = readings + 1
+    if readings <= 16 then lag = now - (earlier[readings] or record(readings, now - lag)) end
+    now = now - lag
+    return { format('%d', (now - now % 1e6) / 1e6), format('%d', now % 1e6) }
+  end
+
+  -- The elements in the reply to a pick of `n` words, in either protocol. Each is a list with its value, if the reply has values.
+  local function elements(reply, n)
+    if n == 2 then return { { reply } } end
+    local found, is_flat = {}, n == 4 and type(reply[1]) == 'string'
+    for member in pairs(reply.set or {}) do found[#found + 1] = { member } end
+    for at = 1, #reply, is_flat and 2 or 1 do
+      found[#found + 1] = is_flat and { reply[at], reply[at + 1] } or n == 4 and reply[at] or { reply[at] }
+    end
+    return found
+  end
+
+  local function plain(value) return type(value) == 'table' and value.double or value end
+
+  -- Whether the pick in `args` could still give `reply`. If so, SPOP removes those members.
+  local function repeats(name, args, n, reply)
+    local kind = sub(name, 1, 1)
+    local test, length = kind == 'h' and 'hGET' or kind == 'z' and 'zSCORE' or kind .. 'ISMEMBER', kind == 'h' and 'hLEN' or kind .. 'CARD'
+    local chosen = elements(reply, n)
+    local is_possible = n == 2 or #chosen == math.abs(args[3]) or #chosen == perform(lower(length), { length, args[2] }, 2)
+    -- It asks for every element, so that an excerpt gets them all at once.
+    for _, element in ipairs(chosen) do
+      local found = perform(lower(test), { test, args[2], element[1] }, 3)
+      if not found or found == 0 or type(plain(found)) == 'table' or n == 4 and plain(found) ~= plain(element[2]) then is_possible = false end
+    end
+    for _, element in ipairs(is_possible and name == 'spop' and chosen or {}) do perform('srem', { 'sREM', args[2], element[1] }, 3, true) end
+    return is_possible
+  end
+
+  -- Carries out TIME, or a command that picks elements of the client's `key`.
+  function source.perform(name, args, n, writes, key)
+    if name == 'time' then return time(redis.pcall(unpack(args, 1, n))) end
+    local like = name .. ' ' .. n .. option(args, 3) .. option(args, 4) .. ' ' .. tostring(key)
+    numbers[like] = (numbers[like] or 0) + 1
+    local call = like .. ' ' .. numbers[like]
+    local id, is_excerpt = call, policy.is_on_excerpt and policy.is_on_excerpt()
+    while earlier[id] do
+      -- While a set is an excerpt, weft itself keeps what it has drawn (`scripts/excerpt/set.rs`).
+      if is_excerpt and earlier[id].is_kept then return (perform(name, args, n, writes, call)) end
+      if repeats(name, args, n, earlier[id].reply) then return earlier[id].reply end
+      id = id .. '+'
+    end
+    local reply, is_answered = perform(name, args, n, writes, call)
+    if reply and not reply.err and (is_answered or not is_excerpt) then
+      record(id, { reply = reply, is_kept = is_excerpt and sub(name, 1, 1) == 's' and (tonumber(args[3]) or 1) >= 0 })
+    end
+    return reply
+  end
+
+  return source
 end
 
 return chance

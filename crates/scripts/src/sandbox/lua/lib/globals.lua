@@ -1,16 +1,9 @@
 -- The other ways to the server's own functions, for a script that names one: `_G`, coroutines, and code that it compiles.
--- luacheck: read globals real globals shown other catching own_pcall own_xpcall own_math step repeated finish find match sub
-local coroutines, seen = {}, {}
-for name, item in pairs(coroutine) do coroutines[name] = item end
-coroutines.resume = catching(coroutine.resume)
-setmetatable(coroutines, { __newindex = coroutine, __metatable = false })
+local globals = {}
 
-local function all()
-  return shown, other, seen, seen.loadstring, seen.load, own_pcall, own_xpcall, coroutines, seen.setmetatable, own_math, step, repeated, finish
-end
-
--- Does to `code`, which compiles, what `txn/compute/sandbox/meter.rs` does to loops and functions.
-local function metered(code)
+-- Does to `code`, which compiles, what `scripts/sandbox/meter.rs` does to loops and functions.
+function globals.metered(code)
+  local sub, match = string.sub, string.match
   local pieces, at, is_in_head = {}, 1, false
   while at <= #code do
     local level, quote = match(code, '^%-%-%[(=*)%[', at) or match(code, '^%[(=*)%[', at), match(code, '^["\']', at)
@@ -23,30 +16,46 @@ local function metered(code)
   return table.concat(pieces)
 end
 
-local function compile_text(text, name)
-  local chunk, problem = loadstring(text, name)
-  if not chunk then return nil, problem end
-  local head = 'local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatable, math, _weft_step = ... '
-  local code = 'return function(...) ' .. text .. '\nend'
-  chunk, problem = loadstring(head .. (step and not find(text, '^\27') and metered(code) or code), name or text)
-  if not chunk then return nil, problem end
-  return chunk(all())
+-- Returns the same list as the shim. `own` has the globals that the shim has replaced already, and `through` lets a refusal pass.
+function globals.replace(own, through, step, repeated, finish)
+  local find = string.find
+  local coroutines, seen = {}, {}
+  for name, item in pairs(coroutine) do coroutines[name] = item end
+  coroutines.resume = function(...) return through(coroutine.resume(...)) end
+  setmetatable(coroutines, { __newindex = coroutine, __metatable = false })
+
+  local function all()
+    return own.redis, own.server, seen, seen.loadstring, seen.load, own.pcall, own.xpcall, coroutines, seen.setmetatable, own.math,
+      step, repeated, finish
+  end
+
+  local function compile_text(text, name)
+    local chunk, problem = loadstring(text, name)
+    if not chunk then return nil, problem end
+    local head = 'local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatable, math, _weft_step = ... '
+    local code = 'return function(...) ' .. text .. '\nend'
+    chunk, problem = loadstring(head .. (step and not find(text, '^\27') and globals.metered(code) or code), name or text)
+    if not chunk then return nil, problem end
+    return chunk(all())
+  end
+
+  local function compile_pieces(piece, name)
+    local pieces = {}
+    repeat
+      local text = piece()
+      pieces[#pieces + 1] = text
+    until not text or text == ''
+    return compile_text(table.concat(pieces), name or '=(load)')
+  end
+
+  for name, item in pairs(_G) do seen[name] = item end
+  for name, item in pairs(own) do seen[name] = item end
+  seen._G, seen.loadstring, seen.load, seen.coroutine = seen, compile_text, compile_pieces, coroutines
+  -- The server refuses to give its own tables another metatable. A script gets that error for the tables that replace them.
+  local hidden_by = { [own.redis] = redis, [seen] = _G, [own.math] = math }
+  seen.setmetatable = function(target, ...) return setmetatable(hidden_by[target] or target, ...) end
+  setmetatable(seen, { __index = _G, __newindex = _G, __metatable = getmetatable(_G) or false })
+  return all()
 end
 
-local function compile_pieces(piece, name)
-  local pieces = {}
-  repeat
-    local text = piece()
-    pieces[#pieces + 1] = text
-  until not text or text == ''
-  return compile_text(table.concat(pieces), name or '=(load)')
-end
-
-for name, item in pairs(globals) do seen[name] = item end
-seen.redis, seen.server, seen._G, seen.loadstring, seen.load = shown, other, seen, compile_text, compile_pieces
-seen.pcall, seen.xpcall, seen.coroutine, seen.math = own_pcall, own_xpcall, coroutines, own_math
--- The server refuses to give its own tables another metatable. A script gets that error for the tables that replace them.
-local hidden_by = { [shown] = real, [seen] = globals, [own_math] = math }
-seen.setmetatable = function(target, ...) return setmetatable(hidden_by[target] or target, ...) end
-setmetatable(seen, { __index = globals, __newindex = globals, __metatable = getmetatable(globals) or false })
-return all()
+return globals

@@ -1,37 +1,51 @@
 -- For a script on the only server of a deployment. It may do whatever a server allows, but it neither sees nor uses weft's internal keys.
 -- ARGV holds weft's argument, then the client's.
-local clients, prefix, stays, shift = {}, '', true, 1
-free = true
-local function known_as(name) return not is_internal(name) and name end
-local function may_look_by(args, index)
-  if sub(args[index], 1, 1) ~= '*' then return known_as(args[index]) end
-  -- With an element filled in, the pattern might name an internal key.
-  local kind = real.call('TYPE', args[2]).ok
-  local elements = kind == 'list' and real.call('LRANGE', args[2], 0, -1) or kind == 'set' and real.call('SMEMBERS', args[2])
-    or kind == 'zset' and real.call('ZRANGE', args[2], 0, -1) or {}
-  for _, element in ipairs(elements) do
-    if is_internal(element .. sub(args[index], 2)) then return end
-  end
-  return true
-end
-local function survey(command, args, n)
-  local reply = real.pcall(unpack(args, 1, n))
-  if type(reply) == 'table' and reply.err then return reply end
-  if command == 'dbsize' then return reply - #real.call('KEYS', '_' .. '_weft:*') end
-  if command == 'randomkey' then
-    for _ = 1, 100 do
-      if not reply or not is_internal(reply) then return reply or false end
-      reply = real.call('RANDOMKEY')
+local argument, constant, general = require('argument'), require('constant'), require('general')
+local shard = require('shard')
+local scope = {}
+
+-- The policy for `general.lua`.
+function scope.policy()
+  local sub, format = string.sub, string.format
+  local policy, is_internal = {}, argument.is_internal
+  function policy.known_as(name) return not is_internal(name) and name end
+  function policy.may_look_by(args, index)
+    if sub(args[index], 1, 1) ~= '*' then return not is_internal(args[index]) end
+    -- With an element filled in, the pattern might name an internal key.
+    for _, element in ipairs(shard.sortable(args[2])) do
+      if is_internal(element .. sub(args[index], 2)) then return end
     end
-    return false
+    return true
   end
-  local names, own = command == 'keys' and reply or reply[2], {}
-  for index = 1, #names do
-    if not is_internal(names[index]) then own[#own + 1] = names[index] end
+  function policy.survey(command, args, n)
+    local reply = redis.pcall(unpack(args, 1, n))
+    if type(reply) == 'table' and reply.err then return reply end
+    if command == 'dbsize' then return reply - #redis.call('KEYS', constant.internal .. '*') end
+    if command == 'randomkey' then
+      for _ = 1, 100 do
+        if not reply or not is_internal(reply) then return reply or false end
+        reply = redis.call('RANDOMKEY')
+      end
+      return false
+    end
+    local names, own = command == 'keys' and reply or reply[2], {}
+    for index = 1, #names do
+      if not is_internal(names[index]) then own[#own + 1] = names[index] end
+    end
+    return command == 'keys' and own or { reply[1], own }
   end
-  return command == 'keys' and own or { reply[1], own }
+  function policy.refusal(name) return format(constant.own_key, name) end
+  function policy.note(_, _, n) return n end
+  function policy.take_back() end
+  function policy.perform(_, args, n) return redis.pcall(unpack(args, 1, n)) end
+  return policy
 end
-local function refusal(name) return format([[@own@]], name) end
-local function note(command, args, n) return n end
-local function take_back() end
-local function perform(_, args, n) return real.pcall(unpack(args, 1, n)) end
+
+function scope.open(run)
+  local checks = general.open(run, scope.policy())
+  local function checker() return checks end
+  local function attempt(_, ...) return checks.attempt(...) end
+  return 1, checker, attempt
+end
+
+return scope

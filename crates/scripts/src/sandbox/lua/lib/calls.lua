@@ -1,0 +1,59 @@
+-- Notes the calls of a run on copies, from which weft finds what to commit (`scripts/call.rs`). `state` is that of `scope/copies.lua`.
+local argument, notes = require('argument'), require('notes')
+local calls = {}
+
+-- Notes a call that may have written `keys`. Only a call on an excerpt has an `id` of its own, and a `look`.
+function calls.note(run, state, id, args, keys, reply, look)
+  notes.add(run, 'on', id, cmsgpack.pack(state.prefix, run.resp, args, state.touched, keys, reply, look))
+end
+
+-- A copy of `value` whose strings take from the room for notes. Those beyond it are cut, unless they name keys.
+function calls.within_room(state, value)
+  if type(value) == 'string' then
+    state.room = state.room - 64 - #value
+    local is_kept = state.room >= 0 or string.sub(value, 1, #state.prefix) == state.prefix
+    return is_kept and value or string.sub(value, 1, 24)
+  end
+  if type(value) ~= 'table' then return value end
+  local copy = {}
+  for key, item in pairs(value) do copy[calls.within_room(state, key)] = calls.within_room(state, item) end
+  return copy
+end
+
+-- Notes a successful write to whole copies. Once the room is used up, the keys get the values of their copies instead of the calls. Then
+-- one note serves all calls that are alike.
+function calls.note_write(run, state, name, args, n, keys, reply)
+  if state.room < 0 then
+    local like = cmsgpack.pack(name, n, keys, type(reply), type(reply) == 'number' and reply > 0 or reply == true)
+    state.noted = state.noted or {}
+    if state.noted[like] then return end
+    state.noted[like] = true
+  end
+  for index = 1, n do state.room = state.room - 64 - #args[index] end
+  if state.room < 0 or type(reply) ~= 'number' then
+    reply = calls.within_room(state, reply)
+    if state.room < 0 then args = calls.within_room(state, args) end
+  end
+  calls.note(run, state, state.room < 0 and '-' or '', args, keys, reply)
+end
+
+-- Spells the numbers in `args`, because the very words that run here are noted, and commit. Returns false if the server refuses a word.
+function calls.spell(args, n)
+  for index = 2, n do
+    local kind = type(args[index])
+    if kind ~= 'string' then
+      if kind ~= 'number' then return false end
+      args[index] = argument.word(args, index)
+    end
+  end
+  return true
+end
+
+-- The error `reply` with the client's name for a copy, whose own name begins with `prefix`.
+function calls.without_prefix(reply, prefix)
+  local at, to = string.find(reply.err, prefix, 1, true)
+  if at then reply.err = string.sub(reply.err, 1, at - 1) .. string.sub(reply.err, to + 1) end
+  return reply
+end
+
+return calls
