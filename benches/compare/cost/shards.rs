@@ -85,6 +85,10 @@ pub(super) const WARM_UP: u64 = 20;
 /// At least so many pipelines do, which also ends a new connection's slow start.
 const WARM_UP_PIPELINES: u64 = 4;
 
+/// The scripts of these rows share the runner at first. After so many more calls, each has its own sandbox.
+const SANDBOXED_ROWS: [&str; 2] = ["job, sandboxed", "script"];
+const RUNNER_CALLS: u64 = 100;
+
 /// Counts each operation at static shards, in a cluster, and at one Redis.
 pub(super) fn count_all(callgrind: &Callgrind) -> anyhow::Result<Vec<ShardCost>> {
     // Both threads mostly wait until records are deleted.
@@ -107,9 +111,12 @@ fn count(setup: Setup, rows: &[Row], callgrind: &Callgrind) -> anyhow::Result<Ve
     let mut rig = Rig::start(setup, callgrind)?;
     rig.stage.fill("1000")?;
     let placement = Placement::learn(&mut rig.stage.direct, KEYS)?;
-    for (_, traffic, _) in rows {
+    for (name, traffic, _) in rows {
         traffic.prepare(&mut rig.stage)?;
         traffic.send(&mut rig.stage, &placement, WARM_UP.max(WARM_UP_PIPELINES * traffic.depth))?;
+        if SANDBOXED_ROWS.contains(name) {
+            traffic.send(&mut rig.stage, &placement, RUNNER_CALLS)?;
+        }
     }
     records::wait_until_deleted(&mut rig.stage.direct)?;
 

@@ -85,7 +85,8 @@ impl Computations {
             let has_excerpts = items.iter().any(|item| item.excerpt.is_some());
             let given = Given {
                 hints: &review.hints,
-                sent: Some(&self.sent),
+                sent: &self.sent,
+                needs_texts: false,
                 // No server would kill a script after its note of a used key.
                 sure: if notes_use || has_excerpts { 0 } else { sure },
                 steps_max: STEPS[(search.stops as usize).min(STEPS.len() - 1)],
@@ -93,7 +94,7 @@ impl Computations {
             };
             let worked = match self.work(job, items, given).await {
                 // The home has forgotten a script. The run has changed only copies.
-                Err(Setback::More) => Box::pin(self.work(job, items, Given { sent: None, ..given })).await,
+                Err(Setback::More) => Box::pin(self.work(job, items, Given { needs_texts: true, ..given })).await,
                 round => round,
             }?;
             if let Some((_, error)) = worked.refused.first() {
@@ -184,7 +185,7 @@ impl Computations {
             script.read(&replies).map(Some)
         };
         give_way_after(replies.len()).await;
-        let is_forgotten = |reply: &Bytes| given.sent.is_some() && ServerError::NoScript.matches(reply);
+        let is_forgotten = |reply: &Bytes| !given.needs_texts && ServerError::NoScript.matches(reply);
         match worked {
             Err(ExecError::Refused(error)) if is_forgotten(&error) => {
                 for db in BTreeSet::from_iter(commands.iter().map(|command| command.db)) {

@@ -32,12 +32,13 @@
 //!
 //! The shim is one line of text. It goes on the first line of the script, after the line that begins with `#!` if there is one. So the
 //! lines in errors stay the client's. This module also restores the client's digest in errors. A function becomes a script first:
-//! [`source`].
+//! [`source`]. Scripts that are seldom called share one shim (`runner`).
 
 pub(super) mod meter;
 pub mod notes;
 pub(super) mod packed;
 mod proof;
+mod runner;
 pub(super) mod sent;
 mod shim;
 pub mod source;
@@ -45,14 +46,14 @@ pub(super) mod text;
 mod token;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use memchr::memmem;
 use weft_redis::command::Flags;
 use weft_redis::command::script::{Analysis, split};
 use weft_redis::resp::{Request, error_reply, is_error};
-use weft_routing::slot_map::{Mode, ShardId};
+use weft_routing::slot_map::Mode;
 use weft_settings::affinity::Affinity;
 use weft_txn::ExecError;
 use weft_txn::protocol::lua_text::{ARGUMENTS, digest, replace};
@@ -60,7 +61,7 @@ pub use weft_txn::protocol::lua_text::{NOBODY, keys_of};
 use weft_txn::protocol::{Participant, internal_keys};
 
 pub use self::proof::proven_reach;
-use self::sent::{SentScripts, Variant};
+use self::sent::Recipient;
 pub use self::shim::Scope;
 use self::source::Source;
 use self::text::{joined, parted};
@@ -109,7 +110,22 @@ impl Sandbox {
 
     /// Puts `source`, which has this `analysis`, into the sandbox. If `is_checked`, for callers that may not do everything.
     pub fn hold(&self, source: &Source, analysis: Arc<Analysis>, is_checked: bool) -> SandboxedScript {
-        let text = joined(source.text(), &self.shim(is_checked), false);
+        self.wrap(source, analysis, is_checked, runner::calls_max(source.text()) > 0)
+    }
+
+    /// `script` with a shim of its own, if it has used up its calls in the runner.
+    pub fn with_own_shim(&self, script: &SandboxedScript) -> Option<SandboxedScript> {
+        if !script.is_in_runner() || script.calls.load(Ordering::Relaxed) < runner::calls_max(script.source.text()) {
+            return None;
+        }
+        let conduct = script.conduct.load(Ordering::Relaxed).into();
+        let own = self.wrap(&script.source, Arc::clone(&script.analysis), script.is_checked, false);
+        Some(SandboxedScript { conduct, has_just_roamed: script.has_just_roamed().into(), ..own })
+    }
+
+    fn wrap(&self, source: &Source, analysis: Arc<Analysis>, is_checked: bool, is_in_runner: bool) -> SandboxedScript {
+        let shim = self.shim(is_checked);
+        let text = if is_in_runner { runner::text(split(source.text()).0, &shim) } else { joined(source.text(), &shim, false) };
         let publishes = source.text().windows(PUBLISH.len()).any(|word| word.eq_ignore_ascii_case(PUBLISH));
         SandboxedScript {
             digest: digest(&text),
@@ -117,6 +133,8 @@ impl Sandbox {
             analysis,
             affinity: self.affinity.clone(),
             text,
+            for_runner: is_in_runner.then(|| runner::argument(source.text(), false)),
+            calls: AtomicUsize::default(),
             is_checked,
             publishes,
             conduct: AtomicU8::default(),
@@ -132,12 +150,15 @@ impl Sandbox {
             true => call.arg_bytes(1),
             false if name == NOBODY.as_bytes() => Bytes::new(),
             false => known.find_map(|text| {
-                [text.clone(), joined(text, shim, false)].into_iter().find(|text| name.eq_ignore_ascii_case(digest(text).as_bytes()))
+                let forms = [text.clone(), joined(text, shim, false), runner::text(split(text).0, shim)];
+                forms.into_iter().find(|text| name.eq_ignore_ascii_case(digest(text).as_bytes()))
             })?,
         };
-        let bare = parted(&text, shim).or_else(|| without_other_shim(&text)).unwrap_or_else(|| text.clone());
+        let in_runner = runner::source(&text, call.arg(call.argc() - 1)).filter(|_| memmem::find(&text, TAKE_RIGHTS.as_bytes()).is_none());
+        let end = call.argc() - usize::from(in_runner.is_some());
+        let bare = in_runner.or_else(|| parted(&text, shim)).or_else(|| without_other_shim(&text)).unwrap_or_else(|| text.clone());
         let for_shim = keys_of(call).filter(|_| bare != text).map(|keys| ARGUMENTS + keys);
-        let args = (2..call.argc()).filter(|index| Some(*index) != for_shim).map(|index| call.arg(index));
+        let args = (2..end).filter(|index| Some(*index) != for_shim).map(|index| call.arg(index));
         memmem::find(&bare, BEGINNING).is_none().then(|| Request::new(&Vec::from_iter([&b"EVAL"[..], &bare].into_iter().chain(args))))
     }
 }
@@ -163,6 +184,9 @@ pub struct SandboxedScript {
     /// The script as the server runs it, and its digest there.
     text: Bytes,
     digest: String,
+    /// If that text is the runner, its last argument, and the number of calls so far.
+    for_runner: Option<Bytes>,
+    calls: AtomicUsize,
     /// It checks the rights of its caller.
     is_checked: bool,
     /// Its text names a command that publishes.
@@ -203,6 +227,16 @@ impl SandboxedScript {
     /// Whether its last call has needed copies. A run where its keys are would then probably be undone.
     pub fn has_just_roamed(&self) -> bool {
         self.has_just_roamed.load(Ordering::Relaxed)
+    }
+
+    /// Whether it shares its [text](Self::text) with other scripts.
+    pub fn is_in_runner(&self) -> bool {
+        self.for_runner.is_some()
+    }
+
+    /// What the client's script may do.
+    pub fn analysis(&self) -> &Arc<Analysis> {
+        &self.analysis
     }
 
     /// The text that is loaded at the servers.
@@ -257,6 +291,10 @@ impl SandboxedScript {
         words.extend(self.is_checked.then(|| setting.caller.as_ref().map_or(&b"1:0"[..], |caller| &caller.rights[..])));
         words.push(&for_shim);
         words.extend(call.args_from(ARGUMENTS + keys));
+        if let Some(script) = &self.for_runner {
+            words.push(script);
+            self.calls.fetch_add(1, Ordering::Relaxed);
+        }
         Request::new(&words)
     }
 
@@ -346,24 +384,18 @@ pub(super) struct Terms {
 
 /// A request that runs the script of `command`, whose text is `source`, on copies. The script writes notes, so it is the shim that keeps a
 /// read-only script from other writes.
-pub(super) fn request(
-    command: &CrossShardCommand,
-    source: &Source,
-    setting: &Setting,
-    terms: Terms,
-    sent: Option<(&SentScripts, ShardId)>,
-) -> Request {
+pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Setting, terms: Terms, home: Recipient<'_>) -> Request {
     let Terms { letters, steps_max, bytes_max, existed, lists } = terms;
     let (flags, _) = split(source.text());
     let (is_called_so, says_so) = (command.spec.flags.contains(Flags::READONLY), memmem::find(flags, NO_WRITES).is_some());
     let is_checked = command.caller.is_some();
-    let text = || on_copies(source.text(), is_checked);
-    let [verb, script] = match sent {
-        // A server refuses EVAL_RO for a script that has flags without `no-writes`.
-        _ if is_called_so && !says_so && !flags.is_empty() => ["EVAL_RO".into(), text()],
-        Some((sent, shard)) => sent.head(Variant { shard, source: digest(source.text()), is_checked }, text),
-        None => ["EVAL".into(), text()],
-    };
+    let own_digest = digest(source.text());
+    let is_in_runner = home.scripts.count_run(&own_digest) <= runner::calls_max(source.text());
+    let variant = if is_in_runner { format!("runner {}", digest(flags)) } else { own_digest };
+    let text = || on_copies(source.text(), is_checked, is_in_runner);
+    // A server refuses EVAL_RO for a script that has flags without `no-writes`.
+    let is_refused = is_called_so && !says_so && !flags.is_empty();
+    let [verb, script] = if is_refused { ["EVAL_RO".into(), text()] } else { home.head(variant, is_checked, text) };
     let most = command.guesses_max.min(GUESSES_MIN.max(4 * command.keys.len()));
     let clients: Vec<Bytes> = command.keys.iter().map(|(key, _)| command.request.arg_bytes(key.index as usize)).collect();
     let (copies, number) = (setting.copies(), |number: usize| Bytes::from(number.to_string()));
@@ -382,14 +414,16 @@ pub(super) fn request(
         words.extend(view.iter().cloned().chain(existed));
     }
     words.extend(command.request.args_from(ARGUMENTS + clients.len()).map(Bytes::copy_from_slice));
+    words.extend(is_in_runner.then(|| runner::argument(source.text(), true)));
     Request::new(&words)
 }
 
 /// The text of a script for a run on copies. It writes notes there, so the text must allow writes.
-fn on_copies(source: &[u8], is_checked: bool) -> Bytes {
+fn on_copies(source: &[u8], is_checked: bool, is_in_runner: bool) -> Bytes {
     let (flags, code) = split(source);
     let flags = replace(&Bytes::copy_from_slice(flags), NO_WRITES, b"allow-oom");
-    joined(&[&flags[..], code].concat(), Scope::Copies.shim(is_checked).as_bytes(), true)
+    let shim = Scope::Copies.shim(is_checked).as_bytes();
+    if is_in_runner { runner::text(&flags, shim) } else { joined(&[&flags[..], code].concat(), shim, true) }
 }
 
 /// The flag of a read-only script.
@@ -408,7 +442,10 @@ pub(super) fn unknown(command: &CrossShardCommand, name: impl Fn(&[u8]) -> Bytes
 
 /// An error of `source` on copies, with the digest or name that the client knows. `is_checked` says whether its caller's rights were checked.
 pub(super) fn in_its_words(error: &Bytes, source: &Source, is_checked: bool) -> Bytes {
-    source.in_its_words(error, &digest(&on_copies(source.text(), is_checked)))
+    let digest_of = |is_in_runner| digest(&on_copies(source.text(), is_checked, is_in_runner));
+    let of_runner = digest_of(true);
+    let as_run = if memmem::find(error, of_runner.as_bytes()).is_some() { of_runner } else { digest_of(false) };
+    source.in_its_words(error, &as_run)
 }
 
 /// The error that ends the whole transaction, with nothing of `commands` applied. There is one if a reply is a refusal with `token`, or
@@ -470,6 +507,20 @@ mod tests {
     }
 
     #[test]
+    fn a_script_is_taken_out_of_the_runner_unless_that_checks_rights() {
+        let sandbox = Sandbox::new(&Affinity::default(), Mode::Cluster);
+        let setting = Setting::new(Token(1), 0, 0, &Participant::Shard { name: "a".into(), db: 0 });
+        for text in ["return 1", "#!lua flags=allow-oom\nreturn 1"] {
+            let call = Request::new(&["EVAL", text, "1", "key", "argument"]);
+            for (is_checked, by_text) in [(false, false), (false, true), (true, false), (true, true)] {
+                let script = sandbox.hold(&Source::script(text.into()), Analysis::of(text.as_bytes()).into(), is_checked);
+                let released = sandbox.release(&script.request(&call, 1, by_text, &setting), [Bytes::from(text)].iter());
+                assert_eq!(released.map(Request::into_bytes), (!is_checked).then(|| call.bytes().clone()));
+            }
+        }
+    }
+
+    #[test]
     fn a_sandboxed_call_names_hidden_keys_last_and_says_how_many() {
         let sandboxed = Sandbox::new(&Affinity::default(), Mode::Cluster).hold(
             &Source::script("return 1".into()),
@@ -480,6 +531,9 @@ mod tests {
         assert_eq!(keys_of(&call), Some(1));
         let call = with_hidden(&call, 1, &[Bytes::from_static(b"h")]);
         assert_eq!(call.bytes(), Request::new(&["evalsha", "digest", "2", "k", "h", "a", "b"]).bytes());
+        let sandbox = Sandbox::new(&Affinity::default(), Mode::Cluster);
+        sandboxed.calls.store(200, Ordering::Relaxed);
+        let sandboxed = sandbox.with_own_shim(&sandboxed).unwrap();
         let expected = Request::new(&["EVALSHA", sandboxed.digest(), "2", "k", "h", "1 00000000000000ff 3 w 0  ", "a", "b"]);
         let setting = Setting::new(Token(0xff), 1, 3, &Participant::Shard { name: "a".into(), db: 3 });
         assert_eq!(sandboxed.request(&call, 2, false, &setting).bytes(), expected.bytes());

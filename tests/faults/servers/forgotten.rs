@@ -82,7 +82,10 @@ fn a_function_in_a_transaction_goes_by_its_digest_and_all_commands_run_or_none()
             client.receive()
         };
         let mixed = ["SET {k} 0", add, "STRLEN {k}", "FCALL run 1 {k} LPOP {k}", add];
-        exec(&mixed);
+        // The first calls share the runner, and bring their text.
+        for _ in 0..10 {
+            exec(&mixed);
+        }
         server.must_ok("CONFIG RESETSTAT");
         for _ in 0..10 {
             let Reply::Array(mut replies) = exec(&mixed) else { panic!("no array") };

@@ -131,7 +131,7 @@ impl Executor {
         let form = if call.routed.keys.is_empty() && self.services.engine.shards.abilities().keep_to_one_slot() {
             // A service's endpoint finds the server of a MULTI by its keys.
             Form::Bare
-        } else if call.script.is_new {
+        } else if call.script.is_new && !call.script.is_in_runner() {
             Form::Text
         } else {
             Form::Digest

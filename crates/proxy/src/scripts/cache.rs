@@ -49,6 +49,7 @@ pub(crate) struct ScriptCache {
 #[derive(Debug)]
 pub(crate) struct ChainedScript {
     pub(crate) guarded: Arc<Guarded>,
+    /// Not for a sandboxed script, which may share its text with others.
     pub(crate) analysis: Arc<Analysis>,
 }
 
@@ -246,11 +247,14 @@ impl ScriptCache {
 
     fn sandboxed(&self, sharded: Option<&Sandbox>, source: &Source, digest: &[u8], checks_acl: bool) -> Arc<SandboxedScript> {
         let scripts = &self.sandboxed[usize::from(checks_acl)];
-        if let Some(script) = scripts.get(digest) {
-            return script;
-        }
         let sandbox = sharded.unwrap_or(&self.single_server_sandbox);
-        let script = sandbox.hold(source, self.analysis_by(digest, source.text()), checks_acl);
+        let script = match scripts.get(digest) {
+            None => sandbox.hold(source, self.analysis_by(digest, source.text()), checks_acl),
+            Some(known) => match sandbox.with_own_shim(&known) {
+                Some(script) => script,
+                None => return known,
+            },
+        };
         scripts.insert(digest, script.text().len() + source.text().len(), script)
     }
 }

@@ -41,7 +41,7 @@ use crate::call::CUT;
 use crate::excerpt::{Hint, Hints, digits};
 use crate::runs::Job;
 use crate::sandbox::notes::Notes;
-use crate::sandbox::sent::SentScripts;
+use crate::sandbox::sent::{Recipient, SentScripts};
 use crate::sandbox::{self, Setting, Terms, Token};
 use crate::{CrossShardCommand, integer, room};
 
@@ -55,8 +55,9 @@ pub(crate) struct Given<'a> {
     pub steps_max: usize,
     /// Scripts note which of their declared keys they use.
     pub notes_use: bool,
-    /// Scripts among these go by their digests.
-    pub sent: Option<&'a SentScripts>,
+    /// Scripts among these go by their digests, unless the home `needs_texts`.
+    pub sent: &'a SentScripts,
+    pub needs_texts: bool,
 }
 
 /// The result of a run.
@@ -206,7 +207,7 @@ impl<'a> Script<'a> {
             }
             script.push(Role::Command(index), script.on_copies(index));
             if command.is_script() {
-                script.push(Role::Notes, Notes::request_on(&script.copies, script.sent()));
+                script.push(Role::Notes, Notes::request_on(&script.copies, script.recipient()));
             }
         }
         for (index, item) in items.iter().enumerate().filter(|(_, item)| item.write) {
@@ -251,11 +252,11 @@ impl<'a> Script<'a> {
 
     /// The request that deletes what the scripts have left, if the server had forgotten the script that does so.
     pub(crate) fn clearing(&self) -> Request {
-        Notes::request_on(&self.copies, None)
+        Notes::request_on(&self.copies, Recipient { needs_texts: true, ..self.recipient() })
     }
 
-    fn sent(&self) -> Option<(&SentScripts, ShardId)> {
-        self.given.sent.map(|sent| (sent, self.place.shard))
+    fn recipient(&self) -> Recipient<'a> {
+        Recipient { scripts: self.given.sent, shard: self.place.shard, needs_texts: self.given.needs_texts }
     }
 
     /// The requests, to be sent all at once.
@@ -418,7 +419,9 @@ impl<'a> Script<'a> {
     fn on_copies(&self, index: usize) -> Request {
         let command = &self.commands[index];
         match (command.spec.handling, &command.source) {
-            (Handling::Script, Some(source)) => sandbox::request(command, source, &self.setting(command), self.terms(index), self.sent()),
+            (Handling::Script, Some(source)) => {
+                sandbox::request(command, source, &self.setting(command), self.terms(index), self.recipient())
+            }
             (Handling::Script, None) => sandbox::unknown(command, |key| self.name(key)),
             _ => {
                 let mut args: Vec<Bytes> = (0..command.request.argc()).map(|index| command.request.arg_bytes(index)).collect();
@@ -533,7 +536,8 @@ mod tests {
         let item = |name: &'static str, copy| Item { copy, ..Item::new(place(name), name.into(), true, false) };
         let items = [item("a", Some(copy)), item("b", None)];
         let participant = Participant::Slot(Slot::of(b"a"), 0);
-        let given = Given { hints: &Hints::new(), sure: 0, steps_max: 0, notes_use: false, sent: None };
+        let given =
+            Given { hints: &Hints::new(), sure: 0, steps_max: 0, notes_use: false, sent: &SentScripts::default(), needs_texts: true };
         let script = Script::new(&participant, place("a"), Job { commands: &commands, proto: Proto::Resp2, tries: 0 }, &items, given).await;
         assert_eq!(names(script.requests()), "MULTI RESTORE RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK EXEC");
         let renamed = decoded(&script.requests()[2]);

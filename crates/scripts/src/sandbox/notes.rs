@@ -5,11 +5,10 @@
 
 use bytes::Bytes;
 use weft_redis::resp::{Request, Value};
-use weft_routing::slot_map::ShardId;
 use weft_txn::ExecError;
 
 use super::Setting;
-use super::sent::{SentScripts, Variant};
+use super::sent::Recipient;
 use crate::copy::image::{Content, Image};
 
 /// The notes of one script.
@@ -69,11 +68,8 @@ impl Notes {
     }
 
     /// Reads and deletes the notes of a run on copies whose names begin with `copies`, and the copies that the script has added.
-    pub(crate) fn request_on(copies: &[u8], sent: Option<(&SentScripts, ShardId)>) -> Request {
-        let [verb, script] = match sent {
-            Some((sent, shard)) => sent.head(Variant { shard, source: String::new(), is_checked: false }, || TEXT.into()),
-            None => ["EVAL", TEXT].map(Bytes::from),
-        };
+    pub(crate) fn request_on(copies: &[u8], home: Recipient<'_>) -> Request {
+        let [verb, script] = home.head("notes".to_owned(), false, || TEXT.into());
         Request::new(&[&verb[..], &script, b"1", copies.strip_suffix(b":").unwrap_or(copies)])
     }
 

@@ -1,5 +1,6 @@
 //! The call of a client's script as its shard gets it, and what the replies mean.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,7 @@ use crate::catalogue;
 use crate::clients::pause;
 use crate::execute::{Executor, Services};
 use crate::scripts::running::{Guard, Running};
-use crate::scripts::{CallMode, digest_of, is_by_text, is_function, routed_to};
+use crate::scripts::{CallMode, digest_of, is_by_digest, is_by_text, is_function, routed_to};
 
 /// The script or function that a request calls.
 #[derive(Clone)]
@@ -135,6 +136,11 @@ impl Script {
         self.sandbox.as_ref().map_or(&self.digest[..], |sandbox| sandbox.digest().as_bytes())
     }
 
+    /// Whether other scripts have the same text at the shards. A shard that has it then does not show that this script was never flushed.
+    pub(super) fn is_in_runner(&self) -> bool {
+        self.sandbox.as_ref().is_some_and(|sandbox| sandbox.is_in_runner())
+    }
+
     /// Whether the call `routed` should begin on copies. Keys with a group may give it all that it needs, whatever other calls did.
     pub(super) fn expects_copies(&self, services: &Services, routed: &Routed) -> bool {
         let has_no_group = |key| services.upstreams.map().affinity().group(key).is_none();
@@ -188,11 +194,12 @@ impl ScriptCall {
         }
         let text = script.source.text();
         let chained = services.scripts.cache.chained(script.shard_digest(), script.shard_text(), text);
+        let analysis = script.sandbox.as_ref().map_or(&chained.analysis, |sandbox| sandbox.analysis());
         // With several shards, only a proof spares a call the sandbox.
         let is_proven = script.sandbox.is_none() && services.scripts.cache.is_sharded()
-            || proven_reach(&chained.analysis, &routed.request, services.upstreams.map().affinity()).is_ok();
+            || proven_reach(analysis, &routed.request, services.upstreams.map().affinity()).is_ok();
         let is_confined = hidden == 0 && is_proven;
-        services.counts.add(Counter::WayProvenCall, u64::from(is_confined && !chained.analysis.uses_only_keys()));
+        services.counts.add(Counter::WayProvenCall, u64::from(is_confined && !analysis.uses_only_keys()));
         let writes = routed.writes() && !pause::says_no_writes(text);
         // In front of a single server, no sandbox keeps a script from other keys.
         if writes && !is_confined && !services.scripts.cache.is_sharded() {
@@ -201,7 +208,7 @@ impl ScriptCall {
         let publishes = may_publish(text, &routed.request);
         // Without notes its server publishes at once, which no lock can hide.
         let is_confined = is_confined && (!publishes || notes.is_some() || services.scripts.cache.is_sharded());
-        let reads_clock = chained.analysis.may_read_clock(&routed.request);
+        let reads_clock = analysis.may_read_clock(&routed.request);
         let link = Link::of_script(Arc::clone(&chained.guarded), command, notes, writes, reads_clock);
         Ok(Self { script, routed, hidden, token, link, is_confined, publishes })
     }
@@ -218,6 +225,11 @@ impl ScriptCall {
         let mut commands = self.link.commands().to_vec();
         commands[0] = renamed(&commands[0], "EVALSHA", self.script.shard_digest());
         commands
+    }
+
+    /// Whether it is an EVALSHA of one of these `digests`.
+    pub(super) fn is_among(&self, digests: &BTreeSet<Bytes>) -> bool {
+        is_by_digest(self.routed.spec) && digests.contains(&self.script.digest)
     }
 
     /// Counts it among the `running` scripts until the result is dropped.

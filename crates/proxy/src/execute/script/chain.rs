@@ -1,15 +1,17 @@
 //! Sends scripts, and the commands between them, as a [chain]. Brings a script to a shard that lacks it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use bytes::Bytes;
-use weft_redis::resp::error_reply;
+use futures::future::join_all;
+use weft_redis::resp::{Proto, Request, error_reply};
 use weft_txn::chain::{self, ChainKind, ChainTerms, Form, Link, LinkResult, held};
 use weft_txn::{ExecError, TxnId};
 
 use super::call::{Outcome, ScriptCall, Strayed};
 use crate::execute::Executor;
-use crate::scripts::is_by_text;
+use crate::scripts::{is_by_digest, is_by_text};
 
 /// A link of a chain, with what it takes to read its replies.
 pub(crate) enum Chained<'a> {
@@ -81,6 +83,10 @@ impl Executor {
         if cache.running.is_long_at(shard, self.begun) {
             return Ok(Vec::new());
         }
+        let needs_check = calls.iter().any(|call| call.script.is_in_runner());
+        if needs_check && !Box::pin(self.check_runner_calls(calls.iter().copied())).await.is_empty() {
+            return Ok(Vec::new());
+        }
         let _running = calls[0].begin_running(&cache.running);
         let sent = Instant::now();
         let links = Vec::from_iter(calls.iter().map(|call| &call.link));
@@ -102,9 +108,18 @@ impl Executor {
 
     /// Sends `chain` until its first link has run. Returns the shard's replies for each link that has, or none if a client has flushed a
     /// script that is needed for that.
-    pub(super) async fn send_chain(&self, chain: &[Chained<'_>], kind: ChainKind, form: Form) -> Result<Vec<LinkResult>, ExecError> {
+    pub(super) async fn send_chain(&self, mut chain: &[Chained<'_>], kind: ChainKind, form: Form) -> Result<Vec<LinkResult>, ExecError> {
         let services = &self.services;
         let running = &services.scripts.cache.running;
+        let calls = chain.iter().filter_map(Chained::call);
+        if calls.clone().any(|call| call.script.is_in_runner()) {
+            let flushed = Box::pin(self.check_runner_calls(calls)).await;
+            match chain.iter().position(|link| link.call().is_some_and(|call| call.is_among(&flushed))) {
+                Some(first) if first == 0 || kind == ChainKind::Transaction => return Ok(Vec::new()),
+                Some(first) => chain = &chain[..first],
+                None => {}
+            }
+        }
         let links = Vec::from_iter(chain.iter().map(Chained::link));
         let first = &links[0].commands()[0];
         let shard = first.place.shard;
@@ -137,6 +152,29 @@ impl Executor {
             }
         }
         Ok(all)
+    }
+
+    /// Looks for a flush of those of `calls` that use the runner, since no NOSCRIPT would reveal it. An EVAL stores its script again then.
+    /// Returns the digests for which an EVALSHA has to fail.
+    async fn check_runner_calls<'a>(&self, calls: impl Iterator<Item = &'a ScriptCall> + Clone) -> BTreeSet<Bytes> {
+        let scripts = &self.services.scripts;
+        let calls = calls.filter(|call| call.script.is_in_runner());
+        let unshared = scripts.find_unshared(calls.clone().map(|call| (call.routed.spec, &call.routed.request))).await;
+        scripts.share_again(unshared).await;
+        self.find_flushed(calls).await
+    }
+
+    /// The digests of the EVALSHAs among `calls` whose scripts a client has flushed through another proxy.
+    pub(super) async fn find_flushed<'a>(&self, calls: impl Iterator<Item = &'a ScriptCall>) -> BTreeSet<Bytes> {
+        let distinct = BTreeMap::from_iter(calls.filter(|call| is_by_digest(call.routed.spec)).map(|call| (&call.script.digest, call)));
+        let asked = distinct.into_iter().map(async |(digest, call)| {
+            let cached = if call.script.is_in_runner() { digest } else { call.script.shard_digest() };
+            let exists = Request::new(&[&b"SCRIPT"[..], b"EXISTS", cached]);
+            let found = self.services.engine.shards.one_shard(call.routed.place.shard, &exists, 0, Proto::Resp2).await;
+            let is_flushed = found.is_ok_and(|found| found == "*1\r\n:0\r\n") && !self.recall(call).await;
+            is_flushed.then(|| digest.clone())
+        });
+        join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Stores the script of `call` again if a flush has removed it. The call went with its text, so its shard could not report that.

@@ -162,18 +162,9 @@ impl Executor {
 
     /// Lets each EVALSHA answer NOSCRIPT whose script a client has flushed through another proxy.
     async fn drop_flushed(&self, members: &mut [Member]) {
-        let is_by_digest = |call: &&ScriptCall| call.routed.spec.name.starts_with("evalsha");
-        let calls = members.iter().filter_map(Member::call).filter(is_by_digest);
-        let distinct = BTreeMap::from_iter(calls.map(|call| (&call.script.digest, call)));
-        let asked = distinct.into_values().map(async |call| {
-            let exists = Request::new(&[&b"SCRIPT"[..], b"EXISTS", call.script.shard_digest()]);
-            let found = self.services.engine.shards.one_shard(call.routed.place.shard, &exists, 0, Proto::Resp2).await;
-            let is_flushed = found.is_ok_and(|found| found == "*1\r\n:0\r\n") && !self.recall(call).await;
-            is_flushed.then(|| call.script.digest.clone())
-        });
-        let flushed = BTreeSet::from_iter(join_all(asked).await.into_iter().flatten());
+        let flushed = self.find_flushed(members.iter().filter_map(Member::call)).await;
         for member in members {
-            if member.call().filter(is_by_digest).is_some_and(|call| flushed.contains(&call.script.digest)) {
+            if member.call().is_some_and(|call| call.is_among(&flushed)) {
                 *member = Member::Plain(as_unknown(member.routed().clone()));
             }
         }
@@ -225,7 +216,7 @@ fn with_texts(members: &[Member]) -> Vec<Routed> {
             Member::Plain(command) => commands.push(command.clone()),
             Member::Script(call) => {
                 let is_first = sent.insert((call.routed.place, call.script.shard_digest()));
-                let needs_text = is_first || is_by_text(call.routed.spec) || sent.len() > CACHED_TEXTS_MAX;
+                let needs_text = is_first || is_by_text(call.routed.spec) && !call.script.is_in_runner() || sent.len() > CACHED_TEXTS_MAX;
                 commands.extend(if needs_text { call.by_text() } else { call.by_digest() });
             }
         }
