@@ -50,6 +50,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_metrics::Counter;
+use weft_redis::command::script::{Analysis, KeySet};
 use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
 use weft_redis::resp::{Proto, Request, Value, error_reply, is_error};
 use weft_routing::plan::Placed;
@@ -57,6 +58,7 @@ use weft_routing::route::{Place, Reach, Routed};
 use weft_shards::upstream::{give_way_after, reply_room};
 use weft_txn::hold::Hold;
 use weft_txn::protocol::denial::is_denial;
+use weft_txn::protocol::lua_text::ARGUMENTS;
 use weft_txn::watch::Watch;
 use weft_txn::{Engine, ExecError, ExecStart, Executed, Shards};
 
@@ -86,6 +88,8 @@ pub struct CrossShardCommand {
     pub hidden: usize,
     /// Which of its first 64 keys earlier calls of the script have used, as bits. The others are only locked. `None` at its first call.
     pub used: Option<u64>,
+    /// The keys whose content the script may use. `None` if it may be any key.
+    opened: Option<Rc<KeySet>>,
     /// How many more undeclared keys the script may find in one run.
     pub guesses_max: usize,
     /// How many of these may get the value of a key that was found before, instead of counting as absent.
@@ -111,6 +115,7 @@ impl CrossShardCommand {
             source: None,
             hidden: 0,
             used: None,
+            opened: None,
             guesses_max: 0,
             stand_ins: 0,
             draws: Rc::default(),
@@ -135,16 +140,43 @@ impl CrossShardCommand {
         Self { draws: Rc::new(draws.to_vec().into()), ..self }
     }
 
+    /// Narrows what the script needs of its keys, by its `analysis`. A key that it only reads gets a shared lock.
+    pub fn narrow_by(&mut self, analysis: &Analysis) {
+        let words = Vec::from_iter(self.request.args_from(ARGUMENTS));
+        let Some((keys, args)) = words.split_at_checked(self.keys.len()) else { return };
+        let declared = &keys[..keys.len() - self.hidden];
+        if let Some(written) = analysis.written(declared, args) {
+            for ((key, _), _) in self.keys.iter_mut().zip(keys).filter(|(_, name)| !written.contains(name)) {
+                key.access = Access::Read;
+            }
+        }
+        self.opened = analysis.opened(declared, args).map(Rc::new);
+    }
+
     /// Whether it is a user's script.
     pub fn is_script(&self) -> bool {
         self.spec.handling == Handling::Script
     }
 
-    /// Whether it is likely to use its key number `position`. A script that lists keys sees all of them.
-    fn may_use(&self, position: usize) -> bool {
-        position >= (self.keys.len() - self.hidden).min(64)
+    /// What it is likely to need of its key number `position`, which is `key`. A script that lists keys sees all of them.
+    fn need(&self, position: usize, key: &Bytes, search: &Search) -> Need {
+        let is_used = position >= (self.keys.len() - self.hidden).min(64)
             || !self.views.is_empty()
-            || self.used.is_none_or(|used| used >> position & 1 == 1)
+            || self.used.is_none_or(|used| used >> position & 1 == 1);
+        if search.reads_all || self.source.is_none() {
+            Need::Value
+        } else if !is_used {
+            Need::Nothing
+        } else if search.deleted.contains(key) || self.opened.as_ref().is_some_and(|opened| !opened.contains(key)) {
+            Need::Expiry
+        } else {
+            Need::Value
+        }
+    }
+
+    /// The number of names in its views.
+    fn listed(&self) -> usize {
+        self.views.iter().map(|(_, view)| view.len()).sum()
     }
 
     /// The places of its keys.
@@ -180,6 +212,16 @@ impl From<Routed> for CrossShardCommand {
     fn from(routed: Routed) -> Self {
         Self::new(routed.spec, routed.request, routed.place.db, routed.keys.iter().map(|key| (*key, routed.place)).collect())
     }
+}
+
+/// What weft fetches of a key. If a script turns out to need more, the shim ends its run, and weft fetches all values.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Need {
+    #[default]
+    Nothing,
+    /// Whether it exists, and until when.
+    Expiry,
+    Value,
 }
 
 /// The result of one try.
@@ -285,7 +327,7 @@ impl Computations {
     ) -> Round<Executed> {
         let exec_start = watch.as_ref().map(ExecStart::of);
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
-        let keys = keys(job.commands).map(|(place, key, write, _)| (place, key, write));
+        let keys = job.commands.iter().flat_map(keys);
         let checked = steps.search.conditions.iter().map(|condition| (condition.place, condition.key.clone(), false));
         let mut hold = Hold::of_more_keys(&self.engine.waits, steps.search.hold.take(), keys.chain(watched).chain(checked)).await?;
         hold.conditions.clone_from(&steps.search.conditions);
@@ -349,31 +391,31 @@ impl Computations {
     }
 }
 
-/// Each key of each of `commands` with its place, whether that command may write it, and whether it is likely to use it.
-fn keys(commands: &[CrossShardCommand]) -> impl Iterator<Item = (Place, Bytes, bool, bool)> {
-    commands.iter().flat_map(|command| {
-        command.keys.iter().enumerate().map(|(position, (key, place))| {
-            (
-                *place,
-                command.request.arg_bytes(key.index as usize),
-                key.access == Access::Write && command.writes(),
-                command.may_use(position),
-            )
-        })
-    })
+/// Each key of `command` with its place, and whether the command may write it.
+fn keys(command: &CrossShardCommand) -> impl Iterator<Item = (Place, Bytes, bool)> {
+    command
+        .keys
+        .iter()
+        .map(|(key, place)| (*place, command.request.arg_bytes(key.index as usize), key.access == Access::Write && command.writes()))
 }
 
 /// The keys of `commands` to fetch, each once and in the order of their places: those that they are likely to use, or all.
 fn items(commands: &[CrossShardCommand], watch: Option<&Watch>, search: &Search) -> Vec<Item> {
-    let mut uses: BTreeMap<(Place, Bytes), (bool, bool)> = BTreeMap::new();
-    for (place, key, write, is_used) in keys(commands) {
-        let known = uses.entry((place, key)).or_default();
-        *known = (known.0 || write, known.1 || is_used);
+    let mut uses: BTreeMap<(Place, Bytes), (bool, Need)> = BTreeMap::new();
+    for command in commands {
+        for (position, (place, key, write)) in keys(command).enumerate() {
+            let need = command.need(position, &key, search);
+            let known = uses.entry((place, key)).or_default();
+            *known = (known.0 || write, known.1.max(need));
+        }
     }
     let mut watched: BTreeSet<_> = watch.iter().flat_map(|watch| watch.keys()).map(|(place, key)| (*place, key)).collect();
     watched.extend(search.conditions.iter().map(|condition| (condition.place, &condition.key[..])));
-    let used = uses.into_iter().filter(|(_, (_, is_used))| search.reads_all || *is_used);
-    used.map(|((place, key), (write, _))| Item::new(place, key.clone(), write, watched.contains(&(place, &key[..])))).collect()
+    let item = |((place, key), (write, need)): ((Place, Bytes), (bool, Need))| {
+        let is_watched = watched.contains(&(place, &key[..]));
+        (need > Need::Nothing).then(|| Item { is_opaque: need == Need::Expiry, ..Item::new(place, key.clone(), write, is_watched) })
+    };
+    uses.into_iter().filter_map(item).collect()
 }
 
 /// `request`, whose one key is that of `item`.

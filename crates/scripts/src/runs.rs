@@ -210,6 +210,7 @@ impl Search {
         for (index, notes) in &worked.notes {
             let command = &commands[*index];
             command.draws.borrow_mut().extend_from_slice(&notes.draws);
+            self.deleted.extend(notes.deleted.iter().cloned());
             self.used.extend(notes.used.iter().cloned());
             if let Some([key, scan]) = &notes.scan
                 && let Some(item) = items.iter().find(|item| item.place.db == command.db && item.key == key)

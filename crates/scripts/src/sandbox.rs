@@ -25,8 +25,9 @@
 //! the script once more with that key as if the client had declared it, wherever the key is. Such a key is **hidden**: it is the last of
 //! KEYS for the server, and the script does not see it.
 //!
-//! If the caller of the script may not do everything, the shim also checks each call against the caller's rights (`sandbox/lua/acl/checked.lua`): at the
-//! shards, the script runs as weft's own user. Such a refusal is an error as on one server, and the script goes on after it.
+//! If the caller of the script may not do everything, the shim also checks each call against the caller's rights
+//! (`sandbox/lua/acl/checked.lua`): at the shards, the script runs as weft's own user. Such a refusal is an error as on one server, and the
+//! script goes on after it.
 //!
 //! A script can tell this `redis` from the server's only by its type: `redis.call` is a table that can be called.
 //!
@@ -396,7 +397,7 @@ pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Se
     // A server refuses EVAL_RO for a script that has flags without `no-writes`.
     let is_refused = is_called_so && !says_so && !flags.is_empty();
     let [verb, script] = if is_refused { ["EVAL_RO".into(), text()] } else { home.head(variant, is_checked, text) };
-    let most = command.guesses_max.min(GUESSES_MIN.max(4 * command.keys.len()));
+    let most = command.guesses_max.min(GUESSES_MIN.max(4 * command.keys.len()) + command.listed());
     let clients: Vec<Bytes> = command.keys.iter().map(|(key, _)| command.request.arg_bytes(key.index as usize)).collect();
     let (copies, number) = (setting.copies(), |number: usize| Bytes::from(number.to_string()));
     let mut words = vec![verb, script, number(command.keys.len())];
@@ -429,8 +430,8 @@ fn on_copies(source: &[u8], is_checked: bool, is_in_runner: bool) -> Bytes {
 /// The flag of a read-only script.
 const NO_WRITES: &[u8] = b"no-writes";
 
-/// How many undeclared keys a script may find in one run, or four times its declared keys if that is more. A script may search for a key
-/// that exists, and find it only in the next run.
+/// How many undeclared keys a script may find in one run, or four times its declared keys if that is more. The names in its views come on
+/// top. A script may search for a key that exists, and find it only in the next run.
 const GUESSES_MIN: usize = 4096;
 
 /// A request that the server answers like the call of an unknown script. It has the keys of `command`, so that it goes where they are.

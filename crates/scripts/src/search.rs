@@ -37,12 +37,14 @@ pub struct Search {
     /// How many of these runs were repeated for the sake of an excerpt, and how many of those for their number of steps.
     pub(super) misses: i64,
     pub(super) stops: u32,
-    /// A script has used a declared key that no earlier call had used, so all keys are fetched.
+    /// A script has needed a value that weft had not fetched, so all values are fetched.
     pub(super) reads_all: bool,
     /// A shard has denied a command that the home has run, so keys get the values of their copies.
     pub(super) by_value: bool,
     /// The declared keys that scripts have used then, or at their first call.
     pub used: HashSet<Bytes>,
+    /// The undeclared keys that scripts have deleted without reading them.
+    pub(super) deleted: HashSet<Bytes>,
     /// After [`ExecError::Undeclared`]: the index of each script that lacked something, and its notes.
     pub lacking: Vec<(usize, Notes)>,
 }

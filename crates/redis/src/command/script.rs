@@ -7,6 +7,7 @@
 //! table. The name of a key or of a command comes out as a template over KEYS and ARGV, which weft fills in for each call.
 
 mod flow;
+mod key_set;
 mod keys;
 mod lexer;
 mod mentions;
@@ -18,13 +19,15 @@ mod unproven;
 mod value;
 
 use self::flow::{Call, Tuple};
-use self::keys::{Name, Words, name_of};
+pub use self::key_set::KeySet;
+use self::key_set::KeyTemplates;
+use self::keys::{Name, Words, is_declared, name_of};
 pub use self::lexer::{Token, is_complete, tokens};
 pub use self::mentions::Mentions;
 use self::tree::{Node, Tree};
 pub use self::unproven::Unproven;
 use self::value::{List, Piece, Value};
-use super::{CommandSpec, Flags, LookupError, lookup, named, question};
+use super::{CommandSpec, Flags, Handling, IGNORING_CONTENT, LookupError, lookup, named, question};
 use crate::resp::Request;
 
 /// What a script may do.
@@ -40,6 +43,9 @@ pub struct Analysis {
     computes_commands: bool,
     /// The keys that `commands` may use beside KEYS, or the first reason why no call of the script can be proven.
     names: Result<Vec<UsedKey>, Unproven>,
+    /// The keys of the `commands` that write, and of those that need a value's content.
+    written: KeyTemplates,
+    opened: KeyTemplates,
     /// The words of its command, if it does nothing but return the reply to that.
     only_call: Option<Vec<Piece<Vec<u8>>>>,
 }
@@ -83,6 +89,8 @@ impl Analysis {
             dynamic_calls: Vec::new(),
             computes_commands: true,
             names: Err(Unproven::Syntax),
+            written: KeyTemplates::default(),
+            opened: KeyTemplates::default(),
             only_call: None,
         };
         let Some(tree) = Tree::parse(code) else { return analysis };
@@ -91,6 +99,10 @@ impl Analysis {
         analysis.computes_commands = false;
         let checks: usize = calls.iter().map(|Call { words, .. }| words.at(0).all().len() * words.size()).sum();
         analysis.names = if checks <= CHECKS_MAX { Ok(Vec::new()) } else { Err(Unproven::Limit) };
+        if analysis.names.is_ok() {
+            analysis.written = KeyTemplates::empty();
+            analysis.opened = KeyTemplates::empty();
+        }
         analysis.only_call = only_call(&tree, &calls);
         for call in &calls {
             for command in call.words.at(0).all() {
@@ -123,11 +135,27 @@ impl Analysis {
         }
         for call in &self.dynamic_calls {
             let Some(spec) = call.resolve(keys, args)? else { continue };
-            for name in call.words.keys(spec)? {
+            for name in call.words.keys(spec)?.into_iter().filter(|name| !is_declared(name)) {
                 fill_in(name, keys, args, &mut names)?;
             }
         }
         Ok(names)
+    }
+
+    /// All commands that it may call. `None` unless its text names each of them.
+    pub fn commands(&self) -> Option<&[&'static CommandSpec]> {
+        let are_all = !self.computes_commands && self.dynamic_calls.is_empty() && self.unknown.is_empty();
+        are_all.then_some(&self.commands)
+    }
+
+    /// The keys that a call with these KEYS and ARGV may write. `None` if it may be any key.
+    pub fn written(&self, keys: &[&[u8]], args: &[&[u8]]) -> Option<KeySet> {
+        self.commands().and_then(|_| self.written.fill_in(keys, args))
+    }
+
+    /// The same for the keys whose content it may read or change. Of the others it needs only the expiry.
+    pub fn opened(&self, keys: &[&[u8]], args: &[&[u8]]) -> Option<KeySet> {
+        self.commands().and_then(|_| self.opened.fill_in(keys, args))
     }
 
     /// Whether it may call any command.
@@ -204,8 +232,21 @@ impl Analysis {
         if self.commands.iter().all(|other| other.name != spec.name) {
             self.commands.push(spec);
         }
+        if self.names.is_err() && self.written.is_any() && self.opened.is_any() {
+            return Ok(());
+        }
+        let words = Words::of(words);
+        // A listing neither writes nor opens a key. A command that does not say that it only reads may write.
+        if !matches!(spec.handling, Handling::Keyspace(_)) {
+            if !spec.flags.contains(Flags::READONLY) || spec.is_write() {
+                self.written.add(spec, &words);
+            }
+            if !IGNORING_CONTENT.contains(&spec.name) {
+                self.opened.add(spec, &words);
+            }
+        }
         let Ok(names) = &mut self.names else { return Ok(()) };
-        for name in Words::of(words).keys(spec)? {
+        for name in words.keys(spec)?.into_iter().filter(|name| !is_declared(name)) {
             match names.iter_mut().find(|known| known.name == *name) {
                 Some(known) => known.required_args.retain(|index| required_args.contains(index)),
                 None => names.push(UsedKey { name: name.clone(), required_args: required_args.clone() }),

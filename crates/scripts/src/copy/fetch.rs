@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use weft_redis::command::{self, Access, KeyRef, ValueType};
+use weft_redis::dump;
 use weft_redis::resp::{Proto, Request, ServerError, Value};
 use weft_routing::route::Routed;
 use weft_shards::upstream::{give_way, reply_room};
@@ -27,7 +28,8 @@ impl Computations {
             reply_room::start_over();
             items.iter_mut().filter_map(|item| item.excerpt.as_mut()).for_each(|excerpt| excerpt.answers.clear());
         }
-        let mut stale = Vec::from_iter(items.iter_mut().filter(|item| hold.is_none() || wants.is_stale(item)));
+        let stale = items.iter_mut().filter(|item| hold.is_none() || wants.is_stale(item));
+        let (opaque, mut stale): (Vec<_>, Vec<_>) = stale.partition(|item| item.is_opaque);
         let places = stale.chunk_by_mut(|one, next| one.place == next.place);
         let mut groups = Vec::from_iter(places.flat_map(|alike| alike.chunks_mut(KEYS_PER_CONNECTION)));
         let (proto, mut replies) = (wants.proto.unwrap_or(Proto::Resp2), Vec::new());
@@ -36,6 +38,10 @@ impl Computations {
             for group in &groups {
                 give_way().await;
                 commands.extend(reads(group, wants, script)?);
+            }
+            for item in &opaque {
+                give_way().await;
+                commands.push(read_expiry(item)?);
             }
             replies = match hold {
                 Some(hold) => hold.read_as(&commands, proto).await?.ok_or(Setback::Again)?,
@@ -49,6 +55,12 @@ impl Computations {
         for group in &mut groups {
             give_way().await;
             has_changed |= fill(group, wants, &mut replies)?;
+        }
+        for item in opaque {
+            let copy = Image::of(&Value::Bulk(EMPTY_STRING.clone()), &replies.next().ok_or(ExecError::Unreachable)?)?;
+            has_changed |= item.copy != copy;
+            item.copy = copy;
+            item.revision = Some(wants.of(item).revision());
         }
         if hold.is_some() || items.iter().all(is_safe_in_snapshot) { Ok(has_changed) } else { Err(Setback::UnderLocks) }
     }
@@ -69,9 +81,13 @@ fn reads(group: &[&mut Item], wants: &Wants, script: [&'static str; 2]) -> Resul
         for question in unanswered(item, wants.of(item)) {
             reads.push(on_key(item, Request::new(&question.words))?);
         }
-        reads.push(on_key(item, Request::new(&[&b"PEXPIRETIME"[..], &item.key]))?);
+        reads.push(read_expiry(item)?);
     }
     Ok(reads)
+}
+
+fn read_expiry(item: &Item) -> Result<Routed, ExecError> {
+    on_key(item, Request::new(&[&b"PEXPIRETIME"[..], &item.key]))
 }
 
 /// Appends `wanted` to the script's arguments.
@@ -146,3 +162,6 @@ pub(crate) const SMALL_BYTES_DEFAULT: i64 = 8 * 1024;
 
 static SMALL_BYTES: LazyLock<i64> =
     LazyLock::new(|| std::env::var("WEFT_SMALL_BYTES").ok().and_then(|bytes| bytes.parse().ok()).unwrap_or(SMALL_BYTES_DEFAULT));
+
+/// The DUMP that stands in for an opaque value.
+static EMPTY_STRING: LazyLock<Bytes> = LazyLock::new(|| dump::of_string(b""));

@@ -114,7 +114,8 @@ pub(crate) fn places(items: &[Item]) -> Vec<Place> {
     let mut copied: BTreeMap<ShardId, usize> = BTreeMap::new();
     items.iter().for_each(|item| *copied.entry(item.place.shard).or_default() += item.copy.as_ref().map_or(0, Image::memory));
     let weigh = |alike: &[Item]| {
-        let Item { place, version, .. } = alike[0];
+        let place = alike[0].place;
+        let version = alike.iter().map(|item| item.version).max();
         (place, (version, Reverse(copied[&place.shard] / HEAVY_BYTES), alike.iter().map(Item::bytes).sum::<usize>()))
     };
     let mut places = Vec::from_iter(items.chunk_by(|one, next| one.place == next.place).map(weigh));
@@ -309,7 +310,7 @@ impl<'a> Script<'a> {
 
     /// Reads the replies between those to MULTI and EXEC.
     fn worked(&self, inner: &[Bytes]) -> Result<Worked, ExecError> {
-        let version = self.items.iter().find(|item| item.place == self.place).map(|item| item.version);
+        let version = self.items.iter().find(|item| item.place == self.place && !item.is_opaque).map(|item| item.version);
         let mut worked = Worked {
             version: version.filter(|version| self.withheld.is_empty() || self.items.iter().all(|item| item.version == *version)),
             hints: self.given.hints.clone(),
@@ -370,7 +371,11 @@ impl<'a> Script<'a> {
     fn terms(&self, index: usize) -> Terms {
         let (command, Given { hints, sure, steps_max, notes_use, .. }) = (&self.commands[index], self.given);
         let marks = command.keys.iter().filter_map(|key| {
-            let mark = self.item(command, key).map_or(Some("unread".into()), |item| item.omitted().map(digits))?;
+            let mark = match self.item(command, key) {
+                None => "unread".into(),
+                Some(item) if item.is_opaque => "opaque".into(),
+                Some(item) => digits(item.omitted()?),
+            };
             Some([command.request.arg_bytes(key.0.index as usize), mark])
         });
         let hints = hints.range((index, Bytes::new())..(index + 1, Bytes::new()));
@@ -382,10 +387,11 @@ impl<'a> Script<'a> {
         let letters = [(index >= sure, 'd'), (self.commands.len() > 1, 'o'), (notes_use, 'u')];
         // Lua's tables take several times the bytes of the values that a script reads and is given.
         let given = self.memory + command.request.bytes().len() + lists.iter().flat_map(|(_, list)| list).map(Bytes::len).sum::<usize>();
+        let keys = command.keys.len().max(command.listed());
         Terms {
             letters: letters.into_iter().filter_map(|(is_set, letter)| is_set.then_some(letter)).collect(),
-            steps_max: steps_max + STEPS_PER_KEY * command.keys.len(),
-            bytes_max: METERED_BYTES_MIN + (8 * given).min(4 * METERED_BYTES_MIN),
+            steps_max: steps_max + STEPS_PER_KEY * keys,
+            bytes_max: METERED_BYTES_MIN + (8 * given + BYTES_PER_KEY * keys).min(4 * METERED_BYTES_MIN),
             existed: self.items.iter().filter(|item| item.place.db == command.db && item.copy.is_some()).count(),
             lists: lists.into_iter().filter(|(_, list)| !list.is_empty()).collect(),
         }
@@ -482,6 +488,9 @@ fn unix_ms(reply: &Bytes) -> Option<i64> {
 /// A metered script may make some ten calls for each of its keys, and use so much memory beside that for its data.
 const STEPS_PER_KEY: usize = 200;
 const METERED_BYTES_MIN: usize = 16 << 20;
+
+/// What the shim itself keeps for a key, with its garbage.
+const BYTES_PER_KEY: usize = 1024;
 
 /// How many copies one command deletes.
 const UNLINKED_MAX: usize = 128;

@@ -18,6 +18,8 @@ pub(crate) struct Item {
     pub write: bool,
     /// The client watches it, or has a condition on it.
     pub is_watched: bool,
+    /// No command uses its content, so its copy is an empty string with its expiry. Its `version` stays unknown.
+    pub is_opaque: bool,
     /// `None`: the key does not exist.
     pub copy: Option<Image>,
     /// What the copy lacks, if it is not the whole value.
@@ -42,7 +44,18 @@ pub(crate) type Words = Vec<Bytes>;
 impl Item {
     /// A key that was not fetched yet.
     pub(crate) fn new(place: Place, key: Bytes, write: bool, is_watched: bool) -> Self {
-        Self { place, key, write, is_watched, copy: None, excerpt: None, pages: Vec::new(), revision: None, version: Version::default() }
+        Self {
+            place,
+            key,
+            write,
+            is_watched,
+            is_opaque: false,
+            copy: None,
+            excerpt: None,
+            pages: Vec::new(),
+            revision: None,
+            version: Version::default(),
+        }
     }
 
     pub(crate) fn name(&self) -> Name {

@@ -32,7 +32,7 @@ pub struct Notes {
     pub(crate) was_stopped: bool,
     /// The declared keys that it has used, if weft has asked for them.
     pub(crate) used: Vec<Bytes>,
-    /// It has ended at a declared key that was not fetched.
+    /// It has ended at a key whose value was not fetched.
     pub(crate) met_unread: bool,
     /// The script's questions about all keys, as the shim names them.
     pub views: Vec<Bytes>,

@@ -19,7 +19,7 @@ pub(super) struct Words {
 
 #[derive(Debug)]
 struct Word {
-    /// Its possible values, apart from elements of KEYS. `None` if it may be anything.
+    /// Its possible values. `None` if it may be anything.
     names: Option<Vec<Name>>,
     /// Its value, if that is always the same integer.
     integer: Option<u32>,
@@ -30,7 +30,7 @@ impl Words {
         Self { leading: words.leading.iter().map(Word::of).collect(), rest: Word::of(&words.rest) }
     }
 
-    /// The keys beside KEYS that these words may name, if their command is `spec`.
+    /// The keys that these words may name, if their command is `spec`.
     pub(super) fn keys(&self, spec: &'static CommandSpec) -> Result<Vec<&Name>, Unproven> {
         let mut keys = Vec::new();
         // The sandbox goes by the same rules. A rule ends with a digit if it has only ranges of keys, and none among options.
@@ -73,8 +73,7 @@ impl Words {
 
 impl Word {
     fn of(values: &Values<'_>) -> Self {
-        let is_declared = |value: &Value<'_>| matches!(value.piece(), Some(Piece::Element(List::Keys, _) | Piece::Any(List::Keys)));
-        let names = values.all().iter().filter(|value| !is_declared(value)).map(name_of).collect();
+        let names = values.all().iter().map(name_of).collect();
         let integer = if let [Value::Integer(integer)] = values.all() { Some(*integer) } else { None };
         Self { names, integer }
     }
@@ -84,4 +83,9 @@ impl Word {
 pub(super) fn name_of(value: &Value<'_>) -> Option<Name> {
     let Value::String(Template { pieces, is_prefix }) = value else { return None };
     Some(Template { pieces: pieces.iter().map(Piece::owned).collect(), is_prefix: *is_prefix })
+}
+
+/// Whether `name` is an element of KEYS.
+pub(super) fn is_declared(name: &Name) -> bool {
+    !name.is_prefix && matches!(name.pieces[..], [Piece::Element(List::Keys, _) | Piece::Any(List::Keys)])
 }

@@ -152,3 +152,26 @@ fn a_script_with_too_many_keys_to_check_is_unproven() {
     assert_eq!(names(&call.repeat(10)).as_deref(), Some("k"));
     assert_eq!(names(&call.repeat(100)), None);
 }
+
+#[test]
+fn it_tells_which_keys_a_call_may_write_or_open() {
+    for (script, written, opened) in [
+        ("return redis.call('INCRBY', KEYS[2], redis.call('GET', KEYS[1]))", "b", "a b"),
+        ("for _, key in ipairs(redis.call('SMEMBERS', KEYS[1])) do redis.call('DEL', key) end", "a b c", "a"),
+        ("redis.call('DEL', unpack(redis.call('KEYS', '*')))", "a b c", ""),
+        ("redis.call('SET', ARGV[1] .. redis.call('GET', KEYS[2]), 1)", "a", "a b"),
+        ("for _, key in ipairs(KEYS) do redis.call('INCR', key) end", "a b", "a b"),
+        ("redis.call('SORT', KEYS[1], 'STORE', KEYS[2])", "a b c", "a b c"),
+        ("redis.call('XGROUP', 'CREATE', KEYS[1], 'g', 0)", "a b c", "a b c"),
+        ("redis.call(ARGV[1], KEYS[1])", "a b c", "a b c"),
+        ("redis.call('UNKNOWN', KEYS[1])", "a b c", "a b c"),
+        ("KEYS[2] = KEYS[1] redis.call('INCR', KEYS[2])", "a b c", "a b c"),
+    ] {
+        let analysis = Analysis::of(script.as_bytes());
+        let among = |set: Option<super::KeySet>| {
+            Vec::from_iter(["a", "b", "c"].into_iter().filter(|key| set.as_ref().is_none_or(|set| set.contains(key.as_bytes())))).join(" ")
+        };
+        assert_eq!(among(analysis.written(&[b"a", b"b"], &[b"a"])), written, "{script}");
+        assert_eq!(among(analysis.opened(&[b"a", b"b"], &[b"a"])), opened, "{script}");
+    }
+}
