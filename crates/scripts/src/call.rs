@@ -7,7 +7,9 @@ use weft_redis::command::{self, Flags, Keys, Part, Touch, Writes};
 use weft_redis::resp::{Proto, Request, Value};
 use weft_shards::upstream::give_way;
 use weft_txn::ExecError;
+use weft_txn::protocol::eviction::is_harmless_write;
 
+use crate::CrossShardCommand;
 use crate::copy::image::{Name, Words};
 use crate::excerpt::Run;
 use crate::sandbox::packed::Packed;
@@ -99,6 +101,13 @@ impl Call {
         let words = words?.texts().filter(|words| !words.is_empty())?;
         let keys = [touched?.texts()?, written?.texts()?].map(|keys| keys.into_iter().map(|key| (db, key)).collect());
         Some(Self::new(id, Request::new(&words), db, proto, keys, [Some(&reply?.reply()), Some(&look?.reply())]))
+    }
+
+    /// Whether this call of `command` stays right if a shard evicts its locks.
+    pub(super) fn is_harmless(&self, command: &CrossShardCommand) -> bool {
+        // A new expiry commits with the value that was read. A cut note also stands for calls with other options.
+        let rests_on_reads = command.is_script() && !command.only_sets || self.touch.part == Part::Expiry || self.id.1 == CUT;
+        self.written.is_empty() || command::lookup(&self.request).is_ok_and(|spec| is_harmless_write(spec, &self.request, rests_on_reads))
     }
 
     pub(super) fn is_among(&self, names: &str) -> bool {

@@ -68,6 +68,8 @@ pub(crate) struct Review {
     pub(super) effects: BTreeMap<Name, Effects>,
     /// Some key has kept its excerpt to the end.
     pub(super) has_excerpts: bool,
+    /// An evicted lock could make one of the writes wrong.
+    pub(super) needs_locks: bool,
 }
 
 /// The run to review.
@@ -98,6 +100,7 @@ pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> R
     let (mut is_sound, mut foreseen) = (run.is_current, BTreeSet::new());
     for mut call in call::all(run, |name| traces.contains_key(name)).await? {
         give_way().await;
+        review.needs_locks = review.needs_locks || !call.is_harmless(&run.commands[call.id.0]);
         for name in call.written.iter().filter(|name| !traces.contains_key(name)) {
             give_way().await;
             review.effects.entry(name.clone()).or_default().add_on_whole(&call, &name.1);

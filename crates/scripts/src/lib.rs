@@ -55,6 +55,7 @@ use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Ke
 use weft_redis::resp::{Proto, Request, Value, error_reply, is_error};
 use weft_routing::plan::Placed;
 use weft_routing::route::{Place, Reach, Routed};
+use weft_settings::ways::Optimization;
 use weft_shards::upstream::{give_way_after, reply_room};
 use weft_txn::hold::Hold;
 use weft_txn::protocol::denial::is_denial;
@@ -90,6 +91,8 @@ pub struct CrossShardCommand {
     pub used: Option<u64>,
     /// The keys whose content the script may use. `None` if it may be any key.
     opened: Option<Rc<KeySet>>,
+    /// The script calls nothing but SET and the like, so no value decides what it writes.
+    only_sets: bool,
     /// How many more undeclared keys the script may find in one run.
     pub guesses_max: usize,
     /// How many of these may get the value of a key that was found before, instead of counting as absent.
@@ -116,6 +119,7 @@ impl CrossShardCommand {
             hidden: 0,
             used: None,
             opened: None,
+            only_sets: false,
             guesses_max: 0,
             stand_ins: 0,
             draws: Rc::default(),
@@ -142,6 +146,11 @@ impl CrossShardCommand {
 
     /// Narrows what the script needs of its keys, by its `analysis`. A key that it only reads gets a shared lock.
     pub fn narrow_by(&mut self, analysis: &Analysis) {
+        let sets = |spec: &&CommandSpec| matches!(spec.name, "set" | "setex" | "psetex" | "mset");
+        self.only_sets = analysis.commands().is_some_and(|commands| commands.iter().all(sets));
+        if !Optimization::Proofs.is_allowed() {
+            return;
+        }
         let words = Vec::from_iter(self.request.args_from(ARGUMENTS));
         let Some((keys, args)) = words.split_at_checked(self.keys.len()) else { return };
         let declared = &keys[..keys.len() - self.hidden];
@@ -331,7 +340,7 @@ impl Computations {
         let checked = steps.search.conditions.iter().map(|condition| (condition.place, condition.key.clone(), false));
         let mut hold = Hold::of_more_keys(&self.engine.waits, steps.search.hold.take(), keys.chain(watched).chain(checked)).await?;
         hold.conditions.clone_from(&steps.search.conditions);
-        let (staged, replies) = match self.compute_under(&hold, steps, job, &mut items).await {
+        let (staged, replies) = match self.compute_under(&mut hold, steps, job, &mut items).await {
             Ok(computed) => computed,
             Err(setback) => {
                 match setback {
@@ -367,8 +376,9 @@ impl Computations {
     }
 
     /// Returns the commands that apply the result to the keys that `hold` holds, and the replies to those of `job`.
-    async fn compute_under(&self, hold: &Hold, steps: &mut Steps<'_>, job: Job<'_>, items: &mut [Item]) -> Round<(Staged, Vec<Bytes>)> {
+    async fn compute_under(&self, hold: &mut Hold, steps: &mut Steps<'_>, job: Job<'_>, items: &mut [Item]) -> Round<(Staged, Vec<Bytes>)> {
         let (worked, review) = self.run(Some(hold), steps, job, items).await?;
+        hold.has_harmless_writes = !review.needs_locks;
         let replies = steps.replies(self, &worked, job.proto)?;
         give_way_after(items.len()).await;
         self.make_room(steps, worked.after.iter().flatten().flatten().map(Image::bytes))?;

@@ -81,6 +81,8 @@ pub struct Hold {
     refusal: Option<ExecError>,
     /// Each read fails unless these hold.
     pub conditions: Vec<Condition>,
+    /// All of its writes are [harmless](crate::protocol::eviction::is_harmless_write) if a shard evicts their locks.
+    pub has_harmless_writes: bool,
     /// It has [probed](Self::probe) the conditions of its prepare.
     has_probed: bool,
 }
@@ -153,6 +155,7 @@ impl Hold {
                 setbacks: 0,
                 refusal: refusal.clone(),
                 conditions: Vec::new(),
+                has_harmless_writes: false,
                 has_probed: false,
             };
             let taken = {
@@ -502,10 +505,11 @@ impl Hold {
     /// Like [`exec`](Self::exec), for `parts` that may have conditions on held keys.
     pub async fn exec_parts(mut self, parts: &Parts, mut given: Option<&mut Watch>, proto: Proto) -> Result<Option<Executed>, ExecError> {
         self.renewal.take().inspect(AbortHandle::abort);
-        let writes = || parts.values().any(|part| part.writes());
+        let is_harmless = self.has_harmless_writes && given.is_none() && self.conditions.is_empty();
+        let needs_records = || !is_harmless && parts.values().any(|part| part.writes());
         let shards = &self.waits.shards;
         let unconfirmable = self.refusal.take().filter(|_| shards.is_ill(parts.keys(), Need::Votes));
-        if let Some(refusal) = shards.refuse_unfit(self.batches.iter().map(|(place, _)| place), writes).err().or(unconfirmable) {
+        if let Some(refusal) = shards.refuse_unfit(self.batches.iter().map(|(place, _)| place), needs_records).err().or(unconfirmable) {
             self.release().await;
             return Err(refusal);
         }
@@ -527,12 +531,10 @@ impl Hold {
             assert!(covers(&held.keys, &batch.keys), "a transaction writes only keys that it holds exclusively");
             let watching = if keeps_watch { None } else { watch.take_apart(*place) };
             let role = watching.map_or(Role::Held, |watching| Role::HeldWatched(Box::new(LentWatch::under_hold(watching))));
-            members.push(ParticipantDriver::new(
-                Batch { keys: held.keys.clone(), ..batch },
-                role,
-                parts.len(),
-                self.waits.shards.abilities(),
-            ));
+            let servers = self.waits.shards.abilities();
+            let mut member = ParticipantDriver::new(Batch { keys: held.keys.clone(), ..batch }, role, parts.len(), servers);
+            member.survives_eviction = is_harmless && servers.evicts;
+            members.push(member);
         }
         // A prepare vouches for the watch of its own participant only. All other watches are asked first.
         let fate = watch.ask(self.terms.tid, keeps_watch, |places| self.locks_of(places)).await;

@@ -31,7 +31,7 @@ pub(super) mod script;
 pub mod abort;
 pub mod commit;
 pub mod condition;
-pub(super) mod eviction;
+pub mod eviction;
 pub mod fence;
 pub mod forget;
 pub mod gate;

@@ -45,6 +45,8 @@ pub(super) struct ParticipantDriver {
     fits_bundle: bool,
     /// No script can run its commands.
     is_native: bool,
+    /// Its commands may be applied again after an eviction, although the transaction has held their keys.
+    pub(super) survives_eviction: bool,
     /// Where prepare has put the batch in the record. The first commit takes it.
     batch_offset: Cell<Option<usize>>,
     /// The node that ASK named, for the next step only.
@@ -127,6 +129,7 @@ impl ParticipantDriver {
             batch,
             fits_bundle: false,
             is_native: false,
+            survives_eviction: false,
             checked: Cell::new(false),
             role,
             batch_offset: Cell::new(None),
@@ -198,7 +201,8 @@ impl ParticipantDriver {
                 Event::Abort(at, self.eval(shards, terms, Script::Abort, &abort::request(tid, participant, keys), abort::answer).await?)
             }
             Step::Reapply => {
-                let request = reapply::request(terms, &self.batch, &self.run_id(shards), self.rests_on_reads() && !self.batch.only_adds());
+                let is_computed = self.rests_on_reads() && !self.batch.only_adds() && !self.survives_eviction;
+                let request = reapply::request(terms, &self.batch, &self.run_id(shards), is_computed);
                 Event::Reapply(at, self.eval(shards, terms, Script::Reapply, &request, |reply| reapply::answer(reply, commands)).await?)
             }
             Step::Fence => {

@@ -14,7 +14,6 @@ use weft_routing::slot_map::ShardId;
 use weft_scripts::sandbox::notes::Notes;
 use weft_scripts::{CrossShardCommand, Search, sandbox};
 use weft_settings::config::MultiKey;
-use weft_settings::ways::Optimization;
 use weft_txn::watch::Watch;
 use weft_txn::{ExecError, Executed};
 
@@ -56,9 +55,7 @@ impl Services {
                 if command.hidden == 0 {
                     self.scripts.note_proof(command.spec, &command.request);
                 }
-                if Optimization::Proofs.is_allowed() {
-                    command.narrow_by(&self.scripts.cache.analysis(source.text()));
-                }
+                command.narrow_by(&self.scripts.cache.analysis(source.text()));
             }
             command.is_monitored = self.monitor.is_any();
             command.caller = executor.caller.clone().filter(|_| command.is_script());
