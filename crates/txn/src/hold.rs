@@ -142,7 +142,7 @@ impl Hold {
         loop {
             let mut latched = Some(waits.turn(places.clone(), Need::Replies, &wanted, &batches[..], &mut deadline).await?);
             give_way_after(count).await;
-            let terms = waits.shards.terms(Proto::Resp2);
+            let terms = Terms { lease_ms: lease_ms(&waits.shards, &batches), ..waits.shards.terms(Proto::Resp2) };
             let mut hold = Self {
                 waits: Rc::clone(waits),
                 terms,
@@ -231,7 +231,11 @@ impl Hold {
             return Ok(false);
         }
         self.is_intact = false;
-        self.batches = wanted;
+        let held = std::mem::replace(&mut self.batches, wanted);
+        let lease_ms = lease_ms(&self.waits.shards, &self.batches);
+        if std::mem::replace(&mut self.terms.lease_ms, lease_ms) < lease_ms {
+            renew(&self.waits.shards, &self.terms, held.iter()).await;
+        }
         self.keep();
         let stake = Stake::LocksOutOfOrder { tid: self.terms.tid, setbacks: self.setbacks };
         let mut wait = self.waits.begin(stake, Poll::Retry, Instant::now() + self.waits.shards.config.lock_wait_timeout);
@@ -288,7 +292,7 @@ impl Hold {
                     };
                     // With nothing held, a new attempt begins.
                     if from == 0 {
-                        self.terms = self.waits.shards.terms(Proto::Resp2);
+                        self.terms = Terms { lease_ms: self.terms.lease_ms, ..self.waits.shards.terms(Proto::Resp2) };
                         begun = Instant::now();
                     }
                     continue;
@@ -301,7 +305,7 @@ impl Hold {
                     // Short waits at many participants add up to more than a lease, and a new attempt would take just as long.
                     if step != Taking::Held && contested && begun.elapsed() > self.waits.shards.config.lease / 4 {
                         begun = Instant::now();
-                        Box::pin(renew(&self.waits.shards, &self.terms, &self.batches[..held])).await;
+                        Box::pin(renew(&self.waits.shards, &self.terms, self.batches[..held].iter())).await;
                     }
                 }
                 Err(Obstacle::Locked(at, locked)) => {
@@ -394,16 +398,24 @@ impl Hold {
         }
     }
 
-    /// Renews the lease until the hold is over.
+    /// Renews the lease until the hold is over. Each shard has its own schedule, because one may be busy with a long script.
     fn keep(&mut self) {
         let (waits, terms, batches) = (Rc::clone(&self.waits), self.terms.clone(), Rc::clone(&self.batches));
-        let since = Rc::clone(&self.renewed);
+        let renewed = Rc::clone(&self.renewed);
         let renewal = async move {
-            loop {
-                tokio::time::sleep_until(since.get() + waits.shards.config.lease / 2).await;
-                renew(&waits.shards, &terms, &batches).await;
-                since.set(Instant::now());
-            }
+            let interval = Duration::from_millis(terms.lease_ms.into()) / 2;
+            tokio::time::sleep_until(renewed.get() + interval).await;
+            let times = BTreeMap::from_iter(batches.iter().map(|(place, _)| (place.shard, Cell::new(renewed.get()))));
+            let at_each = times.iter().map(async |(shard, time)| {
+                loop {
+                    let begun = Instant::now();
+                    renew(&waits.shards, &terms, batches.iter().filter(|(place, _)| place.shard == *shard)).await;
+                    time.set(begun);
+                    renewed.set(times.values().map(Cell::get).fold(begun, Instant::min));
+                    tokio::time::sleep_until(begun + interval).await;
+                }
+            });
+            join_all(at_each).await;
         };
         self.renewal.replace(self.waits.shards.spawn(renewal)).inspect(AbortHandle::abort);
     }
@@ -613,6 +625,13 @@ fn batches(shards: &Shards, keys: Vec<(Place, Vec<KeyLock>)>) -> Result<Rc<[(Pla
     Ok(batches.into())
 }
 
+/// The lease for a hold of `batches`. A server that works on very many keys takes no renewal meanwhile, so their lease has to outlast that.
+fn lease_ms(shards: &Shards, batches: &[(Place, Batch)]) -> u32 {
+    let keys: usize = batches.iter().map(|(_, batch)| batch.keys.len()).sum();
+    let leases = (1 + keys / KEYS_PER_LEASE).min(LEASES_MAX);
+    u32::try_from(shards.config.lease.as_millis() * leases as u128).unwrap_or(u32::MAX)
+}
+
 /// Whether `held` has every exclusive lock of `needed`.
 fn covers(held: &[KeyLock], needed: &[KeyLock]) -> bool {
     let held: foldhash::HashSet<&Bytes> = held.iter().filter(|lock| lock.is_exclusive()).map(|lock| &lock.key).collect();
@@ -620,8 +639,8 @@ fn covers(held: &[KeyLock], needed: &[KeyLock]) -> bool {
 }
 
 /// Renews the lease of the keys of `batches`. A participant that refuses the renewal refuses the prepare, too.
-async fn renew(shards: &Shards, terms: &Terms, batches: &[(Place, Batch)]) {
-    let renewed = batches.iter().map(async |(_, batch)| {
+async fn renew(shards: &Shards, terms: &Terms, batches: impl Iterator<Item = &(Place, Batch)>) {
+    let renewed = batches.map(async |(_, batch)| {
         let target = shards.target(&batch.participant, None)?;
         target.eval(Proto::Resp2, Script::Hold, &request(terms, batch, true)).await.ok()
     });
@@ -658,3 +677,7 @@ async fn each_bundle<'a, T>(
 
 /// How long an attempt leaves its keys free after it has released them, so that the requests that poll them get through.
 const RELEASE_PAUSE: Duration = Duration::from_millis(20);
+
+/// A hold gets one more lease for each so many keys, up to this many leases.
+const KEYS_PER_LEASE: usize = 8192;
+const LEASES_MAX: usize = 8;

@@ -111,7 +111,11 @@ async fn resolve_quickly(keys: &impl LockedKeys, owner: TxnId, end: Instant) -> 
     let latches = keys.latches();
     let Ok(_first) = latches.try_take(&latches.behind(owner)) else { return Event::Unresolved(owner) };
     let resolution = async {
-        // A probe shows no turnstile, so the first try does not depend on one.
+        // The renewal of the lease may have waited behind a long script, like this request.
+        if keys.probe().await.is_some_and(|locked| locked.owner == owner && locked.lease_left_ms > 0) {
+            return;
+        }
+        // A probe shows no turnstile, so the first try does not depend on what it has found.
         keys.resolve(owner).await;
         resolve_while_blocked(keys, owner).await;
     };

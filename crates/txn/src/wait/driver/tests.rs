@@ -142,3 +142,10 @@ async fn only_a_request_without_a_stake_waits_for_a_slow_resolution() {
         key.must_be_at(end_ms, 1);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_whose_renewal_comes_right_behind_the_request_is_not_resolved() {
+    let key = Key::new(|now| (now < 50).then(|| lock(1, if now <= 1 { -500 } else { 100 })));
+    assert_eq!(key.request(Stake::Nothing, Poll::Retry).await, Ok(()));
+    assert_eq!(key.resolutions.get(), 0);
+}
