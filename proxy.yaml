@@ -127,7 +127,7 @@ transactions:
   # How long a client is kept waiting for an outcome that is undecided or undelivered, or for the search for a script's keys.
   patience_ms: 10000
   # Commands and bytes queued after one MULTI (256 MiB), and keys watched by one client.
-  queue_commands_max: 65536
+  queue_commands_max: 33554432
   queue_bytes_max: 268435456
   watch_keys_max: 65536
   # Clients whose WATCH loops over the same keys break each other go one after another, each for so long at most. 0: they do not wait.

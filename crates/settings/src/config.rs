@@ -399,7 +399,7 @@ impl Default for TransactionConfig {
             // A failover takes a few seconds. Clients themselves give up at about this time.
             patience: Duration::from_secs(10),
             // Redis has no limit but memory. Clients' pipelines stay far below.
-            queue_commands_max: 65536,
+            queue_commands_max: 32 * MIB,
             // Half of the largest value that Redis accepts, because a batch is sent as one script call.
             queue_bytes_max: 256 * MIB,
             watch_keys_max: 65536,

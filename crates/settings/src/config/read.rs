@@ -151,7 +151,7 @@ impl Reader<'_> {
             lease: millis("lease_ms", raw.lease_ms, 100..=60_000, default.lease)?,
             lock_wait_timeout: millis("lock_wait_timeout_ms", raw.lock_wait_timeout_ms, 10..=600_000, default.lock_wait_timeout)?,
             patience: millis("patience_ms", raw.patience_ms, 100..=600_000, default.patience)?,
-            queue_commands_max: size("queue_commands_max", raw.queue_commands_max, 1..=1024 * KIB, default.queue_commands_max)?,
+            queue_commands_max: size("queue_commands_max", raw.queue_commands_max, 1..=32 * MIB, default.queue_commands_max)?,
             queue_bytes_max: size("queue_bytes_max", raw.queue_bytes_max, KIB..=512 * MIB, default.queue_bytes_max)?,
             watch_keys_max: size("watch_keys_max", raw.watch_keys_max, 1..=1024 * KIB, default.watch_keys_max)?,
             watch_turn: millis("watch_turn_ms", raw.watch_turn_ms, 0..=60_000, default.watch_turn)?,
