@@ -51,6 +51,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use memchr::memmem;
+use weft_redis::acl::User;
 use weft_redis::command::Flags;
 use weft_redis::command::script::{Analysis, split};
 use weft_redis::resp::{Request, error_reply, is_error};
@@ -78,12 +79,12 @@ pub struct Sandbox {
 }
 
 /// A client that may not do everything, as the caller of scripts.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Caller {
-    /// What it may do, as [`User::for_scripts`](weft_redis::acl::User::for_scripts) writes it.
+    /// What it may do, as [`User::for_scripts`] writes it.
     pub rights: Bytes,
-    /// The name of its user, for the log.
-    pub user: Bytes,
+    /// Its user.
+    pub user: Arc<User>,
     /// Its line in CLIENT LIST, for the log.
     pub client: Bytes,
 }

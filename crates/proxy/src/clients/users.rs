@@ -39,7 +39,7 @@ pub(crate) struct Users {
 /// A user, and what follows from its rules.
 #[derive(Debug)]
 pub(crate) struct Account {
-    user: User,
+    pub(crate) user: Arc<User>,
     may_do_all: bool,
     for_scripts: OnceLock<Bytes>,
     /// The configured password, if a rule has removed it from the default user.
@@ -52,7 +52,7 @@ impl Account {
     }
 
     fn with_revoked(user: User, revoked: Option<Secret>) -> Arc<Self> {
-        Arc::new(Self { may_do_all: user.may_do_all(), user, for_scripts: OnceLock::new(), revoked })
+        Arc::new(Self { may_do_all: user.may_do_all(), user: Arc::new(user), for_scripts: OnceLock::new(), revoked })
     }
 
     fn has_revoked(&self, password: &[u8]) -> bool {
@@ -110,7 +110,7 @@ impl Users {
         let credentials = if password.is_empty() { Credentials::default() } else { Credentials::password(password) };
         self.password.replace(&credentials);
         let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
-        let mut user = accounts.get(DEFAULT).map_or_else(User::default_user, |account| account.user.clone());
+        let mut user = accounts.get(DEFAULT).map_or_else(User::default_user, |account| User::clone(account));
         // This rule also removes the passwords that the user has by ACL SETUSER. It cannot fail.
         let _ = user.apply(b"nopass");
         accounts.insert(user.name().clone(), Account::new(user));
@@ -178,7 +178,7 @@ impl Users {
         let rules = acl::merged(rules.iter().copied()).map_err(texts::unmatched)?;
         let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
         let mut user = match accounts.get(name) {
-            Some(account) => account.user.clone(),
+            Some(account) => User::clone(account),
             None if accounts.len() >= acl::USERS_MAX => return Err(texts::USERS_MAX.to_owned()),
             None => User::new(Bytes::copy_from_slice(name)),
         };
@@ -289,7 +289,7 @@ impl Users {
             b"channel" => Reason::Channel,
             _ => Reason::Command,
         };
-        self.log_denial(reason, acl::Context::Lua, object.clone(), caller.user.clone(), caller.client.clone());
+        self.log_denial(reason, acl::Context::Lua, object.clone(), caller.user.name().clone(), caller.client.clone());
     }
 
     /// Has `users` from now on, and the default user. Returns whether that changes anything. The sessions of users that are gone end.
@@ -297,7 +297,7 @@ impl Users {
         let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
         let default = (Bytes::from_static(DEFAULT), User::default_user());
         let users: BTreeMap<Bytes, User> = std::iter::once(default).chain(users).collect();
-        if accounts.values().map(|account| &account.user).eq(users.values()) {
+        if accounts.values().map(|account| &*account.user).eq(users.values()) {
             return false;
         }
         let former = std::mem::take(&mut *accounts);

@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use memchr::memmem;
+use weft_redis::acl::User;
 use weft_redis::command::CommandSpec;
 use weft_redis::command::script::Analysis;
 use weft_redis::resp::Request;
@@ -12,8 +13,9 @@ use weft_routing::route::{Reach, Routed};
 use weft_routing::slot_map::SlotMap;
 use weft_scripts::CrossShardCommand;
 use weft_scripts::sandbox::source::Source;
-use weft_scripts::sandbox::{Conduct, Sandbox, SandboxedScript, keys_of, proven_reach};
+use weft_scripts::sandbox::{Caller, Conduct, Sandbox, SandboxedScript, keys_of, proven_reach};
 use weft_settings::affinity::Affinity;
+use weft_settings::ways::Optimization;
 use weft_txn::chain::Guarded;
 use weft_txn::internal_keys;
 
@@ -112,9 +114,9 @@ impl ScriptCache {
         }
     }
 
-    /// Hot: the script of an unrestricted user's `call`, if that is no more than a write with keys. So the script is known, may write,
-    /// publishes nothing, and provably keeps to its keys and their groups.
-    pub(crate) fn proven_call(&self, call: &Routed, affinity: &Affinity) -> Option<ProvenCall> {
+    /// Hot: the script of `call`, if that is no more than a write with keys. So the script is known, may write,
+    /// publishes nothing, and provably keeps to its keys and their groups, and to the rights of a `restricted` user.
+    pub(crate) fn proven_call(&self, call: &Routed, affinity: &Affinity, restricted: Option<&User>) -> Option<ProvenCall> {
         let request = &call.request;
         if !call.writes() || call.keys.is_empty() || keys_of(request) != Some(call.keys.len()) {
             return None;
@@ -123,6 +125,9 @@ impl ScriptCache {
         // Only a script that has run without the sandbox is found by its own digest.
         let script = self.chained.get(&digest)?;
         if pause::says_no_writes(&text) || script.analysis.may_publish(Some(request)) {
+            return None;
+        }
+        if restricted.is_some_and(|user| needs_acl_check(user, &script.analysis, call)) {
             return None;
         }
         let mut reach = proven_reach(&script.analysis, request, affinity).ok()?;
@@ -143,14 +148,16 @@ impl ScriptCache {
         (self.is_sharded() || checks_acl) && keys_of(request).is_some()
     }
 
-    /// Chooses how to run `request`, a call of `source`, whose text has this `digest`. `checks_acl` is set for a restricted user.
-    pub(crate) fn call_mode(&self, source: &Source, digest: &[u8], request: &Request, checks_acl: bool) -> CallMode {
+    /// Chooses how to run `call` of `source`, whose text has this `digest`. Only a restricted user has a `caller`.
+    pub(crate) fn call_mode(&self, source: &Source, digest: &[u8], call: &Routed, caller: Option<&Caller>) -> CallMode {
+        let request = &call.request;
+        let checks_acl = caller.is_some();
         let analysis = self.analysis_by(digest, source.text());
         let sandbox = self.sharded_sandbox();
         let direct = match &*sandbox {
             None if source.is_function() && !checks_acl => Some(Reach::Groups),
             _ if source.is_function() => None,
-            _ if checks_acl && analysis.may_call() => None,
+            _ if caller.is_some_and(|caller| needs_acl_check(&caller.user, &analysis, call)) => None,
             // The sandbox collects the messages, so that weft can publish them where the subscribers are.
             Some(_) if analysis.may_publish(Some(request)) => None,
             Some(sandbox) => proven_reach(&analysis, request, sandbox.affinity()).ok(),
@@ -257,6 +264,11 @@ impl ScriptCache {
         };
         scripts.insert(digest, script.text().len() + source.text().len(), script)
     }
+}
+
+/// Whether only the sandbox can keep `call` within the rights of `user`.
+fn needs_acl_check(user: &User, analysis: &Analysis, call: &Routed) -> bool {
+    analysis.may_call() && !(Optimization::Proofs.is_allowed() && user.may_run_script(analysis, &call.request, call.place.db))
 }
 
 /// The reach of a `call` without a sandbox at a single server. `None` if the call could see weft's internal keys.

@@ -182,7 +182,7 @@ impl Session {
 
     /// The script of `routed`, if the fast path can send it.
     fn proven_call(&self, routed: &Routed, map: &SlotMap) -> Option<ProvenCall> {
-        if !Optimization::DirectCalls.is_allowed() || !self.may_forward_atomic() || !self.client.is_unrestricted {
+        if !Optimization::DirectCalls.is_allowed() || !self.may_forward_atomic() {
             return None;
         }
         let context = &self.context;
@@ -197,7 +197,8 @@ impl Session {
         if !may_share_conn {
             return None;
         }
-        cache.proven_call(routed, map.affinity()).filter(|_| context.blocking.lets_pass(routed))
+        let restricted = if self.client.is_unrestricted { None } else { Some(&*self.client.account()?.user) };
+        cache.proven_call(routed, map.affinity(), restricted).filter(|_| context.blocking.lets_pass(routed))
     }
 
     #[inline(always)]

@@ -127,7 +127,7 @@ impl Session {
     pub(super) fn caller(&self) -> Option<Arc<Caller>> {
         let account = self.client.account().filter(|_| !self.client.is_unrestricted)?;
         let client = self.client.line(self.context.engine.now()).trim_ascii_end().to_vec().into();
-        Some(Arc::new(Caller { rights: account.for_scripts().clone(), user: account.name().clone(), client }))
+        Some(Arc::new(Caller { rights: account.for_scripts().clone(), user: Arc::clone(&account.user), client }))
     }
 
     fn log_denial(&self, account: &Account, denial: Denial, spec: &CommandSpec, request: &Request) {

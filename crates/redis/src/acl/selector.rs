@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::commands::Commands;
 use super::databases;
+use crate::command::script::KeyName;
 use crate::command::{CommandSpec, Flags, Needed, Needs, needs};
 use crate::glob;
 use crate::resp::Request;
@@ -71,6 +72,22 @@ impl Selector {
             Some(index) => Err(Denial::Channel(index)),
             None => Ok(()),
         }
+    }
+
+    /// Whether it allows `commands` in database `db` with any arguments, if they use only the `declared` keys and the `others`.
+    pub(super) fn admits_script(&self, commands: &[&'static CommandSpec], declared: &[&[u8]], others: &[KeyName], db: u32) -> bool {
+        let admits = |key: &KeyName| if key.is_prefix { self.admits_prefix(&key.text) } else { self.admits_key(&key.text, Needs::all()) };
+        commands.iter().all(|spec| self.commands.has(spec))
+            && self.databases.as_ref().is_none_or(|allowed| allowed.contains(&db))
+            && declared.iter().all(|key| self.admits_key(key, Needs::all()))
+            && others.iter().all(admits)
+    }
+
+    /// Whether it allows reading and writing every key that begins with `prefix`.
+    fn admits_prefix(&self, prefix: &[u8]) -> bool {
+        // Behind a backslash or a bracket, the last asterisk may stand for itself.
+        let is_open = |pattern: &Bytes| pattern.ends_with(b"*") && !pattern.iter().any(|byte| b"\\[".contains(byte));
+        self.all_keys || self.keys.iter().any(|(rights, pattern)| rights.is_all() && is_open(pattern) && glob::matches(pattern, prefix))
     }
 
     fn admits_key(&self, key: &[u8], needs: Needs) -> bool {

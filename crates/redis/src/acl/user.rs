@@ -6,6 +6,7 @@ use sha2::{Digest, Sha256};
 use super::rule::is_about_passwords;
 use super::selector::{Denial, Selector, check};
 use crate::command::CommandSpec;
+use crate::command::script::Analysis;
 use crate::resp::Request;
 
 /// The name of the user that always exists, and that clients are until they authenticate.
@@ -94,6 +95,15 @@ impl User {
     /// Whether the user may send `request` with patterns that can name any key.
     pub fn may_read_all_keys_by(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> bool {
         self.selectors.iter().any(|selector| selector.reads_all_keys() && check(std::slice::from_ref(selector), spec, request, db).is_ok())
+    }
+
+    /// Whether the `analysis` proves that the user may do all that `call`, an EVAL or EVALSHA in database `db`, makes its script do.
+    pub fn may_run_script(&self, analysis: &Analysis, call: &Request, db: u32) -> bool {
+        let words = Vec::from_iter(call.args_from(3));
+        let count = str::from_utf8(call.arg(2)).ok().and_then(|count| count.parse().ok());
+        let Some((keys, args)) = count.and_then(|count| words.split_at_checked(count)) else { return false };
+        let (Some(commands), Ok(others)) = (analysis.commands(), analysis.names(keys, args)) else { return false };
+        !analysis.may_publish(None) && self.selectors.iter().any(|selector| selector.admits_script(commands, keys, &others, db))
     }
 
     /// Whether the user may stay subscribed to `channel`.

@@ -118,8 +118,7 @@ impl Script {
     fn of(executor: &Executor, routed: &Routed, source: Source, digest: Bytes) -> Option<Self> {
         // A server refuses a request whose keys are declared wrongly.
         keys_of(&routed.request).filter(|count| *count == routed.keys.len())?;
-        let (sandbox, reach) = match executor.services.scripts.cache.call_mode(&source, &digest, &routed.request, executor.caller.is_some())
-        {
+        let (sandbox, reach) = match executor.services.scripts.cache.call_mode(&source, &digest, routed, executor.caller.as_deref()) {
             CallMode::Direct(reach) => (None, reach),
             CallMode::Sandboxed(sandbox) => (Some(sandbox), Reach::Groups),
         };
