@@ -22,6 +22,7 @@ pub(crate) mod pipelines;
 mod protocol;
 mod pubsub;
 mod reruns;
+mod script_costs;
 mod script_reply;
 mod scripts;
 mod scripts_over_shards;

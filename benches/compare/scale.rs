@@ -10,6 +10,7 @@
 //! - *others*: the longest latency of a PING or a GET of another client meanwhile; the median of the rounds. weft has one worker, so that
 //!   no client can run on another one.
 //! - *shards*: the same for clients that ask each shard directly. So much of the others' wait is the shards' own work.
+//! - *CPU*: the servers' CPU time meanwhile, with that for the other clients. Behind weft, also as a multiple of the plain server's.
 
 mod site;
 mod work;
@@ -21,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use redis::{Cmd, cmd};
 use serde::Serialize;
 use serde_json::json;
@@ -58,6 +59,7 @@ struct Figures {
     shard_memory_mb: Option<f64>,
     others_waited_ms: f64,
     shards_took_ms: f64,
+    servers_cpu_ms: f64,
 }
 
 /// Measures the selected kinds of work and writes the figures.
@@ -66,11 +68,15 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<()> {
     let mut rows = Vec::new();
     let works: Vec<_> = WORKS.iter().filter(|work| args.only.is_empty() || args.only.iter().any(|name| name == work.name)).collect();
     let mut outcomes = vec![Vec::new(); works.len()];
+    let mut direct = vec![Vec::new(); works.len()];
     for stand in Stand::ALL {
         let site = Site::start(stand).with_context(|| format!("starting {}", stand.name()))?;
-        for (work, outcomes) in works.iter().zip(&mut outcomes) {
+        for ((work, outcomes), direct) in works.iter().zip(&mut outcomes).zip(&mut direct) {
             let figures = measure(&site, work, args.rounds);
-            report(work, stand, &figures);
+            report(work, stand, &figures, direct);
+            if let (Stand::Server, Ok(figures)) = (stand, &figures) {
+                direct.clone_from(figures);
+            }
             outcomes.push(match figures {
                 Ok(figures) => json!({"stand": stand.name(), "figures": figures}),
                 Err(error) => json!({"stand": stand.name(), "failed": format!("{error:#}")}),
@@ -92,6 +98,9 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<()> {
 /// Measures one kind of work at all its sizes, in a new process.
 fn measure(site: &Site, work: &work::Work, rounds: usize) -> anyhow::Result<Vec<Figures>> {
     let server = site.serve()?;
+    let is_purge = work.name == work::PURGE;
+    let second = if is_purge { site.serve_again()? } else { None };
+    let servers = if site.shard_processes.is_empty() { vec![server.process] } else { site.shard_processes.clone() };
     let at_size = |&size: &usize| -> anyhow::Result<Figures> {
         procfs::forget_peak(server.process)?;
         site.shard_processes.iter().try_for_each(|shard| procfs::forget_peak(*shard))?;
@@ -99,16 +108,20 @@ fn measure(site: &Site, work: &work::Work, rounds: usize) -> anyhow::Result<Vec<
         for _ in 0..rounds {
             let mut client = Client::connect_patiently(server.address, PATIENCE)?;
             carry_out(server.address, &mut client, Act::Commands((work.fill)(size))).context("before it")?;
-            taken.push(others_waiting(server.address, &site.shard_addresses(), || {
-                carry_out(server.address, &mut client, (work.act)(size))
-            })?);
+            let mut act = || carry_out(server.address, &mut client, (work.act)(size));
+            let cpu_before = procfs::cpu_time(&servers)?;
+            let [time, others, shards] = others_waiting(server.address, &site.shard_addresses(), || {
+                if is_purge { beside_reader(second.as_ref().unwrap_or(&server).address, act) } else { act() }
+            })?;
+            taken.push([time, others, shards, procfs::cpu_time(&servers)? - cpu_before]);
+            ensure!(!is_purge || client.call_as::<usize>(&["DBSIZE"])? == 0, "the purge has left keys");
         }
         let median = |figure: usize| {
             let mut all: Vec<Duration> = taken.iter().map(|figures| figures[figure]).collect();
             all.sort_unstable();
             all[all.len() / 2].as_secs_f64() * 1000.0
         };
-        let [time_ms, others_waited_ms, shards_took_ms] = [0, 1, 2].map(median);
+        let [time_ms, others_waited_ms, shards_took_ms, servers_cpu_ms] = [0, 1, 2, 3].map(median);
         let shard_memory_mb = site.shard_processes.iter().map(|shard| peak_mb(*shard)).collect::<anyhow::Result<Vec<_>>>()?;
         Ok(Figures {
             time_ms,
@@ -116,9 +129,30 @@ fn measure(site: &Site, work: &work::Work, rounds: usize) -> anyhow::Result<Vec<
             shard_memory_mb: shard_memory_mb.into_iter().reduce(f64::max),
             others_waited_ms,
             shards_took_ms,
+            servers_cpu_ms,
         })
     };
     work.sizes.iter().map(|size| at_size(size).with_context(|| format!("at {size}"))).collect()
+}
+
+/// Runs `act` while a client of `address` reads the keys of the work.
+fn beside_reader(address: SocketAddr, act: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let mut client = Client::connect_patiently(address, PATIENCE)?;
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let reader = scope.spawn(|| {
+            for number in (0..KEYS_ASKED).cycle().take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                client.send(&cmd("GET").arg(work::key(number)).get_packed_command())?;
+                // The reader may run into its time-out, because its key stays locked until the work ends.
+                client.skip()?;
+                thread::sleep(PAUSE);
+            }
+            anyhow::Ok(())
+        });
+        let acted = act();
+        is_over.store(true, Ordering::Relaxed);
+        acted.and(reader.join().map_err(|_| anyhow::anyhow!("the reader has died"))?)
+    })
 }
 
 fn peak_mb(process: u32) -> anyhow::Result<f64> {
@@ -194,21 +228,23 @@ fn carry_out(address: SocketAddr, client: &mut Client, act: Act) -> anyhow::Resu
     }
 }
 
-fn report(work: &work::Work, stand: Stand, figures: &anyhow::Result<Vec<Figures>>) {
+fn report(work: &work::Work, stand: Stand, figures: &anyhow::Result<Vec<Figures>>, direct: &[Figures]) {
     let figures = match figures {
         Ok(figures) => figures,
         Err(error) => return eprintln!("{:<12}{:<9}{error:#}", work.name, stand.name()),
     };
-    for (size, of) in work.sizes.iter().zip(figures) {
+    for (at, (size, of)) in work.sizes.iter().zip(figures).enumerate() {
+        let multiple = direct.get(at).map_or(String::new(), |direct| format!(" ({:.0} x)", of.servers_cpu_ms / direct.servers_cpu_ms));
         let shard = of.shard_memory_mb.map_or(String::new(), |memory| format!(", shard {memory:.0} MB"));
         eprintln!(
-            "{:<12}{:<9}{size:>6}: {:>9.1} ms, {:.0} MB{shard}, others waited {:.1} ms, {:.1} at the shards",
+            "{:<12}{:<9}{size:>6}: {:>9.1} ms, {:.0} MB{shard}, others waited {:.1} ms, {:.1} at the shards, CPU {:.1} ms{multiple}",
             work.name,
             stand.name(),
             of.time_ms,
             of.memory_mb,
             of.others_waited_ms,
-            of.shards_took_ms
+            of.shards_took_ms,
+            of.servers_cpu_ms
         );
     }
 }

@@ -36,7 +36,9 @@ HERE = Path(__file__).resolve().parent
 HUNG_AFTER_S = 600
 
 # `version` is a command that prints the version. If it fails, an application with a `found_by` is skipped, and any other fails.
-Application = namedtuple("Application", "driver version found_by", defaults=[None])
+Application = namedtuple("Application", "driver version found_by server_options", defaults=[None, ()])
+
+EVICTING = ("--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru")
 
 
 def applications(packages):
@@ -63,6 +65,7 @@ def applications(packages):
         "rate-limit-redis": Application([*node, HERE / "with_rate_limit.js"], of_node("rate-limit-redis")),
         "django-cacheops": Application([python, HERE / "with_cacheops.py"], of_python("django-cacheops")),
         "channels_redis": Application([python, HERE.parent / "libraries/channels_redis/drive.py"], of_python("channels_redis")),
+        "fastapi-cache": Application([python, HERE / "with_fastapi_cache.py"], of_python("fastapi-cache2"), server_options=EVICTING),
         "limits": Application([python, HERE / "with_limits.py"], of_python("limits")),
         # Symfony's components do not know their own version.
         "symfony-cache": Application(["php", HERE / "with_symfony.php"], ["dpkg-query", "-Wf", "${Version}", "php-symfony-cache"]),
@@ -153,7 +156,7 @@ def line(name, version, cells):
 def run(options, application, target, folder):
     """Runs the driver in `folder`. Answers what went wrong, if anything, how many seconds the driver took, and the servers' CPU time."""
     with contextlib.ExitStack() as running:
-        ports, shards, _ = start(options, target, emptied(folder), running)
+        ports, shards, _ = start(options, target, emptied(folder), running, more=application.server_options)
         (folder / "shards").write_text(" ".join(map(str, shards)))
         cpu_before = cpu_seconds(shards)
         began = time.monotonic()

@@ -57,12 +57,12 @@ def drive(options: Namespace, command: list[str | Path], folder: Path) -> str | 
         return str(error)
 
 
-def start(options: Namespace, target: str, folder: Path, running: ExitStack, wefts: int = 2) -> Deployment:
-    """Starts the processes of `target`, which end with `running`."""
+def start(options: Namespace, target: str, folder: Path, running: ExitStack, wefts: int = 2, more: tuple[str, ...] = ()) -> Deployment:
+    """Starts the processes of `target`, which end with `running`. The servers get `more` options."""
     if target == "direct":
-        server = start_server(options, folder / "server", running)
+        server = start_server(options, folder / "server", running, more=more)
         return Deployment([server.port] * wefts, [server.port], [server.process.pid])
-    shards = [start_server(options, folder / f"shard-{number}", running, target == "cluster") for number in range(SHARDS)]
+    shards = [start_server(options, folder / f"shard-{number}", running, target == "cluster", more) for number in range(SHARDS)]
     addresses = [f"127.0.0.1:{shard.port}" for shard in shards]
     if target == "cluster":
         form_cluster(shards)
@@ -76,12 +76,12 @@ def start(options: Namespace, target: str, folder: Path, running: ExitStack, wef
 Server = namedtuple("Server", "port bus process log")
 
 
-def start_server(options: Namespace, folder: Path, running: ExitStack, clustered: bool = False) -> Server:
+def start_server(options: Namespace, folder: Path, running: ExitStack, clustered: bool = False, more: tuple[str, ...] = ()) -> Server:
     folder.mkdir()
     # The first port is held while the second is chosen, so that they differ.
     with socket.create_server(("127.0.0.1", 0)) as held:
         port, bus = held.getsockname()[1], free_port()
-    command = [options.server, "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "no", "--dir", folder]
+    command = [options.server, "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "no", "--dir", folder, *more]
     if clustered:
         command += ["--cluster-enabled", "yes", "--cluster-port", str(bus)]
     log = folder / "log"

@@ -87,6 +87,14 @@ impl Site {
         Ok(Serving { address, process: server.id(), _server: server })
     }
 
+    /// Starts a second weft. `None` where there is no proxy.
+    pub(super) fn serve_again(&self) -> anyhow::Result<Option<Serving>> {
+        let Some(shards) = &self.shards else { return Ok(None) };
+        let address = free_address();
+        let server = Server::start("second", self.weft(address, &shards.ports())?, address, self.directory.path())?;
+        Ok(Some(Serving { address, process: server.id(), _server: server }))
+    }
+
     fn weft(&self, listen: SocketAddr, ports: &[u16]) -> anyhow::Result<Command> {
         let topology = match self.stand {
             Stand::Cluster => format!("{{cluster: {{seeds: [\"127.0.0.1:{}\"]}}}}", ports[0]),
@@ -95,7 +103,7 @@ impl Site {
                 format!("{{static: {{shards: [{}]}}}}", shards.join(", "))
             }
         };
-        let path = self.directory.path().join("weft.yaml");
+        let path = self.directory.path().join(format!("weft-{}.yaml", listen.port()));
         fs::write(&path, format!("listen: \"{listen}\"\nworkers: 1\nlog: {{level: error}}\ntopology: {topology}\n"))?;
         let mut command = Command::new(target::weft_program());
         command.arg("--config").arg(path);

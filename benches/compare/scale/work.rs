@@ -20,7 +20,7 @@ pub(crate) struct Work {
 }
 
 /// All of them, in the order of the table.
-pub(crate) const WORKS: [Work; 14] = [
+pub(crate) const WORKS: [Work; 15] = [
     Work { name: "mset", title: "MSET of keys", sizes: KEYS, fill: nothing, act: |n| Act::Commands(vec![mset(n)]) },
     Work { name: "mget", title: "MGET of keys", sizes: KEYS, fill: |n| vec![mset(n)], act: |n| one("MGET", &[], n, &[]) },
     Work { name: "del", title: "DEL of keys", sizes: KEYS, fill: |n| vec![mset(n)], act: |n| one("DEL", &[], n, &[]) },
@@ -31,6 +31,7 @@ pub(crate) const WORKS: [Work; 14] = [
     Work { name: "sort-by", title: "SORT BY keys", sizes: KEYS, fill: weights, act: sort },
     Work { name: "xread", title: "XREAD of streams", sizes: [50, 500, 5_000], fill: streams, act: xread },
     Work { name: "eval", title: "EVAL that increments keys", sizes: KEYS, fill: nothing, act: eval },
+    Work { name: PURGE, title: "EVAL that finds and deletes keys of 1 KB", sizes: [300, 3_000, 30_000], fill: pages, act: purge },
     Work { name: "subscribe", title: "SUBSCRIBE to channels", sizes: [150, 1_500, 15_000], fill: nothing, act: subscribe },
     Work {
         name: "pipeline",
@@ -42,6 +43,9 @@ pub(crate) const WORKS: [Work; 14] = [
     Work { name: "blpop", title: "clients in BLPOP, each served", sizes: [30, 300, 3_000], fill: nothing, act: Act::Blocked },
     Work { name: "readers", title: "clients that GET 2 MB at once", sizes: [1, 10, 100], fill: large_value, act: Act::Readers },
 ];
+
+/// During this work, a client of another weft reads the same keys.
+pub(super) const PURGE: &str = "purge";
 
 const KEYS: [usize; 3] = [100, 1_000, 10_000];
 
@@ -107,6 +111,16 @@ fn xread(count: usize) -> Act {
 fn eval(count: usize) -> Act {
     let script = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end return #KEYS";
     one("EVAL", &[script, &count.to_string()], count, &[])
+}
+
+fn pages(count: usize) -> Vec<Cmd> {
+    let page = "x".repeat(1_000);
+    (0..count).map(|number| cmd("SET").arg(key(number)).arg(&page).to_owned()).collect()
+}
+
+fn purge(_: usize) -> Act {
+    let script = "for _, key in ipairs(redis.call('KEYS', ARGV[1])) do redis.call('DEL', key) end";
+    one("EVAL", &[script, "0", "key:*"], 0, &[])
 }
 
 fn subscribe(count: usize) -> Act {

@@ -7,14 +7,13 @@
 //! A script cannot start again either: the other commands have run, and the sandbox's refusal is its reply. So the whole transaction runs
 //! on copies, if that is possible. The exception is a script that has always found everything in the groups of its keys.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use weft_metrics::Counter;
 use weft_redis::command::{CommandSpec, Handling};
-use weft_redis::resp::{Proto, Request};
+use weft_redis::resp::Request;
 use weft_routing::route::{Reach, Routed};
 use weft_txn::chain::{ChainKind, Form, Link};
 use weft_txn::{ExecError, Executed, part};
