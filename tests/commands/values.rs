@@ -50,6 +50,7 @@ fn options_that_change_the_shape_of_a_reply_are_answered_in_that_shape() {
              GETEX X PERSIST; LPOS Y a COUNT 0; RPUSH Y a b a; LPOS Y a COUNT 0; LPOS Y a RANK -1; LMPOP 1 Y LEFT; \
              LMPOP 1 missing LEFT; ZADD Z 1 a; ZMPOP 1 Z MIN; ZMPOP 1 Z MIN; SINTERCARD 1 missing; LCS X X; LCS X X IDX; \
              GETRANGE X 0 -1; SORT missing; SORT Y STORE Y; OBJECT HELP; OBJECT REFCOUNT missing; EXPIRE X 100 NX; \
+             EXPIREAT X 9999999999 GT; EXPIRETIME X; PERSIST X; \
              EXPIRETIME missing; TTL X; COPY X X; RENAME missing missing; TYPE X; TYPE missing; APPEND X tail; STRLEN X; \
              SETRANGE X 3 abc; SETBIT X 7 1; BITCOUNT X; GETBIT X 0; PFADD missing-hll a; PFCOUNT missing-hll; DEL missing-hll",
         );
