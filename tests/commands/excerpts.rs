@@ -135,15 +135,17 @@ impl Bench {
         }
     }
 
-    /// How many bytes the shards have sent during `work`.
+    /// About how many bytes the shards have sent during `work`. weft's periodic INFO does not count, because it grows with the time.
     fn sent_during<T>(&self, work: impl FnOnce() -> T) -> (T, u64) {
         let sent = |server: &Server| {
-            let info = server.client().call("INFO stats").text().unwrap();
-            info.lines().find_map(|line| line.strip_prefix("total_net_output_bytes:")?.parse::<u64>().ok()).unwrap()
+            let info = server.client().call("INFO stats commandstats").text().unwrap();
+            let number = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.split(',').next()?.parse::<i64>().ok());
+            number("total_net_output_bytes:").unwrap() - INFO_BYTES * number("cmdstat_info:calls=").unwrap_or(0)
         };
-        let total = || self.shards.servers().iter().map(sent).sum::<u64>();
+        let total = || self.shards.servers().iter().map(sent).sum::<i64>();
         let before = total();
-        (work(), total() - before)
+        let result = work();
+        (result, u64::try_from(total() - before).unwrap_or(0))
     }
 
     /// The reply to `script` with all three keys, which must not move a large value.
@@ -156,9 +158,11 @@ impl Bench {
     }
 }
 
-/// The DUMP of so many elements exceeds [`CHEAP_BYTES`]. Most of those are weft's own looks at the shards, which grow with the time.
+/// The DUMP of so many elements exceeds [`CHEAP_BYTES`].
 const LARGE: usize = 60_000;
-const CHEAP_BYTES: u64 = 100_000;
+const CHEAP_BYTES: u64 = 80_000;
+/// About the length of a reply to weft's INFO.
+const INFO_BYTES: i64 = 5_000;
 
 /// `WEFT_SEED` and `WEFT_ROUNDS` draw other calls, and more.
 fn seeds(rounds: u64) -> impl Iterator<Item = u64> {
