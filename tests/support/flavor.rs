@@ -4,7 +4,7 @@
 //! names another kind only if it is about that kind. `tests/setup.sh` installs these.
 
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
@@ -47,28 +47,45 @@ impl Flavor {
     }
 
     /// The kind of the server that prints `version`. Under the name `redis-server`, Valkey still calls itself Valkey.
-    fn of_version(version: &str) -> Self {
-        if !version.starts_with("Redis") {
-            Self::Valkey
+    fn of_version(version: &str) -> Option<Self> {
+        if !version.contains(" v=") {
+            None
+        } else if !version.starts_with("Redis") {
+            Some(Self::Valkey)
         } else if version.contains(" v=7.0.") {
-            Self::Redis7
+            Some(Self::Redis7)
         } else {
-            Self::Redis8
+            Some(Self::Redis8)
         }
     }
 }
 
 static MAIN: LazyLock<(Flavor, PathBuf)> = LazyLock::new(|| {
-    let programs = match std::env::var_os("WEFT_REDIS_SERVER") {
-        Some(program) => vec![program],
-        None => vec!["redis-server".into(), "valkey-server".into()],
-    };
-    for program in programs {
-        if let Ok(output) = Command::new(&program).arg("--version").output() {
-            return (Flavor::of_version(&String::from_utf8_lossy(&output.stdout)), program.into());
-        }
-    }
-    // Hundreds of tests would fail with the same message. The harness would hold back the output of a print macro.
-    let _ = writeln!(std::io::stderr(), "\nerror: the tests need redis-server or valkey-server on PATH; `make test` installs one");
-    std::process::exit(1)
+    find_main(std::env::var_os("WEFT_REDIS_SERVER").map(PathBuf::from)).unwrap_or_else(|error| {
+        // Hundreds of tests would fail with the same message. The harness would hold back the output of a print macro.
+        let _ = writeln!(std::io::stderr(), "\nerror: {error}");
+        std::process::exit(1)
+    })
 });
+
+fn find_main(named: Option<PathBuf>) -> Result<(Flavor, PathBuf), String> {
+    if let Some(program) = named {
+        return identify(&program).ok_or_else(|| format!("WEFT_REDIS_SERVER is {program:?}, which is no server of Redis or Valkey"));
+    }
+    let found = ["redis-server", "valkey-server"].into_iter().find_map(|name| identify(Path::new(name)));
+    found.ok_or_else(|| "the tests need redis-server or valkey-server on PATH; `make test` installs one".to_owned())
+}
+
+fn identify(program: &Path) -> Option<(Flavor, PathBuf)> {
+    let output = Command::new(program).arg("--version").output().ok()?;
+    let flavor = Flavor::of_version(&String::from_utf8_lossy(&output.stdout))?;
+    Some((flavor, program.to_owned()))
+}
+
+#[test]
+fn a_named_program_that_is_no_server_is_reported_with_its_variable() {
+    for program in ["", "/nonexistent", "true"] {
+        let expected = format!("WEFT_REDIS_SERVER is {program:?}, which is no server of Redis or Valkey");
+        assert_eq!(find_main(Some(program.into())), Err(expected));
+    }
+}
