@@ -27,13 +27,21 @@ run_all() {
 }
 
 run_some() {
-    if [ "$(uname)" = Linux ]; then
-        set -- --features weft/all-tests "$@"
-        tests/setup.sh "$@"
-    else
+    if [ "$(uname)" != Linux ]; then
         echo "looking only among the tests of the first level, because the others need Linux"
+        run "$@"
+        return
     fi
-    run "$@"
+    # The second level installs servers and interpreters. Somebody who only repeats a test of the first level needs none of them.
+    if [ ! -e tests/.venv/bin/redis7-server ]; then
+        run "$@"
+        if [ "$status" != 0 ] || grep -q '^test result: ok\. [1-9]' "$log"; then
+            echo "looked only among the tests of the first level; make test-all installs what the others need"
+            return
+        fi
+    fi
+    tests/setup.sh --features weft/all-tests "$@"
+    run --features weft/all-tests "$@"
 }
 
 level=$1
@@ -45,7 +53,7 @@ case $level in
 esac
 
 awk '/^test result: / { passed += $4; failed += $6 } END { printf "total: %d passed, %d failed\n", passed, failed; exit !passed }' "$log" || status=1
-if [ "$level" = first ]; then
+if [ "$level" = first ] && [ "$status" = 0 ]; then
     echo "left to make test-all: failovers, moving slots, network faults, the swarm, operations, the admin port, TLS, client libraries,"
     echo "and $(grep -c 'ignored, needs' "$log") tests that need other servers, other programs, Linux or a quiet machine"
 fi

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Installs what the tests need that `cargo test` would run with these arguments, and nothing for other tests. Does nothing if it is already
-# there.
+# Installs what the tests need that `cargo test` would run with these arguments: the three servers and Python for any integration test, and
+# other programs only for the tests that use them. Does nothing if they are already there.
 #
 # Interpreters and libraries come from the system's packages. The clients for Python and Node are installed here, not in the system.
 # tests/.venv contains the packages of tests/requirements.txt, and tests/libraries/clients/node/node_modules those of the lock file beside it. Each
