@@ -22,4 +22,4 @@ pub(super) const TRANSFER: [u32; 2] = [302297, 349104];
 pub(super) const TRANSFER_PIPELINED: [u32; 2] = [67009, 284508];
 pub(super) const WATCH_LOOP: [u32; 2] = [481111, 558889];
 pub(super) const WATCH_LOOP_ON_ONE_SERVER: [u32; 2] = [175952, 628472];
-pub(super) const SCRIPT: [u32; 2] = [1130972, 1222590];
+pub(super) const SCRIPT: [u32; 2] = [915755, 1009256];
