@@ -102,6 +102,17 @@ fn an_expected_panic_fails_neither_its_process_nor_the_next_with_that_log() {
     assert!(logging("serving", folder.path()).log().contains("panicked"));
 }
 
+#[test]
+fn another_program_at_the_port_does_not_pass_for_the_child() {
+    let other = Server::start(Flavor::main(), &[]);
+    let folder = tempfile::tempdir().unwrap();
+    logging("Ready", folder.path());
+    let mut command = Command::new(Flavor::main().program());
+    command.args(["--bind", "127.0.0.1", "--port", &other.address().port().to_string()]);
+    let mut child = Process::start("the second server", command, folder.path().join("log"));
+    assert!(!child.comes_up(other.address(), "Ready"));
+}
+
 fn logging(line: &str, folder: &Path) -> Process {
     let mut command = Command::new("echo");
     command.arg(line);

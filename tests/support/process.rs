@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Once;
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-use super::{PATIENCE, eventually_some};
+use super::{Client, PATIENCE, eventually_some};
 
 /// A running child. Drop kills it. If the test has failed, drop also prints the end of its log.
 ///
@@ -18,6 +19,8 @@ pub(crate) struct Process {
     child: Child,
     name: String,
     log: PathBuf,
+    /// Where this child began to write. After a restart, the log also has the lines of its predecessors.
+    log_start: usize,
     /// The log from where this child began to write, open in case its folder goes first. `None` if the test expects a panic.
     unchecked: Option<File>,
 }
@@ -33,10 +36,26 @@ impl Process {
         FAILURES_ARE_TOLD.call_once(tell_failures);
         let output = File::options().create(true).append(true).open(&log).unwrap();
         let mut unchecked = File::open(&log).unwrap();
-        unchecked.seek(SeekFrom::End(0)).unwrap();
+        let log_start = unchecked.seek(SeekFrom::End(0)).unwrap() as usize;
         command.stdin(stdin).stdout(output.try_clone().unwrap()).stderr(output);
         let child = command.spawn().unwrap_or_else(|error| panic!("{name}: {:?}: {error}; run `make test-all`", command.get_program()));
-        Self { child, name: name.to_owned(), log, unchecked: Some(unchecked) }
+        Self { child, name: name.to_owned(), log, log_start, unchecked: Some(unchecked) }
+    }
+
+    /// Waits until it has logged `ready_text` and answers at `address`. Returns `false` if it exits instead.
+    ///
+    /// An answer alone proves nothing, because another program may have taken the port before this one could listen there.
+    pub(crate) fn comes_up(&mut self, address: SocketAddr, ready_text: &str) -> bool {
+        eventually_some(PATIENCE, &format!("{} answers a PING", self.name), || {
+            if self.exit_status().is_some() {
+                return Some(false);
+            }
+            let log = std::fs::read(&self.log).unwrap();
+            if !String::from_utf8_lossy(&log[self.log_start..]).contains(ready_text) {
+                return None;
+            }
+            Client::try_connect(address).ok()?.answers().then_some(true)
+        })
     }
 
     /// Lets it log panics without failing the test.

@@ -159,14 +159,11 @@ impl Server {
         assert!(self.client().answers(), "{} does not answer", self.address());
     }
 
-    /// Waits until it answers; `false` if it exits instead.
     fn comes_up(&mut self) -> bool {
-        eventually_some(PATIENCE, "the server answers", || {
-            if self.process().exit_status().is_some() {
-                return Some(false);
-            }
-            Client::try_connect(self.address()).ok()?.answers().then_some(true)
-        })
+        let address = self.address();
+        // A server with a log file writes nothing to its output.
+        let has_log_file = self.options.iter().any(|option| option == "--logfile");
+        self.process().comes_up(address, if has_log_file { "" } else { "Ready to accept connections" })
     }
 }
 

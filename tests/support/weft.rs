@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::ports::{Reservation, reserved_port};
-use super::{Client, Clock, FaultProxy, PATIENCE, Process, Server, Shards, eventually_some, timed};
+use super::{Client, Clock, FaultProxy, Process, Server, Shards, timed};
 
 /// A running proxy.
 pub(crate) struct Weft {
@@ -86,7 +86,7 @@ impl Weft {
     pub(crate) fn start_again(&mut self) {
         assert!(self.process().exit_status().is_some(), "it has not ended");
         self.process = Some(self.setup.spawn(self.address, self.folder.path()));
-        assert!(comes_up(self.address, self.process()), "it does not start again:\n{}", self.process().log());
+        assert!(self.comes_up(), "it does not start again:\n{}", self.process().log());
     }
 
     /// Starts another weft at its address, which takes over from this one. Returns the process that served before.
@@ -101,6 +101,11 @@ impl Weft {
     pub(crate) fn terminate(&mut self) -> ExitStatus {
         self.process().signal(Signal::TERM);
         self.process().must_exit()
+    }
+
+    fn comes_up(&mut self) -> bool {
+        let address = self.address;
+        self.process().comes_up(address, READY)
     }
 }
 
@@ -244,7 +249,7 @@ impl Setup {
     pub(crate) fn start(self) -> Weft {
         for _ in 0..PORTS_TRIED {
             let mut weft = self.clone().begin();
-            if comes_up(weft.address, weft.process()) {
+            if weft.comes_up() {
                 return weft;
             }
             let log = weft.process().log();
@@ -346,15 +351,8 @@ pub(crate) fn binary() -> PathBuf {
     std::env::var_os("WEFT_PROGRAM").map_or_else(|| env!("CARGO_BIN_EXE_weft").into(), PathBuf::from)
 }
 
-/// Waits until it answers; `false` if it exits instead.
-fn comes_up(address: SocketAddr, process: &mut Process) -> bool {
-    eventually_some(PATIENCE, "weft answers a PING", || {
-        if process.exit_status().is_some() {
-            return Some(false);
-        }
-        Client::try_connect(address).ok()?.answers().then_some(true)
-    })
-}
+/// What weft logs when it has its sockets and its shards.
+const READY: &str = "serving";
 
 const PORTS_TRIED: usize = 5;
 
