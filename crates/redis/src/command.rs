@@ -8,6 +8,7 @@
 mod columns;
 mod conditions;
 mod effect;
+mod eviction;
 mod keys;
 mod learnt;
 mod lookup;
@@ -24,6 +25,7 @@ mod touch;
 pub use columns::{Handling, ReRead, Scope, ScriptReply, SplitKind, Survey};
 pub use conditions::{Test, conditions};
 pub use effect::{Effect, effect};
+pub use eviction::is_harmless_write;
 pub use keys::{Access, KeyError, KeyRef, Keys, keys, without_keys};
 pub use learnt::{UNKNOWN, blocks_connection, learn, question};
 pub use lookup::{LookupError, all, index_of, lookup, named};

@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use weft_redis::command::{self, Flags, Keys, Part, Touch, Writes};
+use weft_redis::command::{self, Flags, Keys, Part, Touch, Writes, is_harmless_write};
 use weft_redis::resp::{Proto, Request, Value};
 use weft_shards::upstream::give_way;
 use weft_txn::ExecError;
-use weft_txn::protocol::eviction::is_harmless_write;
 
 use crate::CrossShardCommand;
 use crate::copy::image::{Name, Words};
