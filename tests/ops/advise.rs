@@ -1,5 +1,6 @@
 //! `weft advise`: what it finds in logs, and how it listens.
 
+mod eviction;
 mod next_steps;
 mod prices;
 mod rules;

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use weft_redis::command::{self, Access, CommandSpec, Handling, KeyRef, Keys};
+use weft_redis::command::{self, Access, CommandSpec, Handling, KeyRef, Keys, is_harmless_write};
 use weft_redis::resp::Request;
 use weft_routing::plan::{Pending, Plan, Planner, Way};
 use weft_routing::slot_map::{Mode, Shard, SlotMap, share};
@@ -29,11 +29,22 @@ pub(super) struct Call {
     /// How many messages it publishes from a script or a transaction.
     pub(super) messages: usize,
     pub(super) burst: Burst,
+    pub(super) effects: Effects,
     pub(super) is_transaction: bool,
     pub(super) is_watched: bool,
     /// `multi_key: split` applies to it.
     pub(super) is_splittable: bool,
     pub(super) sets_expiry: bool,
+}
+
+/// What the commands of a call do, including those that its scripts have called.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Effects {
+    pub(super) writes: bool,
+    /// One of its writes is not a deletion.
+    stores: bool,
+    /// It reads a key, or has a write whose result depends on the old value.
+    uses_old_value: bool,
 }
 
 /// The calls that a client had in flight together, including the one that this describes.
@@ -92,6 +103,9 @@ impl Call {
             "set" => request.argc() > 4,
             name => matches!(name, "setex" | "psetex" | "expire" | "pexpire" | "expireat" | "pexpireat"),
         };
+        if !is_script && !keys.is_empty() {
+            self.effects.add(spec, request, false);
+        }
         // A sharded channel belongs to one slot, so a busy one limits the shards as a hot key does.
         if spec.name == "spublish" && !self.is_transaction {
             self.add_key(Key::new(request.arg(1), 0));
@@ -130,6 +144,15 @@ impl Call {
         }
     }
 
+    /// Its commands as a report shows them, such as `MULTI SET SADD`.
+    pub(super) fn title(&self) -> String {
+        let mut words = Vec::from_iter(self.names.iter().map(|name| spelt(name)));
+        if self.is_transaction {
+            words.insert(0, if self.is_watched { "watched MULTI" } else { "MULTI" }.to_owned());
+        }
+        words.join(" ")
+    }
+
     pub(super) fn declared(&self) -> impl Iterator<Item = &[u8]> {
         self.keys.iter().filter(|key| key.is_declared).map(|key| &*key.name)
     }
@@ -138,10 +161,29 @@ impl Call {
         self.keys.iter().any(|key| !key.is_declared)
     }
 
+    /// Whether an evicted lock could make it wrong, if it crosses shards.
+    pub(super) fn relies_on_locks(&self) -> bool {
+        let Effects { writes, stores, uses_old_value } = self.effects;
+        let is_purge = self.scripts > 0 && !stores;
+        // A blocking pop changes only one of its keys, in one step.
+        writes && self.kind != Kind::Blocking && (self.is_watched || uses_old_value && !is_purge)
+    }
+
     /// About how much memory it takes.
     pub(super) fn bytes(&self) -> usize {
         let keys: usize = self.keys.iter().map(|key| size_of::<Key>() + key.name.len()).sum();
         size_of::<Self>() + self.names.len() * NAME_BYTES_MAX + keys
+    }
+}
+
+impl Effects {
+    /// Adds a command that has keys.
+    pub(super) fn add(&mut self, spec: &CommandSpec, request: &Request, is_of_script: bool) {
+        // A script commits a new expiry together with the value that it has read.
+        let rewrites_value = is_of_script && (spec.name.contains("expire") || spec.name == "persist");
+        self.writes |= spec.is_write();
+        self.stores |= spec.is_write() && !is_harmless_write(spec, request, true);
+        self.uses_old_value |= rewrites_value || !is_harmless_write(spec, request, false);
     }
 }
 
@@ -213,6 +255,11 @@ pub(super) fn keys_of(spec: &CommandSpec, request: &Request) -> Keys {
 /// The name of a command or a function, as text.
 pub(super) fn printable(name: &[u8]) -> String {
     name.iter().flat_map(|byte| byte.to_ascii_lowercase().escape_ascii()).take(NAME_BYTES_MAX).map(char::from).collect()
+}
+
+/// A command's name as the manual spells it. A description stays as it is.
+pub(super) fn spelt(name: &str) -> String {
+    if name.contains(' ') { name.to_owned() } else { name.to_uppercase().replace('|', " ") }
 }
 
 fn script_name(spec: &CommandSpec, request: &Request) -> String {

@@ -10,7 +10,7 @@ use weft_redis::slot::hash_tag;
 use weft_routing::route::is_internal;
 use weft_routing::slot_map::Mode;
 
-use crate::call::{keys_of, printable};
+use crate::call::{keys_of, printable, spelt};
 use crate::line::Line;
 
 #[derive(Default)]
@@ -143,11 +143,6 @@ impl Differences {
             *calls.entry(name.to_owned()).or_default() += 1;
         }
     }
-}
-
-/// A command's name as the manual spells it. A description stays as it is.
-pub(super) fn spelt(name: &str) -> String {
-    if name.contains(' ') { name.to_owned() } else { name.to_uppercase().replace('|', " ") }
 }
 
 fn effect(spec: &CommandSpec, line: &Line<'_>) -> Option<Effect> {

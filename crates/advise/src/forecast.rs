@@ -57,6 +57,8 @@ pub(super) struct Forecast<'a> {
 pub(super) struct Total {
     pub(super) requests: f64,
     pub(super) crossing: f64,
+    /// The requests that weft would refuse if the shards may evict any key.
+    pub(super) refused_if_evicting: f64,
     /// The time on one server, in µs.
     pub(super) direct: f64,
     pub(super) sharded: Cpu,
@@ -183,6 +185,9 @@ impl<'a> Forecast<'a> {
             if crosses {
                 total.crossing += weight * chance;
             }
+            if (participants > 1.0 || leaves_groups) && !span.is_split && call.relies_on_locks() {
+                total.refused_if_evicting += weight * chance;
+            }
         }
 
         let shard_load = total.sharded * (shards.len() as f64).recip();
@@ -246,6 +251,7 @@ impl Total {
     pub(super) fn add(&mut self, other: Self) {
         self.requests += other.requests;
         self.crossing += other.crossing;
+        self.refused_if_evicting += other.refused_if_evicting;
         self.direct += other.direct;
         self.sharded += other.sharded;
     }

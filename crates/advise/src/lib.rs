@@ -15,6 +15,7 @@ mod cost;
 mod crowding;
 mod cure;
 mod differences;
+mod eviction;
 mod forecast;
 mod grouping;
 mod line;

@@ -11,7 +11,8 @@ use crate::caveats::notes;
 use crate::cost::{Cpu, MEASURED_SHARDS};
 use crate::crowding::Crowding;
 use crate::cure::{Cure, Remedy, Trial};
-use crate::differences::{Difference, spelt};
+use crate::differences::Difference;
+use crate::eviction::Refusals;
 use crate::forecast::{Forecast, Placement, Plan, Target, Total, distinct};
 use crate::grouping::Bond;
 use crate::log::LogError;
@@ -142,7 +143,9 @@ impl Report {
         let uncured = Forecast::new(&workload, &target, &in_force, Placement::Real);
         let cured = Forecast::new(&workload, &target, &cure.plan, Placement::Real);
         let cures = Vec::from_iter(cure.taken.iter().map(Advice::of));
-        let (choice, mut reason) = Findings { workload: &workload, differences: &traffic.differences, cure: &cure, mode }.choose();
+        let findings = Findings { workload: &workload, differences: &traffic.differences, cure: &cure, source, mode };
+        let (choice, mut reason) = findings.choose();
+        let refused = findings.refused_for_eviction().map(Refusals::into_difference);
         reason.extend(remark_on_chance(&cure, &uncured, &cured));
         let unknown = traffic.differences.unknown();
         let verdict = Verdict {
@@ -167,7 +170,7 @@ impl Report {
             cluster: mode == Mode::Cluster,
             verdict,
             shapes: shapes(&workload, &uncured),
-            differences: traffic.differences.list(mode).into_iter().chain(pipelines(&workload)).collect(),
+            differences: refused.into_iter().chain(traffic.differences.list(mode)).chain(pipelines(&workload)).collect(),
             config: config(&cures, &cure.plan),
             next_steps: Vec::new(),
             cures,
@@ -268,13 +271,8 @@ fn shapes(workload: &Workload<'_>, forecast: &Forecast<'_>) -> Vec<Shape> {
         let patterns = || sampled.keys.iter().map(|key| workload.patterns[*key].text.as_str());
         // A script is one shape, whatever keys it gets. So is a command with any mix of many patterns.
         let telling = Some(distinct(patterns())).filter(|patterns| call.scripts == 0 && patterns.len() <= TELLING_PATTERNS_MAX);
-        let alike = by_shape.entry((call.is_transaction, call.is_watched, &call.names, telling)).or_insert_with(|| {
-            let mut words = Vec::from_iter(call.names.iter().map(|name| spelt(name)));
-            if call.is_transaction {
-                words.insert(0, if call.is_watched { "watched MULTI" } else { "MULTI" }.to_owned());
-            }
-            Alike { commands: words.join(" "), ..Alike::default() }
-        });
+        let shape = (call.is_transaction, call.is_watched, &call.names, telling);
+        let alike = by_shape.entry(shape).or_insert_with(|| Alike { commands: call.title(), ..Alike::default() });
         alike.total.add(*total);
         for (key, pattern) in call.keys.iter().zip(patterns()) {
             let known = if key.is_declared { &mut alike.declared } else { &mut alike.undeclared };

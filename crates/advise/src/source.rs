@@ -9,6 +9,8 @@ pub struct Source {
     pub kind: SourceKind,
     /// The affinity rules in force, if the server is a weft.
     pub rules: Vec<Rule>,
+    /// Whether its `maxmemory-policy` is one of `allkeys-*`. `None` if that is not known.
+    pub evicts_any_key: Option<bool>,
     /// A uniform sample of the names of its keys. It is empty if the server was not asked.
     pub keyspace: Vec<Box<[u8]>>,
     /// What the reader of the input could not hear or find out. The report begins with these sentences.

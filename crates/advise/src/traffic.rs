@@ -201,6 +201,9 @@ impl Traffic {
             self.scripts.back_mut()
         };
         if let Some(caller) = caller {
+            if let Some(spec) = spec.filter(|_| !keys.is_empty()) {
+                caller.effects.add(spec, &line.request, true);
+            }
             if self.has_late_script_lines {
                 // Such a key is more likely a declared one of a call that is not among the recent ones.
                 keys.retain(|key| !caller.declared().any(|name| differs_only_in_digits(name, &key.name)));

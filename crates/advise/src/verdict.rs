@@ -6,7 +6,9 @@ use weft_routing::slot_map::Mode;
 use crate::call::Kind;
 use crate::cure::{Cure, Remedy};
 use crate::differences::Differences;
+use crate::eviction::Refusals;
 use crate::page::percent;
+use crate::source::Source;
 use crate::workload::Workload;
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -22,6 +24,7 @@ pub(super) struct Findings<'a> {
     pub(super) workload: &'a Workload<'a>,
     pub(super) differences: &'a Differences,
     pub(super) cure: &'a Cure<'a>,
+    pub(super) source: &'a Source,
     pub(super) mode: Mode,
 }
 
@@ -54,6 +57,11 @@ impl Findings<'_> {
         (choice, sentences.join(" "))
     }
 
+    /// What weft would refuse even after the cure, because the server is known to evict.
+    pub(super) fn refused_for_eviction(&self) -> Option<Refusals> {
+        Refusals::find(self.workload, &self.cure.forecast).filter(|_| self.source.evicts_any_key == Some(true))
+    }
+
     fn against_any_shards(&self) -> Option<String> {
         let forecast = &self.cure.forecast;
         let published = self.differences.publish_share();
@@ -82,6 +90,10 @@ impl Findings<'_> {
             if share >= REFUSED_SHARE_MAX || self.differences.has_searches() {
                 return Some(format!("weft would refuse {} of the requests: {}.", percent(share), refused.names));
             }
+        }
+        // A cache is mostly read, so even the refusal of every save would be a small part of all requests.
+        if let Some(refused) = self.refused_for_eviction().filter(|refused| refused.write_share >= REFUSED_SHARE_MAX) {
+            return Some(about_eviction(&refused));
         }
         if self.cure.forecast.busiest_shard_multiple().tier > NO_RELIEF {
             let reason = "Behind weft the busiest shard would have about as much to do as one server, or more: these shards would add \
@@ -121,6 +133,7 @@ impl Findings<'_> {
             if let Some(refused) = self.differences.refused() {
                 conditions.push(format!("Your clients must do without {}, which weft refuses.", refused.names));
             }
+            conditions.extend(self.condition_about_eviction());
             if self.mode == Mode::Cluster && self.differences.has_databases() {
                 conditions.push("For databases other than 0, use static shards or a cluster of Valkey 9.".to_owned());
             }
@@ -133,6 +146,29 @@ impl Findings<'_> {
         }
         conditions
     }
+
+    fn condition_about_eviction(&self) -> Option<String> {
+        let needs_cure = self.cure.taken.iter().any(|trial| trial.before.refused_if_evicting > 0.0);
+        match (self.source.evicts_any_key, Refusals::find(self.workload, &self.cure.forecast)) {
+            (Some(true), Some(refused)) => Some(about_eviction(&refused)),
+            (Some(true), None) if needs_cure => {
+                Some("The server evicts with allkeys-*, so without the cure weft would refuse some writes.".to_owned())
+            }
+            (None, Some(refused)) => {
+                Some(format!("If the shards evict with allkeys-*, weft refuses {} of the writes.", percent(refused.write_share)))
+            }
+            _ => None,
+        }
+    }
+}
+
+fn about_eviction(refused: &Refusals) -> String {
+    format!(
+        "The server evicts with allkeys-*. In front of such shards, weft would refuse up to {} of the writes, such as {}. It runs them \
+         if maxmemory-policy is volatile-* or noeviction, or if you accept the risk by transactions.allow_eviction.",
+        percent(refused.write_share),
+        refused.shapes.join(", ")
+    )
 }
 
 /// A shard with more than this part of one server's work is no gain.

@@ -10,7 +10,7 @@ use super::{BANK, advice, for_users, listening, log, must_note, of_text, printed
 use crate::support::{Client, Flavor, PATIENCE, Server, Shards, Weft, eventually};
 
 /// The report of a `weft advise` that listens to `server` while `client` sends `commands`.
-fn heard(server: SocketAddr, client: &mut Client, commands: &str) -> Value {
+pub(super) fn heard(server: SocketAddr, client: &mut Client, commands: &str) -> Value {
     let advise = listening(server, None);
     eventually(PATIENCE, "it listens", || client.call("CLIENT LIST").text().unwrap().contains("flags=O"));
     for command in commands.split_terminator(';') {

@@ -1,4 +1,4 @@
-//! Asks a server what MONITOR does not show: its role, its affinity rules, the keys of its commands, and a sample of its keyspace.
+//! Asks a server what MONITOR does not show: its role, settings and affinity rules, the keys of its commands, and a sample of its keyspace.
 //!
 //! A user may have the right to nothing but MONITOR. So no failure here ends the command; the report says what is missing instead.
 
@@ -13,6 +13,7 @@ use weft_routing::route::is_internal;
 use weft_settings::affinity::{RULES_MAX, Rule};
 use weft_settings::config::UpstreamConfig;
 use weft_settings::node_addr::NodeAddr;
+use weft_shards::topology::{OLDEST_VERSION, ServerFacts};
 
 use super::connection::Connection;
 
@@ -92,6 +93,12 @@ async fn scan(connection: &mut Connection, wanted: usize) -> Result<Vec<Box<[u8]
 fn source_of(info: &str) -> Source {
     let field = |name: &str| Info::new(&info).get(name);
     let mut source = Source { kind: SourceKind::Server, ..Source::default() };
+    if let Some(facts) = ServerFacts::from_info(info) {
+        source.evicts_any_key = field("maxmemory_policy").map(|_| facts.may_evict_records());
+        if facts.version < OLDEST_VERSION {
+            source.notes.push(TOO_OLD);
+        }
+    }
     if field("weft_version").is_some() {
         source.kind = SourceKind::Weft;
         match field("affinity").and_then(parse_rules) {
@@ -143,6 +150,7 @@ const SCANS_MAX: usize = 100;
 const NAME_BYTES_MAX: usize = 256;
 
 const NO_ROLE: &str = "INFO did not show the server's role. If it is a replica or a node of a cluster, it sees only a part of the traffic.";
+const TOO_OLD: &str = "weft needs Redis 7.0 or later, so upgrade this server before you start weft in front of it.";
 const NO_RULES: &str = "This weft does not report its affinity rules. Requests that they keep together count as crossing here.";
 const NO_KEYSPACE: &str = "SCAN failed, so a rule may also match stored keys that no request has used.";
 const HAS_REPLICAS: &str = "If clients also read from this server's replicas, those reads were not heard.";
