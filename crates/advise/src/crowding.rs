@@ -4,10 +4,12 @@
 //!   calls meet at one shard anyway. The busiest shard must not get more to do.
 //! - **Keys.** Keys that differ by an ID, such as `archive:{id}`, may be any number, however few of them were seen. So each such kind must
 //!   stay spread. The exceptions are the jobs of a queue, and a few keys that are in constant use, such as one for each worker.
+//! - **Fixed sets.** Some named keys that calls always combine in the same way, such as metrics with their indexes, hide no IDs. Only
+//!   their work and their part of the stored keys count.
 //!
 //! A preset is always allowed: its application is known to treat a group as one value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::forecast::{Forecast, distinct};
 use crate::grouping::{Bond, FIXED_NAME_CALLS, Grouping};
@@ -40,6 +42,8 @@ struct Group<'a> {
     script_calls: usize,
     /// For each key with a fixed name that these calls use again and again, how many of them do.
     shared_keys: Vec<usize>,
+    /// The different sets of keys that these calls have.
+    combinations: BTreeSet<Vec<usize>>,
 }
 
 /// Sums over some keys.
@@ -50,6 +54,8 @@ struct Keys {
     stored: usize,
     /// How many of them the grouping's calls use again and again.
     reused: usize,
+    /// How many of them have a number or a token as an ID beyond the group's name.
+    generated: usize,
     requests: f64,
     /// Those of the requests that are the grouping's calls.
     joined_requests: f64,
@@ -90,6 +96,9 @@ impl Crowding {
             let work_limit = if group.all.is_grouped_by_id { part.max(SLACK * group.busiest_member) } else { part };
             this.is_crowded |= work > work_limit && !group.has_central_key();
             this.is_crowded |= stored > part && group.all.stored > SMALL_GROUP_KEYS && !group.is_queue(LIBRARY_QUEUE_KEYS);
+            if group.is_fixed_set() {
+                continue;
+            }
             this.is_crowded |= group.may_hide_ids();
             for (kind, keys) in &group.kinds {
                 let small = if groups.len() >= after.shards.len() { SMALL_GROUP_KEYS } else { FEW_KEYS };
@@ -108,6 +117,13 @@ impl Group<'_> {
     /// Whether at least half of its calls share one key.
     fn has_central_key(&self) -> bool {
         self.shared_keys.iter().any(|calls| calls * 2 >= self.calls)
+    }
+
+    /// Whether its keys are few, named and mostly in constant use, and have the same partners each time. Keys that are combined freely
+    /// have more combinations than they are keys.
+    fn is_fixed_set(&self) -> bool {
+        let Keys { count, reused, generated, .. } = self.all;
+        count <= FIXED_SET_KEYS && generated == 0 && reused * 2 > count && self.combinations.len() < count
     }
 
     /// Whether it is used as a job queue is: mostly by scripts, which share so many keys with fixed names.
@@ -138,6 +154,7 @@ impl Keys {
         self.seen += other.seen;
         self.stored += other.stored;
         self.reused += other.reused;
+        self.generated += other.generated;
         self.requests += other.requests;
         self.joined_requests += other.joined_requests;
         self.is_grouped_by_id |= other.is_grouped_by_id;
@@ -167,6 +184,9 @@ fn grown_groups<'a>(
         for unit in distinct(sampled.keys.iter().map(|key| after.unit_of[*key])) {
             let Some(group) = groups.get_mut(&unit) else { continue };
             group.calls += 1;
+            if group.combinations.len() < FIXED_SET_KEYS {
+                group.combinations.insert(distinct(sampled.keys.iter().copied().filter(|key| after.unit_of[*key] == unit)));
+            }
             group.script_calls += usize::from(sampled.call.scripts > 0);
         }
     }
@@ -177,12 +197,14 @@ fn grown_groups<'a>(
         let pattern = &workload.patterns[key];
         let group_name = after.units[*unit].name;
         let other_ids = Vec::from_iter(pattern.ids.iter().filter(|id| id.bytes_in_group(name, group_name) < id.range.len()));
+        let is_word = other_ids.iter().all(|id| !is_generated(&name[id.range.clone()]));
         let usage = workload.usage[key];
         let keys = Keys {
             count: 1,
             seen: usize::from(usage.requests > 0.0),
             stored: usize::from(usage.is_stored),
             reused: usize::from(uses[key].calls >= REUSED_CALLS),
+            generated: usize::from(!is_word),
             requests: usage.requests,
             joined_requests: uses[key].requests,
             is_grouped_by_id: pattern.ids.iter().any(|id| id.bytes_in_group(name, group_name) > 0),
@@ -193,7 +215,6 @@ fn grown_groups<'a>(
             group.kinds.entry(pattern.stem(id)).or_default().add(&keys);
         }
         // Among many names of jobs, a fixed word such as `wait` passes for an ID too. Unlike them, it is in many of the calls.
-        let is_word = other_ids.iter().all(|id| !is_generated(&name[id.range.clone()]));
         if uses[key].calls >= FIXED_NAME_CALLS && (other_ids.is_empty() || is_word && uses[key].calls * 4 >= group.calls) {
             group.shared_keys.push(uses[key].calls);
         }
@@ -207,6 +228,8 @@ const SLACK: f64 = 1.25;
 /// So few keys fill no shard by their number.
 const SMALL_GROUP_KEYS: usize = 32;
 const FEW_KEYS: usize = 16;
+/// More names are unlikely to be all written in a program.
+const FIXED_SET_KEYS: usize = 128;
 
 const REUSED_CALLS: usize = 8;
 

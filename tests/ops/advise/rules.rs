@@ -113,6 +113,27 @@ fn a_few_named_accounts_are_not_grouped() {
 }
 
 #[test]
+fn metrics_with_their_indexes_are_grouped_unless_they_are_most_of_the_work() {
+    for count in [3, 12, 90] {
+        let traffic = |reads: usize| {
+            let mut commands = String::new();
+            for turn in 0..900 {
+                let number = (turn % count) as u8;
+                let kind = ["counter", "gauge", "histogram"][turn % 3];
+                let name = format!("{}{}s", char::from(b'g' + number % 19), char::from(b'g' + number / 19));
+                commands += &format!("MULTI; INCR METRICS_:{kind}:{name}; SADD METRICS_{kind}_NAMES a; EXEC;");
+                commands += &format!("GET page:{turn};").repeat(reads);
+            }
+            advice(&commands)
+        };
+        let report = traffic(10);
+        assert_eq!(rules(&report), ["METRICS_*"], "{count}: {report}");
+        assert_eq!(report["verdict"]["cured"]["crossing"], 0.0);
+        assert_eq!(traffic(0)["rejected"][0]["affinity"], json!(["METRICS_*"]), "{count}");
+    }
+}
+
+#[test]
 fn a_preset_that_saves_time_is_advised() {
     let send = "EVAL a 2 asgi.$! asgi.%!; @lua ZADD asgi.$! 1 a; @lua ZADD asgi.%! 1 a";
     let receive = "EVAL b 0; @lua ZCARD asgi.$!inflight; ZPOPMIN asgi.$!;".repeat(3);
