@@ -3,6 +3,8 @@
 //! The names are read together, word by word, as in a trie. Numbers, hex and UUIDs are IDs by their form. Other words are IDs by how they
 //! vary: many of them stand in one place, or several are followed by the same words. All names with an ID in a place go on as one branch.
 
+mod address;
+
 use std::ops::Range;
 
 use foldhash::{HashMap, HashSet};
@@ -165,8 +167,11 @@ fn counted<'a>(words: impl Iterator<Item = &'a [u8]>) -> HashMap<&'a [u8], usize
     counts
 }
 
-/// `text` up to its first separator. A UUID is one word.
+/// `text` up to its first separator. A UUID is one word, and so is a network address.
 fn first_word(text: &[u8]) -> &[u8] {
+    if let Some(len) = address::len(text) {
+        return &text[..len];
+    }
     let fits_uuid = |(at, byte): (usize, &u8)| if matches!(at, 8 | 13 | 18 | 23) { *byte == b'-' } else { byte.is_ascii_hexdigit() };
     let uuid = text.get(..36).filter(|start| start.iter().enumerate().all(fits_uuid));
     uuid.or_else(|| text.split(|byte| ends_word(*byte)).next()).unwrap_or(text)
@@ -193,7 +198,7 @@ fn end_of_id(cursor: &Cursor<'_>, tails: &HashMap<&[u8], usize>) -> usize {
 /// The end of the field that begins at `cursor`, if a separator closes it. An ID fills such a field: `rate:10.0.0.1:count`.
 fn end_of_field(cursor: &Cursor<'_>) -> Option<usize> {
     let (before, rest) = cursor.name.split_at(cursor.at);
-    let len = rest.iter().position(|byte| ends_field(*byte))?;
+    let len = (cursor.word().len()..rest.len()).find(|at| ends_field(rest[*at]))?;
     before.last().is_none_or(|byte| ends_field(*byte)).then_some(cursor.at + len)
 }
 
@@ -216,7 +221,8 @@ fn has_form_of_id(word: &[u8]) -> bool {
     let is_token = word.len() >= TOKEN_BYTES && digits > 1 && before_number(word).is_none();
     let numbers = word.split(|byte| !byte.is_ascii_digit()).filter(|number| !number.is_empty()).count();
     let is_scrambled = word.len() >= 5 && numbers > 1 && word.iter().all(u8::is_ascii_alphanumeric);
-    digits > 0 && (digits == word.len() || is_hex || is_token || is_scrambled) || is_binary(word) || has_random_case(word)
+    let is_address = address::len(word).is_some();
+    digits > 0 && (digits == word.len() || is_hex || is_token || is_scrambled) || is_address || is_binary(word) || has_random_case(word)
 }
 
 /// A token may have no digit. It has more capitals than a name in camel case.

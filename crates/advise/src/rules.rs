@@ -44,6 +44,13 @@ pub(super) fn write(members: &Members<'_>, workload: &Workload<'_>) -> Vec<Rule>
             }
         }
     }
+    // No capture fits an ID that begins with the separator, such as `::ffff:10.0.0.1`. Such keys need a tag.
+    let is_missed =
+        |key: &&usize| workload.patterns[**key].text != members.stem && !rules.iter().any(|rule| rule.fits(workload.names[**key]));
+    let missed = members.keys.iter().filter(is_missed).count();
+    if members.stem.contains(ID) && missed as f64 > MISSED_SHARE_MAX * members.keys.len() as f64 {
+        return Vec::new();
+    }
     rules
 }
 
@@ -170,6 +177,9 @@ fn parse(texts: &[String]) -> Option<Vec<Rule>> {
 fn has_word(text: &str) -> bool {
     text.bytes().any(|byte| byte.is_ascii_alphabetic())
 }
+
+/// Rules may miss this part of their members, because the alternative is to rename them all.
+const MISSED_SHARE_MAX: f64 = 0.02;
 
 const SPELT_STEMS_MAX: usize = 4;
 /// A longer ID may be a date or a process ID, which would soon change.

@@ -71,6 +71,32 @@ fn tags_replace_a_rule_that_cannot_be_narrowed() {
     assert_eq!(report["cures"][0]["hash_tags"], json!(["doc:{id}"]));
 }
 
+/// A rule's capture ends at the first colon, so a rule would put all such clients into one group.
+#[test]
+fn an_address_with_colons_is_one_id_and_gets_a_tag() {
+    let limiter = |address: &str| for_users(&format!("MULTI; INCR limit:{address}:count; SET limit:{address}:time 1; EXEC"));
+    let forms = ["2001:db8:$::%", "2a02:8:$:a:b:c:d:%", "2001:db8:$::", "[fd00::$]", "fe80::$", "::ffff:a00:$"];
+    let macs = String::from_iter(
+        (0..250).map(|last| format!("RENAME limit:0a:1b:2c:3d:4e:{last:02x}:count limit:0a:1b:2c:3d:4e:{last:02x}:time;")),
+    );
+    for commands in forms.map(limiter).into_iter().chain([macs]) {
+        for others in [String::new(), limiter("10.0.$.1") + &limiter("10.0.$.2")] {
+            let report = advice(&(others + &commands));
+            assert_eq!(report["shapes"][0]["keys"], json!(["limit:{id}:count", "limit:{id}:time"]), "{commands:.60}");
+            assert!(report["cures"].to_string().contains(r#""hash_tags":["limit:{id}"]"#), "{commands:.60}: {report}");
+            assert_eq!(report["verdict"]["cured"]["crossing"], 0.0, "{commands:.60}");
+        }
+    }
+    assert_eq!(advice(&for_users("GET feed::$"))["shapes"][0]["keys"], json!(["feed::{id}"]));
+}
+
+#[test]
+fn an_address_at_the_end_of_a_key_is_one_id() {
+    let report = advice(&String::from_iter((0..250).map(|last| format!("RENAME limit:10.0.0.{last} limit:10.0.0.{last}:old;"))));
+    assert_eq!(rules(&report), ["limit:{id}:*"]);
+    assert_eq!(report["verdict"]["cured"]["crossing"], 0.0);
+}
+
 #[test]
 fn a_queue_is_found_behind_the_prefix_of_its_application() {
     let pop = "EVALSHA a 3 Q Q:reserved Q:notify; @lua LPOP Q; ZREM Q:reserved $; EVALSHA b 2 Q:delayed Q:reserved; @lua ZCARD Q:delayed";
