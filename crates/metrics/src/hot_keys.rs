@@ -254,6 +254,20 @@ mod tests {
     }
 
     #[test]
+    fn a_pattern_hides_no_key_that_is_hot_by_itself() {
+        for (each_second, expected) in [
+            (&[1, 42, 42, 3, 42, 42][..], &["item:42", "item:1", "item:3"][..]),
+            (&[1, 42, 42, 42, 3], &["item:42", "item:1", "item:3"]),
+            (&[1, 1, 42, 3, 3, 42], &["item:1", "item:42", "item:3"]),
+            (&[1, 7, 7, 7, 7, 7, 2, 9, 9, 9, 9, 3], &["item:7", "item:9", "item:*"]),
+        ] {
+            let top = top_after(each_second.len() as u64, |ms| format!("item:{}", each_second[ms as usize / 1000]));
+            assert_eq!(top.len(), expected.len(), "{top:?}");
+            assert!(top.iter().all(|(name, _)| expected.contains(&name.as_str())), "{top:?}");
+        }
+    }
+
+    #[test]
     fn a_long_name_is_cut() {
         assert_eq!(top_after(1, |_| "k".repeat(1000)), [("k".repeat(NAME_BYTES_MAX), 1000)]);
         assert_eq!(top_after(1, |ms| format!("{}{ms}", "k".repeat(1000))).len(), 1);
