@@ -8,7 +8,7 @@ use super::{Latency, Metrics, WorkerMetrics, lock};
 /// What the connections to one shard's primary have met.
 #[derive(Debug, Default)]
 pub struct ShardMetrics {
-    /// The clients' commands with a key at the shard, estimated from a sample.
+    /// The clients' commands that go to the shard, estimated from a sample.
     pub requests: u64,
     /// The round trips that were timed.
     pub latency: Latency,
@@ -102,7 +102,8 @@ impl WorkerMetrics {
         *shards = names.map(|name| (name.to_owned(), shards.remove(name).unwrap_or_default())).collect();
     }
 
-    pub(super) fn add_shard_requests(&self, shard: &str, count: u64) {
+    /// Counts so many requests for `shard`.
+    pub fn add_shard_requests(&self, shard: &str, count: u64) {
         if let Some(shard) = lock(&self.shards).get_mut(shard) {
             shard.requests += count;
         }

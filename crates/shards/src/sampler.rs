@@ -10,9 +10,8 @@ use weft_routing::slot_map::{ShardId, SlotMap};
 
 use crate::upstream::Upstreams;
 
-/// Counts a `request` that [`count_command`](WorkerMetrics::count_command) has picked, unless it has no keys.
-#[inline(never)]
-pub fn sample(spec: &CommandSpec, request: &Request, upstreams: &Upstreams, counts: &WorkerMetrics) {
+/// Counts a `request` that [`count_command`](WorkerMetrics::count_command) has picked. Returns false, and counts nothing, if it has no keys.
+pub fn sample(spec: &CommandSpec, request: &Request, upstreams: &Upstreams, counts: &WorkerMetrics) -> bool {
     let map = upstreams.map();
     let mut sampled: SmallVec<[SampledKey<'_>; 4]> = SmallVec::new();
     for_each_key(spec, request, &map, |name, shard| {
@@ -22,9 +21,11 @@ pub fn sample(spec: &CommandSpec, request: &Request, upstreams: &Upstreams, coun
             sampled.push(SampledKey { name, group: map.affinity().group(name), shard: &shard.name });
         }
     });
-    if !sampled.is_empty() {
-        counts.note_sample(&sampled, Instant::now());
+    if sampled.is_empty() {
+        return false;
     }
+    counts.note_sample(&sampled, Instant::now());
+    true
 }
 
 /// The names of the shards for which `requests` have waited since `begun`.

@@ -48,6 +48,44 @@ fn every_kind_of_request_counts_for_its_keys_groups_and_shards() {
 }
 
 #[test]
+fn a_request_without_keys_counts_for_the_shards_that_it_goes_to() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 2);
+        let admin = Administered::with(Weft::setup(&shards).set("workers", 1));
+        let overview = admin.overview("");
+        let series = [0, 1].map(|index| format!("weft_shard_requests_total{{shard={}}}", overview["shards"][index]["name"]));
+        let mut client = admin.weft.client();
+        let keys = [0, 1].map(|index| shards.key_on(index, "k"));
+        client.must_ok(&["MSET", &keys[0], "1", &keys[1], "1"]);
+        let mut cursor = "0".to_owned();
+        let first_key = loop {
+            let page = client.call(&["SCAN", &cursor, "COUNT", "1"]);
+            let page = page.items().unwrap();
+            match page[1].items().unwrap().first() {
+                Some(key) => break key.text().unwrap(),
+                None => cursor = page[0].text().unwrap(),
+            }
+        };
+        let first_scanned = keys.map(|key| if key == first_key { 32.0 } else { 0.0 });
+        repeat(&mut client, "PING", 32 - admin.metric("weft_commands_total") as usize % 32);
+        for (command, expected) in [
+            ("PUBLISH $ hello", [32.0, 0.0]),
+            ("SPUBLISH $ hello", [0.0, 32.0]),
+            ("PUBSUB SHARDNUMSUB $ $", [0.0, 32.0]),
+            ("EVAL return(1) 0", [32.0, 0.0]),
+            ("EVAL redis.call('PUBLISH','chat','hello') 1 $", [32.0, 32.0]),
+            ("SCAN 0 COUNT 1", first_scanned),
+            ("DBSIZE", [32.0, 32.0]),
+            ("ECHO hello", [0.0, 0.0]),
+        ] {
+            let before = series.each_ref().map(|name| admin.metric(name));
+            repeat(&mut client, &command.replace('$', &shards.key_on(1, "name")), 32);
+            assert_eq!([0, 1].map(|index| admin.metric(&series[index]) - before[index]), expected, "{mode:?} {command}");
+        }
+    }
+}
+
+#[test]
 fn a_counter_for_each_second_is_listed_by_its_pattern() {
     let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);

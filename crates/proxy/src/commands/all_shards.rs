@@ -22,7 +22,7 @@
 
 mod acknowledge;
 pub(crate) mod config;
-mod cursor;
+pub(crate) mod cursor;
 mod keyspace;
 mod persistence;
 

@@ -44,6 +44,7 @@ impl Services {
             }
         }
         for some in messages.chunks(MESSAGES_AT_ONCE) {
+            self.pubsub.count_requests(some);
             if let Some(error) = Box::pin(self.pubsub.publish(some, Proto::Resp2)).await.into_iter().find_map(Result::err) {
                 tracing::warn!(%error, "a message that a script has published is lost");
             }

@@ -59,6 +59,14 @@ impl PubSub {
         Ok(true)
     }
 
+    /// Counts the `messages` of a script as requests to their shards. The sample of the clients' commands does not include them.
+    pub(crate) fn count_requests(&self, messages: &[Request]) {
+        let map = self.upstreams.map();
+        for shard in messages.iter().filter_map(|message| map.shard(self.place_of(&topic_of(message))?.shard)) {
+            self.engine.shards.counts.add_shard_requests(&shard.name, 1);
+        }
+    }
+
     /// Where messages on `topic` are published.
     fn place_of(&self, topic: &Topic) -> Option<Place> {
         let (map, slot) = (self.upstreams.map(), home_slot(topic));

@@ -1,6 +1,7 @@
 //! Hot path: decides whether a request runs, and answers those that do not: unknown commands, wrong arguments, lacking rights.
 
 pub(super) mod departed;
+mod sample;
 
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
@@ -9,7 +10,6 @@ use tracing::level_filters::LevelFilter;
 use weft_redis::command::{self, CommandSpec, Handling, LookupError};
 use weft_redis::resp::{Proto, ProtocolError, ReplyWriter, Request, error_reply};
 use weft_routing::plan::Pending;
-use weft_shards::sampler;
 
 use super::Session;
 use super::state::Mode;
@@ -41,7 +41,7 @@ impl Session {
                 }
                 self.client.begin(spec.name, self.context.engine.now());
                 if self.context.counts.count_command() {
-                    sampler::sample(spec, request, &self.context.upstreams, &self.context.counts);
+                    sample::count(spec, request, &self.context.engine);
                 }
                 if info::is_counted(spec) {
                     self.context.counts.count_call(spec.name);

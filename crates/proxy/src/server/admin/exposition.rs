@@ -154,7 +154,7 @@ fn latencies(out: &mut String, shared: &Shared, timed: Timed) {
 /// The requests, failures and round trips of each shard.
 fn shards(out: &mut String, shared: &Shared) {
     let shards = Vec::from_iter(shared.metrics.shards().into_iter().map(|(name, shard)| (format!("shard=\"{}\"", escaped(&name)), shard)));
-    head(out, "weft_shard_requests_total", "counter", "Commands with a key at the shard. One in 32 is sampled, and counts for 32.");
+    head(out, "weft_shard_requests_total", "counter", "Commands and messages for the shard. One in 32 is sampled, and counts for 32.");
     for (label, shard) in &shards {
         sample(out, "weft_shard_requests_total", label, shard.requests);
     }
