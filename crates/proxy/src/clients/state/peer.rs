@@ -27,14 +27,16 @@ impl PeerAddr {
     /// The host at this end. `None` is this host, by a unix socket.
     pub(crate) fn host(self) -> Option<IpAddr> {
         match self {
-            Self::Ip(address) => Some(address.ip().to_canonical()),
+            Self::Ip(address) => Some(address.ip()),
             Self::Unix(_) => None,
         }
     }
 }
 
 impl From<SocketAddr> for PeerAddr {
-    fn from(address: SocketAddr) -> Self {
+    /// A socket on `[::]` reports IPv4 addresses in the form `::ffff:10.0.0.1`. Clients and operators know them without that prefix.
+    fn from(mut address: SocketAddr) -> Self {
+        address.set_ip(address.ip().to_canonical());
         Self::Ip(address)
     }
 }
@@ -44,6 +46,20 @@ impl Display for PeerAddr {
         match self {
             Self::Ip(address) => address.fmt(f),
             Self::Unix(path) => write!(f, "{path}:0"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![expect(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn only_a_mapped_address_is_shown_as_ipv4() {
+        for (reported, shown) in [("[::ffff:10.0.0.1]:7", "10.0.0.1:7"), ("[::1]:7", "[::1]:7"), ("[fe80::1%2]:7", "[fe80::1%2]:7")] {
+            assert_eq!(PeerAddr::from(reported.parse::<SocketAddr>().unwrap()).to_string(), shown);
         }
     }
 }

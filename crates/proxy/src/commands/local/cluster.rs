@@ -49,7 +49,7 @@ impl Node {
     fn of(call: &Call<'_>) -> Self {
         let (host, port) = match (&call.context.settings.cluster_announce, call.client.peer().laddr) {
             (Some(address), _) => (address.host().to_owned(), address.port()),
-            (None, PeerAddr::Ip(address)) => (address.ip().to_canonical().to_string(), address.port()),
+            (None, PeerAddr::Ip(address)) => (address.ip().to_string(), address.port()),
             (None, PeerAddr::Unix(path)) => (path.to_owned(), 0),
         };
         let id = sha1_smol::Sha1::from(format!("{host}:{port}")).digest().to_string();
