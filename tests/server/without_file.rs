@@ -138,6 +138,20 @@ fn every_command_takes_the_options_and_the_variables() {
     must_tell(&format!("doctor --upstream 127.0.0.1:{dead}"), 1, "`WEFT_UPSTREAM_TLS_SERVER_NAME`");
 }
 
+#[test]
+fn it_warns_if_only_the_shards_have_a_password() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let warns = |mut weft: Weft| weft.process().log().contains("to require one, set `password`");
+    assert!(!warns(Weft::start(&shards)));
+    shards.servers()[0].client().must_ok("CONFIG SET requirepass sesame");
+    let setup = Weft::setup(&shards).set("upstream.password", "sesame");
+    assert!(warns(setup.clone().start()));
+    assert!(!warns(setup.set("password", "own").start()));
+    let sidecar = Started::with(&["--upstream", &shards.servers()[0].address().to_string()], &[("WEFT_UPSTREAM_PASSWORD", "sesame")]);
+    sidecar.must_serve(&shards);
+    assert!(sidecar.process.log().contains("to require one, set `WEFT_PASSWORD`"));
+}
+
 fn file_of(shards: &str) -> String {
     format!("topology: {{static: {{shards: [{shards}]}}}}\n")
 }

@@ -209,6 +209,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         () = stopped() => return Ok(()),
     };
     users::follow(&running, &users, Some(topology.clone()))?;
+    users::warn_if_shards_are_exposed(&running, &users, &topology);
     let workers = config.listen.worker_count().get();
     let possible = allowance::clients_possible(workers * topology.current().shards().len());
     registry.set_clients_possible(possible);

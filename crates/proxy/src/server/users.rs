@@ -66,6 +66,18 @@ pub(super) async fn await_shards(users: &Arc<Users>, config: &'static Config, to
     }
 }
 
+/// Warns if a shard needs a password and weft needs none. Operators easily take the shards' password for that of weft too.
+pub(super) fn warn_if_shards_are_exposed(running: &Running, users: &Users, topology: &Topology) {
+    let upstream = &running.current().upstream;
+    let has_password = topology.current().shards().iter().any(|shard| !upstream.at(&shard.address).credentials.is_none());
+    if has_password && users.admits_anyone() {
+        let settings = if running.file().is_some() { "`password` or `password_file`" } else { "`WEFT_PASSWORD` or `WEFT_PASSWORD_FILE`" };
+        tracing::warn!(
+            "the shards need a password, but weft admits any client of this machine without one; to require one, set {settings}"
+        );
+    }
+}
+
 /// Whether the file has an error that no shard can remove. Then weft need not wait for its shards.
 pub(super) fn is_wrong_anyway(users: &Users, config: &Config) -> bool {
     load(users, config).is_err_and(|problems| only_unknown_names(&problems, config).is_none())
