@@ -169,6 +169,26 @@ fn a_later_file_is_told_the_name_of_the_sidecars_shard() {
 }
 
 #[test]
+fn the_first_refusal_of_more_servers_names_every_step() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let spares = Shards::fixed(Flavor::main(), 2);
+    let old = shards.servers()[0].address();
+    let [b, c] = [0, 1].map(|index| spares.servers()[index].address());
+    let mut first = Started::with(&["--upstream", &old.to_string()], &[]);
+    first.must_serve(&shards);
+    first.process.signal(Signal::TERM);
+    first.process.must_exit();
+
+    let all = file_of(&format!("{{name: a, address: '{old}'}}, {{name: b, address: '{b}'}}, {{name: c, address: '{c}'}}"));
+    let command = format!("reshard --add b={b} --add c={c} --config");
+    let steps = format!("call it `main`, then take `b` and `c` out of the file, then run `weft {command} FILE`");
+    Operator::with(&all).until(&format!("--config proxy.yaml --listen {}", first.address), &steps);
+    Operator::with(&file_of(&format!("{{name: main, address: '{old}'}}"))).must_run(&format!("{command} proxy.yaml --hold-ms 5000"));
+    let weft = Weft::setup(&shards).before(all.replace("name: a", "name: main").trim_start_matches("topology: ")).start();
+    weft.client().must_bulk(&["GET", &shards.key_on(0, &first.address.to_string())], "1");
+}
+
+#[test]
 fn sidecars_follow_a_change_whose_file_has_another_name_for_their_server() {
     for commands in [&["reshard --hold-ms 5000 --add b=NEW"][..], &["migrate --switch --hold-ms 5000 --to b=NEW", "migrate --finish"]] {
         let shards = Shards::fixed(Flavor::main(), 2);

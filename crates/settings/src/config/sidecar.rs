@@ -14,6 +14,9 @@ use crate::node_addr::NodeAddr;
 /// The variable that stands for `--upstream`.
 pub const UPSTREAM_VARIABLE: &str = "WEFT_UPSTREAM";
 
+const SEVERAL_SERVERS_REMEDY: &str = "if all are new and empty, list them under `topology.static` in a file for --config. If one has keys \
+    or has had a weft, name only that one, and add each other by `weft reshard --upstream URL --add NAME=HOST:PORT`";
+
 /// What the command line and the environment say.
 pub struct Sidecar {
     /// One server, or nodes of a cluster.
@@ -56,7 +59,7 @@ impl Sidecar {
         settings["topology"] = match &self.servers[..] {
             seeds if is_cluster => json!({"cluster": {"seeds": seeds}}),
             [server] => json!({"static": {"shards": [{"name": "main", "address": server}]}}),
-            _ => return Err(self.error("several servers that are no cluster", "list them under `topology.static` in a file for --config")),
+            _ => return Err(self.error("several servers that are no cluster", SEVERAL_SERVERS_REMEDY)),
         };
         Config::parse(&format!("{settings:#}"), "").map_err(|error| self.trace(error))
     }

@@ -274,10 +274,8 @@ impl Register {
             && (is_news || (theirs.members.len() < known.members.len() && theirs.origin != known.origin))
             && !self.takes_stored_name(shard, head, &theirs)
         {
-            let remedy = match stored_name(new) {
-                Some(name) => format!("call it `{name}`"),
-                None => format!("take it out of the file, and run `weft reshard --add {}={}`", new.name, new.address),
-            };
+            let unknown = Vec::from_iter(self.file.shards.iter().filter(is_new).map(|listed| (listed, stored_name(listed))));
+            let remedy = remedy_for_unknown(&unknown, self.file.shards.len(), &theirs);
             return refuse(&new.name, format!("the layout at the shards has no shard `{}`: {}", new.name, summary(&theirs)), &remedy);
         }
         if !fits(if is_news { &theirs } else { &known }, shard, head) {
@@ -353,6 +351,33 @@ async fn query<T: FromRedisValue>(shard: &str, command: &Cmd, server: &mut Multi
 /// Whether a server with `head` may be `shard` of `layout`.
 fn fits(layout: &Layout, shard: &str, head: Head) -> bool {
     head.origin == layout.origin && layout.keeper(shard).is_none_or(|member| member.id == head.member)
+}
+
+/// All steps by which a file with `listed` shards comes to fit `layout`, so that the user is refused only once. `unknown` has the shards
+/// whose names the layout lacks, each with the name that the layout has for its server.
+fn remedy_for_unknown(unknown: &[(&StaticShard, Option<String>)], listed: usize, layout: &Layout) -> String {
+    let mut steps = Vec::new();
+    let mut added = Vec::new();
+    let mut options = String::new();
+    for (shard, stored_name) in unknown {
+        match stored_name {
+            // The error is about the first such shard.
+            Some(name) if steps.is_empty() => steps.push(format!("call it `{name}`")),
+            Some(name) => steps.push(format!("rename `{}` to `{name}`", shard.name)),
+            None => {
+                added.push(format!("`{}`", shard.name));
+                options += &format!(" --add {}={}", shard.name, shard.address);
+            }
+        }
+    }
+    if listed - added.len() < layout.members.len() {
+        steps.push("list all these shards in the file for --config".to_owned());
+    }
+    if !added.is_empty() {
+        steps.push(format!("take {} out of the file", added.join(" and ")));
+        steps.push(format!("run `weft reshard{options} --config FILE`, which moves the keys and prints the new list of shards"));
+    }
+    steps.join(", then ")
 }
 
 /// Whether `name` is that of a present or former shard of `layout`.
