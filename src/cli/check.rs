@@ -87,7 +87,7 @@ impl DoctorArgs {
         let report = match origin.load() {
             Ok(config) => weft_ops::diagnose::run(Box::leak(Box::new(for_command(config))))?,
             Err(error) if error.is::<ConfigError>() => return Err(error),
-            Err(error) => Report::unreachable(error.to_string()),
+            Err(error) => Report::unreachable(&error),
         };
         show(&report, &origin, self.json)
     }

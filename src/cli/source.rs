@@ -7,6 +7,7 @@ use anyhow::{Result, anyhow, bail};
 use clap::Args;
 use futures::future::select_ok;
 use tokio::runtime::Builder;
+use weft_doctor::AccessError;
 use weft_settings::config::{Config, ConfigError, Options, Running, Sidecar, UPSTREAM_VARIABLE, UpstreamConfig, variables};
 use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::{AskError, Disagreement, UnfitShards, introduce};
@@ -165,12 +166,18 @@ pub(super) async fn discover(sidecar: &Sidecar, waits: bool) -> Result<Config> {
 
 async fn is_in_cluster(sidecar: &Sidecar, upstream: &UpstreamConfig, server: &NodeAddr, waits: bool) -> Result<bool> {
     loop {
-        match introduce(upstream, server).await {
+        let error = match introduce(upstream, server).await {
             Ok((_, facts)) => return Ok(facts.cluster_enabled),
-            Err(error) if error.is_login_refused() => bail!("cannot use {server}: {error}; {}", sidecar.login_remedy(upstream, server)),
-            Err(error) if error.is_lasting() || !waits => bail!("cannot use {server}: {}", Sidecar::reword(&error.to_string())),
-            Err(error) => tracing::warn!(%server, error = %Sidecar::reword(&error.to_string()), "waiting for the server"),
+            Err(error) => error,
+        };
+        let mut text = Sidecar::reword(&error.to_string());
+        if error.is_login_refused() {
+            text = format!("{text}; {}", sidecar.login_remedy(upstream, server));
         }
+        if error.is_lasting() || !waits {
+            bail!(AccessError::new(format!("cannot use {server}: {text}"), &error, upstream, server));
+        }
+        tracing::warn!(%server, error = %text, "waiting for the server");
         tokio::time::sleep(PAUSE).await;
     }
 }

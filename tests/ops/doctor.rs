@@ -5,7 +5,10 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 use crate::faults::servers::troubled_servers::full_disk::fill_disk;
-use crate::support::{Administered, Clock, Flavor, Mode, PATIENCE, Reply, Server, Shards, Weft, binary, eventually, in_tests};
+use crate::support::{
+    Administered, Authority, Clock, Flavor, Mode, Operator, PATIENCE, Reply, Server, Shards, Weft, binary, eventually, in_tests,
+    reserved_port,
+};
 
 fn run(shards: &Shards, args: &[&str]) -> Output {
     run_with(shards, "", args)
@@ -46,6 +49,36 @@ fn healthy_shards_pass_and_get_no_write() {
         weft.client().must_ok("SET k v");
         assert_eq!(findings(&shards), [""; 0], "weft's own connections are no other writers");
     }
+}
+
+#[test]
+fn each_way_to_miss_a_server_has_its_own_remedy() {
+    let plain = Server::start(Flavor::main(), &[]);
+    let guarded = Server::start(Flavor::main(), &["--requirepass", "sesame"]);
+    let authority = Authority::new();
+    let (_with_tls, tls_ports) = Shards::with_tls(Mode::Static, 1, &authority);
+    let (closed, _reservation) = reserved_port();
+    let stranger = Authority::new();
+    let tls = format!("tls: true, tls_ca_cert_file: '{}'", stranger.file("ca.crt").display());
+    for (port, upstream, remedy) in [
+        (closed, "", "nothing listens at this port"),
+        (guarded.address().port(), "", "put the server's password"),
+        (guarded.address().port(), "password: wrong", "put the server's password"),
+        (plain.address().port(), &format!("{tls}, reply_timeout_ms: 1000"), "if this port has no TLS"),
+        (tls_ports[0], "", "if this port has TLS"),
+        (tls_ports[0], &tls, "check that the server's certificate"),
+    ] {
+        for topology in ["static: {shards: [{name: a, address: '$'}]}", "cluster: {seeds: ['$']}"] {
+            let topology = topology.replace('$', &format!("127.0.0.1:{port}"));
+            let operator = Operator::with(&format!("topology: {{{topology}}}\nupstream: {{{upstream}}}"));
+            operator.must_fail("doctor --config proxy.yaml", &format!("remedy:  {remedy}"));
+        }
+    }
+
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let _weft = Weft::start(&shards);
+    let alone = format!("doctor --upstream {}", shards.servers()[0].address());
+    Operator::with("").must_fail(&alone, "remedy:  the configuration must fit the layout");
 }
 
 #[test]

@@ -135,7 +135,8 @@ fn every_command_takes_the_options_and_the_variables() {
 
     let (dead, _reservation) = reserved_port();
     must_tell(&format!("check --upstream 127.0.0.1:{dead}"), 0, "assumes a cluster");
-    must_tell(&format!("doctor --upstream 127.0.0.1:{dead}"), 1, "`WEFT_UPSTREAM_TLS_SERVER_NAME`");
+    must_tell(&format!("doctor --upstream 127.0.0.1:{dead}"), 1, "nothing listens at this port");
+    must_tell(&format!("doctor --upstream redis://stranger@{source}"), 1, "an ACL user in `WEFT_UPSTREAM_USERNAME`");
 }
 
 #[test]

@@ -7,11 +7,14 @@ use weft_settings::config::Config;
 use weft_shards::topology::{AskError, Topology, introduce};
 
 use super::writers::other_writers;
-use super::{Finding, problems};
+use super::{AccessError, Finding, problems};
 
 /// The findings at `shard`.
 pub(super) async fn of(config: &Config, topology: &Topology, shard: &Shard) -> Vec<Finding> {
-    let findings = ask(config, topology, shard).await.unwrap_or_else(|error| vec![problems::UNREACHABLE.found(error.to_string())]);
+    let findings = match ask(config, topology, shard).await {
+        Ok(findings) => findings,
+        Err(error) => vec![AccessError::new(error.to_string(), &error, &config.upstream, &shard.address).finding()],
+    };
     findings.into_iter().map(|finding| finding.at(&shard.address)).collect()
 }
 

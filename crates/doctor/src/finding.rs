@@ -6,7 +6,7 @@ use std::fmt::{self, Display, Formatter};
 use serde::Serialize;
 use weft_settings::node_addr::NodeAddr;
 
-use super::problems::UNREACHABLE;
+use super::access;
 
 /// How much a finding matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -96,8 +96,8 @@ pub struct Report {
 
 impl Report {
     /// The report on shards that could not be found.
-    pub fn unreachable(problem: String) -> Self {
-        Self::new(0, BTreeSet::new(), [UNREACHABLE.found(problem)])
+    pub fn unreachable(error: &anyhow::Error) -> Self {
+        Self::new(0, BTreeSet::new(), access::findings(error))
     }
 
     /// The same report with `more` findings.

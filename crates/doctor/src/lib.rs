@@ -8,6 +8,7 @@
 //! | [`commits()`] | a connection and a few commands at each primary |
 //! | [`thorough`] | it lists the clients of each primary, and samples its keys |
 
+mod access;
 mod backups;
 mod checkup;
 mod commits;
@@ -22,7 +23,7 @@ mod writers;
 use std::collections::BTreeSet;
 use std::time::UNIX_EPOCH;
 
-use anyhow::{Context as _, anyhow};
+use anyhow::Context as _;
 use futures::future::{join_all, select_ok};
 use tokio::time::timeout;
 use weft_redis::slot::SLOT_COUNT;
@@ -30,6 +31,7 @@ use weft_routing::slot_map::Mode;
 use weft_settings::config::{Config, StaticConfig, TopologyConfig};
 use weft_shards::topology::{ServerFacts, ServerKind, Topology, introduce};
 
+pub use self::access::AccessError;
 pub use self::finding::{Finding, Report, Severity, merged};
 pub use self::functions::log_function_differences;
 pub use self::transactions::of_transactions;
@@ -43,7 +45,7 @@ pub fn examine(config: &Config) -> std::io::Result<Report> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         match find_shards(config).await {
             Ok(topology) => full_report(config, &topology).await,
-            Err(problem) => Report::unreachable(problem.to_string()),
+            Err(problem) => Report::unreachable(&problem),
         }
     }))
 }
@@ -150,7 +152,10 @@ pub async fn find_shards(config: &Config) -> anyhow::Result<Topology> {
         }
         TopologyConfig::Cluster(cluster) => {
             // The control plane would wait for a seed without saying why.
-            let ask = async |seed| introduce(upstream, seed).await.map_err(|error| anyhow!("no seed answers; {seed}: {error}"));
+            let ask = async |seed| {
+                let answer = introduce(upstream, seed).await;
+                answer.map_err(|error| AccessError::new(format!("no seed answers; {seed}: {error}"), &error, upstream, seed))
+            };
             drop(select_ok(cluster.seeds.iter().map(|seed| Box::pin(ask(seed)))).await?);
             timeout(patience, Topology::start(&config.topology, upstream)).await.ok().context("no seed names a node that has slots")?
         }
