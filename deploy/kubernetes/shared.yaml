@@ -74,11 +74,13 @@ spec:
             runAsNonRoot: true
             seccompProfile:
               type: RuntimeDefault
-          args: ["--listen","[::]:6380","--admin","[::]:9380"]
+          args: ["--listen","[::]:6380"]
           envFrom:
             - configMapRef:
                 name: weft
           env:
+            - name: WEFT_ADMIN
+              value: '[::]:9380'
             - name: WEFT_PASSWORD_FILE
               value: /secrets/weft/password
             - name: WEFT_SHUTDOWN_DELAY_MS

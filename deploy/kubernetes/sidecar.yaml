@@ -34,11 +34,13 @@ spec:
             runAsNonRoot: true
             seccompProfile:
               type: RuntimeDefault
-          args: ["--listen","127.0.0.1:6380","--admin","[::]:9380"]
+          args: ["--listen","127.0.0.1:6380"]
           envFrom:
             - configMapRef:
                 name: weft
           env:
+            - name: WEFT_ADMIN
+              value: '[::]:9380'
             - name: WEFT_WORKERS
               value: "1"
           volumeMounts:

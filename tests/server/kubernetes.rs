@@ -82,7 +82,7 @@ fn must_lead_to_the_wefts(manifests: &Manifests) {
     let monitor = &manifests.find("PodMonitor", "weft")["spec"];
     for template in [shared, sidecar] {
         assert!(selects(&monitor["selector"], template));
-        must_expose(template, &monitor["podMetricsEndpoints"][0]["port"], "--admin");
+        must_expose(template, &monitor["podMetricsEndpoints"][0]["port"], "WEFT_ADMIN");
     }
 }
 
@@ -92,11 +92,12 @@ fn selects(selector: &Value, template: &Value) -> bool {
     has_labels && items(&selector["matchExpressions"]).iter().all(|exists| labels[text(&exists["key"])].is_string())
 }
 
-/// Checks that `option` opens the port with this `name` to other pods, by IPv4 and IPv6.
-fn must_expose(template: &Value, name: &Value, option: &str) {
+/// Checks that an option or a variable, the `setting`, opens the port with this `name` to other pods, by IPv4 and IPv6.
+fn must_expose(template: &Value, name: &Value, setting: &str) {
     let container = weft_of(template);
     let port = &named(&container["ports"], name)["containerPort"];
-    let value = items(&container["args"]).iter().map(text).skip_while(|arg| *arg != option).nth(1).unwrap();
+    let option = items(&container["args"]).iter().map(text).skip_while(|arg| *arg != setting).nth(1);
+    let value = option.unwrap_or_else(|| text(&named(&container["env"], &json!(setting))["value"]));
     assert_eq!(value, format!("[::]:{port}"));
 }
 

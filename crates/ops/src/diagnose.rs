@@ -46,11 +46,8 @@ async fn of_records(config: &'static Config, topology: &Topology) -> Vec<Finding
 }
 
 /// The problems that only the weft with the port `admin` can observe. It is no problem if no weft runs there yet.
-async fn of_proxy(mut admin: SocketAddr) -> Vec<Finding> {
-    if admin.ip().is_unspecified() {
-        admin.set_ip(if admin.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
-    }
-    let Ok(Ok(metrics)) = timeout(SCRAPE_TIME_MAX, scrape(admin)).await else { return Vec::new() };
+async fn of_proxy(admin: SocketAddr) -> Vec<Finding> {
+    let Ok(Ok((admin, metrics))) = timeout(SCRAPE_TIME_MAX, scrape(admin)).await else { return Vec::new() };
     let mut findings = Vec::new();
     for problem in problems::ALL.iter().filter(|problem| problem.is_local_to_proxy()) {
         let series = format!("weft_problem{{problem=\"{}\",", problem.name);
@@ -61,13 +58,22 @@ async fn of_proxy(mut admin: SocketAddr) -> Vec<Finding> {
     findings
 }
 
-async fn scrape(admin: SocketAddr) -> io::Result<String> {
-    let mut stream = TcpStream::connect(admin).await?;
+/// The address at which the port `admin` has answered, and its metrics.
+async fn scrape(admin: SocketAddr) -> io::Result<(SocketAddr, String)> {
+    let ipv4 = SocketAddr::from((Ipv4Addr::LOCALHOST, admin.port()));
+    let addresses = match admin {
+        _ if !admin.ip().is_unspecified() => vec![admin],
+        SocketAddr::V4(_) => vec![ipv4],
+        // A pod without IPv6 addresses can still listen on `[::]`.
+        SocketAddr::V6(_) => vec![(Ipv6Addr::LOCALHOST, admin.port()).into(), ipv4],
+    };
+    let mut stream = TcpStream::connect(&addresses[..]).await?;
+    let address = stream.peer_addr()?;
     // With HTTP/1.0 the body comes unchunked, and ends with the connection.
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
     let mut response = String::new();
     stream.take(SCRAPE_BYTES_MAX).read_to_string(&mut response).await?;
-    Ok(response)
+    Ok((address, response))
 }
 
 /// How many prepared transactions are read, the oldest first.

@@ -51,6 +51,10 @@ weft-tls: {name: {{ quote .certificateSecret.name }}, files: {tls_cert_file: tls
   {{- $_ := set $upstream "tls" true }}
 {{- end }}
 {{- $_ := set $settings "upstream" $upstream }}
+{{- if ne .role "backup" }}
+  {{- /* This is a setting and not an argument, so that `weft doctor` in the same container finds the port. */}}
+  {{- $_ := set $settings "admin" (printf "%s:9380" (include "weft.host" .root)) }}
+{{- end }}
 {{- if eq .role "shared" }}
   {{- $_ := set $settings "workers" $values.shared.workers }}
   {{- $_ := set $settings "shutdown_delay_ms" (mul $values.shared.shutdownDelaySeconds 1000) }}

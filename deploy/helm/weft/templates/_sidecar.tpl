@@ -5,7 +5,7 @@ Templates for the chart of an application, which has this chart as a dependency 
 
 {{/* An entry of `initContainers`. */}}
 {{- define "weft.sidecar" -}}
-{{- $args := list "--listen" "127.0.0.1:6380" "--admin" (printf "%s:9380" (include "weft.host" .)) -}}
+{{- $args := list "--listen" "127.0.0.1:6380" -}}
 - name: weft
   # Since Kubernetes 1.29, such an init container starts before the application and stops after it.
   # As an ordinary container, weft would need `shutdown_delay_ms`.

@@ -2,7 +2,7 @@
 {{- $shared := .Values.shared }}
 {{- $host := include "weft.host" . }}
 {{- $prefix := empty $shared.certificateSecret.name | ternary "" "tls:" }}
-{{- $args := list "--listen" (printf "%s%s:6380" $prefix $host) "--admin" (printf "%s:9380" $host) }}
+{{- $args := list "--listen" (printf "%s%s:6380" $prefix $host) }}
 {{- $role := dict "root" . "role" "shared" "args" $args }}
 {{- $selector := include "weft.selectorLabels" . }}
 {{- $labels := merge (fromYaml $selector) (include "weft.podLabels" . | fromYaml) $shared.podLabels (include "weft.labels" . | fromYaml) }}
