@@ -79,7 +79,8 @@ backup:
   activeDeadlineSeconds: 21600
   resources:
     requests: {cpu: 500m, memory: 256Mi}
-  # Without this, the chart creates a claim, which `helm uninstall` keeps. It needs room for one more backup than `keep`.
+  # Without this, the chart creates a claim, which `helm uninstall` keeps, and a Job that binds it.
+  # The claim needs room for one more backup than `keep`.
   existingClaim: ""
   size: 20Gi
   storageClassName: ""

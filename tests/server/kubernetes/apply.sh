@@ -84,6 +84,7 @@ create_namespace defaults
 helm template weft deploy/helm/weft --namespace defaults | apply defaults --dry-run=server -f -
 helm install weft deploy/helm/weft --namespace defaults
 helm upgrade weft deploy/helm/weft --namespace defaults --set backup.enabled=true >/dev/null
+helm upgrade weft deploy/helm/weft --namespace defaults --set backup.enabled=true,image.tag=next >/dev/null
 helm uninstall weft --namespace defaults
 kubectl get --namespace defaults persistentvolumeclaim weft-backups
 must_reject '/allowPrivilegeEscalation/d' 'violate PodSecurity'

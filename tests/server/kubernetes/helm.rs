@@ -90,6 +90,19 @@ fn only_complete_backups_count_for_the_retention() {
 }
 
 #[test]
+fn a_job_mounts_the_new_claim_at_once() {
+    let with = |value: &str| Manifests::render(template().args(["--set", "backup.enabled=true", "--set", value]));
+    let job_of = |manifests: &Manifests| manifests.0.iter().find(|object| object["kind"] == "Job").cloned();
+    let manifests = with("backup.nodeSelector.zone=a");
+    let job = job_of(&manifests).unwrap();
+    let pod = &job["spec"]["template"]["spec"];
+    manifests.find("PersistentVolumeClaim", text(&pod["volumes"][0]["persistentVolumeClaim"]["claimName"]));
+    assert_eq!(pod["nodeSelector"], json!({"zone": "a"}));
+    assert_ne!(job_of(&with("backup.nodeSelector.zone=b")).unwrap()["metadata"]["name"], job["metadata"]["name"]);
+    assert_eq!(job_of(&with("backup.existingClaim=mine")), None);
+}
+
+#[test]
 fn its_alerts_and_its_dashboard_are_the_supplied_ones() {
     let manifests = Manifests::render(template().args(["--set", "prometheusRule.enabled=true,dashboard.enabled=true"]));
     let alerts = fs::read_to_string(in_tests("../deploy/prometheus-alerts.yaml")).unwrap();
