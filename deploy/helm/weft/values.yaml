@@ -1,3 +1,7 @@
+# A section or value that you leave empty keeps its default. Switches, counts, names, `resources`, lists of peers and the entries of a map
+# are exceptions, where Helm treats a dependency differently, so write false, 0, "" or [] for none.
+# The chart also accepts `enabled`, for the `condition` by which a parent chart switches it off.
+
 # `make image` builds the image. Push it to your registry, and name it here.
 image:
   repository: weft

@@ -129,6 +129,26 @@ fn a_changed_file_restarts_the_pods() {
 }
 
 #[test]
+fn an_empty_value_keeps_its_default() {
+    let defaults: Value = serde_yaml::from_str(&fs::read_to_string(in_tests("../deploy/helm/weft/values.yaml")).unwrap()).unwrap();
+    let sections = Vec::from_iter(defaults.as_object().unwrap().keys().map(|key| format!("{key}=null"))).join(",");
+    assert_eq!(Manifests::render(template().args(["--set", &sections])).0, Manifests::render(&mut template()).0);
+
+    let keys = "securityContext extraEnv extraVolumeMounts config.upstream upstream.caSecret shared.podLabels shared.podAnnotations \
+                shared.service shared.passwordSecret.key backup.extraArgs backup.schedule";
+    let empty = Vec::from_iter(keys.split(' ').map(|key| format!("weft.{key}=null"))).join(",");
+    assert_eq!(render("cluster.yaml", &["weft.enabled=true", &empty]).0, render("cluster.yaml", &[]).0);
+}
+
+#[test]
+fn an_empty_retention_deletes_no_backup() {
+    let manifests = Manifests::render(template().args(["--set", "backup.enabled=true,backup.keep=null,backup.fsGroup=null"]));
+    let pod = &manifests.backup()["spec"];
+    assert_eq!(pod["containers"][0]["name"], "backup");
+    assert_eq!(pod["securityContext"], Value::Null);
+}
+
+#[test]
 fn wrong_values_are_rejected() {
     for (value, told) in [
         ("shared.replicaz=2", "replicaz"),

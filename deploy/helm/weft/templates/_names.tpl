@@ -30,5 +30,6 @@ weft/instance: {{ include "weft.fullname" . }}
 
 {{/* Restarts the pods when their configuration file changes. */}}
 {{- define "weft.podAnnotations" -}}
+{{- include "weft.defaults" . -}}
 checksum/weft-config: {{ include "weft.files" . | sha256sum | quote }}
 {{- end }}

@@ -103,19 +103,20 @@ weft-tls: {name: {{ quote .certificateSecret.name }}, files: {tls_cert_file: tls
     {{- fail (printf "the chart sets config.%s; use %s" $key $replacement) }}
   {{- end }}
 {{- end }}
-{{- $logins := regexReplaceAll "[a-z]+://" $values.upstream.url "" }}
-{{- if or (regexMatch ":[^,]*@" $logins) (dig "upstream" "password" "" $values.config) }}
+{{- $url := $values.upstream.url | default "" }}
+{{- $logins := regexReplaceAll "[a-z]+://" $url "" }}
+{{- if or (regexMatch ":[^,]*@" $logins) ($values.config.upstream).password }}
   {{- fail "put the password of the shards into a Secret, and name it in upstream.passwordSecret" }}
 {{- end }}
 {{- if not $values.config.topology }}
-  {{- if not (or $values.upstream.url $values.extraEnv $values.extraEnvFrom) }}
+  {{- if not (or $url $values.extraEnv $values.extraEnvFrom) }}
     {{- fail "set upstream.url or config.topology" }}
   {{- end }}
   {{- $hasTls := or $values.upstream.caSecret.name $values.upstream.certificateSecret.name }}
-  {{- if and $hasTls (regexMatch "^(redis|valkey)://" $values.upstream.url) }}
+  {{- if and $hasTls (regexMatch "^(redis|valkey)://" $url) }}
     {{- fail "for TLS, upstream.url must begin with rediss://" }}
   {{- end }}
-{{- else if regexMatch "(rediss|valkeys)://|@" $values.upstream.url }}
+{{- else if regexMatch "(rediss|valkeys)://|@" $url }}
   {{- fail "config.topology replaces upstream.url: remove the URL, and set config.upstream.tls or config.upstream.username instead" }}
 {{- end }}
 {{- with $values.shared }}

@@ -5,6 +5,7 @@ Templates for the chart of an application, which has this chart as a dependency 
 
 {{/* An entry of `initContainers`. */}}
 {{- define "weft.sidecar" -}}
+{{- include "weft.defaults" . -}}
 {{- $args := list "--listen" "127.0.0.1:6380" -}}
 - name: weft
   # Since Kubernetes 1.29, such an init container starts before the application and stops after it.
@@ -27,5 +28,6 @@ Templates for the chart of an application, which has this chart as a dependency 
 
 {{/* Entries of `volumes`. */}}
 {{- define "weft.sidecarVolumes" -}}
+{{- include "weft.defaults" . -}}
 {{ include "weft.volumes" (dict "root" . "role" "sidecar") | trim }}
 {{- end }}

@@ -2,6 +2,7 @@
 Many storage classes bind a claim only when a pod uses it, and `helm install --wait` waits for that. The first backup may be hours away,
 so this Job mounts the claim at once. It cannot be a hook, because Helm runs those only after the wait.
 */}}
+{{- include "weft.defaults" . }}
 {{- if and .Values.backup.enabled (not .Values.backup.existingClaim) }}
 {{- $pod := include "weft.claimPod" . }}
 apiVersion: batch/v1

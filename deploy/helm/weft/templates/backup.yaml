@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . }}
 {{- if .Values.backup.enabled }}
 {{- $backup := .Values.backup }}
 {{- $name := include "weft.fullname" . }}

@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . }}
 {{- include "weft.validate" . }}
 {{- if .Values.config.topology }}
 apiVersion: v1

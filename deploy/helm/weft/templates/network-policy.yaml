@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . }}
 {{- if and .Values.networkPolicy.enabled .Values.shared.enabled }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

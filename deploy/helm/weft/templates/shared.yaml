@@ -1,3 +1,4 @@
+{{- include "weft.defaults" . }}
 {{- if .Values.shared.enabled }}
 {{- $shared := .Values.shared }}
 {{- $host := include "weft.host" . }}
