@@ -10,7 +10,7 @@ use anyhow::Result;
 use serde::Serialize;
 
 use super::site::{Kind, Shards};
-use super::work::Work;
+use super::work::{KEYS, Work};
 use crate::args::{OneConnectionArgs, Window};
 use crate::client::Client;
 use crate::load::script::LIMITER;
@@ -108,24 +108,32 @@ fn rate(work: &Work, shards: &Shards, column: Column, window: &Window) -> Result
 fn works(is_pipelined: bool) -> Vec<Work> {
     let work = |name, title, steps: &[Step], pipeline, draw| {
         let operation = Operation { hops: vec![steps.to_vec()], pipeline, draw };
-        Work { name, title, operation, mixed: Vec::new(), multi_key: "atomic" }
+        Work { name, title, operation, mixed: Vec::new(), multi_key: "atomic", keys: KEYS }
     };
     let depth = if is_pipelined { IN_FLIGHT } else { 1 };
+    let script = |title, keys| Work { keys, ..work("script", title, &[EvalSha(A)], depth, Draw::TwoShards) };
     let mut works = vec![
         work("get", "GET", &[Get(A)], depth, Draw::TwoShards),
         work("set", "SET", &[Set(A)], depth, Draw::TwoShards),
-        work("script", "script of one key", &[EvalSha(A)], depth, Draw::TwoShards),
+        script("script of one key", if is_pipelined { MANY_KEYS } else { KEYS }),
         work("mget", "MGET on three shards", &[MGet(3)], depth, Draw::Apart(3)),
         work("transfer", "transfer in MULTI", TRANSFER[0], depth, Draw::TwoShards),
     ];
     if is_pipelined {
         let mixture: Vec<Step> = (0..IN_FLIGHT).map(|key| if key % 10 == 5 { EvalSha(key) } else { Get(key) }).collect();
         works.push(work("mixture", "nine GETs to one script", &mixture, 1, Draw::Apart(3)));
+        works.push(script("script, on 2,000 keys", FEW_KEYS));
     }
     works
 }
 
 const IN_FLIGHT: usize = 64;
+
+/// weft orders the scripts of one key under any `pipeline_order`, so their rate depends on how often a pipeline repeats a key. With so many
+/// keys, one pipeline in fifty does.
+const MANY_KEYS: u32 = 100_000;
+/// With so few, two in three do.
+const FEW_KEYS: u32 = 2_000;
 
 const COLUMNS: [Column; 7] = [
     (Target::Direct, None),

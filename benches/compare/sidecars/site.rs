@@ -120,8 +120,7 @@ impl Shards {
     /// Writes the keys, and runs one window of `work`.
     pub(super) fn load(&self, work: &Work, proxies: &[Server], window: &Window) -> Result<Sample> {
         let addresses = self.doors(proxies);
-        let keys = if self.is_distant { KEYS / 10 } else { KEYS };
-        keyspace::fill(&mut Client::connect(addresses[0])?, keys, NUMBER_BYTES)?;
+        keyspace::fill(&mut Client::connect(addresses[0])?, work.keys, NUMBER_BYTES)?;
         let order = Order {
             addresses,
             operation: work.operation.clone(),
@@ -131,7 +130,7 @@ impl Shards {
             anywhere: false,
             warmup_seconds: window.warmup_seconds,
             seconds: window.seconds,
-            placement: Placement::learn(&mut self.connect()?, keys)?,
+            placement: Placement::learn(&mut self.connect()?, work.keys)?,
             proxy_processes: ids(proxies),
             shard_processes: ids(&self.servers),
             counted_shards: self.servers.iter().map(Server::address).collect(),
@@ -179,9 +178,6 @@ fn ids(servers: &[Server]) -> Vec<u32> {
 
 const USUAL_SHARDS: usize = 3;
 const CLIENTS_PER_SHARD: usize = 16;
-
-/// Enough that clients seldom meet, and few enough to write them before each window.
-const KEYS: u32 = 20_000;
 
 /// Enough for new proxies to greet their shards.
 const SETTLING: Duration = Duration::from_millis(500);

@@ -12,6 +12,8 @@ pub(super) struct Work {
     pub(super) mixed: Vec<(usize, Operation)>,
     /// The value of `transactions.multi_key`.
     pub(super) multi_key: &'static str,
+    /// From how many keys the clients draw.
+    pub(super) keys: u32,
 }
 
 impl Work {
@@ -31,7 +33,7 @@ impl Work {
 pub(super) fn all() -> Vec<Work> {
     let any = |hops: &[&[Step]]| Operation::new(hops, Draw::TwoShards);
     let ten = |step: fn(usize) -> Step| Operation { draw: Draw::Apart(3), ..any(&[&[step(10)]]) };
-    let work = |name, title, operation| Work { name, title, operation, mixed: Vec::new(), multi_key: "atomic" };
+    let work = |name, title, operation| Work { name, title, operation, mixed: Vec::new(), multi_key: "atomic", keys: KEYS };
     let split = |name, title, operation| Work { multi_key: "split", ..work(name, title, operation) };
     vec![
         work("get", "GET", any(&[&[Get(A)]])),
@@ -57,5 +59,8 @@ pub(super) fn mixture(name: &'static str, title: &'static str, transfer_percent:
     if transfer_percent > 0 {
         mixed.push((transfer_percent, any(TRANSFER)));
     }
-    Work { name, title, operation: any(&[&[Get(A)]]), mixed, multi_key: "atomic" }
+    Work { name, title, operation: any(&[&[Get(A)]]), mixed, multi_key: "atomic", keys: KEYS }
 }
+
+/// Enough that clients seldom meet, and few enough to write them before each window.
+pub(super) const KEYS: u32 = 20_000;
