@@ -128,7 +128,7 @@ scale: ## Time and memory of large commands, long pipelines and many waiting cli
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench -p weft --bench compare -- scale $(ARGS)
 
-bench-capacity: ## Measure the capacity of 2 to 16 shards as a multiple of one Redis's, and draw the README's plot
+bench-capacity: ## Measure the capacity of 2 to 8 shards as a multiple of one Redis's, and draw the README's plot
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench -p weft --bench compare -- capacity $(ARGS)
 

@@ -42,7 +42,7 @@ pub(crate) enum Job {
     Sidecars(SidecarsArgs),
     /// One connection with 64 requests in flight, 1 ms from the servers; and the same requests from 48 clients.
     OneConnection(OneConnectionArgs),
-    /// The capacity of 2 to 16 shards, as a multiple of one server's.
+    /// The capacity of 2 to 8 shards, as a multiple of one server's.
     Capacity(CapacityArgs),
     /// What many wefts without clients cost the shards, and how they start and return together.
     Idle(IdleArgs),
@@ -176,7 +176,7 @@ pub(crate) struct OneConnectionArgs {
 
 /// Options of `capacity`.
 #[derive(clap::Args, Debug)]
-#[command(mut_arg("seconds", |seconds| seconds.default_value("1")), mut_arg("warmup_seconds", |seconds| seconds.default_value("0.5")))]
+#[command(mut_arg("seconds", |seconds| seconds.default_value("4")), mut_arg("warmup_seconds", |seconds| seconds.default_value("8")))]
 pub(crate) struct CapacityArgs {
     #[command(flatten)]
     pub(crate) window: Window,

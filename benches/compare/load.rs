@@ -69,8 +69,6 @@ pub(crate) struct Sample {
     /// CPU per operation; zero where there is no proxy.
     pub(crate) proxy_cpu_us: f64,
     pub(crate) shard_cpu_us: f64,
-    /// The largest part that a single shard has of `shard_cpu_us`.
-    pub(crate) busiest_shard_cpu_us: f64,
     pub(crate) generator_cpu_us: f64,
     /// Commands per operation at all counted shards.
     pub(crate) shard_commands: f64,

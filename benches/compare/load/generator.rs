@@ -154,7 +154,7 @@ impl Tally {
 struct Mark {
     at: Instant,
     proxy: Duration,
-    shards: Vec<Duration>,
+    shards: Duration,
     generator: Duration,
     stolen: Duration,
     commands: f64,
@@ -169,12 +169,7 @@ impl Mark {
             connections: connections / shards.len().max(1) as f64,
             at: Instant::now(),
             proxy: procfs::cpu_time(&order.proxy_processes).context("the proxy is gone")?,
-            shards: order
-                .shard_processes
-                .iter()
-                .map(|shard| procfs::cpu_time(&[*shard]))
-                .collect::<Result<_, _>>()
-                .context("a shard is gone")?,
+            shards: procfs::cpu_time(&order.shard_processes).context("a shard is gone")?,
             generator: procfs::cpu_time(&[std::process::id()])?,
             stolen: procfs::stolen_time(),
         })
@@ -188,7 +183,6 @@ fn sample(tally: &Tally, before: &Mark, after: &Mark) -> anyhow::Result<Sample> 
     }
     let least = tally.by_client.iter().copied().min().unwrap_or(0);
     let cpu_us = |before: Duration, after: Duration| after.saturating_sub(before).as_secs_f64() * 1e6 / operations as f64;
-    let by_shard = Vec::from_iter(before.shards.iter().zip(&after.shards).map(|(before, after)| cpu_us(*before, *after)));
     let seconds = (after.at - before.at).as_secs_f64();
     let cpus = available_parallelism().map_or(1, Into::into) as f64;
     let max_us = tally.latencies.max() as f64 / 1e3;
@@ -204,8 +198,7 @@ fn sample(tally: &Tally, before: &Mark, after: &Mark) -> anyhow::Result<Sample> 
         drained_max_us: max_us,
         least_client_share: least as f64 * tally.by_client.len() as f64 / operations as f64,
         proxy_cpu_us: cpu_us(before.proxy, after.proxy),
-        shard_cpu_us: by_shard.iter().sum(),
-        busiest_shard_cpu_us: by_shard.into_iter().fold(0.0, f64::max),
+        shard_cpu_us: cpu_us(before.shards, after.shards),
         generator_cpu_us: cpu_us(before.generator, after.generator),
         shard_commands: (after.commands - before.commands) / operations as f64,
         shard_connections: after.connections,
@@ -275,24 +268,6 @@ mod tests {
         let sample = sample(&generator.tally, &before, &Mark::set(&order, &mut shards)?)?;
         // A quarter of the operations has four commands.
         assert!((1.65..1.85).contains(&sample.shard_commands) && sample.shard_connections == 5.0, "{sample:?}");
-        Ok(())
-    }
-
-    #[test]
-    fn the_busiest_shard_is_that_of_the_window_and_its_time_is_divided_by_all_operations() -> anyhow::Result<()> {
-        let mark = |seconds: [u64; 2]| Mark {
-            at: Instant::now(),
-            proxy: Duration::ZERO,
-            shards: seconds.map(Duration::from_secs).to_vec(),
-            generator: Duration::ZERO,
-            stolen: Duration::ZERO,
-            commands: 0.0,
-            connections: 0.0,
-        };
-        let mut tally = Tally::new(1)?;
-        tally.record(Duration::from_millis(1), 1_000_000);
-        let sample = sample(&tally, &mark([50, 0]), &mark([51, 3]))?;
-        assert_eq!((sample.shard_cpu_us, sample.busiest_shard_cpu_us), (4.0, 3.0));
         Ok(())
     }
 

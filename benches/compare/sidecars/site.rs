@@ -119,9 +119,14 @@ impl Shards {
 
     /// Writes the keys, and runs one window of `work`.
     pub(super) fn load(&self, work: &Work, proxies: &[Server], window: &Window) -> Result<Sample> {
+        load::once(&self.prepare(work, proxies, window)?)?.map_err(|why| anyhow!(why))
+    }
+
+    /// Writes the keys, and returns the generator's order for one window of `work`.
+    pub(super) fn prepare(&self, work: &Work, proxies: &[Server], window: &Window) -> Result<Order> {
         let addresses = self.doors(proxies);
         keyspace::fill(&mut Client::connect(addresses[0])?, work.keys, NUMBER_BYTES)?;
-        let order = Order {
+        Ok(Order {
             addresses,
             operation: work.operation.clone(),
             mixed: work.mixed.clone(),
@@ -135,8 +140,7 @@ impl Shards {
             shard_processes: ids(&self.servers),
             counted_shards: self.servers.iter().map(Server::address).collect(),
             seed: 0,
-        };
-        load::once(&order)?.map_err(|why| anyhow!(why))
+        })
     }
 
     /// What the deletion of the records costs for each of `operations`, less what the idle processes take in that time. It waits for a
@@ -162,9 +166,14 @@ impl Shards {
         thread::sleep(SETTLING);
         let begun = Instant::now();
         let before = procfs::cpu_time(&ids(&self.servers))?;
-        thread::sleep(IDLING);
+        thread::sleep(IDLE_WINDOW);
         let used = procfs::cpu_time(&ids(&self.servers))?.saturating_sub(before);
         Ok(used.div_duration_f64(begun.elapsed()) / self.count() as f64)
+    }
+
+    /// The CPU time of each shard so far.
+    pub(super) fn cpu_times(&self) -> io::Result<Vec<Duration>> {
+        self.servers.iter().map(|server| procfs::cpu_time(&[server.id()])).collect()
     }
 
     pub(super) fn connect(&self) -> Result<Vec<Client>> {
@@ -179,7 +188,9 @@ fn ids(servers: &[Server]) -> Vec<u32> {
 const USUAL_SHARDS: usize = 3;
 const CLIENTS_PER_SHARD: usize = 16;
 
-/// Enough for new proxies to greet their shards.
-const SETTLING: Duration = Duration::from_millis(500);
+/// Enough for new proxies to greet and check their shards.
+const SETTLING: Duration = Duration::from_secs(2);
+/// Several periods of the health checks.
+const IDLE_WINDOW: Duration = Duration::from_secs(4);
 const DELETING: Duration = Duration::from_secs(6);
 const IDLING: Duration = Duration::from_secs(1);

@@ -100,7 +100,7 @@ const PANEL_WIDTH: f64 = 310.0;
 const PANEL_STEP: f64 = PANEL_WIDTH + LEFT;
 
 const GRID: &str = "#e4e4e4";
-const COLOURS: [&str; TRANSFER_PERCENTS.len()] = ["#0072b2", "#009e73", "#e69f00", "#b2182b"];
+const COLOURS: [&str; TRANSFER_PERCENTS.len()] = ["#0072b2", "#009e73", "#e69f00"];
 
 #[cfg(test)]
 mod tests {
