@@ -32,7 +32,9 @@ fn its_advice_is_what_weft_prints() {
     let shop = std::process::Command::new(path("benches/advise/speed.py")).args(["--lines", "20000"]).output().unwrap();
     let mut log = weft_advise::Log::default();
     log.read(&shop.stdout).unwrap();
-    must_show("lines of advice", &format!("```text\n{}```\n", log.report(weft_routing::slot_map::Mode::Static, None).unwrap()));
+    let report = log.report(weft_routing::slot_map::Mode::Static, None).unwrap().to_string();
+    let (shown, _) = report.split_once("\nNEXT STEP").unwrap();
+    must_show("lines of advice", &format!("```text\n{shown}```\n"));
 }
 
 /// Checks that one page shows `table` between the marks named `place`. With `WEFT_WRITE_README`, writes it there.

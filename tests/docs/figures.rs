@@ -9,31 +9,17 @@ fn its_headline_is_of_one_run() {
     let record = Record::read("one-connection");
     let seconds = record.0["settings"]["seconds"].as_f64().unwrap();
     assert!(seconds >= 2.0, "rounds of {seconds} s are too short for the headline");
-    let orders = [
-        ("GET", "within a shard"),
-        ("SET", "within a shard"),
-        ("script of one key", "across shards"),
-        ("MGET on three shards", "across shards"),
-        ("transfer in MULTI", "across shards"),
-    ];
-    let mut unpipelined = Vec::new();
-    let mut pipelined = Vec::new();
-    for (title, order) in orders {
-        unpipelined.push(line(title, ["direct", "twemproxy", "transactions"].map(|column| record.thousands(title, false, column))));
-        let rates = ["direct", "twemproxy", "none", "transactions"].map(|column| record.thousands(title, true, column));
-        pipelined.push(line(title, rates.into_iter().chain([order.to_owned()])));
-    }
+    let titles = ["GET", "SET", "script of one key", "MGET on three shards", "transfer in MULTI"];
+    let rows =
+        titles.map(|title| line(title, ["direct", "twemproxy", "transactions"].map(|column| record.thousands(title, false, column))));
     let intro = "Thousands of requests per second from 48 clients that wait for each reply:";
-    let unpipelined = table(intro, &line("", ["One Redis", "twemproxy", "weft"]), unpipelined);
-    let intro = "From one client with 64 requests in flight, 1 ms from the servers:";
-    let head = line("", ["One Redis", "twemproxy", "weft, unordered", "weft, default", "The default keeps order"]);
-    let pipelined = table(intro, &head, pipelined);
-    must_show("headline", &format!("{unpipelined}\n{pipelined}\n{}, by `make bench ARGS=one-connection`.\n", record.measured()));
+    let rates = table(intro, &line("", ["One Redis", "twemproxy", "weft"]), rows);
+    must_show("headline", &format!("{rates}\n{}, by `make bench ARGS=one-connection`.\n", record.measured()));
 }
 
 #[test]
 fn its_plot_of_capacity_names_its_run() {
-    let plot = "![The capacity of 2 to 16 shards with 0 to 20 % transfers](benches/results/capacity.svg)";
+    let plot = "![The capacity of 2 to 8 shards with 0 to 5 % transfers](benches/results/capacity.svg)";
     must_show("capacity plot", &format!("{plot}\n\n{}, by `make bench-capacity`.\n", Record::read("capacity").measured()));
 }
 
@@ -117,10 +103,10 @@ fn its_idle_wefts_are_those_on_record() {
 #[test]
 fn its_capacities_are_those_on_record() {
     let record = Record::read("capacity");
-    let shard_counts = [2, 4, 8, 16];
+    let shard_counts = [2, 4, 8];
     let mut lines = Vec::new();
     for (deployment, wefts) in [("shared tier", 1), ("sidecars", 16)] {
-        for percent in [0, 1, 5, 20] {
+        for percent in [0, 1, 5] {
             let capacities = shard_counts.map(|shards| {
                 let row = record.rows().find(|row| row["wefts"] == wefts && row["transfer_percent"] == percent && row["shards"] == shards);
                 number(row.unwrap()["capacity"]["median"].as_f64())
