@@ -126,7 +126,7 @@ transactions:
   lock_wait_timeout_ms: 5000
   # How long a client is kept waiting for an outcome that is undecided or undelivered, or for the search for a script's keys.
   patience_ms: 10000
-  # Commands and bytes queued after one MULTI (256 MiB), and keys watched by one client.
+  # Commands (in effect no limit) and bytes (256 MiB) queued after one MULTI, and keys watched by one client.
   queue_commands_max: 33554432
   queue_bytes_max: 268435456
   watch_keys_max: 65536
@@ -134,7 +134,7 @@ transactions:
   watch_turn_ms: 50
   # Has no effect: WATCH loops share no connection. It is read because older files set it.
   track_watches_from: 8
-  # Run cross-shard transactions although a shard's maxmemory-policy is allkeys-*, which may evict their records and locks.
+  # Run all cross-shard transactions although a shard's maxmemory-policy is allkeys-*, which may evict their records and locks.
   allow_eviction: false
   # Replies kept with a committed transaction for a proxy that missed them; larger ones are not kept. Who asks for one that was not kept, because
   # the connection to a shard was lost, is told TXNPENDING.
