@@ -19,6 +19,8 @@ pub(super) fn long_times(is_set: impl Fn(&str) -> bool) -> Vec<(&'static str, u3
     let mut times = vec![("upstream.connect_timeout_ms", 4_000), ("transactions.wait_lag_ms", 2_500)];
     // A request waits for a lock until well after its lease, so that it can finish what a dead weft has left.
     times.extend([("transactions.lease_ms", 5_000), ("transactions.lock_wait_timeout_ms", 10_000)]);
+    // In a slow test, the sweeper would delete the locks that the test has set by hand, because they have no record.
+    times.push(("sweep.interval_ms", 3_600_000));
     // weft demands that this one is shorter than the time-out of a reply.
     if !is_set("upstream.reply_timeout_ms") {
         times.push(("transactions.wait_timeout_ms", 4_000));
