@@ -81,7 +81,7 @@ pub struct Hold {
     refusal: Option<ExecError>,
     /// Each read fails unless these hold.
     pub conditions: Vec<Condition>,
-    /// All of its writes are [harmless](crate::protocol::eviction::is_harmless_write) if a shard evicts their locks.
+    /// All of its writes are [harmless](weft_redis::command::is_harmless_write) if a shard evicts their locks.
     pub has_harmless_writes: bool,
     /// It has [probed](Self::probe) the conditions of its prepare.
     has_probed: bool,
