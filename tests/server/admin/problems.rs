@@ -24,7 +24,9 @@ impl Administered {
             let doctor = self.doctor();
             names.iter().all(|name| {
                 let Some((shown, printed)) = entry(&console, name).zip(entry(&doctor, name)) else { return false };
-                for field in ["severity", "meaning", "remedy"] {
+                // For a shard that does not answer, the doctor gives the remedy for the failure of its own attempt.
+                let fields: &[&str] = if *name == "unreachable" { &["severity", "meaning"] } else { &["severity", "meaning", "remedy"] };
+                for &field in fields {
                     assert_eq!(shown[field], printed[field], "{name}");
                 }
                 let [severity, kind, summary] = ["severity", "kind", "summary"].map(|field| &shown[field]);
@@ -108,6 +110,7 @@ fn a_shard_that_cannot_commit_and_then_dies() {
     admin.must_report(&["too_few_replicas", "unhealthy"]);
     shards.server(1).process().kill();
     admin.must_report(&["unreachable"]);
+    assert!(admin.doctor().to_string().contains("nothing listens at this port"));
 }
 
 #[test]
