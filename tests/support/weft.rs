@@ -68,7 +68,7 @@ impl Weft {
     /// Writes its `proxy.yaml` again as `setup` says, for a reload.
     pub(crate) fn rewrite(&mut self, setup: Setup) {
         self.setup = setup;
-        std::fs::write(self.folder.path().join("proxy.yaml"), self.setup.yaml(self.address)).unwrap();
+        self.setup.write(self.address, self.folder.path());
     }
 
     /// The folder of its `proxy.yaml`.
@@ -271,9 +271,17 @@ impl Setup {
         Weft { process: None, address, setup: self, _reservation: None, folder: tempfile::tempdir().unwrap() }
     }
 
-    fn spawn(&self, address: SocketAddr, folder: &Path) -> Process {
+    /// Replaces `proxy.yaml` in one step, because a weft may be reading it. Returns its path.
+    fn write(&self, address: SocketAddr, folder: &Path) -> PathBuf {
+        let draft = folder.join("proxy.yaml.new");
         let path = folder.join("proxy.yaml");
-        std::fs::write(&path, self.yaml(address)).unwrap();
+        std::fs::write(&draft, self.yaml(address)).unwrap();
+        std::fs::rename(draft, &path).unwrap();
+        path
+    }
+
+    fn spawn(&self, address: SocketAddr, folder: &Path) -> Process {
+        let path = self.write(address, folder);
         let mut stdin = Stdio::null();
         let mut command = match (self.limit, &self.hosts) {
             _ if let Some(socket) = &self.passed => {
