@@ -248,6 +248,23 @@ fn evalsha_finds_the_script_of_an_eval_before_it_after_a_flush_through_another_w
     }
 }
 
+/// A second write could arrive after the reply, and undo a SCRIPT FLUSH.
+#[test]
+fn a_slow_write_of_a_script_to_the_store_is_not_repeated() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
+    let weft = Weft::setup(&shards).set("workers", 1).start();
+    let mut client = weft.client();
+    let store = &shards.servers()[shards.shard_of("")];
+    assert!(client.call(&["SCRIPT", "LOAD", "return 1"]).text().is_some());
+    let before = store.calls("hset");
+    // The pause spans two rounds of the task that retries failed writes.
+    store.client().must_ok("CLIENT PAUSE 1200 WRITE");
+    let digest = client.call(&["SCRIPT", "LOAD", "return 2"]).text().unwrap();
+    client.must_ok("SCRIPT FLUSH");
+    client.must_err(&["EVALSHA", &digest, "0"], "NOSCRIPT ");
+    assert_eq!(store.calls("hset"), before + 1);
+}
+
 #[test]
 fn every_kind_of_eval_after_a_flush_makes_its_script_known_to_other_wefts() {
     for (mode, count) in [(Mode::Static, 3), (Mode::Cluster, 3), (Mode::Static, 1)] {

@@ -156,7 +156,7 @@ impl Scripts {
     /// Writes a text to the store. If that fails or is cancelled, the text stays pending.
     pub(super) async fn store(&self, digest: &Bytes, text: &[u8], origin: Origin) {
         // Until the store has the text, no other call may conclude that the script was flushed.
-        self.cache.texts.mark_pending(digest, origin);
+        let _writing = self.cache.texts.mark_pending(digest, origin);
         if let Err(error) = self.write_text(digest, text, origin).await {
             tracing::warn!(%error, "other proxies do not know a script of a client yet");
         }

@@ -1,7 +1,7 @@
 //! The script texts that this process knows, and which of them it still has to write to the [store](super::store).
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use foldhash::HashMap;
@@ -26,7 +26,14 @@ struct Entries {
     order: VecDeque<Bytes>,
     bytes: usize,
     /// The scripts whose write to the store has not been acknowledged yet.
-    pending: HashMap<Bytes, Origin>,
+    pending: HashMap<Bytes, PendingWrite>,
+}
+
+#[derive(Debug)]
+struct PendingWrite {
+    origin: Origin,
+    /// Each request that is writing the script holds a clone, and drops it even if it is cancelled.
+    writers: Arc<()>,
 }
 
 impl Texts {
@@ -72,19 +79,21 @@ impl Texts {
         *self.lock() = Entries::default();
     }
 
-    /// Records that the script has to be written to the store.
-    pub(super) fn mark_pending(&self, digest: &Bytes, origin: Origin) {
+    /// Records that the script has to be written to the store. The background task skips it while the caller holds the returned guard.
+    pub(super) fn mark_pending(&self, digest: &Bytes, origin: Origin) -> Option<Arc<()>> {
         let mut entries = self.lock();
-        if entries.by_digest.contains_key(digest) {
-            let pending = entries.pending.entry(digest.clone()).or_insert(origin);
-            *pending = origin.max(*pending);
+        if !entries.by_digest.contains_key(digest) {
+            return None;
         }
+        let pending = entries.pending.entry(digest.clone()).or_insert_with(|| PendingWrite { origin, writers: Arc::default() });
+        pending.origin = origin.max(pending.origin);
+        Some(Arc::clone(&pending.writers))
     }
 
     /// Records that the store has the script. If a client has sent SCRIPT LOAD during the write of an EVAL, the script stays pending.
     pub(super) fn mark_stored(&self, digest: &Bytes, origin: Origin) {
         let mut entries = self.lock();
-        if entries.pending.get(digest) == Some(&origin) {
+        if entries.pending.get(digest).is_some_and(|pending| pending.origin == origin) {
             entries.pending.remove(digest);
         }
     }
@@ -93,11 +102,12 @@ impl Texts {
         self.lock().pending.contains_key(&digest.to_ascii_lowercase()[..])
     }
 
-    /// The digest, the text and the origin of any pending script.
+    /// The digest, the text and the origin of any pending script that no request is writing. A second write could arrive after the
+    /// request's reply, and undo a SCRIPT FLUSH that the client has sent next.
     pub(super) fn next_pending(&self) -> Option<(Bytes, Bytes, Origin)> {
         let entries = self.lock();
-        let (digest, origin) = entries.pending.iter().next()?;
-        Some((digest.clone(), entries.by_digest.get(digest)?.clone(), *origin))
+        let (digest, pending) = entries.pending.iter().find(|(_, pending)| Arc::strong_count(&pending.writers) == 1)?;
+        Some((digest.clone(), entries.by_digest.get(digest)?.clone(), pending.origin))
     }
 
     fn lock(&self) -> MutexGuard<'_, Entries> {
