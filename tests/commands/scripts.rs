@@ -254,14 +254,16 @@ fn a_slow_write_of_a_script_to_the_store_is_not_repeated() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = Weft::setup(&shards).set("workers", 1).start();
     let mut client = weft.client();
-    let store = &shards.servers()[shards.shard_of("")];
-    assert!(client.call(&["SCRIPT", "LOAD", "return 1"]).text().is_some());
+    // The first shard has the store, so the script runs while only the write of its text waits.
+    let store = &shards.servers()[0];
+    let key = shards.key_on(1, "k");
+    client.must_int(&["EVAL", "return 1", "1", &key], 1);
     let before = store.calls("hset");
     // The pause spans two rounds of the task that retries failed writes.
     store.client().must_ok("CLIENT PAUSE 1200 WRITE");
-    let digest = client.call(&["SCRIPT", "LOAD", "return 2"]).text().unwrap();
+    client.must_int(&["EVAL", "return 2", "1", &key], 2);
     client.must_ok("SCRIPT FLUSH");
-    client.must_err(&["EVALSHA", &digest, "0"], "NOSCRIPT ");
+    client.must_err(&format!("EVALSHA {} 1 {key}", sha1_smol::Sha1::from("return 2").digest()), "NOSCRIPT ");
     assert_eq!(store.calls("hset"), before + 1);
 }
 
