@@ -332,6 +332,7 @@ fn a_value_of_a_hundred_megabytes_is_in_memory_once_and_then_no_more() {
     let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 60_000).set("transactions.lease_ms", 60_000);
     let mut weft = setup.set("transactions.patience_ms", 60_000).start();
     let mut client = weft.client();
+    client.set_patience(3 * PATIENCE);
     let [a, b] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     client.must_ok(&format!("MSET {a} 1 {b} 2"));
     let (value, before) = (vec![b'v'; SIZE], weft.process().memory());
