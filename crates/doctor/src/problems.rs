@@ -203,11 +203,11 @@ problems! {
         "if clients await a reply wherever order matters, set `pipeline_order` to none; see docs/use/pipelines.md";
     NO_REPLICA = "no_replica", "replicas", Warning, Setup,
         "A shard has no replica",
-        "while it is down, its unfinished transactions keep keys of other shards locked",
+        "while it is down, its keys are unavailable, and its unfinished transactions keep all of their locks",
         "add one; see docs/operate/failover.md";
     NO_AOF = "no_aof", "persistence", Warning, Setup,
         "A shard has no append-only file",
-        "a restart loses its part of transactions that other shards keep",
+        "a restart loses its recent writes, including its part of committed transactions",
         "set `appendonly yes`; see docs/use/guarantees.md";
     EVICTION = "eviction", "eviction", Warning, Setup,
         "A shard may evict any key",
