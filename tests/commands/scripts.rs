@@ -1,6 +1,6 @@
 //! Clients' scripts: EVAL and EVALSHA with their keys on one participant.
 
-use crate::support::{Flavor, Mode, Reply, Shards, Weft, encode, on_each};
+use crate::support::{Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually, on_each};
 
 /// EVAL of `script` with one key.
 fn eval(script: &str, key: &str, args: &[&str]) -> Vec<Vec<u8>> {
@@ -265,6 +265,25 @@ fn a_slow_write_of_a_script_to_the_store_is_not_repeated() {
     client.must_ok("SCRIPT FLUSH");
     client.must_err(&format!("EVALSHA {} 1 {key}", sha1_smol::Sha1::from("return 2").digest()), "NOSCRIPT ");
     assert_eq!(store.calls("hset"), before + 1);
+}
+
+#[test]
+fn the_retry_of_a_failed_write_to_the_store_does_not_undo_a_flush() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let store = &shards.servers()[0];
+    store.client().must_ok("ACL SETUSER default -hset");
+    let digest = client.call(&["SCRIPT", "LOAD", "return 1"]).text().unwrap();
+
+    // The flush empties the store, and then waits for the other shard during three rounds of the task that retries failed writes.
+    let before = store.calls("unlink");
+    shards.servers()[1].client().must_ok("CLIENT PAUSE 1700 ALL");
+    client.send("SCRIPT FLUSH");
+    eventually(PATIENCE, "the store is empty", || store.calls("unlink") > before);
+    store.client().must_ok("ACL SETUSER default +hset");
+    assert_eq!(client.receive(), Reply::ok());
+    client.must_err(&["EVALSHA", &digest, "0"], "NOSCRIPT ");
 }
 
 #[test]

@@ -36,6 +36,8 @@ pub(crate) struct ScriptCache {
     pub(crate) usages: Usages,
     pub(crate) resent: Resent,
     pub(super) libraries: Libraries,
+    /// Each SCRIPT FLUSH shares this lock, and the retry of a write to the store takes it exclusively. So no retry undoes a flush.
+    pub(super) flush_lock: tokio::sync::RwLock<()>,
     analyses: DigestMap<Analysis>,
     /// Scripts inside the sandbox, without and with a check of their caller's ACL.
     sandboxed: [DigestMap<SandboxedScript>; 2],
@@ -80,6 +82,7 @@ impl ScriptCache {
             usages: Usages::default(),
             resent: Resent::default(),
             libraries: Libraries::default(),
+            flush_lock: tokio::sync::RwLock::default(),
             analyses: DigestMap::default(),
             sandboxed: Default::default(),
             chained: DigestMap::default(),

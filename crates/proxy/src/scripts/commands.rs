@@ -99,6 +99,7 @@ impl Scripts {
             // The server words the syntax error.
             return Ok(vec![self.engine.shards.any_shard(request, proto).await?]);
         }
+        let _flushing = self.cache.flush_lock.read().await;
         // The store goes first. Another proxy stores a text again as soon as a shard lacks it, and that write must not be deleted.
         if let Err(error) = self.clear_store().await {
             tracing::warn!(%error, "other proxies will still know the scripts of clients");

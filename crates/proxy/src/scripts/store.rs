@@ -131,12 +131,7 @@ impl Scripts {
     pub(crate) async fn store_pending(&self, barrier: &Barrier) {
         loop {
             sleep(RETRY_INTERVAL).await;
-            while let Some((digest, text, origin)) = self.cache.texts.next_pending() {
-                let _running = barrier.enter().await;
-                if self.write_text(&digest, &text, origin).await.is_err() {
-                    break;
-                }
-            }
+            while self.store_next_pending(barrier).await {}
         }
     }
 
@@ -166,6 +161,14 @@ impl Scripts {
     pub(super) async fn clear_store(&self) -> Result<(), ExecError> {
         self.call_store(&[b"UNLINK", &self.store_key(Origin::ScriptLoad)?, &self.store_key(Origin::Eval)?]).await?;
         Ok(())
+    }
+
+    /// Retries one write to the store. Returns false if none is pending, if a SCRIPT FLUSH is running, or if the write has failed again.
+    async fn store_next_pending(&self, barrier: &Barrier) -> bool {
+        let _running = barrier.enter().await;
+        let Ok(_no_flush) = self.cache.flush_lock.try_write() else { return false };
+        let Some((digest, text, origin)) = self.cache.texts.next_pending() else { return false };
+        self.write_text(&digest, &text, origin).await.is_ok()
     }
 
     /// Stores the text of an EVAL. That is a write, so a read-only call does not wait for it while the store's shard is paused.
