@@ -201,7 +201,7 @@ impl Shards {
         self.refuse_unfit(places, || true).is_ok()
     }
 
-    /// Refuses a transaction at a shard without scripts, where no proxy could release its locks.
+    /// Refuses a transaction at a shard without scripts or without DEL, where no proxy could release its locks.
     ///
     /// Also refuses one that `needs_records` if a shard might [evict](crate::protocol::eviction) them.
     pub(super) fn refuse_unfit<'a>(
@@ -214,6 +214,9 @@ impl Shards {
             let Some(facts) = facts.get(&shard.address) else { continue };
             if let Some(refusal) = &facts.probed.script_refusal {
                 return Err(ExecError::Rejected(error_reply::without_scripts(&shard.name, refusal)));
+            }
+            if facts.probed.would_keep_locks() {
+                return Err(ExecError::Rejected(error_reply::without_del(&shard.name)));
             }
             if !self.config.allow_eviction && facts.may_evict_records() && *needs_records {
                 return Err(ExecError::Rejected(error_reply::eviction(&shard.name, &facts.maxmemory_policy)));

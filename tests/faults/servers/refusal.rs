@@ -231,6 +231,32 @@ fn no_lock_is_taken_at_a_shard_without_scripts() {
 }
 
 #[test]
+fn no_lock_is_taken_at_a_shard_that_forbids_del() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 2);
+        shards.servers()[1].client().must_ok("ACL SETUSER default -del");
+        let weft = Weft::start(&shards);
+        let keys = keys(&shards, 2, "k");
+        let mut client = weft.client();
+        client.must_ok(&["SET", &keys[0], "1"]);
+        client.must_ok(&["SET", &keys[1], "2"]);
+
+        let mset = format!("MSET {} 3 {} 4", keys[0], keys[1]);
+        assert!(client.must_err(&mset, "TXNREFUSED").contains("does not let weft run DEL"));
+        client.must_err(&["RENAME", &keys[0], &keys[1]], "TXNREFUSED");
+        client.must_ok(&["WATCH", &keys[0], &keys[1]]);
+        send_transaction(&mut client, increments(&keys));
+        assert!(matches!(client.receive(), Reply::Error(text) if text.starts_with("TXNREFUSED")));
+        assert_eq!(shards.internal_keys(), []);
+        client.must_reply(&["MGET", &keys[0], &keys[1]], Reply::array(["1", "2"]));
+
+        shards.servers()[1].client().must_ok("ACL SETUSER default +del");
+        eventually(PATIENCE, "weft has tried again", || client.call(&mset) == Reply::ok());
+        client.must_bulk(&["GET", &keys[1]], "4");
+    }
+}
+
+#[test]
 fn a_read_is_not_refused_for_an_eviction_policy() {
     for mode in Mode::ALL {
         let shards = Shards::start_with(mode, Flavor::main(), 2, &["--maxmemory-policy", "allkeys-lru"]);

@@ -418,6 +418,11 @@ pub fn without_scripts(shard: &str, refusal: &str) -> String {
     format!("TXNREFUSED shard '{shard}' runs no scripts, which a transaction over several shards needs: {refusal}")
 }
 
+/// A transaction over several shards, one of which has renamed DEL or forbids it to weft's user.
+pub fn without_del(shard: &str) -> String {
+    format!("TXNREFUSED shard '{shard}' does not let weft run DEL, which a transaction over several shards needs to release its locks")
+}
+
 /// A transaction over a shard whose absent replica may be promoted. Safe to retry.
 pub fn may_fail_over(shard: &str) -> String {
     format!("NOREPLICAS shard '{shard}' has lost contact with a replica, and a failover may be under way; nothing was applied")

@@ -58,6 +58,11 @@ impl Probed {
         self.clock_apart() >= Some(300)
     }
 
+    /// Whether it lets a transaction take locks, by MSET, but refuses the DEL that releases them.
+    pub fn would_keep_locks(&self) -> bool {
+        self.missing.contains(&"del") && !self.missing.contains(&"mset")
+    }
+
     /// Whether it lacks something that every transaction needs.
     fn is_unfit(&self) -> bool {
         self.script_refusal.is_some() || self.is_clock_unfit() || self.missing.iter().any(|name| rights::is_essential(name))
