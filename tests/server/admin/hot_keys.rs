@@ -75,6 +75,8 @@ fn a_request_without_keys_counts_for_the_shards_that_it_goes_to() {
             ("EVAL return(1) 0", [32.0, 0.0]),
             ("EVAL redis.call('PUBLISH','chat','hello') 1 $", [32.0, 32.0]),
             ("SCAN 0 COUNT 1", first_scanned),
+            ("SCAN 0 COUNT 1000", [32.0, 32.0]),
+            ("EVAL return(redis.call('KEYS','*')) 1 $", [32.0, 64.0]),
             ("DBSIZE", [32.0, 32.0]),
             ("ECHO hello", [0.0, 0.0]),
         ] {

@@ -22,7 +22,7 @@
 
 mod acknowledge;
 pub(crate) mod config;
-pub(crate) mod cursor;
+mod cursor;
 mod keyspace;
 mod persistence;
 

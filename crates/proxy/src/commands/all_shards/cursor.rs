@@ -55,14 +55,6 @@ pub(super) enum Format<'a> {
     },
 }
 
-/// The shard at which a SCAN with the cursor `text` goes on.
-pub(crate) fn shard_of(map: &SlotMap, text: &[u8]) -> Option<ShardId> {
-    let number = str::from_utf8(text).ok()?.parse().ok()?;
-    let format = Format::of(map, number);
-    let cursor = format.decode(number).unwrap_or_default();
-    format.shards(map).get(cursor.shard).copied()
-}
-
 impl Cursor {
     /// Where to continue after a shard has answered `next`. There are `shards` shards.
     pub(super) fn advance(self, next: u64, shards: usize) -> Self {

@@ -128,6 +128,9 @@ impl KeyspaceCommands<'_> {
         let mut found = 0;
         loop {
             let shard = shards[next.shard];
+            if let Some(visited) = map.shard(shard) {
+                self.engine.shards.counts.add_shard_requests(&visited.name, 1);
+            }
             let (position, page) = match self.scan_at(shard, next.position, request).await {
                 Ok(found) => found,
                 // The client gets the keys of the earlier shards, and this error with its next call.

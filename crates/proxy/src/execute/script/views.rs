@@ -17,6 +17,10 @@ impl Services {
     pub(crate) async fn view(&self, db: u32, name: &[u8]) -> Result<Vec<Bytes>, ExecError> {
         let words: Vec<&[u8]> = name.splitn(3, |byte| *byte == b' ').collect();
         let [command, kind, pattern] = words[..] else { return Err(ExecError::Unreachable) };
+        // Every shard gets the question, and the sample of the clients' commands does not include it.
+        for shard in self.upstreams.map().shards() {
+            self.counts.add_shard_requests(&shard.name, 1);
+        }
         let request = match command {
             b"dbsize" => {
                 let keyspaces = self.engine.keyspace.keyspaces(Some(db)).await?;

@@ -8,7 +8,6 @@ use weft_shards::sampler;
 use weft_shards::upstream::{Topic, TopicKind};
 use weft_txn::Engine;
 
-use crate::commands::all_shards::cursor;
 use crate::pubsub::hub::home_slot;
 
 /// Counts `request` for its keys and their shards, or else for the shards that its command needs.
@@ -29,7 +28,8 @@ fn shards_without_keys(spec: &CommandSpec, request: &Request, map: &SlotMap) -> 
     let home = |kind, index| map.owner(home_slot(&Topic { kind, name: request.arg_bytes(index) }));
     let homes_from = |first| Vec::from_iter((first..request.argc()).filter_map(|index| home(TopicKind::Shard, index)));
     let mut shards = match (spec.handling, spec.name) {
-        (Handling::Keyspace(Survey::Scan), _) => Vec::from_iter(cursor::shard_of(map, request.arg(1))),
+        // The replies decide how many shards a SCAN visits, so it counts each visit itself.
+        (Handling::Keyspace(Survey::Scan), _) => Vec::new(),
         (Handling::Keyspace(_) | Handling::Everywhere | Handling::Learnt(_), _) => map.ids().collect(),
         (_, "info" | "config|get" | "config|set" | "pubsub|channels" | "pubsub|shardchannels") => map.ids().collect(),
         (_, "spublish") => Vec::from_iter(home(TopicKind::Shard, 1)),
