@@ -167,6 +167,10 @@ fn a_later_file_is_told_the_name_of_the_sidecars_shard() {
         let operator = Operator::with(&file_of(&format!("{{name: b, address: '{new}'}}, {{name: a, address: '{address}'}}")));
         operator.until("check --shards --config proxy.yaml", "call it `main`");
     }
+
+    let operator = Operator::with(&file_of(&format!("{{name: main, address: '{new}'}}, {{name: old, address: '{old}'}}")));
+    let steps = format!("call it `main`, then take the other `main` out of the file, then run `weft reshard --add NAME={new} --config");
+    operator.until("check --shards --config proxy.yaml", &steps);
 }
 
 #[test]

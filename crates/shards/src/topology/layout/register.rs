@@ -274,7 +274,15 @@ impl Register {
             && (is_news || (theirs.members.len() < known.members.len() && theirs.origin != known.origin))
             && !self.takes_stored_name(shard, head, &theirs)
         {
-            let unknown = Vec::from_iter(self.file.shards.iter().filter(is_new).map(|listed| (listed, stored_name(listed))));
+            let mut unknown = Vec::from_iter(self.file.shards.iter().filter(is_new).map(|listed| (listed, stored_name(listed))));
+            // The file may have given the stored name of one server to another one, which then needs a step too.
+            for listed in &self.file.shards {
+                let own_name = stored_name(listed);
+                let is_name_claimed = unknown.iter().any(|(_, name)| name.as_ref() == Some(&listed.name));
+                if is_name_claimed && own_name.as_ref() != Some(&listed.name) {
+                    unknown.push((listed, own_name));
+                }
+            }
             let remedy = remedy_for_unknown(&unknown, self.file.shards.len(), &theirs);
             return refuse(&new.name, format!("the layout at the shards has no shard `{}`: {}", new.name, summary(&theirs)), &remedy);
         }
@@ -354,7 +362,7 @@ fn fits(layout: &Layout, shard: &str, head: Head) -> bool {
 }
 
 /// All steps by which a file with `listed` shards comes to fit `layout`, so that the user is refused only once. `unknown` has the shards
-/// whose names the layout lacks, each with the name that the layout has for its server.
+/// that the layout does not know by their names, each with the name that the layout has for its server.
 fn remedy_for_unknown(unknown: &[(&StaticShard, Option<String>)], listed: usize, layout: &Layout) -> String {
     let mut steps = Vec::new();
     let mut added = Vec::new();
@@ -364,6 +372,10 @@ fn remedy_for_unknown(unknown: &[(&StaticShard, Option<String>)], listed: usize,
             // The error is about the first such shard.
             Some(name) if steps.is_empty() => steps.push(format!("call it `{name}`")),
             Some(name) => steps.push(format!("rename `{}` to `{name}`", shard.name)),
+            None if has_had(layout, &shard.name) => {
+                added.push(format!("the other `{}`", shard.name));
+                options += &format!(" --add NAME={}", shard.address);
+            }
             None => {
                 added.push(format!("`{}`", shard.name));
                 options += &format!(" --add {}={}", shard.name, shard.address);
