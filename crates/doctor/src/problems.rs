@@ -112,7 +112,7 @@ problems! {
     ESSENTIAL_RIGHTS = "essential_rights", "rights", Fatal, Setup,
         "weft lacks a permission that transactions need",
         "transactions fail, or keep their keys locked",
-        "grant them, and the keys ~__weft:*; see \"Permissions on the shards\" in docs/reference/access.md";
+        "grant them and the keys ~__weft:*, or undo their rename-command; see \"Permissions on the shards\" in docs/reference/access.md";
     WRONG_CLOCK = "wrong_clock", "clock", Fatal, Incident,
         "The clock of a shard is five minutes off",
         "transactions over shards are refused",
@@ -228,7 +228,7 @@ problems! {
     OPTIONAL_RIGHTS = "optional_rights", "rights", Warning, Setup,
         "weft lacks a permission",
         "what needs them fails or takes longer; without WAIT, a failover can tear a transaction",
-        "grant them, and the keys ~__weft:*; see \"Permissions on the shards\" in docs/reference/access.md";
+        "grant them and the keys ~__weft:*, or undo their rename-command; see \"Permissions on the shards\" in docs/reference/access.md";
     IO_THREADS = "io_threads", "wait", Warning, Setup,
         "I/O threads may delay replication",
         "each wait for its replicas, and so each transaction over shards, may take tens of milliseconds",
