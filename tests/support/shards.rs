@@ -90,10 +90,9 @@ impl Shards {
     /// A cluster of primaries with these command-line options.
     #[track_caller]
     pub(crate) fn cluster_with(flavor: Flavor, count: usize, options: &[&str]) -> Self {
-        // Nodes may wait for a share of their time-out before they connect again. So a test's own applies only to the formed cluster.
-        if let Some(at) = options.iter().position(|option| *option == "--cluster-node-timeout") {
-            let mut shards = Self::cluster_with(flavor, count, &[&options[..at], &options[at + 2..]].concat());
-            shards.servers.iter_mut().for_each(|server| server.set_option("cluster-node-timeout", options[at + 1]));
+        if let Some((timeout, others)) = split_node_timeout(options) {
+            let mut shards = Self::cluster_with(flavor, count, &others);
+            shards.servers.iter_mut().for_each(|server| server.set_option("cluster-node-timeout", timeout));
             return shards;
         }
         let start = || introduced((0..count).map(|_| node(flavor, options, None)).collect());
@@ -198,6 +197,11 @@ impl Shards {
     /// The same with these command-line options.
     #[track_caller]
     pub(crate) fn replica_with(&self, index: usize, flavor: Flavor, options: &[&str]) -> Server {
+        if let Some((timeout, others)) = split_node_timeout(options) {
+            let mut replica = self.replica_with(index, flavor, &others);
+            replica.set_option("cluster-node-timeout", timeout);
+            return replica;
+        }
         let (replica, primary) = (node(flavor, options, None), &self.servers[index]);
         let id = primary.client().call("CLUSTER MYID").text().expect("a node has an id");
         let mut client = replica.client();
@@ -334,6 +338,15 @@ impl Shards {
 fn slots_of(index: usize, count: usize) -> Range<usize> {
     let border = |index| index * usize::from(SLOT_COUNT) / count;
     border(index)..border(index + 1)
+}
+
+/// The value of `--cluster-node-timeout` among `options`, and the other options.
+///
+/// Valkey waits for a share of that time-out before it connects again after a broken handshake. So a node gets a test's own time-out only
+/// once it has joined its cluster.
+fn split_node_timeout<'a>(options: &[&'a str]) -> Option<(&'a str, Vec<&'a str>)> {
+    let at = options.iter().position(|option| *option == "--cluster-node-timeout")?;
+    Some((options[at + 1], [&options[..at], &options[at + 2..]].concat()))
 }
 
 /// Gives the nodes their slots, and lets them meet. They form a cluster some time later.
