@@ -5,7 +5,7 @@
 //!
 //! | place | used by | module |
 //! |---|---|---|
-//! | this process, with everything derived from the text | all workers | [`texts`], [`cache`] |
+//! | this process, with everything derived from the text | all workers | [`texts`], [`client_scripts`], [`cache`] |
 //! | the *store*, two hashes on one shard | all proxies | [`store`] |
 //! | each shard's own script cache, filled on demand | that shard | |
 //!
@@ -13,6 +13,7 @@
 
 mod busy;
 mod cache;
+mod client_scripts;
 mod commands;
 mod digest_map;
 mod functions;

@@ -19,6 +19,7 @@ use weft_settings::ways::Optimization;
 use weft_txn::chain::Guarded;
 use weft_txn::internal_keys;
 
+use super::client_scripts::{ClientScript, ClientScripts};
 use super::digest_map::DigestMap;
 use super::functions::Libraries;
 use super::resent::Resent;
@@ -38,37 +39,29 @@ pub(crate) struct ScriptCache {
     pub(super) libraries: Libraries,
     /// Each SCRIPT FLUSH shares this lock, and the retry of a write to the store takes it exclusively. So no retry undoes a flush.
     pub(super) flush_lock: tokio::sync::RwLock<()>,
-    analyses: DigestMap<Analysis>,
+    client_scripts: ClientScripts,
     /// Scripts inside the sandbox, without and with a check of their caller's ACL.
     sandboxed: [DigestMap<SandboxedScript>; 2],
-    /// Scripts inside a lock check, by the digest of the text that it wraps.
-    chained: DigestMap<ChainedScript>,
+    /// The texts of those sandboxes inside a lock check. Many scripts share the text of the runner.
+    guarded_sandboxes: DigestMap<Guarded>,
     /// Confines a script to its keys and their groups. `None` in front of a single server, which has all keys.
     sharded_sandbox: RwLock<Option<Sandbox>>,
     /// Only hides weft's internal keys.
     single_server_sandbox: Sandbox,
 }
 
-/// A script that is ready to be called in a chain.
-#[derive(Debug)]
-pub(crate) struct ChainedScript {
-    pub(crate) guarded: Arc<Guarded>,
-    /// Not for a sandboxed script, which may share its text with others.
-    pub(crate) analysis: Arc<Analysis>,
-}
-
 /// A call that needs only a check of its locks.
 pub(crate) struct ProvenCall {
     /// The digest of the client's text.
     pub(crate) digest: Bytes,
-    pub(crate) script: Arc<ChainedScript>,
+    pub(crate) script: Arc<ClientScript>,
     pub(crate) reach: Reach,
 }
 
 /// How a shard runs one call of a script.
 pub(crate) enum CallMode {
     /// Without a sandbox. The reach says which locks the call has to respect.
-    Direct(Reach),
+    Direct(Arc<ClientScript>, Reach),
     /// Inside the sandbox.
     Sandboxed(Arc<SandboxedScript>),
 }
@@ -83,9 +76,9 @@ impl ScriptCache {
             resent: Resent::default(),
             libraries: Libraries::default(),
             flush_lock: tokio::sync::RwLock::default(),
-            analyses: DigestMap::default(),
+            client_scripts: ClientScripts::default(),
             sandboxed: Default::default(),
-            chained: DigestMap::default(),
+            guarded_sandboxes: DigestMap::default(),
             sharded_sandbox: RwLock::new(sharded_sandbox_for(map)),
             single_server_sandbox: Sandbox::alone(),
         }
@@ -125,17 +118,17 @@ impl ScriptCache {
             return None;
         }
         let (digest, text) = self.known_text(call.spec, request)?;
-        // Only a script that has run without the sandbox is found by its own digest.
-        let script = self.chained.get(&digest)?;
-        if pause::says_no_writes(&text) || script.analysis.may_publish(Some(request)) {
+        let script = self.client_scripts.get(&digest, &text).filter(|script| script.has_run_directly())?;
+        let analysis = script.analysis();
+        if pause::says_no_writes(&text) || analysis.may_publish(Some(request)) {
             return None;
         }
-        if restricted.is_some_and(|user| needs_acl_check(user, &script.analysis, call)) {
+        if restricted.is_some_and(|user| needs_acl_check(user, analysis, call)) {
             return None;
         }
-        let mut reach = proven_reach(&script.analysis, request, affinity).ok()?;
+        let mut reach = proven_reach(analysis, request, affinity).ok()?;
         if !self.is_sharded() {
-            reach = single_server_reach(&script.analysis, request)?;
+            reach = single_server_reach(analysis, request)?;
         }
         Some(ProvenCall { digest, script, reach })
     }
@@ -155,19 +148,20 @@ impl ScriptCache {
     pub(crate) fn call_mode(&self, source: &Source, digest: &[u8], call: &Routed, caller: Option<&Caller>) -> CallMode {
         let request = &call.request;
         let checks_acl = caller.is_some();
-        let analysis = self.analysis_by(digest, source.text());
+        let script = self.client_scripts.get_or_analyse(digest, source.text());
+        let analysis = script.analysis();
         let sandbox = self.sharded_sandbox();
         let direct = match &*sandbox {
             None if source.is_function() && !checks_acl => Some(Reach::Groups),
             _ if source.is_function() => None,
-            _ if caller.is_some_and(|caller| needs_acl_check(&caller.user, &analysis, call)) => None,
+            _ if caller.is_some_and(|caller| needs_acl_check(&caller.user, analysis, call)) => None,
             // The sandbox collects the messages, so that weft can publish them where the subscribers are.
             Some(_) if analysis.may_publish(Some(request)) => None,
-            Some(sandbox) => proven_reach(&analysis, request, sandbox.affinity()).ok(),
-            None => single_server_reach(&analysis, request),
+            Some(sandbox) => proven_reach(analysis, request, sandbox.affinity()).ok(),
+            None => single_server_reach(analysis, request),
         };
         match direct {
-            Some(reach) => CallMode::Direct(reach),
+            Some(reach) => CallMode::Direct(script, reach),
             None => CallMode::Sandboxed(self.sandboxed(sandbox.as_ref(), source, digest, checks_acl)),
         }
     }
@@ -186,13 +180,11 @@ impl ScriptCache {
         Some(self.analysis_by(&digest, &text))
     }
 
-    /// Wraps `text`, which has this `digest`, in the lock check of a chain. `text` is the client's script `source`, or its sandboxed form.
-    pub(crate) fn chained(&self, digest: &[u8], text: &[u8], source: &[u8]) -> Arc<ChainedScript> {
-        if let Some(chained) = self.chained.get(digest) {
-            return chained;
-        }
-        let chained = ChainedScript { guarded: Arc::new(Guarded::new(text)), analysis: self.analysis(source) };
-        self.chained.insert(digest, text.len(), chained)
+    /// Wraps the text of `sandboxed` in the lock check of a chain.
+    pub(crate) fn guarded_sandbox(&self, sandboxed: &SandboxedScript) -> Arc<Guarded> {
+        let digest = sandboxed.digest().as_bytes();
+        let text = sandboxed.text();
+        self.guarded_sandboxes.get(digest).unwrap_or_else(|| self.guarded_sandboxes.insert(digest, text.len(), Guarded::new(text)))
     }
 
     /// Records whether `command`, which ran on copies, needed more than the groups of its keys. That decides where its next call starts.
@@ -217,8 +209,8 @@ impl ScriptCache {
     /// Forgets all scripts, for SCRIPT FLUSH.
     pub(super) fn clear(&self) {
         self.texts.clear();
-        self.analyses.clear();
-        self.chained.clear();
+        self.client_scripts.clear();
+        self.guarded_sandboxes.clear();
         self.clear_sandboxed();
     }
 
@@ -234,10 +226,7 @@ impl ScriptCache {
     }
 
     fn analysis_by(&self, digest: &[u8], text: &[u8]) -> Arc<Analysis> {
-        match self.analyses.get(digest) {
-            Some(analysis) if !analysis.is_outdated() => analysis,
-            _ => self.analyses.insert(digest, text.len(), Analysis::of(text)),
-        }
+        Arc::clone(self.client_scripts.get_or_analyse(digest, text).analysis())
     }
 
     /// The sandboxed form of the script of `command`. `None` if no call of that script needs one.

@@ -169,8 +169,8 @@ impl Session {
         routed.reach = proven.reach;
         self.writes.note(ShardSet::of(routed.place.shard), &self.context.upstreams);
         self.leave_replicas();
-        let reads_clock = proven.script.analysis.may_read_clock(&routed.request);
-        let call = SingleCall::new(Arc::clone(&proven.script.guarded), reads_clock);
+        let reads_clock = proven.script.analysis().may_read_clock(&routed.request);
+        let call = SingleCall::new(Arc::clone(proven.script.guarded()), reads_clock);
         let script = Box::new(ScriptInFlight::new(&self.context.services, &routed, proven, call.clone(), permit));
         let sent = script.sent;
         let ticket = self.window.push(Shape::Script(script), routed.place, RequestClass::Script, routed.request.clone());

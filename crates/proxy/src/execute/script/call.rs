@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use weft_metrics::Counter;
 use weft_redis::command;
+use weft_redis::command::script::Analysis;
 use weft_redis::resp::Request;
 use weft_routing::route::{Reach, Routed};
 use weft_scripts::sandbox::notes::Notes;
 use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{Conduct, Remedy, SandboxedScript, Setting, Token, keys_of, proven_reach};
-use weft_txn::chain::Link;
+use weft_txn::chain::{Guarded, Link};
 use weft_txn::{ExecError, part};
 
 use crate::catalogue;
@@ -28,6 +29,10 @@ pub(super) struct Script {
     /// The digest of that text.
     pub(super) digest: Bytes,
     pub(super) sandbox: Option<Arc<SandboxedScript>>,
+    /// The analysis of the client's text.
+    analysis: Arc<Analysis>,
+    /// The client's script or its sandbox, inside the lock check.
+    guarded: Arc<Guarded>,
     reach: Reach,
     /// No server has compiled the text for this process yet.
     pub(super) is_new: bool,
@@ -118,11 +123,12 @@ impl Script {
     fn of(executor: &Executor, routed: &Routed, source: Source, digest: Bytes) -> Option<Self> {
         // A server refuses a request whose keys are declared wrongly.
         keys_of(&routed.request).filter(|count| *count == routed.keys.len())?;
-        let (sandbox, reach) = match executor.services.scripts.cache.call_mode(&source, &digest, routed, executor.caller.as_deref()) {
-            CallMode::Direct(reach) => (None, reach),
-            CallMode::Sandboxed(sandbox) => (Some(sandbox), Reach::Groups),
+        let cache = &executor.services.scripts.cache;
+        let (analysis, guarded, reach, sandbox) = match cache.call_mode(&source, &digest, routed, executor.caller.as_deref()) {
+            CallMode::Direct(script, reach) => (Arc::clone(script.analysis()), Arc::clone(script.guarded()), reach, None),
+            CallMode::Sandboxed(sandbox) => (Arc::clone(sandbox.analysis()), cache.guarded_sandbox(&sandbox), Reach::Groups, Some(sandbox)),
         };
-        Some(Self { source, digest, sandbox, reach, is_new: false })
+        Some(Self { source, digest, sandbox, analysis, guarded, reach, is_new: false })
     }
 
     /// The text that a server runs, without the guard.
@@ -192,8 +198,7 @@ impl ScriptCall {
             }
         }
         let text = script.source.text();
-        let chained = services.scripts.cache.chained(script.shard_digest(), script.shard_text(), text);
-        let analysis = script.sandbox.as_ref().map_or(&chained.analysis, |sandbox| sandbox.analysis());
+        let analysis = &script.analysis;
         // With several shards, only a proof spares a call the sandbox.
         let is_proven = script.sandbox.is_none() && services.scripts.cache.is_sharded()
             || proven_reach(analysis, &routed.request, services.upstreams.map().affinity()).is_ok();
@@ -208,7 +213,7 @@ impl ScriptCall {
         // Without notes its server publishes at once, which no lock can hide.
         let is_confined = is_confined && (!publishes || notes.is_some() || services.scripts.cache.is_sharded());
         let reads_clock = analysis.may_read_clock(&routed.request);
-        let link = Link::of_script(Arc::clone(&chained.guarded), command, notes, writes, reads_clock);
+        let link = Link::of_script(Arc::clone(&script.guarded), command, notes, writes, reads_clock);
         Ok(Self { script, routed, hidden, token, link, is_confined, publishes })
     }
 

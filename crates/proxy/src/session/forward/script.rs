@@ -42,7 +42,7 @@ impl ScriptInFlight {
             call,
             digest: proven.digest,
             is_by_text,
-            has_undeclared_keys: !proven.script.analysis.uses_only_keys(),
+            has_undeclared_keys: !proven.script.analysis().uses_only_keys(),
             shard: routed.place.shard,
             sent: Instant::now(),
             permit,
