@@ -22,7 +22,7 @@ use self::flow::{Call, Tuple};
 pub use self::key_set::KeySet;
 use self::key_set::KeyTemplates;
 use self::keys::{Name, Words, is_declared, name_of};
-pub use self::lexer::{Token, is_complete, tokens};
+pub use self::lexer::{Token, is_balanced, is_complete, tokens};
 pub use self::mentions::Mentions;
 use self::tree::{Node, Tree};
 pub use self::unproven::Unproven;

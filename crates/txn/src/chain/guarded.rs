@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use memchr::memmem;
+use weft_redis::command::script::{is_balanced, split};
 use weft_redis::resp::{Request, ServerError, is_error};
 
 use crate::protocol::lua_text::{code, digest, replace, wrapped};
@@ -40,9 +41,12 @@ pub(super) enum Stop {
 }
 
 impl Guarded {
-    /// Guards `script`, which must compile by itself. Otherwise its text could close the guard's function.
+    /// Guards `script`. A text that could close the guard's function is replaced by a compile error, because the rest of it would run
+    /// before the lock check, and outside its sandbox.
     pub fn new(script: &[u8]) -> Self {
         static HEAD: LazyLock<String> = LazyLock::new(|| code(include_str!("guard.lua")));
+        let (_, own_code) = split(script);
+        let script = if is_balanced(own_code) { script } else { UNBALANCED };
         // A function with `...` has one more local, and the script may need all that Lua allows.
         let open = if memmem::find(script, b"...").is_some() { "(function(...) " } else { "(function() " };
         let text = Bytes::from([&wrapped(script, [HEAD.as_str(), open].concat().as_bytes())[..], b"\nend)"].concat());
@@ -112,3 +116,6 @@ fn with_own_line(error: &[u8], mark: &str, digest: &str) -> Option<Bytes> {
     };
     Some(restored.into())
 }
+
+/// Stands for a script that no server would compile.
+const UNBALANCED: &[u8] = b"return { err = 'ERR Error compiling script (new function): a block, bracket or string is not balanced' }";

@@ -51,21 +51,28 @@ pub fn tokens(mut code: &[u8]) -> impl Iterator<Item = Token<'_>> {
     })
 }
 
-/// Whether `code` closes just the blocks and brackets that it opens, and ends where a statement can. It may be too large for a tree.
-pub fn is_complete(code: &[u8]) -> bool {
+/// Whether `code` closes just the blocks, brackets, strings and comments that it opens. Other code does not compile by itself, and could
+/// break out of a function that is put around it.
+pub fn is_balanced(code: &[u8]) -> bool {
     let mut depth = 0_usize;
-    let mut may_end = false;
-    for Token { kind, text } in tokens(code).filter(|token| !token.is_blank()) {
+    for Token { kind, text } in tokens(code) {
         match text {
+            _ if kind == Kind::Unfinished => return false,
             b"do" | b"function" | b"if" | b"repeat" | b"(" | b"[" | b"{" => depth += 1,
             b"end" | b"until" | b")" | b"]" | b"}" if depth == 0 => return false,
             b"end" | b"until" | b")" | b"]" | b"}" => depth -= 1,
             _ => {}
         }
-        may_end = matches!(kind, Kind::Name | Kind::Number | Kind::String)
-            || matches!(text, b"end" | b"return" | b"nil" | b"true" | b"false" | b")" | b"]" | b"}" | b";" | b"...");
     }
-    depth == 0 && may_end
+    depth == 0
+}
+
+/// Whether `code` is [balanced](is_balanced), and ends where a statement can. It may be too large for a tree.
+pub fn is_complete(code: &[u8]) -> bool {
+    let Some(Token { kind, text }) = tokens(code).filter(|token| !token.is_blank()).last() else { return false };
+    let may_end = matches!(kind, Kind::Name | Kind::Number | Kind::String)
+        || matches!(text, b"end" | b"return" | b"nil" | b"true" | b"false" | b")" | b"]" | b"}" | b";" | b"...");
+    may_end && is_balanced(code)
 }
 
 /// The token with which `code` begins. `None` if it has no end.
