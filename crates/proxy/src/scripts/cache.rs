@@ -18,6 +18,7 @@ use weft_settings::affinity::Affinity;
 use weft_settings::ways::Optimization;
 use weft_txn::chain::Guarded;
 use weft_txn::internal_keys;
+use weft_txn::protocol::lua_text::ARGUMENTS;
 
 use super::client_scripts::{ClientScript, ClientScripts};
 use super::digest_map::DigestMap;
@@ -158,6 +159,8 @@ impl ScriptCache {
             // The sandbox collects the messages, so that weft can publish them where the subscribers are.
             Some(_) if analysis.may_publish(Some(request)) => None,
             Some(sandbox) => proven_reach(analysis, request, sandbox.affinity()).ok(),
+            // A restricted user who could write weft's records could have any command committed.
+            None if checks_acl && may_name_internal_key(analysis, request) => None,
             None => single_server_reach(analysis, request),
         };
         match direct {
@@ -267,6 +270,15 @@ fn needs_acl_check(user: &User, analysis: &Analysis, call: &Routed) -> bool {
 fn single_server_reach(analysis: &Analysis, call: &Request) -> Option<Reach> {
     let needs_sandbox = analysis.may_look_around(Some(call)) || memmem::find(call.bytes(), internal_keys::PREFIX).is_some();
     (!needs_sandbox).then_some(Reach::Groups)
+}
+
+/// Whether `call` may build the name of one of weft's internal keys.
+fn may_name_internal_key(analysis: &Analysis, call: &Request) -> bool {
+    let words = Vec::from_iter(call.args_from(ARGUMENTS));
+    let Some((keys, args)) = keys_of(call).and_then(|count| words.split_at_checked(count)) else { return true };
+    let Ok(names) = analysis.names(keys, args) else { return true };
+    let prefix = internal_keys::PREFIX;
+    names.iter().any(|name| name.text.starts_with(prefix) || name.is_prefix && prefix.starts_with(&name.text))
 }
 
 fn sharded_sandbox_for(map: &SlotMap) -> Option<Sandbox> {
