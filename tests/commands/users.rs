@@ -1,6 +1,7 @@
 //! Users and their rights, compared with a plain server: the same rules and the same attempts get the same answers, wherever the keys are.
 
 mod files;
+mod scripts;
 
 use std::collections::BTreeMap;
 
