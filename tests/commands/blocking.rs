@@ -2,6 +2,7 @@
 
 mod backlog;
 mod crowds;
+mod late;
 mod outage;
 mod several_keys;
 mod woken;

@@ -22,7 +22,7 @@ impl Op {
         let conditions =
             own.map(|(key, number)| Condition { place, key: (*key).into(), test: Test::Equal("0".into()), number, revival: None });
         let commands = self.requests(server).iter().map(|request| routed(server, request)).enumerate().collect();
-        let part = Part { commands, watched: Vec::new(), conditions: conditions.collect() };
+        let part = Part { commands, conditions: conditions.collect(), ..Part::default() };
         part.batch(participant(server), &Affinity::default(), Proto::Resp2, RevivalLimits::default)
     }
 }

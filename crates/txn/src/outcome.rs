@@ -57,8 +57,9 @@ pub enum ExecError {
     /// A condition of the transaction does not hold. Nothing was applied.
     #[error("condition unmet")]
     Unmet(Unmet),
-    /// A key may have expired between the checks of two participants. Nothing was applied. The transaction must hold its keys first.
-    #[error("too late for a key that expires")]
+    /// A step has reached its shard after its deadline. Nothing was applied. If a key may have expired between the checks of two
+    /// participants, the transaction must hold its keys first. A [pop](crate::single::Pop) is repeated only if its client still waits.
+    #[error("deadline passed")]
     Late,
     /// weft refuses: nothing was applied. The text begins with its code.
     #[error("{0}")]

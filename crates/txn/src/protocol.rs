@@ -8,7 +8,7 @@
 //! | weft's internal keys at a shard | [`internal_keys`]: records, locks, and the [`gate`] that stands for all locks |
 //! | a record's text | `record` |
 //! | a step, as `request` and `answer` | [`hold`], [`prepare`], [`commit`], [`reapply`], [`abort`], [`fence`] (and inspect), [`unlock`], [`forget`] |
-//! | commands in one step, without a record | [`guarded`] |
+//! | commands in one step, without a record | [`guarded`]; `pop` with a deadline |
 //! | what a transaction demands of keys | [`condition`] |
 //! | commands that a server would refuse | `denial` |
 //! | how commands reach a participant | [`path`]; `snapshot` for reads of several, `watch`, [`protect`] and `renewal` for WATCH |
@@ -45,6 +45,7 @@ pub mod memory;
 pub(super) mod migration_guard;
 pub mod part;
 pub mod path;
+pub(super) mod pop;
 pub mod prepare;
 pub mod protect;
 pub mod reapply;

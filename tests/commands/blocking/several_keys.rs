@@ -28,7 +28,7 @@ fn of_two_keys_that_one_transaction_fills_the_first_serves() {
     for (pop, push, nothing, reply) in [
         (format!("BLPOP {a} {b} 0"), "RPUSH k x", "$-1\r\n", one(&a)),
         (format!("BRPOP {a} {b} 0"), "RPUSH k x", "$-1\r\n", one(&a)),
-        (format!("BLMPOP 0 2 {a} {b} LEFT"), "RPUSH k x", "*-1\r\n", nested(&a)),
+        (format!("BLMPOP 0 2 {a} {b} LEFT"), "RPUSH k x", "$-1\r\n", nested(&a)),
         (format!("BZPOPMIN {a} {b} 0"), "ZADD k 1 x", "*0\r\n", Reply::array([&a, "x", "1"])),
     ] {
         // The client found nothing under the first key, and is about to try the second.

@@ -170,3 +170,17 @@ fn a_watched_key_does_not_expire_by_the_clock_of_the_shard_that_computes() {
     assert_eq!(client.receive(), integers([1]));
     client.must_reply(&format!("SMEMBERS {large}"), Reply::array(["a"]));
 }
+
+#[test]
+fn blocked_clients_are_served_just_after_a_shards_clock_was_set() {
+    let clocks = [0, 0].map(Clock::ahead_by);
+    let shards = Shards::with_clocks(Mode::Static, clocks.clone());
+    let weft = Weft::start(&shards);
+    let (mut client, [urgent, usual]) = (weft.client(), [0, 1].map(|shard| shards.key_on(shard, "jobs")));
+    for seconds in [120, -120] {
+        clocks[1].set(seconds);
+        client.must_int(&format!("RPUSH {usual} a b"), 2);
+        client.must_reply(&format!("BLPOP {usual} 0.01"), Reply::array([usual.as_str(), "a"]));
+        client.must_reply(&format!("BLPOP {urgent} {usual} 0.01"), Reply::array([usual.as_str(), "b"]));
+    }
+}

@@ -2,6 +2,8 @@
 //!
 //! The keys of an unhealthy shard count as empty, so that the other keys serve the client and its timeout holds.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -77,7 +79,12 @@ impl<'a> Attempt<'a> {
             Err(ExecError::Unreachable | ExecError::LockWait) => true,
             _ => false,
         };
-        let ignores_error = is_retryable && self.client.has_waited();
+        // The client may have left while its pop was late. The session checks that before the next attempt.
+        let is_late = matches!(result, Err(ExecError::Late));
+        if is_late {
+            self.client.pop_timeout = 2 * self.pop_timeout();
+        }
+        let ignores_error = is_late || is_retryable && self.client.has_waited();
         self.client.attempts = self.client.attempts.saturating_add(1);
         // A consumer of streams has noted this itself, because it may give up some of its turns.
         if (ignores_error || matches!(result, Ok(None))) && self.client.form.family != Family::Stream {
@@ -148,7 +155,17 @@ impl<'a> Attempt<'a> {
         (0..self.is_usable.len()).filter(|index| self.is_usable[*index]).collect()
     }
 
-    /// Sends `request`, a non-blocking form of the client's command.
+    /// How long a pop may take to run at its shard. That time ends well before weft gives up on the reply.
+    pub(super) fn pop_timeout(&self) -> Duration {
+        self.client.pop_timeout.min(self.blocking.config.upstream.reply_timeout / 2)
+    }
+
+    /// Sends `request`, a non-blocking form of the client's pop or move.
+    pub(super) async fn send_pop(&self, request: &Request) -> Result<Bytes, ExecError> {
+        self.store.pop(request, self.client.proto, self.pop_timeout(), self.runner).await
+    }
+
+    /// Sends `request`, a non-blocking form of the client's XREAD or XREADGROUP.
     pub(super) async fn send(&self, request: &Request) -> Result<Bytes, ExecError> {
         self.store.run(request, self.client.proto, self.runner).await
     }

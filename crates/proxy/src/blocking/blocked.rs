@@ -36,6 +36,8 @@ pub(crate) struct Blocked {
     pub(super) streams_digest: Option<u64>,
     /// How long a woken consumer waits for the shards of its streams. It then reads the streams of those that have answered.
     pub(super) shard_timeout: Duration,
+    /// How long its next pop may take to run at the shard.
+    pub(super) pop_timeout: Duration,
     deadline: Option<Instant>,
     poll_interval: Duration,
     /// The client's share of the memory budget while it waits.
@@ -57,6 +59,7 @@ impl Blocked {
             is_inconclusive: false,
             streams_digest: None,
             shard_timeout: SHARD_TIMEOUT_MIN.duration(),
+            pop_timeout: POP_TIMEOUT_MIN.duration(),
             poll_interval: POLL_INTERVAL_MIN,
             memory: None,
         }
@@ -165,3 +168,6 @@ const KEYS_PER_INTERVAL: u32 = 1000;
 
 /// The first [`Blocked::shard_timeout`]. It doubles each time that a shard misses it, so that a distant shard is read too.
 const SHARD_TIMEOUT_MIN: Threshold = Threshold::from_millis(100);
+
+/// The first [`Blocked::pop_timeout`]. It doubles each time that a pop misses it, so that a slow shard serves the client too.
+const POP_TIMEOUT_MIN: Threshold = Threshold::from_millis(1000);

@@ -1,7 +1,7 @@
 //! The keys that have just delivered an element, and so probably have a backlog.
 //!
 //! A probe before each pop would halve the rate of a busy queue. It would not protect its workers either, because some of them always have
-//! a pop in flight when the server freezes.
+//! a pop in flight when the server freezes. The deadline of a pop does that.
 
 use std::cell::RefCell;
 use std::hash::BuildHasher as _;

@@ -4,7 +4,8 @@
 //! server that has just answered a read or a [probe](Store::probe) of the same attempt. An older reply proves nothing: the server may have
 //! frozen since, and the pop would then keep the client far beyond its timeout.
 //!
-//! A key that has [just delivered](super::deliveries) an element needs no probe.
+//! A key that has [just delivered](super::deliveries) an element needs no probe. Every [`Pop`] has a deadline, so that a server that
+//! freezes before it runs one takes nothing when it wakes.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -22,7 +23,8 @@ use weft_routing::slot_map::ShardId;
 use weft_settings::config::Isolation;
 use weft_shards::upstream::{Node, write_node};
 use weft_txn::protocol::gate;
-use weft_txn::{Condition, ExecError, Executed, Transaction, single};
+use weft_txn::single::{self, Pop};
+use weft_txn::{Condition, ExecError, Executed};
 
 use super::form::is_nothing;
 use super::{Blocking, CrossShardRunner};
@@ -53,8 +55,34 @@ impl<'a> Store<'a> {
         Ok(reply)
     }
 
-    /// Runs `pop` in a transaction, on condition that the keys `absent` do not exist. `None` if one of them does.
-    pub(super) async fn pop_if_absent(self, pop: &Request, absent: &[Bytes], proto: Proto) -> Result<Option<Bytes>, ExecError> {
+    /// Runs a pop or a move. At one participant, it fails with [`ExecError::Late`] unless the shard runs it within `timeout`.
+    pub(super) async fn pop(
+        self,
+        request: &Request,
+        proto: Proto,
+        timeout: Duration,
+        runner: &dyn CrossShardRunner,
+    ) -> Result<Bytes, ExecError> {
+        let Ok(command) = self.route_to_one(request) else { return self.run(request, proto, runner).await };
+        let pop = Pop { command, conditions: Vec::new(), timeout, proto };
+        let Some(reply) = pop.run(&self.blocking.engine.waits, self.is_strict()).await? else {
+            return self.run(request, proto, runner).await;
+        };
+        self.blocking.counts.count_try(pop.command.spec.name);
+        if !is_nothing(&reply) {
+            self.blocking.signal_key_ready(&pop.command);
+        }
+        Ok(reply)
+    }
+
+    /// Like [`pop`](Self::pop), on condition that the keys `absent` do not exist. `None` if one of them does.
+    pub(super) async fn pop_if_absent(
+        self,
+        pop: &Request,
+        absent: &[Bytes],
+        proto: Proto,
+        timeout: Duration,
+    ) -> Result<Option<Bytes>, ExecError> {
         let engine = &self.blocking.engine;
         let routed = self.route_to_one(pop)?;
         let mut conditions = Vec::with_capacity(absent.len());
@@ -62,13 +90,17 @@ impl<'a> Store<'a> {
             conditions.push(Condition::absent(self.place(key).ok_or(ExecError::Unreachable)?, key.clone()));
         }
         let replies = if engine.shards.may_lock(conditions.iter().map(|condition| &condition.place).chain([&routed.place])) {
-            match engine.execute(Transaction { commands: vec![routed.clone()], conditions, watch: None }, proto).await {
+            match engine.execute_pop(Pop { command: routed.clone(), conditions, timeout, proto }).await {
                 Ok(Executed::Replies(replies)) => Some(replies),
                 Ok(Executed::WatchBroken) | Err(ExecError::Unmet(_)) => None,
                 Err(error) => return Err(error),
             }
         } else {
-            Some(single::batch(&engine.waits, std::slice::from_ref(&routed), proto).await?)
+            let pop = Pop { command: routed.clone(), conditions: Vec::new(), timeout, proto };
+            match pop.run(&engine.waits, true).await? {
+                Some(reply) => Some(vec![reply]),
+                None => Some(single::batch(&engine.waits, std::slice::from_ref(&routed), proto).await?),
+            }
         };
         self.blocking.counts.count_try(routed.spec.name);
         let reply = replies.and_then(|mut replies| replies.pop());
@@ -159,9 +191,11 @@ impl<'a> Store<'a> {
         self.accepting_shards(keys).await.map(drop).ok_or(ExecError::Unreachable)
     }
 
-    /// Whether `key` has just taken part in a successful pop or move, and its server gives no reason for doubt.
+    /// Whether `key` has just taken part in a successful pop or move, and its server checks deadlines and gives no reason for doubt.
     pub(super) fn has_just_delivered(self, key: &[u8]) -> bool {
-        self.blocking.deliveries.is_recent(self.db, key) && !self.is_suspect(key)
+        self.blocking.deliveries.is_recent(self.db, key)
+            && !self.is_suspect(key)
+            && self.place(key).is_some_and(|place| Pop::is_supported(&self.blocking.engine.shards, place))
     }
 
     /// Notes the `reply` of a pop or move with these `keys`. It is `None` if they were empty.

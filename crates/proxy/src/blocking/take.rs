@@ -189,7 +189,7 @@ impl Attempt<'_> {
             Operation::Pop(pop) if self.count_leading(&indexes) < indexes.len() => {
                 let (absent, last) = keys.split_at(keys.len() - 1);
                 let command = pop.from(last);
-                let reply = self.store.pop_if_absent(&command.request, absent, self.client.proto).await?;
+                let reply = self.store.pop_if_absent(&command.request, absent, self.client.proto, self.pop_timeout()).await?;
                 let reply = reply.and_then(|reply| command.reply(reply, self.client.proto));
                 self.store.note_pop(last, reply.as_ref());
                 Ok(reply)
@@ -203,7 +203,7 @@ impl Attempt<'_> {
         match &self.client.form.operation {
             Operation::Pop(pop) => {
                 let command = pop.from(keys);
-                let reply = self.send(&command.request).await?;
+                let reply = self.send_pop(&command.request).await?;
                 let reply = command.reply(reply, self.client.proto);
                 self.store.note_pop(keys, reply.as_ref());
                 Ok(reply)
@@ -218,7 +218,7 @@ impl Attempt<'_> {
                 {
                     self.store.probe(destination.as_slice()).await?;
                 }
-                let reply = Some(self.send(request).await?).filter(|reply| !is_nothing(reply));
+                let reply = Some(self.send_pop(request).await?).filter(|reply| !is_nothing(reply));
                 self.store.note_pop(keys.iter().chain(&destination), reply.as_ref());
                 Ok(reply)
             }

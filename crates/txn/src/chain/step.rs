@@ -52,7 +52,7 @@ impl<'a> Step<'a> {
         let batch = if conditions.is_empty() {
             part::batch(at, affinity, commands(), &[], terms.proto)
         } else {
-            let part = Part { commands: commands().cloned().enumerate().collect(), watched: Vec::new(), conditions: conditions.clone() };
+            let part = Part { commands: commands().cloned().enumerate().collect(), conditions: conditions.clone(), ..Part::default() };
             part.batch(at, affinity, terms.proto, RevivalLimits::default)
         };
         let writes = links.iter().any(|link| link.writes);

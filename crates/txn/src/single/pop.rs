@@ -1,0 +1,94 @@
+//! The pop of a blocked client, which its shard refuses after a deadline.
+//!
+//! Closing a connection does not cancel the requests that a frozen server has received. Without a deadline, the server would run a pop
+//! when it wakes, and the element would go to a client that has left or has been given an error.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use weft_redis::resp::{Proto, Request};
+use weft_routing::route::{Place, Routed};
+use weft_shards::upstream::{UpstreamError, by_text, call_dedicated, overflow};
+
+use crate::one_phase;
+use crate::outcome::ExecError;
+use crate::protocol::part::{self, Part};
+use crate::protocol::{Batch, Condition, Script, fits_script, pop};
+use crate::shards::Shards;
+use crate::shards::target::{Attempt, Redirect, Target};
+use crate::wait::Waits;
+
+/// A command that takes elements from a list or a sorted set, with all of its keys at one participant.
+pub struct Pop {
+    /// The command.
+    pub command: Routed,
+    /// What must hold for it to run.
+    pub conditions: Vec<Condition>,
+    /// How long a request may take to reach its shard and to run there.
+    pub timeout: Duration,
+    /// The protocol of the reply.
+    pub proto: Proto,
+}
+
+impl Pop {
+    /// Whether the shard of `place` is known to run the script that checks a deadline.
+    pub fn is_supported(shards: &Shards, place: Place) -> bool {
+        let participant = part::participant(&shards.upstreams.map(), place);
+        let facts = participant.and_then(|participant| {
+            shards.fact_at(&participant, |facts| facts.probed.script_refusal.is_none() && !facts.probed.missing.contains(&"time"))
+        });
+        facts.unwrap_or(false)
+    }
+
+    /// Runs the command in one step, and respects locks if `strict`. Its conditions must be at the same participant.
+    ///
+    /// Returns `None` if the shard cannot check the deadline, for example while the slot moves key by key. Nothing has run then, and the
+    /// caller sends the command in the usual way.
+    ///
+    /// # Errors
+    /// [`ExecError::Late`] if the shard has refused the command for its deadline. Otherwise as for any write.
+    pub async fn run(&self, waits: &Waits, strict: bool) -> Result<Option<Bytes>, ExecError> {
+        let place = self.command.place;
+        if !Self::is_supported(&waits.shards, place) || !fits_script(&self.command.request) {
+            return Ok(None);
+        }
+        let part = Part { commands: vec![(0, self.command.clone())], conditions: self.conditions.clone(), ..Part::default() };
+        let batch = waits.shards.batch_of_part(place, &part, self.proto)?;
+        let attempt = async |target: Target| match self.attempt(&waits.shards, &target, &batch, strict).await {
+            Attempt::Failed(ExecError::Refused(_)) | Attempt::Redirected(Redirect::TryAgain | Redirect::Ask(_)) => Attempt::Done(None),
+            attempt => attempt.map(|mut replies| replies.pop()),
+        };
+        waits.persist(&batch, attempt).await
+    }
+
+    async fn attempt(&self, shards: &Shards, target: &Target, batch: &Batch, strict: bool) -> Attempt<Vec<Bytes>> {
+        let ahead_ms = shards.fact_at(&batch.participant, |facts| facts.probed.clock_ahead_ms).unwrap_or(0);
+        let mut shard_ms = shards.unix_ms().saturating_add_signed(ahead_ms);
+        // A refusal that arrives in time shows that a clock has been set. The second try uses the time that the shard has answered.
+        for _ in 0..2 {
+            let sent = Instant::now();
+            let due_ms = shard_ms.saturating_add(self.timeout.as_millis() as u64);
+            let (script, request) = pop::request(batch, due_ms, strict, self.proto);
+            let answer = match self.send(target, script, request).await {
+                Ok(answer) => answer,
+                Err(error) => return one_phase::lost(error, true),
+            };
+            match pop::late_at(&answer) {
+                None => return one_phase::guarded_answer(&answer, batch),
+                Some(time_ms) if sent.elapsed() < self.timeout => shard_ms = time_ms,
+                Some(_) => break,
+            }
+        }
+        Attempt::Failed(ExecError::Late)
+    }
+
+    async fn send(&self, target: &Target, script: Script, request: Request) -> Result<Bytes, UpstreamError> {
+        if !overflow::writes_alone([(self.command.spec, &self.command.request)].into_iter()) {
+            return target.eval(self.proto, script, &request).await;
+        }
+        let request = by_text(&request, script.text().as_bytes());
+        let mut replies = call_dedicated(target.node(), target.place.db, self.proto, &[request], &mut None).await?;
+        Ok(replies.pop().unwrap_or_default())
+    }
+}

@@ -1,0 +1,113 @@
+//! A pop that reaches its shard after its deadline takes nothing.
+
+use std::time::Duration;
+
+use crate::support::{Fault, FaultProxy, Flavor, Mode, Reply, Shards, Way, Weft};
+
+/// A write that fills the key `@` with two jobs, a blocking command that takes one, and the command that counts them.
+const FORMS: [(&str, &str, &str); 6] = [
+    ("RPUSH @ a b", "BRPOP @ 1", "LLEN @"),
+    ("RPUSH @ a b", "BLPOP {@}empty @ 1", "LLEN @"),
+    ("RPUSH @ a b", "BLMPOP 1 1 @ LEFT COUNT 1", "LLEN @"),
+    ("RPUSH @ a b", "BLMOVE @ {@}taken LEFT LEFT 1", "LLEN @"),
+    ("ZADD @ 1 a 2 b", "BZPOPMIN @ 1", "ZCARD @"),
+    ("ZADD @ 1 a 2 b", "BZMPOP 1 1 @ MAX", "ZCARD @"),
+];
+
+#[test]
+fn a_shard_that_wakes_runs_no_pop_that_weft_has_given_up() {
+    for (mode, isolation) in [(Mode::Static, "strict"), (Mode::Cluster, "relaxed")] {
+        let mut shards = Shards::start_with(mode, Flavor::main(), 3, &["--cluster-node-timeout", "600000"]);
+        let weft = Weft::setup(&shards).set("workers", 1).set("isolation", isolation).set("upstream.reply_timeout_ms", 1000).start();
+        let keys = Vec::from_iter((0..FORMS.len()).map(|number| shards.key_on(0, &format!("jobs{number}:"))));
+        let mut workers = FORMS.map(|_| weft.client());
+        for ((fill, pop, _), (worker, key)) in FORMS.iter().zip(workers.iter_mut().zip(&keys)) {
+            worker.must_int(&fill.replace('@', key), 2);
+            worker.call(&pop.replace('@', key));
+        }
+        shards.server(0).process().pause();
+        for ((_, pop, _), (worker, key)) in FORMS.iter().zip(workers.iter_mut().zip(&keys)) {
+            worker.send(&pop.replace('@', key));
+        }
+        for worker in &mut workers {
+            let reply = worker.receive();
+            assert!(matches!(reply, Reply::Error(_) | Reply::NilArray), "{reply:?}");
+        }
+        shards.server(0).process().resume();
+        // The server reads its old connections before it answers on a new one.
+        let mut direct = shards.servers()[0].client();
+        direct.call("PING");
+        for ((_, _, count), key) in FORMS.iter().zip(&keys) {
+            direct.must_int(&count.replace('@', key), 1);
+        }
+    }
+}
+
+#[test]
+fn a_late_pop_is_repeated_only_for_a_client_that_still_waits() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 2000).through(&wire, &shards.servers()[1]).start();
+    let [urgent, usual] = [0, 1].map(|shard| shards.key_on(shard, "jobs"));
+    let mut direct = shards.servers()[1].client();
+    // With both keys, the pop is a transaction.
+    for keys in [usual.clone(), format!("{urgent} {usual}")] {
+        direct.must_int(&format!("RPUSH {usual} job"), 1);
+        for stays in [false, true] {
+            let mut worker = weft.client();
+            wire.set(Way::Requests, "RPOP", Fault::Hold);
+            worker.send(&format!("BRPOP {keys} 0"));
+            wire.must_spring();
+            if !stays {
+                worker.finish_sending();
+            }
+            // Only the passing of time makes a pop late.
+            std::thread::sleep(Duration::from_millis(1100));
+            wire.release();
+            if stays {
+                assert_eq!(worker.receive(), Reply::array([usual.as_str(), "job"]));
+            } else {
+                worker.must_be_closed();
+            }
+        }
+    }
+}
+
+#[test]
+fn a_shard_that_cannot_check_a_deadline_serves_pops_all_the_same() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    // A lock check may need a script too.
+    let weft = Weft::setup(&shards).set("isolation", "relaxed").start();
+    let (mut client, jobs) = (weft.client(), shards.key_on(0, "jobs"));
+    client.must_int(&format!("RPUSH {jobs} -time -evalsha"), 2);
+    for rule in ["-time", "-evalsha"] {
+        shards.servers()[0].client().must_ok(&format!("ACL SETUSER default {rule}"));
+        client.must_reply(&format!("BLPOP {jobs} 0"), Reply::array([jobs.as_str(), rule]));
+    }
+}
+
+#[test]
+fn a_pop_with_a_deadline_has_the_reply_of_a_server() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let (server, jobs) = (&shards.servers()[0], shards.key_on(0, "jobs"));
+    for protocol in ["HELLO 2", "HELLO 3"] {
+        let mut clients = [server.client(), weft.client()];
+        for client in &mut clients {
+            client.send(protocol);
+            client.receive_frame();
+        }
+        for score in ["-inf", "-0", "0.1", "1e-310", "9007199254740993", "1e100", "inf"] {
+            for pop in ["BZPOPMIN @ 0", "BZPOPMAX {@}empty @ 0", "BZMPOP 0 1 @ MIN COUNT 2", "BLPOP @ 0"] {
+                let [expected, reply] = clients.each_mut().map(|client| {
+                    client.call(&format!("ZADD {jobs} {score} job"));
+                    client.send(&pop.replace('@', &jobs));
+                    let reply = String::from_utf8(client.receive_frame()).unwrap();
+                    client.call(&format!("DEL {jobs}"));
+                    reply
+                });
+                assert_eq!(reply, expected, "{protocol}: {pop}");
+            }
+        }
+    }
+}
