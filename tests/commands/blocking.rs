@@ -5,6 +5,7 @@ mod crowds;
 mod late;
 mod outage;
 mod several_keys;
+mod wakeups;
 mod woken;
 
 use std::time::{Duration, Instant};

@@ -71,6 +71,29 @@ fn a_newcomer_leaves_an_element_to_a_client_that_has_blocked() {
 }
 
 #[test]
+fn an_urgent_job_blocks_no_worker_at_the_full_queue_behind_it() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[0].address());
+    let weft = Weft::setup(&shards).set("workers", 1).through(&wire, &shards.servers()[0]).start();
+    let [urgent, usual] = [0, 1].map(|shard| shards.key_on(shard, "jobs"));
+    let (mut blocked, mut both, mut other) = (weft.client_resp3(), weft.client(), weft.client());
+    blocked.send(&format!("BLPOP {urgent} 0"));
+    until_blocked(&mut other, 1);
+    other.must_int(&format!("RPUSH {usual} job0 job1 job2"), 3);
+    wire.set(Way::Requests, "LPOP", Fault::Hold);
+    shards.servers()[0].client().must_int(&format!("RPUSH {urgent} hurry"), 1);
+    wire.must_spring();
+    other.must_reply(&format!("BLPOP {usual} 0"), Reply::array([usual.as_str(), "job0"]));
+    // This worker waits for its turn, and has found no key empty.
+    both.send(&format!("BLPOP {urgent} {usual} 0"));
+    until_blocked(&mut other, 2);
+    other.must_reply(&format!("BLPOP {usual} 0"), Reply::array([usual.as_str(), "job1"]));
+    wire.release();
+    must_get(&mut blocked, "hurry");
+    must_get(&mut both, "job2");
+}
+
+#[test]
 fn moves_from_one_list_commit_together_and_each_gets_its_own_result() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);

@@ -88,6 +88,13 @@ impl KeySink for Notifier {
         self.databases.borrow().iter().for_each(|db| self.waiting.signal_key_ready(*db, key));
     }
 
+    /// The key may have been written since the last attempt of its clients.
+    fn tracked(&self, key: &Bytes, exists: bool) {
+        for db in self.databases.borrow().iter().filter(|db| exists || **db != 0) {
+            self.waiting.signal_key_ready(*db, key);
+        }
+    }
+
     fn lost(&self) {
         self.waiting.wake_all();
     }

@@ -12,7 +12,7 @@ use weft_txn::ExecError;
 
 use super::form::Operation;
 use super::store::{Store, is_transient};
-use super::waiters::{Family, Release, Tokens, WakeToken};
+use super::waiters::{Release, Tokens, WakeToken};
 use super::{Blocked, Blocking, CrossShardRunner};
 
 /// An attempt in progress.
@@ -67,7 +67,6 @@ impl<'a> Attempt<'a> {
     /// Returns the command's reply, or `None` if the keys are empty or the attempt has failed for a reason that will pass.
     async fn try_command(&mut self) -> Option<Result<Bytes, ExecError>> {
         self.client.is_inconclusive = false;
-        let had_turn = Vec::from_iter((0..self.is_usable.len()).map(|index| self.client.has_turn_at(index)));
         let result = self.try_healthy_keys().await;
         self.client.is_inconclusive |= self.is_usable.contains(&false);
         // A partly applied XREADGROUP has delivered no entries, so it can be repeated like one that has failed as a whole.
@@ -86,10 +85,6 @@ impl<'a> Attempt<'a> {
         }
         let ignores_error = is_late || is_retryable && self.client.has_waited();
         self.client.attempts = self.client.attempts.saturating_add(1);
-        // A consumer of streams has noted this itself, because it may give up some of its turns.
-        if (ignores_error || matches!(result, Ok(None))) && self.client.form.family != Family::Stream {
-            self.client.ticket.found_nothing(&had_turn);
-        }
         if ignores_error {
             self.client.is_inconclusive = true;
             self.client.streams_digest = None;
@@ -104,6 +99,7 @@ impl<'a> Attempt<'a> {
         loop {
             // A command without keys is sent all the same, so that the server reports what is wrong with it.
             if !self.is_usable.is_empty() && !self.is_usable.contains(&true) {
+                self.note_all_empty();
                 return Ok(None);
             }
             let result = match self.client.form.operation {
@@ -148,6 +144,11 @@ impl<'a> Attempt<'a> {
             }
         }
         has_changed
+    }
+
+    /// Notes that none of the client's keys has anything, so that a server would block it.
+    pub(super) fn note_all_empty(&self) {
+        self.client.ticket.found_nothing(&vec![true; self.is_usable.len()]);
     }
 
     /// The indexes of the keys that take part.

@@ -28,6 +28,8 @@ pub(crate) struct Blocked {
     pub(super) proto: Proto,
     /// For each key, whether it had just delivered an element when the client came.
     pub(super) expects_backlog: Vec<bool>,
+    /// Whether that holds for any key.
+    is_draining: bool,
     /// The number of finished attempts.
     pub(super) attempts: u32,
     /// The last attempt did not find all keys empty: it failed, skipped a key, or stopped at one where another client is ahead.
@@ -54,6 +56,7 @@ impl Blocked {
             ticket,
             db,
             proto,
+            is_draining: expects_backlog.contains(&true),
             expects_backlog,
             attempts: 0,
             is_inconclusive: false,
@@ -116,19 +119,15 @@ impl Blocked {
         Some(Instant::now() + interval.mul_f64(0.5 + fastrand::f64() / 2.0))
     }
 
-    /// Whether the first attempt is over, so that a server would have blocked the client.
+    /// Whether the first attempt is over.
     pub(super) fn has_waited(&self) -> bool {
         self.attempts > 0
     }
 
-    /// Whether the client may take from the key with this `index` now. At a backlog, its first attempt yields only to clients that a server
-    /// would have blocked. Elsewhere, the attempt of an earlier client may be finding the key empty just now.
+    /// Whether the client may take from the key with this `index` now. If one of its keys has a backlog, its first attempt yields only to
+    /// clients that a server would have blocked. Otherwise the attempt of an earlier client may be finding the key empty just now.
     pub(super) fn has_turn_at(&self, index: usize) -> bool {
-        if self.expects_backlog[index] && !self.has_waited() {
-            !self.ticket.is_behind_starved(index)
-        } else {
-            self.ticket.is_next_at(index)
-        }
+        if self.is_draining && !self.has_waited() { !self.ticket.is_behind_starved(index) } else { self.ticket.is_next_at(index) }
     }
 
     pub(super) fn is_timed_out(&self) -> bool {

@@ -113,6 +113,7 @@ impl Attempt<'_> {
         };
         let is_read_due = self.client.attempts.is_multiple_of(POLLS_PER_READ);
         if entries.len() < keys.len() {
+            self.client.is_inconclusive = true;
             return is_consumer && is_read_due;
         }
         let digest = hasher.hash_one(entries);

@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
-use weft_redis::resp::{ServerError, error_reply};
+use weft_redis::resp::{ServerError, error_reply, is_error};
 use weft_txn::ExecError;
 
 use super::SERVING_MAX;
@@ -28,6 +28,18 @@ enum Taken {
     Nothing,
     /// The key with this index has an element, but another client is ahead there.
     ReservedAt(usize),
+    /// Another client was faster at the key that had an element. The keys after it were not tried.
+    Missed,
+    /// A shard has not told the type of a key.
+    Unknown,
+}
+
+/// What the types of a client's keys suggest.
+enum Hint {
+    /// No key is worth a pop, for this reason.
+    Skip(Taken),
+    /// The remaining keys are worth a try. The pop will probably be from this source.
+    Try(Option<Source>),
 }
 
 /// The key to pop from, by its index in the command.
@@ -49,7 +61,19 @@ impl Attempt<'_> {
             };
             let index = match taken {
                 Taken::Reply(reply) => return Ok(Some(reply)),
-                Taken::Nothing => return Ok(None),
+                Taken::Nothing => {
+                    self.note_all_empty();
+                    return Ok(None);
+                }
+                // In these two cases a key may have an element, and no further write would wake the client for it.
+                Taken::Missed => {
+                    self.client.ticket.try_again(self.tokens.clone());
+                    return Ok(None);
+                }
+                Taken::Unknown => {
+                    self.client.is_inconclusive = true;
+                    return Ok(None);
+                }
                 Taken::ReservedAt(index) => index,
             };
             let Some(deadline) = deadline.filter(|deadline| Instant::now() < *deadline) else {
@@ -65,28 +89,32 @@ impl Attempt<'_> {
     /// A first attempt often finds an element, so it starts with the pop. Later ones mostly find none, so they start with the hints.
     async fn take_with_hints(&self) -> Result<Taken, ExecError> {
         let mut candidates = self.usable();
-        let mut hint = None;
-        if self.client.has_waited() {
-            hint = self.narrow_by_hints(&mut candidates).await;
-        }
-        if !self.expects_later_key(&candidates)
+        let usable_count = candidates.len();
+        if !self.client.has_waited()
+            && !self.expects_later_key(&candidates)
             && let Some(taken) = self.take_leading(&candidates).await?
         {
             return Ok(taken);
         }
-        if !self.client.has_waited() {
-            hint = self.narrow_by_hints(&mut candidates).await;
-        }
-        if candidates.is_empty() {
-            return Ok(Taken::Nothing);
-        }
-        self.take_first_ready(&candidates, hint, None).await
+        let source = match self.narrow_by_hints(&mut candidates).await {
+            Hint::Skip(taken) => return Ok(taken),
+            Hint::Try(source) => source,
+        };
+        let leading = if self.client.has_waited() { self.take_leading(&candidates).await? } else { None };
+        let taken = match leading {
+            Some(taken) => taken,
+            None => self.take_first_ready(&candidates, source, None).await?,
+        };
+        Ok(match taken {
+            Taken::Nothing if candidates.len() < usable_count => Taken::Missed,
+            taken => taken,
+        })
     }
 
     /// Whether a first attempt is likely to find its element behind the leading `candidates`, so that a pop from those is not worthwhile.
     fn expects_later_key(&self, candidates: &[usize]) -> bool {
         let delivering = candidates.iter().position(|index| self.client.expects_backlog[*index]);
-        !self.client.has_waited() && delivering.is_some_and(|at| at >= self.count_leading(candidates))
+        delivering.is_some_and(|at| at >= self.count_leading(candidates))
     }
 
     /// Pops from the leading `candidates` among which one server can choose. `None` if that does not decide the attempt.
@@ -140,8 +168,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// Reads the types of `candidates` without a lock check, and removes those that are not worth a pop. Returns the likely source.
-    async fn narrow_by_hints(&self, candidates: &mut Vec<usize>) -> Option<Source> {
+    /// Reads the types of `candidates` without a lock check, and removes those that are not worth a pop.
+    async fn narrow_by_hints(&self, candidates: &mut Vec<usize>) -> Hint {
         let wanted = self.client.form.family.type_reply();
         // The types end at the first key whose shard does not answer, because no later key may serve the client.
         let types = read_each(&self.client.keys_at(candidates), async |key| self.store.type_hint(key).await).await;
@@ -149,13 +177,17 @@ impl Attempt<'_> {
         let first_existing = types.iter().position(|reply| reply != ABSENT);
         let likely = first_ready.filter(|_| first_ready == first_existing);
         let source = likely.map(|at| Source { index: candidates[at], absent: candidates[..at].to_vec() });
-        let are_all_absent = first_existing.is_none() && types.len() == candidates.len();
+        let are_all_known = types.len() == candidates.len() && !types.iter().any(|reply| is_error(reply));
         if self.client.has_waited() {
-            candidates.truncate(first_ready.map_or(0, |at| at + 1));
-        } else if are_all_absent || likely.is_some_and(|at| !self.client.has_turn_at(candidates[at])) {
-            candidates.clear();
+            let Some(at) = first_ready else { return Hint::Skip(if are_all_known { Taken::Nothing } else { Taken::Unknown }) };
+            candidates.truncate(at + 1);
+            return Hint::Try(source);
         }
-        source
+        match source {
+            None if are_all_known && first_existing.is_none() => Hint::Skip(Taken::Nothing),
+            Some(source) if !self.client.has_turn_at(source.index) => Hint::Skip(Taken::ReservedAt(source.index)),
+            source => Hint::Try(source),
+        }
     }
 
     /// Finds the first of `candidates` with an element, in a snapshot. Fails with WRONGTYPE where a server would.

@@ -7,14 +7,14 @@
 //!
 //! Redis keeps that order only among clients that have blocked. So a client that comes to a key with a backlog does not wait for its turn,
 //! and workers drain a queue in parallel. It only leaves elements to clients for which the key once had nothing: see
-//! [`Queue::starved_below`].
+//! [`Queue::starved_below`]. A client counts as blocked if that holds for all of its keys. One that only waits for its turn does not.
 //!
 //! In Redis, a writer gets its reply when all clients that the write serves have been served, including chains of moves. Here a [`WakeToken`]
 //! does that:
 //!
 //! - The writer hands a token to the first client in each queue of the key.
-//! - That client holds the token while it tries. Then it passes it to the next client in the queue and, after a move, to the first at the
-//!   destination.
+//! - That client holds the token while it tries. Then it passes it to the next client in the queue if a blocked one is left there, and
+//!   after a move to the first at the destination.
 //! - The writer's wait ends when no client holds the token any more, whatever happened to the clients that did.
 //!
 //! Waiting clients also poll, so they may take an element before its writer has its answer. [`underway`] then finds the clients that should
@@ -25,7 +25,7 @@ mod tokens;
 mod underway;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -118,8 +118,6 @@ struct Waiter {
     tokens: Mutex<Tokens>,
     /// `Some` until the client has read the stream that it came to. It contains the tokens of commands that let it read first.
     arrival: Mutex<Option<Tokens>>,
-    /// The client has found nothing at its first attempt.
-    is_blocked: AtomicBool,
     /// One of [`Release`], as a number. 0 is none.
     release: AtomicU8,
 }
@@ -209,7 +207,6 @@ impl WaitingRoom {
             wakeup: Notify::new(),
             tokens: Mutex::default(),
             arrival,
-            is_blocked: AtomicBool::new(false),
             release: AtomicU8::new(0),
         });
         all.come += 1;
@@ -223,7 +220,7 @@ impl WaitingRoom {
         all.by_client.insert(id, Arc::clone(&waiter));
         self.count.store(all.by_client.len(), Ordering::Relaxed);
         drop(all);
-        Ticket { room: Arc::clone(self), id, waiter, names }
+        Ticket { room: Arc::clone(self), id, waiter, names, is_counted: false }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -244,10 +241,16 @@ impl State {
         self.at(*db, key).filter(|(name, _)| name.has_turns()).filter_map(|(_, queue)| queue.front())
     }
 
-    /// Whether a client in one of the queues `names` is past its first attempt.
+    /// Whether a server would have blocked a client in one of the queues `names`.
     fn has_blocked(&self, names: &[QueueName]) -> bool {
-        let mut waiters = names.iter().filter_map(|name| self.by_key.get(name)).flat_map(|queue| &queue.waiters);
-        waiters.any(|waiter| waiter.is_blocked.load(Ordering::Relaxed))
+        let queues = names.iter().filter_map(|name| self.by_key.get(name));
+        let mut starved = queues.flat_map(|queue| queue.waiters.iter().take_while(|waiter| waiter.number < queue.starved_below));
+        starved.any(|waiter| self.is_blocked(waiter))
+    }
+
+    /// Whether each key of `waiter` has had nothing for it.
+    fn is_blocked(&self, waiter: &Waiter) -> bool {
+        waiter.names.iter().filter_map(|name| self.by_key.get(name)).all(|queue| waiter.number < queue.starved_below)
     }
 
     /// Takes `waiter` out of the queues `names`. Returns the clients that get its turns.
@@ -293,13 +296,15 @@ pub(crate) struct Ticket {
     id: u64,
     waiter: Arc<Waiter>,
     names: Arc<[QueueName]>,
+    /// Whether [`WaitingRoom::blocked`] counts the client.
+    is_counted: bool,
 }
 
 impl Ticket {
     /// Notes that the client has found nothing at its first attempt.
     pub(crate) fn block(&mut self) {
         self.settle();
-        if !self.waiter.is_blocked.swap(true, Ordering::Relaxed) {
+        if !std::mem::replace(&mut self.is_counted, true) {
             self.room.blocked.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -344,6 +349,11 @@ impl Ticket {
         hand(tokens, numbers.iter().filter_map(|number| state.by_key.get(self.names.get(*number)?)?.waiters.front().cloned()).collect());
     }
 
+    /// Wakes this client for another attempt, which gets `tokens`.
+    pub(crate) fn try_again(&self, tokens: Tokens) {
+        hand(tokens, vec![Arc::clone(&self.waiter)]);
+    }
+
     /// Ready when the client was woken since the last call.
     pub(crate) async fn woken(&self) {
         self.waiter.wakeup.notified().await;
@@ -361,10 +371,9 @@ impl Ticket {
     pub(crate) fn leave(&mut self, moving: Option<&Underway>, mut tokens: Tokens) {
         let mut state = self.room.lock();
         tokens.add(self.tokens());
-        let has_blocked = state.has_blocked(&self.names);
         let mut next = state.remove(&self.waiter, &self.names);
         // The workers at a full queue come and go for ever, so they would never drop a writer's token.
-        if !has_blocked {
+        if !state.has_blocked(&self.names) {
             hand(Tokens::default(), std::mem::take(&mut next));
         }
         for place in moving.map(|moving| state.in_flight.moved_on(&self.names, moving)).unwrap_or_default() {
@@ -388,7 +397,7 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         self.settle();
-        if self.waiter.is_blocked.load(Ordering::Relaxed) {
+        if self.is_counted {
             self.room.blocked.fetch_sub(1, Ordering::Relaxed);
         }
         let mut all = self.room.lock();
@@ -433,7 +442,7 @@ mod tests {
         let carried = first.tokens();
         assert!(carried.len() == 1 && second.tokens().len() == 0);
         // It was served, and has moved something to the other key.
-        first.block();
+        first.found_nothing(&[true]);
         first.leave(Some(&room.begin_write([(0, b.key)])), carried);
         assert_eq!(done.try_recv(), Err(oneshot::error::TryRecvError::Empty));
         // Neither finds anything.
@@ -448,7 +457,10 @@ mod tests {
         let room = Arc::new(WaitingRoom::default());
         let queue = name(Family::List, "a");
         let mut first = room.join(1, vec![queue.clone()]);
-        let second = room.join(2, vec![queue.clone()]);
+        // It has only waited for its turn, or has found only one of its keys empty.
+        let mut second = room.join(2, vec![name(Family::List, "urgent"), queue.clone()]);
+        second.found_nothing(&[true, false]);
+        second.block();
         let (token, _served) = tokio::sync::oneshot::channel();
         room.begin_write([]).finish([(0, queue.key)], WakeToken::new(token));
         first.leave(None, Tokens::default());

@@ -21,8 +21,10 @@ use crate::upstream::conn::link::Link;
 
 /// The receiver of changes to tracked keys. The connection's task calls it.
 pub trait KeySink {
-    /// The key has changed, or it existed when the server began to track it.
+    /// The key has changed, in any database.
     fn changed(&self, key: &Bytes);
+    /// The server tracks the key from now on. It tells only whether the key `exists` in database 0.
+    fn tracked(&self, key: &Bytes, exists: bool);
     /// Any key may have changed, and no key is tracked any more.
     fn lost(&self);
     /// Whether anything still depends on the key.
@@ -98,8 +100,8 @@ impl KeyTrackingConn {
             *answered = true;
         }
         drop(keys);
-        if exists == Some(true) {
-            self.sink.changed(&key);
+        if let Some(exists) = exists {
+            self.sink.tracked(&key, exists);
         }
         true
     }
