@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::until_blocked;
+use super::{QUIET, until_blocked};
 use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, Reply, Shards, Way, Weft};
 
 /// A key's backlog, and a blocking command that takes from it.
@@ -124,4 +124,36 @@ fn moves_from_one_list_commit_together_and_each_gets_its_own_result() {
         let commits = shards.servers()[0].calls("smove");
         assert!((1..180).contains(&commits), "{commits}");
     }
+}
+
+#[test]
+fn a_large_element_shares_no_record_with_other_moves() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let weft = Weft::setup(&shards).set("workers", 1).through(&wire, &shards.servers()[1]).start();
+    let [source, destination] = [0, 1].map(|shard| shards.key_on(shard, "jobs"));
+    let mut client = weft.client();
+    // The first move runs alone, and the others queue behind it. Then come three small jobs, four large ones, and two small ones.
+    let sizes = [1, 1, 1, 1, 100_000, 100_000, 100_000, 100_000, 1, 1];
+    let jobs = Vec::from_iter(sizes.iter().enumerate().map(|(number, size)| number.to_string().repeat(*size)));
+    for job in &jobs {
+        client.call(&["RPUSH", &source, job]);
+    }
+    let mut workers = sizes.map(|_| weft.client());
+    wire.set(Way::Requests, &destination, Fault::Hold);
+    for (number, worker) in workers.iter_mut().enumerate() {
+        worker.send(&["LMOVE", &source, &destination, "LEFT", "RIGHT"]);
+        if number == 0 {
+            wire.must_spring();
+        }
+    }
+    client.must_stay_silent(QUIET);
+    wire.release();
+    let mut taken = workers.map(|mut worker| worker.receive().text().unwrap());
+    taken.sort();
+    assert!(taken[..] == jobs[..]);
+    client.must_reply(&["LRANGE", &destination, "0", "-1"], Reply::array(jobs.iter().map(String::as_str)));
+    // A commit moves its transaction from the lock set to the record index.
+    let commits = shards.servers()[0].calls("smove");
+    assert!((7..10).contains(&commits), "{commits}");
 }

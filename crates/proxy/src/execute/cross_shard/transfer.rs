@@ -6,6 +6,9 @@
 //! A move keeps its source locked for four round trips. So the moves that wait for the same source commit as one group, like other
 //! transactions that wait for a key. All are waiting when it starts, and none is answered before it ends, so they may take effect in their
 //! order of arrival. If a group fails with nothing applied, each member runs alone and gets its own error.
+//!
+//! A group's record has all of its elements, and their sizes are known only under the locks. So a group ends at a large element, and its
+//! other members go back to the queue.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -17,9 +20,9 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 use weft_metrics::Counter;
 use weft_redis::command::{self, KeyRef, Keys};
-use weft_redis::resp::{Proto, Request, Value, error_reply};
+use weft_redis::resp::{Proto, Request, Value, elements, error_reply};
 use weft_routing::plan::Placed;
-use weft_routing::route::{Place, Reach, Routed};
+use weft_routing::route::{INTERNAL_PREFIX, Place, Reach, Routed};
 use weft_settings::ways::Optimization;
 use weft_txn::hold::Hold;
 use weft_txn::{ExecError, Executed, single};
@@ -81,6 +84,14 @@ impl Queue {
         let others = std::iter::from_fn(|| waiting.pop_front()).filter_map(|member| member.upgrade());
         std::iter::once(Rc::clone(leader)).chain(others).take(GROUP_MAX).collect()
     }
+
+    /// Puts those of `members` that have no outcome back at the front.
+    fn put_back(&self, members: &[Rc<Transfer>]) {
+        let mut waiting = self.waiting.borrow_mut();
+        for member in members.iter().rev().filter(|member| member.outcome.borrow().is_none()) {
+            waiting.push_front(Rc::downgrade(member));
+        }
+    }
 }
 
 impl Services {
@@ -89,11 +100,13 @@ impl Services {
         let transfer = Transfer::of(&command.request, &command.keys).ok_or_else(|| ExecError::Rejected(error_reply::SYNTAX.to_owned()))?;
         let transfer = Rc::new(transfer);
         let deadline = Instant::now() + self.config.transactions.lock_wait_timeout;
-        let mut may_group = Optimization::Groups.is_allowed() && self.engine.shards.is_well(transfer.destination.0.shard);
+        let mut may_group = Optimization::Groups.is_allowed()
+            && command.request.bytes().len() <= REQUEST_BYTES_MAX
+            && self.engine.shards.is_well(transfer.destination.0.shard);
         while Instant::now() < deadline {
             // Most tries of blocked clients find nothing, and need no lock for that. But while other moves run, a read would wait for them.
             if !(may_group && self.transfers.is_busy(&transfer)) {
-                let element = single::command(&self.engine.waits, transfer.read(0)?, proto, true).await?;
+                let element = single::command(&self.engine.waits, transfer.read_next()?, proto, true).await?;
                 if !element.starts_with(b"$") || element.starts_with(b"$-") {
                     return Ok(element);
                 }
@@ -119,13 +132,17 @@ impl Services {
             Err(_) if transfer.outcome.borrow().is_some() => turn.await,
             Err(_) => return Err(ExecError::LockWait),
         };
-        match transfer.outcome.take() {
-            Some(outcome) => outcome,
-            None => self.run_group(&queue.next_group(transfer)).await,
+        if let Some(outcome) = transfer.outcome.take() {
+            return outcome;
         }
+        let group = queue.next_group(transfer);
+        let outcome = self.run_group(&group).await;
+        queue.put_back(&group[1..]);
+        outcome
     }
 
-    /// Runs the moves of `group` in one transaction. Returns the outcome of the first, and stores those of the others.
+    /// Runs the moves of `group` in one transaction. Returns the outcome of the first, and stores those of the others. A move for
+    /// which the transaction had no room gets none.
     async fn run_group(&self, group: &[Rc<Transfer>]) -> Outcome {
         // This outcome stays if the leader's task ends early.
         for member in group {
@@ -136,29 +153,34 @@ impl Services {
             Err(error) if group.len() == 1 || error.may_be_applied() => vec![Err(error); group.len()],
             Ok(None) | Err(_) => vec![Ok(None); group.len()],
         };
-        for (member, outcome) in group.iter().zip(outcomes) {
-            member.outcome.replace(Some(outcome));
+        let mut outcomes = outcomes.into_iter();
+        for member in group {
+            member.outcome.replace(outcomes.next());
         }
         group[0].outcome.take().unwrap_or(Err(ExecError::TxnUnknown))
     }
 
-    /// The outcome of each move of `group`. `None` if a slot was moving.
+    /// The outcomes of the first moves of `group`, at least one. `None` if a slot was moving.
     async fn try_transfers(&self, group: &[Rc<Transfer>]) -> Result<Option<Vec<Outcome>>, ExecError> {
         let hold = self.hold_lists(group).await?;
-        let mut reads = Vec::new();
-        for (position, member) in group.iter().enumerate() {
-            reads.push(member.read(position)?);
+        let mut reads = vec![if group.len() == 1 { group[0].read_next()? } else { group[0].read_several(group.len())? }];
+        for member in group {
             reads.push(command(&member.destination, &[b"TYPE", &member.destination.1])?);
         }
         let Some(replies) = hold.read(&reads).await? else { return Ok(None) };
+        let elements = match elements(&replies[0]) {
+            _ if group.len() == 1 => vec![replies[0].clone()],
+            Ok(Some(elements)) if !elements.is_empty() => elements,
+            _ => return Err(ExecError::Refused(replies[0].clone())),
+        };
         let mut commands = Vec::new();
         let mut outcomes = Vec::new();
         let mut moved = 0;
-        for (position, member) in group.iter().enumerate() {
+        for (member, destination_type) in group.iter().zip(&replies[1..]) {
             let Transfer { source, destination, take, add, .. } = &**member;
-            let element = &replies[2 * moved];
+            let Some(element) = elements.get(moved) else { break };
             if let Ok(Value::Bulk(value)) = Value::parse(element) {
-                if !matches!(&replies[2 * position + 1][..], b"+none\r\n" | b"+list\r\n") {
+                if !matches!(&destination_type[..], b"+none\r\n" | b"+list\r\n") {
                     outcomes.push(Err(ExecError::Rejected(error_reply::WRONGTYPE.to_owned())));
                     continue;
                 }
@@ -218,10 +240,20 @@ impl Transfer {
         (self.source.0, self.source.1.to_vec(), self.take)
     }
 
-    /// Reads the element that this move takes after so many `earlier` ones.
-    fn read(&self, earlier: usize) -> Result<Routed, ExecError> {
-        let index = if self.take == "LPOP" { earlier.to_string() } else { format!("-{}", earlier + 1) };
+    /// Reads the element that this move takes.
+    fn read_next(&self) -> Result<Routed, ExecError> {
+        let index = if self.take == "LPOP" { "0" } else { "-1" };
         command(&self.source, &[b"LINDEX", &self.source.1, index.as_bytes()])
+    }
+
+    /// Reads the elements for a group of `count` such moves, as far as they may share it.
+    fn read_several(&self, count: usize) -> Result<Routed, ExecError> {
+        let count = count.to_string();
+        let bytes_max = MEMBER_BYTES_MAX.to_string();
+        command(
+            &self.source,
+            &[b"EVAL", ELEMENTS, b"1", &self.source.1, count.as_bytes(), self.take.as_bytes(), bytes_max.as_bytes(), INTERNAL_PREFIX],
+        )
     }
 }
 
@@ -245,5 +277,10 @@ fn command((place, _): &(Place, Bytes), args: &[&[u8]]) -> Result<Routed, ExecEr
 /// A group's elements are in memory together, and its commit keeps a shard from other clients.
 const GROUP_MAX: usize = 16;
 
-/// A move of a larger element starts no group.
+/// A larger element is moved alone.
 const MEMBER_BYTES_MAX: usize = 64 * 1024;
+
+/// So is one between keys with longer names.
+const REQUEST_BYTES_MAX: usize = 4 * 1024;
+
+const ELEMENTS: &[u8] = include_bytes!("elements.lua");
