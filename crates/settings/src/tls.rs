@@ -167,7 +167,10 @@ impl<S: Settings + fmt::Debug> fmt::Debug for Tls<S> {
 }
 
 /// The ciphers. A build without them blames the setting `part`.
-fn provider(part: Part) -> Result<Arc<CryptoProvider>, Flaw> {
+///
+/// # Errors
+/// This build has no TLS.
+pub fn provider(part: Part) -> Result<Arc<CryptoProvider>, Flaw> {
     let provider = cfg_select! {
         feature = "tls" => Some(tokio_rustls::rustls::crypto::aws_lc_rs::default_provider()),
         _ => None,

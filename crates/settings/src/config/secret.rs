@@ -48,6 +48,14 @@ impl Secret {
         Self::from(text, Origin::Here)
     }
 
+    /// The password in the file at `path`.
+    ///
+    /// # Errors
+    /// The file cannot be read, is empty or is no text.
+    pub fn in_file(path: &Path) -> io::Result<Self> {
+        Ok(Self::from(&read(path)?, Origin::File(path.to_owned())))
+    }
+
     /// The password `text`, which was found at `origin`.
     pub(super) fn from(text: &str, origin: Origin) -> Self {
         Self(Arc::new(Source {

@@ -77,7 +77,10 @@ impl Identity {
     }
 
     /// Reads both files.
-    pub(super) fn load(&self) -> Result<(CertifiedKey, Option<Validity>), Flaw> {
+    ///
+    /// # Errors
+    /// One of them cannot be used.
+    pub fn load(&self) -> Result<(CertifiedKey, Option<Validity>), Flaw> {
         let certificates = certificates(&self.cert_file, Part::Certificate)?;
         let validity = Validity::of(certificates.iter().map(|certificate| &certificate[..]));
         let key = read(&self.key_file, Part::Key)?;
