@@ -151,6 +151,12 @@ bench-queues: ## Drain full queues of Sidekiq, Celery and BullMQ on one Redis an
 	cargo build --release --bin weft
 	@benches/queues/drain.py --weft $(TARGET_DIR)/release/weft --packages $(TARGET_DIR)/applications $(ARGS)
 
+bench-outbox: ## Hold the rate, the delay and the memory of `weft outbox run` against their limits; ARGS='--backlog 100000' is a short run
+	@deploy/need.sh cargo cc redis-server redis-cli postgresql
+	@tests/setup.sh --servers
+	cargo build --release --bin weft
+	@tests/.venv/bin/python benches/outbox/rates.py --weft $(TARGET_DIR)/release/weft $(ARGS)
+
 bench-idle: ## Hold what 200 idle wefts cost a shard against its limits; needs 6 GB, and ARGS='--only static-tls' a quarter
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench -p weft --bench compare -- idle $(ARGS)

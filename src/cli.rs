@@ -5,6 +5,8 @@ mod backup;
 mod check;
 mod help;
 mod migrate;
+#[cfg(feature = "outbox")]
+mod outbox;
 mod passwords;
 mod paths;
 mod reshard;
@@ -86,6 +88,10 @@ enum Command {
         #[arg(long)]
         apply: bool,
     },
+    /// Apply Redis writes that commit with a PostgreSQL transaction, exactly once
+    #[cfg(feature = "outbox")]
+    #[command(subcommand, after_help = help::OUTBOX)]
+    Outbox(Box<outbox::OutboxCommand>),
 }
 
 #[derive(Debug, Args)]
@@ -124,6 +130,8 @@ impl Command {
     fn fatal_signals(&self) -> Vec<SignalKind> {
         match self {
             Self::Dev(_) => Vec::new(),
+            #[cfg(feature = "outbox")]
+            Self::Outbox(command) if matches!(**command, outbox::OutboxCommand::Run(_)) => Vec::new(),
             Self::Advise(args) if args.from.is_none() => vec![SignalKind::terminate()],
             _ => vec![SignalKind::terminate(), SignalKind::interrupt()],
         }
@@ -148,6 +156,8 @@ impl Cli {
             Command::Backup(args) => args.run(),
             Command::Restore(args) => args.run(),
             Command::DeclareLost { source, shards, apply } => source.run(|config| weft_ops::declare_lost(config, &shards, apply)),
+            #[cfg(feature = "outbox")]
+            Command::Outbox(command) => command.run(),
         }
     }
 

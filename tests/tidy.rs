@@ -35,6 +35,8 @@ const FOLDERS: [&str; 4] = ["src", "crates", "tests", "benches"];
 const PURE: &[&str] = &[
     "crates/redis/",
     "crates/advise/",
+    "crates/outbox/src/cursor.rs",
+    "crates/outbox/src/row.rs",
     "crates/settings/src/affinity.rs",
     "crates/settings/src/affinity/edit.rs",
     "crates/settings/src/node_addr.rs",
@@ -75,6 +77,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("crates/settings/src/", "calendar encoding platform affinity node_addr ring ways threshold tls config"),
     ("crates/routing/src/", "digest tenure slot_map route plan"),
     ("crates/shards/src/", "transport topology upstream sampler"),
+    ("crates/outbox/src/", "cursor row database target batch locate admin operator relay"),
     ("crates/ops/src/", "job listen copier fleet diagnose reshard declare_lost migrate backup"),
     (
         "crates/shards/src/topology/",
@@ -112,10 +115,18 @@ const IMPL_FILES_MAX: usize = 11;
 /// The only file with methods of the engine. Otherwise modules could call each other through it, in a circle.
 const ENGINE: &str = "crates/txn/src/engine.rs";
 
-/// How connections are opened, and where: to shards only by `transport`, to weft's admin port, to the servers of `weft dev`, and in tests.
+/// How connections are opened, and where: to shards only by `transport`, to weft's admin port, from the outbox's relay, to the servers
+/// of `weft dev`, and in tests.
 const CONNECTS: &[&str] = &["TcpStream::connect", "TcpSocket::", "Client::open"];
-const MAY_CONNECT: &[&str] =
-    &["crates/shards/src/transport.rs", "crates/ops/src/diagnose.rs", "src/dev.rs", "src/dev/", "tests/", "benches/"];
+const MAY_CONNECT: &[&str] = &[
+    "crates/shards/src/transport.rs",
+    "crates/ops/src/diagnose.rs",
+    "crates/outbox/src/target.rs",
+    "src/dev.rs",
+    "src/dev/",
+    "tests/",
+    "benches/",
+];
 
 /// How host names are resolved.
 const LOOKUPS: &[&str] = &["dns_lookup", "lookup_host", "to_socket_addrs"];

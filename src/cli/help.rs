@@ -68,3 +68,9 @@ pub(super) const RESTORE: &str = "Examples:
 pub(super) const DECLARE_LOST: &str = "Examples:
   weft declare-lost --config proxy.yaml b
   weft declare-lost --config proxy.yaml b --apply";
+
+#[cfg(feature = "outbox")]
+pub(super) const OUTBOX: &str = "Examples:
+  weft outbox schema > outbox.sql
+  weft outbox run --database postgres://weft_relay@127.0.0.1/shop --redis redis://127.0.0.1:6380
+  weft outbox status --database postgres://weft_relay@127.0.0.1/shop";

@@ -1,4 +1,4 @@
-//! Keeps the passwords of the command line out of errors. No option takes one, but a URL may be given in place of any value.
+//! Keeps the passwords of the command line out of errors. A URL with one may be given in place of any value.
 
 use clap::error::{ContextKind, ContextValue};
 
@@ -23,10 +23,12 @@ pub fn without_passwords(text: &str) -> String {
     })
 }
 
-/// The logins in `word`, each with the text that leads it in: of `scheme://login@host`, `user:password@host` and `?password=…`.
+/// The logins in `word`, each with the text that leads it in: of `scheme://login@host`, `user:password@host`, `?password=…`, and
+/// of PostgreSQL's `key=value` pairs.
 fn logins(word: &str) -> impl Iterator<Item = (&'static str, &str)> {
     let before_host = word.rsplit_once('@').map_or("", |(before, _)| before);
     let in_front = ["://", ":"].into_iter().find_map(|lead| Some((lead, before_host.split_once(lead)?.1)));
     let behind = ["password=", "pass=", "auth="].into_iter().filter_map(|lead| Some((lead, word.split_once(':')?.1.split_once(lead)?.1)));
-    in_front.into_iter().chain(behind).filter(|(_, login)| !login.is_empty())
+    let in_pairs = word.strip_prefix("password=").or(word.split_once(" password=").map(|(_, rest)| rest)).map(|rest| ("password=", rest));
+    in_front.into_iter().chain(behind).chain(in_pairs).filter(|(_, login)| !login.is_empty())
 }

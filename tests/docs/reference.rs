@@ -21,7 +21,12 @@ fn section(title: &str, command: &Command) -> String {
     // The options that all commands share are listed once.
     let is_own = |flag: &Arg| title == "weft" || flag.get_help_heading() != Some("Configuration");
     let rows = command.get_arguments().filter(|flag| flag.get_id() != "help" && !flag.is_hide_set() && is_own(flag)).map(flag);
-    format!("## {title}\n\n{}.\n\n| Option | Meaning |\n|---|---|\n{}\n", command.get_about().unwrap(), String::from_iter(rows))
+    let heading = format!("## {title}\n\n{}.\n\n", command.get_about().unwrap());
+    if command.is_subcommand_required_set() {
+        return heading
+            + &String::from_iter(command.get_subcommands().map(|inner| section(&format!("{title} {}", inner.get_name()), inner)));
+    }
+    format!("{heading}| Option | Meaning |\n|---|---|\n{}\n", String::from_iter(rows))
 }
 
 fn flag(flag: &Arg) -> String {

@@ -41,6 +41,7 @@ complete -c weft -n "__fish_weft_needs_command" -f -a "migrate" -d 'Move all key
 complete -c weft -n "__fish_weft_needs_command" -f -a "backup" -d 'Take a consistent backup of all shards, online'
 complete -c weft -n "__fish_weft_needs_command" -f -a "restore" -d 'Restore a backup or RDB files into any topology, or get some keys back'
 complete -c weft -n "__fish_weft_needs_command" -f -a "declare-lost" -d 'List the transactions of a permanently lost shard, and release their locks on the other shards'
+complete -c weft -n "__fish_weft_needs_command" -f -a "outbox" -d 'Apply Redis writes that commit with a PostgreSQL transaction, exactly once'
 complete -c weft -n "__fish_weft_needs_command" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c weft -n "__fish_weft_using_subcommand advise" -l upstream -d 'The Redis or weft to listen to, as redis://host:6379 or rediss://user@host:6379. Its password comes from WEFT_UPSTREAM_PASSWORD [env: WEFT_UPSTREAM]' -r
 complete -c weft -n "__fish_weft_using_subcommand advise" -l seconds -d 'How long to listen; Ctrl-C ends it sooner' -r
@@ -149,13 +150,84 @@ complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l listen -d 'Ad
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l admin -d 'Address or port of the console, metrics and probes; overrides `admin` of the file [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l apply -d 'Finish the transactions; without this, nothing is changed'
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "advise" -d 'Tell from a server\'s traffic what sharding will cost, and how to make it cheaper. Writes nothing'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "check" -d 'Validate a configuration, and print it with all defaults'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "doctor" -d 'Check the shards for problems, and suggest fixes. Writes no key'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "dev" -d 'Start temporary shards with weft in front of them, for development'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "reshard" -d 'Add, remove or rebalance static shards, online'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "migrate" -d 'Move all keys from static shards to a cluster or to other servers, online and reversibly'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "backup" -d 'Take a consistent backup of all shards, online'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "restore" -d 'Restore a backup or RDB files into any topology, or get some keys back'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "declare-lost" -d 'List the transactions of a permanently lost shard, and release their locks on the other shards'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -f -a "schema" -d 'Print the SQL that creates the outbox, for your migrations'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -f -a "run" -d 'Apply committed rows to Redis, each once and in order. Any number of relays may run'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -f -a "status" -d 'Show the rows that wait and those with errors, and check the cursor'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -f -a "skip" -d 'Skip rows that wait, and keep them for `retry`'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -f -a "retry" -d 'Queue skipped rows again'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -f -a "dismiss" -d 'Close the errors of skipped or failed rows, which are then removed like any other'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -f -a "cursor" -d 'Move the cursor, after Redis or the database has lost data'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from schema" -l deletes-only -d 'Accept only DEL and UNLINK, and keep no cursor; for a cache that evicts'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from schema" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l database -d 'PostgreSQL, as postgres://user@host/name or as key=value pairs [default: WEFT_OUTBOX_DATABASE]' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l database-password-file -d 'The file with its password; without it, PGPASSWORD counts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l redis -d 'A weft or a single server, as redis://user@host:6380/0, or rediss:// for TLS [default: WEFT_OUTBOX_REDIS]' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l redis-password-file -d 'The file with its password; without it, WEFT_OUTBOX_REDIS_PASSWORD counts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l redis-ca-cert-file -d 'The authorities of its certificate [default: those of the system]' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l redis-cert-file -d 'The certificate that the relay shows' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l redis-key-file -d 'The private key of that certificate' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l admin -d 'Address or port of the metrics and probes' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l keep-hours -d 'How long applied rows stay, for a replay' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l poll-ms -d 'The pause of an idle relay between two looks for rows' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l lag-max-ms -d 'Fail /readyz while a row has waited for longer' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l row-bytes-max -d 'Skip rows whose JSON is larger' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l replay -d 'If the cursor has gone back, apply the rows after it again without asking. Shards that have not gone back get them twice'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from status" -l database -d 'PostgreSQL, as postgres://user@host/name or as key=value pairs [default: WEFT_OUTBOX_DATABASE]' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from status" -l database-password-file -d 'The file with its password; without it, PGPASSWORD counts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from status" -l redis -d 'A weft or a single server, as redis://user@host:6380/0, or rediss:// for TLS [default: WEFT_OUTBOX_REDIS]' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from status" -l redis-password-file -d 'The file with its password; without it, WEFT_OUTBOX_REDIS_PASSWORD counts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from status" -l redis-ca-cert-file -d 'The authorities of its certificate [default: those of the system]' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from status" -l redis-cert-file -d 'The certificate that the relay shows' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from status" -l redis-key-file -d 'The private key of that certificate' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from status" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from skip" -l database -d 'PostgreSQL, as postgres://user@host/name or as key=value pairs [default: WEFT_OUTBOX_DATABASE]' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from skip" -l database-password-file -d 'The file with its password; without it, PGPASSWORD counts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from skip" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from retry" -l database -d 'PostgreSQL, as postgres://user@host/name or as key=value pairs [default: WEFT_OUTBOX_DATABASE]' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from retry" -l database-password-file -d 'The file with its password; without it, PGPASSWORD counts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from retry" -l all -d 'All such rows'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from retry" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from dismiss" -l database -d 'PostgreSQL, as postgres://user@host/name or as key=value pairs [default: WEFT_OUTBOX_DATABASE]' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from dismiss" -l database-password-file -d 'The file with its password; without it, PGPASSWORD counts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from dismiss" -l all -d 'All such rows'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from dismiss" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from cursor" -l database -d 'PostgreSQL, as postgres://user@host/name or as key=value pairs [default: WEFT_OUTBOX_DATABASE]' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from cursor" -l database-password-file -d 'The file with its password; without it, PGPASSWORD counts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from cursor" -l redis -d 'A weft or a single server, as redis://user@host:6380/0, or rediss:// for TLS [default: WEFT_OUTBOX_REDIS]' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from cursor" -l redis-password-file -d 'The file with its password; without it, WEFT_OUTBOX_REDIS_PASSWORD counts' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from cursor" -l redis-ca-cert-file -d 'The authorities of its certificate [default: those of the system]' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from cursor" -l redis-cert-file -d 'The certificate that the relay shows' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from cursor" -l redis-key-file -d 'The private key of that certificate' -r -F
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from cursor" -l to -d 'Go on after this position, even if that repeats rows or leaves some out' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from cursor" -l replay -d 'Apply the rows again that follow a cursor that has gone back'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from cursor" -l resume -d 'Go on after the last row that is known to be applied. Lost writes stay lost'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from cursor" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "schema" -d 'Print the SQL that creates the outbox, for your migrations'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "run" -d 'Apply committed rows to Redis, each once and in order. Any number of relays may run'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "status" -d 'Show the rows that wait and those with errors, and check the cursor'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "skip" -d 'Skip rows that wait, and keep them for `retry`'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "retry" -d 'Queue skipped rows again'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "dismiss" -d 'Close the errors of skipped or failed rows, which are then removed like any other'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "cursor" -d 'Move the cursor, after Redis or the database has lost data'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "advise" -d 'Tell from a server\'s traffic what sharding will cost, and how to make it cheaper. Writes nothing'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "check" -d 'Validate a configuration, and print it with all defaults'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "doctor" -d 'Check the shards for problems, and suggest fixes. Writes no key'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "dev" -d 'Start temporary shards with weft in front of them, for development'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "reshard" -d 'Add, remove or rebalance static shards, online'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "migrate" -d 'Move all keys from static shards to a cluster or to other servers, online and reversibly'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "backup" -d 'Take a consistent backup of all shards, online'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "restore" -d 'Restore a backup or RDB files into any topology, or get some keys back'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "declare-lost" -d 'List the transactions of a permanently lost shard, and release their locks on the other shards'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "outbox" -d 'Apply Redis writes that commit with a PostgreSQL transaction, exactly once'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "schema" -d 'Print the SQL that creates the outbox, for your migrations'
+complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "run" -d 'Apply committed rows to Redis, each once and in order. Any number of relays may run'
+complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "status" -d 'Show the rows that wait and those with errors, and check the cursor'
+complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "skip" -d 'Skip rows that wait, and keep them for `retry`'
+complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "retry" -d 'Queue skipped rows again'
+complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "dismiss" -d 'Close the errors of skipped or failed rows, which are then removed like any other'
+complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "cursor" -d 'Move the cursor, after Redis or the database has lost data'
