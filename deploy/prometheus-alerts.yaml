@@ -97,3 +97,35 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot use its new TLS files for {{ $labels.side }}; its log says why"
+  # For the admin port of each `weft outbox run`. Without relays, none of these fires.
+  - name: weft-outbox
+    rules:
+      - alert: WeftOutboxBehind
+        expr: weft_outbox_oldest_row_seconds > 60
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A row of the outbox has waited for {{ $value | humanizeDuration }}; /readyz of {{ $labels.instance }} says why"
+      - alert: WeftOutboxStopped
+        expr: weft_outbox_relay_stopped == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Redis or the database has lost data, and {{ $labels.instance }} waits for a decision; `weft outbox status` has the choices"
+      - alert: WeftOutboxRelayFailing
+        # Such a relay may not be able to report the age of the rows.
+        expr: weft_outbox_relay_waiting == 1 or (up == 0 and on (job, instance) max_over_time(weft_outbox_relay_waiting[1d]))
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The relay {{ $labels.instance }} is down, or cannot use Redis or the database"
+      - alert: WeftOutboxBadRows
+        expr: weft_outbox_skipped_rows + weft_outbox_failed_rows > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} rows of the outbox were skipped or have a failed command; `weft outbox status` lists them"
+      - alert: WeftOutboxReplayed
+        expr: increase(weft_outbox_replays_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Redis has lost writes, and {{ $labels.instance }} has applied their rows again"

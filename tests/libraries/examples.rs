@@ -5,9 +5,9 @@
 mod transfer;
 
 use std::io::{Read, Write};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
-use crate::support::{Fault, FaultProxy, Way, in_tests, on_one, venv};
+use crate::support::{Fault, FaultProxy, Flavor, Mode, Shards, Way, Weft, in_tests, on_one, venv};
 
 /// `run` takes the arguments of a transfer, and returns what the program has printed.
 fn must_move_once(run: impl Fn(&[String]) -> String) {
@@ -60,20 +60,31 @@ fn redis_rs_moves_money_once() {
 }
 
 #[test]
-fn a_cache_is_filled_only_if_its_version_is_unchanged() {
-    on_one(|stage| {
-        let ([key, ..], mut client) = (stage.keys(), stage.client());
-        for (value, changes, cached) in [("a", false, "a"), ("b", true, "a"), ("c", true, "a"), ("d", false, "d")] {
-            let mut command = venv("python");
-            command.arg(in_tests("../examples/fill_cache.py")).args([&format!("redis://{}", stage.weft().address()), &key]);
-            let mut program = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-            program.stdout.as_mut().unwrap().read_exact(&mut [0; "value? ".len()]).unwrap();
-            if changes {
-                client.call(&format!("INCR version:{key}"));
-            }
-            writeln!(program.stdin.take().unwrap(), "{value}").unwrap();
-            assert_eq!(program.wait_with_output().unwrap().stdout, if changes { "outdated\n" } else { "filled\n" }.as_bytes());
-            client.must_bulk(&["GET", &key], cached);
-        }
-    });
+fn a_cache_is_filled_only_under_a_lease_also_on_shards_that_evict() {
+    let shards = Shards::start_with(Mode::Static, Flavor::main(), 2, &["--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"]);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let reader = || {
+        let mut command = venv("python");
+        command.arg(in_tests("../examples/fill_cache.py")).args([&format!("redis://{}", weft.address()), "item"]);
+        command
+    };
+    let miss = || {
+        let mut program = reader().stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        program.stdout.as_mut().unwrap().read_exact(&mut [0; "value? ".len()]).unwrap();
+        program
+    };
+    let load = |mut program: Child, value: &str| {
+        writeln!(program.stdin.take().unwrap(), "{value}").unwrap();
+        assert_eq!(program.wait_with_output().unwrap().stdout, format!("{value}\n").as_bytes());
+    };
+    let slow = miss();
+    client.must_int("DEL item", 1);
+    let holder = miss();
+    client.must_int("PERSIST item", 1);
+    load(slow, "old");
+    load(miss(), "without a lease");
+    load(holder, "new");
+    client.must_bulk("GET item", "new");
+    assert_eq!(printed(&mut reader()), "new");
 }

@@ -49,3 +49,21 @@ tests:
         exp_alerts:
           - exp_labels: {instance: one, problem: memory_low, severity: warning, kind: incident, summary: Low}
             exp_annotations: {summary: Low; the console of one has the remedy}
+  - interval: 1m
+    input_series:
+      - {series: 'weft_build_info{job="weft",instance="proxy"}', values: 1+0x10}
+      - {series: 'up{job="shop",instance="dies"}', values: 1 1 0+0x8}
+      - {series: 'weft_outbox_relay_waiting{job="shop",instance="dies"}', values: 0 0 stale}
+      - {series: 'weft_outbox_relay_stopped{job="shop",instance="stops"}', values: 0 1+0x9}
+      - {series: 'weft_outbox_oldest_row_seconds{job="shop",instance="stops"}', values: 0+60x10}
+      - {series: 'weft_outbox_oldest_row_seconds{job="shop",instance="runs"}', values: 1+0x10}
+      - {series: 'weft_outbox_skipped_rows{job="shop",instance="runs"}', values: 0+0x10}
+      - {series: 'weft_outbox_failed_rows{job="shop",instance="runs"}', values: 0 1+0x9}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="WeftOutboxRelayFailing",instance="dies"}', value: 1}
+          - {labels: '{alertname="WeftOutboxStopped",instance="stops"}', value: 1}
+          - {labels: '{alertname="WeftOutboxBehind",instance="stops"}', value: 1}
+          - {labels: '{alertname="WeftOutboxBadRows",instance="runs"}', value: 1}
