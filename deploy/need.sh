@@ -16,6 +16,10 @@ have() {
         php-symfony-cache) php -r 'require "Symfony/Component/Cache/autoload.php";' ;;
         ruby-redis) ruby -e 'require "redis"' ;;
         ruby-sidekiq) ruby -e 'require "sidekiq"' ;;
+        ruby-pg) ruby -e 'require "pg"' ;;
+        # Debian has neither on a user's PATH.
+        postgresql) ls /usr/lib/postgresql/*/bin/initdb || command -v initdb ;;
+        pgbouncer) [ -x /usr/sbin/pgbouncer ] || command -v pgbouncer ;;
         libhiredis-dev) echo '#include <hiredis/hiredis.h>' | cc -E - ;;
         *) command -v "$1" ;;
     esac >/dev/null 2>&1
@@ -48,6 +52,8 @@ other_package() {
         php-redis) echo php-pecl-redis ;;
         ruby-redis) echo rubygem-redis ;;
         ruby-sidekiq) echo rubygem-sidekiq ;;
+        ruby-pg) echo rubygem-pg ;;
+        postgresql) echo postgresql-server postgresql-contrib ;;
         libhiredis-dev) echo hiredis-devel ;;
         *) echo "$1" ;;
     esac
@@ -138,7 +144,7 @@ if ! install >"$log" 2>&1; then
     exit 1
 fi
 if have systemctl; then
-    for service in redis-server nutcracker prometheus; do
+    for service in redis-server nutcracker prometheus postgresql pgbouncer; do
         case " $wanted " in *" $service "*) as_root systemctl --quiet disable "$service" || true ;; esac
     done
 fi

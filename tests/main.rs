@@ -18,6 +18,8 @@ mod faults;
 mod libraries;
 #[cfg(feature = "all-tests")]
 mod ops;
+#[cfg(all(feature = "all-tests", feature = "outbox"))]
+mod outbox;
 #[cfg(feature = "all-tests")]
 mod server;
 mod support;

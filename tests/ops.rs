@@ -1,7 +1,7 @@
 //! The operator's commands.
 
 mod advise;
-mod backup;
+pub(crate) mod backup;
 mod copier;
 mod doctor;
 mod dumps;

@@ -54,7 +54,7 @@ esac
 
 awk '/^test result: / { passed += $4; failed += $6 } END { printf "total: %d passed, %d failed\n", passed, failed; exit !passed }' "$log" || status=1
 if [ "$level" = first ] && [ "$status" = 0 ]; then
-    echo "left to make test-all: failovers, moving slots, network faults, the swarm, operations, the admin port, TLS, client libraries,"
+    echo "left to make test-all: failovers, moving slots, network faults, the swarm, operations, the outbox, the admin port, TLS, client libraries,"
     echo "and $(grep -c 'ignored, needs' "$log") tests that need other servers, other programs, Linux or a quiet machine"
 fi
 exit "$status"

@@ -1,0 +1,174 @@
+//! Bad rows, commands that fail, and refusals.
+
+use super::postgres::Postgres;
+use super::{Lists, Outbox, usual};
+use crate::support::{Fault, FaultProxy, Flavor, Mode, Reply, Server, Shards, Way, Weft};
+
+fn error_of(outbox: &Outbox, id: &str) -> String {
+    outbox.sql.value(&format!("SELECT state || ': ' || error FROM weft_outbox_log WHERE id = {id} ORDER BY position DESC LIMIT 1"))
+}
+
+#[test]
+fn bad_rows_are_kept_with_their_errors_and_hold_up_no_other() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
+    let weft = Weft::setup(&shards).set("transactions.queue_commands_max", 20).start();
+    let outbox = Outbox::before(weft.address());
+    let lists = Lists::on(&shards);
+    let bad = [
+        (r#"{"DEL": "k"}"#.to_owned(), "not a list of commands"),
+        (r#"["DEL", "k"]"#.to_owned(), "command 1 is not a list of words"),
+        (r#"[["SET", "k", "v"], []]"#.to_owned(), "command 2 is not a list of words"),
+        (r#"[["SET", "k", 1.5]]"#.to_owned(), "has a word that is not"),
+        (r#"[["SET", "k", {"base64": "?"}]]"#.to_owned(), "has a word that is not"),
+        (r#"[["SET", "k", "\ud800"]]"#.to_owned(), "cannot be read"),
+        (format!("{}{}", "[".repeat(500), "]".repeat(500)), "cannot be read"),
+        (r#"[["SET", "k", "v"], ["SELECT", 1]]"#.to_owned(), "command 2, 'SELECT', is not a command that writes"),
+        (r#"[["FLUSHALL"]]"#.to_owned(), "'FLUSHALL', is not"),
+        (r#"[["exec"]]"#.to_owned(), "'exec', is not"),
+        (r#"[["WEFT", "HELP"]]"#.to_owned(), "'WEFT', is not"),
+        (r#"[["NO\u0000SUCH", "k"]]"#.to_owned(), "'NO?SUCH', is not"),
+        (r#"[["NOSUCH", "k"]]"#.to_owned(), "'NOSUCH', is not"),
+        (r#"[["SET k secret"]]"#.to_owned(), "'SET...', is not"),
+        (r#"[["SET", "k"]]"#.to_owned(), "wrong number of arguments"),
+        (r#"[["EVALSHA", "abc", 0]]"#.to_owned(), "use EVAL or FCALL"),
+        (r#"[["SET", "k", "v"], ["DEL", "__weft:m"]]"#.to_owned(), "reserved for weft"),
+        (format!(r#"[["SET", "k", "{}"]]"#, "x".repeat(2000)), "more than --row-bytes-max"),
+        (format!("[{}]", [r#"["INCR", "k"]"#; 20].join(",")), "transaction is too long"),
+    ];
+    let mut ids = Vec::new();
+    for ((row, _), number) in bad.iter().zip(1..) {
+        ids.push(outbox.insert(row));
+        lists.insert(&outbox.sql, number..=number);
+    }
+    // These fit into a transaction only a few at a time.
+    lists.insert(&outbox.sql, bad.len() + 1..=60);
+    outbox.insert(r#"[["SET", {"base64": "/wA="}, "a\u0000\r\né"], ["SET", "empty", ""]]"#);
+    outbox.insert("[]");
+    let relay = outbox.relay("--row-bytes-max 1500");
+    outbox.must_drain();
+
+    let mut client = weft.client();
+    lists.must_hold(&mut client, 1..=60);
+    client.must_nil("GET k");
+    client.must_bulk(&[&b"GET"[..], b"\xff\0"], "a\0\r\né");
+    client.must_bulk("GET empty", "");
+    let status = outbox.must_run("status");
+    for (id, (row, words)) in ids.iter().zip(&bad) {
+        let error = error_of(&outbox, id);
+        assert!(error.starts_with("skipped: ") && error.contains(words), "{row}: {error}");
+        assert!(status.contains(&format!("row {id}, {error}")), "{status}");
+        relay.must_log(&format!("a row is skipped row={id} "));
+    }
+    relay.must_answer("/metrics", 200, &format!("weft_outbox_skipped_rows {}\n", bad.len()));
+    outbox.must_run("dismiss --all");
+    relay.must_answer("/metrics", 200, "weft_outbox_skipped_rows 0\n");
+}
+
+#[test]
+fn a_failed_command_is_reported_with_its_row_and_lost_replies_are_too() {
+    let (_shards, weft, mut outbox, lists) = usual();
+    let wire = FaultProxy::start(weft.address());
+    outbox.redis = wire.address().to_string();
+    let failing = format!(r#"[["INCR", "count"], ["INCR", "{}"], ["EVAL", "error('no')", 0], ["INCR", "count"]]"#, lists.0[0]);
+    lists.insert(&outbox.sql, 1..=1);
+    let id = outbox.insert(&failing);
+    lists.insert(&outbox.sql, 2..=2);
+    let relay = outbox.relay("");
+    outbox.must_drain();
+    assert!(error_of(&outbox, &id).starts_with("failed: command 2 and 1 more: WRONGTYPE"), "{}", error_of(&outbox, &id));
+    relay.must_log(&format!("a command has failed row={id} "));
+    outbox.must_fail(&format!("retry {id}"), "safe to retry");
+
+    // The cursor tells of the skipped row, although the replies are lost.
+    wire.set(Way::Replies, "WRONGTYPE", Fault::Cut);
+    outbox.sql.run("BEGIN");
+    outbox.insert(&failing);
+    let bad = outbox.insert("7");
+    outbox.sql.run("COMMIT");
+    wire.must_spring();
+    outbox.must_drain();
+    assert!(error_of(&outbox, &bad).starts_with("skipped: "));
+    assert!(outbox.must_run("status").contains("positions 4 to 5: applied, but the replies were lost"));
+
+    // Another relay notes the cursor before this one has the replies.
+    wire.set(Way::Replies, "WRONGTYPE", Fault::Hold);
+    let late = outbox.insert(&failing);
+    wire.must_spring();
+    let _other = outbox.relay(&format!("--redis {}", weft.address()));
+    outbox.must_drain();
+    wire.release();
+    relay.must_answer("/metrics", 200, "weft_outbox_failed_rows 2\n");
+    assert!(error_of(&outbox, &late).starts_with("failed: "));
+    assert_eq!(outbox.sql.value("SELECT last FROM weft_outbox_unanswered"), "5");
+    weft.client().must_bulk("GET count", "6");
+    lists.must_hold(&mut weft.client(), 1..=2);
+}
+
+#[test]
+fn a_refusal_that_may_pass_makes_the_relay_wait() {
+    let server = Server::start(Flavor::main(), &[]);
+    let mut client = server.client();
+    client.must_ok("ACL SETUSER relay on >secret ~* +@all -sadd");
+    let mut outbox = Outbox::before(server.address());
+    outbox.redis = format!("redis://relay:secret@{}", server.address());
+    let lists = Lists(["a", "b"].map(str::to_owned));
+    lists.insert(&outbox.sql, 1..=9);
+    let denied = outbox.insert(r#"[["SADD", "set", "member"]]"#);
+    lists.insert(&outbox.sql, 10..=10);
+    let relay = outbox.relay("");
+    relay.must_answer("/readyz", 503, &format!("waiting: row {denied}: Redis: NOPERM"));
+    relay.must_log(&format!("weft outbox skip {denied}"));
+    lists.must_hold(&mut client, 1..=9);
+
+    let unwanted = outbox.insert(&lists.row(0));
+    outbox.must_run(&format!("skip {unwanted} {denied}"));
+    outbox.must_drain();
+    outbox.must_fail(&format!("skip {denied}"), "not among the rows that are waiting");
+    client.must_ok("ACL SETUSER relay +sadd");
+    outbox.must_run(&format!("retry {denied}"));
+    outbox.must_fail(&format!("retry {denied}"), "0 rows queued");
+    outbox.must_drain();
+    client.must_int("SCARD set", 1);
+
+    let troubles =
+        [("CONFIG SET maxmemory 1", "OOM", "CONFIG SET maxmemory 0"), ("ACL SETUSER relay -multi", "multi", "ACL SETUSER relay +multi")];
+    for ((cause, words, cure), number) in troubles.into_iter().zip(11..) {
+        client.must_ok(cause);
+        lists.insert(&outbox.sql, number..=number);
+        relay.must_answer("/readyz", 503, words);
+        client.must_ok(cure);
+        outbox.must_drain();
+        lists.must_hold(&mut client, 1..=number);
+    }
+    relay.must_answer("/readyz", 200, "running");
+}
+
+#[test]
+fn a_command_outside_the_table_is_sent_if_the_server_calls_it_a_write() {
+    let server = Server::start(Flavor::main(), &["--rename-command", "append", "extend", "--rename-command", "flushall", "wipe"]);
+    let outbox = Outbox::before(server.address());
+    outbox.insert(r#"[["EXTEND", "k", "v"]]"#);
+    let bad = outbox.insert(r#"[["WIPE"]]"#);
+    let _relay = outbox.relay("");
+    outbox.must_drain();
+    server.client().must_bulk("GET k", "v");
+    assert!(error_of(&outbox, &bad).starts_with("skipped: "));
+}
+
+#[test]
+fn an_outbox_that_only_deletes_serves_shards_that_evict() {
+    let shards = Shards::start_with(Mode::Static, Flavor::main(), 2, &["--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"]);
+    let weft = Weft::start(&shards);
+    let wire = FaultProxy::start(weft.address());
+    let outbox = Outbox::new(Postgres::start(), wire.address(), "schema --deletes-only");
+    let [one, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let mut client = weft.client();
+    client.must_ok(&["MSET", &one, "old", &other, "old"]);
+    wire.set(Way::Requests, "UNLINK", Fault::Cut);
+    let bad = outbox.insert(r#"[["LPUSH", "queue", "job"]]"#);
+    outbox.insert(&format!(r#"[["DEL", "{one}"], ["UNLINK", "{other}"]]"#));
+    let _relay = outbox.relay("");
+    outbox.must_drain();
+    client.must_reply("KEYS *", Reply::Array(Vec::new()));
+    assert!(error_of(&outbox, &bad).contains("only deletes"));
+}
