@@ -18,17 +18,17 @@ VERSION = $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 WITH_TOOLS = PATH="$(CURDIR)/tests/.venv/bin:$$PATH"
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all check-platforms test-build test-compose test-console redis-suite applications versions versions-previous model soak bench sweep scale bench-capacity bench-advise bench-forecast bench-queues bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
+.PHONY: help run test test-all check-platforms test-build test-compose test-console redis-suite applications versions versions-previous model soak bench sweep scale bench-capacity bench-advise bench-forecast bench-queues bench-outbox bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
 .PHONY: manifests test-chart dist-image checksums draft-release toolchain lint-workflows previous-release
 
 help: ## Print this list
 	@awk -F ': ## ' '/^[a-z-]*: ## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-# A build without optimisation and TLS takes a fraction of the time that a release takes. The same with a release:
+# A build without optimisation, TLS and the outbox takes a fraction of the time that a release takes. The same with a release:
 #   cargo build --release && target/release/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
 run: ## Start three shards and weft in front of them, show a transfer across shards, serve on PORT=6380 until Ctrl-C
 	@deploy/need.sh cargo cc server
-	cargo build --profile demo --bin weft --no-default-features
+	cargo build --profile demo --package weft --bin weft --no-default-features
 	@exec $(TARGET_DIR)/demo/weft dev --shards 3 --listen 127.0.0.1:$(PORT) --demo
 
 test: ## Run the tests that need only one server; ARGS='name -- --nocapture' goes to cargo test, and finds any test
@@ -243,7 +243,7 @@ lint: ## Check formatting, clippy, the documentation's links, the shell and Lua 
 	luacheck --quiet crates/txn/src/protocol/lua crates/txn/src/chain crates/proxy/src/execute crates/proxy/src/tracking $(addprefix crates/scripts/src/sandbox/lua/,shim.lua notes.lua acl lib scope)
 	@$(MAKE) --silent $(RUFF) $(TARGET_DIR)/mypy/bin/mypy
 	$(RUFF) check
-	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/advise benches/migrate benches/queues examples
+	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/advise benches/migrate benches/outbox benches/queues examples
 	@$(MAKE) --silent lua
 	@# A linked function stands inside its caller, so its lines are longer, and its names may shadow the caller's.
 	luacheck --quiet --no-max-line-length --no-redefined $(TARGET_DIR)/lua
