@@ -12,6 +12,7 @@ mod connection;
 mod excerpts;
 mod groups;
 mod heavy;
+mod info;
 mod keyspace;
 mod learnt_commands;
 mod managing_clients;

@@ -8,11 +8,14 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use tokio::time::timeout;
 use weft_metrics::{Counter, Metrics};
 use weft_redis::command::{self, CommandSpec, Flags, Handling};
 use weft_routing::slot_map::Mode;
 use weft_settings::config::Isolation;
 use weft_settings::platform::ProcessUsage;
+use weft_settings::threshold::Threshold;
+use weft_shards::topology::Report;
 use weft_txn::Engine;
 
 pub(crate) use self::keyspace_cache::KeyspaceCache;
@@ -52,12 +55,14 @@ impl InfoCommand {
         let told = async |flag, name| if sections.contains(flag) { self.engine.shards.infos(name).await } else { Rc::default() };
         let statistics =
             async { if sections.intersects(Sections::ASKED_FOR_STATISTICS) { self.statistics().await } else { Statistics::default() } };
-        let (keyspace, memory, persistence, modules, statistics) = tokio::join!(
+        let replicas = async { if sections.contains(Sections::REPLICATION) { self.fewest_replicas().await } else { 0 } };
+        let (keyspace, memory, persistence, modules, statistics, replicas) = tokio::join!(
             keyspace,
             told(Sections::MEMORY, "memory"),
             told(Sections::PERSISTENCE, "persistence"),
             told(Sections::MODULES, "modules"),
-            statistics
+            statistics,
+            replicas
         );
         let (memory, persistence, modules) =
             (Memory::of_shards(&memory), Persistence::of_shards(&persistence), info::common_modules(&modules));
@@ -75,6 +80,7 @@ impl InfoCommand {
             usage: ProcessUsage::read(),
             memory: &memory,
             persistence: &persistence,
+            replicas,
             keyspace: &keyspace,
             modules: &modules,
             statistics: &statistics,
@@ -91,18 +97,41 @@ impl InfoCommand {
         let facts = self.engine.shards.topology.facts();
         let map = self.engine.shards.upstreams.map();
         let version = facts.values().map(|facts| facts.version).min();
-        let policies = || facts.values().map(|facts| facts.maxmemory_policy.as_str()).filter(|policy| !policy.is_empty());
+        let policies = facts.values().map(|facts| facts.maxmemory_policy.as_str()).filter(|policy| !policy.is_empty());
+        let least_safe = policies.min_by_key(|policy| (*policy == "noeviction", policy.starts_with("volatile-")));
         ShardsFacts {
             redis_version: version.map_or_else(|| "7.0.0".to_owned(), |version| version.to_string()),
-            maxmemory_policy: policies()
-                .find(|policy| *policy != "noeviction")
-                .or_else(|| policies().next())
-                .unwrap_or("noeviction")
-                .to_owned(),
+            maxmemory_policy: least_safe.unwrap_or("noeviction").to_owned(),
             count: map.shards().len(),
             topology: if map.mode() == Mode::Cluster { "cluster" } else { "static" },
             affinity: map.affinity().clone(),
         }
+    }
+
+    /// The number of replicas that every shard has, and so the most that a client can ask of WAIT.
+    ///
+    /// Clients ask for it while they connect, so an ill shard must not hold them up. Nor may it make the number 0, because they would stop
+    /// sending WAIT. So the shards' last reports count if one of them does not answer at once.
+    async fn fewest_replicas(&self) -> usize {
+        let shards = &self.engine.shards;
+        let map = shards.upstreams.map();
+        let mut infos: Rc<[String]> = Rc::default();
+        if map.ids().all(|shard| shards.is_well(shard)) {
+            infos = timeout(REPLICATION_WAIT.duration(), shards.infos("replication")).await.unwrap_or_default();
+        }
+        let mut counts = Vec::new();
+        for (index, (id, shard)) in map.ids().zip(map.shards()).enumerate() {
+            // As for WAIT, a node without slots has no writes.
+            if map.mode() == Mode::Cluster && map.first_slot(id).is_none() {
+                continue;
+            }
+            let info = infos.get(index).filter(|_| infos.len() == map.shards().len());
+            counts.extend(match info.and_then(|info| Report::read(info, Instant::now())) {
+                Some(report) => Some(report.connected),
+                None => shards.topology.replication().with(&shard.address, |server| server.connected).flatten(),
+            });
+        }
+        counts.into_iter().min().unwrap_or(0)
     }
 
     /// The `# Keyspace` section for all shards together. Empty if a shard does not answer.
@@ -137,3 +166,6 @@ pub(crate) fn is_counted(spec: &CommandSpec) -> bool {
 pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
+
+/// How long INFO waits for the shards to count their replicas.
+const REPLICATION_WAIT: Threshold = Threshold::from_millis(250);

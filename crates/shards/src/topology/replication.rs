@@ -68,6 +68,8 @@ pub struct Server {
     pub heard: Option<Instant>,
     /// When a worker has last asked for one.
     asked: Option<Instant>,
+    /// How many replicas were [connected](Report::connected) at its last report.
+    pub connected: Option<usize>,
     /// Its replicas.
     pub replicas: Replicas,
     /// `None` if nothing that weft knows of decides its failovers.
@@ -183,6 +185,7 @@ impl Replication {
             }
             (server.history, server.heard) = (Some(report.history.clone()), Some(report.asked));
             server.offset = report.offset;
+            server.connected = Some(report.connected);
             server.replicas.observe(report, now);
             broken
         });
@@ -216,6 +219,7 @@ impl Replication {
                 shard: String::new(),
                 history: None,
                 offset: 0,
+                connected: None,
                 since: now,
                 met: now,
                 heard: None,

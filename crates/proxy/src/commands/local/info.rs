@@ -3,6 +3,8 @@
 //! Monitoring tools and clients read INFO by field name, so the fields that they need are there (`redis_version`, `role:master`,
 //! `used_memory`). A field that would need a made-up value is left out. Parsers cope with a missing field, but a false value misleads
 //! people. weft's own fields have a section of their own.
+//!
+//! A field on which clients base the safety of their data has the value of the least safe shard.
 
 mod keyspace;
 mod memory;
@@ -58,6 +60,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) memory: &'a Memory,
     /// What the shards have on disk. Needed only for [`Sections::PERSISTENCE`].
     pub(crate) persistence: &'a Persistence,
+    /// How many replicas the shard with the fewest has. Needed only for [`Sections::REPLICATION`].
+    pub(crate) replicas: usize,
     /// The databases of all shards, from [`aggregate_keyspace`]. Needed only for [`Sections::KEYSPACE`].
     pub(crate) keyspace: &'a str,
     /// From [`common_modules`]. Needed only for [`Sections::MODULES`].
@@ -100,7 +104,7 @@ pub(crate) struct ServerIdentity {
 pub(crate) struct ShardsFacts {
     /// The oldest Redis version among them.
     pub(crate) redis_version: String,
-    /// Their eviction policy. If they differ, one that evicts keys.
+    /// Their eviction policy. If they differ, one that may evict the most keys.
     pub(crate) maxmemory_policy: String,
     /// How many shards there are.
     pub(crate) count: usize,

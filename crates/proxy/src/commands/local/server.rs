@@ -2,7 +2,7 @@
 
 use super::{Call, LocalOutcome};
 
-/// `ROLE`: a primary without replicas, as in INFO. The shards' replicas do not concern clients.
+/// `ROLE`: a primary. As in INFO, no replica is listed, because clients would connect to it.
 pub(super) fn role(mut call: Call<'_>) -> LocalOutcome {
     let mut reply = call.reply();
     reply.array(3);

@@ -19,6 +19,8 @@ pub struct Report {
     pub(super) inherited: u64,
     /// How many bytes it has written for replicas.
     pub offset: u64,
+    /// Its `connected_slaves`, without the tools that announce no port.
+    pub connected: usize,
     /// The replicas that have got their first copy.
     pub(super) online: Vec<Listed>,
     /// How many bytes each tool has acknowledged that only reads the stream. Such a tool announces no port.
@@ -39,8 +41,16 @@ pub(super) struct Listed {
 impl Report {
     /// Reads the text of `INFO`; `None` unless it is a primary's.
     pub fn read(info: &str, asked: Instant) -> Option<Self> {
-        let mut report =
-            Self { asked, history: String::new(), predecessor: None, inherited: 0, offset: 0, online: Vec::new(), readers: Vec::new() };
+        let mut report = Self {
+            asked,
+            history: String::new(),
+            predecessor: None,
+            inherited: 0,
+            offset: 0,
+            connected: 0,
+            online: Vec::new(),
+            readers: Vec::new(),
+        };
         let mut is_primary = false;
         for (name, value) in Info::new(info).fields() {
             match name {
@@ -49,7 +59,9 @@ impl Report {
                 "master_replid2" => report.predecessor = value.bytes().any(|digit| digit != b'0').then(|| value.to_owned()),
                 "second_repl_offset" => report.inherited = value.parse().map_or(0, |next: u64| next.saturating_sub(1)),
                 "master_repl_offset" => report.offset = value.parse().unwrap_or(0),
+                "connected_slaves" => report.connected = value.parse().unwrap_or(0),
                 _ if name.starts_with("slave") && value.contains(",port=0,") => {
+                    report.connected = report.connected.saturating_sub(1);
                     report.readers.extend(listed(value).map(|tool| tool.offset))
                 }
                 _ if name.starts_with("slave") => report.online.extend(listed(value)),

@@ -21,6 +21,13 @@ impl Persistence {
             };
             fields.insert(name, joined);
         }
+        // The lowest value is unknown if a shard does not report the field.
+        for (name, join) in FIELDS {
+            let is_told = |section: &S| Info::new(section.as_ref()).fields().any(|(told, _)| told == name);
+            if matches!(join, Join::Least) && !sections.iter().all(is_told) {
+                fields.remove(name);
+            }
+        }
         Self(fields)
     }
 
@@ -70,6 +77,11 @@ const FIELDS: [(&str, Join); 12] = [
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_file_is_promised_for_a_shard_that_reports_none() {
+        assert_eq!(Persistence::of_shards(&["aof_enabled:1\r\n", ""]).fields().count(), 0);
+    }
 
     #[test]
     fn what_is_told_holds_for_all() {

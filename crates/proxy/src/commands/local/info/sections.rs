@@ -23,7 +23,7 @@ bitflags! {
         const PERSISTENCE = 1 << 3;
         /// `# Stats`
         const STATS = 1 << 4;
-        /// `# Replication`
+        /// `# Replication`. weft asks the shards for it.
         const REPLICATION = 1 << 5;
         /// `# CPU`
         const CPU = 1 << 6;
@@ -177,10 +177,12 @@ fn stats(text: &mut Text, facts: &Facts<'_>) {
     text.field("total_error_replies", facts.statistics.errors());
 }
 
-/// To its clients, weft is a primary without replicas. Health checks look for `role:master`.
+/// To its clients, weft is a primary. Health checks look for `role:master`, and libraries pass `connected_slaves` to WAIT.
+///
+/// No `slave0` line follows. Lettuce connects to the address in such a line, which would bypass weft, and fails on a line without one.
 fn replication(text: &mut Text, facts: &Facts<'_>) {
     text.field("role", "master");
-    text.field("connected_slaves", 0);
+    text.field("connected_slaves", facts.replicas);
     text.field("master_failover_state", "no-failover");
     text.field("master_replid", &facts.server.run_id);
     text.field("master_repl_offset", 0);
