@@ -2,7 +2,7 @@
 
 use weft_redis::resp::Info;
 
-use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, eventually};
+use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft};
 
 fn figure(client: &mut Client, section: &str, name: &str) -> u64 {
     let info = client.call(&["INFO", section]).text().unwrap();
@@ -40,5 +40,39 @@ fn the_eviction_policy_is_the_least_safe_of_the_shards() {
         }
         let info = Weft::start(&shards).client().call("INFO memory").text().unwrap();
         assert!(Info::new(&info).has("maxmemory_policy", "allkeys-lru"), "{info}");
+    }
+}
+
+#[test]
+fn lock_checks_of_plain_commands_are_no_misses() {
+    const ROUNDS: u64 = 100;
+    // weft's background work may miss a few keys of its own.
+    const NOISE: u64 = 30;
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 3);
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        let far = shards.key_on((shards.shard_of("{t}a") + 1) % 3, "far");
+        for key in ["{t}a", "{t}b", &far] {
+            client.must_ok(&["SET", key, "1"]);
+        }
+        let across = format!("MGET {{t}}a {{t}}b {far}");
+        let commands = [("GET {t}a", 0), ("GET {t}none", 1), ("MGET {t}a {t}none {t}b", 1), (&across[..], 0), ("SETEX {t}a 1000 1", 0)];
+        for (command, misses) in commands {
+            client.must_ok("CONFIG RESETSTAT");
+            for _ in 0..ROUNDS {
+                assert!(!matches!(client.call(command), Reply::Error(_)), "{command}");
+            }
+            let counted = figure(&mut client, "stats", "keyspace_misses");
+            assert!(counted.abs_diff(misses * ROUNDS) < NOISE, "{mode:?}: {counted} misses for {command}");
+        }
+
+        // Checks that the shards have forgotten must not hide later misses.
+        (0..ROUNDS).for_each(|_| client.must_bulk("GET {t}a", "1"));
+        shards.servers().iter().for_each(|server| server.client().must_ok("CONFIG RESETSTAT"));
+        let before = figure(&mut client, "stats", "keyspace_misses");
+        (0..ROUNDS).for_each(|_| client.must_nil("GET {t}none"));
+        let counted = figure(&mut client, "stats", "keyspace_misses") - before;
+        assert!(counted.abs_diff(ROUNDS) < NOISE, "{mode:?}: {counted} misses");
     }
 }

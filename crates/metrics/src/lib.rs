@@ -36,6 +36,8 @@ pub struct Metrics {
     gauge: Mutex<Gauge>,
     /// The counters at the last reset. INFO shows the difference.
     reset: Mutex<Option<Snapshot>>,
+    /// How many of the workers' extra lock lookups the shards' statistics no longer contain.
+    forgotten_lookups: AtomicU64,
     hot_keys: Mutex<History>,
     doubts: Mutex<Doubts>,
     /// The shards that are not healthy: the worker that has found so, the shard's name, and its state.
@@ -80,6 +82,21 @@ impl Metrics {
     pub fn reset(&self) {
         *lock(&self.reset) = Some(self.snapshot());
         lock(&self.workers).iter().for_each(|worker| *lock(&worker.calls) = Calls::default());
+        self.forgotten_lookups.fetch_max(self.extra_lock_lookups(), Ordering::Relaxed);
+    }
+
+    /// How many locks the [lock checks](WorkerMetrics::count_lock_check) of this process have named, beside the first of each.
+    pub fn extra_lock_lookups(&self) -> u64 {
+        lock(&self.workers).iter().map(|worker| worker.extra_lock_lookups.load(Ordering::Relaxed)).sum()
+    }
+
+    /// The shards' `misses` without those of `lookups`, an earlier result of [`extra_lock_lookups`](Self::extra_lock_lookups).
+    ///
+    /// A shard that restarts forgets its misses. Lookups that exceed `misses` are therefore written off, or they would hide later misses.
+    pub fn without_lock_lookups(&self, misses: u64, lookups: u64) -> u64 {
+        let excess = lookups.saturating_sub(misses);
+        let forgotten = self.forgotten_lookups.fetch_max(excess, Ordering::Relaxed).max(excess);
+        misses - lookups.saturating_sub(forgotten)
     }
 
     /// The calls that [`count_call`](WorkerMetrics::count_call) has counted for each command since the last reset.
@@ -139,6 +156,7 @@ pub static FAILED_ASSERTIONS: AtomicU64 = AtomicU64::new(0);
 #[repr(align(128))]
 pub struct WorkerMetrics {
     cells: [AtomicU64; Counter::COUNT],
+    extra_lock_lookups: AtomicU64,
     /// Calls by the name of the command.
     calls: Mutex<Calls>,
     cross_shard_calls: Mutex<Tally>,
@@ -169,6 +187,15 @@ impl WorkerMetrics {
     #[inline]
     pub fn get(&self, counter: Counter) -> u64 {
         self.cells[counter as usize].load(Ordering::Relaxed)
+    }
+
+    /// Counts an EXISTS that checks so many `locks`. A shard counts a miss for each free one, but its statistics show only one call.
+    #[inline]
+    pub fn count_lock_check(&self, locks: usize) {
+        if locks > 1 {
+            let cell = &self.extra_lock_lookups;
+            cell.store(cell.load(Ordering::Relaxed) + (locks as u64 - 1), Ordering::Relaxed);
+        }
     }
 
     /// Counts a call of the command `name`. Only for the few commands that no shard counts.
@@ -230,6 +257,7 @@ impl Default for WorkerMetrics {
     fn default() -> Self {
         Self {
             cells: [const { AtomicU64::new(0) }; Counter::COUNT],
+            extra_lock_lookups: AtomicU64::new(0),
             calls: Mutex::default(),
             cross_shard_calls: Mutex::default(),
             latencies: Default::default(),

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use weft_metrics::WorkerMetrics;
 use weft_redis::command::is_plain_set;
 use weft_routing::route::Routed;
 use weft_settings::affinity::Affinity;
@@ -13,10 +14,18 @@ use crate::protocol::{gate, lock};
 impl Path {
     /// Queues `command` and its lock check on `conn`. The replies go to `sink`, under `ticket`. Returns `false` if `conn` is closed.
     #[inline(always)]
-    pub fn send(self, conn: &SharedConn, sink: Rc<dyn ReplySink>, ticket: u64, affinity: &Affinity, command: &Routed) -> bool {
+    pub fn send(
+        self,
+        conn: &SharedConn,
+        sink: Rc<dyn ReplySink>,
+        ticket: u64,
+        affinity: &Affinity,
+        command: &Routed,
+        counts: &WorkerMetrics,
+    ) -> bool {
         let Routed { spec, request, place, .. } = command;
         let is_open = match self {
-            Self::Gated => conn.send_gated(sink, ticket, gate::look().bytes(), |out| Self::Gated.write(out, affinity, command)),
+            Self::Gated => conn.send_gated(sink, ticket, gate::look().bytes(), |out| _ = Self::Gated.write(out, affinity, command)),
             Self::Plain if place.slot.is_none() && is_plain_set(spec, request) => conn.send_set(sink, ticket, request.behind_name()),
             // One command can check a single lock and the server's role.
             Self::Checked
@@ -29,7 +38,7 @@ impl Path {
                     out.extend_from_slice(request.bytes());
                 })
             }
-            _ => conn.send(sink, ticket, self.frames(), |out| self.write(out, affinity, command)),
+            _ => conn.send(sink, ticket, self.frames(), |out| counts.count_lock_check(self.write(out, affinity, command))),
         };
         if is_open && spec.may_break_lines_of(request) {
             conn.delimit_last();

@@ -150,6 +150,9 @@ impl Snapshots {
             return Ok(None);
         }
 
+        for locks in snapshots.iter().flat_map(Snapshot::lock_counts) {
+            self.shards.counts.count_lock_check(locks);
+        }
         let found = join_all(snapshots.iter().zip(&mut conns).map(|(snapshot, leased)| validate(snapshot, leased))).await;
         drop(conns);
         drop(turn);

@@ -219,7 +219,7 @@ impl Session {
     #[inline(always)]
     pub(super) fn transmit(&mut self, conn: &Rc<SharedConn>, path: Path, routed: Routed, class: RequestClass, map: &SlotMap) {
         let (ticket, is_quick) = (self.window.next(), self.context.clients.slow_log.is_quick([&routed]));
-        let is_open = path.send(conn, Rc::<Window>::clone(&self.window), ticket, map.affinity(), &routed);
+        let is_open = path.send(conn, Rc::<Window>::clone(&self.window), ticket, map.affinity(), &routed, &self.context.counts);
         // The window keeps the request itself, which costs less than a copy. No frame can come before that.
         self.window.push(Shape::Command(path), routed.place, class, routed.request);
         if !is_quick {
@@ -324,7 +324,11 @@ impl Session {
         assert!(members.len() == 1 || members.len() == commands.len(), "a run has one member, or one for each command");
         let sink: Rc<dyn ReplySink> = Rc::<Window>::clone(&self.window);
         let tickets = members.iter().cycle().zip(commands).map(|(ticket, command)| (*ticket, runs::coding(command, proto)));
-        conn.send_run(runs::script(proto), &sink, tickets, |out| runs::write(out, map.affinity(), commands, proto));
+        conn.send_run(runs::script(proto), &sink, tickets, |out| {
+            let run = runs::write(out, map.affinity(), commands, proto);
+            self.context.counts.count_lock_check(run.locks);
+            run.args
+        });
         self.note_sent(&conn);
     }
 

@@ -75,9 +75,10 @@ pub(crate) fn named<'a>(command: &'a [u8], keys: impl Iterator<Item = &'a Bytes>
     Request::new(&words)
 }
 
-/// Hot: appends `EXISTS` of the x-locks of `keys` and their groups to `out`, without building the names first.
+/// Hot: appends `EXISTS` of the x-locks of `keys` and their groups to `out`, without building the names first. Returns how many
+/// locks it names.
 #[inline]
-pub fn write_exists<'a>(out: &mut Vec<u8>, slot: Option<Slot>, affinity: &Affinity, keys: impl Iterator<Item = &'a [u8]> + Clone) {
+pub fn write_exists<'a>(out: &mut Vec<u8>, slot: Option<Slot>, affinity: &Affinity, keys: impl Iterator<Item = &'a [u8]> + Clone) -> usize {
     let (count, groups) =
         keys.clone().fold((0, 0), |(count, groups), key| (count + 1, groups + usize::from(affinity.group(key).is_some())));
     write_head(out, b'*', 1 + count + groups);
@@ -90,6 +91,7 @@ pub fn write_exists<'a>(out: &mut Vec<u8>, slot: Option<Slot>, affinity: &Affini
             write_name(out, slot, EXCLUSIVE, group);
         }
     }
+    count + groups
 }
 
 /// Hot: appends an `HDEL` of the x-lock of `key` at a static shard. Like `EXISTS`, it changes nothing, and answers 0 only if the lock is

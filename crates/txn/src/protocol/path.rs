@@ -190,19 +190,21 @@ impl Path {
         (connections.may_join_writes(Self::Scripted) && may_use_lua()).then_some(Self::Scripted)
     }
 
-    /// Appends `command`, with the lock check if it has one of its own on this path.
+    /// Appends `command`, with the lock check if it has one of its own on this path. Returns how many locks that check names.
     #[inline(always)]
-    pub fn write(self, out: &mut Vec<u8>, affinity: &Affinity, command: &Routed) {
+    pub fn write(self, out: &mut Vec<u8>, affinity: &Affinity, command: &Routed) -> usize {
+        let mut locks = 0;
         if self == Self::Atomic {
             out.extend_from_slice(&MULTI);
         }
         if matches!(self, Self::Checked | Self::Atomic) {
-            write_exists(out, command.place.slot, affinity, command.key_names());
+            locks = write_exists(out, command.place.slot, affinity, command.key_names());
         }
         out.extend_from_slice(command.request.bytes());
         if self == Self::Atomic {
             out.extend_from_slice(&EXEC);
         }
+        locks
     }
 
     /// How many frames answer what [`write`](Self::write) appends.

@@ -21,7 +21,13 @@ use super::{Batch, LockMode, part};
 #[derive(Default)]
 pub struct Snapshot {
     /// For each batch the number of its commands, and the check of its locks.
-    batches: Vec<(usize, Bytes)>,
+    batches: Vec<(usize, Check)>,
+}
+
+/// An EXISTS, and how many locks it names.
+struct Check {
+    request: Bytes,
+    locks: usize,
 }
 
 /// What the second round trip has found.
@@ -86,12 +92,17 @@ impl Snapshot {
     /// The requests of the second round trip. The checks name keys, so that a slot that has moved away answers with a redirect. They stand
     /// before MULTI, because a server that is out of memory accepts no command after it.
     pub fn last_look(&self) -> Vec<&Bytes> {
-        self.batches.iter().map(|(_, check)| check).chain([&MULTI, &EXEC]).collect()
+        self.batches.iter().map(|(_, check)| &check.request).chain([&MULTI, &EXEC]).collect()
+    }
+
+    /// How many locks each check of the second round trip names.
+    pub fn lock_counts(&self) -> impl Iterator<Item = usize> {
+        self.batches.iter().map(|(_, check)| check.locks)
     }
 }
 
 /// Encodes the WATCH of `keys`, and the EXISTS of the locks that conflict with them. Both share one buffer.
-fn watch_and_check(slot: Option<Slot>, keys: &[(&[u8], LockMode)]) -> (Bytes, Bytes) {
+fn watch_and_check(slot: Option<Slot>, keys: &[(&[u8], LockMode)]) -> (Bytes, Check) {
     let exclusive = keys.iter().filter(|(_, mode)| *mode != LockMode::Shared).count();
     let lock_count = keys.len().max(1) + exclusive;
     let key_bytes: usize = keys.iter().map(|(key, _)| key.len()).sum();
@@ -125,8 +136,8 @@ fn watch_and_check(slot: Option<Slot>, keys: &[(&[u8], LockMode)]) -> (Bytes, By
         out.extend_from_within(locks_start..check_end);
     }
     let mut watch = Bytes::from(out);
-    let check = watch.split_to(check_end);
-    (watch, check)
+    let request = watch.split_to(check_end);
+    (watch, Check { request, locks: lock_count })
 }
 
 /// About what the two requests need for their names, and for each key apart from its text.

@@ -47,6 +47,8 @@ impl<'a> Sender<'a> {
             self.may_batch = false;
             path = self.choose(commands, Duty::Atomic);
         }
+        // A writer checks the shared lock of each key too.
+        shards.counts.count_lock_check(batch.keys.len() + batch.keys.iter().filter(|lock| lock.is_exclusive()).count());
         match path {
             Path::Atomic => one_phase::read(target, proto, batch, shards.config.lock_wait_timeout).await,
             Path::Scripted => match (one_phase::scripted(target, proto, batch).await, commands) {
@@ -80,11 +82,15 @@ impl<'a> Sender<'a> {
                 call_by(batcher.conn(), 1, false, |sink| batcher.send_one(sink, 0, command.spec, &command.request))
             }
             Path::Scripted => call_by(&conn, 1, false, |sink| {
-                let write = |out: &mut Vec<u8>| runs::write(out, map.affinity(), commands, proto);
+                let write = |out: &mut Vec<u8>| {
+                    let run = runs::write(out, map.affinity(), commands, proto);
+                    shards.counts.count_lock_check(run.locks);
+                    run.args
+                };
                 conn.send_run(runs::script(proto), &sink, [(0, runs::coding(command, proto))].into_iter(), write);
             }),
             Path::Plain | Path::Gated | Path::Checked | Path::Atomic => {
-                call_by(&conn, path.frames(), true, |sink| _ = path.send(&conn, sink, 0, map.affinity(), command))
+                call_by(&conn, path.frames(), true, |sink| _ = path.send(&conn, sink, 0, map.affinity(), command, &shards.counts))
             }
         };
         Some(Enqueued { path, call, writes: command.writes() })

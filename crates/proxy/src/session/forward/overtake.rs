@@ -104,7 +104,8 @@ impl Overtaking<'_> {
         let map = self.context.upstreams.map();
         let send = |read| {
             let path = Path::choose(once(read), self.duty, self.client.proto(), InFlight::default(), &mut Batcher(|| false))?;
-            Some((path.reader(), call_written(&self.bypass(read)?, path.frames(), |out| path.write(out, map.affinity(), read))))
+            let write = |out: &mut Vec<u8>| self.context.counts.count_lock_check(path.write(out, map.affinity(), read));
+            Some((path.reader(), call_written(&self.bypass(read)?, path.frames(), write)))
         };
         let mut replies = Vec::new();
         for (mut reader, call) in reads.iter().map(send).collect::<Option<Vec<_>>>()? {

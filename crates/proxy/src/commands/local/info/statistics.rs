@@ -13,8 +13,9 @@
 //! counts from the shards. It leaves out the codes that are used only between weft and a shard.
 //!
 //! **Misses** on keys tell how good a cache is. With strict isolation, weft checks for locks with EXISTS before clients' commands, and
-//! normally finds none. So it subtracts as many misses as there were calls of EXISTS. One call may check several locks, as for writes in a
-//! cluster. The other misses of such a call remain in the sum.
+//! normally finds none. So it subtracts as many misses as there were calls of EXISTS. One call may check several locks, as for a key with
+//! a hash tag. Each process counts these further locks for its plain commands and snapshots, and subtracts them too. Those of other
+//! processes, of scripts and of the commit protocol remain in the sum.
 
 use std::collections::BTreeMap;
 
@@ -64,12 +65,13 @@ impl Statistics {
         sum
     }
 
-    /// Subtracts the misses of weft's own lock checks. Call it before the calls of EXISTS are corrected.
+    /// Subtracts the misses of weft's own lock checks. `without_extra` subtracts those beyond one for each check. Call it
+    /// before the calls of EXISTS are corrected.
     #[must_use]
-    pub(crate) fn without_looks(mut self) -> Self {
+    pub(crate) fn without_looks(mut self, without_extra: impl FnOnce(u64) -> u64) -> Self {
         let looks = self.commands.get("exists").map_or(0, |exists| exists.calls);
         if let Some(misses) = self.lookups.get_mut(MISSES) {
-            *misses = misses.saturating_sub(looks);
+            *misses = without_extra(misses.saturating_sub(looks));
         }
         self
     }
@@ -191,7 +193,7 @@ mod tests {
         assert_eq!(sum.errors(), 0);
         let lookups = |sum: &Statistics| sum.lookups().collect::<Vec<_>>();
         assert_eq!(lookups(&sum), [("expired_keys", 1), ("keyspace_hits", 6), ("keyspace_misses", 8)]);
-        assert_eq!(lookups(&sum.without_looks())[2], ("keyspace_misses", 2));
+        assert_eq!(lookups(&sum.without_looks(|misses| misses))[2], ("keyspace_misses", 2));
     }
 
     #[test]
