@@ -210,6 +210,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
     };
     users::follow(&running, &users, Some(topology.clone()))?;
     users::warn_if_shards_are_exposed(&running, &users, &topology);
+    users.warn_of_other_passwords();
     let workers = config.listen.worker_count().get();
     let possible = allowance::clients_possible(workers * topology.current().shards().len());
     registry.set_clients_possible(possible);
@@ -281,6 +282,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         () = weft_doctor::log_function_differences(config, &shared.topology) => Stop::Gently,
         () = admin.follow_problems(&shared) => Stop::Gently,
         () = follow_config(&shared) => Stop::Gently,
+        () = users::follow_passwords(&shared.users) => Stop::Gently,
     };
     tracing::info!(clients = shared.registry.connected(), %proxy_id, "stopping");
     // The next weft may listen there at once.

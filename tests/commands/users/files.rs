@@ -1,6 +1,6 @@
 //! Files of users as people have them.
 
-use crate::support::{Client, Flavor, Mode, Reply, Server, Shards, Weft, reserved_port};
+use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Server, Shards, Weft, eventually, reserved_port};
 
 /// The same commands get the same replies as from the Valkey that has written the file.
 #[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
@@ -113,4 +113,37 @@ fn the_configured_password_rotates_like_any_other() {
     must_accept(&weft, &["new", "other"]);
     admin.must_ok("CONFIG SET requirepass old");
     must_accept(&weft, &["old"]);
+}
+
+#[test]
+fn a_replaced_password_is_revoked_or_weft_says_that_it_is_not() {
+    const WARNING: &str = "also accepts passwords from ACL rules";
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let users = tempfile::NamedTempFile::new().unwrap();
+    let password = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&password, "old").unwrap();
+    let setup = Weft::setup(&shards).set("acl_file", users.path().display()).set("password_file", password.path().display());
+    let mut weft = setup.clone().start();
+    let mut admin = weft.client();
+    for command in ["AUTH old", "ACL SETUSER default >old", "ACL SAVE"] {
+        admin.must_ok(command);
+    }
+    assert!(!setup.clone().start().process().log().contains(WARNING));
+
+    std::fs::write(&password, "new").unwrap();
+    eventually(PATIENCE, "weft warns", || weft.process().log().contains(WARNING));
+    must_accept(&weft, &["old", "new"]);
+    assert!(setup.clone().start().process().log().contains(WARNING));
+
+    // After the last step of the manual, the file alone decides again.
+    admin.must_ok("ACL SETUSER default <old");
+    admin.must_ok("ACL SAVE");
+    std::fs::write(&password, "other").unwrap();
+    must_accept(&weft, &["other"]);
+    let mut later = setup.start();
+    must_accept(&later, &["other"]);
+    assert!(!later.process().log().contains(WARNING));
+
+    admin.must_ok("CONFIG SET requirepass new");
+    assert!(weft.process().log().contains("requirepass overrides `password_file`"));
 }

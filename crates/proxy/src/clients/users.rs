@@ -5,6 +5,9 @@
 //!
 //! The default user accepts the configured password, from `proxy.yaml` or CONFIG SET requirepass, and those that rules add. So clients can
 //! move to a new password one by one. The configured password is not among the user's rules, because its file can change at any time.
+//!
+//! So a password that is also among the rules outlasts a change of the setting. That is how clients keep the old one for a while, but it
+//! must not go unnoticed: see [`Users::warn_of_other_passwords`].
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -31,6 +34,8 @@ pub(crate) struct Users {
     password: Credentials,
     /// Other machines reach weft, so the default user always needs a password.
     is_exposed: bool,
+    /// The configured password at the last warning about other ones, and their number.
+    warned: Mutex<Option<(Arc<str>, usize)>>,
     file: Option<PathBuf>,
     log: Mutex<Log>,
     registry: Arc<ClientRegistry>,
@@ -85,6 +90,7 @@ impl Users {
             accounts: RwLock::default(),
             password: config.listen.credentials.clone(),
             is_exposed: !config.listen.is_local(),
+            warned: Mutex::default(),
             file: config.listen.acl_file.clone(),
             log: Mutex::new(Log::new(config.limits.acl_log_entries_max)),
             registry,
@@ -107,6 +113,11 @@ impl Users {
     /// Makes `password` the only one of the default user, or lets clients be that user without one if it is empty. Those that are connected
     /// stay.
     pub(crate) fn require_password(&self, password: &str) {
+        if self.password.login().is_some_and(|login| login.password.is_from_file()) {
+            tracing::warn!(
+                "CONFIG SET requirepass overrides `password_file`; a new password there does not revoke this one until a restart"
+            );
+        }
         let credentials = if password.is_empty() { Credentials::default() } else { Credentials::password(password) };
         self.password.replace(&credentials);
         let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
@@ -116,6 +127,29 @@ impl Users {
         accounts.insert(user.name().clone(), Account::new(user));
         drop(accounts);
         self.registry.note_user_change();
+    }
+
+    /// Warns if rules let the default user log in with other passwords than the configured one. Warns again only after a change of that
+    /// password, or of the number of others. Blocks while it reads the password's file, which it does only if rules have added a password.
+    pub(crate) fn warn_of_other_passwords(&self) {
+        let user = self.default_user();
+        let added = user.hashes().count();
+        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(login) = self.password.login().filter(|_| added > 0 && user.is_on()) else {
+            *warned = None;
+            return;
+        };
+        let configured = login.password.expose();
+        let others = added - usize::from(user.has_password(configured.as_bytes()));
+        let now = Some((configured, others));
+        if others > 0 && *warned != now {
+            tracing::warn!(
+                others,
+                "the default user also accepts passwords from ACL rules, which a change of `password` or `password_file` does not revoke; \
+                 remove a former one by `ACL SETUSER default <PASSWORD`, and from `acl_file`"
+            );
+        }
+        *warned = now;
     }
 
     /// Whether AUTH with only a password makes no sense.

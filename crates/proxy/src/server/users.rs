@@ -78,6 +78,14 @@ pub(super) fn warn_if_shards_are_exposed(running: &Running, users: &Users, topol
     }
 }
 
+/// Warns whenever a change of the configured password or of the rules leaves the default user with other passwords. Never returns.
+pub(super) async fn follow_passwords(users: &Users) {
+    loop {
+        tokio::time::sleep(PASSWORD_LOOK).await;
+        users.warn_of_other_passwords();
+    }
+}
+
 /// Whether the file has an error that no shard can remove. Then weft need not wait for its shards.
 pub(super) fn is_wrong_anyway(users: &Users, config: &Config) -> bool {
     load(users, config).is_err_and(|problems| only_unknown_names(&problems, config).is_none())
@@ -139,3 +147,6 @@ fn ask(config: &Config, servers: Vec<Server>) -> bool {
 
 /// The time between two attempts to ask the shards. Each of those that answer sends hundreds of kilobytes.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// The time between two looks at the default user's passwords.
+const PASSWORD_LOOK: Duration = Duration::from_millis(500);

@@ -126,6 +126,11 @@ impl Secret {
         if let Origin::Variable(name) = self.origin() { Some(name) } else { None }
     }
 
+    /// Whether it follows a file.
+    pub fn is_from_file(&self) -> bool {
+        matches!(self.origin(), Origin::File(_))
+    }
+
     pub(super) fn origin(&self) -> &Origin {
         &self.0.origin
     }
