@@ -4,6 +4,7 @@ mod affinity;
 mod conditions;
 mod contention;
 mod explain;
+mod failed_reads;
 mod flush;
 mod full_memory;
 mod lua;

@@ -3,6 +3,7 @@
 use weft_metrics::WorkerMetrics;
 use weft_redis::command::{KeyError, LookupError};
 use weft_redis::resp::{ProtocolError, ReplyWriter, Request, error_reply};
+use weft_routing::plan::Plan;
 use weft_shards::upstream::{UpstreamError, Upstreams};
 use weft_txn::ExecError;
 
@@ -33,6 +34,11 @@ pub(crate) fn upstream(reply: &mut ReplyWriter<'_>, error: UpstreamError, write:
 /// The `text` of an UNAVAILABLE with the first few of `shards`. They come last, because clients match its beginning.
 pub(crate) fn naming(text: &str, shards: &[String]) -> String {
     if shards.is_empty() { text.to_owned() } else { format!("{text} (failing: {})", shards[..shards.len().min(8)].join(", ")) }
+}
+
+/// The `error` as the client of `plans` is to see it: if they only read, it says that nothing was applied.
+pub(crate) fn of_plans(error: ExecError, plans: &[Plan]) -> ExecError {
+    if plans.iter().all(Plan::only_reads) { error.of_read() } else { error }
 }
 
 /// A command or a transaction that did not run, or whose outcome is unknown.

@@ -31,8 +31,9 @@ use std::task::{Context, Waker};
 use bytes::Bytes;
 use tokio::net::tcp::OwnedWriteHalf;
 use weft_metrics::{ONE_IN, WorkerMetrics, is_sampled};
-use weft_redis::command;
+use weft_redis::command::{self, Flags};
 use weft_redis::resp::{Proto, ReplyWriter, Request};
+use weft_routing::plan::Plan;
 use weft_routing::route::Place;
 use weft_settings::tls::TlsSession;
 use weft_shards::upstream::{LARGE_FRAME_BYTES, Upstreams};
@@ -158,6 +159,14 @@ impl Sent {
             Self::Transaction(queue) => queue.may_replicate(),
         };
         if may_write { Running::Write } else { Running::Read }
+    }
+
+    /// Whether it [only reads](Plan::only_reads), although it may have been sent as writes are.
+    fn only_reads(&self) -> bool {
+        match self {
+            Self::Command(request) => command::lookup(request).is_ok_and(|spec| spec.flags.contains(Flags::READONLY)),
+            Self::Transaction(queue) => queue.plans.iter().all(Plan::only_reads),
+        }
     }
 }
 

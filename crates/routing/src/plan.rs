@@ -210,6 +210,17 @@ impl Plan {
         }
     }
 
+    /// Whether it is certain to change no data and to publish nothing, even if its outcome is unknown.
+    pub fn only_reads(&self) -> bool {
+        match self {
+            Self::Sort(_, sort) => sort.written().next().is_none(),
+            Self::Watch(_) | Self::Hello(_) | Self::Reply(_) => true,
+            // A transaction runs these only after it has succeeded.
+            Self::Proxy(_) | Self::AnyShard(_) => self.message().is_none(),
+            _ => self.request().is_some_and(|(spec, _)| spec.flags.contains(Flags::READONLY)),
+        }
+    }
+
     /// Whether it needs several participants.
     #[inline]
     pub fn crosses_shards(&self) -> bool {

@@ -1,7 +1,7 @@
 //! What becomes of a command or a transaction. Each error says whether anything was applied.
 
 use bytes::Bytes;
-use weft_redis::resp::is_error;
+use weft_redis::resp::{error_reply, is_error};
 
 use crate::protocol::condition::{self, Condition, Unmet};
 
@@ -80,6 +80,18 @@ impl ExecError {
             | Self::TxnTorn { .. }
             | Self::TxnPending
             | Self::Unconfirmed => true,
+        }
+    }
+
+    /// Converts the error into that of a request that only reads. A read may run as a script or under locks, and fail as those do. But it
+    /// applies nothing, so its client may always send it again.
+    #[must_use]
+    pub fn of_read(self) -> Self {
+        match self {
+            Self::OutcomeUnknown => Self::Unreachable,
+            Self::PartlyApplied(cause) => cause.of_read(),
+            error if error.may_be_applied() => Self::Rejected(error_reply::READ_UNFINISHED.to_owned()),
+            error => error,
         }
     }
 

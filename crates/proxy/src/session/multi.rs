@@ -383,6 +383,7 @@ impl Session {
                 self.reply(|reply| reply.null_array());
             }
             Err(error) => {
+                let error = errors::of_plans(error, &queue.plans);
                 self.reply(|reply| errors::transaction(reply, &error, &context.upstreams));
             }
         }

@@ -180,7 +180,7 @@ impl Session {
             (Ok(Executed::Replies(replies)), _) => self.window.reply_with(replies),
             // Nothing is watched.
             (Ok(Executed::WatchBroken), _) => self.deliver(Err(ExecError::Unreachable)),
-            (Err(error), _) => self.deliver(Err(error)),
+            (Err(error), _) => self.deliver(Err(errors::of_plans(error, std::slice::from_ref(plan)))),
         }
     }
 
@@ -232,7 +232,7 @@ impl Session {
         let checks = !self.client.is_unrestricted && self.context.blocking.is_since_7_2();
         let denied = checks.then(|| self.denied(blocked.sent.spec, &blocked.sent.request, self.client.profile.db)).flatten();
         let Some(result) = self.context.blocking.attempt(blocked, denied, &self.executor()).await else { return false };
-        self.deliver(result);
+        self.deliver(if blocked.sent.spec.is_write() { result } else { result.map_err(ExecError::of_read) });
         true
     }
 
@@ -256,7 +256,7 @@ impl Session {
         }
         match context.engine.watches.watch(&mut self.watched.keys, keys, &self.watched.contention_hint, self.client.proto()).await {
             Ok(()) => self.reply(|reply| reply.simple("OK")),
-            Err(error) => self.deliver(Err(error)),
+            Err(error) => self.deliver(Err(error.of_read())),
         }
         let now_watched = self.watched.keys.as_ref().map_or(0, Watch::len);
         if now_watched == watched {

@@ -161,6 +161,11 @@ impl Inner {
         matches!(&self.entries[index].state, State::Sent(reader) if reader.awaits_reply()) && self.may_read_again(index)
     }
 
+    /// Whether the entry's request applies nothing, so that no error may say that it has.
+    fn only_reads(&self, index: usize) -> bool {
+        self.entries[index].sent.as_ref().is_some_and(Sent::only_reads)
+    }
+
     /// Whether the client gets `reply`, which is the last frame for the entry.
     #[inline(always)]
     fn counts_for(&mut self, index: usize, reply: &[u8]) -> bool {
@@ -282,7 +287,7 @@ impl ReplySink for Window {
             }
             Some(index) => {
                 let mut reply = Vec::new();
-                let changes = inner.entries[index].class.changes();
+                let changes = inner.entries[index].class.changes() && !inner.only_reads(index);
                 let text = if changes { error_reply::REPLY_DROPPED } else { error_reply::REPLY_TOO_LARGE };
                 ReplyWriter::new(&mut reply, Proto::Resp2).error(text);
                 inner.done(index, &reply);
@@ -341,7 +346,7 @@ impl ReplySink for Window {
             let mut reply = Vec::new();
             let shard =
                 inner.entries[index].place.and_then(|place| Some(inner.upstreams.upgrade()?.map().shard(place.shard)?.name.clone()));
-            errors::upstream(&mut ReplyWriter::new(&mut reply, Proto::Resp2), error, write, shard);
+            errors::upstream(&mut ReplyWriter::new(&mut reply, Proto::Resp2), error, write && !inner.only_reads(index), shard);
             inner.done(index, &reply);
         }
         inner.wake();

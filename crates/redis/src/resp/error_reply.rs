@@ -277,6 +277,8 @@ pub const TXN_MAYBE_TORN: &str =
 pub const TXN_LOST: &str = "TXNLOST all shards lost the transaction before it was applied; nothing was applied";
 /// The shard could not be reached, and nothing was sent to it. Safe to retry.
 pub const UPSTREAM_UNAVAILABLE: &str = "UNAVAILABLE the shard cannot be reached; nothing was applied";
+/// A read that ran as a transaction has no replies. Safe to retry.
+pub const READ_UNFINISHED: &str = "UNAVAILABLE the shards have not completed the read in time; nothing was applied";
 /// Clients send the script's text after this.
 pub const NOSCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 /// A command for all shards got no reply from one of them. All such commands may be repeated.

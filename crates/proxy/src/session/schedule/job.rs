@@ -194,7 +194,8 @@ impl Job {
     /// Answers it with `error`.
     pub(super) fn fail(&self, error: &ExecError, upstreams: &Upstreams) {
         let write = if self.is_exec { errors::transaction } else { errors::exec };
-        self.finish(&[self.written(|reply| write(reply, error, upstreams))]);
+        let error = errors::of_plans(error.clone(), &self.plans);
+        self.finish(&[self.written(|reply| write(reply, &error, upstreams))]);
     }
 
     fn finish(&self, pieces: &[Bytes]) {
