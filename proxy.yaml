@@ -184,7 +184,7 @@ limits:
   client_pending_commands_max: 1024
   # Requests that are read, sent or carried out, commands queued after MULTI, and replies not read yet, of all clients that hold more than
   # 64 KiB of them. Above it weft reads no further large requests until others are done; one client at a time goes on all the same, and
-  # one that neither sends nor reads for 10 s is disconnected. 0 is 1 GiB, or a quarter of the memory that the process may have if that is less.
+  # one that neither sends nor reads for 10 s is disconnected. 0 is 1 GiB. weft uses at most a quarter of the memory that the process may have.
   # Keys, arguments and queued commands count with the memory that weft needs for them, some hundred bytes each.
   clients_bytes_max: 0
   # A client that asks for nothing for so long is disconnected, unless it waits for a key or for messages (Redis: timeout). 0: none is.

@@ -58,7 +58,7 @@ impl CheckArgs {
         let file = origin.file().unwrap_or(Path::new(""));
         config.check_addresses(file)?;
         config.check_overlaps(file)?;
-        if let Some(warning) = weft_proxy::server::check(running)? {
+        for warning in weft_proxy::server::check(running)? {
             warn(&warning);
         }
         config.check_certificates(file)?;

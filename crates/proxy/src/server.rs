@@ -233,7 +233,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
     let (stop, stop_seen) = watch::channel(Stop::No);
     let metrics = Arc::new(Metrics::default());
     let (questions, asked) = mpsc::channel(QUESTIONS_MAX);
-    let budget = Arc::new(Budget::new(allowance::clients_bytes_max(config.limits.clients_bytes_max), allowance::client_bytes_max()));
+    let budget = Arc::new(budget(config));
     let shared = Shared {
         placement: Arc::new(Placement::new(config.listen.spread, workers)),
         scripts: Arc::new(ScriptCache::new(&topology.current())),
@@ -333,12 +333,24 @@ async fn end_workers(
     ended.await?
 }
 
-/// Checks the file of users that `running` names. Returns a warning if that needs shards which do not answer.
+/// Checks the file of users that `running` names, and the memory of this process. Returns warnings: the file needs shards which do not
+/// answer, or the memory is too small for the settings.
 ///
 /// # Errors
-/// What is wrong with it.
-pub fn check(running: &Running) -> Result<Option<String>, ConfigError> {
-    users::check(running, &Arc::new(Users::new(running.current(), Arc::new(ClientRegistry::new(0)))))
+/// What is wrong with the file.
+pub fn check(running: &Running) -> Result<Vec<String>, ConfigError> {
+    let config = running.current();
+    let of_users = users::check(running, &Arc::new(Users::new(config, Arc::new(ClientRegistry::new(0)))))?;
+    Ok(of_users.into_iter().chain(allowance::clients_bytes_warning(config.limits.clients_bytes_max)).collect())
+}
+
+/// The clients' budget, within the memory of the process.
+fn budget(config: &Config) -> Budget {
+    let configured = config.limits.clients_bytes_max;
+    if let Some(warning) = allowance::clients_bytes_warning(configured) {
+        tracing::warn!("{warning}");
+    }
+    Budget::new(allowance::clients_bytes_max(configured), allowance::client_bytes_max())
 }
 
 /// What INFO reports about this process.

@@ -545,7 +545,7 @@ pub struct LimitsConfig {
     /// Pipelined commands of one client in flight. Above it weft stops reading from the client.
     pub client_pending_commands_max: usize,
     /// Bytes of requests and replies of all clients together, plus a little for each client. Above it weft does not read large requests. 0
-    /// derives the limit from the memory that the process may use.
+    /// means the default. A quarter of the memory that the process may use caps either.
     pub clients_bytes_max: usize,
     /// How long a client may stay silent; `None` means for ever.
     pub client_idle_timeout: Option<Duration>,

@@ -6,11 +6,24 @@ use rustix::process::{Resource, getrlimit};
 
 /// How many bytes all clients together may hold (`limits.clients_bytes_max`).
 ///
-/// The default is twice the largest value that Redis takes, or a quarter of the memory available to the process if that is less. Another
+/// The default is twice the largest value that Redis takes. No setting exceeds a quarter of the memory available to the process. Another
 /// half of it is for the one client that may exceed this limit. The rest is for what does not count: the process itself, small buffers, and
 /// gaps between them.
 pub(super) fn clients_bytes_max(configured: usize) -> usize {
-    if configured > 0 { configured } else { CLIENTS_BYTES.min(memory() / 4) }
+    let wanted = if configured > 0 { configured } else { CLIENTS_BYTES };
+    wanted.min(memory() / 4)
+}
+
+/// A warning, if the process has too little memory for the `configured` value of `limits.clients_bytes_max`.
+pub(super) fn clients_bytes_warning(configured: usize) -> Option<String> {
+    let used = clients_bytes_max(configured);
+    if used >= configured {
+        return None;
+    }
+    Some(format!(
+        "limits.clients_bytes_max is {configured}, but weft uses {used}, a quarter of the memory that it may take; \
+         give it more memory, or lower the setting"
+    ))
 }
 
 /// How many bytes one client may hold while the others keep to their limit.
@@ -21,11 +34,22 @@ pub(super) fn client_bytes_max() -> usize {
 /// How much memory the process may take.
 fn memory() -> usize {
     let process = [Resource::As, Resource::Data].into_iter().filter_map(|resource| getrlimit(resource).current);
-    let least = process.chain(of_groups(Path::new("/"))).min();
+    let root = Path::new("/");
+    let least = process.chain(of_groups(root)).chain(of_machine(root)).min();
     least.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX)
 }
 
 const CLIENTS_BYTES: usize = 1024 * 1024 * 1024;
+
+/// The memory of the machine with its swap space, where the system tells them as Linux does.
+fn of_machine(root: &Path) -> Option<u64> {
+    let text = std::fs::read_to_string(root.join("proc/meminfo")).ok()?;
+    let bytes = |name: &str| {
+        let figure = text.lines().find_map(|line| line.strip_prefix(name))?;
+        figure.trim_end_matches("kB").trim().parse::<u64>().ok()?.checked_mul(1024)
+    };
+    bytes("MemTotal:")?.checked_add(bytes("SwapTotal:").unwrap_or(0))
+}
 
 /// The memory limits of the control groups that contain the process, and of their ancestors. Reads cgroup v1 and v2. `root` is where the
 /// files are.
@@ -102,6 +126,14 @@ mod tests {
         write(root, "sys/fs/cgroup/slice/weft/memory.max", "max\n");
         write(root, "sys/fs/cgroup/slice/memory.max", "268435456\n");
         assert_eq!(of_groups(root), [536_870_912, 9_223_372_036_854_771_712, 268_435_456]);
+    }
+
+    #[test]
+    fn the_machine_has_its_memory_and_its_swap_space() {
+        let folder = tempfile::tempdir().unwrap();
+        assert_eq!(of_machine(folder.path()), None);
+        write(folder.path(), "proc/meminfo", "MemTotal:        2048 kB\nMemFree:  7 kB\nSwapTotal:  1024 kB\n");
+        assert_eq!(of_machine(folder.path()), Some(3 << 20));
     }
 
     #[test]
