@@ -6,6 +6,7 @@ mod dev;
 mod hand_over;
 mod kubernetes;
 mod leaving;
+mod limits;
 mod memory;
 mod messages;
 mod permissions;

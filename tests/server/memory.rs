@@ -399,6 +399,7 @@ fn a_request_beyond_all_bounds_ends_the_connection() {
     let before = weft.process().memory();
     let mut client = weft.client();
     client.send_raw(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", 2 * MIB));
+    client.must_receive("-ERR Protocol error: request is longer than limits.client_query_bytes_max\r\n");
     client.must_be_closed();
     // The same for a request with many small arguments.
     let mut client = weft.client();

@@ -1,6 +1,6 @@
 //! The one place where an error becomes bytes for the client, and where errors are counted.
 
-use weft_metrics::WorkerMetrics;
+use weft_metrics::{Limit, WorkerMetrics};
 use weft_redis::command::{KeyError, LookupError};
 use weft_redis::resp::{ProtocolError, ReplyWriter, Request, error_reply};
 use weft_routing::plan::Plan;
@@ -52,7 +52,10 @@ pub(crate) fn exec(reply: &mut ReplyWriter<'_>, error: &ExecError, upstreams: &U
 fn exec_text(error: &ExecError, upstreams: &Upstreams) -> String {
     match error {
         // `Undeclared` is rare: other clients kept changing what a script reads, until it was too late to give it the keys that it lacks.
-        ExecError::LockWait | ExecError::Late | ExecError::Undeclared => error_reply::LOCK_WAIT.to_owned(),
+        ExecError::LockWait | ExecError::Late | ExecError::Undeclared => {
+            Limit::LockWait.log();
+            error_reply::LOCK_WAIT.to_owned()
+        }
         ExecError::Unreachable => naming(error_reply::UPSTREAM_UNAVAILABLE, &upstreams.failing()),
         ExecError::OutcomeUnknown => error_reply::OUTCOME_UNKNOWN.to_owned(),
         ExecError::PartlyApplied(cause) => error_reply::partly_applied(&exec_text(cause, upstreams)),

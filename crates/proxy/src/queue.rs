@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use weft_metrics::Limit;
 use weft_redis::command::{self, CommandSpec, Handling};
 use weft_redis::resp::{Proto, Request, error_reply};
 use weft_redis::slot::Slot;
@@ -129,9 +130,11 @@ impl Queue {
             return Err(error_reply::flush_beside_others(flush));
         }
         if tests.len() > limits.watch_keys_max {
+            Limit::WatchKeys.log();
             return Err(error_reply::watch_limit("watch_keys_max", limits.watch_keys_max));
         }
         if self.bytes + exec.bytes().len() > limits.queue_bytes_max {
+            Limit::QueueBytes.log();
             return Err(error_reply::queue_limit("queue_bytes_max", limits.queue_bytes_max));
         }
         let placed = |((key, test), number)| {

@@ -46,6 +46,7 @@ use std::time::Instant;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tracing::Instrument as _;
+use weft_metrics::Limit;
 use weft_redis::command::{CommandSpec, Handling};
 use weft_redis::resp::{Limits, ReplyWriter, Request, error_reply};
 use weft_routing::plan::Pending;
@@ -281,17 +282,19 @@ impl Session {
     /// Whether the session is to end now: the client was killed, or does not read what it is sent.
     fn is_doomed(&mut self, cx: &TaskContext<'_>) -> bool {
         if self.window.is_overrun() && !self.client.is_killed() {
-            self.give_up(
-                "disconnected: more messages wait for it than limits.client_output_bytes_max allows, or the memory of the process",
-            );
+            self.give_up(Limit::MessageBytes);
         }
         self.client.is_called() && self.attend(cx)
     }
 
-    /// Disconnects the client, and logs `why`.
-    fn give_up(&self, why: &str) {
-        tracing::warn!(client = self.client.id(), address = %self.client.peer().addr, bytes = self.window.buffered(), "{why}");
+    /// Disconnects the client, because it has exceeded `limit`.
+    fn give_up(&self, limit: Limit) {
+        self.log_limit(limit);
         self.client.shared().kill();
+    }
+
+    fn log_limit(&self, limit: Limit) {
+        self.client.shared().log_limit(limit);
     }
 
     /// Whether the client has sent no request for so long that it is to be disconnected. Called when there is nothing to read from it.

@@ -49,7 +49,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use weft_metrics::Counter;
+use weft_metrics::{Counter, Limit};
 use weft_redis::command::script::{Analysis, KeySet};
 use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
 use weft_redis::resp::{Proto, Request, Value, error_reply, is_error};
@@ -397,7 +397,11 @@ impl Computations {
 
     fn within_bytes(&self, sizes: impl Iterator<Item = usize>) -> Result<(), ExecError> {
         let limit = self.shards.config.compute_bytes_max;
-        if sizes.sum::<usize>() > limit { Err(ExecError::Rejected(error_reply::compute_limit(limit))) } else { Ok(()) }
+        if sizes.sum::<usize>() > limit {
+            Limit::ComputeBytes.log();
+            return Err(ExecError::Rejected(error_reply::compute_limit(limit)));
+        }
+        Ok(())
     }
 }
 

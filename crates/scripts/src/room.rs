@@ -5,6 +5,7 @@
 //! a release build's peak memory.
 
 use bytes::Bytes;
+use weft_metrics::Limit;
 use weft_redis::resp::error_reply;
 use weft_shards::upstream::reply_room;
 use weft_txn::ExecError;
@@ -14,7 +15,11 @@ use weft_txn::ExecError;
 /// # Errors
 /// [`ExecError::Rejected`] if there will never be so much.
 pub async fn afford(bytes: usize) -> Result<(), ExecError> {
-    if reply_room::afford(bytes).await { Ok(()) } else { Err(ExecError::Rejected(error_reply::REQUEST_TOO_LARGE.to_owned())) }
+    if reply_room::afford(bytes).await {
+        return Ok(());
+    }
+    Limit::RequestMemory.log();
+    Err(ExecError::Rejected(error_reply::REQUEST_TOO_LARGE.to_owned()))
 }
 
 /// Like [`afford`], for a round that keeps no reply of the one before it.

@@ -211,11 +211,27 @@ fn what_the_memory_cannot_hold_is_refused() {
     let mut scene = Scene::new(Mode::Static);
     let mut client = scene.weft.client();
     client.must_int(&format!("SETRANGE k {} v", SIZE - 1), SIZE as i64);
-    client.must_err("GET k", "ERR the reply needs more memory than weft may use for one client; see limits.clients_bytes_max");
+    client.must_err("GET k", "ERR the reply needs more memory than weft may use for one client; give weft more memory");
     client.must_int("STRLEN k", SIZE as i64);
     client.send_raw(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${SIZE}\r\nv"));
+    assert!(matches!(client.receive(), Reply::Error(text) if text.starts_with("OOM")));
     client.must_be_closed();
     scene.must_live();
+}
+
+#[test]
+fn no_setting_lets_clients_take_more_than_the_process_has() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    for setting in [CONTAINER / 4 * 3, 4 * CONTAINER] {
+        let mut weft = Weft::setup(&shards).set("limits.clients_bytes_max", setting).within(CONTAINER).start();
+        let warning = format!("limits.clients_bytes_max is {setting}, but weft uses {}", CONTAINER / 4);
+        assert!(weft.process().log().contains(&warning));
+        let mut client = weft.client();
+        client.send_raw(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\nv", setting.min(300 * MIB) - MIB));
+        assert!(matches!(client.receive(), Reply::Error(text) if text.ends_with("give weft more memory")));
+        client.must_be_closed();
+        weft.client().must_ok("SET k v");
+    }
 }
 
 #[test]

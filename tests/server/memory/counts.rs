@@ -9,9 +9,9 @@ use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode
 
 const MEMORY: u64 = 64 * MIB;
 
-const TOO_LARGE: &str = "OOM command not allowed when it needs more memory than weft may use for one client; see limits.clients_bytes_max";
+const TOO_LARGE: &str = "OOM command not allowed when it needs more memory than weft may use for one client; give weft more memory";
 const TOO_MUCH_KEPT: &str =
-    "OOM command not allowed when clients would keep more channels, keys and prefixes than weft may hold; see limits.clients_bytes_max";
+    "OOM command not allowed when clients would keep more channels, keys and prefixes than weft may hold; give weft more memory";
 
 /// A weft of limited memory before `shards`. Its budget is so small that every large request has to go beyond it.
 fn limited(shards: &Shards) -> Weft {

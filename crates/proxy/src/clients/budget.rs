@@ -32,6 +32,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
+use weft_metrics::Limit;
 use weft_shards::upstream::reply_room::ReplyRoom;
 
 pub(crate) use self::kept::Kept;
@@ -156,11 +157,7 @@ impl Budget {
                 excess = excess.saturating_sub(bytes + pinned);
             }
             if has_to_go && !client.is_killed() {
-                tracing::warn!(
-                    client = client.id,
-                    bytes = bytes + pinned,
-                    "disconnected: it holds what others need (limits.clients_bytes_max), and neither sends nor reads"
-                );
+                client.log_limit(Limit::ClientsBytes);
                 client.kill();
             }
         }

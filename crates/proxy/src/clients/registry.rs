@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use weft_metrics::Limit;
+
 use crate::clients::filter::ClientFilter;
 use crate::clients::pause::Pause;
 use crate::clients::silence::Times;
@@ -64,7 +66,11 @@ impl ClientRegistry {
         worker: usize,
     ) -> Option<(ClientState, Registration)> {
         let mut table = self.lock();
-        if table.clients.len() - table.departed.len() >= self.clients_max() || table.clients.len() >= self.clients_possible() {
+        let lacks_descriptors = table.clients.len() >= self.clients_possible();
+        if lacks_descriptors || table.clients.len() - table.departed.len() >= self.clients_max() {
+            drop(table);
+            let limit = if lacks_descriptors { Limit::Descriptors } else { Limit::Clients };
+            limit.log_for(None, Some(&peer.addr));
             return None;
         }
         table.last_id += 1;

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::task::AtomicWaker;
+use weft_metrics::Limit;
 use weft_redis::acl;
 use weft_redis::resp::Proto;
 use weft_settings::config::Endpoint;
@@ -424,6 +425,11 @@ impl ClientShared {
     /// The two ends of the connection.
     pub(crate) fn peer(&self) -> Peer {
         self.introduced.get().map_or(self.peer, |peer| **peer)
+    }
+
+    /// Logs that the client has exceeded `limit`.
+    pub(crate) fn log_limit(&self, limit: Limit) {
+        limit.log_for(Some(self.id), Some(&self.peer().addr));
     }
 
     /// Ends the client's session once the current command is done. The client gets no message.

@@ -17,6 +17,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
 use bytes::Bytes;
+use weft_metrics::Limit;
 use weft_redis::acl::{self, DEFAULT, Entry, Log, Reason, User};
 use weft_redis::resp::error_reply::acl as texts;
 use weft_scripts::sandbox::Caller;
@@ -213,7 +214,7 @@ impl Users {
         let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
         let mut user = match accounts.get(name) {
             Some(account) => User::clone(account),
-            None if accounts.len() >= acl::USERS_MAX => return Err(texts::USERS_MAX.to_owned()),
+            None if accounts.len() >= acl::USERS_MAX => return Err(too_many_users()),
             None => User::new(Bytes::copy_from_slice(name)),
         };
         let mut revoked = accounts.get(name).and_then(|account| account.revoked.clone());
@@ -234,7 +235,7 @@ impl Users {
         }
         let others = accounts.values().filter(|account| account.name() != name).map(|account| account.size());
         if others.sum::<usize>() + user.size() > ALL_BYTES_MAX {
-            return Err(texts::USERS_MAX.to_owned());
+            return Err(too_many_users());
         }
         accounts.insert(user.name().clone(), Account::with_revoked(user, revoked));
         drop(accounts);
@@ -349,6 +350,12 @@ impl Users {
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Bytes, Arc<Account>>> {
         self.accounts.read().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Logs that a user does not fit, and returns the error.
+fn too_many_users() -> String {
+    Limit::Users.log();
+    texts::USERS_MAX.to_owned()
 }
 
 /// How many bytes the rules of all users may take.

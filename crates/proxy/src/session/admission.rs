@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use tracing::level_filters::LevelFilter;
+use weft_metrics::Limit;
 use weft_redis::command::{self, CommandSpec, Handling, LookupError};
 use weft_redis::resp::{Proto, ProtocolError, ReplyWriter, Request, error_reply};
 use weft_routing::plan::Pending;
@@ -97,6 +98,7 @@ impl Session {
                 queue.forget();
             }
             self.claim.stop_waiting();
+            self.log_limit(Limit::RequestMemory);
             self.refuse_in_transaction(pending.spec, error_reply::REQUEST_TOO_LARGE);
             return Poll::Ready(false);
         }
@@ -158,8 +160,27 @@ impl Session {
         {
             tracing::warn!(client = %self.client.peer().addr, times, "a client speaks TLS on a port without it");
         }
+        if let Some(limit) = limit_behind(error) {
+            self.log_limit(limit);
+        }
         self.reply(|reply| errors::protocol(reply, error));
         self.intake.closing = true;
+    }
+}
+
+/// The limit that a request with this `error` has exceeded. `None` if the request is only malformed.
+fn limit_behind(error: &ProtocolError) -> Option<Limit> {
+    match error {
+        ProtocolError::BulkLength => Some(Limit::BulkBytes),
+        ProtocolError::InlineLine | ProtocolError::MultibulkLine | ProtocolError::BulkLine => Some(Limit::InlineBytes),
+        ProtocolError::UnauthenticatedBulkLength | ProtocolError::UnauthenticatedMultibulkLength => Some(Limit::Unauthenticated),
+        ProtocolError::MultibulkLength | ProtocolError::RequestTooLong => Some(Limit::Protocol),
+        ProtocolError::ExpectedBulk(_)
+        | ProtocolError::Crlf
+        | ProtocolError::UnbalancedQuotes
+        | ProtocolError::InlineZero
+        | ProtocolError::Tls
+        | ProtocolError::CrossProtocol => None,
     }
 }
 

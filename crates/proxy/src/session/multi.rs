@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use weft_metrics::Counter;
+use weft_metrics::{Counter, Limit};
 use weft_redis::command::{self, Flags, Handling, Scope};
 use weft_redis::resp::{Request, error_reply};
 use weft_routing::plan::{Pending, Plan, Planner, Way};
@@ -225,9 +225,11 @@ impl Session {
         let limits = &self.context.config.transactions;
         queue.bytes += request.bytes().len();
         if queue.plans.len() >= limits.queue_commands_max {
+            self.log_limit(Limit::QueueCommands);
             return Err(error_reply::queue_limit("queue_commands_max", limits.queue_commands_max));
         }
         if queue.bytes > limits.queue_bytes_max {
+            self.log_limit(Limit::QueueBytes);
             return Err(error_reply::queue_limit("queue_bytes_max", limits.queue_bytes_max));
         }
         if spec.flags.contains(Flags::NO_MULTI) {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use weft_metrics::{ONE_IN, Timed};
+use weft_metrics::{Limit, ONE_IN, Timed};
 use weft_redis::command::{self, CommandSpec, Handling, KeyRef};
 use weft_redis::resp::{Request, error_reply};
 use weft_routing::plan::{Pending, Placed, Plan, Refusal};
@@ -248,6 +248,7 @@ impl Session {
         let watched = self.watched.keys.as_ref().map_or(0, Watch::len);
         let limit = context.config.transactions.watch_keys_max;
         if watched + request.argc() - 1 > limit {
+            self.log_limit(Limit::WatchKeys);
             return self.reply(|reply| reply.error(&error_reply::watch_limit("watch_keys_max", limit)));
         }
         let kept = self.watched.memory.bytes();

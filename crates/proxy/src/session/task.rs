@@ -21,6 +21,7 @@ use bytes::BytesMut;
 use futures::future::OptionFuture;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
+use weft_metrics::Limit;
 use weft_redis::resp::RequestDecoder;
 use weft_routing::plan::Pending;
 use weft_settings::tls::TlsSession;
@@ -28,6 +29,7 @@ use weft_shards::upstream::overload::on_behalf_of;
 use weft_shards::upstream::reply_room;
 use weft_txn::with_lock_time;
 
+use self::input::Oversize;
 use self::socket::is_filled;
 use super::Session;
 use super::admission::departed::Verdict;
@@ -54,6 +56,8 @@ pub(super) struct Downstream {
     is_emptied: bool,
     /// Nothing more is read: the client has closed, or the process stops.
     ended: bool,
+    /// Set if weft has ended the input, because a request was too large.
+    oversize: Option<Oversize>,
 }
 
 /// Closes the socket when the session ends, although requests in flight keep the window alive.
@@ -132,6 +136,7 @@ pub(super) async fn run(
         sends_much: false,
         is_emptied: false,
         ended: false,
+        oversize: None,
     };
     loop {
         match poll_fn(|cx| downstream.poll(&mut session, cx)).await {
@@ -300,6 +305,7 @@ impl Downstream {
                 DispatchResult::Hungry => {}
             }
             if session.intake.closing || self.ended {
+                self.answer_oversize(session, cx);
                 self.note_undispatched(session, 0);
                 let flushed = session.window.len() == 0 && session.window.out_len() == 0;
                 return if flushed { Poll::Ready(FastPathExit::Over) } else { Poll::Pending };
@@ -307,7 +313,11 @@ impl Downstream {
             if self.poll_input(session, cx).is_ready() {
                 continue;
             }
-            if session.is_idle_for_long() || (self.input.is_empty() && session.is_drained() && !self.has_unread()) {
+            if session.is_idle_for_long() {
+                session.log_limit(Limit::IdleTime);
+                return Poll::Ready(FastPathExit::Over);
+            }
+            if self.input.is_empty() && session.is_drained() && !self.has_unread() {
                 return Poll::Ready(FastPathExit::Over);
             }
             session.client.publish();
@@ -423,7 +433,7 @@ impl Downstream {
     fn is_stuck(&self, session: &Session) -> bool {
         let is_stuck = session.window.is_stuck() && (session.intake.stalled.is_some() || !self.input.is_empty() || self.has_unread());
         if is_stuck {
-            session.give_up("disconnected: it sends more and reads no replies, of which limits.client_output_bytes_max wait");
+            session.give_up(Limit::OutputBytes);
         }
         is_stuck
     }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use weft_metrics::Counter;
+use weft_metrics::{Counter, Limit};
 use weft_redis::resp::{Proto, ReplyWriter, Value, error_reply};
 use weft_shards::upstream::reply_room::ReplyRoom;
 use weft_shards::upstream::{LARGE_FRAME_BYTES, ReplySink, UpstreamError};
@@ -288,6 +288,10 @@ impl ReplySink for Window {
             Some(index) => {
                 let mut reply = Vec::new();
                 let changes = inner.entries[index].class.changes() && !inner.only_reads(index);
+                // The connection has logged the replies that it could not do without.
+                if inner.may_do_without(index) {
+                    Limit::ReplyMemory.log();
+                }
                 let text = if changes { error_reply::REPLY_DROPPED } else { error_reply::REPLY_TOO_LARGE };
                 ReplyWriter::new(&mut reply, Proto::Resp2).error(text);
                 inner.done(index, &reply);

@@ -253,16 +253,18 @@ pub const TXNUNKNOWN: &str =
 /// A transaction is decided, but its replies are gone or a shard cannot be reached. It will be applied exactly once.
 pub const TXNPENDING: &str = "TXNPENDING committed, replies unavailable";
 /// The reply to a read is too large for the memory that the process may take.
-pub const REPLY_TOO_LARGE: &str = "ERR the reply needs more memory than weft may use for one client; see limits.clients_bytes_max";
+pub const REPLY_TOO_LARGE: &str = "ERR the reply needs more memory than weft may use for one client; give weft more memory";
 /// The keys, arguments or channels of a command are too many for the memory that the process may take. Nothing was applied.
 pub const REQUEST_TOO_LARGE: &str =
-    "OOM command not allowed when it needs more memory than weft may use for one client; see limits.clients_bytes_max";
+    "OOM command not allowed when it needs more memory than weft may use for one client; give weft more memory";
+/// A request is longer than the configuration allows. weft closes the connection.
+pub const QUERY_TOO_LONG: &str = "ERR Protocol error: request is longer than limits.client_query_bytes_max";
 /// A command would keep more subscriptions, keys or prefixes than fit beside those of all clients. Nothing was applied.
 pub const TOO_MUCH_KEPT: &str =
-    "OOM command not allowed when clients would keep more channels, keys and prefixes than weft may hold; see limits.clients_bytes_max";
+    "OOM command not allowed when clients would keep more channels, keys and prefixes than weft may hold; give weft more memory";
 /// A command or a transaction is applied, and its reply would have taken memory that the process does not have.
 pub const REPLY_DROPPED: &str =
-    "TXNPENDING committed, replies unavailable: they need more memory than clients may take now (limits.clients_bytes_max)";
+    "TXNPENDING committed, replies unavailable: they need more memory than clients may take now; give weft more memory";
 /// A transaction is applied on all its shards, but too few replicas of one of them have confirmed it in time. A failover may lose it.
 pub const TXNUNCONFIRMED: &str = "TXNUNCONFIRMED committed, but too few replicas have confirmed it in time";
 /// A shard's clock and weft's are more than five minutes apart, so weft could not tell a late message from a current one.

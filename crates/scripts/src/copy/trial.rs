@@ -24,6 +24,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use memchr::memmem;
 use weft_metrics::Counter;
+use weft_metrics::Limit;
 use weft_redis::dump::{self, Format};
 use weft_redis::resp::{Info, Proto, Request, Value, error_reply, is_error};
 use weft_routing::route::{Place, Site};
@@ -151,7 +152,10 @@ pub(crate) async fn within_bulk_limit(node: &Rc<Node>, sizes: impl Iterator<Item
     let replies = read_node(node, 0, Proto::Resp2, &[Request::new(&["CONFIG", "GET", "proto-max-bulk-len"])]).await;
     let limit = || std::str::from_utf8(Value::parse(replies.as_ref().ok()?.first()?).ok()?.items()?.get(1)?.text()?).ok()?.parse().ok();
     match limit() {
-        Some(limit) if longest > limit => Err(ExecError::Rejected(error_reply::value_too_long(longest, limit))),
+        Some(limit) if longest > limit => {
+            Limit::ShardBulkBytes.log();
+            Err(ExecError::Rejected(error_reply::value_too_long(longest, limit)))
+        }
         _ => Ok(()),
     }
 }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
-use weft_metrics::{Counter, Failure, Seldom, WorkerMetrics};
+use weft_metrics::{Counter, Failure, Limit, Seldom, WorkerMetrics};
 use weft_redis::resp::{Proto, Request};
 use weft_routing::tenure::Tenure;
 use weft_settings::config::UpstreamConfig;
@@ -364,6 +364,7 @@ impl Node {
                     unserved => {
                         self.counts.add(Counter::Shed, u64::from(matches!(unserved, Err(Unserved::Shed))));
                         self.meter.fail(Failure::Exhausted);
+                        Limit::Leases.log();
                         return Err(UpstreamError::NotSent);
                     }
                 }

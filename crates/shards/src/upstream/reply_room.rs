@@ -18,6 +18,8 @@ use std::task::{Context, Poll};
 
 use futures::FutureExt as _;
 
+use weft_metrics::Limit;
+
 use super::error::UpstreamError;
 
 /// Where the memory of one client's replies is counted.
@@ -170,8 +172,8 @@ pub(super) fn current() -> Option<Rc<dyn ReplyRoom>> {
     ROOM.try_with(Rc::clone).ok().or_else(|| OTHERS.with_borrow(Clone::clone))
 }
 
-/// The error for a reply of at least `bytes` bytes, for which there can be no room.
-pub(super) fn refuse(bytes: usize) -> UpstreamError {
-    tracing::warn!(bytes, "dropped a reply that is too large for the memory of this process");
+/// The error for a reply for which there can be no room.
+pub(super) fn refuse() -> UpstreamError {
+    Limit::ReplyMemory.log();
     UpstreamError::MaybeApplied
 }

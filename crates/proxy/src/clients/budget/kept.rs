@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
+use weft_metrics::Limit;
+
 use super::{Budget, FREE_BYTES};
 
 /// The memory that one holder keeps of one kind. Dropping it gives the memory back.
@@ -34,6 +36,8 @@ impl Kept {
         // With the lock, two workers cannot both take the last room.
         let state = (more > 0).then(|| self.budget.lock());
         if state.is_some() && self.budget.kept() + more > self.budget.kept_max() {
+            drop(state);
+            Limit::KeptMemory.log();
             return false;
         }
         let before = self.count(bytes);

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use weft_metrics::Limit;
 use weft_redis::command::script::Unproven;
 use weft_redis::command::{self, Handling, KeyRef};
 use weft_redis::resp::{ReplyWriter, Request, error_reply};
@@ -37,6 +38,7 @@ pub(crate) async fn explain(executor: &Executor, client: &ClientState, request: 
     let mut out = Vec::new();
     let mut reply = ReplyWriter::new(&mut out, executor.proto);
     if request.argc() > ARGS_MAX || request.bytes().len() > BYTES_MAX {
+        client.shared().log_limit(Limit::Explain);
         reply.error(error_reply::EXPLAIN_TOO_LARGE);
         return out.into();
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use bytes::Bytes;
+use weft_metrics::Limit;
 use weft_redis::command::{self, Keys};
 use weft_redis::resp::error_reply;
 use weft_routing::route::{self, Place};
@@ -92,6 +93,7 @@ impl Services {
             runs += 1;
             match self.computations.compute(commands.to_vec(), &mut search, watch, executor.proto).await {
                 Err(ExecError::Undeclared) if runs > RUNS_OWED && begun.elapsed() >= patience => {
+                    Limit::UndeclaredTime.log();
                     break Err(ExecError::Rejected(error_reply::undeclared_time_limit(patience)));
                 }
                 Err(ExecError::Undeclared) => {
@@ -182,6 +184,7 @@ impl Services {
     async fn give(&self, command: &mut CrossShardCommand, notes: Notes) -> Result<(), ExecError> {
         let max = self.undeclared_keys_max();
         if command.hidden + notes.keys.len() > max {
+            Limit::UndeclaredKeys.log();
             return Err(ExecError::Rejected(error_reply::undeclared_limit(max)));
         }
         let mut keys = Keys::new();

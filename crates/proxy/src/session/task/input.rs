@@ -7,12 +7,21 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{BufMut, BytesMut};
 use tokio::io::AsyncReadExt;
-use weft_metrics::Counter;
-use weft_redis::resp::read_buffer;
+use weft_metrics::{Counter, Limit};
+use weft_redis::resp::{error_reply, read_buffer};
 
 use super::Downstream;
 use super::socket::poll_receive;
 use crate::session::Session;
+
+/// Why weft reads no more of a client's request.
+#[derive(Clone, Copy)]
+pub(super) enum Oversize {
+    /// It exceeds `limits.client_query_bytes_max`.
+    Query,
+    /// It exceeds the memory that the process has for one client.
+    Memory,
+}
 
 impl Downstream {
     /// Ready when there is more input, or the input has ended. After a failure the client gets no more replies, but its requests still run.
@@ -37,7 +46,7 @@ impl Downstream {
         if !self.input.is_empty() {
             let announced = self.input.len() + self.decoder.needed();
             if announced > session.context.config.limits.client_query_bytes_max {
-                return Poll::Ready(Err(io::ErrorKind::FileTooLarge.into()));
+                return Poll::Ready(self.refuse_input(session, Oversize::Query));
             }
             let buffered = self.buffered(session);
             if session.claim.poll_grow(buffered, cx).is_pending() {
@@ -45,8 +54,7 @@ impl Downstream {
                     self.note_undispatched(session, 0);
                     return Poll::Pending;
                 }
-                session.give_up("disconnected: its requests need more memory than this process has for one client");
-                return Poll::Ready(Err(io::ErrorKind::FileTooLarge.into()));
+                return Poll::Ready(self.refuse_input(session, Oversize::Memory));
             }
             match self.decoder.needed() {
                 needed if announced < LARGE_BYTES => self.input.reserve(READ_BYTES.max(needed)),
@@ -81,7 +89,37 @@ impl Downstream {
         read
     }
 
-    /// Does the same with a new buffer. In the scratch buffer, large requests would often be cut at its end, and have to be copied.
+    /// Ends the input, because the next request is too large.
+    #[cold]
+    fn refuse_input(&mut self, session: &Session, oversize: Oversize) -> io::Result<usize> {
+        self.oversize = Some(oversize);
+        session.log_limit(match oversize {
+            Oversize::Query => Limit::QueryBytes,
+            Oversize::Memory => Limit::InputMemory,
+        });
+        Ok(0)
+    }
+
+    /// Answers a request that was too large, if there was one. Called when the requests before it are dispatched.
+    ///
+    /// The client may be stuck in sending the rest and never read, so it gets only the replies that its socket takes.
+    #[cold]
+    pub(super) fn answer_oversize(&self, session: &mut Session, cx: &mut Context<'_>) {
+        let Some(oversize) = self.oversize else { return };
+        if !std::mem::replace(&mut session.intake.closing, true) {
+            let text = match oversize {
+                Oversize::Query => error_reply::QUERY_TOO_LONG,
+                Oversize::Memory => error_reply::REQUEST_TOO_LARGE,
+            };
+            session.reply(|reply| reply.error(text));
+        }
+        session.window.poll_write(cx);
+        if session.window.out_len() > 0 {
+            session.window.end_output();
+        }
+    }
+
+    /// Reads as [`poll_read`](Self::poll_read) does, with a new buffer. In the scratch buffer, large requests would often be cut at its end, and have to be copied.
     #[cold]
     fn poll_read_much(&mut self, session: &Session, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         self.input = BytesMut::new();

@@ -282,7 +282,7 @@ impl FramedStream {
                 taken
             });
             if !fits.await {
-                return Err(io::Error::new(io::ErrorKind::OutOfMemory, reply_room::refuse(room.taken + more)));
+                return Err(io::Error::new(io::ErrorKind::OutOfMemory, reply_room::refuse()));
             }
         }
         room.taken += more;

@@ -105,7 +105,7 @@ pub(in crate::upstream) async fn exchange(
         match room {
             Some(room) if dropped > 0 && answered.is_ok() => {
                 if !Box::pin(poll_fn(|cx| room.poll_reserve(dropped, cx))).await {
-                    return Err(reply_room::refuse(dropped));
+                    return Err(reply_room::refuse());
                 }
             }
             _ => return answered?.ok_or(UpstreamError::NotSent),

@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
+use weft_metrics::Limit;
 use weft_redis::resp::read_buffer;
 
 use super::input::Desync;
@@ -157,7 +158,7 @@ impl SharedConn {
         }
         let is_taken = room.take_anyway(bytes);
         if !is_taken {
-            tracing::warn!(bytes, "dropped a reply, because clients hold too much already (limits.clients_bytes_max)");
+            Limit::ReplyMemory.log();
         }
         Poll::Ready(is_taken)
     }
