@@ -145,6 +145,7 @@ impl Computations {
         let node = self.shards.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?;
         let script = home::Script::new(&participant, place, job, items, given).await;
         let is_taken = trial::within_bulk_limit(&node, items.iter().map(Item::bytes)).await;
+        let is_taken = is_taken.and(self.shards.refuse_without_multi(&participant));
         if let Err(error) = is_taken.and(trial::within_memory(&node, script.memory).await) {
             return if tries + 1 < places.len() { Err(Setback::Again) } else { Err(error.into()) };
         }

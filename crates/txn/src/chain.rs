@@ -194,6 +194,9 @@ pub async fn advance(waits: &Waits, links: &[&Link], terms: ChainTerms) -> Resul
     let is_atomic_alone = links.len() == 1 && (holder.is_some() || links[0].script.is_some());
     assert!(terms.form != Form::Bare || is_atomic_alone, "without MULTI, only locks or a script keep a link atomic");
     let flight = Flight::of(links, terms, &waits.shards.upstreams.map()).ok_or(ExecError::Unreachable)?;
+    if terms.form != Form::Bare {
+        waits.shards.refuse_without_multi(&flight.first().participant)?;
+    }
     if terms.form == Form::Reload {
         load_elsewhere(waits, flight.requests.texts(), links[0].commands[0].place, terms.proto);
     }
@@ -224,6 +227,7 @@ pub async fn try_once(waits: &Waits, links: &[&Link], proto: Proto) -> Result<Ve
     for form in [Form::Digest, Form::Text] {
         let terms = ChainTerms { kind: ChainKind::Pipeline, proto, form, needs_own_conn: false };
         let flight = Flight::of(links, terms, &waits.shards.upstreams.map()).ok_or(ExecError::Unreachable)?;
+        waits.shards.refuse_without_multi(&flight.first().participant)?;
         let target = waits.shards.target(&flight.first().participant, None).ok_or(ExecError::LockWait)?;
         match send(&target, &flight, terms, writes).await {
             // The server lacks weft's script.

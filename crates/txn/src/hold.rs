@@ -52,7 +52,7 @@ use crate::outcome::{ExecError, Executed, require};
 use crate::protocol::hold::{Answer, Taking, answer, has_all, looks, request};
 use crate::protocol::part::{Parts, in_order};
 use crate::protocol::watch::Fate;
-use crate::protocol::{Batch, Condition, KeyLock, Locked, Participant, Script, Terms, TxnId, condition, part, unlock};
+use crate::protocol::{Batch, Condition, KeyLock, Locked, Participant, Script, Terms, TxnId, condition, denial, part, unlock};
 use crate::shards::Shards;
 use crate::shards::health::Need;
 use crate::shards::target::Redirect;
@@ -423,7 +423,7 @@ impl Hold {
     /// The replies to `commands`, which read only keys that are held; `None` if a slot is moving, or a key was taken away.
     ///
     /// # Errors
-    /// [`ExecError::Unreachable`] when a shard does not answer.
+    /// [`ExecError::Unreachable`] when a shard does not answer, and [`ExecError::Refused`] when it forbids the check of the locks.
     pub async fn read(&self, commands: &[Routed]) -> Result<Option<Vec<Bytes>>, ExecError> {
         self.read_as(commands, Proto::Resp2).await
     }
@@ -484,8 +484,10 @@ impl Hold {
                 return Ok(None);
             }
             give_way_after(replies.len()).await;
-            if !has_all(self.terms.tid, &replies.split_off(positions.len())) {
-                return Ok(None);
+            let locks = replies.split_off(positions.len());
+            if !has_all(self.terms.tid, &locks) {
+                // Another attempt could not check its locks either.
+                return locks.into_iter().find(|reply| denial::is_denial(reply)).map_or(Ok(None), |denial| Err(ExecError::Refused(denial)));
             }
             Ok(Some(positions.into_iter().zip(replies).collect::<Vec<_>>()))
         });

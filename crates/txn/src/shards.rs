@@ -136,6 +136,12 @@ impl Shards {
         self.topology.facts().get(&map.shard(part::place(&map, participant)?.shard)?.address).map(read)
     }
 
+    /// Whether the last probe has found the essential `right` missing at the server of `participant`.
+    #[inline]
+    pub(super) fn lacks(&self, participant: &Participant, right: &'static str) -> bool {
+        self.abilities().lacks_essential_right && self.fact_at(participant, |facts| facts.probed.missing.contains(&right)) == Some(true)
+    }
+
     /// The time of day in milliseconds since 1970.
     pub(super) fn unix_ms(&self) -> u64 {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64
@@ -228,6 +234,17 @@ impl Shards {
             }
         }
         Ok(())
+    }
+
+    /// Refuses a MULTI that the server of `participant` would run command by command, or would never end.
+    ///
+    /// # Errors
+    /// [`ExecError::Refused`] if the last probe has found MULTI or EXEC missing there.
+    pub fn refuse_without_multi(&self, participant: &Participant) -> Result<(), ExecError> {
+        match ["multi", "exec"].into_iter().find(|right| self.lacks(participant, right)) {
+            Some(right) => Err(ExecError::Refused(denial::of(right))),
+            None => Ok(()),
+        }
     }
 
     /// The result of an EXEC whose watch was lost.

@@ -23,7 +23,7 @@ use weft_shards::upstream::{Confirmation, Node, ServerRun, UpstreamError, needs_
 use crate::failpoint::{self, Deed, Moment};
 use crate::policy::Policy;
 use crate::protocol::commit::Left;
-use crate::protocol::prepare::Requires;
+use crate::protocol::prepare::{Needs, Requires};
 use crate::protocol::watch::Conditional;
 use crate::protocol::{
     Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, prepare, reapply,
@@ -307,7 +307,7 @@ impl ParticipantDriver {
         });
         let requires = if self.role.is_held() { Requires::Held } else { Requires::Free };
         let prepare::Call { script, request, batch_offsets } =
-            prepare::request(&[(terms, &self.batch)], false, &self.run_id(shards), requires);
+            prepare::request(&[(terms, &self.batch)], false, &self.run_id(shards), requires, self.needs(shards));
         self.batch_offset.set(Some(batch_offsets[0]));
         if let Role::Watched(lent) | Role::HeldWatched(lent) = &self.role {
             self.reached.replace(lent.node());
@@ -317,6 +317,11 @@ impl ParticipantDriver {
             }
         }
         self.eval(shards, terms, script, &request, prepare::answer).await
+    }
+
+    fn needs(&self, shards: &Shards) -> Needs {
+        let is_watched = matches!(self.role, Role::Watched(_) | Role::HeldWatched(_));
+        Needs { is_watched, is_native: self.is_native, doubts_get: shards.lacks(&self.batch.participant, "get") }
     }
 
     async fn commit(&self, shards: &Shards, terms: &Terms) -> Result<State, Failure> {

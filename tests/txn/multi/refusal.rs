@@ -92,21 +92,21 @@ fn a_transaction_that_writes_fails_whole_when_one_of_its_shards_lacks_replicas()
     });
 }
 
-/// Such a shard runs the commands behind MULTI one by one, and no watch stops them.
+/// Such a shard runs the commands behind MULTI one by one, and no watch stops them. Only weft's own scripts can notice that in time.
 #[test]
-fn a_shard_that_refuses_multi_alone_makes_outcomes_unknown() {
+fn a_shard_that_refuses_multi_alone_aborts_a_watched_transaction_and_makes_a_script_unknown() {
     on_each_alone(|stage| {
         let (mut client, [x, y, z]) = (stage.client(), stage.keys());
         stage.shards().servers().iter().for_each(|server| server.client().must_ok("ACL SETUSER default -multi"));
-        for (keys, error) in [(&[&x, &y][..], "TXNUNKNOWN "), (&[&z], "UNKNOWN ")] {
+        for keys in [&[&x, &y][..], &[&z]] {
             keys.iter().for_each(|key| client.must_ok(&["WATCH", key]));
             stage.client().must_int(&["INCR", keys[0]], 1);
             client.must_ok("MULTI");
             keys.iter().for_each(|key| client.must_queue(&["INCR", key]));
-            client.must_err("EXEC", error);
+            assert!(client.must_err("EXEC", "EXECABORT ").contains("'multi'"));
         }
         client.must_err(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", &y], "UNKNOWN ");
-        [x, y, z].iter().for_each(|key| client.must_bulk(&["GET", key], "2"));
+        [x, y, z].iter().for_each(|key| client.must_bulk(&["GET", key], "1"));
     });
 }
 

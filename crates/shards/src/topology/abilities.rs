@@ -5,7 +5,7 @@ use weft_routing::slot_map::Mode;
 use super::facts::probe::ServerKind;
 use super::output_limit::OutputLimit;
 use super::published::Facts;
-use super::rights::{ECHO, TRACKING};
+use super::rights::{ECHO, TRACKING, is_essential};
 
 /// What the [`Facts`] of all primaries have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,6 +13,8 @@ pub struct Abilities {
     /// `None` until a cluster's primary has run the probe.
     kind: Option<ServerKind>,
     lacks_tracking: bool,
+    /// The probe has found an essential right missing at some server.
+    pub lacks_essential_right: bool,
     /// The probe has found ECHO allowed, and nowhere forbidden.
     pub allow_echo: bool,
     /// The tightest of all.
@@ -31,6 +33,7 @@ impl Abilities {
         Self {
             kind: (mode == Mode::Static).then_some(ServerKind::Node),
             lacks_tracking: false,
+            lacks_essential_right: false,
             allow_echo: false,
             output_limit: OutputLimit::None,
             evicts: false,
@@ -46,6 +49,7 @@ impl Abilities {
         Self {
             kind: facts.values().filter_map(|facts| facts.probed.kind).max().or(self.kind),
             lacks_tracking: lacks(TRACKING),
+            lacks_essential_right: facts.values().any(|facts| facts.probed.missing.iter().any(|name| is_essential(name))),
             allow_echo: facts.values().any(|facts| facts.probed.kind.is_some()) && !lacks(ECHO),
             output_limit: facts.values().map(|facts| facts.probed.output_limit).max().unwrap_or(self.output_limit),
             evicts: facts.values().any(|facts| facts.may_evict_records()),

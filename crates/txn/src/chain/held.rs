@@ -50,7 +50,7 @@ pub async fn run_commands(shards: &Shards, chains: &[Vec<&Link>], holder: TxnId,
     let target = sent.first().and_then(|chain| shards.target(&chain.batch.participant, None));
     let Some(target) = target.filter(|_| shards.abilities().allow_undeclared_slots()) else { return Ok(Vec::new()) };
     let reply = match target.eval(proto, Script::Held, &bundle::held_chains(holder, &sent, proto)).await {
-        Ok(reply) if !bundle::has_not_run(Script::Held, &reply) => reply,
+        Ok(reply) if !bundle::has_not_run(&reply) => reply,
         Ok(_) | Err(UpstreamError::NotSent) => return Ok(Vec::new()),
         Err(UpstreamError::MaybeApplied) => return Err(ExecError::OutcomeUnknown),
     };
@@ -79,7 +79,8 @@ pub async fn run_scripts(shards: &Shards, links: &[&Link], holder: TxnId, proto:
         write_multi(&mut out, links, &batch.participant, &checked, &token)
     };
     let out = Bytes::from(out);
-    if needs_own_conn(std::slice::from_ref(&out)) || overflow::limit() == OutputLimit::Tight {
+    let lacks_multi = frames > 1 && shards.refuse_without_multi(&batch.participant).is_err();
+    if lacks_multi || needs_own_conn(std::slice::from_ref(&out)) || overflow::limit() == OutputLimit::Tight {
         return Ok(Vec::new());
     }
 

@@ -10,9 +10,9 @@ use super::internal_keys::{EXCLUSIVE, HOLDS, LOCK_SET, RECORD, SHARED};
 use super::script::Script;
 use super::{Batch, KeyLock, Participant, Terms, TxnId, batch, internal_keys};
 
-/// Whether `reply` says that the server has refused to run `script`. The error of a script that has stopped half way names the script.
-pub(crate) fn has_not_run(script: Script, reply: &[u8]) -> bool {
-    is_error(reply) && memchr::memmem::find(reply, script.sha1().as_bytes()).is_none()
+/// Whether `reply` says that the server has refused to run a script. The error of a script that has stopped half way names its line.
+pub(crate) fn has_not_run(reply: &[u8]) -> bool {
+    is_error(reply) && memchr::memmem::find(reply, b"user_script").is_none()
 }
 
 /// Whether `batch` may be in a bundle. For a larger one, the script call is a small part of a step's cost.

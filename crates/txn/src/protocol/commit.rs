@@ -135,7 +135,7 @@ fn unpacked(command: &Value) -> Option<Request> {
 pub fn native_closing(tid: TxnId, participant: &Participant, keys: &[KeyLock], committed: &[u8]) -> Vec<Request> {
     let name = tid.to_string();
     let mut closing = vec![
-        Request::new(&[b"SET", &internal_keys::record(participant, tid)[..], committed]),
+        Request::new(&[b"MSET", &internal_keys::record(participant, tid)[..], committed]),
         Request::new(&[b"SREM", &internal_keys::lock_set(participant)[..], name.as_bytes()]),
     ];
     closing.extend(keys.iter().map(|lock| match lock.mode {

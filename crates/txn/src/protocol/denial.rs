@@ -3,6 +3,7 @@
 //! On one server such a command aborts its whole transaction. Inside a script it only fails. So every script that runs or stages a client's
 //! commands asks the server first (`lua/lib/rights.lua`), and answers with the server's words for the refusal.
 
+use bytes::Bytes;
 use weft_redis::resp::{Request, is_error};
 use weft_routing::route::Routed;
 
@@ -12,6 +13,11 @@ use super::Script;
 pub fn is_denial(error: &[u8]) -> bool {
     let text = error.strip_prefix(b"-").unwrap_or(error);
     NEVER_RAN.iter().chain([&WRONG_ARITY]).any(|start| text.starts_with(start))
+}
+
+/// The reply of a server that forbids the command `name`.
+pub(crate) fn of(name: &str) -> Bytes {
+    format!("-NOPERM this user has no permissions to run the '{name}' command\r\n").into()
 }
 
 /// What tells by the reply to `command`, outside MULTI, that the server has refused it.

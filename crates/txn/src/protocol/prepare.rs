@@ -43,6 +43,17 @@ pub enum Requires {
     Held,
 }
 
+/// Further rights that prepare asks for. Each question costs a server some 2,000 instructions, so the usual prepare asks only for DEL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Needs {
+    /// The call follows a MULTI on a watching connection.
+    pub is_watched: bool,
+    /// A batch will be committed by plain commands.
+    pub is_native: bool,
+    /// The probe has found the server without GET, which a request needs to wait for a lock.
+    pub doubts_get: bool,
+}
+
 /// A call of `lua/prepare.lua`.
 pub struct Call {
     /// The variant of that script. If the commands need no memory, it also runs at a server that is full.
@@ -55,7 +66,7 @@ pub struct Call {
 
 /// The prepare of one participant, or of a bundle of slots at one shard. Their terms differ only in the participants that they name.
 /// `run_id` is that of the shard, as far as the proxy knows it.
-pub fn request(parts: &[(&Terms, &Batch)], is_bundle: bool, run_id: &str, requires: Requires) -> Call {
+pub fn request(parts: &[(&Terms, &Batch)], is_bundle: bool, run_id: &str, requires: Requires, needs: Needs) -> Call {
     let script = match (is_bundle, parts.iter().all(|(_, batch)| memory::needs_no_memory(batch))) {
         (false, false) => Script::Prepare,
         (false, true) => Script::PrepareFull,
@@ -70,7 +81,11 @@ pub fn request(parts: &[(&Terms, &Batch)], is_bundle: bool, run_id: &str, requir
     let mut call =
         if is_bundle { script.begin(0, args, size) } else { script.declaring(&first.keys, Some(&first.participant), args, size) };
     let mut fields = terms.to_lock(requires == Requires::Held);
-    fields.flag(requires == Requires::Order).deadline(terms.deadline).write(&mut call);
+    fields.flag(requires == Requires::Order).deadline(terms.deadline);
+    if needs != Needs::default() {
+        fields.flag(needs.is_watched).flag(needs.is_native).flag(needs.doubts_get);
+    }
+    fields.write(&mut call);
     let mut batch_offsets = SmallVec::new();
     for (terms, batch) in parts {
         let about = record::about(terms, batch, run_id);
@@ -90,7 +105,7 @@ pub fn answer(frame: &Bytes) -> Result<Answer, Refusal> {
     if let Some(unmet) = Unmet::of(frame) {
         return Ok(Answer::Unmet(unmet));
     }
-    // A denial comes before the first write, so it is a definite no, and needs no fence.
+    // A denial leaves neither a lock nor a record, so it is a definite no, and needs no fence.
     let definite = |refusal: Refusal| if denial::is_denial(&refusal.text) { Refusal { kind: Refused::Later, ..refusal } } else { refusal };
     match answer::read(frame).map_err(definite)? {
         Said::Locked(locked) => Ok(Answer::Locked(locked)),

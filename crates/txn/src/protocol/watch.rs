@@ -9,6 +9,7 @@ use weft_redis::resp::{EXEC, Frame, MULTI, Pieces, Request, ServerError, element
 use weft_routing::route::Place;
 use weft_settings::affinity::Affinity;
 
+use super::denial::is_denial;
 use super::lock::{named, write_exists};
 use super::protect::{self, After};
 use super::{Participant, Terms, TxnId};
@@ -102,6 +103,10 @@ impl Conditional {
         // Without a safeguard, there is neither protect nor anything behind EXEC.
         let (replies, behind) = replies.split_at(replies.len().min(4));
         let [multi, queued, .., executed] = replies else { return Self::Unknown };
+        // The scripts ask for the right to MULTI themselves. Then the call has changed nothing, but protect has run behind it.
+        if is_denial(multi) && (is_denial(queued) || ServerError::NoScript.matches(queued)) {
+            return if behind.is_empty() { Self::Refused(multi.clone()) } else { Self::Protected(multi.clone(), Vec::new()) };
+        }
         if ran_without_multi(multi, queued) {
             return Self::Unwatched;
         }

@@ -20,7 +20,7 @@ use weft_shards::upstream::UpstreamError;
 
 use super::{Failure, ParticipantDriver, Role};
 use crate::failpoint::{self, Deed, Moment};
-use crate::protocol::prepare::Requires;
+use crate::protocol::prepare::{Needs, Requires};
 use crate::protocol::{Refused, Script, State, Step, Terms, abort, bundle, commit, part, prepare};
 use crate::shards::Shards;
 use crate::shards::target::Target;
@@ -126,7 +126,9 @@ async fn call(shards: &Shards, target: &Target, step: Step, in_order: bool, memb
         Step::Prepare => {
             let free = if in_order { Requires::Order } else { Requires::Free };
             let parts = Vec::from_iter(members.iter().map(|(_, member, terms)| (&**terms, &member.batch)));
-            let call = prepare::request(&parts, true, &first.run_id(shards), if first.role.is_held() { Requires::Held } else { free });
+            let requires = if first.role.is_held() { Requires::Held } else { free };
+            let needs = Needs { is_native: drivers.clone().any(|member| member.is_native), ..first.needs(shards) };
+            let call = prepare::request(&parts, true, &first.run_id(shards), requires, needs);
             drivers.zip(call.batch_offsets).for_each(|(member, offset)| member.batch_offset.set(Some(offset)));
             (call.script, call.request)
         }
@@ -144,7 +146,7 @@ async fn call(shards: &Shards, target: &Target, step: Step, in_order: bool, memb
         Err(UpstreamError::MaybeApplied) => return Err(Failure::Lost),
     };
     match elements(&reply) {
-        _ if bundle::has_not_run(script, &reply) => Ok(Vec::new()),
+        _ if bundle::has_not_run(&reply) => Ok(Vec::new()),
         // One word is the answer of all slots.
         _ if reply.starts_with(b"$") => Ok(vec![reply; members.len()]),
         Ok(Some(answers)) => Ok(answers),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::join;
 use weft_metrics::Counter;
 use weft_redis::resp::{Request, ServerError, Value, elements};
-use weft_shards::upstream::Leased;
+use weft_shards::upstream::{Leased, delimit_by_echo};
 
 use super::{Failure, ParticipantDriver, error_in};
 use crate::protocol::commit::{self, Left};
@@ -39,6 +39,7 @@ impl ParticipantDriver {
         assert!(!commands.is_empty(), "only commands make a batch native");
         let revivals = if self.batch.conditions.is_empty() { 0 } else { commands.len().saturating_sub(self.batch.commands.len()) };
         let mut errors: Vec<Option<Bytes>> = vec![None; commands.len()];
+        let mut avoids_echo = false;
         loop {
             let committed = match look? {
                 (State::Prepared, time) => record::committed(&time, &about),
@@ -52,6 +53,9 @@ impl ParticipantDriver {
             let reminded = migration_guard::reminded(&self.batch.participant, accepted);
             requests.extend(reminded.iter().map(|(request, _)| request.clone()));
             requests.extend([Request::new(&["EXEC"]), commit::listing(terms.tid, &self.batch.participant)]);
+            if avoids_echo {
+                delimit_by_echo(false);
+            }
             let replies = leased.call(&requests).await.map_err(|_| Failure::Lost)?;
             leased.set_watching(false);
             let [_, queued @ .., executed, _] = &replies[..] else { return Err(Failure::not_sent()) };
@@ -71,6 +75,11 @@ impl ParticipantDriver {
                 .zip(migration_guard::of_commands(&reminded, queued.iter().skip(closing.len())))
                 .filter(|(_, reply)| error_in(reply).is_some());
             if refused.map(|(error, reply)| *error = Some(reply.clone())).count() > 0 {
+                look = self.look_at_record(shards, terms.tid, &mut leased).await;
+                continue;
+            }
+            // No reply here is an error, so the server has refused a delimiter: the probe has yet to notice that ECHO is forbidden.
+            if executed.starts_with(NOT_QUEUED) && !std::mem::replace(&mut avoids_echo, true) {
                 look = self.look_at_record(shards, terms.tid, &mut leased).await;
                 continue;
             }
@@ -99,6 +108,9 @@ impl ParticipantDriver {
         Ok(record::read(&head.unwrap_or_default()))
     }
 }
+
+/// The reply to EXEC after a command that the server has refused to queue.
+const NOT_QUEUED: &[u8] = b"-EXECABORT Transaction discarded because of previous errors";
 
 /// How long a decided transaction waits for a connection of its own before it tries again.
 const NATIVE_LEASE_WAIT: Duration = Duration::from_secs(1);

@@ -51,7 +51,7 @@ impl Watching {
             Err(UpstreamError::NotSent) => Conditional::Lost,
             Err(UpstreamError::MaybeApplied) => Conditional::Unknown,
         };
-        self.leased.set_watching(safeguard.is_some() || result == Conditional::Unwatched);
+        self.leased.set_watching(safeguard.is_some() || matches!(result, Conditional::Unwatched | Conditional::Refused(_)));
         // Rare: boxed, so that not every step reserves room for it.
         if result == Conditional::Changed && Box::pin(self.broken()).await == Fate::Lost { Conditional::Lost } else { result }
     }

@@ -11,7 +11,7 @@ local function abort(tid, prefix, rest, ...)
   local deleted = redis.pcall('DEL', key, ...)
   if type(deleted) == 'table' then return deleted end
   if rest then locks.release_rest(tid, rest) end
-  redis.call('SREM', prefix .. 'g', tid)
+  locks.leave(prefix, tid)
   return { 'gone' }
 end
 

@@ -12,6 +12,8 @@ local commands, locks, record = require('commands'), require('locks'), require('
 local function commit(length, batch_at, proto, count, positions, is_set, runs_all, kept_max, probe, tid, prefix, rest, ...)
   local call, try, key = redis.call, redis.pcall, prefix .. 't:' .. tid
   local text = try('GET', key) or ''
+  -- Prepare does not always ask for the right to GET.
+  if text.err then text = try('GETRANGE', key, '0', '-1') end
   if text.err or string.sub(text, 1, 2) ~= '2p' then
     return text.err and text or record.outcome(text)
   end

@@ -4,7 +4,9 @@ local clock, locks, record = require('clock'), require('locks'), require('record
 local key = KEYS[1]
 
 if redis.call('EXISTS', key) == 0 then
-  redis.call('SET', key, string.format('2a%d', clock.now()))
+  local tombstone = string.format('2a%d', clock.now())
+  -- Either right will do: the other participants keep their locks until this one has answered.
+  if redis.pcall('SET', key, tombstone).err then redis.call('MSET', key, tombstone) end
   locks.make_frequent(key)
   record.enlist(key)
 end

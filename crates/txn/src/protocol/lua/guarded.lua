@@ -2,8 +2,16 @@
 -- KEYS: the locks that must be free, then the keys of the commands.
 -- ARGV: the packed fields below; then for each command the number of its words, its kind, and its words.
 -- `command_count` may be the list of links for `commands.run_links`. Then it may run only the first links.
-local commands, conditions, locks = require('commands'), require('conditions'), require('locks')
+local commands, conditions, locks, rights = require('commands'), require('conditions'), require('locks'), require('rights')
 local lock_count, command_count, proto, receipt, checks = cmsgpack.unpack(ARGV[1])
+
+-- If the server has refused the MULTI before this call, the watch has not been checked.
+if receipt then
+  local _, is_allowed = pcall(redis.acl_check_cmd, 'MULTI')
+  if is_allowed ~= true then
+    return rights.lack('MULTI')
+  end
+end
 
 local replies, conflict = {}, locks.conflict(KEYS, 1, lock_count)
 if conflict then return conflict end

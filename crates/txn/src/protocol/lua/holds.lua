@@ -7,7 +7,8 @@ local call, try, decode = redis.call, redis.pcall, cmsgpack.unpack
 local tid, start, lease, probe = decode(ARGV[1])
 
 local now, is_in_time = clock.stamped(start)
-if not is_in_time or not redis.acl_check_cmd('MSET', decode(probe)) then return {} end
+local may = redis.acl_check_cmd
+if not (is_in_time and may('MSET', decode(probe)) and may('DEL', '__weft:') and may('HDEL', '__weft:', tid)) then return {} end
 local lease_end = string.format('%d', now + lease)
 local owner = tid .. ' ' .. lease_end
 
@@ -16,17 +17,17 @@ local owner = tid .. ' ' .. lease_end
 local function hold(lock_set, holds, count, exclusive, listed, ...)
   -- The server refuses this EXISTS if the slot is elsewhere, or moves key by key.
   if try('EXISTS', ...) ~= 0 then return false end
+  -- Watches of the lock set must notice new locks, even if tid has been left in it.
+  if call('SADD', lock_set, tid) == 0 then
+    call('SREM', lock_set, tid)
+    call('SADD', lock_set, tid)
+  end
   if exclusive == 1 then
     call('MSET', (...), owner)
   elseif exclusive > 1 then
     local words = { ... }
     for i = exclusive, 1, -1 do words[2 * i - 1], words[2 * i] = words[i], owner end
     call('MSET', unpack(words, 1, 2 * exclusive))
-  end
-  -- Watches of the lock set must notice new locks, even if tid has been left in it.
-  if call('SADD', lock_set, tid) == 0 then
-    call('SREM', lock_set, tid)
-    call('SADD', lock_set, tid)
   end
   local taken = count > exclusive and decode(listed)
   for i = exclusive + 1, count do call('HSET', taken[i], tid, lease_end) end

@@ -1,4 +1,4 @@
--- absent -> prepared: takes the locks and writes the record, or refuses and writes nothing. `prepare.rs` builds the call.
+-- absent -> prepared: takes the locks and writes the record, or refuses and leaves nothing. `prepare.rs` builds the call.
 -- KEYS: the client's keys and the lock set of the only participant; none for a bundle of slots.
 -- ARGV: the packed fields of the attempt. Then for each participant: its packed fields, its packed `names` (`lib/locks.lua`), and the
 -- `body` of its record, which follows the time.
@@ -6,10 +6,26 @@
 local clock, conditions, locks = require('clock'), require('conditions'), require('locks')
 local record, rights = require('record'), require('rights')
 local args, decode = ARGV, cmsgpack.unpack
--- Times are in milliseconds. `Terms` in `protocol.rs` and `Requires` in `prepare.rs` explain these fields.
-local tid, start, lease, is_held, is_frequent, is_ordered, deadline = decode(args[1])
+-- Times are in milliseconds. `Terms` in `protocol.rs`, and `Requires` and `Needs` in `prepare.rs` explain these fields.
+local tid, start, lease, is_held, is_frequent, is_ordered, deadline, is_watched, is_native, doubts_get = decode(args[1])
 
+-- No lock is taken that commit or abort could not release. A hold has asked for these rights already.
 local now, stamp = clock.stamped(start)
+if not now or not is_held and not redis.acl_check_cmd('DEL', '__weft:') then
+  return rights.lack('TIME') or rights.lack('DEL', '__weft:')
+end
+-- If the server has refused the MULTI before this call, the watch has not been checked.
+if is_watched then
+  local _, is_allowed = pcall(redis.acl_check_cmd, 'MULTI')
+  if is_allowed ~= true then
+    return rights.lack('MULTI')
+  end
+end
+if is_native or doubts_get then
+  local denial = doubts_get and rights.lack('GET', '__weft:') or is_native and rights.lack_for_native()
+  if denial then return denial end
+end
+
 local owner = string.format('%s %d', tid, now + lease)
 -- The linker would define this anew in each turn of the loop.
 local take = locks.take
@@ -35,6 +51,9 @@ for at = 2, #args, 3 do
     local batch = record.open(string.format('2p%d', now) .. body)
     refusal = rights.batch_denial(batch) or not KEYS[1] and { err = 'TRYAGAIN with declared keys' } or refusal
   end
+  if #names > last_blocker and not is_held then
+    refusal = rights.lack('HDEL', lock_set, tid) or refusal
+  end
 
   if is_held or last_blocker > 4000 or redis.pcall('EXISTS', unpack(names, 1, last_blocker)) ~= 0 then
     refusal = refusal or locks.obstacle(lock_set, names, last_pair, last_blocker, tid, is_held)
@@ -45,6 +64,18 @@ for at = 2, #args, 3 do
   end
   refusal = refusal or deadline and now > deadline.due and { 'late' }
 
+  local failure = not refusal and take(lock_set, names, last_pair, last_blocker, tid, owner, is_held, '2p' .. stamp .. body)
+  if failure then
+    -- A hold releases its locks itself.
+    if not is_held then
+      local taken = locks.taken(names, last_pair, last_blocker)
+      locks.unlock(taken, 1, #taken, locks.prefix(lock_set), tid)
+    end
+    -- These words tell weft that it needs no fence.
+    local lack = rights.lack
+    refusal = lack('SADD', lock_set, tid) or lack('MSET', lock_set, tid) or lack('HSET', lock_set, tid, '') or failure
+  end
+
   if refusal then
     -- A record says more than any other refusal.
     local state = record.state_at(names[1])
@@ -54,7 +85,6 @@ for at = 2, #args, 3 do
     answers[(at + 1) / 3] = refusal
     if is_ordered then break end
   else
-    take(lock_set, names, last_pair, last_blocker, tid, owner, is_held, '2p' .. stamp .. body)
     -- The record names the locks now, so the list of holds does not.
     if is_held then
       redis.pcall('HDEL', locks.prefix(lock_set) .. 'h', tid)

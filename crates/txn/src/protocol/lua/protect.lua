@@ -6,7 +6,9 @@ local call = redis.pcall
 if call(ARGV[1], KEYS[1]) == 1 then return end
 local tid, prefix, lease, keys = cmsgpack.unpack(ARGV[2])
 local time, found = call('TIME'), {}
--- While the slot moves key by key, the server may refuse. Then the client finds no lock, and its watch is lost.
+-- The server may refuse the HDEL that would release these locks, or any command while the slot moves key by key. Then the client finds no
+-- lock, and its watch is lost.
+if call('HDEL', prefix, tid) ~= 0 then return found end
 for i, key in ipairs(keys) do
   found[i], keys[i] = call('GET', prefix .. 'x:' .. key), prefix .. 's:' .. key
   call('HSET', keys[i], tid, ('%d'):format(time[1] * 1e3 + time[2] / 1e3 + lease))

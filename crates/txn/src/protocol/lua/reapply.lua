@@ -22,7 +22,8 @@ end
 local text = string.format('2p%d', now) .. ARGV[4]
 local batch, proto, _, batch_at = record.open(text)
 if commands.native_refusal(batch) then
-  locks.take(lock_set, names, last_pair, last_blocker, tid, string.format('%s %d', tid, now + lease), false, text)
+  local failure = locks.take(lock_set, names, last_pair, last_blocker, tid, string.format('%s %d', tid, now + lease), false, text)
+  if failure then return failure end
   if is_frequent then locks.make_all_frequent(lock_set, names, last_pair, last_blocker) end
   return { 'prepared' }
 end

@@ -114,18 +114,33 @@ function locks.obstacle(lock_set, names, last_pair, last_blocker, tid, is_held)
 end
 
 -- Takes the locks of tid, or renews them if `is_held`. `owner` is the value of an x-lock. With a `text`, it writes the record too.
+-- Returns the error of a write that has failed. A record is a vote, so it is the last write: it exists only if all locks do.
 function locks.take(lock_set, names, last_pair, last_blocker, tid, owner, is_held, text)
-  local call = redis.call
+  local try = redis.pcall
+  local reply = is_held and 1 or try('SADD', lock_set, tid)
+  -- Watches of the lock set must notice new locks, even if tid has been left in it.
+  if reply == 0 then
+    reply = try('SREM', lock_set, tid)
+    if reply == 1 then reply = try('SADD', lock_set, tid) end
+  end
+  if reply ~= 1 then return reply end
+  for i = last_blocker + 1, #names do
+    reply = try('HSET', names[i], tid, string.sub(owner, #tid + 2))
+    if type(reply) == 'table' then return reply end
+  end
   -- The second name of each pair has been checked. With a value in its place, the pairs are the arguments of MSET.
   names[2] = text or false
   for i = 4, last_pair, 2 do names[i] = owner end
-  for from = text and 1 or 3, last_pair, 4000 do call('MSET', unpack(names, from, last_pair < from + 3999 and last_pair or from + 3999)) end
-  -- Watches of the lock set must notice new locks, even if tid has been left in it.
-  if not is_held and call('SADD', lock_set, tid) == 0 then
-    call('SREM', lock_set, tid)
-    call('SADD', lock_set, tid)
+  local first = text and 1 or 3
+  for from = last_pair - (last_pair - first) % 4000, first, -4000 do
+    reply = try('MSET', unpack(names, from, last_pair < from + 3999 and last_pair or from + 3999))
+    if reply.err then return reply end
   end
-  for i = last_blocker + 1, #names do call('HSET', names[i], tid, string.sub(owner, #tid + 2)) end
+end
+
+-- Removes tid from the lock set. Without the right to SREM it moves tid to the record index, where a name without a record locks nothing.
+function locks.leave(prefix, tid)
+  if type(redis.pcall('SREM', prefix .. 'g', tid)) == 'table' then redis.call('SMOVE', prefix .. 'g', prefix .. 'r', tid) end
 end
 
 -- The locks among `names` that their transaction takes.
@@ -160,17 +175,21 @@ end
 -- Returns their number.
 function locks.unlock(list, first, last, prefix, tid)
   local count = 0
-  redis.call('SREM', prefix .. 'g', tid)
+  locks.leave(prefix, tid)
   local listed = redis.pcall('HGET', prefix .. 'h', tid)
   if type(listed) == 'string' then
     list = cmsgpack.unpack(listed)
     first, last = 1, #list
-    redis.call('HDEL', prefix .. 'h', tid)
   end
+  if listed then redis.pcall('HDEL', prefix .. 'h', tid) end
+  local read = rights.read
   for i = first, last do
-    local kind = redis.pcall('TYPE', list[i]).ok
-    if kind == 'string' and string.match(redis.call('GET', list[i]), '^%S+') == tid then count = count + redis.call('DEL', list[i]) end
-    if kind == 'hash' then count = count + redis.call('HDEL', list[i], tid) end
+    local lock = list[i]
+    if string.sub(lock, #prefix + 1, #prefix + 1) == 's' then
+      if redis.pcall('HDEL', lock, tid) == 1 then count = count + 1 end
+    elseif read(lock, '0', #tid) == tid .. ' ' then
+      count = count + redis.call('DEL', lock)
+    end
   end
   return count
 end

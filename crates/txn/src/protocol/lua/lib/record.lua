@@ -9,25 +9,25 @@
 -- The description follows, packed: lease, run ID, participants, modes, keys. Then comes the batch, packed, or its replies. `about` is the
 -- text between the time and the batch. A tombstone ends after the time, or after `about` if it notes a loss (`tear.lua`).
 -- A proxy leaves a record of another format to the proxies that know it.
-local clock = require('clock')
+local clock, rights = require('clock'), require('rights')
 local record = {}
 
 -- The state of the record at `key`. For another format, or if the server refuses to read it, returns nil and the server's reply.
 function record.state_at(key)
   -- The offsets are texts, because a server converts numbers by printf.
-  local mark = redis.pcall('GETRANGE', key, '0', '1')
+  local mark = rights.read(key, '0', '1')
   return mark == '2c' and 'committed' or mark == '2p' and 'prepared' or mark == '2a' and 'aborted' or mark == '' and 'gone' or nil, mark
 end
 
 -- When the record at `key` was written, as a text.
 function record.time_at(key)
-  return redis.call('GETRANGE', key, '2', '14')
+  return rights.read(key, '2', '14')
 end
 
 -- The description in the record at `key`; nil for a bare tombstone.
 function record.description_at(key)
-  local length = redis.call('GETRANGE', key, '24', '31')
-  if length ~= '' then return (cmsgpack.unpack(redis.call('GETRANGE', key, '32', 31 + length))) end
+  local length = rights.read(key, '24', '31')
+  if length ~= '' then return (cmsgpack.unpack(rights.read(key, '32', 31 + length))) end
 end
 
 -- What a resolver needs of the record at `key`: its state, its age, and its description.
@@ -59,12 +59,12 @@ end
 
 -- The number of keys of the prepared record at `key`.
 function record.count_at(key)
-  return tonumber(redis.call('GETRANGE', key, '16', '23'))
+  return tonumber(rights.read(key, '16', '23'))
 end
 
 -- The text of the committed record at `key`, without its replies.
 function record.without_replies(key)
-  return redis.call('GETRANGE', key, '0', 31 + redis.call('GETRANGE', key, '24', '31'))
+  return rights.read(key, '0', 31 + rights.read(key, '24', '31'))
 end
 
 -- Enters the tombstone at `key` in the record index. While a slot moves key by key, the record index may be at another node, and a second

@@ -13,6 +13,35 @@ function rights.denial(args, first, last)
   return { err = "ERR unknown command '" .. args[first] .. "'" }
 end
 
+-- The same for one of weft's own commands.
+function rights.lack(name, ...)
+  local _, is_allowed = pcall(redis.acl_check_cmd, name, ...)
+  if is_allowed ~= true then
+    return rights.denial({ name, ... }, 1, 1 + select('#', ...))
+  end
+end
+
+-- The error for a command that a native commit needs (`txn/step/native.rs`), if this server would refuse one.
+function rights.lack_for_native()
+  local may, key = redis.acl_check_cmd, '__weft:'
+  -- One pcall for all questions costs a third less. The server raises an error for a renamed command.
+  local _, is_allowed = pcall(function()
+    return may('WATCH', key) and may('GETRANGE', key, '0', '0') and may('MULTI') and may('SREM', key, '') and may('EXEC')
+  end)
+  if is_allowed == true then return end
+  local lack = rights.lack
+  return lack('WATCH', key) or lack('GETRANGE', key, '0', '0') or lack('MULTI') or lack('SREM', key, '') or lack('EXEC')
+end
+
+-- The bytes from offset `first` to offset `last` of the string at `key`, or the server's error. Either GETRANGE or GET will do, so that
+-- locks can be released without one of them.
+function rights.read(key, first, last)
+  local text = redis.pcall('GETRANGE', key, first, last)
+  if not text.err then return text end
+  text = redis.pcall('GET', key) or ''
+  return text.err and text or string.sub(text, first + 1, last + 1)
+end
+
 -- The error for the first command of a record's `batch` that this server would refuse, or nil.
 function rights.batch_denial(batch)
   local denial = rights.denial
