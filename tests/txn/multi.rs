@@ -18,5 +18,6 @@ mod behaviour;
 mod denied;
 mod parking;
 mod refusal;
+mod rights;
 mod watching;
 mod wire;
