@@ -3,6 +3,7 @@
 mod databases;
 mod endpoints;
 mod moves;
+mod newcomers;
 mod runs;
 
 use super::*;

@@ -19,6 +19,11 @@
 //! 3. an address that a view names, and that was not asked;
 //! 4. an address where the node has answered;
 //! 5. its present address, if that is a seed or a view names it; else an address that a view names; else its present address.
+//!
+//! # Which primaries without slots are shards
+//!
+//! All that a view lists in a shard of their own. One that it lists beside another primary has to say itself that it has no slots: it may
+//! instead be dead or cut off, and replaced by that other one. Commands for all shards must not wait for it then.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -41,6 +46,8 @@ pub(in crate::topology) struct Census {
     members: BTreeMap<String, Member>,
     /// Addresses that views name for primaries which have not answered at any such address.
     leads: BTreeSet<NodeAddr>,
+    /// Those of the report's [rivals](Report::rivals) that count as shards.
+    newcomers: BTreeSet<String>,
     /// Whether the nodes tell their IDs. Some managed services do not.
     tells_ids: bool,
 }
@@ -117,6 +124,7 @@ impl Census {
         let views = self.views(round);
         self.tells_ids |= views.iter().any(|(answer, _)| answer.id.is_some());
         if let Some((_, best)) = views.first() {
+            self.newcomers = best.report.rivals.iter().filter(|id| self.is_newcomer(id, round)).cloned().collect();
             self.report = best.report.clone();
         }
         let (mut members, mut leads) = (BTreeMap::new(), BTreeSet::new());
@@ -125,7 +133,9 @@ impl Census {
             let Some(address) = self.locate(id, &named, round) else { continue };
             let (answer, before) = (round.answers.get(address), self.members.get(id).filter(|member| member.address == *address));
             let own = answer.filter(|answer| self.is_from(id, answer));
-            if (own.is_none() || !named.contains(&address)) && self.report.shards.iter().any(|reported| reported.primary == *id) {
+            let is_shard = self.newcomers.contains(id) || self.report.shards.iter().any(|reported| reported.primary == *id);
+            let is_sought = if is_shard { own.is_none() || !named.contains(&address) } else { self.report.rivals.contains(id) };
+            if is_sought {
                 leads.extend(named.iter().copied().cloned());
             }
             let run = own.map(|answer| answer.facts.run_id.clone()).or_else(|| before?.run.clone());
@@ -143,7 +153,7 @@ impl Census {
 
     /// The map of the cluster.
     pub(in crate::topology) fn map(&self) -> SlotMap {
-        let map = self.report.map(|id| Some(self.members.get(id)?.address.clone()));
+        let map = self.report.with_shards_of(&self.newcomers).map(|id| Some(self.members.get(id)?.address.clone()));
         map.with_id_checks(|shard| match self.members.get(&shard.name) {
             Some(member) if member.is_displaced => IdCheck::Required,
             _ if self.tells_ids => IdCheck::Asked,
@@ -166,6 +176,13 @@ impl Census {
             Some(own) => own == id,
             None => answer.view.as_ref().is_none_or(|view| view.report.nodes.contains_key(id)),
         }
+    }
+
+    /// Whether the primary `id` has said that it has no slots, in `round` or before.
+    fn is_newcomer(&self, id: &str, round: &Round) -> bool {
+        let answer = self.members.get(id).and_then(|member| round.answers.get(&member.address));
+        let own_view = answer.filter(|answer| self.is_from(id, answer)).and_then(|answer| self.usable(answer));
+        self.newcomers.contains(id) || own_view.is_some_and(|view| view.report.is_primary_without_slots(id))
     }
 
     fn id_of<'a>(&self, answer: &'a Answer) -> Option<&'a str> {

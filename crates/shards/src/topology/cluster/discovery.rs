@@ -13,11 +13,13 @@
 //!   serves, and may give the dead one's slots, which are none. Redis 8 also lists no slots for a failed primary without a successor.
 //!   Valkey 9 leaves itself out if its `nodes.conf` has no shard ID, like that of Redis 7.0.
 //!   CLUSTER SLOTS decides in [these cases](Report::is_doubtful).
+//! - Redis 8 goes on listing a replica in its shard after CLUSTER RESET SOFT has made it a primary. That looks like a replaced primary
+//!   which is not yet known to have failed, so only [the node itself](Report::is_primary_without_slots) can tell.
 //! - Replicas that are not online are left out of the map.
 //! - Primaries without slots are kept, because an ASK may lead there, unless they have failed or have no address. A failed one whose
 //!   replica took over stays in the cluster's memory until it comes back. It must not block commands for every shard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use redis::Value;
@@ -42,6 +44,8 @@ pub(in crate::topology) struct Report {
     pub(in crate::topology) shards: Vec<ReportedShard>,
     /// A shard is listed with several primaries.
     has_rival_primaries: bool,
+    /// The further primaries of such shards, which have no slots and have not failed.
+    pub(in crate::topology) rivals: BTreeSet<String>,
 }
 
 /// A shard, by the IDs of its nodes.
@@ -70,6 +74,18 @@ impl Report {
             Some((Shard { name: reported.primary.clone(), address: address_of(&reported.primary)?, replicas }, reported.ranges.clone()))
         };
         SlotMap::new(Mode::Cluster, self.shards.iter().filter_map(shard).collect())
+    }
+
+    /// The same report, with a shard without slots for each of the `primaries`.
+    pub(in crate::topology) fn with_shards_of(&self, primaries: &BTreeSet<String>) -> Self {
+        let mut report = self.clone();
+        report.shards.extend(primaries.iter().map(|id| shard_of(id, &[], Vec::new())));
+        report.sorted()
+    }
+
+    /// Whether the node `id` is a primary that has no slots.
+    pub(in crate::topology) fn is_primary_without_slots(&self, id: &str) -> bool {
+        self.rivals.contains(id) || self.shards.iter().any(|reported| reported.primary == id && reported.ranges.is_empty())
     }
 
     /// How many slots have an owner.
@@ -133,6 +149,11 @@ pub(in crate::topology) fn from_shards(
             Some(owners) => report.shards.extend(owned_shards(&nodes, owners)),
             // A shard that lost its last node is reported without a primary. Its slots then have no owner.
             None => report.shards.extend(reported_shard(&nodes, ranges)),
+        }
+        for node in nodes.iter().filter(|node| node.primary && node.health != Health::Failed && node.address.is_some()) {
+            if report.shards.iter().all(|reported| reported.primary != node.id) {
+                report.rivals.insert(node.id.clone());
+            }
         }
         report.nodes.extend(nodes.into_iter().map(|node| (node.id, node.address)));
     }
