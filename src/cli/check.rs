@@ -1,12 +1,13 @@
 //! `weft check` and `weft doctor`.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::Args;
 use weft_doctor::Report;
 use weft_ops::reshard::{Order, Pace};
-use weft_settings::config::{ConfigError, Running, Sidecar, TopologyConfig};
+use weft_settings::config::{Config, ConfigError, Running, Sidecar, TopologyConfig};
 
 use super::source::{Origin, Source, for_command};
 use super::{accept_strays, paths, print, warn};
@@ -63,13 +64,25 @@ impl CheckArgs {
         }
         config.check_certificates(file)?;
         if !self.shards {
-            return print(&config.to_string());
+            let wait = longest_wait(config).as_millis();
+            return print(&format!("{config}# When a shard fails, a request waits for up to {wait} ms. Give clients a longer timeout.\n"));
         }
         match &config.topology {
             TopologyConfig::Cluster(_) => show(&weft_doctor::examine(config)?, origin, false),
             TopologyConfig::Static(_) => weft_ops::reshard::run(config, Order::Check, Pace::default()),
         }
     }
+}
+
+/// How long a request may wait for its answer when one of its shards freezes or holds writes back.
+///
+/// It waits for a lock, and for a connection. A shard that holds its command back is then given up within two reply timeouts. After that
+/// the request may wait for the outcome of its transaction, or for four reply timeouts until the shard is well again. A frozen shard
+/// takes less than these six: three for the command, and one for repeating a read.
+fn longest_wait(config: &Config) -> Duration {
+    let Config { upstream, transactions, .. } = config;
+    let recovery = transactions.patience.max(4 * upstream.reply_timeout);
+    transactions.lock_wait_timeout + upstream.connect_timeout + 2 * upstream.reply_timeout + recovery + TIMER_SLACK
 }
 
 #[derive(Debug, Args)]
@@ -102,3 +115,6 @@ fn show(report: &Report, origin: &Origin, is_json: bool) -> Result<()> {
     ensure!(report.ok, "fix the fatal findings before clients rely on weft");
     Ok(())
 }
+
+/// A worker checks its timeouts every 100 ms, and a request may meet several.
+const TIMER_SLACK: Duration = Duration::from_millis(500);

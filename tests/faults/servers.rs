@@ -3,6 +3,7 @@
 mod cache;
 mod forgotten;
 mod ill;
+mod longest_wait;
 mod lost;
 mod refusal;
 pub(crate) mod troubled_servers;
