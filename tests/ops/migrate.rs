@@ -179,7 +179,7 @@ fn a_write_that_bypasses_weft_is_reported_and_an_expiry_is_not() {
 }
 
 #[test]
-fn a_migration_whose_mover_has_died_is_a_problem() {
+fn a_migration_whose_mover_has_died_is_a_problem_and_hides_no_other() {
     let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::main(), 1));
     let operator = Operator::of(&source);
     // With this clock, the mover's last report is over a minute old at once.
@@ -189,7 +189,9 @@ fn a_migration_whose_mover_has_died_is_a_problem() {
     let mut mover = Process::start("weft migrate", command, operator.path("mover.log").into());
     eventually(5 * PATIENCE, FOLLOWS, || mover.log().contains(FOLLOWS));
     mover.kill();
-    Administered::with(Weft::setup(&source)).must_report(&["migration_stopped"]);
+    let admin = Administered::start(&source);
+    source.servers()[0].client().must_ok("CONFIG SET maxmemory 1");
+    admin.must_report(&["migration_stopped", "memory_full"]);
 }
 
 #[test]

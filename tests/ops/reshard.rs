@@ -4,6 +4,7 @@ mod interrupted;
 mod layout;
 mod lost;
 mod rules;
+mod stopped;
 mod strays;
 
 use std::collections::BTreeSet;

@@ -32,9 +32,13 @@ async fn ask(config: &Config, topology: &Topology, shard: &Shard) -> Result<Vec<
 }
 
 async fn strays(server: &mut MultiplexedConnection, topology: &Topology, shard: &Shard) -> RedisResult<Option<Finding>> {
-    // A reshard has copies at other shards.
-    let Some(register) = topology.register().filter(|register| register.layout().reshard.is_none()) else { return Ok(None) };
-    let sample = register.sample(&register.layout(), &shard.name, server).await?;
+    let Some(register) = topology.register() else { return Ok(None) };
+    let layout = register.layout();
+    // A switch has taken the shard out of service since the checks began.
+    if layout.member(&shard.name).is_none() {
+        return Ok(None);
+    }
+    let sample = register.sample(&layout, &shard.name, server).await?;
     let problem = if sample.has_many() { problems::MANY_STRAYS } else { problems::STRAYS };
     Ok(sample.finding().map(|detail| problem.found(detail)))
 }

@@ -11,13 +11,21 @@ use redis::aio::MultiplexedConnection;
 use weft_redis::resp::Info;
 use weft_routing::slot_map::Shard;
 use weft_settings::config::{Config, WaitConfig, WaitFsync};
-use weft_shards::topology::{ServerFacts, Version, introduce};
+use weft_shards::topology::{AskError, ServerFacts, Version, introduce, set_name};
 
 use super::{Finding, problems};
 
-/// The findings at `shard`, whose primary has these `facts`. The checkup reports one that does not answer.
+/// The findings at `shard`, whose primary has these `facts`.
 pub(super) async fn of(config: &Config, shard: &Shard, facts: Option<&ServerFacts>) -> Vec<Finding> {
-    let (Some(facts), Ok((mut server, _))) = (facts, introduce(&config.upstream, &shard.address).await) else { return Vec::new() };
+    let Some(facts) = facts else { return Vec::new() };
+    let findings = ask(config, shard, facts).await.unwrap_or_else(|error| vec![problems::UNREACHABLE.found(error.to_string())]);
+    findings.into_iter().map(|finding| finding.at(&shard.address)).collect()
+}
+
+async fn ask(config: &Config, shard: &Shard, facts: &ServerFacts) -> Result<Vec<Finding>, AskError> {
+    let (mut server, _) = introduce(&config.upstream, &shard.address).await?;
+    // Without a name, a reshard or a migration could take this connection for a client that writes past weft.
+    let _ = set_name(&mut server, "weft-doctor").await;
     server.set_response_timeout(config.upstream.reply_timeout);
     let (wait, names) = (config.transactions.wait, ["io-threads", "repl-disable-tcp-nodelay", "appendfsync", "no-appendfsync-on-rewrite"]);
     let settings = Settings(redis::cmd("CONFIG").arg("GET").arg(&names).query_async(&mut server).await.unwrap_or_default());
@@ -27,16 +35,16 @@ pub(super) async fn of(config: &Config, shard: &Shard, facts: Option<&ServerFact
         findings.extend(cluster_down(&mut server).await);
         findings.extend(replicas_without_file(config, shard).await);
     }
-    findings.extend(match refused_writes(&mut server).await {
+    findings.extend(match refused_writes(&mut server).await? {
         None if wait.is_required() => unconfirmed(&mut server, wait, facts).await,
         refused => refused,
     });
-    findings.into_iter().map(|finding| finding.at(&shard.address)).collect()
+    Ok(findings)
 }
 
 /// A server judges a script by its flags, before it runs. This one has those of a prepare.
-async fn refused_writes(server: &mut MultiplexedConnection) -> Option<Finding> {
-    let error = redis::cmd("EVAL").arg("#!lua\nreturn 1").arg(0).exec_async(server).await.err()?;
+async fn refused_writes(server: &mut MultiplexedConnection) -> RedisResult<Option<Finding>> {
+    let Err(error) = redis::cmd("EVAL").arg("#!lua\nreturn 1").arg(0).exec_async(server).await else { return Ok(None) };
     let (problem, cause) = match error.code() {
         Some("OOM") => (problems::MEMORY_FULL, "its memory is full (OOM)"),
         Some("NOREPLICAS") => (problems::MIN_REPLICAS, "too few replicas are in step (NOREPLICAS)"),
@@ -44,10 +52,11 @@ async fn refused_writes(server: &mut MultiplexedConnection) -> Option<Finding> {
         Some("READONLY") => (problems::WRITES_PAUSED, "it has become a replica (READONLY)"),
         Some("LOADING") => (problems::WRITES_PAUSED, "it loads its data (LOADING)"),
         _ if error.is_timeout() => (problems::WRITES_PAUSED, "they get no answer"),
+        None | Some("BUSY") => return Err(error),
         // The probe reports a server that runs no scripts.
-        _ => return None,
+        Some(_) => return Ok(None),
     };
-    Some(problem.found(format!("it takes no writes: {cause}")))
+    Ok(Some(problem.found(format!("it takes no writes: {cause}"))))
 }
 
 async fn cluster_down(server: &mut MultiplexedConnection) -> Option<Finding> {

@@ -20,7 +20,25 @@ type Libraries = BTreeMap<String, Digest>;
 
 /// The findings among the shards that answer.
 pub(super) async fn of(config: &Config, topology: &Topology) -> Vec<Finding> {
-    compare(&read_all(config, topology).await)
+    let mut shards = read_all(config, topology).await;
+    shards.retain(|(address, _)| !is_joining(topology, address));
+    compare(&shards)
+}
+
+/// Whether the primaries have different numbers of libraries, which needs no question.
+pub fn library_counts_differ(topology: &Topology) -> bool {
+    let facts = topology.facts();
+    let counts = facts.iter().filter(|(address, _)| !is_joining(topology, address)).map(|(_, server)| server.libraries);
+    counts.clone().min() != counts.max()
+}
+
+/// Whether the shard at `address` has no slots yet. A reshard copies the libraries there before it gets any.
+fn is_joining(topology: &Topology, address: &NodeAddr) -> bool {
+    let Some(register) = topology.register() else { return false };
+    let layout = register.layout();
+    let map = topology.current();
+    let member = map.find(address).and_then(|id| layout.member(&map.shard(id)?.name));
+    layout.reshard.is_some() && member.is_some_and(|member| member.slots.is_empty())
 }
 
 /// Logs the shards that differ, whenever a primary has changed, restarted, or gained or lost a library. It never returns.

@@ -1,12 +1,15 @@
 //! The checks that find the [`problems`] of the shards. They write no key.
 //!
-//! `weft doctor` and a serving weft run the same checks, in three groups by their cost:
+//! `weft doctor` and a serving weft run the same checks, in groups by their cost:
 //!
 //! | group | cost |
 //! |---|---|
 //! | [`observed`] | none: it judges what the control plane knows anyway |
 //! | [`commits()`] | a connection and a few commands at each primary |
 //! | [`thorough`] | it lists the clients of each primary, and samples its keys |
+//! | [`Job::check`] | it lists the clients of a primary, and only while a job is stored |
+//!
+//! A check that gets no answer from a primary reports [`problems::UNREACHABLE`] there. Its other findings at that primary are then unknown.
 
 mod access;
 mod backups;
@@ -16,12 +19,12 @@ mod described;
 mod differences;
 mod finding;
 mod functions;
+mod jobs;
 pub mod problems;
 mod transactions;
 mod writers;
 
 use std::collections::BTreeSet;
-use std::time::UNIX_EPOCH;
 
 use anyhow::Context as _;
 use futures::future::{join_all, select_ok};
@@ -33,7 +36,8 @@ use weft_shards::topology::{ServerFacts, ServerKind, Topology, introduce};
 
 pub use self::access::AccessError;
 pub use self::finding::{Finding, Report, Severity, merged};
-pub use self::functions::log_function_differences;
+pub use self::functions::{library_counts_differ, log_function_differences};
+pub use self::jobs::{Job, RESHARD_NAME, RESTORE_PREFIX};
 pub use self::transactions::of_transactions;
 pub use self::writers::{writers, writers_at};
 
@@ -45,15 +49,24 @@ pub fn examine(config: &Config) -> std::io::Result<Report> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         match find_shards(config).await {
             Ok(topology) => full_report(config, &topology).await,
-            Err(problem) => Report::unreachable(&problem),
+            Err(problem) => failure_report(config, &problem).await,
         }
     }))
 }
 
-/// Runs all three groups of checks.
+/// The report on shards that [`find_shards`] has failed to find with `error`.
+pub async fn failure_report(config: &Config, error: &anyhow::Error) -> Report {
+    Report::unreachable(error).with(Vec::from_iter(jobs::behind_seal(config, error).await))
+}
+
+/// Runs all groups of checks.
 pub async fn full_report(config: &Config, topology: &Topology) -> Report {
     let mut findings = thorough(config, topology).await;
-    findings.extend(commits(config, topology).await);
+    // The thorough checks have reported the shards that do not answer.
+    findings.extend(commits(config, topology).await.into_iter().filter(|finding| finding.name != problems::UNREACHABLE.name));
+    if let Some(job) = Job::of(topology) {
+        findings.extend(job.check(config, topology).await.unwrap_or_default());
+    }
     findings.extend(observed(config, topology));
     Report::new(topology.current().shards().len(), versions(topology), findings)
 }
@@ -70,7 +83,9 @@ pub async fn report(config: &Config, topology: &Topology) -> Report {
 pub fn observed(config: &Config, topology: &Topology) -> Vec<Finding> {
     let mut findings = known(config, topology);
     findings.extend(of_all_shards(topology));
-    findings.extend(of_migration(topology));
+    if let Some(register) = topology.register() {
+        findings.extend(jobs::observed(&register.layout()));
+    }
     findings
 }
 
@@ -179,19 +194,6 @@ fn of_all_shards(topology: &Topology) -> Vec<Finding> {
     }
     if versions(topology).len() > 1 {
         findings.push(problems::VERSIONS.found("the shards have different versions"));
-    }
-    findings
-}
-
-fn of_migration(topology: &Topology) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let Some(layout) = topology.register().map(|register| register.layout()) else { return findings };
-    let Some(migration) = &layout.migration else { return findings };
-    if !migration.is_heard(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64) {
-        findings.push(problems::MIGRATION_STOPPED.found("`weft migrate` no longer reports progress"));
-    }
-    if migration.bypassed > 0 {
-        findings.push(problems::MIGRATION_BYPASSED.found(format!("writes past weft during the migration: {}", migration.bypassed)));
     }
     findings
 }

@@ -77,6 +77,10 @@ macro_rules! problems {
 }
 
 problems! {
+    RESTORE_STOPPED = "restore_stopped", "restore", Fatal, Incident,
+        "A restore has stopped",
+        "no weft serves the shards that it has sealed",
+        "run `weft restore` again";
     UNREACHABLE = "unreachable", "access", Fatal, Incident,
         "A shard does not answer",
         "weft cannot serve the keys there",
@@ -173,6 +177,10 @@ problems! {
         "The clock of a shard is two seconds off",
         "a key that moves between shards may expire early or late",
         "set its clock and that of weft by NTP";
+    RESHARD_STOPPED = "reshard_stopped", "reshard", Warning, Incident,
+        "The reshard has stopped",
+        "no more keys move, their copies keep taking memory, and no other reshard, migration or restore can begin",
+        "run `weft reshard --resume`, or `weft reshard --cancel`";
     MIGRATION_STOPPED = "migration_stopped", "migration", Warning, Incident,
         "The migration has stopped",
         "changes are no longer copied",
@@ -201,6 +209,10 @@ problems! {
         "Keeping the order of pipelines loads the shards",
         "locking and unlocking add several commands at the shards to each of them",
         "if clients await a reply wherever order matters, set `pipeline_order` to none; see docs/use/pipelines.md";
+    RESHARD_PAUSED = "reshard_paused", "reshard", Warning, Setup,
+        "The reshard is paused",
+        "no more keys move, their copies keep taking memory, and no other reshard, migration or restore can begin",
+        "run `weft reshard --resume`, or `weft reshard --cancel`";
     NO_REPLICA = "no_replica", "replicas", Warning, Setup,
         "A shard has no replica",
         "while it is down, its keys are unavailable, and its unfinished transactions keep all of their locks",

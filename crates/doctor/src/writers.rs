@@ -20,11 +20,16 @@ use super::{Finding, problems};
 
 /// A line of CLIENT LIST.
 #[derive(Clone, Copy)]
-struct Client<'a>(&'a str);
+pub(super) struct Client<'a>(pub(super) &'a str);
 
 impl<'a> Client<'a> {
-    fn field(self, name: &str) -> &'a str {
+    pub(super) fn field(self, name: &str) -> &'a str {
         self.0.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default()
+    }
+
+    /// How long it has sent nothing, in whole seconds.
+    pub(super) fn idle(self) -> Duration {
+        Duration::from_secs(self.field("idle").parse().unwrap_or(0))
     }
 
     /// Whether it is neither a weft nor a sentinel, nor another server that replicates or hands a slot over.
@@ -86,7 +91,7 @@ fn finding(writers: &BTreeSet<String>) -> Option<Finding> {
     (!writers.is_empty()).then(|| problems::WRITERS.found(problem))
 }
 
-async fn list(server: &mut MultiplexedConnection) -> RedisResult<String> {
+pub(super) async fn list(server: &mut MultiplexedConnection) -> RedisResult<String> {
     let list: Vec<u8> = redis::cmd("CLIENT").arg("LIST").query_async(server).await?;
     Ok(String::from_utf8_lossy(&list).into_owned())
 }

@@ -27,7 +27,7 @@ pub fn run(config: &'static Config) -> io::Result<Report> {
 async fn examine(config: &'static Config) -> Report {
     let topology = match weft_doctor::find_shards(config).await {
         Ok(topology) => topology,
-        Err(problem) => return Report::unreachable(&problem),
+        Err(problem) => return weft_doctor::failure_report(config, &problem).await,
     };
     let mut report = weft_doctor::full_report(config, &topology).await;
     report = report.with(of_records(config, &topology).await);

@@ -7,13 +7,14 @@
 mod check;
 mod copy;
 mod inventory;
+mod presence;
 mod step;
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::sleep;
-use weft_doctor::Finding;
+use weft_doctor::{Finding, Job};
 use weft_redis::resp::Info;
 use weft_settings::affinity::{self, Rule};
 use weft_settings::config::{Config, StaticConfig, StaticShard, TopologyConfig};
@@ -80,7 +81,14 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
                 return Ok(());
             }
             Order::Status | Order::Check | Order::Forget => {
-                say(&status(&layout, fleet.config));
+                if let Some(job @ Job::Reshard(_)) = Job::of(&fleet.topology)
+                    && let Ok(Some(finding)) = job.check(config, &fleet.topology).await
+                {
+                    say(&format!("# epoch {}: stopped; {}\n# {}", layout.epoch, progress(&layout), finding.remedy));
+                    say(&shards(&layout, fleet.config));
+                } else {
+                    say(&status(&layout, fleet.config));
+                }
                 if matches!(order, Order::Check) {
                     check::strays(&fleet, file.accepts_strays).await?;
                     check::rules(&fleet, file.accepts_strays).await?;
@@ -91,7 +99,8 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
                 return Ok(());
             }
         }
-        carry_out(&fleet, mover, pace).await.context("stopped, with every key in its place; go on with --resume, or end with --cancel")
+        let outcome = presence::during(&fleet, carry_out(&fleet, mover, pace)).await;
+        outcome.context("stopped, with every key in its place; go on with --resume, or end with --cancel")
     })
 }
 
@@ -145,7 +154,7 @@ async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result
     proxies::ensure_follow_rules(fleet, &planned).await?;
     fleet.decide(&layout, &Pace { hold_ms: pace.hold_ms.or(Some(HOLD_MS)), ..pace }.of(planned.for_mover(mover))).await?;
     // A proxy with clients reads the layout once a second, and only one that has connections can be waited for.
-    sleep(Duration::from_millis(1200)).await;
+    presence::during(fleet, sleep(Duration::from_millis(1200))).await;
     Ok(())
 }
 
@@ -232,8 +241,12 @@ fn status(layout: &Layout, config: &Config) -> String {
         let phase = reshard.step.as_ref().map_or("beginning".to_owned(), |step| format!("{:?}", step.phase).to_lowercase());
         format!("{}; {}", if reshard.mover == 0 { "paused" } else { &phase }, progress(layout))
     });
-    let mut lines = vec![format!("# epoch {}: {state}", layout.epoch)];
-    lines.extend(layout.migration.iter().map(|_| "# a migration is under way; see `weft migrate --status`".to_owned()));
+    format!("# epoch {}: {state}\n{}", layout.epoch, shards(layout, config))
+}
+
+/// The lines of [`status`] below the first.
+fn shards(layout: &Layout, config: &Config) -> String {
+    let mut lines = Vec::from_iter(layout.migration.iter().map(|_| "# a migration is under way; see `weft migrate --status`".to_owned()));
     if let Some(rules) = layout.affinity.as_deref().filter(|rules| !rules.is_empty() || layout.rules_epoch.is_some()) {
         lines.push(format!("# {}", affinity::yaml(rules)));
     }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::*;
 use crate::ops::reshard::{fill, must_be_filled};
-use crate::support::binary;
+use crate::support::{Administered, binary};
 
 /// The backup `b` of one server, after `write`.
 pub(super) fn backup_of(flavor: Flavor, write: impl FnOnce(&mut Client)) -> Operator {
@@ -71,6 +71,23 @@ fn no_weft_serves_a_restore_that_was_cut_short_and_the_next_one_replaces_it() {
         operator.must_run(&format!("restore --from {}", backup.path("b")));
         eventually(PATIENCE, "it serves again", || weft.client().call("DBSIZE") == 2000.into());
         must_be_filled(&mut weft.client());
+    }
+}
+
+#[test]
+fn a_restore_that_was_cut_short_is_a_problem_until_it_runs_again() {
+    let backup = backup_of(Flavor::main(), fill);
+    for mode in Mode::ALL {
+        let target = Shards::start(mode, Flavor::main(), 2);
+        let (operator, admin) = (Operator::of(&target), Administered::start(&target));
+        admin.weft.client().must_nil("GET k:1");
+        let mut run = operator.begin(&format!("restore --from {} --rate 20", backup.path("b")));
+        eventually(PATIENCE, "it writes", || !target.client_keys().is_empty());
+        admin.must_not_report(&["restore_stopped"]);
+        run.kill();
+        admin.must_report(&["restore_stopped"]);
+        operator.must_run(&format!("restore --from {}", backup.path("b")));
+        eventually(PATIENCE, "the problem has ended", || !admin.has_problem("restore_stopped"));
     }
 }
 

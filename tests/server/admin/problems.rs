@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::Administered;
 use crate::faults::servers::troubled_servers::full_disk::fill_disk;
-use crate::support::{Clock, Flavor, Mode, PATIENCE, Reply, Shards, Weft, binary, eventually, in_tests};
+use crate::support::{Clock, Flavor, Mode, PATIENCE, Reply, Shards, Weft, binary, eventually, in_tests, think};
 
 impl Administered {
     /// Waits until all three report the problems with these `names`, and compares what they say.
@@ -33,6 +33,14 @@ impl Administered {
                 metrics.contains(&format!("weft_problem{{problem=\"{name}\",severity={severity},kind={kind},summary={summary}}} 1\n"))
             })
         });
+    }
+
+    /// Checks that neither the console nor the doctor reports one of the problems with these `names`.
+    #[track_caller]
+    pub(crate) fn must_not_report(&self, names: &[&str]) {
+        for findings in [self.doctor(), self.overview("")["problems"].take()] {
+            assert!(names.iter().all(|name| entry(&findings, name).is_none()), "{findings}");
+        }
     }
 
     /// The findings of `weft doctor` with this weft's configuration.
@@ -259,4 +267,40 @@ fn scrapes_show_a_problem_that_no_client_has_met() {
     let admin = Administered::start(&shards);
     shards.servers()[1].client().must_ok("CONFIG SET min-replicas-to-write 1");
     eventually(3 * PATIENCE, "a scrape has the problem", || admin.has_problem("min_replicas"));
+}
+
+#[test]
+fn a_shard_that_holds_writes_back_stays_a_problem_while_weft_replaces_its_connections() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let admin = Administered::with(Weft::setup(&shards).set("upstream.reply_timeout_ms", 3500).set("transactions.lease_ms", 2000));
+    let mut client = admin.weft.client();
+    let write = format!("SET {} 1", shards.key_on(0, "k"));
+    client.must_ok(&write);
+    shards.servers()[0].client().must_ok("CLIENT PAUSE 600000 WRITE");
+    let writer = std::thread::spawn(move || [(); 2].map(|()| client.must_err(&write, "UNKNOWN")));
+    eventually(PATIENCE, "a scrape has the problem", || admin.has_problem("unhealthy"));
+    while !writer.is_finished() {
+        assert!(admin.has_problem("unhealthy"));
+        think();
+    }
+    writer.join().unwrap();
+    shards.servers()[0].client().must_ok("CLIENT UNPAUSE");
+    eventually(PATIENCE, "it has ended", || !admin.has_problem("unhealthy"));
+}
+
+#[test]
+fn a_problem_stays_while_its_shard_turns_the_check_away() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let admin = Administered::start(&shards);
+    let mut direct = shards.servers()[0].client();
+    direct.must_ok("CONFIG SET min-replicas-to-write 1");
+    admin.must_report(&["min_replicas"]);
+    direct.must_ok("CONFIG SET maxclients 1");
+    // Each run of the check reads the settings of the other shard.
+    let runs = || shards.servers()[1].calls("config|get");
+    let goal = runs() + 2;
+    eventually(PATIENCE, "the check has run twice", || {
+        assert!(entry(&admin.overview("")["problems"], "min_replicas").is_some());
+        runs() >= goal
+    });
 }

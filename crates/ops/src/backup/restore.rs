@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use redis::aio::MultiplexedConnection;
-use weft_doctor::find_shards;
+use weft_doctor::{RESTORE_PREFIX, find_shards};
 use weft_redis::resp::Value;
 use weft_redis::slot::Slot;
 use weft_redis::{command, glob};
@@ -139,7 +139,7 @@ impl Restore<'_> {
     /// Checks that the shards can take the keys, and seals those that it is to fill. Returns them with their layout.
     async fn admit(&mut self) -> Result<(Target, Option<Layout>)> {
         let (config, is_live) = (self.config, self.order.is_live);
-        let (topology, name) = (find_shards(config).await?, format!("{NAME}{}", new_attempt()));
+        let (topology, name) = (find_shards(config).await?, format!("{RESTORE_PREFIX}{}", new_attempt()));
         let layout = topology.register().map(|register| Layout::clone(&register.layout()));
         ensure!(
             layout.iter().all(|layout| layout.reshard.is_none() && layout.migration.is_none()),
@@ -147,7 +147,7 @@ impl Restore<'_> {
         );
         let mut servers = connect(config, &topology, &name).await?;
         if let Some(other) =
-            proxies::at(&mut servers).await?.iter().flatten().find(|other| other.name.starts_with(NAME) && other.name != name)
+            proxies::at(&mut servers).await?.iter().flatten().find(|other| other.name.starts_with(RESTORE_PREFIX) && other.name != name)
         {
             bail!("another `weft restore` works at these shards, from {}", other.address);
         }
@@ -326,9 +326,6 @@ async fn ensure_empty(servers: &mut Servers, sealed: &[bool]) -> Result<()> {
     }
     Ok(())
 }
-
-/// How the names of a restore's connections begin.
-const NAME: &str = "weft-restore-";
 
 const INCOMPLETE: &str = "is what a failed backup had read: keys may be missing, and transactions half applied";
 

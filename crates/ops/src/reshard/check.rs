@@ -14,10 +14,6 @@ use crate::fleet::Fleet;
 /// A [`Disagreement`] for the first shard with many strays, unless those `are_accepted`.
 pub(super) async fn strays(fleet: &Fleet, are_accepted: bool) -> Result<()> {
     let (layout, mut refusal) = (fleet.layout(), None);
-    if layout.reshard.is_some() {
-        warn("no keys are sampled while a reshard has copies of them");
-        return Ok(());
-    }
     for shard in layout.members.iter().map(|member| &member.name).filter(|_| layout.members.len() > 1) {
         match sample(fleet, &layout, shard).await {
             Err(error) => warn(&format!("shard `{shard}`: cannot sample its keys: {error:#}")),

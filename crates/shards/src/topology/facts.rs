@@ -115,6 +115,11 @@ impl ServerFacts {
         (self.version.major, self.version.minor) >= (7, 4) || self.valkey_version.is_some_and(|version| version.major >= 9)
     }
 
+    /// Whether it is a cluster's primary that a restore has sealed.
+    pub fn is_sealed(&self) -> bool {
+        self.mark == Mark::Seal
+    }
+
     /// Whether this is Valkey.
     pub fn is_valkey(&self) -> bool {
         self.valkey_version.is_some()

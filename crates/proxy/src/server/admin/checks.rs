@@ -6,13 +6,16 @@
 //! |---|---|---|---|---|
 //! | whether the shards can commit | every 5 s | every 30 s | every 30 s | hourly |
 //! | the thorough ones, and the notes of torn transactions | every minute | every 5 minutes | every 5 minutes | hourly |
+//! | whether the command of a stored job runs | every 5 s | every 30 s | every 30 s | hourly |
+//!
+//! A gap in a problem resets its alert. So the findings at a shard stay while that shard does not answer the check.
 
 use std::time::{Duration, Instant};
 
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 use weft_doctor::problems::{self, Kind, UNREACHABLE};
-use weft_doctor::{Finding, Severity};
+use weft_doctor::{Finding, Job, Severity};
 use weft_metrics::{Counter, Losses};
 
 use crate::commands::operator::console::Question;
@@ -23,6 +26,7 @@ use crate::server::Shared;
 pub(super) struct Checks {
     commits: watch::Sender<Vec<Finding>>,
     thorough: watch::Sender<Vec<Finding>>,
+    stopped_job: watch::Sender<Option<Finding>>,
     losses: watch::Sender<Losses>,
     /// When a console last asked for its data.
     viewed: watch::Sender<Option<Instant>>,
@@ -33,7 +37,7 @@ pub(super) struct Checks {
 impl Checks {
     /// Runs each check whenever it is due. It never returns.
     pub(super) async fn run(&self, shared: &Shared) {
-        tokio::join!(self.check_commits(shared), self.check_thoroughly(shared));
+        tokio::join!(self.check_commits(shared), self.check_thoroughly(shared), self.check_job(shared));
     }
 
     /// Notes that a console is open.
@@ -47,7 +51,7 @@ impl Checks {
     }
 
     pub(super) fn findings(&self) -> Vec<Finding> {
-        [self.commits.borrow().as_slice(), self.thorough.borrow().as_slice()].concat()
+        [self.commits.borrow().as_slice(), self.thorough.borrow().as_slice(), self.stopped_job.borrow().as_slice()].concat()
     }
 
     pub(super) fn losses(&self) -> Losses {
@@ -61,10 +65,9 @@ impl Checks {
             sleep(POLL).await;
             let symptoms = Symptoms::of(shared);
             let is_troubled = symptoms != checked || has_alert(&self.commits.borrow());
-            if is_moving_keys(shared) {
-                self.commits.send_replace(Vec::new());
-            } else if schedule.is_due(self.audience(), is_troubled) {
-                self.commits.send_replace(weft_doctor::commits(shared.running.current(), &shared.topology).await);
+            forget_former_primaries(&self.commits, shared);
+            if schedule.is_due(self.audience(), is_troubled) {
+                renew(&self.commits, weft_doctor::commits(shared.running.current(), &shared.topology).await);
                 checked = symptoms;
                 schedule.note_run(is_troubled);
             }
@@ -75,18 +78,40 @@ impl Checks {
         let mut schedule = Schedule::new(Duration::from_secs(60), Duration::from_secs(300));
         loop {
             sleep(POLL).await;
-            let is_troubled = has_alert(&self.thorough.borrow()) || library_counts_differ(shared);
-            if is_moving_keys(shared) {
-                self.thorough.send_replace(Vec::new());
-            } else if schedule.is_due(self.audience(), is_troubled) {
+            let is_troubled = has_alert(&self.thorough.borrow()) || weft_doctor::library_counts_differ(&shared.topology);
+            forget_former_primaries(&self.thorough, shared);
+            if schedule.is_due(self.audience(), is_troubled) {
                 if let Some(losses) = ask_for_losses(shared).await {
                     self.losses.send_replace(losses);
                 }
-                let mut findings = weft_doctor::thorough(shared.running.current(), &shared.topology).await;
-                // The control plane notices much sooner when a shard is back.
-                findings.retain(|finding| finding.name != UNREACHABLE.name);
-                self.thorough.send_replace(findings);
+                renew(&self.thorough, weft_doctor::thorough(shared.running.current(), &shared.topology).await);
                 schedule.note_run(is_troubled);
+            }
+        }
+    }
+
+    async fn check_job(&self, shared: &Shared) {
+        let mut schedule = Schedule::new(Duration::from_secs(5), Duration::from_secs(30));
+        let mut known = None;
+        loop {
+            sleep(POLL).await;
+            let job = Job::of(&shared.topology);
+            // The shards of a restore change while a weft notices its seals.
+            let is_same = job == known || matches!((&job, &known), (Some(Job::Restore(_)), Some(Job::Restore(_))));
+            if !is_same {
+                self.stopped_job.send_replace(None);
+                // All wefts learn of a job at the same moment, and must not list the clients together.
+                schedule.note_run(false);
+            }
+            known = job;
+            let Some(job) = &known else { continue };
+            let is_costly = shared.topology.facts().values().any(|facts| facts.probed.has_many_connections);
+            schedule.pause_for_alerts = Duration::from_secs(if is_costly { 300 } else { 30 });
+            if schedule.is_due(self.audience(), false) {
+                if let Ok(finding) = job.check(shared.running.current(), &shared.topology).await {
+                    self.stopped_job.send_replace(finding);
+                }
+                schedule.note_run(false);
             }
         }
     }
@@ -168,17 +193,20 @@ fn has_alert(findings: &[Finding]) -> bool {
     findings.iter().any(|finding| finding.severity == Severity::Fatal || is_incident(finding))
 }
 
-fn library_counts_differ(shared: &Shared) -> bool {
-    let facts = shared.topology.facts();
-    let counts = facts.values().map(|server| server.libraries);
-    counts.clone().min() != counts.max()
+/// Replaces the `kept` findings by the `new` ones, except at the shards that have not answered.
+fn renew(kept: &watch::Sender<Vec<Finding>>, new: Vec<Finding>) {
+    // The control plane reports such a shard, and notices much sooner when it is back.
+    let (failures, new): (Vec<_>, Vec<_>) = new.into_iter().partition(|finding| finding.name == UNREACHABLE.name);
+    kept.send_modify(|findings| {
+        findings.retain(|old| failures.iter().any(|failure| failure.servers == old.servers) && !new.contains(old));
+        findings.extend(new);
+    });
 }
 
-/// Whether a reshard or a migration is under way. It could mistake the connection of a check for a client that writes past weft.
-fn is_moving_keys(shared: &Shared) -> bool {
-    let Some(register) = shared.topology.register() else { return false };
-    let layout = register.layout();
-    layout.reshard.is_some() || layout.migration.is_some()
+/// Drops the `kept` findings at servers that a failover, a reshard or a migration has taken out of service.
+fn forget_former_primaries(kept: &watch::Sender<Vec<Finding>>, shared: &Shared) {
+    let map = shared.topology.current();
+    kept.send_modify(|findings| findings.retain(|finding| finding.servers.iter().all(|server| map.find(server).is_some())));
 }
 
 async fn ask_for_losses(shared: &Shared) -> Option<Losses> {

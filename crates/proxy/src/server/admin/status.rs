@@ -10,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 use weft_doctor::problems::{self, Problem};
 use weft_doctor::{Finding, Severity};
 use weft_metrics::{Counter, FAILED_ASSERTIONS, Health, Losses, Snapshot};
+use weft_settings::threshold::Threshold;
 use weft_txn::TORN_AGE;
 
 use super::checks::Checks;
@@ -21,6 +22,8 @@ use crate::server::Shared;
 pub(super) struct Status {
     pub(super) checks: Checks,
     history: Mutex<History>,
+    /// The findings of [`of_shards`], each with the time when it was last seen.
+    sightings: Mutex<Vec<(Finding, Instant)>>,
 }
 
 impl Status {
@@ -32,14 +35,20 @@ impl Status {
                 self.history().push(shared.metrics.snapshot());
             }
         };
-        tokio::join!(record, self.checks.run(shared));
+        let watch_shards = async {
+            loop {
+                tokio::time::sleep(SIGHTING_INTERVAL).await;
+                self.of_shards_lately(shared);
+            }
+        };
+        tokio::join!(record, watch_shards, self.checks.run(shared));
     }
 
     /// All findings with their problems, the most urgent first.
     pub(super) fn findings(&self, shared: &Shared) -> Vec<(&'static Problem, Finding)> {
         let mut findings = weft_doctor::observed(shared.running.current(), &shared.topology);
         findings.extend(self.checks.findings());
-        findings.extend(of_shards(shared));
+        findings.extend(self.of_shards_lately(shared));
         findings.extend(of_process(shared));
         findings.extend(self.history().findings(&shared.metrics.snapshot(), self.checks.losses()));
         if findings.iter().all(|finding| finding.severity != Severity::Fatal)
@@ -54,6 +63,20 @@ impl Status {
         }
         sorted.sort_by_key(|(_, finding)| finding.severity);
         sorted
+    }
+
+    /// The findings of [`of_shards`], and those that have ended only a moment ago.
+    ///
+    /// A shard that holds writes back looks well whenever weft has replaced a stuck connection, until the new one has been silent for
+    /// half a lease. An alert would begin again after each such gap.
+    fn of_shards_lately(&self, shared: &Shared) -> Vec<Finding> {
+        let gap_max = Threshold::new(shared.config.transactions.lease / 2).duration() + GAP_MARGIN;
+        let present = of_shards(shared);
+        let mut sightings = self.sightings.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_present = |old: &Finding| present.iter().any(|new| new.name == old.name && new.servers == old.servers);
+        sightings.retain(|(old, seen)| seen.elapsed() < gap_max && !is_present(old));
+        sightings.extend(present.into_iter().map(|finding| (finding, Instant::now())));
+        sightings.iter().map(|(finding, _)| finding.clone()).collect()
     }
 
     fn history(&self) -> MutexGuard<'_, History> {
@@ -198,6 +221,11 @@ const SERVER_ERRORS: [Counter; 16] = [
 /// Together these make a minute.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(5);
 const SNAPSHOTS_MAX: usize = 11;
+
+const SIGHTING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Covers the interval between two sightings, a new connection, and the breaker's least patience of a second.
+const GAP_MARGIN: Duration = Duration::from_secs(3);
 
 const ASSERTION_AGE: Duration = Duration::from_secs(600);
 const CERTIFICATE_NOTICE: Duration = Duration::from_secs(7 * 24 * 3600);

@@ -30,6 +30,8 @@ pub struct Probed {
     pub clock_ahead_ms: i64,
     /// How many connections it has and how many it takes, if they are scarce.
     pub scarce_connections: Option<(u64, u64)>,
+    /// Whether it has so many connections that listing them takes it milliseconds.
+    pub has_many_connections: bool,
     /// How many replicas it has, if it tells.
     pub replicas: Option<u64>,
     /// Whether it says that it has no append-only file.
@@ -79,6 +81,7 @@ impl Probed {
         Self {
             clock_ahead_ms: time.map_or(0, |time| millis(time.saturating_sub(answered)) - millis(asked.saturating_sub(time))),
             scarce_connections: connections.filter(|(open, max)| CONNECTIONS_OF_A_WEFT.max(*open) >= max / 2),
+            has_many_connections: number("connected_clients") > Some(MANY_CONNECTIONS),
             replicas: number("connected_slaves").map(|all| all.saturating_sub(readers)),
             modules: info.contains("# Modules").then(|| Info::new(info).modules().map(str::to_owned).collect()),
             lacks_aof: number("aof_enabled") == Some(0),
@@ -216,6 +219,9 @@ const SHARDED: &str = "CROSSSLOT, so it has shards itself; turn its cluster API 
 
 /// What one busy worker may open.
 const CONNECTIONS_OF_A_WEFT: u64 = 100;
+
+/// See [`Probed::has_many_connections`].
+const MANY_CONNECTIONS: u64 = 500;
 
 /// After so long, weft notices that a right was taken away.
 const PROOF_AGE_MAX: Duration = Duration::from_secs(60);

@@ -12,9 +12,10 @@ use redis::aio::MultiplexedConnection;
 use tokio::time::Instant;
 use tracing::warn;
 use weft_redis::resp::Info;
+use weft_settings::affinity::Rule;
 
 use super::{Disagreement, Register};
-use crate::topology::layout::{Layout, Sample};
+use crate::topology::layout::{Head, Layout, Phase, Sample};
 
 /// What the last sample of a shard has shown.
 #[derive(Debug)]
@@ -26,7 +27,8 @@ pub(super) struct Verdict {
 }
 
 impl Register {
-    /// Samples each database of the server of `shard` that clients can select, by `layout`.
+    /// Samples each database of the server of `shard` that clients can select, by `layout`. Keys that may be the copies of a reshard do
+    /// not count.
     ///
     /// # Errors
     /// The server does not answer, or refuses.
@@ -37,10 +39,25 @@ impl Register {
         }
         let (map, mut sample) = (layout.map(&self.file.affinity), Sample::default());
         let here = map.shard_named(shard);
-        for (db, keys) in self.some_keys(server).await? {
+        let is_copy = copies(layout, shard, &self.file.affinity);
+        for (db, mut keys) in self.some_keys(server).await? {
+            keys.retain(|key| !is_copy(key));
             sample.add(db, &keys, |key| map.locate(key).map(|(_, owner)| owner) != here);
         }
+        // The reshard has gone on meanwhile, so the server may have the copies of a later step.
+        if layout.reshard.is_some() && Self::has_newer(layout, server).await? {
+            return Ok(Sample::default());
+        }
         Ok(sample)
+    }
+
+    /// Whether the static shard of `server` has stored a later epoch than that of `layout`.
+    ///
+    /// # Errors
+    /// The server does not answer, or refuses.
+    pub async fn has_newer(layout: &Layout, server: &mut MultiplexedConnection) -> RedisResult<bool> {
+        let stored: Vec<u8> = redis::cmd(Head::READ[0]).arg(&Head::READ[1..]).query_async(server).await?;
+        Ok(Head::parse(&stored).is_some_and(|head| head.epoch > layout.epoch))
     }
 
     /// Some keys of each database of `server` that clients can select, with its number.
@@ -117,6 +134,18 @@ impl Disagreement {
             has all the data, list only that one shard first, and add empty servers with `weft reshard --add`. To go on without these \
             keys, start weft once with `--accept-strays`";
         Self { shard: shard.into(), problem: finding, remedy: remedy.into() }
+    }
+}
+
+/// A test for the keys at `shard` that the step of `layout` may have copied there, or has not yet deleted there after its switch.
+fn copies(layout: &Layout, shard: &str, rules: &[Rule]) -> impl Fn(&[u8]) -> bool + use<> {
+    let moving = layout.step().filter(|step| step.involves(shard)).map(|step| {
+        let after = layout.switched(0).map(rules);
+        (step.clone(), after.shard_named(shard), after)
+    });
+    move |key| {
+        let Some((step, here, after)) = &moving else { return false };
+        after.locate(key).is_some_and(|(slot, owner)| step.has(slot) && (step.phase == Phase::Cleaning || Some(owner) == *here))
     }
 }
 

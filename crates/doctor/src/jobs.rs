@@ -1,0 +1,141 @@
+//! Finds the jobs that are stored at the shards, and whose command has stopped.
+//!
+//! A migration reports its progress in the layout. A reshard and a restore show only in CLIENT LIST: each keeps a named connection in
+//! use. So a command that is suspended, or whose machine is gone, counts as stopped although the server still lists its connection.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures::future::join_all;
+use tokio::time::sleep;
+use weft_routing::slot_map::Mode;
+use weft_settings::config::Config;
+use weft_settings::node_addr::NodeAddr;
+use weft_shards::topology::layout::{KEY, Layout, SEAL};
+use weft_shards::topology::{AskError, Register, Topology, Unfit, UnfitShards, introduce};
+
+use super::writers::{Client, list};
+use super::{Finding, problems};
+
+/// The name of the connection that a running `weft reshard` keeps to the deciding shard.
+pub const RESHARD_NAME: &str = "weft-reshard";
+
+/// How the names of a restore's connections begin.
+pub const RESTORE_PREFIX: &str = "weft-restore-";
+
+/// A job whose command can only be found by asking the shards.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Job {
+    /// A reshard or a change of the affinity rules, with the attempt that the layout names.
+    Reshard(u64),
+    /// A restore, if it has sealed one of these primaries.
+    Restore(Vec<NodeAddr>),
+}
+
+impl Job {
+    /// The job that the shards of `topology` may have now.
+    pub fn of(topology: &Topology) -> Option<Self> {
+        let layout = topology.register().map(|register| register.layout());
+        if let Some(reshard) = layout.as_ref().and_then(|layout| layout.reshard.as_ref()) {
+            return (reshard.mover != 0).then_some(Self::Reshard(reshard.mover));
+        }
+        let map = topology.current();
+        let mut suspects: Vec<NodeAddr> = map.shards().iter().map(|shard| shard.address.clone()).collect();
+        if map.mode() == Mode::Cluster {
+            let facts = topology.facts();
+            suspects.retain(|node| facts.get(node).is_some_and(|facts| facts.is_sealed()));
+        } else {
+            // The control plane lists a sealed static shard among those without a usable answer.
+            let silent = topology.silent();
+            suspects.retain(|server| silent.contains(server));
+        }
+        (!suspects.is_empty()).then_some(Self::Restore(suspects))
+    }
+
+    /// The finding that its command has stopped.
+    ///
+    /// # Errors
+    /// The shards do not tell.
+    pub async fn check(&self, config: &Config, topology: &Topology) -> Result<Option<Finding>, AskError> {
+        match (self, topology.register()) {
+            (Self::Reshard(_), None) => Ok(None),
+            (Self::Reshard(_), Some(register)) => stopped_reshard(register).await,
+            (Self::Restore(suspects), _) => {
+                let mut answers = join_all(suspects.iter().map(|server| stopped_restore(config, server))).await;
+                // One finding stands for all shards, and a failure counts only if none has answered.
+                answers.sort_by_key(|answer| answer.as_ref().ok().map(Option::is_some));
+                answers.pop().unwrap_or(Ok(None))
+            }
+        }
+    }
+}
+
+/// The findings about the jobs in `layout` that need no question.
+pub(super) fn observed(layout: &Layout) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if layout.reshard.as_ref().is_some_and(|reshard| reshard.mover == 0) {
+        findings.push(problems::RESHARD_PAUSED.found("`weft reshard --pause` has paused a reshard"));
+    }
+    let Some(migration) = &layout.migration else { return findings };
+    if !migration.is_heard(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64) {
+        findings.push(problems::MIGRATION_STOPPED.found("`weft migrate` no longer reports progress"));
+    }
+    if migration.bypassed > 0 {
+        findings.push(problems::MIGRATION_BYPASSED.found(format!("writes past weft during the migration: {}", migration.bypassed)));
+    }
+    findings
+}
+
+/// The finding that a restore has stopped, if its seal is the `error` that has kept the doctor from finding the shards.
+pub(super) async fn behind_seal(config: &Config, error: &anyhow::Error) -> Option<Finding> {
+    let errors = error.downcast_ref::<UnfitShards>()?.errors();
+    let (server, _) = errors.iter().find(|(_, error)| matches!(error, AskError::Unfit(Unfit::Sealed)))?;
+    stopped_restore(config, server).await.ok()?
+}
+
+async fn stopped_reshard(register: &Register) -> Result<Option<Finding>, AskError> {
+    let layout = register.layout();
+    let mut server = register.connect(layout.decider()).await?;
+    let is_mover = |client: Client| client.field("name") == RESHARD_NAME;
+    let first = list(&mut server).await?;
+    if active(&first).any(is_mover) {
+        return Ok(None);
+    }
+    sleep(RECONNECT_TIME_MAX).await;
+    let second = list(&mut server).await?;
+    let has_older_mover = polling(&first).intersection(&polling(&second)).any(|process| *process != register.name());
+    let is_running = active(&second).any(is_mover) || has_older_mover || Register::has_newer(&layout, &mut server).await?;
+    Ok((!is_running).then(|| problems::RESHARD_STOPPED.found("a reshard is under way, and no `weft reshard` works at it")))
+}
+
+/// Asks the primary at `address`. A cluster's node must be known to be sealed.
+async fn stopped_restore(config: &Config, address: &NodeAddr) -> Result<Option<Finding>, AskError> {
+    let (mut server, facts) = introduce(&config.upstream, address).await?;
+    if !facts.cluster_enabled {
+        let first: Vec<u8> = redis::cmd("GETRANGE").arg(KEY).arg(0).arg(0).query_async(&mut server).await?;
+        if first != SEAL.as_bytes() {
+            return Ok(None);
+        }
+    }
+    let is_running = active(&list(&mut server).await?).any(|client| client.field("name").starts_with(RESTORE_PREFIX));
+    Ok((!is_running).then(|| problems::RESTORE_STOPPED.found("a restore is not complete, and no `weft restore` works at it")))
+}
+
+/// The clients in `list`, a reply to CLIENT LIST, that have sent a command of late or wait for a reply.
+fn active(list: &str) -> impl Iterator<Item = Client<'_>> {
+    list.lines().map(Client).filter(|client| client.idle() < SILENCE_MAX || client.field("flags").contains('b'))
+}
+
+/// The processes in `list` that may be a `weft reshard` of version 0.6 or earlier. Its connections are named like those of a proxy,
+/// but a proxy does not keep sending these commands.
+fn polling(list: &str) -> BTreeSet<&str> {
+    let polls = |client: &Client| ["time", "client|list"].contains(&client.field("cmd")) && client.idle() < RECONNECT_TIME_MAX;
+    let names = list.lines().map(Client).filter(polls).map(|client| client.field("name"));
+    names.filter(|name| name.starts_with(Register::NAME_PREFIX)).collect()
+}
+
+/// A running command sends something twice a second.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+
+/// How long a running reshard may be without its connection, after a failover or when another shard decides.
+const RECONNECT_TIME_MAX: Duration = Duration::from_secs(2);

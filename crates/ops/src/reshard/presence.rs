@@ -1,0 +1,43 @@
+//! The connection by which the doctor tells a running reshard from one that has stopped.
+
+use anyhow::Result;
+use tokio::time::sleep;
+use weft_doctor::RESHARD_NAME;
+use weft_shards::topology::set_name;
+
+use crate::copier::HEARTBEAT;
+use crate::fleet::Fleet;
+
+/// Runs `work`, and meanwhile keeps a named connection to the deciding shard in use.
+pub(super) async fn during<T>(fleet: &Fleet, work: impl Future<Output = T>) -> T {
+    let presence = async {
+        loop {
+            // The work meets the same failure, and reports it.
+            if stay_at_decider(fleet).await.is_err() {
+                sleep(HEARTBEAT).await;
+            }
+        }
+    };
+    tokio::select! {
+        outcome = work => outcome,
+        never = presence => never,
+    }
+}
+
+/// Ends when another server decides.
+async fn stay_at_decider(fleet: &Fleet) -> Result<()> {
+    let decider = || {
+        let name = fleet.layout().decider().to_owned();
+        let map = fleet.topology.current();
+        let tenure = map.shard_named(&name).and_then(|id| map.tenure(id)).cloned();
+        (name, tenure)
+    };
+    let first = decider();
+    let mut server = fleet.register.connect(&first.0).await?;
+    set_name(&mut server, RESHARD_NAME).await?;
+    while decider() == first {
+        sleep(HEARTBEAT).await;
+        redis::cmd("TIME").exec_async(&mut server).await?;
+    }
+    Ok(())
+}
