@@ -41,6 +41,41 @@ fn a_new_text_costs_the_shards_a_few_kilobytes() {
 }
 
 #[test]
+fn own_sandboxes_stay_within_one_budget_for_all_wefts_and_leave_room_for_a_busy_script() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--maxmemory", "20mb"]);
+    let wefts = [Weft::start(&shards), Weft::start(&shards)];
+    let mut clients = wefts.each_ref().map(Weft::client);
+    let [a, b] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let generated = |number: usize| format!("return redis.call('INCR', KEYS[1]:sub(1)) + 0 * {number}{}", " ".repeat(12_000));
+    let cached = |shard: usize| {
+        let info = shards.servers()[shard].client().call("INFO memory").text().unwrap();
+        Info::new(&info).number::<usize>("used_memory_scripts").unwrap()
+    };
+    let unused = cached(1);
+    // Each text is called in place, or on copies, or both. A script is due after its second call.
+    for (keys, texts) in [(vec!["1", &a], 0..24), (vec!["2", &a, &b], 16..40)] {
+        for _ in 0..3 {
+            for number in texts.clone() {
+                let reply = clients[number % 2].call([&["EVAL", &generated(number)], &keys[..]].concat().as_slice());
+                assert!(matches!(reply, Reply::Integer(_)), "{reply:?}");
+            }
+        }
+        assert!(keys.len() == 3 || cached(1) < unused + 30_000, "a shard has got a sandbox that it does not run");
+    }
+    assert!(cached(0) + cached(1) < 1_700_000, "{} and {} bytes", cached(0), cached(1));
+
+    let digest = clients[0].call(&["SCRIPT", "LOAD", "return redis.call('EXISTS', KEYS[1]:sub(1))"]).text().unwrap();
+    for _ in 0..11 {
+        clients[0].send_raw(format!("EVALSHA {digest} 1 {a}\r\n").repeat(100));
+        clients[0].must_receive(":1\r\n".repeat(100));
+    }
+    // A call in the runner would ask whether the script still exists.
+    let asked = shards.servers()[0].calls("script|exists");
+    clients[0].must_int(&["EVALSHA", &digest, "1", &a], 1);
+    assert_eq!(shards.servers()[0].calls("script|exists"), asked);
+}
+
+#[test]
 fn a_script_has_the_same_errors_in_the_runner_and_in_its_own_sandbox() {
     let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);

@@ -67,6 +67,7 @@ use self::copy::image::{Image, Item};
 use self::copy::written::{self, Staged};
 use self::runs::Job;
 use self::sandbox::Caller;
+use self::sandbox::budget::Loader;
 use self::sandbox::sent::SentScripts;
 use self::sandbox::source::Source;
 pub use self::search::Search;
@@ -260,12 +261,13 @@ pub struct Computations {
     shards: Rc<Shards>,
     engine: Rc<Engine>,
     sent: SentScripts,
+    loader: Loader,
 }
 
 impl Computations {
     /// Creates the computations of the worker that owns `engine`.
     pub fn new(engine: Rc<Engine>) -> Self {
-        Self { shards: Rc::clone(&engine.shards), engine, sent: SentScripts::default() }
+        Self { shards: Rc::clone(&engine.shards), engine, sent: SentScripts::default(), loader: Loader::default() }
     }
 
     /// Carries out `commands` in order as one transaction, if no key of `watch` has changed. Also returns the messages that their scripts

@@ -35,6 +35,7 @@
 //! lines in errors stay the client's. This module also restores the client's digest in errors. A function becomes a script first:
 //! [`source`]. Scripts that are seldom called share one shim (`runner`).
 
+pub(super) mod budget;
 pub(super) mod meter;
 pub mod notes;
 pub(super) mod packed;
@@ -46,8 +47,8 @@ pub mod source;
 pub(super) mod text;
 mod token;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use memchr::memmem;
@@ -55,20 +56,22 @@ use weft_redis::acl::User;
 use weft_redis::command::Flags;
 use weft_redis::command::script::{Analysis, split};
 use weft_redis::resp::{Request, error_reply, is_error};
-use weft_routing::slot_map::Mode;
+use weft_routing::slot_map::{Mode, ShardId};
 use weft_settings::affinity::Affinity;
 use weft_txn::ExecError;
+use weft_txn::chain::Guarded;
 use weft_txn::protocol::lua_text::{ARGUMENTS, digest, replace};
 pub use weft_txn::protocol::lua_text::{NOBODY, keys_of};
 use weft_txn::protocol::{Participant, internal_keys};
 
+use self::budget::Demand;
 pub use self::proof::proven_reach;
 use self::sent::Recipient;
 pub use self::shim::Scope;
 use self::source::Source;
 use self::text::{joined, parted};
 pub use self::token::{Refusal, Remedy, Token};
-use crate::CrossShardCommand;
+use crate::{Computations, CrossShardCommand};
 
 /// The shim that confines scripts to their declared keys and groups, ready to go before them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,37 +113,25 @@ impl Sandbox {
         &self.affinity
     }
 
-    /// Puts `source`, which has this `analysis`, into the sandbox. If `is_checked`, for callers that may not do everything.
+    /// Puts `source`, which has this `analysis`, into the runner. If `is_checked`, for callers that may not do everything.
     pub fn hold(&self, source: &Source, analysis: Arc<Analysis>, is_checked: bool) -> SandboxedScript {
-        self.wrap(source, analysis, is_checked, runner::calls_max(source.text()) > 0)
-    }
-
-    /// `script` with a shim of its own, if it has used up its calls in the runner.
-    pub fn with_own_shim(&self, script: &SandboxedScript) -> Option<SandboxedScript> {
-        if !script.is_in_runner() || script.calls.load(Ordering::Relaxed) < runner::calls_max(script.source.text()) {
-            return None;
-        }
-        let conduct = script.conduct.load(Ordering::Relaxed).into();
-        let own = self.wrap(&script.source, Arc::clone(&script.analysis), script.is_checked, false);
-        Some(SandboxedScript { conduct, has_just_roamed: script.has_just_roamed().into(), ..own })
-    }
-
-    fn wrap(&self, source: &Source, analysis: Arc<Analysis>, is_checked: bool, is_in_runner: bool) -> SandboxedScript {
-        let shim = self.shim(is_checked);
-        let text = if is_in_runner { runner::text(split(source.text()).0, &shim) } else { joined(source.text(), &shim, false) };
+        let text = runner::text(split(source.text()).0, &self.shim(is_checked));
         let publishes = source.text().windows(PUBLISH.len()).any(|word| word.eq_ignore_ascii_case(PUBLISH));
         SandboxedScript {
             digest: digest(&text),
             source: source.clone(),
             analysis,
-            affinity: self.affinity.clone(),
+            sandbox: self.clone(),
             text,
-            for_runner: is_in_runner.then(|| runner::argument(source.text(), false)),
-            calls: AtomicUsize::default(),
+            for_runner: Some(runner::argument(source.text(), false)),
+            own: OnceLock::new(),
             is_checked,
             publishes,
-            conduct: AtomicU8::default(),
-            has_just_roamed: AtomicBool::default(),
+            history: Arc::new(History {
+                demand: Demand::new(source.text()),
+                conduct: AtomicU8::default(),
+                has_just_roamed: AtomicBool::default(),
+            }),
         }
     }
 
@@ -182,17 +173,24 @@ pub struct SandboxedScript {
     /// The script as the client knows it.
     source: Source,
     analysis: Arc<Analysis>,
-    affinity: Affinity,
+    sandbox: Sandbox,
     /// The script as the server runs it, and its digest there.
     text: Bytes,
     digest: String,
-    /// If that text is the runner, its last argument, and the number of calls so far.
+    /// If that text is the runner, its last argument, and the same script in its own sandbox once a shard has got that.
     for_runner: Option<Bytes>,
-    calls: AtomicUsize,
+    own: OnceLock<Arc<SandboxedScript>>,
     /// It checks the rights of its caller.
     is_checked: bool,
     /// Its text names a command that publishes.
     publishes: bool,
+    history: Arc<History>,
+}
+
+/// What the calls of a script have shown, in the runner and in its own sandbox.
+#[derive(Debug)]
+struct History {
+    demand: Demand,
     /// The greatest [`Conduct`] of its runs; 0 before the first.
     conduct: AtomicU8,
     has_just_roamed: AtomicBool,
@@ -210,25 +208,49 @@ pub enum Conduct {
 }
 
 impl SandboxedScript {
+    /// The form in which `shard` runs it: in its own sandbox if the shard has got that, and otherwise in the runner.
+    pub fn at(self: Arc<Self>, shard: ShardId) -> Arc<Self> {
+        if !self.history.demand.is_loaded_at(shard) {
+            return self;
+        }
+        Arc::clone(self.own.get_or_init(|| Arc::new(self.in_own_sandbox())))
+    }
+
+    fn in_own_sandbox(&self) -> Self {
+        let text = joined(self.source.text(), &self.sandbox.shim(self.is_checked), false);
+        Self {
+            source: self.source.clone(),
+            analysis: Arc::clone(&self.analysis),
+            sandbox: self.sandbox.clone(),
+            digest: digest(&text),
+            text,
+            for_runner: None,
+            own: OnceLock::new(),
+            is_checked: self.is_checked,
+            publishes: self.publishes,
+            history: Arc::clone(&self.history),
+        }
+    }
+
     /// Whether a transaction may run it where its groups are, although it cannot start again there.
     pub fn is_trusted(&self) -> bool {
-        self.conduct.load(Ordering::Relaxed) > 0 && !self.has_strayed()
+        self.history.conduct.load(Ordering::Relaxed) > 0 && !self.has_strayed()
     }
 
     /// Notes what a run has shown.
     pub fn note(&self, conduct: Conduct) {
-        self.conduct.fetch_max(conduct as u8, Ordering::Relaxed);
-        self.has_just_roamed.store(conduct == Conduct::Roamed, Ordering::Relaxed);
+        self.history.conduct.fetch_max(conduct as u8, Ordering::Relaxed);
+        self.history.has_just_roamed.store(conduct == Conduct::Roamed, Ordering::Relaxed);
     }
 
     /// Whether any of its calls has needed more than its keys and their groups.
     pub fn has_strayed(&self) -> bool {
-        self.conduct.load(Ordering::Relaxed) >= Conduct::Strayed as u8
+        self.history.conduct.load(Ordering::Relaxed) >= Conduct::Strayed as u8
     }
 
     /// Whether its last call has needed copies. A run where its keys are would then probably be undone.
     pub fn has_just_roamed(&self) -> bool {
-        self.has_just_roamed.load(Ordering::Relaxed)
+        self.history.has_just_roamed.load(Ordering::Relaxed)
     }
 
     /// Whether it shares its [text](Self::text) with other scripts.
@@ -277,14 +299,14 @@ impl SandboxedScript {
         let name = if by_text { &self.text[..] } else { self.digest.as_bytes() };
         let publishes = if self.leaves_notes(call) && keys > 0 { "p" } else { "" };
         let roams = match setting.may_start_again {
-            true if self.conduct.load(Ordering::Relaxed) == Conduct::Roamed as u8 => "ar",
+            true if self.history.conduct.load(Ordering::Relaxed) == Conduct::Roamed as u8 => "ar",
             true => "a",
             false => "",
         };
         let first_key = call.args_from(ARGUMENTS).take(keys).next();
-        let stem = first_key.and_then(|key| proof::stem(key, &self.affinity)).unwrap_or_default();
+        let stem = first_key.and_then(|key| proof::stem(key, &self.sandbox.affinity)).unwrap_or_default();
         // To the proof, hidden keys would be among KEYS. Without keys, the shim refuses to publish.
-        let is_proven = setting.hidden == 0 && keys > 0 && proven_reach(&self.analysis, call, &self.affinity).is_ok();
+        let is_proven = setting.hidden == 0 && keys > 0 && proven_reach(&self.analysis, call, &self.sandbox.affinity).is_ok();
         let letters = ["w", publishes, roams, if self.is_checked { "l" } else { "" }, if is_proven { "k" } else { "" }];
         let for_shim = setting.argument(&letters.concat(), stem.len());
         let mut words: Vec<&[u8]> = vec![verb, name, call.arg(2)];
@@ -295,7 +317,7 @@ impl SandboxedScript {
         words.extend(call.args_from(ARGUMENTS + keys));
         if let Some(script) = &self.for_runner {
             words.push(script);
-            self.calls.fetch_add(1, Ordering::Relaxed);
+            self.history.demand.count_call();
         }
         Request::new(&words)
     }
@@ -309,6 +331,17 @@ impl SandboxedScript {
         match token.refusal(&reply) {
             Some(Refusal { error, remedy }) => (error, remedy),
             None => (reply, None),
+        }
+    }
+}
+
+impl Computations {
+    /// Gives `script` its own sandbox at `shard`, if it has had enough calls in the runner, and the shard has room.
+    pub async fn load_own_sandbox(&self, script: &SandboxedScript, shard: ShardId) {
+        let demand = &script.history.demand;
+        if demand.is_due_at(shard) {
+            let text = || Guarded::new(script.in_own_sandbox().text()).text().clone();
+            Box::pin(self.loader.load(&self.shards, shard, demand, text)).await;
         }
     }
 }
@@ -392,7 +425,7 @@ pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Se
     let (is_called_so, says_so) = (command.spec.flags.contains(Flags::READONLY), memmem::find(flags, NO_WRITES).is_some());
     let is_checked = command.caller.is_some();
     let own_digest = digest(source.text());
-    let is_in_runner = home.scripts.count_run(&own_digest) <= runner::calls_max(source.text());
+    let is_in_runner = home.count_run(&own_digest, source.text(), is_checked);
     let variant = if is_in_runner { format!("runner {}", digest(flags)) } else { own_digest };
     let text = || on_copies(source.text(), is_checked, is_in_runner);
     // A server refuses EVAL_RO for a script that has flags without `no-writes`.
@@ -533,9 +566,7 @@ mod tests {
         assert_eq!(keys_of(&call), Some(1));
         let call = with_hidden(&call, 1, &[Bytes::from_static(b"h")]);
         assert_eq!(call.bytes(), Request::new(&["evalsha", "digest", "2", "k", "h", "a", "b"]).bytes());
-        let sandbox = Sandbox::new(&Affinity::default(), Mode::Cluster);
-        sandboxed.calls.store(200, Ordering::Relaxed);
-        let sandboxed = sandbox.with_own_shim(&sandboxed).unwrap();
+        let sandboxed = sandboxed.in_own_sandbox();
         let expected = Request::new(&["EVALSHA", sandboxed.digest(), "2", "k", "h", "1 00000000000000ff 3 w 0  ", "a", "b"]);
         let setting = Setting::new(Token(0xff), 1, 3, &Participant::Shard { name: "a".into(), db: 3 });
         assert_eq!(sandboxed.request(&call, 2, false, &setting).bytes(), expected.bytes());

@@ -119,6 +119,7 @@ impl Executor {
             let _running = call.begin_running(&self.services.scripts.cache.running);
             if let Some(replies) = Box::pin(self.without_echo(echo, &call.by_text(), false)).await? {
                 Box::pin(self.keep_shared(call)).await;
+                Box::pin(self.load_own_sandboxes(std::iter::once(call))).await;
                 return Ok(replies);
             }
         }

@@ -165,7 +165,7 @@ impl ScriptCache {
         };
         match direct {
             Some(reach) => CallMode::Direct(script, reach),
-            None => CallMode::Sandboxed(self.sandboxed(sandbox.as_ref(), source, digest, checks_acl)),
+            None => CallMode::Sandboxed(self.sandboxed(sandbox.as_ref(), source, digest, checks_acl).at(call.place.shard)),
         }
     }
 
@@ -250,13 +250,10 @@ impl ScriptCache {
     fn sandboxed(&self, sharded: Option<&Sandbox>, source: &Source, digest: &[u8], checks_acl: bool) -> Arc<SandboxedScript> {
         let scripts = &self.sandboxed[usize::from(checks_acl)];
         let sandbox = sharded.unwrap_or(&self.single_server_sandbox);
-        let script = match scripts.get(digest) {
-            None => sandbox.hold(source, self.analysis_by(digest, source.text()), checks_acl),
-            Some(known) => match sandbox.with_own_shim(&known) {
-                Some(script) => script,
-                None => return known,
-            },
-        };
+        if let Some(known) = scripts.get(digest) {
+            return known;
+        }
+        let script = sandbox.hold(source, self.analysis_by(digest, source.text()), checks_acl);
         scripts.insert(digest, script.text().len() + source.text().len(), script)
     }
 }

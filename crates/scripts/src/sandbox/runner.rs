@@ -2,7 +2,8 @@
 //!
 //! A server keeps each text that it has compiled, and a shim takes a few hundred KB there. Some clients put their values into the text, and
 //! would fill the server. So a script begins in the *runner*: a shim that gets the script as its last argument, and compiles it at each
-//! call. When that has cost about as much as compiling a shim, the script gets one of its own.
+//! call. When that has cost about as much as compiling a shim, the script gets one of its own, within a
+//! [budget](super::budget).
 
 use bytes::Bytes;
 use weft_redis::command::script::split;
@@ -29,9 +30,9 @@ pub(super) fn source(text: &[u8], argument: &[u8]) -> Option<Bytes> {
     parted(&[flags, argument.trim_ascii_start()].concat(), call_of_shim().as_bytes())
 }
 
-/// How many calls of `source` use the runner.
+/// How many calls of `source` use the runner at least. Even a long text may be called only once.
 pub(super) fn calls_max(source: &[u8]) -> usize {
-    COMPILED_BYTES_MAX / (source.len() + FRAME_BYTES)
+    (COMPILED_BYTES_MAX / (source.len() + FRAME_BYTES)).max(2)
 }
 
 /// The compiled argument gets the shim's function as its own argument.

@@ -1,19 +1,32 @@
 //! The scripts that a worker has sent to a shard for runs on copies. With its sandbox a script has some 45 KB, so it travels once.
 
 use std::cell::RefCell;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use foldhash::HashMap;
 use weft_routing::slot_map::ShardId;
 use weft_txn::protocol::lua_text::digest;
 
+use super::budget::Demand;
+use super::on_copies;
+use crate::Computations;
+
 /// The digests by which the shards know scripts, unless they have forgotten them.
 #[derive(Default)]
 pub(crate) struct SentScripts {
     /// By the shard, the name of the script, and whether its sandbox checks rights.
     digests: RefCell<HashMap<(ShardId, String, bool), Bytes>>,
-    /// How often each client's script has run, by its digest.
-    runs: RefCell<HashMap<String, usize>>,
+    /// The runs of each client's script, by its digest and whether its sandbox checks rights.
+    demands: RefCell<HashMap<(String, bool), Rc<Demand>>>,
+    /// For a shard, a script that has just become due for its own sandbox there.
+    due: RefCell<HashMap<ShardId, Due>>,
+}
+
+struct Due {
+    source: Bytes,
+    is_checked: bool,
+    demand: Rc<Demand>,
 }
 
 /// The shard that gets the scripts of one run.
@@ -25,20 +38,33 @@ pub(crate) struct Recipient<'a> {
     pub needs_texts: bool,
 }
 
-impl SentScripts {
-    /// Counts a run of the client's script with this `digest`, and returns their number.
-    pub(super) fn count_run(&self, digest: &str) -> usize {
-        let mut runs = self.runs.borrow_mut();
-        if runs.len() >= SCRIPTS_MAX {
-            runs.clear();
-        }
-        let count = runs.entry(digest.to_owned()).or_default();
-        *count += 1;
-        *count
+impl Computations {
+    /// Gives the script that is due at `shard` its own sandbox for later runs on copies, if the shard has room.
+    pub(crate) async fn load_due_sandbox(&self, shard: ShardId) {
+        let Some(Due { source, is_checked, demand }) = self.sent.due.borrow_mut().remove(&shard) else { return };
+        Box::pin(self.loader.load(&self.shards, shard, &demand, || on_copies(&source, is_checked, false))).await;
     }
 }
 
 impl Recipient<'_> {
+    /// Counts a run of the client's script `source`, which has this `digest`. Returns whether that run has to use the runner.
+    pub(super) fn count_run(self, digest: &str, source: &Bytes, is_checked: bool) -> bool {
+        let mut demands = self.scripts.demands.borrow_mut();
+        if demands.len() >= SCRIPTS_MAX {
+            demands.clear();
+        }
+        let demand = demands.entry((digest.to_owned(), is_checked)).or_insert_with(|| Rc::new(Demand::new(source)));
+        if demand.is_loaded_at(self.shard) {
+            return false;
+        }
+        demand.count_call();
+        if demand.is_due_at(self.shard) {
+            let due = Due { source: source.clone(), is_checked, demand: Rc::clone(demand) };
+            self.scripts.due.borrow_mut().insert(self.shard, due);
+        }
+        true
+    }
+
     /// The first two words of a call of the script `name`: its `text` the first time, and then its digest.
     pub(super) fn head(self, name: String, is_checked: bool, text: impl FnOnce() -> Bytes) -> [Bytes; 2] {
         let variant = (self.shard, name, is_checked);

@@ -53,6 +53,11 @@ impl Guarded {
         Self { digest: digest(&text), text, inner: digest(script), spread: Mutex::default() }
     }
 
+    /// The text that a server runs.
+    pub fn text(&self) -> &Bytes {
+        &self.text
+    }
+
     /// The script that runs the plain commands of `batch`.
     pub(super) fn of_commands(batch: &Batch) -> &'static Self {
         static SCRIPTS: LazyLock<[Guarded; 2]> =
@@ -67,7 +72,12 @@ impl Guarded {
     }
 
     /// The request that lets a server cache it, unless that has just gone to all. A server never evicts what comes by SCRIPT LOAD.
+    ///
+    /// A long text, such as one with a sandbox, takes memory only at the shards where it is called.
     pub(super) fn load_if_due(&self) -> Option<Request> {
+        if self.text.len() > SPREAD_BYTES_MAX {
+            return None;
+        }
         let mut spread = self.spread.lock().unwrap_or_else(PoisonError::into_inner);
         if spread.is_some_and(|then| then.elapsed() < Duration::from_secs(1)) {
             return None;
@@ -119,3 +129,6 @@ fn with_own_line(error: &[u8], mark: &str, digest: &str) -> Option<Bytes> {
 
 /// Stands for a script that no server would compile.
 const UNBALANCED: &[u8] = b"return { err = 'ERR Error compiling script (new function): a block, bracket or string is not balanced' }";
+
+/// The longest text that goes to shards which have not asked for it.
+const SPREAD_BYTES_MAX: usize = 32 * 1024;

@@ -161,7 +161,19 @@ impl Executor {
         let calls = calls.filter(|call| call.script.is_in_runner());
         let unshared = scripts.find_unshared(calls.clone().map(|call| (call.routed.spec, &call.routed.request))).await;
         scripts.share_again(unshared).await;
-        self.find_flushed(calls).await
+        let flushed = self.find_flushed(calls.clone()).await;
+        self.load_own_sandboxes(calls.filter(|call| !call.is_among(&flushed))).await;
+        flushed
+    }
+
+    /// Lets later calls of the scripts of `calls` leave the runner, as far as they are due. No client may have flushed these scripts, since
+    /// a shard that has the sandbox would hide that.
+    pub(super) async fn load_own_sandboxes<'a>(&self, calls: impl Iterator<Item = &'a ScriptCall>) {
+        for call in calls {
+            if let Some(script) = &call.script.sandbox {
+                self.services.computations.load_own_sandbox(script, call.routed.place.shard).await;
+            }
+        }
     }
 
     /// The digests of the EVALSHAs among `calls` whose scripts a client has flushed through another proxy.

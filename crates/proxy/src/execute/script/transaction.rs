@@ -112,6 +112,7 @@ impl Executor {
             {
                 let unshared = services.scripts.find_unshared(requests(members)).await;
                 services.scripts.share_again(unshared).await;
+                self.load_own_sandboxes(members.iter().filter_map(Member::call)).await;
                 return Ok(Executed::Replies(replies));
             }
         }
@@ -132,6 +133,7 @@ impl Executor {
             }
         }
         self.drop_flushed(members).await;
+        self.load_own_sandboxes(members.iter().filter_map(Member::call)).await;
         let execute = Box::pin(services.engine.execute(exec.take_transaction(with_texts(members)), self.proto));
         let (executed, unshared) = tokio::join!(execute, services.scripts.find_unshared(requests(members)));
         if matches!(executed, Ok(Executed::Replies(_))) {
