@@ -129,6 +129,7 @@ const LIBRARIES: &[&str] = &[
     include_str!("lua/lib/notes.lua"),
     include_str!("lua/lib/options.lua"),
     include_str!("lua/lib/random.lua"),
+    include_str!("lua/lib/replication.lua"),
     include_str!("lua/lib/rules.lua"),
     include_str!("lua/lib/shard.lua"),
     include_str!("lua/lib/undo.lua"),

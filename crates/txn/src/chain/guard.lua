@@ -90,6 +90,7 @@ return (function(script)
       if count > 0 then return { err = marked } end
     end
   elseif baton then
+    local ends_chain = false
     if may_end and type(reply) ~= 'number' then
       -- A step of plain commands has left out some of its links.
       if type(reply) == 'table' and rawget(reply, 'is_cut') then return reply end
@@ -104,14 +105,16 @@ return (function(script)
         return room
       end
       if room_after(reply, 262144) < 0 then
-        if not passed then call('dEL', baton) end
-        return reply
+        if passed then return reply end
+        ends_chain = true
       end
     end
-    if not passed or may_end and clock() - begun > 0.01 then return reply end
+    if not ends_chain and (not passed or may_end and clock() - begun > 0.01) then return reply end
     -- The baton is written last: after its first write, a script cannot be killed, and a full server lets it write more.
+    -- The script may have chosen another database, or another mode of replication than 3, which is REPL_ALL.
+    redis.set_repl(3)
     if db then call('sELECT', db) end
-    call('sET', baton, passed)
+    if ends_chain then call('dEL', baton) else call('sET', baton, passed) end
   end
   return reply
 end)

@@ -6,7 +6,7 @@
 -- The parameters say what the script's text names (`scripts/sandbox/text.rs`). The script does not see weft's words in ARGV.
 -- luacheck: globals KEYS ARGV
 local acl, constant, globals = require('acl'), require('constant'), require('globals')
-local random, scope = require('random'), require('scope')
+local random, replication, scope = require('random'), require('replication'), require('scope')
 local names_globals, passes_redis, names_random, described = ...
 local type, arguments, count = type, ARGV, #KEYS
 local granted = acl.take()
@@ -33,6 +33,7 @@ local run = {
   granted = granted,
   -- The protocol version of the replies that the script gets.
   resp = 2,
+  -- `lib/replication.lua` may add `repl` and `send`.
   -- The text of the first refusal.
   refused = false,
 }
@@ -83,16 +84,22 @@ end
 local function protected_call(...) return through(attempt(nil, ...)) end
 local function setresp(...)
   redis.setresp(...)
-  run.resp = tonumber((...))
-end
-local api = setmetatable({ call = setmetatable(call, calling), pcall = protected_call, setresp = setresp }, { __index = redis })
-if granted then
-  api.acl_check_cmd = acl.check_cmd(checker)
+  run.resp = math.floor(...)
 end
 -- An assignment reaches the real table, which refuses it, only for a name that this one lacks. So it is empty unless the script may list it.
 local shown = {}
+local function other_field(_, name)
+  if name ~= 'set_repl' then return redis[name] end
+  return replication.setter(run, shown)
+end
+local api = setmetatable({ call = setmetatable(call, calling), pcall = protected_call, setresp = setresp }, { __index = other_field })
+if granted then
+  api.acl_check_cmd = acl.check_cmd(checker)
+end
 if passes_redis then
-  for name in pairs(redis) do shown[name] = api[name] end
+  for name, field in pairs(redis) do shown[name] = field end
+  for name, field in pairs(api) do shown[name] = field end
+  shown.set_repl = api.set_repl
 end
 setmetatable(shown, { __index = api, __newindex = redis, __metatable = false })
 local other = rawget(_G, 'server') and shown

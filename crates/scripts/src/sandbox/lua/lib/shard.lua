@@ -33,8 +33,13 @@ end
 -- The elements that SORT would find in the key `name`.
 function shard.sortable(name)
   local kind = redis.call('TYPE', name).ok
-  return kind == 'list' and redis.call('LRANGE', name, 0, -1) or kind == 'set' and redis.call('SMEMBERS', name)
+  local reply = kind == 'list' and redis.call('LRANGE', name, 0, -1) or kind == 'set' and redis.call('SMEMBERS', name)
     or kind == 'zset' and redis.call('ZRANGE', name, 0, -1) or {}
+  if not reply.set then return reply end
+  -- The script has chosen RESP3.
+  local members = {}
+  for member in pairs(reply.set) do members[#members + 1] = member end
+  return members
 end
 
 -- The server's description of the command `name`, in RESP2.

@@ -8,6 +8,7 @@ local shard, undo_ways = require('shard'), require('undo_ways')
 local undo = {}
 
 -- Returns `note`, and a function that opens `undo_ways.lua` as `run.undo_ways`. That sets `run.must_leave` if copies would serve better.
+-- The tables `steps` and `kept` follow, for `replication.lua`.
 function undo.open(run)
   local try = redis.pcall
   -- A step is a function, the words of a command, or the name of a function of `undo_restore.lua` and its arguments. `kept` tells for a key
@@ -139,7 +140,7 @@ function undo.open(run)
     return not run.must_leave and n, done
   end
 
-  return note, ways
+  return note, ways, steps, kept
 end
 
 return undo

@@ -67,6 +67,7 @@ function undo_ways.open(run, log)
   end
 
   local function take_back()
+    if run.undo_repl then redis.set_repl(run.undo_repl) end
     undo_restore.all(log.steps, run.token)
   end
 

@@ -4,8 +4,8 @@ local argument, constant, general = require('argument'), require('constant'), re
 local shard = require('shard')
 local scope = {}
 
--- The policy for `general.lua`.
-function scope.policy()
+-- The policy for `general.lua`. It sets `run.selected` if the script selects a database.
+function scope.policy(run)
   local sub, format = string.sub, string.format
   local policy, is_internal = {}, argument.is_internal
   function policy.known_as(name) return not is_internal(name) and name end
@@ -37,12 +37,16 @@ function scope.policy()
   function policy.refusal(name) return format(constant.own_key, name) end
   function policy.note(_, _, n) return n end
   function policy.take_back() end
-  function policy.perform(_, args, n) return redis.pcall(unpack(args, 1, n)) end
+  function policy.perform(command, args, n)
+    local reply = (run.send or redis.pcall)(unpack(args, 1, n))
+    if command == 'select' and reply.ok then run.selected = args[2] end
+    return reply
+  end
   return policy
 end
 
 function scope.open(run)
-  local checks = general.open(run, scope.policy())
+  local checks = general.open(run, scope.policy(run))
   local function checker() return checks end
   local function attempt(_, ...) return checks.attempt(...) end
   return 1, checker, attempt

@@ -1,7 +1,7 @@
 -- For a script that runs where its keys are, on the keys themselves. It may use the keys that it declares, and those of their groups, which
 -- are at the same place. ARGV holds weft's argument, then the client's. `affinity` defines the groups.
 local argument, constant, general = require('argument'), require('constant'), require('general')
-local undo = require('undo')
+local replication, undo = require('replication'), require('undo')
 local scope = {}
 
 -- The policy for `general.lua`. It adds `keys` to the set `declared`. A proven call has no `open_undo_log`.
@@ -35,10 +35,11 @@ function scope.policy(run, keys, declared, open_undo_log)
     if command == 'keys' and n == 2 and policy.may_look_by(args, 2) and not find(group_of(args[2]), '[*?%[\\]') then return end
     return nil, true
   end
+  local first_key = #keys > run.hidden and keys[1] or ''
   -- The common beginning of `name` and the first of KEYS, if a rule or a hash tag could group both by it.
   local function beginning(name)
-    local first, length = KEYS[1] or '', 0
-    while length < #first and byte(first, length + 1) == byte(name, length + 1) do length = length + 1 end
+    local length = 0
+    while length < #first_key and byte(first_key, length + 1) == byte(name, length + 1) do length = length + 1 end
     local common = sub(name, 1, length)
     common = match(common, '^.*[^%w]') or common
     return match(common, '^[%w%p]*$') and match(common, '%w') and not match(common, '[{}*]') and common
@@ -47,10 +48,10 @@ function scope.policy(run, keys, declared, open_undo_log)
   function policy.refusal(name)
     local common = beginning(name)
     if affinity.allows_rules then return common and format(constant.key_rule, name, common) or format(constant.key_tag, name) end
-    local tag = group_of(KEYS[1] or '') or common and '{' .. match(common, '^(.-)[^%w]*$') .. '}'
+    local tag = group_of(first_key) or common and '{' .. match(common, '^(.-)[^%w]*$') .. '}'
     return tag and format(constant.key_hash_tag, name, tag) or format(constant.key_no_tag, name)
   end
-  function policy.perform(_, args, n) return redis.pcall(unpack(args, 1, n)) end
+  function policy.perform(_, args, n) return (run.send or redis.pcall)(unpack(args, 1, n)) end
   function policy.note(name, args, n, written)
     if not open_undo_log then return n end
     local touches = constant.touches
@@ -72,7 +73,7 @@ end
 
 function scope.open(run, described)
   local find, sub = string.find, string.sub
-  local try, type, count, limit = redis.pcall, type, #KEYS, tonumber(run.limit)
+  local send, type, count, limit = redis.pcall, type, #KEYS, tonumber(run.limit)
   -- The script may change KEYS. `unpack` is faster than a loop, but gives only some 8,000 values.
   local keys = { unpack(KEYS, 1, count < 1000 and count or 1000) }
   for index = 1001, count do keys[index] = KEYS[index] end
@@ -81,11 +82,14 @@ function scope.open(run, described)
   local declared = {}
   for index = 1, stem and 0 or count do declared[keys[index]] = true end
   local is_proven = find(run.letters, 'k', 1, true)
-  local note_write, open_ways, checks
+  local note_write, open_ways, steps, kept, checks
 
   local function open_undo_log()
     if not note_write then
-      note_write, open_ways = undo.open(run)
+      note_write, open_ways, steps, kept = undo.open(run)
+    end
+    if run.repl and not run.undo_repl then
+      note_write = replication.tracked(run, note_write, steps, kept)
     end
     return note_write, open_ways
   end
@@ -102,6 +106,7 @@ function scope.open(run, described)
     local spelling, key = ...
     local last, name, kind, part, most, first, every = described(spelling)
     if last and not run.refused and not run.granted and (declared[key] or type(key) == 'string' and sub(key, 1, limit) == stem) then
+      local try = run.send or send
       if last == 2 and (not name or is_proven) then return try(...) end
       local args, n = { ... }, select('#', ...)
       local is_allowed = true
@@ -112,7 +117,8 @@ function scope.open(run, described)
       end
       if is_allowed and (not name or is_proven) then return try(...) end
       if is_allowed and run.resp == 2 then
-        local may_stay, done = (note_write or open_undo_log())(args, n, args, 2, last, name, kind, part, most, first, every)
+        local note = not run.repl and note_write or open_undo_log()
+        local may_stay, done = note(args, n, args, 2, last, name, kind, part, most, first, every)
         if not may_stay then return checker().refuse(string.format(constant.command, name), nil, true) end
         if not done and not run.undo_ways then return try(...) end
         -- A way may have changed a word.
