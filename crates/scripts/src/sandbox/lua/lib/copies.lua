@@ -141,7 +141,9 @@ function copies.policy(run, state)
 
   -- The server looks for the pattern's keys among the copies, so they have to be there.
   function policy.may_look_by(args, index)
-    if find(run.base, '{', 1, true) then return end
+    -- A node of a cluster takes a pattern within its key's slot only since Redis 7.4 and Valkey 8.
+    local takes_patterns = redis.REDIS_VERSION_NUM >= 0x070400 or (redis.VALKEY_VERSION_NUM or 0) >= 0x080000
+    if find(run.base, '{', 1, true) and not takes_patterns then return end
     local before, after = match(args[index], '^([^*]*)%*(.*)$')
     after = match(after, '^(.-)%->.+$') or after
     for _, element in ipairs(shard.sortable(args[2])) do
