@@ -56,6 +56,11 @@ impl Format {
         matches!(self.encoding(), Ok(Encoding::RedisExpiringHash | Encoding::RedisExpiringHashListpack | Encoding::ValkeyExpiringHash))
     }
 
+    /// Whether a later server has made it. Its elements may then have more than weft knows of, such as an expiry.
+    pub fn is_unknown(self) -> bool {
+        matches!(self.encoding(), Err(UNKNOWN))
+    }
+
     /// Whether it is a stream.
     pub fn is_stream(self) -> bool {
         matches!(self.encoding(), Ok(Encoding::Stream(_)))
@@ -94,10 +99,12 @@ impl Format {
             (27, 14..VALKEY) => Encoding::Stream(Revision::Releases),
             (28, 14..VALKEY) => return Err(Unreadable("it is an array")),
             (243, 13..VALKEY) => return Err(Unreadable("it has the metadata of a module")),
-            _ => return Err(Unreadable("its encoding is unknown")),
+            _ => return Err(UNKNOWN),
         })
     }
 }
+
+const UNKNOWN: Unreadable = Unreadable("its encoding is unknown");
 
 /// Two bytes of the version and eight of a checksum.
 pub(super) const FOOTER_BYTES: usize = 10;

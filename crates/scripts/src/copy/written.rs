@@ -4,7 +4,7 @@
 //! So the commands and their replies decide ([`command::effect`]). weft compares values only where a reply leaves it open.
 
 use weft_redis::command::{self, CommandSpec, Effect, Flags};
-use weft_redis::dump::Format;
+use weft_redis::dump::{self, Format};
 use weft_redis::resp::Request;
 use weft_routing::route::Routed;
 use weft_shards::upstream::give_way;
@@ -54,7 +54,9 @@ pub(crate) async fn changes<'a>(items: &'a [Item], worked: &Worked, mut review: 
         } else {
             // Commands need the value that they have run on, and another version may lack an option or compute other digits.
             let may_vanish = item.expires_ms().is_some() || effects.has_expiring_fields || effects.sets_expiry && after.is_none();
-            effects.needs_value |= by_value || may_vanish || worked.version != Some(item.version);
+            let format = item.copy.as_ref().and_then(|copy| dump::format(copy.dump()?));
+            let may_lose_elements = !effects.commands.is_empty() && format.is_some_and(Format::is_unknown);
+            effects.needs_value |= by_value || may_vanish || may_lose_elements || worked.version != Some(item.version);
             effects.reach = effects.reach.and_then(|_| after.as_ref().map(Image::memory));
             let before = worked.before.get(&item.name()).unwrap_or(&item.copy);
             effects.written == Effect::Written || effects.written == Effect::Perhaps && !image::is_same(after.as_ref(), before.as_ref())
@@ -140,3 +142,26 @@ fn replay(item: &Item, after: &Image, effects: Effects) -> Vec<Request> {
 
 /// A time in the year 5138.
 const FAR_MS: &str = "99999999999999";
+
+#[cfg(test)]
+mod tests {
+    use weft_routing::route::Place;
+    use weft_routing::slot_map::ShardId;
+
+    use super::*;
+    use crate::copy::image::Content;
+
+    #[tokio::test]
+    async fn a_set_whose_members_may_expire_commits_as_a_value() {
+        // Both are DUMPs of version 17, which is that of Redis 8.12.
+        for (kind, commits_as_commands) in [(2, true), (34, false)] {
+            let copy = Image { content: Content::Dump(vec![kind, 0, 17, 0, 0, 0, 0, 0, 0, 0, 0, 0].into()), expires_ms: 0 };
+            let place = Place { slot: None, shard: ShardId::new(0), db: 0 };
+            let items = [Item { copy: Some(copy.clone()), ..Item::new(place, "set".into(), true, false) }];
+            let worked = Worked { version: Some(items[0].version), after: vec![Some(Some(copy))], ..Worked::default() };
+            let effects = Effects { written: Effect::Written, commands: vec![with_key(&["SADD", "member"], b"set")], ..Effects::default() };
+            let review = Review { effects: [(items[0].name(), effects)].into(), ..Review::default() };
+            assert_eq!(changes(&items, &worked, review, false).await[0].effects.is_some(), commits_as_commands);
+        }
+    }
+}

@@ -6,7 +6,7 @@ use weft_redis::command::{self, Touch, Writes};
 use weft_redis::resp::error_reply::{self, acl};
 use weft_routing::slot_map::Mode;
 use weft_settings::affinity::Affinity;
-use weft_txn::protocol::linker::Linker;
+use weft_txn::protocol::linker::{Linker, MEMBERS};
 use weft_txn::protocol::lua_text::code;
 
 /// Which keys a script may use. Each has a module in `lua/scope/`.
@@ -125,6 +125,7 @@ const LIBRARIES: &[&str] = &[
     include_str!("lua/lib/general.lua"),
     include_str!("lua/lib/globals.lua"),
     include_str!("lua/lib/listing.lua"),
+    MEMBERS,
     include_str!("lua/lib/meter.lua"),
     include_str!("lua/lib/notes.lua"),
     include_str!("lua/lib/options.lua"),

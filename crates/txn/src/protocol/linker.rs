@@ -77,12 +77,16 @@ pub(super) fn squeezed(code: &str) -> String {
     text
 }
 
-const LIBRARIES: [&str; 10] = [
+/// The library for members of a set that expire, which the sandbox links too.
+pub const MEMBERS: &str = include_str!("lua/lib/members.lua");
+
+const LIBRARIES: [&str; 11] = [
     include_str!("lua/lib/clock.lua"),
     include_str!("lua/lib/commands.lua"),
     include_str!("lua/lib/conditions.lua"),
     include_str!("lua/lib/expiry.lua"),
     include_str!("lua/lib/locks.lua"),
+    MEMBERS,
     include_str!("lua/lib/participants.lua"),
     include_str!("lua/lib/record.lua"),
     include_str!("lua/lib/rights.lua"),

@@ -64,7 +64,8 @@ function undo.open(run)
         if noted then return noted ~= true and noted end
       end
       -- GET is faster than DUMP, but does not show the encoding. Numbers have their own, and a write of bits may change nothing else.
-      local may_get = kind == 'String' and encoding ~= 'int' and part ~= 'Bytes' and part ~= 'Store' or kind == 'Any' and encoding == 'embstr'
+      local may_get = kind == 'String' and (encoding == 'embstr' or encoding == 'raw') and part ~= 'Bytes' and part ~= 'Store'
+        or kind == 'Any' and encoding == 'embstr'
       local value = may_get and try('gET', name)
       local is_text = value and not value.err
       if not is_text then value = try('dUMP', name) end

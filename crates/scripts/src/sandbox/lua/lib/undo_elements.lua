@@ -1,5 +1,5 @@
 -- The ways of `undo_ways.lua` for the elements of hashes and sets, and for the pops and ranges of lists too.
-local argument, shard = require('argument'), require('shard')
+local argument, members, shard = require('argument'), require('members'), require('shard')
 local undo_elements = {}
 
 -- Returns the ways by the part that they note. They add to `log`, for the command that is in `call` at the time.
@@ -18,15 +18,27 @@ function undo_elements.ways(log, call)
     return value, expires and expires[1] or -1
   end
 
+  local expiring_members
+  local function has_expiring_members()
+    if expiring_members ~= nil then return expiring_members end
+    expiring_members = members.may_expire()
+    return expiring_members
+  end
+
+  -- Returns false if only the whole value serves.
   local function keep_element(name, element)
     local kind = call.kind
-    if kind == 'Set' then return step(ask('sISMEMBER', name, element) == 1 and 'sADD' or 'sREM', name, element) end
+    if kind == 'Set' then
+      if ask('sISMEMBER', name, element) ~= 1 then return step('sREM', name, element) end
+      -- SADD would not bring back the member's expiry.
+      return (not has_expiring_members() or members.are_lasting(name, { element })) and step('sADD', name, element)
+    end
     if kind == 'SortedSet' then
       local score = ask('zSCORE', name, element)
       return score and step('zADD', name, score, element) or step('zREM', name, element)
     end
     local value, expires = field_of(name, element)
-    step(function()
+    return step(function()
       local value_now, expires_now = field_of(name, element)
       if value_now == value and expires_now == expires then return end
       if value then ask('hSET', name, element, value) else ask('hDEL', name, element) end
@@ -40,7 +52,9 @@ function undo_elements.ways(log, call)
     if expiring_fields and kind == 'Hash' then
       if not (may('hPEXPIRETIME', name, 'FIELDS', 1, 'f') and may('hPEXPIREAT', name, 1, 'FIELDS', 1, 'f')) then return false end
     end
-    for index = first + 1, n, every do keep_element(name, args[index]) end
+    for index = first + 1, n, every do
+      if not keep_element(name, args[index]) then return false end
+    end
     return true
   end
 
@@ -81,7 +95,11 @@ function undo_elements.ways(log, call)
       if not names_key or elements[1] == name then keep_taken(name, elements, names_key and 2 or 1, side) end
     end
   end
-  ways.Draw = ways.Pop
+
+  -- Only the reply tells which members SPOP takes, and then their expiries are gone.
+  function ways.Draw(name)
+    return not has_expiring_members() and ways.Pop(name)
+  end
 
   function ways.Move(name) return keep_element(name, call.args[4]) end
 
@@ -90,9 +108,9 @@ function undo_elements.ways(log, call)
     if command == 'zremrangebylex' then
       -- Among members of different scores, ZRANGE may find others than the command removes.
       local low, high = ask('zRANGE', name, 0, 0, 'WITHSCORES'), ask('zRANGE', name, -1, -1, 'WITHSCORES')
-      local members = low[2] == high[2] and ask('zRANGE', name, args[3], args[4], 'BYLEX')
-      for _, member in ipairs(members or {}) do keep_element(name, member) end
-      return members and true
+      local found = low[2] == high[2] and ask('zRANGE', name, args[3], args[4], 'BYLEX')
+      for _, member in ipairs(found or {}) do keep_element(name, member) end
+      return found and true
     elseif kind == 'SortedSet' then
       return keep_taken(name, ask(command == 'zremrangebyrank' and 'zRANGE' or 'zRANGEBYSCORE', name, args[3], args[4], 'WITHSCORES') or {}, 1)
     end

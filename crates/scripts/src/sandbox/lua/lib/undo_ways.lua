@@ -38,12 +38,13 @@ function undo_ways.open(run, log)
     return families[family]
   end
 
+  -- An encoding that is not named here may hold more than its elements show, so it has no family.
   local function family_for(kind, part, encoding)
     if kind == 'Hash' or kind == 'Set' then return encoding == 'hashtable' and 'elements' end
-    if kind == 'SortedSet' then return encoding == 'skiplist' and 'elements' end
+    if kind == 'SortedSet' then return (encoding == 'skiplist' or encoding == 'btree') and 'elements' end
     if kind == 'Stream' then return encoding == 'stream' and ((part == 'Trim' or part == 'Named') and 'streams' or 'consumers') end
     if kind == 'List' then return encoding == 'quicklist' and ((part == 'Pop' or part == 'Range') and 'elements' or 'lists') end
-    return 'keys'
+    return (kind ~= 'String' or encoding == 'raw') and 'keys'
   end
 
   -- Returns what the way for the command in `args` returns.

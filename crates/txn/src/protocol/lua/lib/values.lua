@@ -1,5 +1,5 @@
 -- Values as commands.
-local clock = require('clock')
+local clock, members = require('clock'), require('members')
 local values = {}
 
 -- Spells a value of one of Redis's own types: returns commands, without their key, that build it on a server of any version.
@@ -80,17 +80,20 @@ function values.spell(key, kind, length, part)
   end
 
   function by_kind.set()
-    if not part then return add_all('SADD', ask('SMEMBERS')) end
+    local function add_members(names)
+      assert(not members.may_expire() or members.are_lasting(key, names), 'no command restores the expiry of a member')
+      add_all('SADD', names)
+      return #names
+    end
+    if not part then return add_members(ask('SMEMBERS')) end
     local function present(names)
-      local members = {}
-      for _, name in ipairs(names) do members[#members + 1] = name ~= SPARE and ask('SISMEMBER', name) == 1 and name or nil end
-      return members
+      local found = {}
+      for _, name in ipairs(names) do found[#found + 1] = name ~= SPARE and ask('SISMEMBER', name) == 1 and name or nil end
+      return found
     end
     part.drawn = present(part.drawn)
     if #part.drawn < part.draws then part.drawn = unique(append(part.drawn, present(ask('SRANDMEMBER', part.draws + 1)))) end
-    local members = unique(append(append({ SPARE }, present(part.names)), part.drawn))
-    add_all('SADD', members)
-    return #members
+    return add_members(unique(append(append({ SPARE }, present(part.names)), part.drawn)))
   end
 
   function by_kind.zset()
