@@ -4,6 +4,8 @@
 mod cluster;
 mod functions;
 mod isolation;
+mod later_servers;
+mod modes;
 mod proofs;
 mod refusal;
 mod search;
