@@ -111,8 +111,8 @@ return (function(script)
     end
     if not ends_chain and (not passed or may_end and clock() - begun > 0.01) then return reply end
     -- The baton is written last: after its first write, a script cannot be killed, and a full server lets it write more.
-    -- The script may have chosen another database, or another mode of replication than 3, which is REPL_ALL.
-    redis.set_repl(3)
+    -- The script may have chosen another mode of replication, or another database. `guarded.rs` omits the first statement if it cannot.
+    redis.set_repl(redis.REPL_ALL)
     if db then call('sELECT', db) end
     if ends_chain then call('dEL', baton) else call('sET', baton, passed) end
   end

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use memchr::memmem;
-use weft_redis::command::script::{is_balanced, split};
+use weft_redis::command::script::{Mentions, is_balanced, split};
 use weft_redis::resp::{Request, ServerError, is_error};
 
 use crate::protocol::lua_text::{code, digest, replace, wrapped};
@@ -49,7 +49,8 @@ impl Guarded {
         let script = if is_balanced(own_code) { script } else { UNBALANCED };
         // A function with `...` has one more local, and the script may need all that Lua allows.
         let open = if memmem::find(script, b"...").is_some() { "(function(...) " } else { "(function() " };
-        let text = Bytes::from([&wrapped(script, [HEAD.as_str(), open].concat().as_bytes())[..], b"\nend)"].concat());
+        let head = if may_set_replication(own_code) { HEAD.clone() } else { HEAD.replacen(RESET_REPLICATION, "", 1) };
+        let text = Bytes::from([&wrapped(script, (head + open).as_bytes())[..], b"\nend)"].concat());
         Self { digest: digest(&text), text, inner: digest(script), spread: Mutex::default() }
     }
 
@@ -113,6 +114,15 @@ impl Guarded {
     }
 }
 
+/// Whether `code` may call `redis.set_repl`.
+fn may_set_replication(code: &[u8]) -> bool {
+    if memmem::find(code, b"set_repl").is_some() {
+        return true;
+    }
+    let mentions = Mentions::of(code);
+    mentions.whole_api || mentions.globals
+}
+
 /// Restores an `error` that the guard has raised again: `text mark:7 script: …:1.` becomes `text script: …:7.`
 fn with_own_line(error: &[u8], mark: &str, digest: &str) -> Option<Bytes> {
     let (text, rest) = error.split_at(memmem::find(error, mark.as_bytes())?);
@@ -126,6 +136,9 @@ fn with_own_line(error: &[u8], mark: &str, digest: &str) -> Option<Bytes> {
     };
     Some(restored.into())
 }
+
+/// A statement of `guard.lua`. It would add 2 % to the cost of a short script.
+const RESET_REPLICATION: &str = "redis.set_repl(redis.REPL_ALL)";
 
 /// Stands for a script that no server would compile.
 const UNBALANCED: &[u8] = b"return { err = 'ERR Error compiling script (new function): a block, bracket or string is not balanced' }";

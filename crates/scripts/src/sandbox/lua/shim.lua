@@ -86,20 +86,20 @@ local function setresp(...)
   redis.setresp(...)
   run.resp = math.floor(...)
 end
--- An assignment reaches the real table, which refuses it, only for a name that this one lacks. So it is empty unless the script may list it.
-local shown = {}
-local function other_field(_, name)
+local function other_field(api, name)
   if name ~= 'set_repl' then return redis[name] end
-  return replication.setter(run, shown)
+  return replication.add_setter(run, api)
 end
 local api = setmetatable({ call = setmetatable(call, calling), pcall = protected_call, setresp = setresp }, { __index = other_field })
 if granted then
   api.acl_check_cmd = acl.check_cmd(checker)
 end
+-- An assignment reaches the real table, which refuses it, only for a name that this one lacks. So it is empty unless the script may list it.
+local shown = {}
 if passes_redis then
   for name, field in pairs(redis) do shown[name] = field end
   for name, field in pairs(api) do shown[name] = field end
-  shown.set_repl = api.set_repl
+  replication.add_setter(run, shown)
 end
 setmetatable(shown, { __index = api, __newindex = redis, __metatable = false })
 local other = rawget(_G, 'server') and shown

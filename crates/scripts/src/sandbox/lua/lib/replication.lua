@@ -3,9 +3,9 @@
 local shard = require('shard')
 local replication = {}
 
--- Returns the script's `redis.set_repl`. From the first mode other than REPL_ALL on, `run.repl` has the script's mode, and `run.send`
--- sends a command in that mode. `shown` is the script's `redis`.
-function replication.setter(run, shown)
+-- Adds the script's `set_repl` to the table `api`, and returns it. From the first mode other than REPL_ALL on, `run.repl` has the script's
+-- mode, and `run.send` sends a command in that mode.
+function replication.add_setter(run, api)
   local set_repl, ALL = redis.set_repl, redis.REPL_ALL
   local function send(...)
     set_repl(run.repl)
@@ -16,7 +16,7 @@ function replication.setter(run, shown)
   local function choose(...)
     -- The server's error for a wrong mode ends this coroutine, so the script must get a new one.
     if not pcall(set_repl, ...) then
-      rawset(shown, 'set_repl', nil)
+      rawset(api, 'set_repl', nil)
       set_repl(...)
     end
     set_repl(ALL)
@@ -27,10 +27,12 @@ function replication.setter(run, shown)
     end
   end
   -- An error that leaves a coroutine carries the line of the caller.
-  return coroutine.wrap(function(...)
+  local setter = coroutine.wrap(function(...)
     choose(...)
     while true do choose(coroutine.yield()) end
   end)
+  rawset(api, 'set_repl', setter)
+  return setter
 end
 
 -- Sends the present value of `name` to the replicas. A time series would lose its rules by that.
@@ -63,7 +65,7 @@ function replication.tracked(run, note, steps, kept)
     set_repl(ALL)
   end)
 
-  return function(args, n, names, from, to, ...)
+  return function(args, n, names, from, to, command, kind, part, ...)
     local mode, before = names[from] == run.notes and ALL or run.repl, run.undo_repl
     if mode ~= before then
       steps[#steps + 1] = function() set_repl(before) end
@@ -76,9 +78,10 @@ function replication.tracked(run, note, steps, kept)
       modes[name] = bit.bor(earlier, mode)
     end
     -- `note` may move a large value aside, which is a part of the script's deletion.
-    set_repl(mode)
-    local words, done = note(args, n, names, from, to, ...)
-    set_repl(ALL)
+    local may_write = mode ~= ALL and (part == 'Delete' or part == 'Rename')
+    if may_write then set_repl(mode) end
+    local words, done = note(args, n, names, from, to, command, kind, part, ...)
+    if may_write then set_repl(ALL) end
     return words, done
   end
 end

@@ -8,7 +8,7 @@ local shard, undo_ways = require('shard'), require('undo_ways')
 local undo = {}
 
 -- Returns `note`, and a function that opens `undo_ways.lua` as `run.undo_ways`. That sets `run.must_leave` if copies would serve better.
--- The tables `steps` and `kept` follow, for `replication.lua`.
+-- That function also returns `steps` and `kept`, for `replication.lua`.
 function undo.open(run)
   local try = redis.pcall
   -- A step is a function, the words of a command, or the name of a function of `undo_restore.lua` and its arguments. `kept` tells for a key
@@ -18,9 +18,10 @@ function undo.open(run)
   local counted, lengths = {}, {}
 
   local function ways()
-    if run.undo_ways then return run.undo_ways end
-    run.undo_ways = undo_ways.open(run, { steps = steps, kept = kept, counted = counted, lengths = lengths })
-    return run.undo_ways
+    if not run.undo_ways then
+      run.undo_ways = undo_ways.open(run, { steps = steps, kept = kept, counted = counted, lengths = lengths })
+    end
+    return run.undo_ways, steps, kept
   end
 
   -- The step that counts only if the present command succeeds. Its first argument is the reply.
@@ -141,7 +142,7 @@ function undo.open(run)
     return not run.must_leave and n, done
   end
 
-  return note, ways, steps, kept
+  return note, ways
 end
 
 return undo

@@ -82,14 +82,14 @@ function scope.open(run, described)
   local declared = {}
   for index = 1, stem and 0 or count do declared[keys[index]] = true end
   local is_proven = find(run.letters, 'k', 1, true)
-  local note_write, open_ways, steps, kept, checks
+  local note_write, open_ways, checks
 
   local function open_undo_log()
     if not note_write then
-      note_write, open_ways, steps, kept = undo.open(run)
+      note_write, open_ways = undo.open(run)
     end
     if run.repl and not run.undo_repl then
-      note_write = replication.tracked(run, note_write, steps, kept)
+      note_write = replication.tracked(run, note_write, select(2, open_ways()))
     end
     return note_write, open_ways
   end
