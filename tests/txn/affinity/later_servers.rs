@@ -7,13 +7,13 @@ use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{Sandbox, Setting, Token};
 use weft_settings::affinity::Affinity;
 
-use super::{Reply, eval, must_refuse};
+use super::{Reply, eval};
 use crate::support::{Flavor, STATE, Shards, Weft};
 
 const FILL: &str = "for number = 1, 3000 do redis.call('SADD', KEYS[1], 'member' .. number) end";
 
 /// Gives the sandbox a `redis` of a later server. That has another `ENCODING` for large values, and its STTL answers `TTL`.
-const STAND_IN: &str = "local real = redis local redis = setmetatable({ \
+const STAND_IN: &str = "local real = redis local redis = setmetatable({ REDIS_VERSION_NUM = 0x080c00, \
     acl_check_cmd = function(name, ...) return name == 'sTTL' or real.acl_check_cmd(name, ...) end, \
     pcall = function(name, ...) \
       if name == 'sTTL' then return TTL end \
@@ -31,6 +31,7 @@ fn only_what_the_undo_log_knows_is_undone_by_elements() {
         (sorted, "unheard", "nil", "'ZADD', KEYS[1], 7, 'member1'", true),
         ("redis.call('SETRANGE', KEYS[1], 9999, 'x')", "roaring", "nil", "'SETBIT', KEYS[1], 7, 1", true),
         (FILL, "hashtable", "{ -1 }", "'SREM', KEYS[1], 'member1'", false),
+        (FILL, "hashtable", "{ -1 }", "'SPOP', KEYS[1]", true),
         (FILL, "hashtable", "{ 50 }", "'SREM', KEYS[1], 'member1'", true),
         (FILL, "hashtable", "{ err = 'ERR syntax error' }", "'SREM', KEYS[1], 'member1'", true),
     ] {
@@ -55,19 +56,13 @@ fn only_what_the_undo_log_knows_is_undone_by_elements() {
 
 /// With SMISMEMBER as STTL, a server seems to have members that expire, and never says of one that it does not.
 #[test]
-fn a_set_whose_members_may_expire_is_undone_and_copied_whole() {
+fn a_set_whose_members_may_expire_is_copied_whole() {
     let shards = Shards::fixed_with(Flavor::main(), 2, &["--rename-command", "SMISMEMBER", "STTL"]);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let [set, other] = [0, 1].map(|shard| shards.key_on(shard, "set"));
     let server = &shards.servers()[0];
     eval(&mut client, FILL, &[&set], &[]);
-    for (write, dumps) in [("'SREM', KEYS[1], 'new', 'member1'", true), ("'SPOP', KEYS[1]", true), ("'SADD', KEYS[1], 'new'", false)] {
-        let before = server.calls("dump");
-        must_refuse(&eval(&mut client, &format!("redis.call({write}) redis.call('FLUSHALL')"), &[&set], &[]), "CROSSSLOT");
-        assert_eq!(server.calls("dump") > before, dumps, "{write}");
-        client.must_int(&["SCARD", &set], 3000);
-    }
     let before = server.calls("dump");
     client.must_reply(&["SMOVE", &set, &other, "member1"], Reply::Integer(1));
     assert!(server.calls("dump") > before);

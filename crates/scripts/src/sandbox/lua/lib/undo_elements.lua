@@ -18,7 +18,9 @@ function undo_elements.ways(log, call)
     return value, expires and expires[1] or -1
   end
 
-  local expiring_members
+  -- The question costs as much as a command, and Redis 8.10 and Valkey 9.2 are known to have no such members.
+  local expiring_members = false
+  if redis.REDIS_VERSION_NUM >= 0x080b00 or (redis.VALKEY_VERSION_NUM or 0) >= 0x090300 then expiring_members = nil end
   local function has_expiring_members()
     if expiring_members ~= nil then return expiring_members end
     expiring_members = members.may_expire()
