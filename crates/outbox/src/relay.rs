@@ -202,10 +202,14 @@ impl Relay {
         if rows.is_empty() {
             return Ok(Step::Overtaken);
         }
+        let is_behind = state.has_new_rows && rows.len() as i64 == ROWS_MAX;
         let batch = Batch::new(&known.cursor, rows, state.deletes_only, target).await?;
-        let step = self.apply(batch, &state, &known, target).await?;
+        // In a backlog, the database numbers the next rows while Redis applies these.
+        let numbering = async { if is_behind { database.number(ROWS_MAX).await } else { Ok(()) } };
+        let (numbered, step) = tokio::join!(numbering, self.apply(batch, &state, &known, target));
+        numbered?;
         self.note(database).await?;
-        Ok(step)
+        step
     }
 
     /// Creates the first cursor, or starts a replay if that is allowed.

@@ -63,14 +63,14 @@ BEGIN
     RETURN outbox;
 END $$;
 
--- Moves the committed rows with the lowest ids to the log, unless rows wait there already.
+-- Moves the committed rows with the lowest ids to the log, unless more than `most` wait there already.
 CREATE FUNCTION weft_outbox_number(most bigint) RETURNS void LANGUAGE plpgsql SET plan_cache_mode = force_custom_plan AS $$
 DECLARE
     outbox weft_outbox_state := weft_outbox_lock();
     new_token uuid := gen_random_uuid();
     added bigint;
 BEGIN
-    IF outbox.numbered > outbox.applied THEN
+    IF outbox.numbered - outbox.applied > most THEN
         RETURN;
     END IF;
     WITH taken AS (DELETE FROM weft_outbox WHERE id = ANY (ARRAY(SELECT id FROM weft_outbox ORDER BY id LIMIT most)) RETURNING *)
