@@ -412,15 +412,13 @@ pub(super) struct Terms {
     /// The budget of the [meter].
     pub(super) steps_max: usize,
     pub(super) bytes_max: usize,
-    /// How many of the keys its database had before the first command.
-    pub(super) existed: usize,
     pub(super) lists: Vec<(&'static str, Vec<Bytes>)>,
 }
 
 /// A request that runs the script of `command`, whose text is `source`, on copies. The script writes notes, so it is the shim that keeps a
 /// read-only script from other writes.
 pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Setting, terms: Terms, home: Recipient<'_>) -> Request {
-    let Terms { letters, steps_max, bytes_max, existed, lists } = terms;
+    let Terms { letters, steps_max, bytes_max, lists } = terms;
     let (flags, _) = split(source.text());
     let (is_called_so, says_so) = (command.spec.flags.contains(Flags::READONLY), memmem::find(flags, NO_WRITES).is_some());
     let is_checked = command.caller.is_some();
@@ -444,9 +442,8 @@ pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Se
         words.extend([Bytes::from(name), number(list.len())].into_iter().chain(list));
     }
     for (name, view) in &command.views {
-        let existed = name.starts_with(b"dbsize ").then(|| number(existed));
-        words.extend([name.clone(), number(view.len() + existed.iter().len())]);
-        words.extend(view.iter().cloned().chain(existed));
+        words.extend([name.clone(), number(view.len())]);
+        words.extend(view.iter().cloned());
     }
     words.extend(command.request.args_from(ARGUMENTS + clients.len()).map(Bytes::copy_from_slice));
     words.extend(is_in_runner.then(|| runner::argument(source.text(), true)));

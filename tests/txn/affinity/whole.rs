@@ -173,6 +173,37 @@ fn a_script_sees_the_keys_of_all_shards_as_it_leaves_them() {
 }
 
 #[test]
+fn a_script_lists_the_keys_as_the_earlier_commands_of_its_transaction_have_left_them() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 3);
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        for (before, strings, hashes) in [
+            (&["DEL job1"][..], "job2 job3", ""),
+            (&["GET job1"], "job1 job2 job3", ""),
+            (&["RENAME job1 job4"], "job2 job3 job4", ""),
+            (&["DEL job1", "HSET job1 f v"], "job2 job3", "job1"),
+            (&["EVAL return(redis.call('DEL','job2')) 0"], "job1 job3", ""),
+            (&["EVAL return(redis.call('TTL',KEYS[1])) 1 job2"], "job1 job2 job3", ""),
+        ] {
+            client.call("DEL job1 job4");
+            client.must_ok("MSET job1 1 job2 1 job3 1");
+            client.must_ok("MULTI");
+            before.iter().for_each(|command| client.must_queue(*command));
+            for list in
+                ["'KEYS', 'job*')", "'SCAN', 0, 'COUNT', 99)[2]", "'SCAN', 0, 'TYPE', 'string')[2]", "'SCAN', 0, 'TYPE', 'hash')[2]"]
+            {
+                let script = format!("local names = redis.call({list} table.sort(names) return table.concat(names, ' ')");
+                client.must_queue(&["EVAL", &script, "0"]);
+            }
+            let all = format!("{hashes} {strings}");
+            let expected = [all.trim(), all.trim(), strings, hashes].map(Reply::from);
+            assert_eq!(client.call("EXEC").items().unwrap()[before.len()..], expected, "{before:?}");
+        }
+    }
+}
+
+#[test]
 fn a_script_that_one_proxy_has_loaded_is_known_to_all() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);

@@ -61,6 +61,20 @@ impl Format {
         matches!(self.encoding(), Err(UNKNOWN))
     }
 
+    /// What TYPE answers for the value; `None` for that of a module, or an unknown encoding.
+    pub fn type_name(self) -> Option<&'static str> {
+        match self.encoding() {
+            Ok(Encoding::String) => Some("string"),
+            Ok(Encoding::List | Encoding::Quicklist) => Some("list"),
+            Ok(Encoding::Set | Encoding::Intset | Encoding::SetListpack) => Some("set"),
+            Ok(Encoding::SortedSet | Encoding::SortedSetListpack) => Some("zset"),
+            Ok(Encoding::Hash | Encoding::HashListpack) => Some("hash"),
+            Ok(Encoding::RedisExpiringHash | Encoding::RedisExpiringHashListpack | Encoding::ValkeyExpiringHash) => Some("hash"),
+            Ok(Encoding::Stream(_)) => Some("stream"),
+            Err(_) => None,
+        }
+    }
+
     /// Whether it is a stream.
     pub fn is_stream(self) -> bool {
         matches!(self.encoding(), Ok(Encoding::Stream(_)))

@@ -379,7 +379,11 @@ impl<'a> Script<'a> {
             Some([command.request.arg_bytes(key.0.index as usize), mark])
         });
         let hints = hints.range((index, Bytes::new())..(index + 1, Bytes::new()));
-        let lists: [(_, Words); 3] = [
+        // A listing must also show what the other commands have done to their copies.
+        let listable = if command.views.is_empty() { &[] } else { self.items };
+        let types = listable.iter().filter(|item| item.place.db == command.db).flat_map(|item| [item.key.clone(), item.type_name().into()]);
+        let lists: [(_, Words); 4] = [
+            ("types", types.collect()),
             ("marks", marks.flatten().collect()),
             ("hints", hints.flat_map(|((_, id), hint)| [id.clone(), hint.encoded(&self.copies)]).collect()),
             ("pages", command.keys.iter().filter_map(|key| self.item(command, key)).flat_map(|item| item.pages.clone()).collect()),
@@ -392,7 +396,6 @@ impl<'a> Script<'a> {
             letters: letters.into_iter().filter_map(|(is_set, letter)| is_set.then_some(letter)).collect(),
             steps_max: steps_max + STEPS_PER_KEY * keys,
             bytes_max: METERED_BYTES_MIN + (8 * given + BYTES_PER_KEY * keys).min(4 * METERED_BYTES_MIN),
-            existed: self.items.iter().filter(|item| item.place.db == command.db && item.copy.is_some()).count(),
             lists: lists.into_iter().filter(|(_, list)| !list.is_empty()).collect(),
         }
     }

@@ -1,6 +1,7 @@
 //! The keys of a computation, and their values on the way between servers.
 
 use bytes::Bytes;
+use weft_redis::command::ValueType;
 use weft_redis::dump;
 use weft_redis::resp::{Request, Value};
 use weft_routing::route::Place;
@@ -83,6 +84,26 @@ impl Item {
         self.copy
             .iter()
             .any(|copy| copy.dump().and_then(|dump| dump::format(dump)).is_some_and(test) || copy.arguments(command).next().is_some())
+    }
+
+    /// Its reply to TYPE, or `other` if weft cannot tell that. `placeholder` if its copy has another type than the key.
+    pub(crate) fn type_name(&self) -> &'static str {
+        let Some(copy) = &self.copy else { return "none" };
+        if self.is_opaque {
+            return "placeholder";
+        }
+        let Some(excerpt) = &self.excerpt else {
+            return copy.dump().and_then(|payload| dump::format(payload)?.type_name()).unwrap_or("other");
+        };
+        match excerpt.kind {
+            ValueType::String => "string",
+            ValueType::List => "list",
+            ValueType::Hash => "hash",
+            ValueType::Set => "set",
+            ValueType::SortedSet => "zset",
+            ValueType::Stream => "stream",
+            ValueType::Any | ValueType::Other => "placeholder",
+        }
     }
 
     /// The memory that its value takes at its shard.

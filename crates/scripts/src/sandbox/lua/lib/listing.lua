@@ -1,5 +1,5 @@
 -- KEYS, SCAN, DBSIZE and RANDOMKEY in a run on copies. weft supplies a view of what all shards have, and the copies show what the script
--- has changed since. `state` is that of `scope/copies.lua`.
+-- and the earlier commands of its transaction have changed since. `state` is that of `scope/copies.lua`.
 --
 -- SCAN goes through the names in the order of their digests. So a cursor keeps its meaning while keys come and go, also in a later call.
 local notes = require('notes')
@@ -24,12 +24,12 @@ end
 function listing.names(state, view, kind, pattern)
   local found, is_in_view = {}, {}
   for _, name in ipairs(view) do
-    if state.copy_of[name] then is_in_view[name] = true else found[#found + 1] = name end
+    if state.fetched[name] or state.guessed[name] then is_in_view[name] = true else found[#found + 1] = name end
   end
   for _, copy in ipairs(listing.copies_like(state.prefix, pattern)) do
     local name = string.sub(copy, #state.prefix + 1)
     local fits = kind == ''
-    if not fits and state.marks[name] == 'opaque' then
+    if not fits and state.fetched[name] == 'placeholder' then
       fits = is_in_view[name]
     elseif not fits then
       fits = redis.call('TYPE', copy).ok == kind
@@ -64,8 +64,8 @@ function listing.page(state, sorted, cursor, count)
   local page = {}
   while order[first] and #page < count do
     for _, name in ipairs(sorted.at[order[first]]) do
-      local copy = state.copy_of[name]
-      if not copy or redis.call('EXISTS', copy) == 1 then page[#page + 1] = name end
+      local has_copy = state.fetched[name] or state.guessed[name]
+      if not has_copy or redis.call('EXISTS', state.prefix .. name) == 1 then page[#page + 1] = name end
     end
     first = first + 1
   end
@@ -76,6 +76,13 @@ end
 function listing.open(run, state, doubt)
   local lower = string.lower
   local copies_like, scans, picked = listing.copies_like, {}, 0
+  -- For each key that weft has fetched for any command, its type before the first one.
+  local types, existed = state.lists.types or {}, 0
+  state.fetched = {}
+  for at = 1, #types, 2 do
+    state.fetched[types[at]] = types[at + 1]
+    if types[at + 1] ~= 'none' then existed = existed + 1 end
+  end
   return function(command, args, n)
     local kind, pattern, count = '', '*', 10
     if command ~= 'keys' or n ~= 2 then
@@ -98,7 +105,7 @@ function listing.open(run, state, doubt)
       state.lists[name] = {}
     end
     local view = state.lists[name]
-    if command == 'dbsize' then return (view[1] or 0) - (view[2] or 0) + #copies_like(state.prefix, pattern) end
+    if command == 'dbsize' then return (view[1] or 0) - existed + #copies_like(state.prefix, pattern) end
     local cursor = command == 'scan' and tonumber(args[2]) or 0
     local found = (cursor == 0 or not scans[name]) and listing.names(state, view, kind, pattern)
     if command == 'keys' then return found end
