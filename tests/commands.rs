@@ -24,6 +24,7 @@ mod protocol;
 mod pubsub;
 mod reruns;
 mod script_costs;
+mod script_needs;
 mod script_reply;
 mod scripts;
 mod scripts_over_shards;

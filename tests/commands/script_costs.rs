@@ -169,14 +169,21 @@ fn scan_in_a_script_returns_pages_whose_cursors_outlive_the_call() {
         let script = "local page = redis.call('SCAN', ARGV[1], 'MATCH', 'page:*', 'COUNT', 20, 'TYPE', 'string') \
             if page[2][1] then redis.call('DEL', page[2][1]) end return page";
         let mut cursor = "0".to_owned();
-        for _ in 0..5 {
+        let mut deleted = 0;
+        for _ in 0..10 {
             let reply = client.call(&["EVAL", script, "0", &cursor]);
             let [next, names] = reply.items().unwrap() else { panic!("{reply:?}") };
-            assert_eq!(names.items().unwrap().iter().filter(|name| left.remove(&name.text().unwrap())).count(), 20);
+            let names = Vec::from_iter(names.items().unwrap().iter().filter_map(Reply::text));
+            assert!(names.len() <= 30 && names.iter().all(|name| name != "page:set"), "{names:?}");
+            left.retain(|name| !names.contains(name));
+            deleted += i64::from(!names.is_empty());
             cursor = next.text().unwrap();
+            if cursor == "0" {
+                break;
+            }
         }
-        assert_eq!(cursor, "0");
-        client.must_int("DBSIZE", 96);
+        assert_eq!((&cursor[..], left.len()), ("0", 0));
+        client.must_int("DBSIZE", 101 - deleted);
     }
 }
 

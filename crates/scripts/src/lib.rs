@@ -19,8 +19,8 @@
 //! `written` tells which keys go back, by what the commands have done. `trial` has their servers try these values before the decision.
 //!
 //! `home` builds that MULTI and reads its result. It also handles a server with full memory, which accepts the commands but no MULTI.
-//! [`sandbox`] shows a script the clients' names of the keys, and confines the script to them. [`Search`] tells whether a run
-//! that has guessed at undeclared keys may count.
+//! [`sandbox`] shows a script the clients' names of the keys, and confines the script to them. [`Search`] finds out what to
+//! fetch of which keys.
 //!
 //! `sort` works differently: SORT with patterns has keys that the request does not name, and no server of a cluster computes it. Inside a
 //! transaction, `steps` turns it into commands that a server can carry out.
@@ -63,14 +63,15 @@ use weft_txn::protocol::lua_text::ARGUMENTS;
 use weft_txn::watch::Watch;
 use weft_txn::{Engine, ExecError, ExecStart, Executed, Shards};
 
-use self::copy::image::{Image, Item};
+use self::copy::image::{Image, Item, Name};
 use self::copy::written::{self, Staged};
 use self::runs::Job;
 use self::sandbox::Caller;
 use self::sandbox::budget::Loader;
 use self::sandbox::sent::SentScripts;
 use self::sandbox::source::Source;
-pub use self::search::Search;
+use self::search::Need;
+pub use self::search::{Lacking, Profile, Search};
 use self::steps::Steps;
 
 /// A command whose keys may be on several participants.
@@ -88,16 +89,12 @@ pub struct CrossShardCommand {
     pub source: Option<Source>,
     /// How many of its keys, the last ones, the script has not declared.
     pub hidden: usize,
-    /// Which of its first 64 keys earlier calls of the script have used, as bits. The others are only locked. `None` at its first call.
-    pub used: Option<u64>,
+    /// What earlier calls of the script and the runs of this one have needed of their keys. Its clones share that.
+    pub profile: Rc<RefCell<Profile>>,
     /// The keys whose content the script may use. `None` if it may be any key.
     opened: Option<Rc<KeySet>>,
     /// The script calls nothing but SET and the like, so no value decides what it writes.
     only_sets: bool,
-    /// How many more undeclared keys the script may find in one run.
-    pub guesses_max: usize,
-    /// How many of these may get the value of a key that was found before, instead of counting as absent.
-    pub stand_ins: usize,
     /// What its runs have drawn by chance and from the clock, for the next one to repeat. Its clones share that.
     draws: Rc<RefCell<Vec<u8>>>,
     /// Whether a client monitors what the script calls.
@@ -118,11 +115,9 @@ impl CrossShardCommand {
             keys,
             source: None,
             hidden: 0,
-            used: None,
+            profile: Rc::default(),
             opened: None,
             only_sets: false,
-            guesses_max: 0,
-            stand_ins: 0,
             draws: Rc::default(),
             is_monitored: false,
             views: Vec::new(),
@@ -168,20 +163,19 @@ impl CrossShardCommand {
         self.spec.handling == Handling::Script
     }
 
-    /// What it is likely to need of its key number `position`, which is `key`. A script that lists keys sees all of them.
-    fn need(&self, position: usize, key: &Bytes, search: &Search) -> Need {
-        let is_used = position >= (self.keys.len() - self.hidden).min(64)
-            || !self.views.is_empty()
-            || self.used.is_none_or(|used| used >> position & 1 == 1);
-        if search.reads_all || self.source.is_none() {
-            Need::Value
-        } else if !is_used {
-            Need::Nothing
-        } else if search.deleted.contains(key) || self.opened.as_ref().is_some_and(|opened| !opened.contains(key)) {
-            Need::Expiry
-        } else {
-            Need::Value
-        }
+    /// How many of its keys, the first ones, its client has named.
+    fn declared(&self) -> usize {
+        self.keys.len() - self.hidden
+    }
+
+    fn key_names(&self) -> impl Iterator<Item = &[u8]> {
+        self.keys.iter().map(|(key, _)| self.request.arg(key.index as usize))
+    }
+
+    /// The database and the name of its key at `position`.
+    fn name_at(&self, position: usize) -> Name {
+        let (key, place) = &self.keys[position];
+        (place.db, self.request.arg_bytes(key.index as usize))
     }
 
     /// The number of names in its views.
@@ -196,7 +190,7 @@ impl CrossShardCommand {
 
     /// The places of the keys that its client has named.
     pub fn declared_places(&self) -> impl Iterator<Item = &Place> {
-        self.places().take(self.keys.len() - self.hidden)
+        self.places().take(self.declared())
     }
 
     /// The keys that it may write, each with its place.
@@ -222,16 +216,6 @@ impl From<Routed> for CrossShardCommand {
     fn from(routed: Routed) -> Self {
         Self::new(routed.spec, routed.request, routed.place.db, routed.keys.iter().map(|key| (*key, routed.place)).collect())
     }
-}
-
-/// What weft fetches of a key. If a script turns out to need more, the shim ends its run, and weft fetches all values.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Need {
-    #[default]
-    Nothing,
-    /// Whether it exists, and until when.
-    Expiry,
-    Value,
 }
 
 /// The result of one try.
@@ -415,12 +399,12 @@ fn keys(command: &CrossShardCommand) -> impl Iterator<Item = (Place, Bytes, bool
         .map(|(key, place)| (*place, command.request.arg_bytes(key.index as usize), key.access == Access::Write && command.writes()))
 }
 
-/// The keys of `commands` to fetch, each once and in the order of their places: those that they are likely to use, or all.
-fn items(commands: &[CrossShardCommand], watch: Option<&Watch>, search: &Search) -> Vec<Item> {
+/// The keys of `commands` to fetch, each once and in the order of their places.
+fn items(commands: &[CrossShardCommand], watch: Option<&Watch>, search: &mut Search) -> Vec<Item> {
     let mut uses: BTreeMap<(Place, Bytes), (bool, Need)> = BTreeMap::new();
     for command in commands {
         for (position, (place, key, write)) in keys(command).enumerate() {
-            let need = command.need(position, &key, search);
+            let need = search.needs.of(command, position, (place.db, key.clone()));
             let known = uses.entry((place, key)).or_default();
             *known = (known.0 || write, known.1.max(need));
         }
@@ -429,7 +413,7 @@ fn items(commands: &[CrossShardCommand], watch: Option<&Watch>, search: &Search)
     watched.extend(search.conditions.iter().map(|condition| (condition.place, &condition.key[..])));
     let item = |((place, key), (write, need)): ((Place, Bytes), (bool, Need))| {
         let is_watched = watched.contains(&(place, &key[..]));
-        (need > Need::Nothing).then(|| Item { is_opaque: need == Need::Expiry, ..Item::new(place, key.clone(), write, is_watched) })
+        (need > Need::Nothing).then(|| Item { is_opaque: need < Need::Value, ..Item::new(place, key.clone(), write, is_watched) })
     };
     uses.into_iter().filter_map(item).collect()
 }

@@ -60,7 +60,9 @@ impl Computations {
                     self.shards.counts.count(Counter::ComputedOnExcerpts);
                 }
                 // Without a new run, it is the one that the search has confirmed.
-                return Ok((if runs == 0 { worked } else { search.judge(job.commands, items, worked)? }, review));
+                let worked = if runs == 0 { worked } else { search.judge(job.commands, items, worked)? };
+                search.check_expiries(job.commands, items, &worked, soon_ms)?;
+                return Ok((worked, review));
             }
             if runs >= SNAPSHOT_RUNS_MAX && start.elapsed() > config.patience {
                 return Err(Setback::Again);
@@ -80,8 +82,7 @@ impl Computations {
                 }
             }
             (runs, search.runs, search.misses) = (runs + 1, search.runs + 1, search.misses + i64::from(last.is_some()));
-            let is_new = job.commands.iter().any(|command| command.is_script() && command.used.is_none());
-            let notes_use = search.stops == 0 && (search.reads_all || is_new);
+            let notes_use = search.stops == 0 && search.needs.is_profiling;
             let has_excerpts = items.iter().any(|item| item.excerpt.is_some());
             let given = Given {
                 hints: &review.hints,
@@ -91,6 +92,7 @@ impl Computations {
                 sure: if notes_use || has_excerpts { 0 } else { sure },
                 steps_max: STEPS[(search.stops as usize).min(STEPS.len() - 1)],
                 notes_use,
+                limits: search.limits(job.commands, items),
             };
             let worked = match self.work(job, items, given).await {
                 // The home has forgotten a script. The run has changed only copies.
@@ -111,10 +113,6 @@ impl Computations {
                 return Err(Setback::Again);
             }
             search.learn(job.commands, items, &worked);
-            if worked.notes.values().any(|notes| notes.met_unread) {
-                search.reads_all = true;
-                return Err(Setback::More);
-            }
             // If the first script that has ended early had real data, it is just long.
             let first = worked.notes.iter().find(|(_, notes)| notes.was_stopped || notes.scan.is_some() || notes.lacks_any());
             sure = first.filter(|_| !has_excerpts).map_or(sure, |(index, _)| index + 1);
@@ -212,8 +210,7 @@ impl Search {
         for (index, notes) in &worked.notes {
             let command = &commands[*index];
             command.draws.borrow_mut().extend_from_slice(&notes.draws);
-            self.deleted.extend(notes.deleted.iter().cloned());
-            self.used.extend(notes.used.iter().cloned());
+            self.needs.profile(command, notes);
             if let Some([key, scan]) = &notes.scan
                 && let Some(item) = items.iter().find(|item| item.place.db == command.db && item.key == key)
             {

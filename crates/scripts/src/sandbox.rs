@@ -71,6 +71,7 @@ pub use self::shim::Scope;
 use self::source::Source;
 use self::text::{joined, parted};
 pub use self::token::{Refusal, Remedy, Token};
+use crate::search::Limits;
 use crate::{Computations, CrossShardCommand};
 
 /// The shim that confines scripts to their declared keys and groups, ready to go before them.
@@ -412,13 +413,14 @@ pub(super) struct Terms {
     /// The budget of the [meter].
     pub(super) steps_max: usize,
     pub(super) bytes_max: usize,
+    pub(super) limits: Limits,
     pub(super) lists: Vec<(&'static str, Vec<Bytes>)>,
 }
 
 /// A request that runs the script of `command`, whose text is `source`, on copies. The script writes notes, so it is the shim that keeps a
 /// read-only script from other writes.
 pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Setting, terms: Terms, home: Recipient<'_>) -> Request {
-    let Terms { letters, steps_max, bytes_max, lists } = terms;
+    let Terms { letters, steps_max, bytes_max, limits, lists } = terms;
     let (flags, _) = split(source.text());
     let (is_called_so, says_so) = (command.spec.flags.contains(Flags::READONLY), memmem::find(flags, NO_WRITES).is_some());
     let is_checked = command.caller.is_some();
@@ -429,7 +431,7 @@ pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Se
     // A server refuses EVAL_RO for a script that has flags without `no-writes`.
     let is_refused = is_called_so && !says_so && !flags.is_empty();
     let [verb, script] = if is_refused { ["EVAL_RO".into(), text()] } else { home.head(variant, is_checked, text) };
-    let most = command.guesses_max.min(GUESSES_MIN.max(4 * command.keys.len()) + command.listed());
+    let most = limits.undeclared.min(GUESSES_MIN.max(4 * command.keys.len()) + command.listed());
     let clients: Vec<Bytes> = command.keys.iter().map(|(key, _)| command.request.arg_bytes(key.index as usize)).collect();
     let (copies, number) = (setting.copies(), |number: usize| Bytes::from(number.to_string()));
     let mut words = vec![verb, script, number(command.keys.len())];
@@ -437,7 +439,11 @@ pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Se
     let rights = [if is_called_so || says_so { "" } else { "wp" }, if command.is_monitored { "m" } else { "" }, "l", &letters].concat();
     words.extend(command.caller.as_ref().map(|caller| caller.rights.clone()));
     words.push(setting.argument(&rights, most).into());
-    words.extend([format!("{steps_max} {} {}", bytes_max / 1024, command.stand_ins).into(), number(lists.len() + command.views.len())]);
+    let Limits { stand_ins, reads_kept, reads, .. } = limits;
+    words.extend([
+        format!("{steps_max} {} {stand_ins} {reads_kept} {reads}", bytes_max / 1024).into(),
+        number(lists.len() + command.views.len()),
+    ]);
     for (name, list) in lists {
         words.extend([Bytes::from(name), number(list.len())].into_iter().chain(list));
     }

@@ -1,25 +1,37 @@
-//! The search for the keys that scripts do not declare: whether a run that had to guess may count after all.
+//! The search for what the scripts of a computation need of which keys.
 //!
-//! A run on copies takes each undeclared key for absent, and notes it. The next round locks and reads these keys too. Suppose they are all
-//! absent, and the other keys have the values that the run saw. Then the run is one that a server could have made under the new locks, and
-//! its result counts. That saves a run. For a script that names keys after a new stream ID, it is the only way to end: each further run
-//! would name other keys.
+//! A run on copies takes each key that it lacks for absent, and notes it. The next round locks and reads these keys too, each as far as its
+//! [need](needs) goes. Suppose they are all absent, and the other keys have the values that the run saw. Then the run is one that a server
+//! could have made under the new locks, and its result counts. That saves a run. For a script that names keys after a new stream ID, it is
+//! the only way to end: each further run would name other keys.
+//!
+//! The [limits](Limits) of a run serve two kinds of script that guesses mislead:
+//!
+//! | The script | would | so a run |
+//! |---|---|---|
+//! | reads keys until it finds what it looks for | show all keys that it might read | keeps only the first ones, more in each round |
+//! | fails at an absent key | show one key in each run | uses stand-ins: the values of similar keys |
 //!
 //! The search keeps its locks from one round to the next, so other clients cannot lead each run to other keys. That is only for progress:
 //! each round reads all values anew under all of its locks.
 
-use std::collections::{HashMap, HashSet};
+mod needs;
+
+use std::collections::HashMap;
 
 use bytes::Bytes;
 use weft_txn::ExecError;
 use weft_txn::hold::Hold;
 use weft_txn::protocol::Condition;
 
-use crate::CrossShardCommand;
+pub(crate) use self::needs::Need;
+use self::needs::Needs;
+pub use self::needs::Profile;
 use crate::copy::home::Worked;
 use crate::copy::image::{self, Image, Item};
 use crate::excerpt::Wants;
-use crate::sandbox::notes::{Guess, Notes};
+use crate::sandbox::notes::Guess;
+use crate::{CrossShardCommand, Round, Setback};
 
 /// What the runs of one call have found so far.
 #[derive(Default)]
@@ -31,22 +43,42 @@ pub struct Search {
     pub conditions: Vec<Condition>,
     /// The commands are those of one EXEC. Otherwise each is a request of its own.
     pub is_exec: bool,
+    /// How many undeclared keys the scripts may use together.
+    pub undeclared_max: usize,
+    pub(super) needs: Needs,
     pub(super) wants: Wants,
+    /// How many runs were cut, and how many others have found keys.
+    cuts: u64,
+    finds: u32,
     /// How often the commands have run.
     pub runs: u64,
     /// How many of these runs were repeated for the sake of an excerpt, and how many of those for their number of steps.
     pub(super) misses: i64,
     pub(super) stops: u32,
-    /// A script has needed a value that weft had not fetched, so all values are fetched.
-    pub(super) reads_all: bool,
     /// A shard has denied a command that the home has run, so keys get the values of their copies.
     pub(super) by_value: bool,
-    /// The declared keys that scripts have used then, or at their first call.
-    pub used: HashSet<Bytes>,
-    /// The undeclared keys that scripts have deleted without reading them.
-    pub(super) deleted: HashSet<Bytes>,
-    /// After [`ExecError::Undeclared`]: the index of each script that lacked something, and its notes.
-    pub lacking: Vec<(usize, Notes)>,
+    /// After [`ExecError::Undeclared`]: the index of each script that lacked something, and what its caller has to add.
+    pub lacking: Vec<(usize, Lacking)>,
+}
+
+/// What a script needs before it runs again.
+pub struct Lacking {
+    /// The keys that it has used, and does not have among its own.
+    pub keys: Vec<Bytes>,
+    /// Its questions about all keys, as the sandbox names them.
+    pub views: Vec<Bytes>,
+}
+
+/// How far a script may go in one run without the keys that it uses.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Limits {
+    /// How many undeclared keys it may find.
+    pub undeclared: usize,
+    /// How many of these, the first ones, may get stand-ins.
+    pub stand_ins: usize,
+    /// After more reads of keys that it lacks, the run is cut. Then only the keys up to read number `reads_kept` are fetched.
+    pub reads: usize,
+    pub reads_kept: usize,
 }
 
 /// A run that has taken keys for absent.
@@ -74,7 +106,24 @@ impl Search {
 
     /// Whether even commands that only read take locks now. Values that change between snapshots may lead each run to other keys.
     pub(super) fn needs_locks(&self) -> bool {
-        self.runs >= 2 || self.hold.is_some()
+        self.runs - self.cuts >= 2 || self.hold.is_some()
+    }
+
+    /// The limits for a run of `commands` on `items`.
+    pub(super) fn limits(&self, commands: &[CrossShardCommand], items: &[Item]) -> Limits {
+        let hidden: usize = commands.iter().map(|command| command.hidden).sum();
+        // A run with stand-ins cannot count, so the one after it has none.
+        let has_stand_ins = self.finds >= PLAIN_FINDS && self.finds.is_multiple_of(2);
+        // Stand-ins may lead a script to keys that it does not need. So they grow with the others, and leave half of the setting to those.
+        let stand_ins = (STAND_INS_PER_KEY * hidden).min((self.undeclared_max / 2).saturating_sub(hidden));
+        let reads_kept = READS_KEPT_MIN.max(GROWTH * items.len());
+        Limits {
+            // One more than the setting allows shows that there are too many.
+            undeclared: if self.undeclared_max == 0 { 0 } else { (self.undeclared_max + 1).saturating_sub(hidden) },
+            stand_ins: if has_stand_ins { stand_ins } else { 0 },
+            reads: READS_PER_KEPT * reads_kept,
+            reads_kept,
+        }
     }
 
     /// The result of the last run, if it has seen just what `items` hold.
@@ -94,15 +143,48 @@ impl Search {
     /// # Errors
     /// What its scripts lacked, or else the error with which one of them has ended the transaction.
     pub(super) fn judge(&mut self, commands: &[CrossShardCommand], items: &[Item], mut worked: Worked) -> Result<Worked, ExecError> {
-        let lacking = Vec::from_iter(worked.notes.iter().filter(|(_, notes)| notes.lacks_any()).map(|(at, notes)| (*at, notes.clone())));
-        match worked.final_error.take() {
-            error if lacking.is_empty() => return error.map_or(Ok(worked), Err),
-            Some(_) => {}
-            None if worked.was_stopped() => {}
-            None => self.guessed = changes(commands, items, &worked).map(|values| Guessed { values, worked }),
+        let error = worked.final_error.take();
+        if !worked.has_guessed() {
+            return error.map_or(Ok(worked), Err);
         }
-        self.lacking = lacking;
+        self.lacking.clear();
+        for (at, notes) in worked.notes.iter().filter(|(_, notes)| notes.lacks_any()) {
+            let keys = self.needs.follow(&commands[*at], notes);
+            self.lacking.push((*at, Lacking { keys, views: notes.views.clone() }));
+        }
+        if worked.notes.values().any(|notes| notes.was_cut) {
+            self.cuts += 1;
+        } else if self.lacking.iter().any(|(_, lacking)| !lacking.keys.is_empty()) {
+            self.finds += 1;
+        }
+        if error.is_none() && !worked.was_stopped() {
+            self.guessed = changes(commands, items, &worked).map(|values| Guessed { values, worked });
+        }
         Err(ExecError::Undeclared)
+    }
+
+    /// Checks that the expiries which `worked` has set can commit without the values of their keys. They cannot if a shard denies the
+    /// command, or if they prolong the life of a key that may expire within `soon_ms`, before commit.
+    ///
+    /// # Errors
+    /// [`ExecError::Undeclared`] if they cannot. The next round fetches these values.
+    pub(super) fn check_expiries(&mut self, commands: &[CrossShardCommand], items: &[Item], worked: &Worked, soon_ms: i64) -> Round<()> {
+        let mut names = Vec::new();
+        for (item, after) in items.iter().zip(&worked.after).filter(|(item, _)| item.is_opaque) {
+            let Some(Some(after)) = after else { continue };
+            let is_at_risk = |before: i64| {
+                let is_prolonged = after.expires_ms == 0 || after.expires_ms > before;
+                is_prolonged && worked.now_ms.is_none_or(|now| before < now + soon_ms)
+            };
+            if self.by_value || item.expires_ms().is_some_and(is_at_risk) {
+                names.push(item.name());
+            }
+        }
+        if names.is_empty() {
+            return Ok(());
+        }
+        self.needs.require_values(commands, &names);
+        Err(Setback::Failed(ExecError::Undeclared))
     }
 
     /// Drops the last run, because the next one has other commands.
@@ -111,19 +193,32 @@ impl Search {
     }
 }
 
-/// What `worked` has made of each key. `None` if it cannot count: it lacked a view, used stand-ins, wrote beyond `maxmemory`, or two
+/// What `worked` has made of each key. `None` if it cannot count: it lacked a view, made a value up, wrote beyond `maxmemory`, or two
 /// commands saw different copies of a key.
 fn changes(commands: &[CrossShardCommand], items: &[Item], worked: &Worked) -> Option<HashMap<(u32, Bytes), Change>> {
     let known = items.iter().zip(&worked.after).map(|(item, after)| (item.name(), (item.copy.clone(), item.omitted(), after.clone())));
     let mut values: HashMap<_, _> = known.collect();
     for (at, notes) in &worked.notes {
         let command = commands.get(*at).filter(|_| notes.views.is_empty() && !notes.overdrew)?;
-        for (key, guess) in notes.keys.iter().zip(&notes.guesses) {
-            let Guess::Absent(after) = guess else { return None };
-            if values.insert((command.db, key.clone()), (None, None, command.writes().then(|| after.clone()))).is_some() {
+        for lack in notes.lacks.iter().filter(|lack| lack.guess != Guess::Earlier) {
+            let Guess::Absent(after) = &lack.guess else { return None };
+            let left = command.writes().then(|| after.clone());
+            if values.insert((command.db, lack.key.clone()), (None, None, left)).is_some() {
                 return None;
             }
         }
     }
     Some(values)
 }
+
+/// Most scripts have found their keys after so many runs. The others get stand-ins.
+const PLAIN_FINDS: u32 = 2;
+
+const STAND_INS_PER_KEY: usize = 4;
+
+/// A run that is cut adds the keys of so many reads, or `GROWTH` times the keys that it had.
+const READS_KEPT_MIN: usize = 32;
+const GROWTH: usize = 8;
+
+/// A run is cut only if that saves most of its keys, because a script that does read them all takes one more round.
+const READS_PER_KEPT: usize = 4;

@@ -180,11 +180,11 @@ fn a_script_lists_the_keys_as_the_earlier_commands_of_its_transaction_have_left_
         let mut client = weft.client();
         for (before, strings, hashes) in [
             (&["DEL job1"][..], "job2 job3", ""),
-            (&["GET job1"], "job1 job2 job3", ""),
-            (&["RENAME job1 job4"], "job2 job3 job4", ""),
-            (&["DEL job1", "HSET job1 f v"], "job2 job3", "job1"),
-            (&["EVAL return(redis.call('DEL','job2')) 0"], "job1 job3", ""),
-            (&["EVAL return(redis.call('TTL',KEYS[1])) 1 job2"], "job1 job2 job3", ""),
+            (&["GET job1"][..], "job1 job2 job3", ""),
+            (&["RENAME job1 job4"][..], "job2 job3 job4", ""),
+            (&["DEL job1", "HSET job1 f v"][..], "job2 job3", "job1"),
+            (&["EVAL return(redis.call('DEL','job2')) 0"][..], "job1 job3", ""),
+            (&["EVAL return(redis.call('TTL',KEYS[1])) 1 job2"][..], "job1 job2 job3", ""),
         ] {
             client.call("DEL job1 job4");
             client.must_ok("MSET job1 1 job2 1 job3 1");

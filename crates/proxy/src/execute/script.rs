@@ -16,6 +16,7 @@
 
 pub(crate) mod call;
 pub(crate) mod chain;
+mod scan;
 mod transaction;
 pub(crate) mod views;
 

@@ -10,7 +10,7 @@ use weft_advise::ScriptCalls;
 use weft_redis::command::script::Unproven;
 use weft_redis::resp::{ReplyWriter, Request};
 use weft_routing::slot_map::Mode;
-use weft_scripts::{CrossShardCommand, Search};
+use weft_scripts::{CrossShardCommand, Profile, Search};
 
 /// The usage of scripts by their digest, and of functions by their name.
 #[derive(Debug, Default)]
@@ -25,8 +25,8 @@ pub(crate) struct Usage {
     /// How often a shard has run it.
     pub(crate) runs: u64,
     pub(crate) time: Duration,
-    /// See [`CrossShardCommand::used`].
-    used: Option<u64>,
+    /// `None` before its first call on copies.
+    profile: Option<Profile>,
     /// Two keys that lay apart in the last spanning call, cut.
     apart: Option<[Bytes; 2]>,
     /// Why the latest unproven call had no proof. `None` if all calls had one.
@@ -58,7 +58,6 @@ impl Usages {
     /// Notes a call that `search` has computed on copies.
     pub(crate) fn note_computed(&self, command: &CrossShardCommand, search: &Search, time: Duration) {
         let names = || command.keys.iter().map(|(key, _)| command.request.arg(key.index as usize));
-        let used = (0..64).zip(names()).filter(|(_, name)| search.used.contains(*name)).fold(0, |used, (position, _)| used | 1 << position);
         let other = command.keys.iter().position(|(_, place)| *place != command.keys[0].1).and_then(|other| names().nth(other));
         let cut = |name: &[u8]| Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]);
         let apart = names().next().zip(other).map(|(first, other)| [cut(first), cut(other)]);
@@ -66,7 +65,7 @@ impl Usages {
             usage.calls += 1;
             usage.runs += search.runs;
             usage.time += time;
-            usage.used = Some(usage.used.unwrap_or(0) | used);
+            usage.profile.get_or_insert_default().merge(&command.profile.borrow());
             if apart.is_some() {
                 usage.spanning += 1;
                 usage.apart = apart;
@@ -75,10 +74,10 @@ impl Usages {
         });
     }
 
-    /// See [`CrossShardCommand::used`].
-    pub(crate) fn used(&self, request: &Request) -> Option<u64> {
+    /// What the calls of the script of `request` have needed of their keys.
+    pub(crate) fn profile(&self, request: &Request) -> Option<Profile> {
         let name = name(request);
-        self.lock().get(&name[..])?.used
+        self.lock().get(&name[..])?.profile.clone()
     }
 
     /// The scripts that have taken most time, in that order.

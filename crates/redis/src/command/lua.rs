@@ -49,7 +49,8 @@ pub fn lua_description(spec: &CommandSpec) -> Option<String> {
 pub const DRAWING: &[&str] = &["time", "spop", "srandmember", "hrandfield", "zrandmember", "vrandmember"];
 
 /// The commands that need to know only whether their keys exist, and when they expire.
-pub const IGNORING_CONTENT: &[&str] = &["del", "unlink", "exists", "ttl", "pttl", "expiretime", "pexpiretime"];
+pub const IGNORING_CONTENT: &[&str] =
+    &["del", "unlink", "exists", "ttl", "pttl", "expiretime", "pexpiretime", "expire", "pexpire", "expireat", "pexpireat", "persist"];
 
 /// The rules of the modules' commands that a shard describes with too few keys, as the fields of a Lua table.
 pub fn lua_corrections() -> String {

@@ -40,9 +40,10 @@ use super::trial;
 use crate::call::CUT;
 use crate::excerpt::{Hint, Hints, digits};
 use crate::runs::Job;
-use crate::sandbox::notes::Notes;
+use crate::sandbox::notes::{Guess, Notes};
 use crate::sandbox::sent::{Recipient, SentScripts};
 use crate::sandbox::{self, Setting, Terms, Token};
+use crate::search::Limits;
 use crate::{CrossShardCommand, integer, room};
 
 /// What a run gets beside the copies.
@@ -53,8 +54,9 @@ pub(crate) struct Given<'a> {
     pub sure: usize,
     /// How many [steps](crate::sandbox::meter) a script may take, if it is metered.
     pub steps_max: usize,
-    /// Scripts note which of their declared keys they use.
+    /// Scripts note what they need of their declared keys.
     pub notes_use: bool,
+    pub limits: Limits,
     /// Scripts among these go by their digests, unless the home `needs_texts`.
     pub sent: &'a SentScripts,
     pub needs_texts: bool,
@@ -80,7 +82,7 @@ pub(crate) struct Worked {
     pub refused: Vec<(usize, Bytes)>,
     /// The error of a script after which nothing may be applied.
     pub final_error: Option<ExecError>,
-    /// The home's clock at the end, if there is an excerpt, or a watched key with a time to live.
+    /// The home's clock at the end, if there is an excerpt, or a key with a time to live that is watched, or written without its value.
     pub now_ms: Option<i64>,
 }
 
@@ -224,7 +226,7 @@ impl<'a> Script<'a> {
             let words = Vec::from_iter([Bytes::from_static(b"UNLINK")].into_iter().chain(alike.iter().map(|item| script.name(&item.key))));
             script.add(db, Role::Deleted(if must_exist { alike.len() } else { 0 }), &words);
         }
-        if has_excerpts || items.iter().any(|item| item.is_watched && item.expires_ms().is_some()) {
+        if has_excerpts || items.iter().any(|item| (item.is_watched || item.is_opaque && item.write) && item.expires_ms().is_some()) {
             script.push(Role::Time, Request::new(&["TIME"]));
         }
         script.select(db);
@@ -284,7 +286,10 @@ impl<'a> Script<'a> {
     /// As [`read`](Self::read).
     pub(crate) fn read_apart(&self, replies: &[Bytes]) -> Result<Option<Worked>, ExecError> {
         let lacks = |(role, reply): (&Role, &Bytes)| matches!(*role, Role::Deleted(least @ 1..) if integer(reply) != Some(least as i64));
-        Ok(Some(self.worked(replies)?).filter(|worked| !worked.refused.is_empty() || !self.roles.iter().zip(replies).any(lacks)))
+        let worked = self.worked(replies)?;
+        // A run that has made a value up has deleted that copy itself, and does not count.
+        let is_made_up = worked.notes.values().flat_map(|notes| &notes.lacks).any(|lack| lack.guess == Guess::MadeUp);
+        Ok(Some(worked).filter(|worked| is_made_up || !worked.refused.is_empty() || !self.roles.iter().zip(replies).any(lacks)))
     }
 
     /// Reads the replies to the requests, none of which is a redirect.
@@ -369,7 +374,7 @@ impl<'a> Script<'a> {
 
     /// What `copies.lua` gets for the script with this index.
     fn terms(&self, index: usize) -> Terms {
-        let (command, Given { hints, sure, steps_max, notes_use, .. }) = (&self.commands[index], self.given);
+        let (command, Given { hints, sure, steps_max, notes_use, limits, .. }) = (&self.commands[index], self.given);
         let marks = command.keys.iter().filter_map(|key| {
             let mark = match self.item(command, key) {
                 None => "unread".into(),
@@ -388,7 +393,7 @@ impl<'a> Script<'a> {
             ("hints", hints.flat_map(|((_, id), hint)| [id.clone(), hint.encoded(&self.copies)]).collect()),
             ("pages", command.keys.iter().filter_map(|key| self.item(command, key)).flat_map(|item| item.pages.clone()).collect()),
         ];
-        let letters = [(index >= sure, 'd'), (self.commands.len() > 1, 'o'), (notes_use, 'u')];
+        let letters = [(index >= sure, 'd'), (self.commands.len() > 1, 'o'), (notes_use, 'u'), (limits.stand_ins > 0, 's')];
         // Lua's tables take several times the bytes of the values that a script reads and is given.
         let given = self.memory + command.request.bytes().len() + lists.iter().flat_map(|(_, list)| list).map(Bytes::len).sum::<usize>();
         let keys = command.keys.len().max(command.listed());
@@ -396,6 +401,7 @@ impl<'a> Script<'a> {
             letters: letters.into_iter().filter_map(|(is_set, letter)| is_set.then_some(letter)).collect(),
             steps_max: steps_max + STEPS_PER_KEY * keys,
             bytes_max: METERED_BYTES_MIN + (8 * given + BYTES_PER_KEY * keys).min(4 * METERED_BYTES_MIN),
+            limits,
             lists: lists.into_iter().filter(|(_, list)| !list.is_empty()).collect(),
         }
     }
@@ -548,8 +554,15 @@ mod tests {
         let item = |name: &'static str, copy| Item { copy, ..Item::new(place(name), name.into(), true, false) };
         let items = [item("a", Some(copy)), item("b", None)];
         let participant = Participant::Slot(Slot::of(b"a"), 0);
-        let given =
-            Given { hints: &Hints::new(), sure: 0, steps_max: 0, notes_use: false, sent: &SentScripts::default(), needs_texts: true };
+        let given = Given {
+            hints: &Hints::new(),
+            sure: 0,
+            steps_max: 0,
+            notes_use: false,
+            limits: Limits::default(),
+            sent: &SentScripts::default(),
+            needs_texts: true,
+        };
         let script = Script::new(&participant, place("a"), Job { commands: &commands, proto: Proto::Resp2, tries: 0 }, &items, given).await;
         assert_eq!(names(script.requests()), "MULTI RESTORE RENAME DUMP PEXPIRETIME DUMP PEXPIRETIME UNLINK EXEC");
         let renamed = decoded(&script.requests()[2]);

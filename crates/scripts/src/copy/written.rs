@@ -51,6 +51,11 @@ pub(crate) async fn changes<'a>(items: &'a [Item], worked: &Worked, mut review: 
         let is_written = if item.excerpt.is_some() {
             assert!(effects.needs_value || after.is_some() || effects.commands.is_empty(), "an excerpt outlives its calls");
             effects.needs_value || effects.sets_expiry || !effects.commands.is_empty()
+        } else if item.is_opaque {
+            // The calls have only deleted the key or set its expiry, and the placeholder shows the result. It must not go back itself.
+            let is_changed = effects.written == Effect::Perhaps && !image::is_same(after.as_ref(), item.copy.as_ref());
+            effects = Effects { written: effects.written, needs_value: after.is_none(), sets_expiry: true, ..Effects::default() };
+            effects.written == Effect::Written || is_changed
         } else {
             // Commands need the value that they have run on, and another version may lack an option or compute other digits.
             let may_vanish = item.expires_ms().is_some() || effects.has_expiring_fields || effects.sets_expiry && after.is_none();

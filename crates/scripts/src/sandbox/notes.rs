@@ -10,16 +10,15 @@ use weft_txn::ExecError;
 use super::Setting;
 use super::sent::Recipient;
 use crate::copy::image::{Content, Image};
+use crate::search::Need;
 
 /// The notes of one script.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Notes {
-    /// Keys that the script used but did not declare.
-    pub keys: Vec<Bytes>,
-    /// What it took each of them for.
-    pub(crate) guesses: Vec<Guess>,
-    /// Those that it has deleted without reading them.
-    pub(crate) deleted: Vec<Bytes>,
+    /// What its commands needed of their keys and did not have, in order.
+    pub(crate) lacks: Vec<Lack>,
+    /// It has read so many keys that it lacked that the sandbox has ended it. Then `lacks` has only the first ones.
+    pub(crate) was_cut: bool,
     /// A note has made a full server accept writes that it would have refused.
     pub(crate) overdrew: bool,
     /// What it has drawn anew, for the next run to repeat.
@@ -30,10 +29,8 @@ pub struct Notes {
     pub(crate) calls: Vec<[Bytes; 2]>,
     /// It has used up the steps or the memory that this run allows.
     pub(crate) was_stopped: bool,
-    /// The declared keys that it has used, if weft has asked for them.
-    pub(crate) used: Vec<Bytes>,
-    /// It has ended at a key whose value was not fetched.
-    pub(crate) met_unread: bool,
+    /// What it has needed at positions of KEYS: at all of them if weft has asked for that, and otherwise where it had less.
+    pub(crate) used: Vec<(usize, Need)>,
     /// The script's questions about all keys, as the shim names them.
     pub views: Vec<Bytes>,
     /// What others are to hear of, in order. The messages that it published: PUBLISH or SPUBLISH, the channel and the text. Its calls,
@@ -41,23 +38,40 @@ pub struct Notes {
     pub messages: Vec<[Bytes; 3]>,
 }
 
-/// What a script took an undeclared key for.
+/// A command needed more of a key than its run had.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Lack {
+    pub(crate) key: Bytes,
+    pub(crate) need: Need,
+    pub(crate) guess: Guess,
+}
+
+/// What the run took such a key for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Guess {
     /// For absent. It has left this value there.
     Absent(Option<Image>),
-    /// For a copy of another key.
-    StandIn,
+    /// For something that no fetch can confirm: a stand-in, or absent after the run has seen its expiry.
+    MadeUp,
+    /// An earlier note of the run tells.
+    Earlier,
 }
 
-impl Guess {
-    /// Reads the last word of a key's note: nothing, a question mark, or the expiry time and the DUMP.
-    fn read(text: &Bytes) -> Self {
+impl Lack {
+    /// Reads the last word of the note about `key`: the need and the guess, and perhaps an expiry time and a DUMP.
+    fn read(key: Bytes, text: &Bytes) -> Option<Self> {
+        let [need, guess, left @ ..] = &text[..] else { return None };
         let image = || {
-            let (expires, payload) = text.split_at(memchr::memchr(b' ', text)?);
+            let (expires, payload) = left.split_at(memchr::memchr(b' ', left)?);
             Some(Image::new(Content::Dump(text.slice_ref(&payload[1..])), std::str::from_utf8(expires).ok()?.parse().ok()?))
         };
-        if text.is_empty() { Self::Absent(None) } else { image().map_or(Self::StandIn, Self::Absent) }
+        let guess = match guess {
+            b'a' if left.is_empty() => Guess::Absent(None),
+            b'a' => Guess::Absent(image()?),
+            b'e' => Guess::Earlier,
+            _ => Guess::MadeUp,
+        };
+        Some(Self { key, need: Need::of(*need), guess })
     }
 }
 
@@ -82,19 +96,22 @@ impl Notes {
         let (mut words, mut notes) = (words.iter().filter_map(Value::text).cloned(), Self::default());
         while let (Some(kind), Some(name), Some(text)) = (words.next(), words.next(), words.next()) {
             match &kind[..] {
-                b"key" | b"deleted" => {
-                    notes.deleted.extend((kind == "deleted" && text.is_empty()).then(|| name.clone()));
-                    notes.keys.push(name);
-                    notes.guesses.push(Guess::read(&text));
+                b"need" => notes.lacks.push(Lack::read(name, &text).ok_or(ExecError::Unreachable)?),
+                b"cut" => {
+                    notes.lacks.truncate(number(&name)?);
+                    notes.was_cut = true;
                 }
                 b"full" => notes.overdrew = true,
                 b"draws" => notes.draws.extend_from_slice(&name),
                 b"scan" => notes.scan = Some([name, text]),
                 b"on" => notes.calls.push([name, text]),
                 b"stop" => notes.was_stopped = true,
-                b"used" => notes.used.push(name),
-                b"unread" => notes.met_unread = true,
-                b"view" => notes.views.push(name),
+                b"used" => notes.used.push((number(&name)?, Need::of(*text.first().ok_or(ExecError::Unreachable)?))),
+                b"view" => {
+                    // The last word names a view that this one replaces.
+                    notes.views.retain(|view| *view != text);
+                    notes.views.push(name);
+                }
                 _ => notes.messages.push([kind, name, text]),
             }
         }
@@ -103,8 +120,12 @@ impl Notes {
 
     /// Whether the script has to run again: it has taken something for absent that may exist.
     pub fn lacks_any(&self) -> bool {
-        !self.keys.is_empty() || !self.views.is_empty()
+        !self.lacks.is_empty() || !self.views.is_empty()
     }
+}
+
+fn number(word: &[u8]) -> Result<usize, ExecError> {
+    std::str::from_utf8(word).ok().and_then(|word| word.parse().ok()).ok_or(ExecError::Unreachable)
 }
 
 /// The first part of a note about a call.

@@ -132,6 +132,7 @@ const LIBRARIES: &[&str] = &[
     include_str!("lua/lib/random.lua"),
     include_str!("lua/lib/replication.lua"),
     include_str!("lua/lib/rules.lua"),
+    include_str!("lua/lib/search.lua"),
     include_str!("lua/lib/shard.lua"),
     include_str!("lua/lib/undo.lua"),
     include_str!("lua/lib/undo_consumers.lua"),

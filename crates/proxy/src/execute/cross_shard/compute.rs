@@ -12,8 +12,7 @@ use weft_redis::command::{self, Keys};
 use weft_redis::resp::error_reply;
 use weft_routing::route::{self, Place};
 use weft_routing::slot_map::ShardId;
-use weft_scripts::sandbox::notes::Notes;
-use weft_scripts::{CrossShardCommand, Search, sandbox};
+use weft_scripts::{CrossShardCommand, Lacking, Search, sandbox};
 use weft_settings::config::MultiKey;
 use weft_txn::watch::Watch;
 use weft_txn::{ExecError, Executed};
@@ -48,10 +47,10 @@ impl Services {
             let shard = command.keys.first().map(|(_, place)| place.shard);
             command.source = self.scripts.source(command.spec, &command.request, shard).await?;
             if let Some(source) = &command.source {
-                command.used = self.scripts.cache.usages.used(&command.request);
-                if command.used.is_none() {
+                match self.scripts.cache.usages.profile(&command.request) {
+                    Some(profile) => *command.profile.borrow_mut() = profile,
                     // A read of a module's value goes to its shard only if weft knows the command.
-                    catalogue::learn_all(&self.engine.shards, self.scripts.cache.analysis(source.text()).questions()).await;
+                    None => catalogue::learn_all(&self.engine.shards, self.scripts.cache.analysis(source.text()).questions()).await,
                 }
                 if command.hidden == 0 {
                     self.scripts.note_proof(command.spec, &command.request);
@@ -87,9 +86,8 @@ impl Services {
         let (begun, patience) = (Instant::now(), self.config.transactions.patience);
         let mut runs = 0;
         let watched = Vec::from_iter(watch.iter().flat_map(Watch::places).map(|(place, _)| *place));
+        search.undeclared_max = self.undeclared_keys_max();
         let computed = loop {
-            // A run with stand-ins cannot count, so every other run has none.
-            self.allow_guesses(commands, runs >= PLAIN_RUNS && runs % 2 == 0);
             runs += 1;
             match self.computations.compute(commands.to_vec(), &mut search, watch, executor.proto).await {
                 Err(ExecError::Undeclared) if runs > RUNS_OWED && begun.elapsed() >= patience => {
@@ -97,13 +95,13 @@ impl Services {
                     break Err(ExecError::Rejected(error_reply::undeclared_time_limit(patience)));
                 }
                 Err(ExecError::Undeclared) => {
-                    for (at, notes) in std::mem::take(&mut search.lacking) {
+                    for (at, lacking) in std::mem::take(&mut search.lacking) {
                         let command = commands.get_mut(at).ok_or(ExecError::Unreachable)?;
                         // A view takes long, and may wait for transactions. Only a script that goes on asking keeps its locks meanwhile.
-                        if command.views.is_empty() && !notes.views.is_empty() {
+                        if command.views.is_empty() && !lacking.views.is_empty() {
                             search.release().await;
                         }
-                        self.give(command, notes).await?;
+                        self.give(command, lacking).await?;
                     }
                 }
                 computed => break computed,
@@ -160,18 +158,6 @@ impl Services {
         }
     }
 
-    /// Sets how many more undeclared keys each script among `commands` may use. One more than the limit shows that there are too many.
-    ///
-    /// Stand-ins may lead a script to keys that it does not need. So they at most double the keys, and use at most half of the limit.
-    fn allow_guesses(&self, commands: &mut [CrossShardCommand], with_stand_ins: bool) {
-        let hidden: usize = commands.iter().map(|command| command.hidden).sum();
-        let max = self.undeclared_keys_max();
-        for command in commands {
-            command.guesses_max = if max == 0 { 0 } else { (max + 1).saturating_sub(hidden) };
-            command.stand_ins = if with_stand_ins { command.hidden.min((max / 2).saturating_sub(hidden)) } else { 0 };
-        }
-    }
-
     /// How many keys scripts may use that they do not declare.
     pub(crate) fn undeclared_keys_max(&self) -> usize {
         match self.config.transactions.multi_key.scripts {
@@ -180,24 +166,24 @@ impl Services {
         }
     }
 
-    /// Gives a script the keys and answers that it turned out to need, according to its `notes`.
-    async fn give(&self, command: &mut CrossShardCommand, notes: Notes) -> Result<(), ExecError> {
+    /// Gives a script the keys and answers that it is `lacking`.
+    async fn give(&self, command: &mut CrossShardCommand, lacking: Lacking) -> Result<(), ExecError> {
         let max = self.undeclared_keys_max();
-        if command.hidden + notes.keys.len() > max {
+        if command.hidden + lacking.keys.len() > max {
             Limit::UndeclaredKeys.log();
             return Err(ExecError::Rejected(error_reply::undeclared_limit(max)));
         }
         let mut keys = Keys::new();
-        let request = sandbox::with_hidden(&command.request, command.keys.len(), &notes.keys);
+        let request = sandbox::with_hidden(&command.request, command.keys.len(), &lacking.keys);
         command::keys(command.spec, &request, &mut keys).map_err(|_| ExecError::Unreachable)?;
         let (map, new) = (self.upstreams.map(), &keys[command.keys.len()..]);
-        for (key, name) in new.iter().zip(&notes.keys) {
+        for (key, name) in new.iter().zip(&lacking.keys) {
             command.keys.push((*key, Place::of(&map, command.db, name).ok_or(ExecError::Unreachable)?));
         }
-        self.tracker.remember_given(&notes.keys);
+        self.tracker.remember_given(&lacking.keys);
         command.request = request;
-        command.hidden += notes.keys.len();
-        for name in notes.views {
+        command.hidden += lacking.keys.len();
+        for name in lacking.views {
             let view = self.view(command.db, &name).await?;
             command.views.push((name, view.into()));
         }
@@ -213,8 +199,5 @@ impl Services {
     }
 }
 
-/// Most scripts have found their keys after so many runs. The others get stand-ins.
-const PLAIN_RUNS: u32 = 2;
-
 /// So many runs find as many keys as the default limit allows. They are made however long they take.
-const RUNS_OWED: u32 = 8;
+const RUNS_OWED: u32 = 10;

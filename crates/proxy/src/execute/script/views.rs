@@ -10,10 +10,12 @@ use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_scripts::room;
 use weft_txn::ExecError;
 
+use super::scan::{Scan, number};
 use crate::execute::Services;
 
 impl Services {
-    /// The answer to the question `name` about database `db`. The shim puts a command, a type and a pattern into `name`.
+    /// The answer to the question `name` about database `db`. The shim puts a command, a type and a pattern into `name`. The command of a
+    /// SCAN also has its cursor, its count and its round.
     pub(crate) async fn view(&self, db: u32, name: &[u8]) -> Result<Vec<Bytes>, ExecError> {
         let words: Vec<&[u8]> = name.splitn(3, |byte| *byte == b' ').collect();
         let [command, kind, pattern] = words[..] else { return Err(ExecError::Unreachable) };
@@ -28,13 +30,19 @@ impl Services {
                 return Ok(vec![counts.map(|(_, count)| count).sum::<i64>().to_string().into()]);
             }
             b"randomkey" => Request::new(&["EVAL", SAMPLE, "0"]),
-            _ if kind.is_empty() => Request::new(&[&b"KEYS"[..], pattern]),
-            _ => return self.scan_all(db, kind, pattern).await,
+            b"keys" => Request::new(&[&b"KEYS"[..], pattern]),
+            _ => {
+                let words = Vec::from_iter(command.split(|byte| *byte == b':'));
+                let [_, cursor, count, round] = words[..] else { return Err(ExecError::Unreachable) };
+                let (count, round) = number(count).zip(number(round)).ok_or(ExecError::Unreachable)?;
+                let scan = Scan { db, kind, pattern, count };
+                return self.engine.keyspace.between_handovers(|| self.scan_view(scan, cursor, round)).await;
+            }
         };
         let replies = self.engine.keyspace.between_handovers(|| self.engine.shards.every_shard(&request, db, Proto::Resp2)).await?;
         // KEYS may be renamed.
         if command == b"keys" && replies.iter().any(|reply| is_error(reply)) {
-            return self.scan_all(db, kind, pattern).await;
+            return self.scan_all(Scan { db, kind, pattern, count: 1000 }).await;
         }
         room::afford(room::of_elements(&replies)).await?;
         let told = |reply: &Bytes| Value::parse(reply).ok().filter(|value| value.error().is_none());
@@ -47,36 +55,10 @@ impl Services {
         }
         Ok(names)
     }
-
-    /// The names that SCAN finds, for values of one `kind` unless that is empty.
-    async fn scan_all(&self, db: u32, kind: &[u8], pattern: &[u8]) -> Result<Vec<Bytes>, ExecError> {
-        let (shards, mut names): (Vec<ShardId>, _) = (self.upstreams.map().ids().collect(), Vec::new());
-        let mut bytes = 0;
-        for shard in shards {
-            let mut cursor = Bytes::from_static(b"0");
-            loop {
-                let words = [&b"SCAN"[..], &cursor, b"MATCH", pattern, b"COUNT", b"1000", b"TYPE", kind];
-                let request = Request::new(&words[..words.len() - if kind.is_empty() { 2 } else { 0 }]);
-                let reply = self.engine.shards.one_shard(shard, &request, db, Proto::Resp2).await?;
-                bytes += reply.len();
-                room::afford(bytes + names.len() * room::ELEMENT_BYTES).await?;
-                let page = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
-                let Some([next, found]) = page.items() else { return Err(ExecError::Refused(reply)) };
-                names.extend(users_own(&self.upstreams.map(), shard, found));
-                cursor = next.text().cloned().ok_or(ExecError::Unreachable)?;
-                if cursor == "0" {
-                    break;
-                }
-            }
-        }
-        // SCAN may return a key twice.
-        names.sort_unstable();
-        names.dedup();
-        Ok(names)
-    }
 }
 
-fn users_own(map: &SlotMap, shard: ShardId, names: &Value) -> impl Iterator<Item = Bytes> {
+/// Those of `names`, an array from `shard`, that clients may see.
+pub(super) fn users_own(map: &SlotMap, shard: ShardId, names: &Value) -> impl Iterator<Item = Bytes> {
     names.items().unwrap_or_default().iter().filter_map(|name| name.text().cloned()).filter(move |name| !route::is_hidden(map, shard, name))
 }
 

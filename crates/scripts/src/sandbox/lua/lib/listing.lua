@@ -1,8 +1,6 @@
 -- KEYS, SCAN, DBSIZE and RANDOMKEY in a run on copies. weft supplies a view of what all shards have, and the copies show what the script
 -- and the earlier commands of its transaction have changed since. `state` is that of `scope/copies.lua`.
---
--- SCAN goes through the names in the order of their digests. So a cursor keeps its meaning while keys come and go, also in a later call.
-local notes = require('notes')
+local argument, notes = require('argument'), require('notes')
 local listing = {}
 
 -- The copies whose names begin with `prefix`, and then match `pattern`. KEYS may be renamed.
@@ -20,62 +18,104 @@ function listing.copies_like(prefix, pattern)
   return names
 end
 
--- The names that match `pattern` now, and are of this `kind` unless that is empty.
-function listing.names(state, view, kind, pattern)
-  local found, is_in_view = {}, {}
+-- The names that match `pattern` now. Where a key has a copy, that counts instead of the `view`.
+function listing.names(state, view, pattern)
+  local found = {}
   for _, name in ipairs(view) do
-    if state.fetched[name] or state.guessed[name] then is_in_view[name] = true else found[#found + 1] = name end
+    if not state.fetched[name] and not state.guessed[name] then found[#found + 1] = name end
   end
-  for _, copy in ipairs(listing.copies_like(state.prefix, pattern)) do
-    local name = string.sub(copy, #state.prefix + 1)
-    local fits = kind == ''
-    if not fits and state.fetched[name] == 'placeholder' then
-      fits = is_in_view[name]
-    elseif not fits then
-      fits = redis.call('TYPE', copy).ok == kind
-    end
-    if fits then found[#found + 1] = name end
-  end
+  for _, copy in ipairs(listing.copies_like(state.prefix, pattern)) do found[#found + 1] = string.sub(copy, #state.prefix + 1) end
   return found
 end
 
--- Sorts `names` for SCAN. Returns their cursors in order, and the names at each cursor.
-function listing.sort(names)
-  local order, at = {}, {}
-  for _, name in ipairs(names) do
-    local cursor = tonumber(string.sub(redis.sha1hex(name), 1, 7), 16) + 1
-    if at[cursor] then
-      table.insert(at[cursor], name)
-    else
-      at[cursor], order[#order + 1] = { name }, cursor
+-- Returns a function that answers a SCAN for `pattern`, of keys of this `kind` unless that is empty. `ask` notes a view that the run lacks.
+--
+-- The pages and their cursors are the shards' (`proxy/execute/script/scan.rs`). A cursor below `SHARDS` is an offset among the new keys,
+-- which only the copies have. A scan begins with those.
+function listing.scan(state, kind, pattern, ask)
+  local SHARDS, PROBE = 2 ^ 29, '536870911'
+  local prefix, fetched, format = state.prefix, state.fetched, string.format
+  local suffix, pages, round = ' ' .. kind .. ' ' .. pattern, {}, 0
+  -- A view has for each page its cursor, the next cursor, the number of its names, and the names.
+  for name, view in pairs(state.lists) do
+    local own_round, own_suffix = string.match(name, '^scan%S*:(%d+)( .*)$')
+    if own_suffix == suffix then
+      local at = 1
+      while view[at] do
+        pages[view[at]] = { view = view, next = view[at + 1], first = at + 3, last = at + 2 + view[at + 2] }
+        at = at + 3 + view[at + 2]
+      end
+      round = math.max(round, own_round + 1)
     end
   end
-  table.sort(order)
-  return { order = order, at = at }
-end
 
--- The reply to a SCAN of `sorted`, without the keys that the script has deleted since.
-function listing.page(state, sorted, cursor, count)
-  local order, first, past = sorted.order, 1, #sorted.order + 1
-  while first < past do
-    local middle = math.floor((first + past) / 2)
-    if order[middle] < cursor then first = middle + 1 else past = middle end
+  -- Whether a key that has a copy belongs in the scan now.
+  local function fits(name)
+    local now = string.lower(redis.call('TYPE', prefix .. name).ok)
+    return now ~= 'none' and (kind == '' or now == kind or fetched[name] == 'placeholder')
   end
-  local page = {}
-  while order[first] and #page < count do
-    for _, name in ipairs(sorted.at[order[first]]) do
-      local has_copy = state.fetched[name] or state.guessed[name]
-      if not has_copy or redis.call('EXISTS', state.prefix .. name) == 1 then page[#page + 1] = name end
+
+  local function new_keys()
+    local names = {}
+    local wanted = string.find(' string list set zset hash stream ', ' ' .. kind .. ' ', 1, true) and kind or 'other'
+    for _, copy in ipairs(listing.copies_like(prefix, pattern)) do
+      local name = string.sub(copy, #prefix + 1)
+      local before = fetched[name] or 'none'
+      local is_new = before == 'none' or kind ~= '' and before ~= wanted and before ~= 'placeholder'
+      if is_new and fits(name) then names[#names + 1] = name end
     end
-    first = first + 1
+    table.sort(names)
+    return names
   end
-  return { string.format('%d', order[first] or 0), page }
+
+  -- Answers a SCAN whose page weft has not fetched. The first answer has the cursor `PROBE`: a script that comes back with it scans in a
+  -- loop, and gets many pages at once.
+  local probed
+  local function without_page(cursor, count)
+    local function view(number) return 'scan:' .. cursor .. ':' .. format('%d', count) .. ':' .. number .. suffix end
+    ask(view(round))
+    if round > 0 then return { '0', {} } end
+    probed = { view(1), view(0) }
+    return { PROBE, {} }
+  end
+
+  local new
+  return function(cursor, count)
+    if probed and cursor == PROBE then
+      ask(probed[1], probed[2])
+      return { '0', {} }
+    end
+    local names, is_new, offset = {}, {}, tonumber(cursor) or 0
+    if offset < SHARDS then
+      new = offset > 0 and new or new_keys()
+      offset = math.max(offset, 0)
+      for at = offset + 1, math.min(offset + count, #new) do
+        if fits(new[at]) then names[#names + 1] = new[at] end
+      end
+      if offset + count < #new then return { format('%d', offset + count), names } end
+      cursor = format('%d', SHARDS)
+    end
+    for _, name in ipairs(names) do is_new[name] = true end
+    local page = pages[cursor]
+    if not page then return without_page(cursor, count) end
+    -- Short pages are joined, so that a large COUNT brings all keys of a small database.
+    while page and (#names == 0 or #names + page.last - page.first < count) do
+      for at = page.first, page.last do
+        local name = page.view[at]
+        local has_copy = fetched[name] or state.guessed[name]
+        if not is_new[name] and (not has_copy or fits(name)) then names[#names + 1] = name end
+      end
+      cursor = page.next
+      page = pages[cursor]
+    end
+    return { cursor, names }
+  end
 end
 
 -- Returns the function `survey` for `general.lua`. It calls `doubt` if it has to take a view for empty.
 function listing.open(run, state, doubt)
-  local lower = string.lower
-  local copies_like, scans, picked = listing.copies_like, {}, 0
+  local word, option = argument.word, argument.option
+  local scans, asked, picked = {}, {}, 0
   -- For each key that weft has fetched for any command, its type before the first one.
   local types, existed = state.lists.types or {}, 0
   state.fetched = {}
@@ -83,36 +123,47 @@ function listing.open(run, state, doubt)
     state.fetched[types[at]] = types[at + 1]
     if types[at + 1] ~= 'none' then existed = existed + 1 end
   end
-  return function(command, args, n)
+
+  -- Asks weft for the view `name`, perhaps in place of one that the run has asked for before.
+  local function ask(name, replaced)
+    if asked[name] then return end
+    asked[name] = true
+    doubt()
+    notes.add(run, 'view', name, replaced or '')
+  end
+
+  local function scan(cursor, args, n)
     local kind, pattern, count = '', '*', 10
+    for index = 3, n, 2 do
+      local given = option(args, index)
+      if given == 'match' then pattern = word(args, index + 1) end
+      if given == 'type' then kind = string.gsub(option(args, index + 1), '%s', '_') end
+      if given == 'count' then count = math.min(tonumber(args[index + 1]), 2 ^ 30) end
+    end
+    local name = kind .. ' ' .. pattern
+    scans[name] = scans[name] or listing.scan(state, kind, pattern, ask)
+    return scans[name](cursor, count)
+  end
+
+  return function(command, args, n)
+    local first = word(args, 2)
+    -- A cursor of weft's may be too wide for a server.
+    if command == 'scan' and type(first) == 'string' and string.find(first, '^%d+$') then args[2] = '0' end
     if command ~= 'keys' or n ~= 2 then
       -- The server reports what is wrong with the command.
       local reply = redis.pcall(unpack(args, 1, n))
       if type(reply) == 'table' and reply.err then return reply end
-    else
-      pattern = args[2]
     end
-    for index = 3, n, 2 do
-      local given, value = lower(args[index]), args[index + 1]
-      if given == 'match' then pattern = value end
-      if given == 'type' then kind = lower(value) end
-      if given == 'count' then count = tonumber(value) end
+    if command == 'scan' then return scan(first, args, n) end
+    local pattern = command == 'keys' and first or '*'
+    local name = command .. '  ' .. pattern
+    if not state.lists[name] then ask(name) end
+    local view = state.lists[name] or {}
+    if command == 'dbsize' then
+      return (view[1] or 0) - existed + #listing.copies_like(state.prefix, pattern)
     end
-    local name = (command == 'scan' and 'keys' or command) .. ' ' .. kind .. ' ' .. pattern
-    if not state.lists[name] then
-      doubt()
-      notes.add(run, 'view', name, '')
-      state.lists[name] = {}
-    end
-    local view = state.lists[name]
-    if command == 'dbsize' then return (view[1] or 0) - existed + #copies_like(state.prefix, pattern) end
-    local cursor = command == 'scan' and tonumber(args[2]) or 0
-    local found = (cursor == 0 or not scans[name]) and listing.names(state, view, kind, pattern)
+    local found = listing.names(state, view, pattern)
     if command == 'keys' then return found end
-    if command == 'scan' then
-      scans[name] = found and listing.sort(found) or scans[name]
-      return listing.page(state, scans[name], cursor, count)
-    end
     picked = picked % math.max(#found, 1) + 1
     return found[picked] or false
   end

@@ -1,10 +1,10 @@
 -- For a script that runs on copies of its keys, at another place than the keys. What the script writes counts only when weft has read it
--- from the copies. KEYS holds the names of the copies. ARGV holds weft's argument; the `terms`, which are the meter's steps and KiB and the
--- number of stand-ins; the lists; and the client's arguments. The lists come as their number, then for each its name, its length and its
--- elements. A key that the script has not declared counts as absent, and a view that is not among the lists counts as empty. The script
--- notes both, and weft fetches them for the next round. It may find `limit` such keys.
+-- from the copies. KEYS holds the names of the copies. ARGV holds weft's argument; the `terms`, which are two numbers for `lib/meter.lua` and
+-- three for `lib/search.lua`; the lists; and the client's arguments. The lists come as their number, then for each its name, its length and
+-- its elements. A key that weft has not fetched counts as absent, and a view that is not among the lists counts as empty. The script notes
+-- both, and weft fetches them for the next round. It may find `limit` undeclared keys.
 -- Further letters in weft's argument say that the data may be made up from the start (`d`), that another command may make this one run
--- again (`o`), and that weft wants to hear which declared keys it uses (`u`).
+-- again (`o`), that weft wants to hear what it needs of its declared keys (`u`), and that it may use stand-ins (`s`).
 -- luacheck: globals KEYS
 local calls, copies, general = require('calls'), require('copies'), require('general')
 local scope = {}
@@ -24,12 +24,11 @@ end
 function scope.open(run, described)
   run.notes = run.base .. 'c:' .. run.token
   local prefix, copy_of, marks, lists, shift = run.notes .. ':', {}, {}, nil, 3
-  local first_hidden = #KEYS - run.hidden + 1
-  local hidden = run.hidden > 0 and {}
+  local positions, declared = {}, #KEYS - run.hidden
   for index = 1, #KEYS do
     local name = string.sub(KEYS[index], #prefix + 1)
     copy_of[name], KEYS[index] = KEYS[index], name
-    if index >= first_hidden then hidden[#hidden + 1] = name end
+    if index <= declared then positions[name] = index end
   end
   if ARGV[3] ~= '0' then
     lists, shift = scope.read_lists()
@@ -45,8 +44,8 @@ function scope.open(run, described)
     marks = marks,
     lists = lists,
     terms = ARGV[2],
-    -- The names of the hidden keys, if there are any.
-    hidden = hidden,
+    -- The position of each declared key in KEYS, which the script may change.
+    positions = positions,
     -- The bytes that are left for notes of writes to whole copies.
     room = 65536,
   }
@@ -57,7 +56,7 @@ function scope.open(run, described)
     checks = general.open(run, copies.policy(run, state))
     return checks
   end
-  if run.granted or string.find(run.letters, '[dum]') then checker() end
+  if run.granted or string.find(run.letters, '[dums]') then checker() end
   local may_write = string.find(run.letters, 'w', 1, true)
 
   -- Carries out a command of one whole copy that the script's text names, unless `general.lua` has been needed before. `described` has what
