@@ -48,13 +48,16 @@ function globals.replace(own, through, step, repeated, finish)
     return compile_text(table.concat(pieces), name or '=(load)')
   end
 
-  for name, item in pairs(_G) do seen[name] = item end
-  for name, item in pairs(own) do seen[name] = item end
-  seen._G, seen.loadstring, seen.load, seen.coroutine = seen, compile_text, compile_pieces, coroutines
+  -- The script can remove a name from `seen`. It then finds the same value in `replaced`, which it cannot reach, and not the server's own.
+  local replaced = { _G = seen, loadstring = compile_text, load = compile_pieces, coroutine = coroutines }
+  for name, item in pairs(own) do replaced[name] = item end
   -- The server refuses to give its own tables another metatable. A script gets that error for the tables that replace them.
   local hidden_by = { [own.redis] = redis, [seen] = _G, [own.math] = math }
-  seen.setmetatable = function(target, ...) return setmetatable(hidden_by[target] or target, ...) end
-  setmetatable(seen, { __index = _G, __newindex = _G, __metatable = getmetatable(_G) or false })
+  replaced.setmetatable = function(target, ...) return setmetatable(hidden_by[target] or target, ...) end
+  for name, item in pairs(_G) do seen[name] = item end
+  for name, item in pairs(replaced) do seen[name] = item end
+  setmetatable(replaced, { __index = _G })
+  setmetatable(seen, { __index = replaced, __newindex = _G, __metatable = getmetatable(_G) or false })
   return all()
 end
 
