@@ -113,7 +113,14 @@ function general.open(run, policy)
     end
     local denied = denial and denial(name, args, n)
     if denied then return { err = denied }, n end
-    if constant.is_single_server and find(rule, '^[!?DM]') then return nil, n end
+    if constant.is_single_server and find(rule, '^[!?DM]') then
+      -- The rule does not tell which words of MOVE and the like are keys.
+      for index = 2, rule == '!' and n or 0 do
+        local text = tostring(args[index])
+        if argument.is_internal(text) then return refuse(policy.refusal(sub(text, 1, 128)), text) end
+      end
+      return nil, n
+    end
     local writes = find(rule, '^[%*rnsmMX]')
     if writes and not may_write then return { err = constant.read_only } end
     if is_monitored then show(args, n) end

@@ -10,10 +10,11 @@ function scope.policy(run)
   local policy, is_internal = {}, argument.is_internal
   function policy.known_as(name) return not is_internal(name) and name end
   function policy.may_look_by(args, index)
-    if sub(args[index], 1, 1) ~= '*' then return not is_internal(args[index]) end
+    local before, after = string.match(args[index], '^(.-)%*(.*)$')
+    if before ~= sub(constant.internal, 1, #before) then return not is_internal(before) end
     -- With an element filled in, the pattern might name an internal key.
     for _, element in ipairs(shard.sortable(args[2])) do
-      if is_internal(element .. sub(args[index], 2)) then return end
+      if is_internal(before .. element .. after) then return end
     end
     return true
   end
