@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use weft_redis::command::{self, Flags, Keys, Part, Touch, Writes, is_harmless_write};
-use weft_redis::resp::{Proto, Request, Value};
+use weft_redis::resp::{Proto, Request, Value, is_option};
 use weft_shards::upstream::give_way;
 use weft_txn::ExecError;
 
@@ -129,7 +129,7 @@ impl Call {
 
     /// Whether the word at position `at` is one of `options`.
     pub(super) fn is(&self, at: usize, options: &str) -> bool {
-        options.split(' ').any(|option| self.arg(at).eq_ignore_ascii_case(option.as_bytes()))
+        options.split(' ').any(|option| is_option(self.arg(at), option))
     }
 
     /// The position of the first word from `at` on that is none of `options`.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use weft_redis::resp::{Proto, ReplyWriter, Request, elements, error_reply, is_error};
+use weft_redis::resp::{Proto, ReplyWriter, Request, elements, error_reply, is_error, is_option};
 
 use crate::blocking::waiters::{Family, QueueName};
 
@@ -267,7 +267,7 @@ fn streams(request: &Request) -> Result<Form, &'static str> {
 }
 
 fn is_one_of<const N: usize>(arg: &[u8], words: [&str; N]) -> bool {
-    words.iter().any(|word| arg.eq_ignore_ascii_case(word.as_bytes()))
+    words.iter().any(|word| is_option(arg, word))
 }
 
 fn positive(arg: &[u8]) -> Option<i64> {

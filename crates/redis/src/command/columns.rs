@@ -6,7 +6,7 @@
 
 use super::keys::{self, KeyRule};
 use super::spec::KeySpec;
-use crate::resp::{Proto, Request, error_reply};
+use crate::resp::{Proto, Request, error_reply, is_option};
 
 /// What weft does with a command. The session has one arm for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,7 +131,7 @@ impl ScriptReply {
         let exact = match self {
             Self::Exact | Self::WideInteger(_) | Self::Native => return self,
             Self::ExactUpTo(argc) => request.argc() <= usize::from(argc),
-            Self::ExactUnless(word) => proto == Proto::Resp2 || !request.args_from(1).any(|arg| arg.eq_ignore_ascii_case(word.as_bytes())),
+            Self::ExactUnless(word) => proto == Proto::Resp2 || !request.args_from(1).any(|arg| is_option(arg, word)),
             Self::ExactInResp2 => proto == Proto::Resp2,
         };
         if exact { Self::Exact } else { Self::Native }

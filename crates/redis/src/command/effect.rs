@@ -9,7 +9,7 @@
 use bytes::Bytes;
 
 use super::touch::{Touch, Writes};
-use crate::resp::{Request, Value};
+use crate::resp::{Request, Value, c_string, is_option};
 
 /// What a command has done to a key. Of several commands the greatest counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +31,7 @@ pub fn effect(request: &Request, reply: &Bytes, key: &[u8]) -> Effect {
     let arg = |index: usize| request.args_from(index).next().unwrap_or_default();
     let (name, kind) = (arg(0).to_ascii_lowercase(), Kind::of(reply));
     let writes = Touch::of(&name).writes;
-    let has = |option: &[u8]| request.args_from(2).any(|word| word.eq_ignore_ascii_case(option));
+    let has = |option: &[u8]| request.args_from(2).any(|word| is_option(word, option));
     let is_written = match &name[..] {
         _ if kind <= Kind::Zero && matches!(writes, Writes::IfAny | Writes::SomeIfAny) => return Effect::Nothing,
         b"rename" | b"smove" if arg(1) == arg(2) => return Effect::Nothing,
@@ -40,7 +40,7 @@ pub fn effect(request: &Request, reply: &Bytes, key: &[u8]) -> Effect {
         b"setrange" => !arg(3).is_empty(),
         b"setbit" => reply.get(1..2) != Some(arg(3)),
         b"zincrby" => std::str::from_utf8(arg(2)).is_ok_and(|by| by.parse::<f64>().is_ok_and(|by| by != 0.0)),
-        b"getex" | b"hgetex" => [&b"ex"[..], b"px", b"exat", b"pxat"].iter().any(|option| arg(2).eq_ignore_ascii_case(option)),
+        b"getex" | b"hgetex" => [&b"ex"[..], b"px", b"exat", b"pxat"].iter().any(|option| is_option(arg(2), option)),
         b"increx" => has(b"saturate") || !(has(b"lbound") || has(b"ubound")),
         // The destination may have had the member.
         b"smove" => key == arg(1),
@@ -56,7 +56,7 @@ pub fn effect(request: &Request, reply: &Bytes, key: &[u8]) -> Effect {
 
 /// Whether `request`, a SET with a reply of `kind`, has certainly stored its value.
 fn is_set(request: &Request, kind: Kind) -> bool {
-    let (mut options, mut gets, mut condition) = (request.args_from(3).map(<[u8]>::to_ascii_lowercase), false, None);
+    let (mut options, mut gets, mut condition) = (request.args_from(3).map(|word| c_string(word).to_ascii_lowercase()), false, None);
     while let Some(option) = options.next() {
         match &option[..] {
             b"get" => gets = true,

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use super::spec::{BeginSearch, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec};
 use super::{conditions, special};
-use crate::resp::Request;
+use crate::resp::{Request, is_option};
 
 /// The keys of a request, in the order of its key specs.
 pub type Keys = SmallVec<[KeyRef; 4]>;
@@ -176,7 +176,7 @@ fn begin(begin: BeginSearch, request: &Request) -> Option<usize> {
     match begin {
         BeginSearch::Index(index) => Some(usize::from(index)),
         BeginSearch::Keyword { word, start_from } => {
-            let is_word = |index: &usize| request.arg(*index).eq_ignore_ascii_case(word.as_bytes());
+            let is_word = |index: &usize| is_option(request.arg(*index), word);
             let start = usize::from(start_from.unsigned_abs());
             let word = match start_from {
                 0.. => (start..request.argc() - 1).find(is_word),

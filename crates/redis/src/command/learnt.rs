@@ -15,7 +15,7 @@ use super::lookup::{LookupError, named};
 use super::row::{counted, one, range};
 use super::spec::{BeginSearch, Categories, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, Output, RequestPolicy, ResponsePolicy, Tips};
 use super::special::split_msetex;
-use crate::resp::{Request, Value};
+use crate::resp::{Request, Value, is_option};
 
 /// The row of a command that weft has not asked a shard about yet. It has no name.
 pub static UNKNOWN: CommandSpec = CommandSpec {
@@ -60,7 +60,7 @@ pub fn blocks_connection(spec: &CommandSpec, request: &Request) -> bool {
         return false;
     }
     if spec.name == "vadd" {
-        return request.args_from(2).any(|word| word.eq_ignore_ascii_case(b"CAS"));
+        return request.args_from(2).any(|word| is_option(word, "CAS"));
     }
     let waits = spec.handling != Handling::Everywhere && spec.flags.contains(Flags::BLOCKING);
     waits || THREADED.contains(&spec.name)

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use super::keys::{Access, KeyRule, Keys, keys, range_of};
 use super::row::{RW, VARIABLE_FLAGS};
 use super::spec::{CommandSpec, KeyFlags, KeySpec};
-use crate::resp::Request;
+use crate::resp::{Request, is_option};
 
 bitflags! {
     /// Rights on a key.
@@ -65,7 +65,7 @@ pub fn needs(spec: &CommandSpec, request: &Request) -> Needed {
 fn migrated(request: &Request) -> Range<usize> {
     let mut index = 6;
     while index < request.argc() && request.arg(3).is_empty() {
-        let is = |word: &[u8]| request.arg(index).eq_ignore_ascii_case(word);
+        let is = |word: &[u8]| is_option(request.arg(index), word);
         match () {
             () if is(b"keys") => return index + 1..request.argc(),
             () if is(b"auth") => index += 2,
@@ -78,7 +78,7 @@ fn migrated(request: &Request) -> Range<usize> {
 
 fn needs_of(spec: &CommandSpec, key_spec: &KeySpec, request: &Request) -> Needs {
     // SET reads the value only if it returns it.
-    if reads_by_option(spec) && !request.args_from(3).any(|arg| arg.eq_ignore_ascii_case(b"get")) {
+    if reads_by_option(spec) && !request.args_from(3).any(|arg| is_option(arg, "GET")) {
         return Needs::WRITE;
     }
     key_spec.needs()

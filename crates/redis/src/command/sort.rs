@@ -20,7 +20,7 @@ use memchr::{memchr, memmem};
 
 use super::keys::integer;
 use super::spec::CommandSpec;
-use crate::resp::{Request, Value, error_reply};
+use crate::resp::{Request, Value, c_string, error_reply, is_option};
 use crate::slot::{self, Slot};
 
 /// A parsed request.
@@ -101,7 +101,7 @@ impl Sort {
         let mut sort = Self { source, by: By::Itself, descending: false, alpha: false, limit: None, gets: Vec::new(), destination: None };
         let mut index = 2;
         while index < request.argc() {
-            let word = |text: &str| request.arg(index).eq_ignore_ascii_case(text.as_bytes());
+            let word = |text: &str| is_option(request.arg(index), text);
             let values = request.argc() - index - 1;
             index += match () {
                 () if word("ASC") || word("DESC") => {
@@ -264,9 +264,9 @@ impl Get {
 impl Pattern {
     /// `None` if `text` has no star.
     fn parse(text: Bytes) -> Option<Self> {
-        let star = memchr(b'*', until_zero(&text))?;
+        let star = memchr(b'*', c_string(&text))?;
         let (before, after) = (text.slice(..star), text.slice(star + 1..));
-        let arrow = memmem::find(until_zero(&after), b"->").filter(|arrow| after.get(arrow + 2).is_some_and(|byte| *byte != 0));
+        let arrow = memmem::find(c_string(&after), b"->").filter(|arrow| after.get(arrow + 2).is_some_and(|byte| *byte != 0));
         Some(match arrow {
             Some(arrow) => Self { before, field: Some(after.slice(arrow + 2..)), after: after.slice(..arrow) },
             None => Self { before, after, field: None },
@@ -276,6 +276,11 @@ impl Pattern {
     /// The slot of every key that the pattern may name, if its hash tag determines that.
     pub fn slot(&self) -> Option<Slot> {
         (slot::hash_tag(&self.before).len() < self.before.len()).then(|| Slot::of(&self.before))
+    }
+
+    /// Whether some element makes the pattern name a key that begins with `prefix`.
+    pub fn may_begin_with(&self, prefix: &[u8]) -> bool {
+        prefix.starts_with(&self.before) || self.before.starts_with(prefix)
     }
 
     fn lookup(&self, element: &[u8]) -> Lookup {
@@ -314,14 +319,9 @@ impl Reader<'_> {
     }
 }
 
-/// The part of `text` that C sees.
-fn until_zero(text: &[u8]) -> &[u8] {
-    &text[..memchr(0, text).unwrap_or(text.len())]
-}
-
 /// `text` as `strtod` reads all of it. White space may precede the number, and it may be hexadecimal. `None` if it is out of range.
 fn number(text: &[u8]) -> Option<f64> {
-    let text = until_zero(text);
+    let text = c_string(text);
     if text.is_empty() {
         return Some(0.0);
     }

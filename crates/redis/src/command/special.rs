@@ -7,7 +7,7 @@ use super::columns::SplitKind;
 use super::keys::{Access, KeyError, KeyRef, KeyRule, Keys};
 use super::row::{self, IN_DANGEROUS, IN_KEYSPACE, NO_TIPS, OW, UPDATE, WRITE};
 use super::spec::{CommandSpec, Flags};
-use crate::resp::Request;
+use crate::resp::{Request, is_option};
 
 /// RESTORE of a result that a command without DENYOOM has computed on copies. A single server runs such a command although its memory is
 /// full.
@@ -41,7 +41,7 @@ pub fn with_least_wait(spec: &CommandSpec, request: &Request) -> Request {
 /// Whether the reply to `request` may hold stored data, and so be of any size.
 pub fn returns_data(spec: &CommandSpec, request: &Request) -> bool {
     match spec.name {
-        "set" => request.args_from(3).any(|option| option.eq_ignore_ascii_case(b"GET")),
+        "set" => request.args_from(3).any(|option| is_option(option, "GET")),
         "sort" | "xreadgroup" | "xclaim" | "xautoclaim" | "lmove" | "blmove" | "georadius" | "georadiusbymember" => true,
         // Such as GETDEL, HGETEX, LPOP, ZMPOP and JSON.ARRPOP.
         name => !spec.is_write() || name.as_bytes().windows(3).any(|part| part == b"get" || part == b"pop"),
@@ -220,7 +220,7 @@ fn stream_options(request: &Request) -> (Option<usize>, Option<usize>) {
 }
 
 fn is(request: &Request, index: usize, word: &str) -> bool {
-    request.arg(index).eq_ignore_ascii_case(word.as_bytes())
+    is_option(request.arg(index), word)
 }
 
 fn push(keys: &mut Keys, index: usize, access: Access) -> Result<(), KeyError> {

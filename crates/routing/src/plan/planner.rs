@@ -1,7 +1,7 @@
 //! Hot path: makes the plan of a request. A command at one participant is planned inline, and allocates nothing.
 
 use weft_redis::command::{self, Access, CommandSpec, Handling, KeyError, KeyRef, Keys, MultiKeyClass, Scope, Sort, SplitKind};
-use weft_redis::resp::{Proto, ReplyWriter, Request, error_reply};
+use weft_redis::resp::{Proto, ReplyWriter, Request, error_reply, is_option};
 use weft_settings::config::{MultiKey, MultiKeys};
 
 use super::{Parts, Pending, Placed, Plan, Way};
@@ -191,6 +191,10 @@ impl Planner<'_> {
     /// Whether one static shard has every key that the patterns of `sort` can name.
     fn is_sort_at_one_shard(self, sort: &Sort, command: &Placed) -> bool {
         let Some((_, place)) = command.keys.first().filter(|_| self.map.mode() == Mode::Static) else { return false };
+        // A server would show weft's own keys to such a pattern.
+        if sort.patterns().any(|pattern| pattern.may_begin_with(route::INTERNAL_PREFIX)) {
+            return false;
+        }
         if self.map.ids().count() == 1 {
             return true;
         }
@@ -217,9 +221,9 @@ impl Planner<'_> {
         let mut target = 0;
         let mut words = request.args_from(3);
         while let Some(word) = words.next() {
-            if word.eq_ignore_ascii_case(b"DB") {
+            if is_option(word, "DB") {
                 target = database_index(words.next().ok_or(error_reply::SYNTAX)?, self.databases)?;
-            } else if !word.eq_ignore_ascii_case(b"REPLACE") {
+            } else if !is_option(word, "REPLACE") {
                 return Err(error_reply::SYNTAX);
             }
         }

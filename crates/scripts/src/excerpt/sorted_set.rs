@@ -1,7 +1,7 @@
 //! The rules for sorted sets. An excerpt has the first and the last members, those that the calls name, and those in their ranges.
 
 use weft_redis::command::Part;
-use weft_redis::resp::Value;
+use weft_redis::resp::{Value, c_string};
 
 use super::trace::{Trace, plain};
 use super::wanted::End;
@@ -30,7 +30,7 @@ fn range(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     let (mut by, mut is_reversed) = (["byscore", "bylex"].into_iter().find(|by| call.name.ends_with(by)), call.name.starts_with("zrev"));
     let (mut at, mut most) = (first + 2, HUGE);
     while at < call.argc() {
-        match &call.arg(at).to_ascii_lowercase()[..] {
+        match &c_string(call.arg(at)).to_ascii_lowercase()[..] {
             b"byscore" => by = Some("byscore"),
             b"bylex" => by = Some("bylex"),
             b"rev" => is_reversed = true,

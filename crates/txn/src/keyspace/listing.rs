@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_redis::command::{self, Access, KeyRef, Keys};
 use weft_redis::glob;
-use weft_redis::resp::{Proto, Request, Value, elements};
+use weft_redis::resp::{Proto, Request, Value, elements, is_option};
 use weft_routing::route::{Place, Routed, is_error, is_internal};
 use weft_routing::slot_map::{Mode, ShardId};
 
@@ -104,7 +104,7 @@ pub(super) fn names_in(absent: &Bytes) -> Vec<Bytes> {
 
 /// The value of SCAN's option `name`. As at a server, the last one counts.
 fn option<'a>(request: &'a Request, name: &[u8]) -> Option<&'a [u8]> {
-    let at = (3..request.argc()).step_by(2).rfind(|at| request.arg(at - 1).eq_ignore_ascii_case(name))?;
+    let at = (3..request.argc()).step_by(2).rfind(|at| is_option(request.arg(at - 1), name))?;
     Some(request.arg(at))
 }
 

@@ -14,7 +14,7 @@ use std::pin::pin;
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_redis::command::{self, Access, CommandSpec, KeyRef, Keys};
-use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply, is_error};
+use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply, is_error, is_option};
 use weft_routing::plan::{Placed, Way};
 use weft_routing::route::{Place, Reach, Routed};
 use weft_scripts::Search;
@@ -63,7 +63,7 @@ impl Services {
     ) -> Result<Bytes, ExecError> {
         let (start, soon) = (Instant::now(), 0..self.config.transactions.latest_commit().as_millis() as i64);
         let options = request.args_from(0).take(first_of(keys) as usize);
-        let Some(group) = options.skip_while(|word| !word.eq_ignore_ascii_case(b"GROUP")).nth(1) else {
+        let Some(group) = options.skip_while(|word| !is_option(word, "GROUP")).nth(1) else {
             // A server tells what is wrong. One of its keys stands for all, because it would complain of a shorter command's length.
             let (part, first) = (commands.into_iter().next().ok_or(ExecError::Unreachable)?, first_of(keys) as usize);
             let word = |at| if (first..first + keys.len()).contains(&at) { part.request.arg(first) } else { request.arg(at) };

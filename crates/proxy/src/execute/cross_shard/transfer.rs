@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 use weft_metrics::Counter;
 use weft_redis::command::{self, KeyRef, Keys};
-use weft_redis::resp::{Proto, Request, Value, elements, error_reply};
+use weft_redis::resp::{Proto, Request, Value, elements, error_reply, is_option};
 use weft_routing::plan::Placed;
 use weft_routing::route::{INTERNAL_PREFIX, Place, Reach, Routed};
 use weft_settings::ways::Optimization;
@@ -259,8 +259,8 @@ impl Transfer {
 
 fn is_left(side: &[u8]) -> Option<bool> {
     match () {
-        () if side.eq_ignore_ascii_case(b"LEFT") => Some(true),
-        () if side.eq_ignore_ascii_case(b"RIGHT") => Some(false),
+        () if is_option(side, "LEFT") => Some(true),
+        () if is_option(side, "RIGHT") => Some(false),
         () => None,
     }
 }

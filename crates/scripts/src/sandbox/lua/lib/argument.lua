@@ -12,11 +12,11 @@ function argument.word(args, index)
   return type(text) == 'string' and text or string.format('%.17g', value)
 end
 
--- The same word in lower case.
+-- The same word as an option: in lower case, and up to a zero byte, because a server compares options as C strings.
 function argument.option(args, index)
   local value = args[index]
-  if type(value) == 'string' then return string.lower(value) end
-  return string.lower(tostring(argument.word(args, index)))
+  if type(value) ~= 'string' then value = tostring(argument.word(args, index)) end
+  return string.lower(string.match(value, '^%Z*'))
 end
 
 -- The same word as an integer, or `default`. A greater count would not come back from Lua in digits, and no value is that long.
