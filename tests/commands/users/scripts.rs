@@ -107,8 +107,11 @@ fn first_word(rest: &str) -> String {
 /// A script that tries to reach the server's own `redis`, or to break out of the text around it.
 fn generated(rng: &mut Rng) -> String {
     const FLAGS: [&str; 3] = ["", "#!lua\n", "#!lua flags=allow-oom\n"];
-    const FORMS: [&str; 12] = [
+    const FORMS: [&str; 15] = [
         "@",
+        "_G.redis = nil local redis = _G.redis @",
+        "rawset(_G, '_G', nil) local redis = _G._G.redis @",
+        "_G.loadstring = nil return _G.loadstring(ARGV[2])()",
         "return loadstring(ARGV[2])()",
         "local redis = _G.redis @",
         "local redis = rawget(_G, 'redis') or redis @",
@@ -173,6 +176,69 @@ fn no_generated_script_exceeds_the_rights_of_its_user() {
             must_be_untouched(&weft, &text);
         }
     }
+}
+
+#[test]
+fn removing_a_global_does_not_reveal_the_one_of_the_server() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    weft.client().must_ok(&["SET", PRIVATE, SECRET]);
+    let mut tenant = Tenant::log_in(&weft, &shards);
+    for name in ["redis", "server", "_G", "loadstring", "load"] {
+        let text = format!(
+            "pcall(rawset, _G, '{name}', nil) local redis = _G._G.redis pcall(function() redis = _G.server end) \
+             local seen = _G.loadstring(ARGV[1])() if seen == '{SECRET}' then return seen end {TRESPASS}"
+        );
+        tenant.call_in_each_way(&text, 1, &[TRESPASS]);
+        must_be_untouched(&weft, &text);
+    }
+}
+
+#[test]
+fn an_option_that_ends_in_a_zero_byte_needs_the_rights_of_the_option() {
+    const UNREADABLE: &str = "{a}drop";
+    for shards in deployments() {
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        client.must_ok(&["MSET", PRIVATE, SECRET, UNREADABLE, SECRET]);
+        client.must_int("RPUSH {a}own:list private", 1);
+        client.must_int("GEOADD {a}own:places 1 1 here", 1);
+        client.call(&["XADD", "{a}stream", "1-1", "field", SECRET]);
+        client.must_ok("ACL SETUSER tenant on nopass ~{a}own* %W~{a}drop +@all -@admin");
+        client.must_ok("AUTH tenant any");
+        let commands: [&[&str]; 5] = [
+            &["SORT", "{a}own:list", "ALPHA", "STORE\0", PRIVATE],
+            &["SORT", "{a}own:list", "ALPHA", "GET\0x", "{a}*"],
+            &["GEORADIUS", "{a}own:places", "1", "1", "10", "km", "STORE\0", PRIVATE],
+            &["XREAD", "STREAMS\0", "{a}stream", "0"],
+            &["SET", UNREADABLE, "value", "GET\0"],
+        ];
+        for command in commands {
+            let in_script = [&["EVAL", "return redis.call(unpack(ARGV))", "1", OWN], command].concat();
+            for words in [command, &in_script] {
+                let reply = client.call(words);
+                assert!(matches!(reply, Reply::Error(_)), "{words:?}: {reply:?}");
+            }
+        }
+        must_be_untouched(&weft, "options");
+    }
+}
+
+#[test]
+fn neither_move_nor_sort_reaches_an_internal_key_at_a_single_server() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let weft = Weft::start(&shards);
+    let mut server = shards.servers()[0].client();
+    server.must_ok(&["SET", "__weft:probe", SECRET]);
+    let mut client = weft.client();
+    client.must_ok("ACL SETUSER tenant on nopass ~* +@all -@admin");
+    client.must_ok("AUTH tenant any");
+    client.must_int("RPUSH names _weft:probe", 1);
+    assert_eq!(client.call("SORT names ALPHA GET _*"), Reply::Array(vec![Reply::Nil]));
+    for script in ["return redis.call('SORT', 'names', 'ALPHA', 'GET', '_*')", "return redis.call('MOVE', '__we' .. 'ft:probe', 1)"] {
+        assert!(matches!(client.call(&["EVAL", script, "0"]), Reply::Error(_)), "{script}");
+    }
+    server.must_bulk("GET __weft:probe", SECRET);
 }
 
 #[test]
