@@ -28,8 +28,6 @@ pub(crate) struct Blocked {
     pub(super) proto: Proto,
     /// For each key, whether it had just delivered an element when the client came.
     pub(super) expects_backlog: Vec<bool>,
-    /// Whether that holds for any key.
-    is_draining: bool,
     /// The number of finished attempts.
     pub(super) attempts: u32,
     /// The last attempt did not find all keys empty: it failed, skipped a key, or stopped at one where another client is ahead.
@@ -48,6 +46,9 @@ pub(crate) struct Blocked {
 
 impl Blocked {
     pub(super) fn new(sent: Pending, form: Form, ticket: Ticket, expects_backlog: Vec<bool>, db: u32, proto: Proto) -> Self {
+        if expects_backlog.contains(&true) {
+            ticket.set_draining();
+        }
         Self {
             deadline: form.timeout.and_then(|timeout| Instant::now().checked_add(timeout)),
             sent,
@@ -56,7 +57,6 @@ impl Blocked {
             ticket,
             db,
             proto,
-            is_draining: expects_backlog.contains(&true),
             expects_backlog,
             attempts: 0,
             is_inconclusive: false,
@@ -127,7 +127,7 @@ impl Blocked {
     /// Whether the client may take from the key with this `index` now. If one of its keys has a backlog, its first attempt yields only to
     /// clients that a server would have blocked. Otherwise the attempt of an earlier client may be finding the key empty just now.
     pub(super) fn has_turn_at(&self, index: usize) -> bool {
-        if self.is_draining && !self.has_waited() { !self.ticket.is_behind_starved(index) } else { self.ticket.is_next_at(index) }
+        if self.ticket.is_draining() && !self.has_waited() { !self.ticket.is_behind_starved(index) } else { self.ticket.is_next_at(index) }
     }
 
     pub(super) fn is_timed_out(&self) -> bool {

@@ -12,7 +12,7 @@
 //! In Redis, a writer gets its reply when all clients that the write serves have been served, including chains of moves. Here a [`WakeToken`]
 //! does that:
 //!
-//! - The writer hands a token to the first client in each queue of the key.
+//! - The writer hands a token to the first client in each queue of the key, unless that one drains a backlog and none is blocked.
 //! - That client holds the token while it tries. Then it passes it to the next client in the queue if a blocked one is left there, and
 //!   after a move to the first at the destination.
 //! - The writer's wait ends when no client holds the token any more, whatever happened to the clients that did.
@@ -25,7 +25,7 @@ mod tokens;
 mod underway;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -118,6 +118,8 @@ struct Waiter {
     tokens: Mutex<Tokens>,
     /// `Some` until the client has read the stream that it came to. It contains the tokens of commands that let it read first.
     arrival: Mutex<Option<Tokens>>,
+    /// One of its keys had a backlog when it came.
+    is_draining: AtomicBool,
     /// One of [`Release`], as a number. 0 is none.
     release: AtomicU8,
 }
@@ -207,6 +209,7 @@ impl WaitingRoom {
             wakeup: Notify::new(),
             tokens: Mutex::default(),
             arrival,
+            is_draining: AtomicBool::new(false),
             release: AtomicU8::new(0),
         });
         all.come += 1;
@@ -307,6 +310,16 @@ impl Ticket {
         if !std::mem::replace(&mut self.is_counted, true) {
             self.room.blocked.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// Notes that one of the client's keys has a backlog. Writers then do not wait for it unless it blocks.
+    pub(crate) fn set_draining(&self) {
+        self.waiter.is_draining.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether one of the client's keys had a backlog when it came.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.waiter.is_draining.load(Ordering::Relaxed)
     }
 
     /// Whether this client may try the queue `name` now.
@@ -465,6 +478,19 @@ mod tests {
         room.begin_write([]).finish([(0, queue.key)], WakeToken::new(token));
         first.leave(None, Tokens::default());
         assert_eq!(second.tokens().len(), 0);
+    }
+
+    #[test]
+    fn a_writer_waits_for_the_worker_of_a_full_queue_only_when_that_has_run_empty() {
+        let room = Arc::new(WaitingRoom::default());
+        let worker = room.join(1, vec![name(Family::List, "a")]);
+        worker.set_draining();
+        for is_empty in [false, true] {
+            worker.found_nothing(&[is_empty]);
+            let (token, _served) = oneshot::channel();
+            room.begin_write([]).finish([(0, Bytes::from_static(b"a"))], WakeToken::new(token));
+            assert_eq!(worker.tokens().len(), usize::from(is_empty));
+        }
     }
 
     #[test]

@@ -13,8 +13,9 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use super::{Key, QueueName, WaitingRoom, WakeToken, hand};
+use super::{Key, QueueName, Tokens, WaitingRoom, WakeToken, hand};
 
 /// A write, or a move by a waiting client, that is not answered yet.
 #[derive(Debug)]
@@ -50,7 +51,12 @@ impl Underway {
     pub(crate) fn finish(self, keys: impl IntoIterator<Item = Key>, token: WakeToken) {
         let mut state = self.room.lock();
         let places = state.in_flight.remove(self.number).into_iter().chain(keys);
-        hand(token.into(), places.flat_map(|place| state.firsts(&place)).cloned().collect());
+        let (awaited, draining): (Vec<_>, Vec<_>) = places
+            .flat_map(|place| state.firsts(&place))
+            .cloned()
+            .partition(|first| !first.is_draining.load(Ordering::Relaxed) || state.has_blocked(&first.names));
+        hand(token.into(), awaited);
+        hand(Tokens::default(), draining);
     }
 }
 
@@ -93,7 +99,7 @@ mod tests {
     use bytes::Bytes;
     use tokio::sync::oneshot::{self, error::TryRecvError};
 
-    use super::super::{Family, Ticket, Tokens};
+    use super::super::{Family, Ticket};
     use super::*;
 
     fn wait(room: &Arc<WaitingRoom>, id: u64, key: &'static str) -> Ticket {
