@@ -76,8 +76,8 @@ applications: ## Run queues, caches and locks of five languages through two weft
 	cargo build
 	@tests/applications/run.py --weft $(TARGET_DIR)/debug/weft --packages $(TARGET_DIR)/applications $(ARGS)
 
-# The only release that this weft serves side by side with: 0.5.0.
-PREVIOUS_RELEASE = 62d93ec9
+# The only release that this weft serves side by side with: 0.6.0.
+PREVIOUS_RELEASE = 1f53ebab
 
 # Runs the tests that have one of the words $(2) in their names, and none of $(3), with the release of commit $(1).
 with_release = WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier $(1)) && export WEFT_EARLIER && \
@@ -93,6 +93,7 @@ versions-previous: ## Run this weft beside the previous release, and on what tha
 
 versions: ## The same, and then on what each older release has stored
 	@$(MAKE) versions-previous
+	$(call with_release,62d93ec9,versions::stored,third_release)
 	$(call with_release,44af3390,versions::stored,third_release)
 	$(call with_release,c371515c,versions::stored fourth_release,third_release)
 	$(call with_release,4ca4851,versions::stored,)
