@@ -1,18 +1,30 @@
 //! A view of the cluster lists two primaries in one shard.
 
+use std::collections::BTreeSet;
+
 use weft_redis::slot::Slot;
 
 use super::*;
 use crate::support::{PATIENCE, Server, bus_port, eventually, slot_move::id};
 
-/// Adds a replica of the node at `index`, and waits until all nodes list it in that node's shard.
+/// Adds a replica of the node at `index`, and waits until all nodes agree on the IDs of the shards. A node makes one up for each node
+/// that it meets, until a ping tells it the true one.
 fn listed_replica(shards: &Shards, index: usize) -> Server {
     let replica = shards.replica_of(index, shards.servers()[index].flavor());
-    let count_shards = |server: &Server| server.client().call("CLUSTER SHARDS").items().unwrap().len();
-    eventually(PATIENCE, "all nodes list it in its shard", || {
-        shards.servers().iter().chain([&replica]).all(|server| count_shards(server) == shards.servers().len())
+    eventually(PATIENCE, "all nodes know the IDs of the shards", || {
+        let own = shard_ids(&replica);
+        own.len() <= shards.servers().len() && shards.servers().iter().all(|server| shard_ids(server) == own)
     });
     replica
+}
+
+/// Only the file of `node` has them. Redis 7.0 has none.
+fn shard_ids(node: &Server) -> BTreeSet<String> {
+    let mut client = node.client();
+    client.must_ok("CLUSTER SAVECONFIG");
+    let folder = client.call("CONFIG GET dir").items().unwrap()[1].text().unwrap();
+    let file = std::fs::read_to_string(format!("{folder}/nodes.conf")).unwrap();
+    file.split([',', ' ']).filter_map(|field| field.strip_prefix("shard-id=")).map(str::to_owned).collect()
 }
 
 /// Makes `replica` a primary without slots, as `redis-cli --cluster del-node` and `add-node` do.
@@ -48,4 +60,17 @@ fn keys_are_served_while_the_first_slot_moves_to_a_former_replica() {
             assert!(weft.client().call("KEYS k*").items().unwrap().contains(&key.as_str().into()));
         }
     }
+}
+
+/// Redis 7.0 lists the dead primary in a shard of its own, which weft takes for one that is about to get slots.
+#[test]
+fn a_dead_primary_beside_its_successor_is_no_shard_before_it_is_known_to_have_failed() {
+    let mut shards = Shards::cluster_with(Flavor::Redis8, 2, &["--cluster-node-timeout", "30000"]);
+    let successor = listed_replica(&shards, 1);
+    let weft = Weft::start(&shards);
+    shards.server(1).process().kill();
+    successor.client().must_ok("CLUSTER FAILOVER TAKEOVER");
+    let mut client = weft.client();
+    eventually(PATIENCE, "the successor serves", || client.call(&["SET", &shards.key_on(1, "k"), "v"]) == Reply::ok());
+    eventually(PATIENCE, "all shards answer", || client.call("DBSIZE") == 1.into());
 }
