@@ -13,6 +13,8 @@ pub fn suggest_option(error: &mut clap::Error) {
     let Some(ContextValue::String(word)) = stray else { return };
     let tip = if [".yaml", ".yml", ".conf"].iter().any(|ending| word.ends_with(*ending)) {
         format!("to name a configuration file, use '--config {word}'")
+    } else if word.starts_with("postgres") && word.contains("://") {
+        "to name a database, use '--database'".to_owned()
     } else if word.contains(':') {
         format!("to name a server, use '--upstream {word}'")
     } else if error.kind() == ErrorKind::ArgumentConflict && super::Cli::command().find_subcommand(word).is_some() {

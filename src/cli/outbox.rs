@@ -150,7 +150,7 @@ impl OutboxCommand {
             Self::Status(Servers { database, redis }) => {
                 let (text, is_sound) = operator::status(&database.address()?, redis.optional_address()?.as_ref()).await?;
                 print(&text)?;
-                ensure!(is_sound, "the relays cannot go on");
+                ensure!(is_sound, "the cursor is not in order, or cannot be read");
                 Ok(())
             }
             Self::Skip { database, ids } => print(&operator::skip(&database.address()?, &ids).await?),

@@ -8,7 +8,8 @@ use super::guide::block;
 use super::postgres::Postgres;
 use super::{Lists, Outbox, usual};
 use crate::support::{
-    Authority, Fault, FaultProxy, Flavor, Mode, PATIENCE, Shards, Way, Weft, answer_at, eventually, in_tests, metric_at, reserved_port,
+    Authority, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, answer_at, eventually, in_tests, metric_at,
+    reserved_port,
 };
 
 #[test]
@@ -109,4 +110,18 @@ fn a_stalled_relay_shows_the_age_of_its_rows_and_finishes_them_before_it_ends() 
     outbox.relay("").must_log("the outbox has format 2");
     outbox.sql.run("DROP TABLE weft_outbox_state CASCADE");
     outbox.must_fail("status", "weft outbox schema");
+}
+
+#[test]
+fn a_shard_of_weft_is_refused() {
+    let shards = Shards::start(Mode::Static, Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    weft.client().must_ok("SET a 1");
+    let server = &shards.servers()[0];
+    eventually(PATIENCE, "the shard has the layout", || server.client().call("EXISTS __weft:m") == Reply::Integer(1));
+    let outbox = Outbox::before(server.address());
+    outbox.insert(r#"[["SET", "misplaced", "1"]]"#);
+    outbox.relay("").must_log("this server is a shard of weft");
+    outbox.must_fail("status", "this server is a shard of weft");
+    server.client().must_int("EXISTS misplaced", 0);
 }

@@ -77,7 +77,7 @@ fn a_failed_command_is_reported_with_its_row_and_lost_replies_are_too() {
     outbox.must_drain();
     assert!(error_of(&outbox, &id).starts_with("failed: command 2 and 1 more: WRONGTYPE"), "{}", error_of(&outbox, &id));
     relay.must_log(&format!("a command has failed row={id} "));
-    outbox.must_fail(&format!("retry {id}"), "safe to retry");
+    outbox.must_fail(&format!("retry {id}"), "a failed row cannot be retried");
 
     // The cursor tells of the skipped row, although the replies are lost.
     wire.set(Way::Replies, "WRONGTYPE", Fault::Cut);
@@ -119,6 +119,7 @@ fn a_refusal_that_may_pass_makes_the_relay_wait() {
     relay.must_answer("/readyz", 503, &format!("waiting: row {denied}: Redis: NOPERM"));
     relay.must_log(&format!("weft outbox skip {denied}"));
     lists.must_hold(&mut client, 1..=9);
+    assert!(outbox.must_run("status").contains(&format!("row {denied} is next")));
 
     let unwanted = outbox.insert(&lists.row(0));
     outbox.must_run(&format!("skip {unwanted} {denied}"));

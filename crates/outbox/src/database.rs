@@ -71,6 +71,8 @@ pub(crate) struct Backlog {
     pub(crate) skipped: i64,
     pub(crate) failed: i64,
     pub(crate) unanswered: i64,
+    /// The id of the row that is next.
+    pub(crate) next: Option<i64>,
 }
 
 type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
@@ -191,7 +193,8 @@ impl Database {
                     (SELECT created FROM weft_outbox WHERE isfinite(created) ORDER BY id LIMIT 1))))::float8,
                 (SELECT count(*) FROM weft_outbox_log WHERE state = 'skipped'),
                 (SELECT count(*) FROM weft_outbox_log WHERE state = 'failed'),
-                (SELECT coalesce(sum(last - first + 1), 0)::bigint FROM weft_outbox_unanswered)
+                (SELECT coalesce(sum(last - first + 1), 0)::bigint FROM weft_outbox_unanswered),
+                coalesce((SELECT id FROM weft_outbox_log WHERE position = applied + 1), (SELECT min(id) FROM weft_outbox))
             FROM weft_outbox_state";
         let row = self.query_one(SQL, &[]).await?;
         Ok(Backlog {
@@ -201,6 +204,7 @@ impl Database {
             skipped: row.try_get(3)?,
             failed: row.try_get(4)?,
             unanswered: row.try_get(5)?,
+            next: row.try_get(6)?,
         })
     }
 

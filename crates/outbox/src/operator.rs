@@ -1,5 +1,6 @@
 //! The operator's subcommands. Each is safe while relays run, and returns what to print.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use anyhow::{Result, bail};
@@ -23,10 +24,11 @@ pub async fn status(database: &DatabaseAddress, redis: Option<&RedisAddress>) ->
         None => Ok(format!("{}, not checked without --redis", state.key)),
     };
     let is_sound = cursor.is_ok();
+    let next = backlog.next.map(|id| format!("; row {id} is next, and a relay's log says if it is refused")).unwrap_or_default();
     let mut lines = vec![
         format!("cursor:     {}", cursor.unwrap_or_else(|error| format!("{error:#}"))),
         format!("applied:    up to position {}; a replay can start after {}", backlog.applied, state.oldest),
-        format!("waiting:    {}, the oldest for {:.1} s", backlog.waiting, backlog.age_seconds),
+        format!("waiting:    {}, the oldest for {:.1} s{next}", backlog.waiting, backlog.age_seconds),
         format!("skipped:    {}", backlog.skipped),
         format!("failed:     {}", backlog.failed),
         format!("unanswered: {}", backlog.unanswered),
@@ -66,7 +68,7 @@ pub async fn skip(database: &DatabaseAddress, ids: &[i64]) -> Result<String> {
 /// The database fails, or one of the rows is not skipped. The others are queued all the same.
 pub async fn retry(database: &DatabaseAddress, ids: Option<&[i64]>) -> Result<String> {
     let queued = connect(database).await?.retry(ids).await?;
-    report(ids, &queued, "queued again", "skipped, and so safe to retry")
+    report(ids, &queued, "queued again", "skipped (a failed row cannot be retried, because its other commands are applied)")
 }
 
 /// Closes the errors of the rows with `ids`, or of all.
@@ -99,10 +101,19 @@ pub async fn move_cursor(database: &DatabaseAddress, redis: &RedisAddress, desti
             (_, Verdict::New | Verdict::Sound(_)) => bail!("the cursor is in order, and was not moved"),
         };
         if location.move_to(position, &database, &mut target).await? {
-            return Ok(format!("The relays go on after position {position}. The database had noted {}.\n", location.state.applied));
+            return Ok(describe_move(location.state.applied, position));
         }
     }
     bail!("the relays keep advancing the cursor; end them, and try again")
+}
+
+fn describe_move(applied: i64, position: i64) -> String {
+    let effect = match position.cmp(&applied) {
+        Ordering::Less => format!(", so {} positions apply again", applied - position),
+        Ordering::Equal => String::new(),
+        Ordering::Greater => format!(", so {} positions count as applied without being sent", position - applied),
+    };
+    format!("The relays go on after position {position}. The database had noted {applied}{effect}.\n")
 }
 
 /// Connects, and checks the format of the tables.

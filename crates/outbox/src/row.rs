@@ -23,7 +23,9 @@ pub(crate) fn decode(json: &[u8]) -> Result<Vec<Words>, String> {
             _ => return Err(format!(r#"command {number} is not a list of words, such as ["DEL", "key"]"#)),
         };
         let Some(words) = words.into_iter().map(word).collect() else {
-            return Err(format!(r#"command {number} has a word that is not a string, an integer or {{"base64": "..."}}"#));
+            return Err(format!(
+                r#"command {number} has a word that is not a string, an integer of 64 bits or {{"base64": "..."}} with valid Base64"#
+            ));
         };
         commands.push(words);
     }

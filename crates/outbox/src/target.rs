@@ -140,7 +140,18 @@ impl Target {
         let (connection, driving) = timeout(CONNECT_TIMEOUT, connecting).await.context("Redis: no answer")?.context("Redis")?;
         let mut driver = JoinSet::new();
         driver.spawn(driving);
-        Ok(Self { connection, _driver: driver, has_conditions: None, learnt: HashSet::new() })
+        let mut target = Self { connection, _driver: driver, has_conditions: None, learnt: HashSet::new() };
+        target.refuse_shard().await?;
+        Ok(target)
+    }
+
+    /// Fails if the server is a static shard of weft. It would take all keys, and weft would look for most of them elsewhere.
+    ///
+    /// A weft answers with an error. So does a server whose user may not read the key, which therefore passes.
+    async fn refuse_shard(&mut self) -> Result<()> {
+        let reply = self.connection.send_packed_command(cmd("GET").arg(LAYOUT_KEY)).await.map_err(broken)?;
+        ensure!(!matches!(reply, Value::BulkString(_)), "Redis: this server is a shard of weft; give --redis the address of a weft");
+        Ok(())
     }
 
     /// The value of `key`. A transaction reads it, because a plain GET may be answered by a replica, or ignore a lock.
@@ -297,6 +308,9 @@ fn lists(list: &Value, word: &str) -> bool {
         _ => false,
     })
 }
+
+/// Where weft stores its layout at each static shard.
+const LAYOUT_KEY: &str = "__weft:m";
 
 const UNEXPECTED: &str = "Redis: an unexpected reply";
 
