@@ -26,32 +26,30 @@
 //! client that closes its connection stays in the queue: its EXEC was received, and is carried out as Redis would. Only an
 //! [overload] sheds it.
 
-use std::cell::{Cell, RefCell};
+pub(crate) mod queue;
+
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use foldhash::HashMap;
-use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 use weft_metrics::Counter;
 use weft_redis::resp::Proto;
 use weft_routing::route::Place;
 use weft_settings::ways::Optimization;
-use weft_shards::upstream::{overflow, overload};
+use weft_shards::upstream::overflow;
 
+use self::queue::{Awaited, Candidate, Group, GroupKey, Member, OpenGroups, Work, add_latches, databases};
 use crate::coordinator::{Attempts, COMMANDS_AT_ONCE};
 use crate::outcome::{ExecError, Executed};
-use crate::policy::{Databases, Policy};
+use crate::policy::Policy;
+use crate::protocol::Condition;
 use crate::protocol::part::{Parts, conditions, reply_survives_lua};
-use crate::protocol::{Condition, NAMED_MAX};
 use crate::shards::Shards;
 use crate::shards::health::Need;
-use crate::wait::key_timer::KeyTimer;
-use crate::wait::latch::{LatchGuard, LatchRequest, Want};
-use crate::wait::lock_time::add_lock_time;
+use crate::wait::latch::LatchRequest;
 use crate::wait::permits::{Permit, Permits};
 use crate::wait::{Admission, BRIEFLY, GiveUp, Waits};
 
@@ -68,14 +66,13 @@ pub(super) struct Groups {
     shards: Rc<Shards>,
     waits: Rc<Waits>,
     permits: Permits,
-    /// The groups that can still be joined.
-    open: RefCell<HashMap<GroupKey, Rc<Group>>>,
+    open: OpenGroups<Rc<Parts>>,
     policy: RefCell<Policy>,
 }
 
 impl Groups {
     pub(super) fn new(waits: Rc<Waits>) -> Self {
-        Self { shards: Rc::clone(&waits.shards), waits, permits: Permits::default(), open: RefCell::default(), policy: RefCell::default() }
+        Self { shards: Rc::clone(&waits.shards), waits, permits: Permits::default(), open: OpenGroups::new(), policy: RefCell::default() }
     }
 
     /// Forgets what earlier groups have found.
@@ -92,8 +89,8 @@ impl Groups {
         self.shards.admit(parts.keys(), Need::Votes, &mut deadline).await?;
         let wanted = self.waits.latches.wanted(&**parts);
         let joins = Optimization::Groups.is_allowed() && wanted.len() <= MEMBER_KEYS_MAX && joins(parts, proto);
-        let key = GroupKey { awaited: Awaited::Permit, places: databases(parts), proto };
-        let mut needs_permit = joins && (self.policy.borrow().joins_at_once(&key.places) || self.open.borrow().contains_key(&key));
+        let key = GroupKey { awaited: Awaited::Permit, places: databases(parts.keys()), proto };
+        let mut needs_permit = joins && (self.policy.borrow().joins_at_once(&key.places) || self.open.contains(&key));
         if !needs_permit && let Ok(latched) = self.waits.latches.try_take(&wanted) {
             let permit = if joins { self.permits.try_enter(&key.places) } else { None };
             needs_permit = joins && permit.is_none();
@@ -123,14 +120,6 @@ impl Groups {
     }
 }
 
-/// The shards and databases of `parts`.
-fn databases(parts: &Parts) -> Databases {
-    let mut places: Databases = parts.keys().map(|place| Place { slot: None, ..*place }).collect();
-    places.sort_unstable();
-    places.dedup();
-    places
-}
-
 /// Whether `parts` may join a group.
 fn joins(parts: &Parts, proto: Proto) -> bool {
     let checks = conditions(parts).map(|condition| CHECK_BYTES + condition.key.len() + condition.value().map_or(0, Bytes::len));
@@ -143,62 +132,21 @@ fn commands_of(parts: &Parts) -> impl Iterator<Item = &weft_routing::route::Rout
     parts.values().flat_map(|part| part.commands.iter().map(|(_, command)| command))
 }
 
-/// What all members of a group have in common.
-#[derive(Clone, PartialEq, Eq, Hash)]
-struct GroupKey {
-    awaited: Awaited,
-    places: Databases,
-    proto: Proto,
-}
+impl Work for Rc<Parts> {
+    type Outcome = Result<Executed, ExecError>;
 
-/// What a group waits for.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-enum Awaited {
-    Latch(Want),
-    Permit,
-}
+    fn places(&self) -> impl ExactSizeIterator<Item = &Place> {
+        self.keys()
+    }
 
-/// Transactions that wait together.
-#[derive(Default)]
-struct Group {
-    members: RefCell<Vec<GroupMember>>,
-    /// The participants of all members, in order.
-    places: RefCell<Vec<Place>>,
-    /// When the group has started: from then on no transaction joins or leaves.
-    started: Cell<Option<Instant>>,
-}
-
-impl Group {
-    /// Whether `member` may join. A group that needs [anchors](crate::coordinator::anchor) would take a third round trip.
-    fn has_room(&self, member: &GroupMember) -> bool {
-        let members = self.members.borrow();
+    fn may_follow(&self, earlier: &[Member<Self>]) -> bool {
         // Prepare checks all conditions before any command, so no earlier member may write their keys, or find them expired.
         let is_used = |condition: &Condition| {
-            let earlier = members.iter().filter_map(|other| other.parts.get(&condition.place)).flat_map(|part| &part.commands);
-            earlier.flat_map(|(_, command)| command.key_names()).any(|key| key == condition.key)
+            let commands = earlier.iter().filter_map(|other| other.work.get(&condition.place)).flat_map(|part| &part.commands);
+            commands.flat_map(|(_, command)| command.key_names()).any(|key| key == condition.key)
         };
-        members.len() < GROUP_MAX && self.places.borrow().len() + member.parts.len() <= NAMED_MAX && !conditions(&member.parts).any(is_used)
+        earlier.len() < GROUP_MAX && !conditions(self).any(is_used)
     }
-
-    fn add(&self, member: GroupMember) {
-        let mut places = self.places.borrow_mut();
-        for place in member.parts.keys() {
-            if let Err(at) = places.binary_search(place) {
-                places.insert(at, *place);
-            }
-        }
-        self.members.borrow_mut().push(member);
-    }
-}
-
-/// One transaction of a group.
-struct GroupMember {
-    parts: Rc<Parts>,
-    wanted: LatchRequest,
-    deadline: Instant,
-    tell: oneshot::Sender<ClientOutcome>,
-    /// Runs until the group has its latch.
-    timer: Option<KeyTimer>,
 }
 
 /// What a member is told: nothing when it has to go on without the group.
@@ -207,25 +155,19 @@ type ClientOutcome = Option<Result<Executed, ExecError>>;
 impl Groups {
     /// Carries out `parts` in a group; `None` if it has to go on without that group, with nothing done.
     async fn exec_together(self: &Rc<Self>, key: GroupKey, parts: &Rc<Parts>, wanted: LatchRequest, deadline: Instant) -> ClientOutcome {
-        let (tell, mut told) = oneshot::channel();
-        let joined = Instant::now();
-        let queue = self.waits.latches.number_of(&key);
         let timer = match key.awaited {
             Awaited::Latch(taken) => Some(self.waits.time_latch(&**parts, taken)),
             Awaited::Permit => None,
         };
-        let group = self.join(key, GroupMember { parts: Rc::clone(parts), wanted, deadline, tell, timer });
-        let result = match overload::queue(queue, deadline, &mut told).await {
-            Err(unserved) if group.started.get().is_none() => {
-                add_lock_time(joined.elapsed());
-                return Some(Err(self.waits.unserved(unserved)));
-            }
-            Err(_) => told.await,
-            Ok(result) => result,
+        let candidate = Candidate { work: Rc::clone(parts), wanted, deadline, timer };
+        let spawn = |key, group| {
+            self.shards.spawn(Rc::clone(self).run_group(key, group));
         };
-        add_lock_time(group.started.get().map_or(Duration::ZERO, |started| started - joined));
-        // The group's task ends without an answer only when the worker stops.
-        match result.unwrap_or(Some(Err(ExecError::TxnUnknown))) {
+        let told = match self.open.wait(&self.waits, key, candidate, spawn).await {
+            Ok(told) => told,
+            Err(unserved) => return Some(Err(unserved)),
+        };
+        match told {
             // Nothing was applied, and a member with time left tries again alone.
             Some(Err(ExecError::LockWait | ExecError::Unreachable)) if Instant::now() < deadline => None,
             Some(Err(ExecError::LockWait)) => Some(Err(self.waits.unserved(GiveUp::TimedOut))),
@@ -233,48 +175,13 @@ impl Groups {
         }
     }
 
-    /// Adds `member` to the group that waits for the same, or to a new one.
-    fn join(self: &Rc<Self>, key: GroupKey, member: GroupMember) -> Rc<Group> {
-        let mut groups = self.open.borrow_mut();
-        if let Some(group) = groups.get(&key)
-            && group.has_room(&member)
-        {
-            group.add(member);
-            return Rc::clone(group);
-        }
-        let group = Rc::<Group>::default();
-        group.add(member);
-        groups.insert(key.clone(), Rc::clone(&group));
-        let (this, waiting) = (Rc::clone(self), Rc::clone(&group));
-        self.shards.spawn(async move { this.run_group(key, waiting).await });
-        group
-    }
-
     /// Waits until the group is admitted, carries out its commands and tells every member.
-    async fn run_group(self: Rc<Self>, key: GroupKey, group: Rc<Group>) {
+    async fn run_group(self: Rc<Self>, key: GroupKey, group: Rc<Group<Rc<Parts>>>) {
         let (mut latched, mut permit) = match key.awaited {
             Awaited::Latch(taken) => (self.waits.latches.take(&taken.into()).await, None),
             Awaited::Permit => (self.waits.latches.nothing(), self.permits.enter(&key.places).await),
         };
-        // Let transactions that arrive now join: the larger the group, the less each member costs.
-        let mut before = 0;
-        while std::mem::replace(&mut before, group.members.borrow().len()) < before {
-            yield_now().await;
-        }
-        {
-            let mut groups = self.open.borrow_mut();
-            // A group that was full has been replaced.
-            if groups.get(&key).is_some_and(|open| Rc::ptr_eq(open, &group)) {
-                groups.remove(&key);
-            }
-        }
-        group.started.set(Some(Instant::now()));
-        let mut members = group.members.take();
-        for member in &mut members {
-            member.timer = None;
-        }
-        // Their clients have given up.
-        members.retain(|member| !member.tell.is_closed());
+        let mut members = self.open.start(&key, &group).await;
         let is_large = Policy::is_large(members.len());
         permit.iter_mut().filter(|_| is_large).for_each(Permit::widen);
         match key.awaited {
@@ -291,14 +198,16 @@ impl Groups {
         let Some(deadline) = members.iter().map(|member| member.deadline).min() else { return };
         let parts = merged(&members);
         if self.shards.is_ill(parts.keys(), Need::Votes) {
-            return members.into_iter().for_each(|member| member.told(None));
+            return members.into_iter().for_each(Member::dismiss);
         }
         let deadline = if key.awaited == Awaited::Permit { Instant::now() + BRIEFLY.duration() } else { deadline };
         let result = Attempts::new(&self.waits, &parts, key.proto, Admission::new(latched, permit), deadline).of_group().run().await;
         let Ok(Executed::Replies(replies)) = result else {
             // A shard may have refused another member: for its conditions, or for commands that need memory.
             let is_own = members.len() == 1 || !matches!(result, Err(ExecError::Refused(_) | ExecError::Unmet(_) | ExecError::Late));
-            members.into_iter().for_each(|member| member.told(is_own.then(|| result.clone())));
+            for member in members {
+                if is_own { member.tell(result.clone()) } else { member.dismiss() }
+            }
             return;
         };
         self.shards.counts.add(Counter::TwoPhaseCommitted, members.len() as u64 - 1);
@@ -306,37 +215,25 @@ impl Groups {
         assert_eq!(replies.len(), commands_of(&parts).count(), "each member takes its share of the replies by count");
         let mut replies = replies.into_iter();
         for member in members {
-            let count = commands_of(&member.parts).count();
+            let count = commands_of(&member.work).count();
             let share: Vec<Bytes> = replies.by_ref().take(count).collect();
-            member.told(Some(Ok(Executed::Replies(share))));
+            member.tell(Ok(Executed::Replies(share)));
         }
     }
 }
 
-/// Keeps the `members` whose latches are free, and adds these to `latched`. The others go on without the group.
-fn add_latches(members: &mut Vec<GroupMember>, latched: &mut LatchGuard) {
-    members.extract_if(.., |member| latched.try_add(&member.wanted).is_err()).for_each(|member| member.told(None));
-}
-
-impl GroupMember {
-    fn told(self, result: ClientOutcome) {
-        // The client may have gone.
-        let _ = self.tell.send(result);
-    }
-}
-
 /// One transaction of all commands, in the order of `members`.
-fn merged(members: &[GroupMember]) -> Parts {
+fn merged(members: &[Member<Rc<Parts>>]) -> Parts {
     let (mut parts, mut before): (Parts, usize) = (BTreeMap::new(), 0);
     for member in members {
-        for (place, part) in &*member.parts {
+        for (place, part) in &*member.work {
             let all = parts.entry(*place).or_default();
             part.commands.iter().for_each(|(position, command)| all.push(before + position, command.clone()));
             all.watched.extend_from_slice(&part.watched);
             all.conditions.extend_from_slice(&part.conditions);
             all.due_ms = all.due_ms.into_iter().chain(part.due_ms).min();
         }
-        before += commands_of(&member.parts).count();
+        before += commands_of(&member.work).count();
     }
     parts
 }
