@@ -443,6 +443,8 @@ counters! {
     WaySharedSnapshot = "weft_ways_total" r#"way="shared_snapshot""#;
     /// Several transactions ran as one.
     WayGroup = "weft_ways_total" r#"way="group""#;
+    /// Several scripts shared one hold and one run on copies.
+    WayScriptGroup = "weft_ways_total" r#"way="script_group""#;
     /// Chains in which several requests of a client have run.
     WayChain = "weft_ways_total" r#"way="chain""#;
     /// Groups of a client's requests that have kept their order under locks.

@@ -22,6 +22,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use weft_metrics::WorkerMetrics;
+use weft_redis::acl::User;
 use weft_redis::resp::Proto;
 use weft_routing::plan::{Pending, Plan, Planner};
 use weft_routing::slot_map::SlotMap;
@@ -29,8 +30,10 @@ use weft_scripts::Computations;
 use weft_scripts::sandbox::Caller;
 use weft_settings::config::{Config, Current, Isolation};
 use weft_shards::upstream::Upstreams;
+use weft_txn::hold::HoldGroups;
 use weft_txn::{Engine, ExecError};
 
+use self::cross_shard::script_group::Calls;
 use self::cross_shard::transfer::TransferQueues;
 pub(crate) use self::exec::Exec;
 pub(crate) use self::run::Work;
@@ -51,6 +54,8 @@ pub(crate) struct Executor {
     pub(crate) proto: Proto,
     /// The rights to which scripts are held. `None` if the client may do everything.
     pub(crate) caller: Option<Arc<Caller>>,
+    /// The client uses CLIENT TRACKING.
+    pub(crate) is_tracked: bool,
     /// The client's id, if it uses CLIENT TRACKING with NOLOOP.
     pub(crate) noloop_client: Option<u64>,
     /// When its requests began to run.
@@ -70,6 +75,8 @@ pub(crate) struct Services {
     pub(crate) computations: Computations,
     /// The moves between participants that wait for their sources.
     pub(crate) transfers: TransferQueues,
+    /// The scripts on copies that wait for their keys.
+    pub(crate) script_groups: Rc<HoldGroups<Calls>>,
     /// Reads from shards that have paused their writes.
     pub(crate) detours: Rc<Detours>,
     /// The texts of scripts and functions.
@@ -94,6 +101,11 @@ impl Services {
 }
 
 impl Executor {
+    /// Its client's user, unless that may do everything.
+    pub(crate) fn restricted_user(&self) -> Option<&User> {
+        self.caller.as_ref().map(|caller| &*caller.user)
+    }
+
     /// The planner for its client's commands with keys, outside a transaction.
     pub(crate) fn planner<'a>(&'a self, map: &'a SlotMap) -> Planner<'a> {
         let multi_key = &self.services.config.transactions.multi_key;

@@ -179,6 +179,7 @@ impl Session {
             db: self.client.profile.db,
             proto: self.client.proto(),
             caller: self.caller(),
+            is_tracked: self.client.profile.tracking.is_some(),
             noloop_client: self.client.profile.tracking.filter(|terms| terms.noloop).map(|_| self.client.id()),
             begun: Instant::now(),
             deferred_notes: None,

@@ -31,9 +31,11 @@
 //! writes takes five round trips, a read-only one three. An excerpt that lacks something adds a fetch, and perhaps a run.
 
 mod call;
+pub mod computed;
 mod copy;
 mod effects;
 mod excerpt;
+mod group;
 pub mod room;
 mod runs;
 pub mod sandbox;
@@ -63,8 +65,10 @@ use weft_txn::protocol::lua_text::ARGUMENTS;
 use weft_txn::watch::Watch;
 use weft_txn::{Engine, ExecError, ExecStart, Executed, Shards};
 
+use self::computed::ForeignKeys;
 use self::copy::image::{Image, Item, Name};
 use self::copy::written::{self, Staged};
+pub use self::group::Ungrouped;
 use self::runs::Job;
 use self::sandbox::Caller;
 use self::sandbox::budget::Loader;
@@ -89,12 +93,16 @@ pub struct CrossShardCommand {
     pub source: Option<Source>,
     /// How many of its keys, the last ones, the script has not declared.
     pub hidden: usize,
+    /// Those of its hidden keys that weft has [computed] beforehand, and that lie outside the groups of the declared ones.
+    foreign: Option<Rc<ForeignKeys>>,
     /// What earlier calls of the script and the runs of this one have needed of their keys. Its clones share that.
     pub profile: Rc<RefCell<Profile>>,
     /// The keys whose content the script may use. `None` if it may be any key.
     opened: Option<Rc<KeySet>>,
     /// The script calls nothing but SET and the like, so no value decides what it writes.
     only_sets: bool,
+    /// See [`Analysis::is_straight_line`].
+    is_straight_line: bool,
     /// What its runs have drawn by chance and from the clock, for the next one to repeat. Its clones share that.
     draws: Rc<RefCell<Vec<u8>>>,
     /// Whether a client monitors what the script calls.
@@ -115,9 +123,11 @@ impl CrossShardCommand {
             keys,
             source: None,
             hidden: 0,
+            foreign: None,
             profile: Rc::default(),
             opened: None,
             only_sets: false,
+            is_straight_line: false,
             draws: Rc::default(),
             is_monitored: false,
             views: Vec::new(),
@@ -144,6 +154,7 @@ impl CrossShardCommand {
     pub fn narrow_by(&mut self, analysis: &Analysis) {
         let sets = |spec: &&CommandSpec| matches!(spec.name, "set" | "setex" | "psetex" | "mset");
         self.only_sets = analysis.commands().is_some_and(|commands| commands.iter().all(sets));
+        self.is_straight_line = analysis.is_straight_line();
         if !Optimization::Proofs.is_allowed() {
             return;
         }
@@ -186,6 +197,14 @@ impl CrossShardCommand {
     /// The places of its keys.
     pub fn places(&self) -> impl Iterator<Item = &Place> {
         self.keys.iter().map(|(_, place)| place)
+    }
+
+    /// Each of its keys with its place, and whether it may write the key.
+    pub fn locked_keys(&self) -> impl Iterator<Item = (Place, Bytes, bool)> {
+        let writes = self.writes();
+        self.keys
+            .iter()
+            .map(move |(key, place)| (*place, self.request.arg_bytes(key.index as usize), key.access == Access::Write && writes))
     }
 
     /// The places of the keys that its client has named.
@@ -322,7 +341,7 @@ impl Computations {
     ) -> Round<Executed> {
         let exec_start = watch.as_ref().map(ExecStart::of);
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
-        let keys = job.commands.iter().flat_map(keys);
+        let keys = job.commands.iter().flat_map(CrossShardCommand::locked_keys);
         let checked = steps.search.conditions.iter().map(|condition| (condition.place, condition.key.clone(), false));
         let mut hold = Hold::of_more_keys(&self.engine.waits, steps.search.hold.take(), keys.chain(watched).chain(checked)).await?;
         hold.conditions.clone_from(&steps.search.conditions);
@@ -338,6 +357,7 @@ impl Computations {
             }
         };
         let mut watched = watch.take();
+        let commits = !staged.commands.is_empty();
         let executed = match hold.exec(staged.commands, watched.as_mut(), job.proto).await {
             Err(ExecError::Refused(error)) if is_denial(&error) && watched.is_none() && !replace(&mut steps.search.by_value, true) => None,
             executed => executed?,
@@ -350,6 +370,10 @@ impl Computations {
             }
             Some(Executed::WatchBroken) => Ok(Executed::WatchBroken),
             Some(Executed::Replies(applied)) => {
+                if steps.search.is_group && commits {
+                    // The coordinator has counted one of them.
+                    self.shards.counts.add(Counter::TwoPhaseCommitted, steps.search.writers.saturating_sub(1) as u64);
+                }
                 match applied.into_iter().zip(staged.may_fail).find(|(reply, may_fail)| is_error(reply) && !may_fail) {
                     None => Ok(Executed::Replies(replies)),
                     Some((error, _)) => {
@@ -365,6 +389,7 @@ impl Computations {
     async fn compute_under(&self, hold: &mut Hold, steps: &mut Steps<'_>, job: Job<'_>, items: &mut [Item]) -> Round<(Staged, Vec<Bytes>)> {
         let (worked, review) = self.run(Some(hold), steps, job, items).await?;
         hold.has_harmless_writes = !review.needs_locks;
+        steps.search.writers = worked.notes.values().filter(|notes| !notes.calls.is_empty()).count();
         let replies = steps.replies(self, &worked, job.proto)?;
         give_way_after(items.len()).await;
         self.make_room(steps, worked.after.iter().flatten().flatten().map(Image::bytes))?;
@@ -391,19 +416,11 @@ impl Computations {
     }
 }
 
-/// Each key of `command` with its place, and whether the command may write it.
-fn keys(command: &CrossShardCommand) -> impl Iterator<Item = (Place, Bytes, bool)> {
-    command
-        .keys
-        .iter()
-        .map(|(key, place)| (*place, command.request.arg_bytes(key.index as usize), key.access == Access::Write && command.writes()))
-}
-
 /// The keys of `commands` to fetch, each once and in the order of their places.
 fn items(commands: &[CrossShardCommand], watch: Option<&Watch>, search: &mut Search) -> Vec<Item> {
     let mut uses: BTreeMap<(Place, Bytes), (bool, Need)> = BTreeMap::new();
     for command in commands {
-        for (position, (place, key, write)) in keys(command).enumerate() {
+        for (position, (place, key, write)) in command.locked_keys().enumerate() {
             let need = search.needs.of(command, position, (place.db, key.clone()));
             let known = uses.entry((place, key)).or_default();
             *known = (known.0 || write, known.1.max(need));

@@ -19,7 +19,7 @@ use crate::copy::image::Item;
 use crate::copy::trial;
 use crate::excerpt::{self, Hints, Review, Run};
 use crate::steps::Steps;
-use crate::{Computations, CrossShardCommand, Round, Search, Setback};
+use crate::{Computations, CrossShardCommand, Round, Search, Setback, group};
 
 /// What all runs of a round share.
 #[derive(Clone, Copy)]
@@ -89,8 +89,9 @@ impl Computations {
                 sent: &self.sent,
                 needs_texts: false,
                 // No server would kill a script after its note of a used key.
-                sure: if notes_use || has_excerpts { 0 } else { sure },
-                steps_max: STEPS[(search.stops as usize).min(STEPS.len() - 1)],
+                sure: if notes_use || has_excerpts || search.is_group { 0 } else { sure },
+                meters_straight_lines: has_excerpts || !search.is_group,
+                steps_max: if search.is_group { group::STEPS_MAX } else { STEPS[(search.stops as usize).min(STEPS.len() - 1)] },
                 notes_use,
                 limits: search.limits(job.commands, items),
             };
@@ -111,6 +112,9 @@ impl Computations {
             if worked.has_missed_watched(items) {
                 // The next round finds the key expired, or computes at another home.
                 return Err(Setback::Again);
+            }
+            if search.is_group {
+                group::refuse_slow(search, &worked)?;
             }
             search.learn(job.commands, items, &worked);
             // If the first script that has ended early had real data, it is just long.
@@ -211,6 +215,9 @@ impl Search {
             let command = &commands[*index];
             command.draws.borrow_mut().extend_from_slice(&notes.draws);
             self.needs.profile(command, notes);
+            if let Some(foreign) = &command.foreign {
+                foreign.note_run(notes, &worked.replies[*index]);
+            }
             if let Some([key, scan]) = &notes.scan
                 && let Some(item) = items.iter().find(|item| item.place.db == command.db && item.key == key)
             {

@@ -20,6 +20,7 @@ mod needs;
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use weft_routing::route::Place;
 use weft_txn::ExecError;
 use weft_txn::hold::Hold;
 use weft_txn::protocol::Condition;
@@ -41,8 +42,18 @@ pub struct Search {
     pub(super) hold: Option<Hold>,
     /// The commands run only if these hold.
     pub conditions: Vec<Condition>,
+    /// The places of the keys that their client watches.
+    pub watched: Vec<Place>,
     /// The commands are those of one EXEC. Otherwise each is a request of its own.
     pub is_exec: bool,
+    /// The commands are the scripts of a group (`group.rs`).
+    pub is_group: bool,
+    /// Its scripts go on without their computed keys, because the shard of one has failed.
+    pub has_met_outage: bool,
+    /// After an error of a group: the indexes of the scripts that were too slow for it.
+    pub slow: Vec<usize>,
+    /// How many scripts have written in the last run.
+    pub(super) writers: usize,
     /// How many undeclared keys the scripts may use together.
     pub undeclared_max: usize,
     pub(super) needs: Needs,
@@ -95,6 +106,11 @@ impl Search {
     /// For the commands of an EXEC, which run only if `conditions` hold.
     pub fn on(conditions: Vec<Condition>) -> Self {
         Self { conditions, is_exec: true, ..Self::default() }
+    }
+
+    /// Lets the first round use `hold`, which has the keys of the commands.
+    pub fn begin_with(&mut self, hold: Hold) {
+        self.hold = Some(hold);
     }
 
     /// Releases the locks of the last round.

@@ -38,6 +38,8 @@ optimizations! {
     SharedSnapshots = "shared_snapshots";
     /// Transactions that wait for the same keys or shards commit as one.
     Groups = "groups";
+    /// Scripts that wait for the same key, or follow each other in a pipeline, share one hold and one commit.
+    ScriptGroups = "script_groups";
     /// One script carries out a step for many slots.
     Bundles = "bundles";
     /// Only a few records of a large transaction name all participants.

@@ -26,6 +26,7 @@
 //! Each such setback doubles its polls, so it outlasts its rivals in the end.
 
 mod bundles;
+mod group;
 mod several;
 
 use std::cell::Cell;
@@ -46,6 +47,7 @@ use weft_routing::slot_map::ShardId;
 use weft_shards::upstream::{UpstreamError, give_way, give_way_after, read_node};
 
 use self::bundles::{Bundle, Bundling, Release};
+pub use self::group::{GroupFailure, HeldWork, HoldGroups, Turn};
 use crate::coordinator;
 use crate::failpoint::{self, Deed, Moment};
 use crate::outcome::{ExecError, Executed, require};
@@ -87,6 +89,21 @@ pub struct Hold {
     has_probed: bool,
 }
 
+/// How a new hold waits for its keys.
+struct Waiting {
+    deadline: Instant,
+    /// The latches of its keys, if the caller has them already.
+    latched: Option<LatchGuard>,
+    /// It is for several requests. If one owner keeps a lock for long, it gives up, because that lock may concern only one of them.
+    is_shared: bool,
+}
+
+impl Waiting {
+    fn until(deadline: Instant) -> Self {
+        Self { deadline, latched: None, is_shared: false }
+    }
+}
+
 /// Why not all keys are held.
 enum Obstacle {
     /// The transaction may try again: another one holds a key at the participant with this number, if the answer named it.
@@ -114,21 +131,13 @@ impl Hold {
     ///
     /// # Errors
     /// See [`ExecError`]; nothing is held then.
-    pub(super) fn of_locks(
-        waits: &Rc<Waits>,
-        keys: Vec<(Place, Vec<KeyLock>)>,
-        deadline: Instant,
-    ) -> impl Future<Output = Result<Self, ExecError>> {
-        Self::acquire(waits, keys, Bundling::ManySlots, deadline)
+    pub(super) async fn of_locks(waits: &Rc<Waits>, keys: Vec<(Place, Vec<KeyLock>)>, deadline: Instant) -> Result<Self, ExecError> {
+        let batches = batches(&waits.shards, keys)?;
+        Self::acquire(waits, batches, Bundling::ManySlots, Waiting::until(deadline)).await
     }
 
-    async fn acquire(
-        waits: &Rc<Waits>,
-        keys: Vec<(Place, Vec<KeyLock>)>,
-        bundling: Bundling,
-        mut deadline: Instant,
-    ) -> Result<Self, ExecError> {
-        let batches = batches(&waits.shards, keys)?;
+    async fn acquire(waits: &Rc<Waits>, batches: Rc<[(Place, Batch)]>, bundling: Bundling, waiting: Waiting) -> Result<Self, ExecError> {
+        let Waiting { mut deadline, mut latched, is_shared } = waiting;
         let count = batches.iter().map(|(_, batch)| batch.keys.len()).sum();
         give_way_after(count).await;
         let wanted = waits.latches.wanted_by(batches.iter().map(|(place, batch)| (place, &batch.keys[..])));
@@ -140,7 +149,9 @@ impl Hold {
             refusal = waits.shards.admit(places.clone(), Need::Votes, &mut deadline).await.err();
         }
         loop {
-            let mut latched = Some(waits.turn(places.clone(), Need::Replies, &wanted, &batches[..], &mut deadline).await?);
+            if latched.is_none() {
+                latched = Some(waits.turn(places.clone(), Need::Replies, &wanted, &batches[..], &mut deadline).await?);
+            }
             give_way_after(count).await;
             let terms = Terms { lease_ms: lease_ms(&waits.shards, &batches), ..waits.shards.terms(Proto::Resp2) };
             let mut hold = Self {
@@ -159,7 +170,7 @@ impl Hold {
                 has_probed: false,
             };
             let taken = {
-                let mut taking = pin!(hold.take_all(deadline));
+                let mut taking = pin!(hold.take_all(deadline, is_shared));
                 tokio::select! {
                     biased;
                     taken = &mut taking => taken,
@@ -170,7 +181,7 @@ impl Hold {
                     }
                 }
             };
-            hold.latched = latched;
+            hold.latched = latched.take();
             if let Ok(Taken::All) = taken {
                 hold.renewed.set(Instant::now());
                 hold.is_intact = true;
@@ -179,6 +190,9 @@ impl Hold {
             }
             hold.release().await;
             if let Taken::Stuck { at, owner } = taken? {
+                if is_shared {
+                    return Err(ExecError::LockWait);
+                }
                 waits.await_resolution(&batches[at].1, owner, deadline).await?;
             }
         }
@@ -199,13 +213,7 @@ impl Hold {
         earlier: Option<Self>,
         keys: impl IntoIterator<Item = (Place, Bytes, bool)>,
     ) -> Result<Self, ExecError> {
-        let mut places: BTreeMap<Place, Vec<(Bytes, bool)>> = BTreeMap::new();
-        for (place, key, written) in keys {
-            give_way().await;
-            places.entry(place).or_default().push((key, written));
-        }
-        let map = waits.shards.upstreams.map();
-        let locks: Vec<_> = places.into_iter().map(|(place, keys)| (place, part::locks(map.affinity(), keys))).collect();
+        let locks = locks_by_place(&waits.shards, keys).await;
         let setbacks = earlier.as_ref().map_or(0, |hold| hold.setbacks + 1);
         if let Some(mut hold) = earlier {
             if Box::pin(hold.grow(batches(&waits.shards, locks.clone())?)).await? {
@@ -229,6 +237,9 @@ impl Hold {
         // A slot may have moved, or a shared lock has to become exclusive.
         if !self.batches.iter().all(|placed| is_among(&wanted, placed)) || self.waits.shards.is_ill(places.clone(), Need::Votes) {
             return Ok(false);
+        }
+        if more.is_empty() {
+            return Ok(true);
         }
         self.is_intact = false;
         let held = std::mem::replace(&mut self.batches, wanted);
@@ -258,10 +269,13 @@ impl Hold {
     }
 
     /// Takes the keys in the steps of [`Taking`], until `deadline`. If it does not get all of them, it may still have some.
-    async fn take_all(&mut self, deadline: Instant) -> Result<Taken, ExecError> {
+    async fn take_all(&mut self, deadline: Instant, is_shared: bool) -> Result<Taken, ExecError> {
+        let owner_patience = self.waits.shards.config.lock_wait_timeout / OWNER_PATIENCE_DIVISOR;
+        // When it first met the present owner.
+        let mut met_since = Instant::now();
         let mut step = Taking::All;
         let mut begun = Instant::now();
-        let mut met = None;
+        let mut met: Option<Locked> = None;
         let mut contested = false;
         let mut blocked: Option<Blocked> = None;
         loop {
@@ -309,6 +323,11 @@ impl Hold {
                     }
                 }
                 Err(Obstacle::Locked(at, locked)) => {
+                    if met.map(|met| met.owner) != locked.map(|locked| locked.owner) {
+                        met_since = Instant::now();
+                    } else if is_shared && met_since.elapsed() > owner_patience {
+                        return Err(ExecError::LockWait);
+                    }
                     met = locked;
                     contested |= locked.is_some_and(|locked| locked.owner.proxy != self.terms.tid.proxy);
                     // A refusal without an owner may come from a flush, which waits for this hold's locks.
@@ -613,6 +632,17 @@ impl Drop for Hold {
     }
 }
 
+/// The locks for `keys` and their groups at each place. A key is locked exclusively if its flag is true.
+async fn locks_by_place(shards: &Shards, keys: impl IntoIterator<Item = (Place, Bytes, bool)>) -> Vec<(Place, Vec<KeyLock>)> {
+    let mut places: BTreeMap<Place, Vec<(Bytes, bool)>> = BTreeMap::new();
+    for (place, key, written) in keys {
+        give_way().await;
+        places.entry(place).or_default().push((key, written));
+    }
+    let map = shards.upstreams.map();
+    places.into_iter().map(|(place, keys)| (place, part::locks(map.affinity(), keys))).collect()
+}
+
 /// The batches that hold `keys`, in the global order.
 fn batches(shards: &Shards, keys: Vec<(Place, Vec<KeyLock>)>) -> Result<Rc<[(Place, Batch)]>, ExecError> {
     // Only `exec` knows whether it writes.
@@ -683,3 +713,6 @@ const RELEASE_PAUSE: Duration = Duration::from_millis(20);
 /// A hold gets one more lease for each so many keys, up to this many leases.
 const KEYS_PER_LEASE: usize = 8192;
 const LEASES_MAX: usize = 8;
+
+/// A hold for several requests waits for one owner for this part of `lock_wait_timeout`.
+const OWNER_PATIENCE_DIVISOR: u32 = 10;

@@ -218,7 +218,7 @@ fn a_script_with_a_command_from_its_arguments_gets_the_sandbox_only_when_it_need
         let weft = Weft::start(&shards);
         let mut client = weft.client();
         let [other, key] = [0, 1].map(|shard| shards.key_on(shard, "k"));
-        let listed = || weft.client().call("WEFT SCRIPTS").items().unwrap()[0].items().unwrap()[16..].to_vec();
+        let listed = || weft.client().call("WEFT SCRIPTS").items().unwrap()[0].items().unwrap()[16..20].to_vec();
         let mut subscriber = weft.client();
         subscriber.call(&["SUBSCRIBE", &key]);
 

@@ -77,10 +77,10 @@ impl Blocking {
         true
     }
 
-    /// Whether `routed` may add an element that a client of this process waits to take.
+    /// Whether `writer` may add an element that a client of this process waits to take.
     #[inline(always)]
-    pub(crate) fn serves(&self, routed: &Routed) -> bool {
-        !self.waiting.is_empty() && routed.affected(Effect::Brings).any(|(db, key)| self.waiting.awaits(db, &key))
+    pub(crate) fn serves(&self, writer: &impl Writer) -> bool {
+        !self.waiting.is_empty() && writer.affected(Effect::Brings).any(|(db, key)| self.waiting.awaits(db, &key))
     }
 
     /// Wakes the clients that wait for the keys that `routed` writes, and does not wait for their attempts.

@@ -5,6 +5,8 @@
 //! let it use keys there without a check of their locks. All this needs the text, which proxies [store](crate::scripts) for each other.
 //! A function becomes a script ([`sandbox::source`]), and weft asks the shard for its text with each call.
 //!
+//! If the analysis computes the names of its other keys, and the participant has them, the call declares them first ([`computed`]).
+//!
 //! | what happens | what follows |
 //! |---|---|
 //! | the shard lacks the script | the call brings the text, unless a client has flushed the script |
@@ -24,23 +26,27 @@ use std::pin::pin;
 use std::time::Instant;
 
 use bytes::Bytes;
+use weft_redis::acl::User;
 use weft_redis::command;
 use weft_redis::resp::{Request, ServerError, error_reply, is_error};
 use weft_routing::route::{self, Reach, Route, Routed};
-use weft_scripts::CrossShardCommand;
 use weft_scripts::sandbox::{self, Remedy};
+use weft_scripts::{CrossShardCommand, computed};
 use weft_txn::chain::{ChainKind, Form};
 use weft_txn::{ExecError, single};
 
 use self::call::{Outcome, Run, Script, ScriptCall, Strayed};
 use self::chain::Chained;
-use super::Executor;
+use super::{Executor, Services};
 use crate::paused::{as_read_only, or_detour};
 use crate::scripts::{is_loaded_by, routed_to};
 
 impl Executor {
     /// Runs a script or function whose keys are at one participant.
     pub(crate) async fn script(&self, mut routed: Routed) -> Result<Bytes, ExecError> {
+        if let Some(declared) = self.declare_computed_keys(&routed) {
+            routed = declared;
+        }
         if routed.keys.is_empty() {
             routed.place = Box::pin(self.services.engine.shards.place_without_keys(routed.place)).await;
         }
@@ -53,6 +59,15 @@ impl Executor {
             Some(script) => self.call(script, routed).await,
             None => Box::pin(self.call_without_text(routed)).await,
         }
+    }
+
+    /// [`Services::with_computed_keys`] for a `call` that is about to run.
+    pub(crate) fn declare_computed_keys(&self, call: &Routed) -> Option<Routed> {
+        let services = &self.services;
+        let declared = services.with_computed_keys(call, self.restricted_user())?;
+        let names = declared.keys[call.keys.len()..].iter().map(|key| declared.request.arg_bytes(key.index as usize));
+        services.tracker.remember_given(&Vec::from_iter(names));
+        Some(declared)
     }
 
     async fn call(&self, script: Script, routed: Routed) -> Result<Bytes, ExecError> {
@@ -212,6 +227,20 @@ impl Executor {
             services.detours.read(&[as_read_only(call)?], self.proto).await?.pop().map(Ok)
         };
         or_detour(pin!(self.single_without_echo(call)), detour).await
+    }
+}
+
+impl Services {
+    /// `call` with the keys that weft computes among its KEYS, if it can [run in place](computed::declared) that way. A `restricted` user
+    /// must have the right to declare them.
+    pub(crate) fn with_computed_keys(&self, call: &Routed, restricted: Option<&User>) -> Option<Routed> {
+        let analysis = self.scripts.cache.analysis_of_call(call.spec, &call.request)?;
+        if analysis.uses_only_keys() || !self.scripts.cache.is_sharded() {
+            return None;
+        }
+        let declared = computed::declared(&analysis, call, &self.upstreams.map(), self.undeclared_keys_max())?;
+        let is_allowed = restricted.is_none_or(|user| user.check(declared.spec, &declared.request, declared.place.db).is_ok());
+        is_allowed.then_some(declared)
     }
 }
 

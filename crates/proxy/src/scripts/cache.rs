@@ -1,6 +1,5 @@
 //! What all workers know about scripts without asking a shard, and the choice whether a call needs the sandbox.
 
-use std::collections::HashSet;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
@@ -179,6 +178,11 @@ impl ScriptCache {
         if is_by_text(spec) {
             return Some(self.analysis(request.arg(1)));
         }
+        self.analysis_of_known(spec, request)
+    }
+
+    /// The same if a server has compiled the script for this process before.
+    pub(crate) fn analysis_of_known(&self, spec: &CommandSpec, request: &Request) -> Option<Arc<Analysis>> {
         let (digest, text) = self.known_text(spec, request)?;
         Some(self.analysis_by(&digest, &text))
     }
@@ -193,11 +197,7 @@ impl ScriptCache {
     /// Records whether `command`, which ran on copies, needed more than the groups of its keys. That decides where its next call starts.
     pub(crate) fn note_run_on_copies(&self, command: &CrossShardCommand, affinity: &Affinity) {
         let Some(sandboxed) = self.sandboxed_script_of(command) else { return };
-        let groups = Vec::from_iter(command.keys.iter().map(|(key, _)| affinity.group(command.request.arg(key.index as usize))));
-        let (declared, undeclared) = groups.split_at(groups.len() - command.hidden);
-        let declared: HashSet<_> = declared.iter().flatten().collect();
-        let is_in_groups = undeclared.iter().all(|group| group.is_some_and(|group| declared.contains(&group)));
-        sandboxed.note(if is_in_groups && command.views.is_empty() { Conduct::Kept } else { Conduct::Roamed });
+        sandboxed.note(if command.has_left_its_groups(affinity) { Conduct::Roamed } else { Conduct::Kept });
     }
 
     /// Records that `command` failed on copies. It may work on the keys themselves, so its next call starts there.

@@ -1,7 +1,7 @@
 //! What the calls of each script have cost, for `WEFT SCRIPTS`, `/metrics` and the console, and which of its keys they have used.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use foldhash::HashMap;
@@ -10,7 +10,7 @@ use weft_advise::ScriptCalls;
 use weft_redis::command::script::Unproven;
 use weft_redis::resp::{ReplyWriter, Request};
 use weft_routing::slot_map::Mode;
-use weft_scripts::{CrossShardCommand, Profile, Search};
+use weft_scripts::{CrossShardCommand, Profile, Search, Ungrouped};
 
 /// The usage of scripts by their digest, and of functions by their name.
 #[derive(Debug, Default)]
@@ -31,6 +31,10 @@ pub(crate) struct Usage {
     apart: Option<[Bytes; 2]>,
     /// Why the latest unproven call had no proof. `None` if all calls had one.
     unproven: Option<Unproven>,
+    /// Why the latest call on copies that could not join a group could not. `None` if all could.
+    ungrouped: Option<Ungrouped>,
+    /// Until then its calls join no group, because they were too slow for one.
+    slow_until: Option<Instant>,
     /// The latest spanning calls. A reader analyses them without the lock.
     latest: Arc<ScriptCalls>,
 }
@@ -53,6 +57,29 @@ impl Usages {
     /// Notes that the call `request` has no proof.
     pub(super) fn note_unproven(&self, request: &Request, reason: Unproven) {
         self.update(&name(request), |usage| usage.unproven = Some(reason));
+    }
+
+    /// Notes the `obstacle` that keeps the call `request` out of groups. Returns it, or else one that earlier calls have shown.
+    pub(crate) fn note_obstacle(&self, request: &Request, mut obstacle: Option<Ungrouped>) -> Option<Ungrouped> {
+        self.update(&name(request), |usage| {
+            obstacle = obstacle.or(usage.is_slow().then_some(Ungrouped::Slow));
+            usage.ungrouped = obstacle.or(usage.ungrouped);
+        });
+        obstacle
+    }
+
+    /// Notes that most calls of the script of `request` were too slow for their group.
+    pub(crate) fn note_slow(&self, request: &Request) {
+        self.update(&name(request), |usage| {
+            usage.slow_until = Some(Instant::now() + SLOW_TIME);
+            usage.ungrouped = Some(Ungrouped::Slow);
+        });
+    }
+
+    /// Whether [`note_slow`](Self::note_slow) has lately been called for the script of `request`.
+    pub(crate) fn is_slow(&self, request: &Request) -> bool {
+        let name = name(request);
+        self.lock().get(&name[..]).is_some_and(Usage::is_slow)
     }
 
     /// Notes a call that `search` has computed on copies.
@@ -91,9 +118,9 @@ impl Usages {
     pub(crate) fn write(&self, reply: &mut ReplyWriter<'_>, mode: Mode, shows_keys: bool) {
         let scripts = self.costliest();
         reply.array(scripts.len());
-        for (name, Usage { calls, spanning, runs, time, apart, latest, unproven, .. }) in scripts {
+        for (name, Usage { calls, spanning, runs, time, apart, latest, unproven, ungrouped, .. }) in scripts {
             let apart = apart.as_ref().filter(|_| shows_keys);
-            reply.map(10);
+            reply.map(11);
             reply.bulk(b"script");
             reply.bulk(name.as_bytes());
             for (field, number) in [("calls", calls), ("spanning-calls", spanning), ("runs", runs), ("time-us", time.as_micros() as u64)] {
@@ -116,6 +143,11 @@ impl Usages {
                 }
             }
             write_proof(reply, unproven);
+            reply.bulk(b"ungrouped-reason");
+            match ungrouped {
+                Some(reason) => reply.bulk(reason.to_string().as_bytes()),
+                None => reply.null(),
+            }
         }
     }
 
@@ -135,6 +167,12 @@ impl Usages {
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Vec<u8>, Usage>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Usage {
+    fn is_slow(&self) -> bool {
+        self.slow_until.is_some_and(|until| Instant::now() < until)
     }
 }
 
@@ -160,6 +198,9 @@ fn name(request: &Request) -> SmallVec<[u8; 64]> {
     name.make_ascii_lowercase();
     name
 }
+
+/// How long the calls of a slow script stay out of groups.
+const SLOW_TIME: Duration = Duration::from_secs(1);
 
 const KEPT_MAX: usize = 1_000;
 

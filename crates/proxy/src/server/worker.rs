@@ -27,6 +27,7 @@ use weft_shards::transport::keep_alive;
 use weft_shards::upstream::{
     Handshake, Replicas, ScriptSet, Upstreams, contained_task, delimit_by_echo, overflow, reply_room, trust_scripts,
 };
+use weft_txn::hold::HoldGroups;
 use weft_txn::{Engine, Script, TRACE, TxnIds, gate};
 
 use super::handshake::Handshakes;
@@ -139,6 +140,7 @@ fn services(index: usize, shared: &Shared, engine: &Rc<Engine>) -> Rc<Services> 
         engine: Rc::clone(engine),
         computations: Computations::new(Rc::clone(engine)),
         transfers: TransferQueues::default(),
+        script_groups: HoldGroups::new(Rc::clone(&engine.waits)),
         detours,
         scripts,
         tracker: Tracker::new(

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use smallvec::SmallVec;
+use weft_redis::acl::User;
 use weft_redis::command::{self, Handling};
 use weft_routing::plan::{Pending, Plan};
 use weft_routing::route::{Place, Routed};
@@ -151,20 +152,23 @@ impl Session {
 
     /// Sends a script whose keys are at one participant, if it is no more than a write with keys. Any other script goes to the scheduler.
     #[inline(never)]
-    pub(super) fn forward_script(&mut self, mut routed: Routed) -> Step {
+    pub(super) fn forward_script(&mut self, sent: Routed) -> Step {
+        if !Optimization::DirectCalls.is_allowed() || !self.may_forward_atomic() {
+            return self.submit(Plan::OneShard(sent));
+        }
         let map = self.context.upstreams.map();
-        let Some(proven) = self.proven_call(&routed, &map) else { return self.submit(Plan::OneShard(routed)) };
-        let Some(node) = self.context.upstreams.primary(routed.place.shard) else { return self.submit(Plan::OneShard(routed)) };
+        let Some((mut routed, proven)) = self.direct_call(&sent, &map) else { return self.submit(Plan::OneShard(sent)) };
+        let Some(node) = self.context.upstreams.primary(routed.place.shard) else { return self.submit(Plan::OneShard(sent)) };
         let mut permit = None;
         if !self.is_alone() {
             permit = self.pipeline.pace.get_or_insert_default().admit(routed.request.arg(1));
             // Without a wait for its jobs, a busy connection would never get back to the fast path.
             if permit.is_none() || self.pipeline.schedule.is_some() {
-                return Step::Stalled(routed.into());
+                return Step::Stalled(sent.into());
             }
         }
         if !self.opens_to_keys(Class::ATOMIC, &routed, &map) {
-            return self.submit(Plan::OneShard(routed));
+            return self.submit(Plan::OneShard(sent));
         }
         routed.reach = proven.reach;
         self.writes.note(ShardSet::of(routed.place.shard), &self.context.upstreams);
@@ -172,19 +176,27 @@ impl Session {
         let reads_clock = proven.script.analysis().may_read_clock(&routed.request);
         let call = SingleCall::new(Arc::clone(proven.script.guarded()), reads_clock);
         let script = Box::new(ScriptInFlight::new(&self.context.services, &routed, proven, call.clone(), permit));
-        let sent = script.sent;
-        let ticket = self.window.push(Shape::Script(script), routed.place, RequestClass::Script, routed.request.clone());
-        self.window.time(ticket, sent);
+        let begun = script.sent;
+        let ticket = self.window.push(Shape::Script(script), routed.place, RequestClass::Script, sent.request);
+        self.window.time(ticket, begun);
         let conn = call.send(&node, self.client.proto(), Rc::<Window>::clone(&self.window), ticket, map.affinity(), &routed);
         self.note_sent(&conn);
         Step::Handled
     }
 
-    /// The script of `routed`, if the fast path can send it.
-    fn proven_call(&self, routed: &Routed, map: &SlotMap) -> Option<ProvenCall> {
-        if !Optimization::DirectCalls.is_allowed() || !self.may_forward_atomic() {
-            return None;
+    /// The call that the fast path can send for what the client has `sent`, and its script. It may declare further, computed keys.
+    fn direct_call(&self, sent: &Routed, map: &SlotMap) -> Option<(Routed, ProvenCall)> {
+        let restricted = if self.client.is_unrestricted { None } else { Some(&*self.client.account()?.user) };
+        if let Some(proven) = self.proven_call(sent, map, restricted) {
+            return Some((sent.clone(), proven));
         }
+        let declared = self.context.services.with_computed_keys(sent, restricted)?;
+        let proven = self.proven_call(&declared, map, restricted)?;
+        Some((declared, proven))
+    }
+
+    /// The script of `routed`, if the fast path can send it.
+    fn proven_call(&self, routed: &Routed, map: &SlotMap, restricted: Option<&User>) -> Option<ProvenCall> {
         let context = &self.context;
         let cache = &context.services.scripts.cache;
         let shard = routed.place.shard;
@@ -197,7 +209,6 @@ impl Session {
         if !may_share_conn {
             return None;
         }
-        let restricted = if self.client.is_unrestricted { None } else { Some(&*self.client.account()?.user) };
         cache.proven_call(routed, map.affinity(), restricted).filter(|_| context.blocking.lets_pass(routed))
     }
 

@@ -48,6 +48,9 @@ pub struct Analysis {
     opened: KeyTemplates,
     /// The words of its command, if it does nothing but return the reply to that.
     only_call: Option<Vec<Piece<Vec<u8>>>>,
+    /// The greatest index at which it uses KEYS. `None` if it uses KEYS in any other way than with a constant index.
+    last_key_index: Option<u32>,
+    is_straight_line: bool,
 }
 
 /// A key that the script may use, unless one of the `required_args` is an empty string.
@@ -92,6 +95,8 @@ impl Analysis {
             written: KeyTemplates::default(),
             opened: KeyTemplates::default(),
             only_call: None,
+            last_key_index: None,
+            is_straight_line: is_straight_line(code),
         };
         let Some(tree) = Tree::parse(code) else { return analysis };
         analysis.unknown = unknown_commands(&tree);
@@ -104,6 +109,7 @@ impl Analysis {
             analysis.opened = KeyTemplates::empty();
         }
         analysis.only_call = only_call(&tree, &calls);
+        analysis.last_key_index = last_key_index(&tree);
         for call in &calls {
             for command in call.words.at(0).all() {
                 if let Err(reason) = analysis.add_call(command, call)
@@ -140,6 +146,16 @@ impl Analysis {
             }
         }
         Ok(names)
+    }
+
+    /// Whether a call with `count` keys would do the same with further keys behind them.
+    pub fn ignores_keys_behind(&self, count: usize) -> bool {
+        self.last_key_index.is_some_and(|last| last as usize <= count)
+    }
+
+    /// Whether it has no loop, no function and no `string.rep`, so that the length of its text bounds the steps of a call.
+    pub fn is_straight_line(&self) -> bool {
+        self.is_straight_line
     }
 
     /// All commands that it may call. `None` unless its text names each of them.
@@ -334,6 +350,24 @@ fn only_call(tree: &Tree<'_>, calls: &[Call<'_>]) -> Option<Vec<Piece<Vec<u8>>>>
         return None;
     }
     calls.first()?.words.leading.iter().map(|word| Some(word.all().first()?.piece()?.owned())).collect()
+}
+
+fn last_key_index(tree: &Tree<'_>) -> Option<u32> {
+    let mut last = 0;
+    for (id, node) in tree.nodes.iter().enumerate() {
+        if !matches!(node, Node::Global(b"KEYS")) {
+            continue;
+        }
+        match tree.nodes[id + 1..] {
+            [Node::Integer(index), Node::Index(table, _), ..] if table == id => last = last.max(index),
+            _ => return None,
+        }
+    }
+    Some(last)
+}
+
+fn is_straight_line(code: &[u8]) -> bool {
+    tokens(code).all(|token| !matches!(token.text, b"for" | b"while" | b"repeat" | b"function" | b"rep" | b"'rep'" | b"\"rep\""))
 }
 
 /// The unknown names in calls like `redis.call('name')`. weft asks about these also if it cannot follow the script.

@@ -52,6 +52,8 @@ pub(crate) struct Given<'a> {
     pub hints: &'a Hints,
     /// The scripts before this index begin with real data. They are metered only from their own first guess on.
     pub sure: usize,
+    /// The other scripts are metered even if their texts bound their steps.
+    pub meters_straight_lines: bool,
     /// How many [steps](crate::sandbox::meter) a script may take, if it is metered.
     pub steps_max: usize,
     /// Scripts note what they need of their declared keys.
@@ -387,13 +389,15 @@ impl<'a> Script<'a> {
         // A listing must also show what the other commands have done to their copies.
         let listable = if command.views.is_empty() { &[] } else { self.items };
         let types = listable.iter().filter(|item| item.place.db == command.db).flat_map(|item| [item.key.clone(), item.type_name().into()]);
-        let lists: [(_, Words); 4] = [
+        let lists: [(_, Words); 5] = [
+            ("foreign", command.foreign.as_ref().map(|foreign| foreign.names.clone()).unwrap_or_default()),
             ("types", types.collect()),
             ("marks", marks.flatten().collect()),
             ("hints", hints.flat_map(|((_, id), hint)| [id.clone(), hint.encoded(&self.copies)]).collect()),
             ("pages", command.keys.iter().filter_map(|key| self.item(command, key)).flat_map(|item| item.pages.clone()).collect()),
         ];
-        let letters = [(index >= sure, 'd'), (self.commands.len() > 1, 'o'), (notes_use, 'u'), (limits.stand_ins > 0, 's')];
+        let is_metered = index >= sure && (self.given.meters_straight_lines || !command.is_straight_line);
+        let letters = [(is_metered, 'd'), (self.commands.len() > 1, 'o'), (notes_use, 'u'), (limits.stand_ins > 0, 's')];
         // Lua's tables take several times the bytes of the values that a script reads and is given.
         let given = self.memory + command.request.bytes().len() + lists.iter().flat_map(|(_, list)| list).map(Bytes::len).sum::<usize>();
         let keys = command.keys.len().max(command.listed());
@@ -557,6 +561,7 @@ mod tests {
         let given = Given {
             hints: &Hints::new(),
             sure: 0,
+            meters_straight_lines: true,
             steps_max: 0,
             notes_use: false,
             limits: Limits::default(),

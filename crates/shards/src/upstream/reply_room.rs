@@ -11,6 +11,8 @@
 //!   out of memory, the connection waits a few seconds for clients to read. Only then is the reply dropped. Its client gets an error, which
 //!   says that the command was applied.
 
+mod capped;
+
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -20,6 +22,7 @@ use futures::FutureExt as _;
 
 use weft_metrics::Limit;
 
+pub use self::capped::capped;
 use super::error::UpstreamError;
 
 /// Where the memory of one client's replies is counted.

@@ -7,8 +7,8 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout_at};
 
-use super::Hold;
 use super::bundles::Bundling;
+use super::{Hold, Waiting, batches};
 use crate::protocol::TxnId;
 use crate::protocol::part::Parts;
 use crate::shards::health::Need;
@@ -27,8 +27,8 @@ impl Hold {
         let places = sets.iter().flatten().map(|(place, _)| place);
         timeout_at(Instant::now() + shards.config.lease / 2, shards.admit(places, Need::Replies, &mut deadline)).await.ok()?.ok()?;
         let take = async |index: usize| {
-            let locks = shards.locks_of(&sets[index]).ok()?;
-            Some((index, Self::acquire(waits, locks, Bundling::Always, deadline).await.ok()?))
+            let batches = batches(shards, shards.locks_of(&sets[index]).ok()?).ok()?;
+            Some((index, Self::acquire(waits, batches, Bundling::Always, Waiting::until(deadline)).await.ok()?))
         };
         let (start, mut taking, mut holds) = (Instant::now(), (0..sets.len()).map(&take).collect::<FuturesUnordered<_>>(), BTreeMap::new());
         let mut end = start + shards.config.lease / 2;

@@ -11,7 +11,7 @@ use weft_redis::command::script::Unproven;
 use weft_redis::command::{self, Handling, KeyRef};
 use weft_redis::resp::{ReplyWriter, Request, error_reply};
 use weft_routing::plan::{Pending, Placed, Plan, Planner, Way};
-use weft_routing::route::{self, Located, Place, Reach, RouteError, Routed};
+use weft_routing::route::{self, Located, Place, Reach, Route, RouteError, Routed};
 use weft_routing::slot_map::SlotMap;
 use weft_txn::path::{Batcher, Duty, InFlight, Path};
 use weft_txn::{NAMED_MAX, part};
@@ -46,7 +46,9 @@ pub(crate) async fn explain(executor: &Executor, client: &ClientState, request: 
     if let Err(error) = command::lookup(&request) {
         catalogue::learn_all(&executor.services.engine.shards, command::question(&request, error)).await;
     }
-    let proof = proof(&executor.services.scripts, &request).await;
+    let lacks_text = lacks_text(&executor.services.scripts, &request).await;
+    let request = with_computed_keys(executor, &request).unwrap_or(request);
+    let proof = if lacks_text { Some(Err(Unproven::NoText)) } else { proof(&executor.services.scripts, &request) };
     let map = executor.services.upstreams.map();
     let planner = Planner { is_cluster_client: client.cluster.is_some(), ..executor.planner(&map) };
     let sight = Sight::of(client);
@@ -60,12 +62,22 @@ pub(crate) async fn explain(executor: &Executor, client: &ClientState, request: 
     out.into()
 }
 
-/// The proof of `request`, or why it has none. `None` unless it calls a script or function.
-async fn proof(scripts: &Scripts, request: &Request) -> Option<Result<Reach, Unproven>> {
+/// Whether `request` calls a script that this process does not know, and cannot look up.
+async fn lacks_text(scripts: &Scripts, request: &Request) -> bool {
+    let Ok(spec) = command::lookup(request) else { return false };
+    scripts.cache.lacks_text(spec, request) && scripts.cannot_find(request.arg(1)).await
+}
+
+/// `request` as it would run, if it calls a script that would declare its computed keys.
+fn with_computed_keys(executor: &Executor, request: &Request) -> Option<Request> {
     let spec = command::lookup(request).ok().filter(|spec| spec.handling == Handling::Script)?;
-    if scripts.cache.lacks_text(spec, request) && scripts.cannot_find(request.arg(1)).await {
-        return Some(Err(Unproven::NoText));
-    }
+    let Ok(Route::One(call)) = route::route(&executor.services.upstreams.map(), executor.db, spec, request) else { return None };
+    Some(executor.services.with_computed_keys(&call, executor.restricted_user())?.request)
+}
+
+/// The proof of `request`, or why it has none. `None` unless it calls a script or function.
+fn proof(scripts: &Scripts, request: &Request) -> Option<Result<Reach, Unproven>> {
+    let spec = command::lookup(request).ok().filter(|spec| spec.handling == Handling::Script)?;
     Some(scripts.proof(spec, request))
 }
 

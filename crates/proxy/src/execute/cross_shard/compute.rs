@@ -4,23 +4,32 @@
 //! An EVALSHA whose script weft does not have gets a server's answer to an unknown script. The text of a function comes from a shard.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use weft_metrics::Limit;
-use weft_redis::command::{self, Keys};
-use weft_redis::resp::error_reply;
-use weft_routing::route::{self, Place};
+use weft_redis::command::script::Analysis;
+use weft_redis::resp::{Proto, error_reply};
+use weft_routing::route;
 use weft_routing::slot_map::ShardId;
-use weft_scripts::{CrossShardCommand, Lacking, Search, sandbox};
+use weft_scripts::{CrossShardCommand, Lacking, Search, Ungrouped};
 use weft_settings::config::MultiKey;
+use weft_txn::hold::Turn;
 use weft_txn::watch::Watch;
 use weft_txn::{ExecError, Executed};
 
+use super::script_group::Calls;
 use crate::catalogue;
 use crate::execute::{Executor, Services};
 use crate::scripts::running::Guard;
 use crate::scripts::{is_by_text, is_function, is_loaded_by};
+
+/// What scripts have published, called or been denied, each with the index of its command.
+pub(super) type Notes = Vec<(usize, [Bytes; 3])>;
+
+/// The result of a computation.
+pub(super) type Computed = Result<(Executed, Notes), ExecError>;
 
 impl Executor {
     /// Runs one `command` on copies.
@@ -43,27 +52,23 @@ impl Services {
         watch: &mut Option<Watch>,
         executor: &Executor,
     ) -> Result<Executed, ExecError> {
+        let mut may_group = !search.is_exec;
         for command in &mut commands {
-            let shard = command.keys.first().map(|(_, place)| place.shard);
-            command.source = self.scripts.source(command.spec, &command.request, shard).await?;
-            if let Some(source) = &command.source {
-                match self.scripts.cache.usages.profile(&command.request) {
-                    Some(profile) => *command.profile.borrow_mut() = profile,
-                    // A read of a module's value goes to its shard only if weft knows the command.
-                    None => catalogue::learn_all(&self.engine.shards, self.scripts.cache.analysis(source.text()).questions()).await,
-                }
-                if command.hidden == 0 {
-                    self.scripts.note_proof(command.spec, &command.request);
-                }
-                command.narrow_by(&self.scripts.cache.analysis(source.text()));
-            }
-            command.is_monitored = self.monitor.is_any();
-            command.caller = executor.caller.clone().filter(|_| command.is_script());
+            may_group &= self.prepare(command, executor).await?;
+        }
+        if !may_group && !search.is_exec && commands.len() > 1 {
+            // A script has changed since the scheduler looked at it. Each call runs again.
+            return Err(ExecError::LockWait);
         }
         let running = self.running(&commands);
         let evals = commands.iter().filter(|command| is_by_text(command.spec));
         let evals = Vec::from_iter(evals.map(|command| (command.spec, command.request.clone())));
-        let run = async |commands: &mut Vec<_>| self.compute_finding_keys(search, commands, watch, executor).await;
+        let run = async |commands: &mut Vec<_>| {
+            let (executed, notes) = self.compute_in_turn(search, commands, watch, may_group, executor).await?;
+            executor.pass_on_or_defer(notes).await;
+            self.share_new_scripts(commands, &executed).await;
+            Ok(executed)
+        };
         let (executed, unshared) = tokio::join!(
             self.blocking.writing(&mut commands, run),
             self.scripts.find_unshared(evals.iter().map(|(spec, request)| (*spec, request))),
@@ -75,21 +80,84 @@ impl Services {
         executed
     }
 
-    /// Runs `commands` again and again, until their scripts have all keys that they use.
-    async fn compute_finding_keys(
+    /// Finds the script that `command` calls, and what that needs of which keys. Returns whether it is a call that may join a group.
+    async fn prepare(&self, command: &mut CrossShardCommand, executor: &Executor) -> Result<bool, ExecError> {
+        let cache = &self.scripts.cache;
+        let shard = command.keys.first().map(|(_, place)| place.shard);
+        command.source = self.scripts.source(command.spec, &command.request, shard).await?;
+        command.is_monitored = self.monitor.is_any();
+        command.caller = executor.caller.clone().filter(|_| command.is_script());
+        let Some(source) = command.source.clone() else { return Ok(false) };
+        match cache.usages.profile(&command.request) {
+            Some(profile) => *command.profile.borrow_mut() = profile,
+            // A read of a module's value goes to its shard only if weft knows the command.
+            None => catalogue::learn_all(&self.engine.shards, cache.analysis(source.text()).questions()).await,
+        }
+        if command.hidden == 0 {
+            self.scripts.note_proof(command.spec, &command.request);
+        }
+        let analysis = cache.analysis(source.text());
+        let computed = self.apply_analysis(command, &analysis);
+        self.tracker.remember_given(&computed);
+        let obstacle = if source.is_function() { Some(Ungrouped::UnknownKeys) } else { command.group_obstacle(&analysis) };
+        Ok(cache.usages.note_obstacle(&command.request, obstacle).is_none())
+    }
+
+    /// Gives `command` the keys that the `analysis` of its script computes, and narrows its locks. Returns the names of these keys.
+    pub(super) fn apply_analysis(&self, command: &mut CrossShardCommand, analysis: &Analysis) -> Vec<Bytes> {
+        let computed = command.add_computed_keys(analysis, &self.engine.shards, self.undeclared_keys_max());
+        command.narrow_by(analysis);
+        computed
+    }
+
+    /// Computes `commands` when they have their keys. If they `may_group`, other calls that wait for the same keys may go with them.
+    async fn compute_in_turn(
         &self,
         mut search: Search,
         commands: &mut [CrossShardCommand],
         watch: &mut Option<Watch>,
+        may_group: bool,
         executor: &Executor,
-    ) -> Result<Executed, ExecError> {
+    ) -> Computed {
+        let begun = Instant::now();
+        let proto = executor.proto;
+        search.watched = watch.iter().flat_map(Watch::places).map(|(place, _)| *place).collect();
+        if may_group {
+            search.is_group = commands.len() > 1;
+            let calls = Rc::new(Calls { services: Rc::clone(&executor.services), commands: commands.to_vec(), proto });
+            match self.script_groups.admit(&calls, proto).await {
+                Ok(Turn::Alone(hold)) => search.begin_with(*hold),
+                Ok(Turn::InGroup(answers)) => return Ok((Executed::Replies(answers.replies), answers.notes)),
+                // Their group has counted them.
+                Err(error) if error.may_be_applied() => return Err(error),
+                Err(ExecError::Unreachable) if self.drop_unreachable_keys(commands, &mut search) => {}
+                Err(error) => {
+                    let failed = Err(error);
+                    self.note_computed(commands, &search, &failed, begun);
+                    return failed;
+                }
+            }
+        }
+        let computed = self.compute_finding_keys(&mut search, commands, watch, proto).await;
+        self.note_computed(commands, &search, &computed, begun);
+        computed
+    }
+
+    /// Runs `commands` again and again, until their scripts have all keys that they use.
+    pub(super) async fn compute_finding_keys(
+        &self,
+        search: &mut Search,
+        commands: &mut [CrossShardCommand],
+        watch: &mut Option<Watch>,
+        proto: Proto,
+    ) -> Computed {
         let (begun, patience) = (Instant::now(), self.config.transactions.patience);
         let mut runs = 0;
-        let watched = Vec::from_iter(watch.iter().flat_map(Watch::places).map(|(place, _)| *place));
+        let is_watching = watch.is_some();
         search.undeclared_max = self.undeclared_keys_max();
         let computed = loop {
             runs += 1;
-            match self.computations.compute(commands.to_vec(), &mut search, watch, executor.proto).await {
+            match self.computations.compute(commands.to_vec(), search, watch, proto).await {
                 Err(ExecError::Undeclared) if runs > RUNS_OWED && begun.elapsed() >= patience => {
                     Limit::UndeclaredTime.log();
                     break Err(ExecError::Rejected(error_reply::undeclared_time_limit(patience)));
@@ -102,46 +170,73 @@ impl Services {
                             search.release().await;
                         }
                         self.give(command, lacking).await?;
+                        // The client has waited for the shard once already.
+                        if search.has_met_outage && !command.places().all(|place| self.engine.shards.is_well(place.shard)) {
+                            search.release().await;
+                            return Err(ExecError::Unreachable);
+                        }
                     }
                 }
+                Err(ExecError::Unreachable) if !is_watching && self.drop_unreachable_keys(commands, search) => search.release().await,
                 computed => break computed,
             }
         };
         search.release().await;
+        computed
+    }
+
+    /// Lets `commands` try without their computed keys at a shard that has failed. Returns whether any of them had one.
+    fn drop_unreachable_keys(&self, commands: &mut [CrossShardCommand], search: &mut Search) -> bool {
+        let mut has_dropped = false;
+        for command in commands.iter_mut() {
+            has_dropped |= command.drop_unreachable_keys(&self.engine.shards);
+        }
+        search.has_met_outage |= has_dropped;
+        has_dropped && commands.iter().flat_map(CrossShardCommand::places).all(|place| self.engine.shards.is_well(place.shard))
+    }
+
+    /// Records how `commands` have fared: for the counters, for WAIT, and for the next calls of their scripts.
+    pub(super) fn note_computed(&self, commands: &[CrossShardCommand], search: &Search, computed: &Computed, begun: Instant) {
+        let cache = &self.scripts.cache;
+        if search.is_group {
+            self.note_group(commands, search, computed.is_ok());
+            // These calls run again, and count then.
+            if computed.as_ref().is_err_and(|error| !error.may_be_applied()) {
+                return;
+            }
+        }
         // After an error the caller may run the commands again.
         if computed.is_ok() {
-            self.count_undeclared_crossings(commands, &search, watched);
+            self.count_undeclared_crossings(commands, search);
         }
-        for command in commands.iter().filter(|command| command.source.is_some()) {
-            if computed.is_err() {
-                self.scripts.cache.note_failure_on_copies(command);
+        for (index, command) in commands.iter().enumerate().filter(|(_, command)| command.source.is_some()) {
+            match computed {
+                Ok((Executed::Replies(replies), _)) if is_loaded_by(&replies[index]) => {
+                    cache.note_run_on_copies(command, self.upstreams.map().affinity());
+                }
+                Ok(_) => {}
+                Err(_) => cache.note_failure_on_copies(command),
             }
             for (_, place) in command.keys.iter().rev().take(command.hidden) {
                 self.upstreams.rerouted.note_target(place.shard);
             }
-            self.scripts.cache.usages.note_computed(command, &search, begun.elapsed());
+            cache.usages.note_computed(command, search, begun.elapsed());
         }
-        let executed = match computed {
-            Ok((Executed::Replies(replies), messages)) => {
-                executor.pass_on_or_defer(messages).await;
-                Ok(Executed::Replies(replies))
-            }
-            Ok((executed, _)) => Ok(executed),
-            Err(error) => Err(error),
-        };
-        if let Ok(Executed::Replies(replies)) = &executed {
-            let called = commands.iter().zip(replies).filter(|(command, reply)| command.is_script() && is_loaded_by(reply));
-            for (command, _) in called {
-                self.scripts.cache.note_run_on_copies(command, self.upstreams.map().affinity());
+    }
+
+    /// Makes the texts of the EVALs among `commands` known, unless the server has rejected them.
+    async fn share_new_scripts(&self, commands: &[CrossShardCommand], executed: &Executed) {
+        let Executed::Replies(replies) = executed else { return };
+        for (command, reply) in commands.iter().zip(replies) {
+            if command.is_script() && is_loaded_by(reply) {
                 self.scripts.share(command.spec, &command.request).await;
             }
         }
-        executed
     }
 
     /// Counts the requests that cross shards only by the undeclared keys of their scripts. Routing has shown the others, which count there.
-    fn count_undeclared_crossings(&self, commands: &[CrossShardCommand], search: &Search, watched: Vec<Place>) {
-        let mut checked = watched;
+    fn count_undeclared_crossings(&self, commands: &[CrossShardCommand], search: &Search) {
+        let mut checked = search.watched.clone();
         checked.extend(search.conditions.iter().map(|condition| condition.place));
         let count = |name: &'static str, request: &[CrossShardCommand]| {
             let declared = request.iter().flat_map(|command| command.declared_places());
@@ -173,16 +268,8 @@ impl Services {
             Limit::UndeclaredKeys.log();
             return Err(ExecError::Rejected(error_reply::undeclared_limit(max)));
         }
-        let mut keys = Keys::new();
-        let request = sandbox::with_hidden(&command.request, command.keys.len(), &lacking.keys);
-        command::keys(command.spec, &request, &mut keys).map_err(|_| ExecError::Unreachable)?;
-        let (map, new) = (self.upstreams.map(), &keys[command.keys.len()..]);
-        for (key, name) in new.iter().zip(&lacking.keys) {
-            command.keys.push((*key, Place::of(&map, command.db, name).ok_or(ExecError::Unreachable)?));
-        }
+        command.add_hidden_keys(&lacking.keys, &self.upstreams.map())?;
         self.tracker.remember_given(&lacking.keys);
-        command.request = request;
-        command.hidden += lacking.keys.len();
         for name in lacking.views {
             let view = self.view(command.db, &name).await?;
             command.views.push((name, view.into()));

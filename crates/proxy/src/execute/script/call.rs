@@ -13,6 +13,7 @@ use weft_routing::route::{Reach, Routed};
 use weft_scripts::sandbox::notes::Notes;
 use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{Conduct, Remedy, SandboxedScript, Setting, Token, keys_of, proven_reach};
+use weft_scripts::{Ungrouped, computed};
 use weft_txn::chain::{Guarded, Link};
 use weft_txn::{ExecError, part};
 
@@ -48,6 +49,8 @@ pub(crate) struct ScriptCall {
     pub(crate) link: Link,
     /// It will keep to its keys and their groups, and leaves its messages to weft.
     pub(crate) is_confined: bool,
+    /// Its script builds the names of keys, and all of these are among its KEYS.
+    pub(super) declares_computed_keys: bool,
     pub(crate) publishes: bool,
 }
 
@@ -148,9 +151,14 @@ impl Script {
 
     /// Whether the call `routed` should begin on copies. Keys with a group may give it all that it needs, whatever other calls did.
     pub(super) fn expects_copies(&self, services: &Services, routed: &Routed) -> bool {
-        let has_no_group = |key| services.upstreams.map().affinity().group(key).is_none();
-        let has_just_roamed = self.sandbox.as_ref().is_some_and(|sandbox| sandbox.has_just_roamed());
-        has_just_roamed && !routed.keys.is_empty() && routed.key_names().all(has_no_group)
+        if !self.sandbox.as_ref().is_some_and(|sandbox| sandbox.has_just_roamed()) {
+            return false;
+        }
+        if routed.keys.is_empty() {
+            // Without any key to begin with, a run on copies would find no more than a run in place.
+            return !computed::names(&self.analysis, &routed.request, services.undeclared_keys_max()).is_empty();
+        }
+        routed.key_names().all(|key| services.upstreams.map().affinity().group(key).is_none())
     }
 }
 
@@ -200,8 +208,13 @@ impl ScriptCall {
         let text = script.source.text();
         let analysis = &script.analysis;
         // With several shards, only a proof spares a call the sandbox.
-        let is_proven = script.sandbox.is_none() && services.scripts.cache.is_sharded()
-            || proven_reach(analysis, &routed.request, services.upstreams.map().affinity()).is_ok();
+        let reach = if script.sandbox.is_none() && services.scripts.cache.is_sharded() {
+            Ok(script.reach)
+        } else {
+            proven_reach(analysis, &routed.request, services.upstreams.map().affinity())
+        };
+        let is_proven = reach.is_ok();
+        let declares_computed_keys = hidden == 0 && reach == Ok(Reach::Keys) && !analysis.uses_only_keys();
         let is_confined = hidden == 0 && is_proven;
         services.counts.add(Counter::WayProvenCall, u64::from(is_confined && !analysis.uses_only_keys()));
         let writes = routed.writes() && !pause::says_no_writes(text);
@@ -214,7 +227,18 @@ impl ScriptCall {
         let is_confined = is_confined && (!publishes || notes.is_some() || services.scripts.cache.is_sharded());
         let reads_clock = analysis.may_read_clock(&routed.request);
         let link = Link::of_script(Arc::clone(&script.guarded), command, notes, writes, reads_clock);
-        Ok(Self { script, routed, hidden, token, link, is_confined, publishes })
+        Ok(Self { script, routed, hidden, token, link, is_confined, declares_computed_keys, publishes })
+    }
+
+    /// Whether it could as well run on copies, in a group of its pipeline.
+    pub(crate) fn may_join_group(&self) -> bool {
+        let writes = self.script.analysis.commands().is_some_and(|commands| commands.iter().any(|spec| spec.is_write()));
+        let has_only_its_keys = self.is_confined && self.script.reach == Reach::Keys;
+        writes
+            && has_only_its_keys
+            && self.link.writes()
+            && !self.link.reads_clock()
+            && Ungrouped::of_request(&self.routed.request, self.routed.keys.len()).is_none()
     }
 
     /// The commands of its link without the guard, in a form that any proxy can run on any server.
@@ -248,7 +272,8 @@ impl ScriptCall {
             Some(sandbox) => sandbox.read(&replies[0], self.token),
             None => (self.script.source.as_called(&replies[0]), None),
         };
-        if let Some(sandbox) = &self.script.sandbox {
+        // A call that has declared its computed keys says nothing of the calls that cannot.
+        if let Some(sandbox) = self.script.sandbox.as_ref().filter(|_| !self.declares_computed_keys) {
             sandbox.note(if remedy.is_some() { Conduct::Strayed } else { Conduct::Kept });
         }
         executor.services.scripts.cache.usages.note(&self.routed.request, u64::from(remedy.is_none()), 1, begun.elapsed());

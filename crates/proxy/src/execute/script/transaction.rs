@@ -58,11 +58,16 @@ impl Member {
 impl Executor {
     /// Runs a transaction whose plans each have one participant, or parts.
     pub(crate) async fn exec_with_scripts(&self, exec: &mut Exec<'_>) -> Result<Executed, ExecError> {
-        let mut plans = exec.work.plans;
         let services = &self.services;
+        let mut commands = Vec::new();
         let mut members = Vec::new();
-        for command in plans.iter().flat_map(|plan| plan.commands()) {
-            members.push(self.member(command).await?);
+        for command in exec.work.plans.iter().flat_map(|plan| plan.commands()) {
+            // Where shards evict, only a run on copies can show that a script's writes are harmless.
+            let may_declare = command.is_script() && !services.engine.shards.abilities().evicts;
+            let declared = if may_declare { self.declare_computed_keys(command) } else { None };
+            let command = declared.unwrap_or_else(|| command.clone());
+            members.push(self.member(&command).await?);
+            commands.push(command);
         }
         if members.iter().filter_map(Member::call).any(|call| self.may_stray(call)) {
             let is_watching = exec.watch.is_some();
@@ -74,7 +79,7 @@ impl Executor {
             }
         }
         let begun = Instant::now();
-        match services.blocking.writing(&mut plans, async |_| self.exec_members(&mut members, exec).await).await? {
+        match services.blocking.writing(&mut commands, async |_| self.exec_members(&mut members, exec).await).await? {
             Executed::Replies(replies) => Ok(Executed::Replies(self.read_members(&members, &replies, begun).await?)),
             Executed::WatchBroken => Ok(Executed::WatchBroken),
         }
@@ -98,7 +103,8 @@ impl Executor {
     fn may_stray(&self, call: &ScriptCall) -> bool {
         let map = self.services.upstreams.map();
         let is_grouped = !call.routed.keys.is_empty() && call.routed.key_names().all(|key| map.affinity().group(key).is_some());
-        !map.is_one_server() && call.script.sandbox.as_ref().is_some_and(|sandbox| !(sandbox.is_trusted() && is_grouped))
+        let Some(sandbox) = call.script.sandbox.as_ref().filter(|_| !map.is_one_server()) else { return false };
+        !(is_grouped && (sandbox.is_trusted() || call.declares_computed_keys))
     }
 
     /// Runs `members` where their keys are. The replies are those of the shards.

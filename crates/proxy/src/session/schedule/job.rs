@@ -68,7 +68,7 @@ impl Job {
     pub(crate) fn new(
         executor: &Executor,
         window: &Rc<Window>,
-        plans: SmallVec<[Plan; 1]>,
+        mut plans: SmallVec<[Plan; 1]>,
         conditions: Option<Vec<Condition>>,
         placement: u64,
     ) -> Option<Self> {
@@ -81,8 +81,8 @@ impl Job {
             return None;
         }
         let way = if is_exec { Way::of_transaction(&plans, conditions.iter().map(|condition| &condition.place)) } else { plans[0].way() };
-        let call = match &plans[..] {
-            [Plan::OneShard(script)] if script.is_script() && !is_exec => ScriptCall::new(executor, script).map(Box::new),
+        let call = match &mut plans[..] {
+            [Plan::OneShard(script)] if script.is_script() && !is_exec => call_of(executor, script).map(Box::new),
             _ => None,
         };
         let profile = Planned { way, plans: &plans, conditions: &conditions, is_exec, call: call.as_deref() }.profile(executor)?;
@@ -218,6 +218,21 @@ impl Writer for &[Rc<Job>] {
     fn affected(&self, effect: Effect) -> impl Iterator<Item = (u32, Bytes)> {
         self.iter().flat_map(|job| job.commands()).flat_map(move |command| command.affected(effect))
     }
+}
+
+/// The call of `script` in a chain. If it has no proof without its computed keys, it gets to declare them.
+fn call_of(executor: &Executor, script: &mut Routed) -> Option<ScriptCall> {
+    let call = ScriptCall::new(executor, script);
+    if call.as_ref().is_some_and(|call| call.is_confined) {
+        return call;
+    }
+    // The tracker learns of a job only after this, and would miss the groups of these keys.
+    if executor.is_tracked {
+        return call;
+    }
+    let Some(declared) = executor.services.with_computed_keys(script, executor.restricted_user()) else { return call };
+    *script = declared;
+    ScriptCall::new(executor, script)
 }
 
 /// A hash of the script of `plans`, or of the names of their commands that return stored data.

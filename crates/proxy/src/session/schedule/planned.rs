@@ -9,6 +9,7 @@ use weft_redis::resp::is_error;
 use weft_routing::plan::{Plan, Way};
 use weft_routing::route::Routed;
 use weft_routing::slot_map::SlotMap;
+use weft_scripts::CrossShardCommand;
 use weft_txn::{Condition, chain, part};
 
 use super::profile::{Profile, UnitKind};
@@ -33,7 +34,8 @@ impl Planned<'_> {
         if !self.is_exec && self.plans[0].message().is_some() {
             return Some(Profile::of_messages());
         }
-        let unit_kind = self.unit_kind(executor)?;
+        let on_copies = self.groupable_call(executor);
+        let unit_kind = if on_copies.is_some() { UnitKind::Copies } else { self.unit_kind(executor)? };
         let map = executor.services.upstreams.map();
         let mut keys = SmallVec::<[u64; 4]>::new();
         let mut used = SmallVec::new();
@@ -42,6 +44,9 @@ impl Planned<'_> {
             keys.push(key);
             used.push(if self.call.is_some() { key } else { name_id(name) });
         });
+        if let Some(command) = &on_copies {
+            keys.extend(command.hidden_key_names().map(|name| key_id(&map, name)));
+        }
         let mut checked = Vec::new();
         for condition in self.conditions {
             let key = key_id(&map, &condition.key);
@@ -55,7 +60,7 @@ impl Planned<'_> {
         };
         let publishes = match self.call {
             Some(call) => call.publishes,
-            None if unit_kind == UnitKind::Solo => scripts_publish(&executor.services, self.plans)?,
+            None if matches!(unit_kind, UnitKind::Copies | UnitKind::Solo) => scripts_publish(&executor.services, self.plans)?,
             None => false,
         };
         let class = match self.plans {
@@ -71,9 +76,24 @@ impl Planned<'_> {
             writes,
             is_script: self.call.is_some(),
             reads_clock: self.call.is_some_and(|call| call.link.reads_clock()),
+            may_run_on_copies: self.call.is_some_and(ScriptCall::may_join_group),
             publishes,
             is_confined: self.call.is_none_or(|call| call.is_confined),
         })
+    }
+
+    /// Its call, if it is a script that begins on copies and may join a group there.
+    fn groupable_call(&self, executor: &Executor) -> Option<CrossShardCommand> {
+        if self.is_exec || self.call.is_some() {
+            return None;
+        }
+        let plan = &self.plans[0];
+        let is_on_copies = match plan {
+            Plan::Copies(_) => true,
+            Plan::OneShard(call) => call.is_script() && executor.begins_on_copies(call),
+            _ => false,
+        };
+        if is_on_copies { executor.groupable_call(plan) } else { None }
     }
 
     fn unit_kind(&self, executor: &Executor) -> Option<UnitKind> {

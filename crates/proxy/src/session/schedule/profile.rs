@@ -19,6 +19,8 @@ pub(super) struct Profile {
     pub(super) is_script: bool,
     /// It is such a script, and may read its server's clock. So it cannot follow another request in a chain.
     pub(super) reads_clock: bool,
+    /// It is such a script, and could as well run in a unit of [copies](UnitKind::Copies).
+    pub(super) may_run_on_copies: bool,
     /// It is a message, or a script that may publish one.
     pub(super) publishes: bool,
     /// The locks of its keys and their groups certainly hide all that it does.
@@ -41,7 +43,9 @@ pub(super) enum UnitKind {
     TwoPhase(u64),
     /// Independent parts at several participants.
     Split,
-    /// In steps that it shares with no other request, such as a computation on copies.
+    /// A script on copies that may share its hold and its commit with the next ones.
+    Copies,
+    /// In steps that it shares with no other request, such as any other computation on copies.
     Solo,
     /// PUBLISH or SPUBLISH.
     Message,
@@ -69,6 +73,7 @@ impl Profile {
             writes: true,
             is_script: false,
             reads_clock: false,
+            may_run_on_copies: false,
             publishes: true,
             is_confined: true,
         }
@@ -76,7 +81,7 @@ impl Profile {
 
     pub(super) fn demand(&self) -> Demand {
         match self.unit_kind {
-            UnitKind::TwoPhase(_) => Demand::Commit,
+            UnitKind::TwoPhase(_) | UnitKind::Copies => Demand::Commit,
             _ if self.writes => Demand::Write,
             _ => Demand::Read,
         }
@@ -111,7 +116,7 @@ impl UnitKind {
         match self {
             Self::Chained(_) | Self::Waking(_) | Self::Split | Self::Message => 1,
             Self::Native(_) | Self::Snapshot(_) | Self::TwoPhase(_) => 2,
-            Self::Solo => 5,
+            Self::Copies | Self::Solo => 5,
         }
     }
 }

@@ -11,6 +11,7 @@ use weft_settings::config::PipelineOrder;
 use super::components::{Components, Contents};
 use super::predecessors::{EarlierRequests, Predecessors};
 use super::profile::{Profile, UnitKind};
+use crate::execute::cross_shard::script_group::CALLS_MAX;
 use crate::order::Class;
 
 /// An unfinished request.
@@ -146,6 +147,10 @@ impl RoundPolicy {
             }
             earlier.add(request.profile, chosen);
         }
+        for unit in units.iter_mut().filter(|unit| unit[0].profile.unit_kind == UnitKind::Copies) {
+            // Scripts of one participant cost less in place, so they stay only between scripts that need copies.
+            unit.truncate(unit.len() - trailing_in_place(unit));
+        }
         units.iter().map(|unit| numbers(unit)).collect()
     }
 
@@ -155,7 +160,7 @@ impl RoundPolicy {
         // A chain checks each condition after the commands before it. Any other unit checks all conditions first.
         let is_chain = matches!(profile.unit_kind, UnitKind::Chained(_));
         let passes_message = self.order != PipelineOrder::None && unit[unit.len() - 1].profile.publishes_inside();
-        profile.unit_kind == first.profile.unit_kind
+        (profile.unit_kind == first.profile.unit_kind || may_join_copies(profile, unit))
             && !passes_message
             && !profile.reads_clock
             && profile.demand() <= first.profile.demand()
@@ -169,7 +174,8 @@ impl RoundPolicy {
             UnitKind::Native(_) | UnitKind::Snapshot(_) if request.profile.has_conditions() => 1,
             UnitKind::Chained(_) | UnitKind::Waking(_) | UnitKind::Native(_) | UnitKind::Message => usize::MAX,
             UnitKind::Snapshot(_) | UnitKind::TwoPhase(_) if self.is_strict => self.group_max,
-            UnitKind::Snapshot(_) | UnitKind::TwoPhase(_) | UnitKind::Solo | UnitKind::Split => 1,
+            UnitKind::Copies if self.is_strict => self.group_max.min(CALLS_MAX),
+            UnitKind::Snapshot(_) | UnitKind::TwoPhase(_) | UnitKind::Copies | UnitKind::Solo | UnitKind::Split => 1,
         };
         by_kind.min(request.unit_max.unwrap_or(usize::MAX))
     }
@@ -178,13 +184,28 @@ impl RoundPolicy {
 /// Whether a group has a way to run a request in a component with these `contents`: in its transaction, or in chains.
 fn can_run_held(profile: &Profile, contents: Contents) -> bool {
     match profile.unit_kind {
-        UnitKind::Waking(_) | UnitKind::Solo | UnitKind::Message => false,
+        UnitKind::Waking(_) | UnitKind::Copies | UnitKind::Solo | UnitKind::Message => false,
         // Records would keep the values of a read, which has nothing to recover. A script could hold up the commit.
         _ if contents.contains(Contents::TRANSACTION) => !contents.intersects(Contents::READ | Contents::SCRIPT),
         UnitKind::Chained(_) | UnitKind::Split => true,
         UnitKind::Snapshot(_) => !profile.has_conditions(),
         UnitKind::Native(_) | UnitKind::TwoPhase(_) => false,
     }
+}
+
+/// Whether a script of one participant may join a `unit` of scripts on copies. It then shares their commit, so a common key must connect it.
+fn may_join_copies(profile: &Profile, unit: &[Waiting<'_>]) -> bool {
+    let is_candidate = profile.may_run_on_copies && matches!(profile.unit_kind, UnitKind::Chained(_));
+    if !is_candidate || unit[0].profile.unit_kind != UnitKind::Copies {
+        return false;
+    }
+    let shares_key = |other: &Waiting<'_>| other.profile.keys.iter().any(|key| profile.keys.contains(key));
+    trailing_in_place(unit) < IN_PLACE_RUN_MAX && unit.iter().any(shares_key)
+}
+
+/// How many scripts of one participant stand at the end of a `unit` of scripts on copies.
+fn trailing_in_place(unit: &[Waiting<'_>]) -> usize {
+    unit.iter().rev().take_while(|request| request.profile.unit_kind != UnitKind::Copies).count()
 }
 
 fn depends_on_any(profile: &Profile, earlier: &[Waiting<'_>]) -> bool {
@@ -194,6 +215,9 @@ fn depends_on_any(profile: &Profile, earlier: &[Waiting<'_>]) -> bool {
 fn numbers(requests: &[Waiting<'_>]) -> Vec<usize> {
     requests.iter().map(|request| request.number).collect()
 }
+
+/// More scripts of one participant in a row are worth a chain of their own.
+const IN_PLACE_RUN_MAX: usize = 8;
 
 /// A held group takes its locks, runs, and releases them.
 const HELD_ROUND_TRIPS: usize = 3;
@@ -216,6 +240,7 @@ mod tests {
                 b'P' => (Class::PUSH, chained),
                 b'S' | b'C' | b'N' => (Class::ATOMIC, chained),
                 b'T' => (Class::ATOMIC, UnitKind::TwoPhase(shard.into())),
+                b'X' => (Class::ATOMIC, UnitKind::Copies),
                 _ => (Class::MESSAGE, UnitKind::Message),
             };
             Profile {
@@ -227,6 +252,7 @@ mod tests {
                 writes: kind != b'R',
                 is_script: matches!(kind, b'S' | b'C' | b'N'),
                 reads_clock: kind == b'C',
+                may_run_on_copies: kind == b'S',
                 publishes: matches!(kind, b'M' | b'N'),
                 is_confined: true,
             }
@@ -279,6 +305,19 @@ mod tests {
     #[test]
     fn nothing_runs_together_with_an_earlier_script_that_publishes() {
         for (words, expected) in [("S0a N0a W0a", free(&[&[0, 1]])), ("S0a S1b S2c N0d W1e", Round::Held(vec![0, 1, 2, 3]))] {
+            assert_eq!(plan(PipelineOrder::Transactions, words, |_| true), expected, "{words}");
+        }
+    }
+
+    #[test]
+    fn scripts_on_copies_share_a_unit_with_the_scripts_between_them_that_use_their_keys() {
+        for (words, expected) in [
+            ("X0a X1b X2c", free(&[&[0, 1, 2]])),
+            ("X0a S0a X1b S0a S0a", free(&[&[0, 1, 2]])),
+            ("X0a S0b X1a", free(&[&[0]])),
+            ("X0a C0a X1a", free(&[&[0]])),
+            ("S0a X0a X0a", free(&[&[0]])),
+        ] {
             assert_eq!(plan(PipelineOrder::Transactions, words, |_| true), expected, "{words}");
         }
     }

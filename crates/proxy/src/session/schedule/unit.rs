@@ -62,7 +62,7 @@ impl<'a> Unit<'a> {
         }
     }
 
-    /// Runs the jobs, which all have the same [`UnitKind`].
+    /// Runs the jobs, in the way that the [`UnitKind`] of the first one says.
     pub(super) async fn run(&self) {
         let services = &self.executor.services;
         let is_shared = self.jobs.len() > 1;
@@ -70,6 +70,7 @@ impl<'a> Unit<'a> {
             services.config.transactions.wait.is_required() && self.jobs.iter().any(|job| job.is_exec && job.profile.writes);
         match self.jobs[0].profile.unit_kind {
             UnitKind::Message => Box::pin(self.publish()).await,
+            UnitKind::Copies if is_shared => Box::pin(self.compute()).await,
             _ if self.jobs.iter().any(|job| job.call.is_some()) => Box::pin(self.chain()).await,
             UnitKind::Chained(_) if is_shared && self.needs_chain() => Box::pin(self.chain()).await,
             // The unit does not wait for a lock, because then each job would wait for the keys of the others.
@@ -173,6 +174,21 @@ impl<'a> Unit<'a> {
             self.executor.services.counts.count(counter);
         }
         Ok(replies)
+    }
+
+    /// Runs scripts as one group on copies. After an error with nothing applied, the first goes on alone, and the others in smaller units.
+    async fn compute(&self) {
+        let plans = Vec::from_iter(self.jobs.iter().flat_map(|job| &job.plans));
+        match self.executor.compute_pipelined(&plans).await {
+            Ok(Executed::Replies(replies)) => self.conclude(Ok(replies)),
+            Err(error) if error.may_be_applied() || error == ExecError::Unreachable => self.fail(self.jobs, &error),
+            Ok(Executed::WatchBroken) | Err(_) => {
+                self.jobs[0].unit_max.set(Some(1));
+                for job in &self.jobs[1..] {
+                    job.unit_max.set(Some(self.jobs.len().div_ceil(4)));
+                }
+            }
+        }
     }
 
     async fn publish(&self) {

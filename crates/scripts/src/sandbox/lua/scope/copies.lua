@@ -21,6 +21,19 @@ function scope.read_lists()
   return lists, shift
 end
 
+-- Lets a run note whether its script uses one of the keys in `names`. Returns the function that runs the script. That writes the note only
+-- at the end, because no server kills a script that has written.
+function scope.watch_foreign(run, state, names)
+  state.foreign = {}
+  for _, name in ipairs(names) do state.foreign[name] = true end
+  return function(script)
+    local reply = script()
+    if run.refused then error({ err = run.refused }) end
+    if state.has_used_foreign then redis.pcall('RPUSH', run.notes, 'foreign', '', '') end
+    return reply
+  end
+end
+
 function scope.open(run, described)
   run.notes = run.base .. 'c:' .. run.token
   local prefix, copy_of, marks, lists, shift = run.notes .. ':', {}, {}, nil, 3
@@ -50,6 +63,11 @@ function scope.open(run, described)
     room = 65536,
   }
 
+  local finish
+  if lists and lists.foreign then
+    finish = scope.watch_foreign(run, state, lists.foreign)
+  end
+
   local checks
   local function checker()
     if checks then return checks end
@@ -70,6 +88,7 @@ function scope.open(run, described)
     end
     local args, n = { ... }, select('#', ...)
     args[2] = copy_of[key]
+    if finish and state.foreign[key] then state.has_used_foreign = true end
     if write then
       calls.spell(args, n)
     end
@@ -91,7 +110,7 @@ function scope.open(run, described)
     return ...
   end
 
-  return shift, checker, attempt, nil, step, repeated
+  return shift, checker, attempt, finish, step, repeated
 end
 
 return scope

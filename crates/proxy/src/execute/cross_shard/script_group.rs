@@ -1,0 +1,148 @@
+//! Calls of scripts that share one hold and one commit: those of clients that wait for the same key, and those of one pipeline.
+//!
+//! [`weft_txn::hold::HoldGroups`] forms the groups, and [`CrossShardCommand::group_obstacle`] says which calls may join. This module runs a
+//! group as one computation, and gives each client its own replies and messages.
+
+use std::rc::Rc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use weft_metrics::Counter;
+use weft_redis::resp::Proto;
+use weft_routing::plan::Plan;
+use weft_routing::route::Place;
+use weft_scripts::{CrossShardCommand, Search};
+use weft_shards::upstream::reply_room;
+use weft_txn::hold::{GroupFailure, HeldWork, Hold};
+use weft_txn::{ExecError, Executed};
+
+use super::compute::Notes;
+use crate::execute::{Executor, Services};
+
+/// The calls of one client, in their order. There are several if they come from a pipeline.
+pub(crate) struct Calls {
+    pub(super) services: Rc<Services>,
+    pub(super) commands: Vec<CrossShardCommand>,
+    pub(super) proto: Proto,
+}
+
+/// What a group has done for one client's calls.
+pub(crate) struct Answers {
+    pub(super) replies: Vec<Bytes>,
+    pub(super) notes: Notes,
+}
+
+impl HeldWork for Calls {
+    type Output = Answers;
+
+    fn keys(&self) -> impl Iterator<Item = (Place, Bytes, bool)> {
+        self.commands.iter().flat_map(CrossShardCommand::locked_keys)
+    }
+
+    fn is_several(&self) -> bool {
+        self.commands.len() > 1
+    }
+
+    fn fits_behind<'a>(&self, earlier: impl Iterator<Item = &'a Self>) -> bool {
+        let mut count = self.commands.len();
+        let mut bytes = self.bytes();
+        for calls in earlier {
+            count += calls.commands.len();
+            bytes += calls.bytes();
+        }
+        count <= CALLS_MAX && bytes <= REQUEST_BYTES_MAX
+    }
+
+    async fn run_together(members: &[&Self], hold: Hold) -> Result<Vec<Answers>, GroupFailure> {
+        let Self { services, proto, .. } = members[0];
+        let begun = Instant::now();
+        let mut commands = Vec::from_iter(members.iter().flat_map(|calls| &calls.commands).cloned());
+        let mut search = Search::default();
+        search.is_group = true;
+        search.begin_with(hold);
+        let mut watch = None;
+        let computing = services.compute_finding_keys(&mut search, &mut commands, &mut watch, *proto);
+        let computed = Box::pin(reply_room::capped(MEMORY_BYTES_MAX, computing)).await;
+        services.note_computed(&commands, &search, &computed, begun);
+        let owners = Vec::from_iter(members.iter().enumerate().flat_map(|(member, calls)| calls.commands.iter().map(move |_| member)));
+        match computed {
+            Ok((Executed::Replies(replies), notes)) => Ok(share_out(&owners, replies, notes)),
+            // Nothing is watched.
+            Ok((Executed::WatchBroken, _)) => Err(GroupFailure::Error(ExecError::LockWait)),
+            Err(_) if !search.slow.is_empty() => Err(GroupFailure::Unfit(search.slow.iter().map(|index| owners[*index]).collect())),
+            Err(error) => Err(GroupFailure::Error(error)),
+        }
+    }
+}
+
+impl Calls {
+    fn bytes(&self) -> usize {
+        self.commands.iter().map(|command| command.request.bytes().len()).sum()
+    }
+}
+
+impl Executor {
+    /// The call of `plan` as it would run on copies, if it could share that run with the next calls of its pipeline.
+    pub(crate) fn groupable_call(&self, plan: &Plan) -> Option<CrossShardCommand> {
+        let services = &self.services;
+        let mut command = on_copies(plan).filter(CrossShardCommand::is_script)?;
+        // Later requests may call a new text by its digest.
+        let analysis = services.scripts.cache.analysis_of_known(command.spec, &command.request)?;
+        command.caller.clone_from(&self.caller);
+        services.apply_analysis(&mut command, &analysis);
+        let may_join = command.group_obstacle(&analysis).is_none() && !services.scripts.cache.usages.is_slow(&command.request);
+        let are_well = command.places().all(|place| services.engine.shards.is_well(place.shard));
+        // As in Redis, blocked clients are served before the next command runs.
+        (may_join && are_well && !services.blocking.serves(&command)).then_some(command)
+    }
+
+    /// Runs the scripts of `plans`, which follow each other in a pipeline, as one group.
+    pub(crate) async fn compute_pipelined(&self, plans: &[&Plan]) -> Result<Executed, ExecError> {
+        let commands = plans.iter().map(|plan| on_copies(plan)).collect::<Option<_>>().ok_or(ExecError::Unreachable)?;
+        self.services.compute(Search::default(), commands, &mut None, self).await
+    }
+}
+
+impl Services {
+    /// Records how a group of `commands` has fared. If most calls of a script were too slow for it, its next calls run alone for a while.
+    pub(super) fn note_group(&self, commands: &[CrossShardCommand], search: &Search, has_succeeded: bool) {
+        self.counts.add(Counter::WayScriptGroup, u64::from(has_succeeded));
+        let Some(first) = search.slow.first() else { return };
+        let is_same_script = |index: &usize| commands[*index].source == commands[*first].source;
+        let slow = search.slow.iter().copied().filter(is_same_script).count();
+        let all = (0..commands.len()).filter(is_same_script).count();
+        if 2 * slow > all {
+            self.scripts.cache.usages.note_slow(&commands[*first].request);
+        }
+    }
+}
+
+fn on_copies(plan: &Plan) -> Option<CrossShardCommand> {
+    match plan {
+        Plan::Copies(call) => Some(call.clone().into()),
+        Plan::OneShard(call) => Some(call.clone().into()),
+        _ => None,
+    }
+}
+
+/// Divides the `replies` and the `notes` of a group among its members. `owners` has the member of each call.
+fn share_out(owners: &[usize], replies: Vec<Bytes>, notes: Notes) -> Vec<Answers> {
+    let mut answers = Vec::new();
+    for (owner, reply) in owners.iter().zip(replies) {
+        answers.resize_with(owner + 1, || Answers { replies: Vec::new(), notes: Vec::new() });
+        answers[*owner].replies.push(reply);
+    }
+    for (index, note) in notes {
+        let owner = owners[index];
+        let first = owners.partition_point(|other| *other < owner);
+        answers[owner].notes.push((index - first, note));
+    }
+    answers
+}
+
+/// A group's run must not block its shard for other clients for long.
+pub(crate) const CALLS_MAX: usize = 64;
+const REQUEST_BYTES_MAX: usize = 256 * 1024;
+
+/// The memory for a group's copies and replies. A call that needs more runs alone, with the memory of its own client.
+const MEMORY_BYTES_MAX: usize = 16 * 1024 * 1024;

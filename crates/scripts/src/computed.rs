@@ -1,0 +1,171 @@
+//! Keys that a script does not declare, but whose names the analysis computes from the call, such as `'accounts:' .. ARGV[1]`.
+//!
+//! If one participant has these and the declared keys, the call [declares](declared) them, and is then like any other proven call. On
+//! copies they are [hidden keys](CrossShardCommand::add_computed_keys) from the first run on. The analysis also names the keys of branches
+//! that a call does not take. So such a run notes whether it has used them, which decides where the next call begins.
+
+use std::cell::Cell;
+use std::collections::HashSet;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use memchr::memmem;
+use weft_redis::command::script::{Analysis, Unproven};
+use weft_redis::command::{self, Keys};
+use weft_redis::resp::{Request, is_error};
+use weft_routing::route::{self, Located, Place, Routed};
+use weft_routing::slot_map::SlotMap;
+use weft_settings::affinity::Affinity;
+use weft_settings::ways::Optimization;
+use weft_txn::protocol::lua_text::{ARGUMENTS, keys_of};
+use weft_txn::{ExecError, Shards};
+
+use crate::CrossShardCommand;
+use crate::sandbox::notes::Notes;
+use crate::sandbox::{proven_reach, with_hidden};
+
+/// The computed keys of a call on copies that lie outside the groups of its declared keys. Without them, it could run in place.
+#[derive(Debug)]
+pub(crate) struct ForeignKeys {
+    pub(crate) names: Vec<Bytes>,
+    /// The last run has used one of them.
+    is_used: Cell<bool>,
+}
+
+impl ForeignKeys {
+    /// Takes over what a run with these `notes` and this `reply` has shown. A script that raises an error does not get to write its note.
+    pub(crate) fn note_run(&self, notes: &Notes, reply: &[u8]) {
+        let has_raised = is_error(reply) && memmem::find(reply, b" script: ").is_some();
+        self.is_used.set(notes.has_used_foreign || has_raised);
+    }
+}
+
+/// The keys that `call` may use beside its declared ones, by the `analysis` of its script. Empty if there are more than `count_max`, or so
+/// many that a script which stops early would pay for them.
+pub fn names(analysis: &Analysis, call: &Request, count_max: usize) -> Vec<Bytes> {
+    names_beside(analysis, call, 0, count_max)
+}
+
+/// `call` with its computed keys among its KEYS. `None` unless that gives it a proof that it lacks, one participant has all of these keys,
+/// and the script cannot see the difference.
+pub fn declared(analysis: &Analysis, call: &Routed, map: &SlotMap, count_max: usize) -> Option<Routed> {
+    let count = call.keys.len();
+    if !analysis.ignores_keys_behind(count) || proven_reach(analysis, &call.request, map.affinity()) != Err(Unproven::ForeignKey) {
+        return None;
+    }
+    let more = names(analysis, &call.request, count_max);
+    if more.is_empty() || keys_of(&call.request) != Some(count) {
+        return None;
+    }
+    let request = with_hidden(&call.request, count, &more);
+    let Ok(Located::One(place, keys)) = route::locate(map, call.place.db, call.spec, &request) else { return None };
+    proven_reach(analysis, &request, map.affinity()).ok()?;
+    Some(Routed::new(call.spec, request, place, keys))
+}
+
+impl CrossShardCommand {
+    /// Adds the computed keys of its script to its hidden ones, as long as these stay within `hidden_max`. Returns their names.
+    pub fn add_computed_keys(&mut self, analysis: &Analysis, shards: &Shards, hidden_max: usize) -> Vec<Bytes> {
+        let more = names_beside(analysis, &self.request, self.hidden, hidden_max.saturating_sub(self.hidden));
+        if more.is_empty() {
+            return more;
+        }
+        // The call may do without a key that is out of reach. If it does not, the search reports that.
+        let map = &shards.upstreams.map();
+        let is_in_reach = |name: &Bytes| Place::of(map, self.db, name).is_some_and(|place| shards.is_well(place.shard));
+        if !more.iter().all(is_in_reach) || !self.may_declare(&more) || self.add_hidden_keys(&more, map).is_err() {
+            return Vec::new();
+        }
+        let groups = self.declared_groups(map.affinity());
+        let is_foreign = |name: &&Bytes| map.affinity().group(name).is_none_or(|group| !groups.contains(group));
+        let names = more.iter().filter(is_foreign).cloned().collect();
+        self.foreign = Some(Rc::new(ForeignKeys { names, is_used: Cell::new(false) }));
+        more
+    }
+
+    /// Drops its hidden keys if they are computed, and only one of their shards has failed. The script may not need that key in this call.
+    /// Returns whether it has.
+    pub fn drop_unreachable_keys(&mut self, shards: &Shards) -> bool {
+        let is_well = |place: &Place| shards.is_well(place.shard);
+        if self.foreign.is_none() || self.places().all(is_well) || !self.declared_places().all(is_well) {
+            return false;
+        }
+        let (declared, count) = (self.declared(), self.declared().to_string());
+        let mut words = vec![self.request.arg(0), self.request.arg(1), count.as_bytes()];
+        words.extend(self.key_names().take(declared));
+        words.extend(self.request.args_from(ARGUMENTS + self.keys.len()));
+        self.request = Request::new(&words);
+        self.keys.truncate(declared);
+        self.hidden = 0;
+        self.foreign = None;
+        true
+    }
+
+    /// Adds `names` to its hidden keys.
+    ///
+    /// # Errors
+    /// No shard has one of them. The command is unchanged then.
+    pub fn add_hidden_keys(&mut self, names: &[Bytes], map: &SlotMap) -> Result<(), ExecError> {
+        let request = with_hidden(&self.request, self.keys.len(), names);
+        let mut keys = Keys::new();
+        command::keys(self.spec, &request, &mut keys).map_err(|_| ExecError::Unreachable)?;
+        let mut placed = Vec::with_capacity(names.len());
+        for (key, name) in keys.iter().skip(self.keys.len()).zip(names) {
+            placed.push((*key, Place::of(map, self.db, name).ok_or(ExecError::Unreachable)?));
+        }
+        self.keys.extend(placed);
+        self.request = request;
+        self.hidden += names.len();
+        Ok(())
+    }
+
+    /// The names of its hidden keys.
+    pub fn hidden_key_names(&self) -> impl Iterator<Item = &[u8]> {
+        self.key_names().skip(self.declared())
+    }
+
+    /// Whether its script has needed more than its declared keys and their groups.
+    pub fn has_left_its_groups(&self, affinity: &Affinity) -> bool {
+        let groups = self.declared_groups(affinity);
+        let is_outside = |name: &[u8]| affinity.group(name).is_none_or(|group| !groups.contains(group));
+        let is_unused = |name: &[u8]| {
+            self.foreign.as_ref().is_some_and(|foreign| !foreign.is_used.get() && foreign.names.iter().any(|other| other == name))
+        };
+        !self.views.is_empty() || self.hidden_key_names().any(|name| is_outside(name) && !is_unused(name))
+    }
+
+    /// Whether its caller could have declared `names`. No user may lock the keys of others.
+    fn may_declare(&self, names: &[Bytes]) -> bool {
+        let Some(caller) = &self.caller else { return true };
+        caller.user.check(self.spec, &with_hidden(&self.request, self.keys.len(), names), self.db).is_ok()
+    }
+
+    fn declared_groups(&self, affinity: &Affinity) -> HashSet<&[u8]> {
+        self.key_names().take(self.declared()).filter_map(|name| affinity.group(name)).collect()
+    }
+}
+
+/// Like [`names`], for a `call` whose last `hidden` keys the script does not see. These are left out.
+fn names_beside(analysis: &Analysis, call: &Request, hidden: usize, count_max: usize) -> Vec<Bytes> {
+    if analysis.uses_only_keys() || !Optimization::Proofs.is_allowed() {
+        return Vec::new();
+    }
+    let words = Vec::from_iter(call.args_from(ARGUMENTS));
+    let Some((keys, args)) = keys_of(call).and_then(|count| words.split_at_checked(count)) else { return Vec::new() };
+    let Ok(names) = analysis.names(&keys[..keys.len() - hidden], args) else { return Vec::new() };
+    let mut more: Vec<Bytes> = Vec::new();
+    for name in names {
+        let text = &name.text[..];
+        if name.is_prefix || route::is_internal(text) || keys.contains(&text) || more.iter().any(|other| other == text) {
+            continue;
+        }
+        if more.len() == count_max.min(COMPUTED_MAX) {
+            return Vec::new();
+        }
+        more.push(name.text.into());
+    }
+    more
+}
+
+/// A loop over ARGV may name many more keys than a call uses. The search finds those that it does.
+const COMPUTED_MAX: usize = 16;

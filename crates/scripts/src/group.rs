@@ -1,0 +1,134 @@
+//! Which calls of scripts may share one hold, one run on copies and one commit, although they are requests of their own.
+//!
+//! The home runs them one after the other in one MULTI. Each has its own reply, error, rights, random numbers and messages there, as the
+//! scripts of an EXEC have. This module rules out what they would share beside that:
+//!
+//! | They would share | so a call is left out if |
+//! |---|---|
+//! | the rounds and the limits of a search | weft does not know all of its keys |
+//! | the home's clock, which stands still in a MULTI | it may read the time |
+//! | an unknown outcome of the commit | it only reads |
+//! | the memory of the group | it is large |
+//! | the time of the run | it may call a [costly](COSTLY) command, or takes more than [`STEPS_MAX`] steps; the group then runs again without it |
+
+use std::fmt;
+
+use weft_redis::command::script::Analysis;
+use weft_redis::resp::Request;
+use weft_settings::ways::Optimization;
+use weft_txn::ExecError;
+use weft_txn::protocol::lua_text::ARGUMENTS;
+
+use crate::copy::home::Worked;
+use crate::{CrossShardCommand, Search};
+
+/// Why a call of a script joins no group, as WEFT SCRIPTS shows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ungrouped {
+    /// The optimization is off.
+    Disabled,
+    /// It is a function, or may use keys that are neither declared nor computed.
+    UnknownKeys,
+    /// It may call TIME or INFO.
+    ReadsClock,
+    /// It writes no key.
+    OnlyReads,
+    /// It has too many keys or bytes.
+    Large,
+    /// It may call a command whose time the meter cannot bound.
+    CostlyCommand,
+    /// Most of its calls in a recent group took too long.
+    Slow,
+}
+
+impl Ungrouped {
+    /// Why no call like `request` with so many keys can join a group, whatever its script. `None` if it may.
+    pub fn of_request(request: &Request, key_count: usize) -> Option<Self> {
+        if !Optimization::ScriptGroups.is_allowed() {
+            return Some(Self::Disabled);
+        }
+        let is_large = key_count > KEYS_MAX || request.bytes().len() > BYTES_MAX;
+        is_large.then_some(Self::Large)
+    }
+}
+
+impl fmt::Display for Ungrouped {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Disabled => f.write_str("groups of scripts are switched off"),
+            Self::UnknownKeys => f.write_str("weft cannot tell all of its keys before it runs"),
+            Self::ReadsClock => f.write_str("it may read the server's clock, by TIME or INFO"),
+            Self::OnlyReads => f.write_str("it only reads, so it runs beside other calls anyway"),
+            Self::Large => write!(f, "it has more than {KEYS_MAX} keys or {} KiB", BYTES_MAX / 1024),
+            Self::CostlyCommand => f.write_str("it may call a command that can take long, such as SORT or SUNION"),
+            Self::Slow => f.write_str("its calls take too long"),
+        }
+    }
+}
+
+impl CrossShardCommand {
+    /// Why this call cannot join a group, by the `analysis` of its script. It must be [narrowed](Self::narrow_by) already.
+    pub fn group_obstacle(&self, analysis: &Analysis) -> Option<Ungrouped> {
+        if let Some(obstacle) = Ungrouped::of_request(&self.request, self.keys.len()) {
+            return Some(obstacle);
+        }
+        if !self.has_all_keys(analysis) {
+            return Some(Ungrouped::UnknownKeys);
+        }
+        if analysis.commands().is_none_or(|commands| commands.iter().any(|spec| is_costly(spec.name))) {
+            return Some(Ungrouped::CostlyCommand);
+        }
+        if analysis.may_read_clock(&self.request) {
+            return Some(Ungrouped::ReadsClock);
+        }
+        self.written().next().is_none().then_some(Ungrouped::OnlyReads)
+    }
+
+    /// Whether its declared and hidden keys are all that its script may use.
+    fn has_all_keys(&self, analysis: &Analysis) -> bool {
+        let words = Vec::from_iter(self.request.args_from(ARGUMENTS));
+        let Some((keys, args)) = words.split_at_checked(self.keys.len()) else { return false };
+        let Ok(names) = analysis.names(&keys[..self.declared()], args) else { return false };
+        names.iter().all(|name| !name.is_prefix && keys.contains(&&name.text[..]))
+    }
+}
+
+fn is_costly(command: &str) -> bool {
+    COSTLY.iter().any(|start| command.starts_with(start))
+}
+
+/// Ends the computation of a group if the meter has stopped some of its scripts in the run `worked`. `search` then names them.
+pub(crate) fn refuse_slow(search: &mut Search, worked: &Worked) -> Result<(), ExecError> {
+    search.slow = worked.notes.iter().filter(|(_, notes)| notes.was_stopped).map(|(index, _)| *index).collect();
+    if search.slow.is_empty() {
+        return Ok(());
+    }
+    // No client gets this error: each call runs again.
+    Err(ExecError::Rejected("ERR a script is too slow for its group".to_owned()))
+}
+
+/// The steps of one call in a group. That is about 250 commands, or 25 ms. A slower call gains little from a group.
+pub(crate) const STEPS_MAX: usize = 5_000;
+
+/// How the names of the commands begin that compute on whole values. One such call can take long, and the meter cannot interrupt it.
+const COSTLY: [&str; 14] = [
+    "bitop",
+    "copy",
+    "georadius",
+    "geosearch",
+    "lcs",
+    "pfmerge",
+    "sdiff",
+    "sinter",
+    "sort",
+    "sunion",
+    "zdiff",
+    "zinter",
+    "zrangestore",
+    "zunion",
+];
+
+const KEYS_MAX: usize = 32;
+
+/// With the text of an EVAL.
+const BYTES_MAX: usize = 16 * 1024;

@@ -1,0 +1,249 @@
+//! Requests that wait to hold the same key share one hold and one commit (protocol §9). They form [groups](crate::group) as transactions do.
+//!
+//! The group holds the keys of all members, and runs their work in the order of arrival. All members are waiting when it takes its locks,
+//! and none is answered before it has committed or released them. So that order agrees with real time.
+//!
+//! No member fails for a reason of another one, unless their common commit has an unknown outcome:
+//!
+//! | The group finds | Then |
+//! |---|---|
+//! | that another latch of a member is taken | that member waits for it in another group, or alone |
+//! | that members are unfit, such as slow scripts | they run alone, and the others try again |
+//! | that one owner keeps a lock for long, or any other error with nothing applied | it tries again in four parts, down to single members |
+//! | an unhealthy shard | each member goes on alone |
+//!
+//! A member that is alone runs in its own task, with its own limits, and gets its own error.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use tokio::time::{Instant, timeout_at};
+use weft_redis::resp::Proto;
+use weft_routing::route::Place;
+
+use super::bundles::Bundling;
+use super::{Hold, Waiting, batches, locks_by_place};
+use crate::group::queue::{Awaited, Candidate, Group, GroupKey, Member, OpenGroups, Work, add_latches, databases};
+use crate::outcome::ExecError;
+use crate::shards::health::Need;
+use crate::wait::Waits;
+use crate::wait::latch::{LatchGuard, LatchRequest};
+
+/// Work that needs a hold of its keys, and can share that with other work of its type.
+pub trait HeldWork: 'static {
+    /// What it gets from its group.
+    type Output;
+
+    /// Its keys at their places, each with whether it may be written.
+    fn keys(&self) -> impl Iterator<Item = (Place, Bytes, bool)>;
+
+    /// Whether it consists of several requests, none of which should wait long for the keys of another.
+    fn is_several(&self) -> bool;
+
+    /// Whether a group of the `earlier` members has room for it.
+    fn fits_behind<'a>(&self, earlier: impl Iterator<Item = &'a Self>) -> bool;
+
+    /// Runs `members` in their order as one transaction under `hold`, and returns the output of each.
+    fn run_together(members: &[&Self], hold: Hold) -> impl Future<Output = Result<Vec<Self::Output>, GroupFailure>>;
+}
+
+/// Why a group has no outputs.
+pub enum GroupFailure {
+    /// The members with these indexes must run alone. Nothing was applied.
+    Unfit(Vec<usize>),
+    /// The transaction has failed.
+    Error(ExecError),
+}
+
+/// How work was admitted.
+pub enum Turn<T> {
+    /// It has its keys, and has to run by itself.
+    Alone(Box<Hold>),
+    /// Its group has run it.
+    InGroup(T),
+}
+
+/// The work of a worker that waits for a hold.
+pub struct HoldGroups<W: HeldWork> {
+    waits: Rc<Waits>,
+    open: OpenGroups<Queued<W>>,
+}
+
+struct Queued<W> {
+    work: Rc<W>,
+    places: Vec<Place>,
+}
+
+/// What a group tells a member.
+enum Told<T> {
+    /// It is the only member, and gets the latches.
+    Latched(LatchGuard),
+    /// It has to run without any group.
+    Unfit,
+    Done(Result<T, ExecError>),
+}
+
+type Members<W> = Vec<Member<Queued<W>>>;
+
+impl<W: HeldWork> Work for Queued<W> {
+    type Outcome = Told<W::Output>;
+
+    fn places(&self) -> impl ExactSizeIterator<Item = &Place> {
+        self.places.iter()
+    }
+
+    fn may_follow(&self, earlier: &[Member<Self>]) -> bool {
+        self.work.fits_behind(earlier.iter().map(|member| &*member.work.work))
+    }
+}
+
+impl<W: HeldWork> HoldGroups<W> {
+    /// Creates the groups of the worker that owns `waits`.
+    pub fn new(waits: Rc<Waits>) -> Rc<Self> {
+        Rc::new(Self { waits, open: OpenGroups::new() })
+    }
+
+    /// Returns when `work` has a hold of its own, or when a group has run it. If its latches are free, it waits for no other work.
+    ///
+    /// # Errors
+    /// See [`ExecError`]. An error of its group is returned only if the group's commit may have been applied.
+    pub async fn admit(self: &Rc<Self>, work: &Rc<W>, proto: Proto) -> Result<Turn<W::Output>, ExecError> {
+        let waits = &self.waits;
+        let deadline = Instant::now() + waits.shards.config.lock_wait_timeout;
+        let batches = batches(&waits.shards, locks_by_place(&waits.shards, work.keys()).await)?;
+        let wanted = waits.latches.wanted_by(batches.iter().map(|(place, batch)| (place, &batch.keys[..])));
+        let places = batches.iter().map(|(place, _)| place);
+        let mut latched = None;
+        for _ in 0..JOINS_MAX {
+            if waits.shards.is_ill(places.clone(), Need::Votes) {
+                break;
+            }
+            let taken = match waits.latches.try_take(&wanted) {
+                Ok(free) => {
+                    latched = Some(free);
+                    break;
+                }
+                Err(taken) => taken,
+            };
+            let key = GroupKey { awaited: Awaited::Latch(taken), places: databases(places.clone()), proto };
+            let candidate = Candidate {
+                work: Queued { work: Rc::clone(work), places: places.clone().copied().collect() },
+                wanted: wanted.clone(),
+                deadline,
+                timer: Some(waits.time_latch(&batches[..], taken)),
+            };
+            let spawn = |key, group| {
+                waits.shards.spawn(Rc::clone(self).run_group(key, taken.into(), group));
+            };
+            match Box::pin(self.open.wait(waits, key, candidate, spawn)).await? {
+                Some(Told::Done(output)) => return output.map(Turn::InGroup),
+                Some(Told::Latched(given)) => {
+                    latched = Some(given);
+                    break;
+                }
+                Some(Told::Unfit) => break,
+                None => {}
+            }
+        }
+        let waiting = Waiting { deadline, latched, is_shared: work.is_several() };
+        let hold = Hold::acquire(waits, batches, Bundling::ManySlots, waiting).await?;
+        Ok(Turn::Alone(Box::new(hold)))
+    }
+
+    /// Waits for the `awaited` latch of `group`, and tells each member.
+    async fn run_group(self: Rc<Self>, key: GroupKey, awaited: LatchRequest, group: Rc<Group<Queued<W>>>) {
+        let mut latched = self.waits.latches.take(&awaited).await;
+        let mut members = self.open.start(&key, &group).await;
+        add_latches(&mut members, &mut latched);
+        // The part that goes next is the last.
+        let mut parts = self.attempt(members, latched).await;
+        parts.reverse();
+        while let Some(members) = parts.pop() {
+            // These members have had their turn, so they do not queue again behind later groups.
+            let wanted = LatchRequest::union(members.iter().map(|member| &member.wanted));
+            match timeout_at(earliest_deadline(&members), self.waits.latches.take_ahead(&wanted)).await {
+                Ok(latched) => parts.extend(self.attempt(members, latched).await.into_iter().rev()),
+                Err(_) => tell_unfit(members),
+            }
+        }
+    }
+
+    /// Runs `members` under one hold. Returns the parts that have to try again.
+    async fn attempt(&self, mut members: Members<W>, latched: LatchGuard) -> Vec<Members<W>> {
+        if members.len() <= 1 {
+            if let Some(member) = members.pop() {
+                member.tell(Told::Latched(latched));
+            }
+            return Vec::new();
+        }
+        if self.waits.shards.is_ill(members.iter().flat_map(|member| &member.work.places), Need::Votes) {
+            tell_unfit(members);
+            return Vec::new();
+        }
+        match self.run(&members, latched).await {
+            Ok(outputs) => {
+                assert_eq!(outputs.len(), members.len(), "each member has its own output");
+                for (member, output) in members.into_iter().zip(outputs) {
+                    member.tell(Told::Done(Ok(output)));
+                }
+                Vec::new()
+            }
+            Err(GroupFailure::Error(error)) if error.may_be_applied() => {
+                for member in members {
+                    member.tell(Told::Done(Err(error.clone())));
+                }
+                Vec::new()
+            }
+            Err(GroupFailure::Error(_)) => {
+                let now = Instant::now();
+                let expired = (0..members.len()).filter(|index| members[*index].deadline <= now).collect();
+                divide(members, expired)
+            }
+            Err(GroupFailure::Unfit(unfit)) => divide(members, unfit),
+        }
+    }
+
+    async fn run(&self, members: &Members<W>, latched: LatchGuard) -> Result<Vec<W::Output>, GroupFailure> {
+        let shards = &self.waits.shards;
+        let works = Vec::from_iter(members.iter().map(|member| &*member.work.work));
+        let locks = locks_by_place(shards, works.iter().flat_map(|work| work.keys())).await;
+        let batches = batches(shards, locks).map_err(GroupFailure::Error)?;
+        let waiting = Waiting { deadline: earliest_deadline(members), latched: Some(latched), is_shared: true };
+        let hold = Hold::acquire(&self.waits, batches, Bundling::ManySlots, waiting).await.map_err(GroupFailure::Error)?;
+        W::run_together(&works, hold).await
+    }
+}
+
+/// The parts in which `members` try again after a failure. If the failure is that of the members with the indexes `unfit`, these leave, and
+/// the others stay together.
+fn divide<W: HeldWork>(members: Members<W>, unfit: Vec<usize>) -> Vec<Members<W>> {
+    let size = if unfit.is_empty() { members.len().div_ceil(PARTS) } else { members.len() };
+    let mut parts: Vec<Members<W>> = Vec::new();
+    for (index, member) in members.into_iter().enumerate() {
+        if unfit.contains(&index) {
+            member.tell(Told::Unfit);
+            continue;
+        }
+        match parts.last_mut() {
+            Some(part) if part.len() < size => part.push(member),
+            _ => parts.push(vec![member]),
+        }
+    }
+    parts
+}
+
+fn tell_unfit<W: HeldWork>(members: Members<W>) {
+    for member in members {
+        member.tell(Told::Unfit);
+    }
+}
+
+fn earliest_deadline<W: HeldWork>(members: &Members<W>) -> Instant {
+    members.iter().map(|member| member.deadline).min().unwrap_or_else(Instant::now)
+}
+
+/// A request that has found a further latch taken in so many groups queues for all of its latches in order.
+const JOINS_MAX: usize = 4;
+
+/// With two parts, a failure that concerns all members would double their work. With four, it adds a third.
+const PARTS: usize = 4;
