@@ -82,6 +82,8 @@ pub(super) struct Key {
     pub(super) name: Box<[u8]>,
     pub(super) db: u32,
     pub(super) is_declared: bool,
+    /// Its script seems to build its name from an argument, so that weft can route and lock by it.
+    pub(super) is_computed: bool,
     /// A script may declare a key and leave it alone.
     pub(super) is_used: bool,
     pub(super) is_written: bool,
@@ -161,6 +163,11 @@ impl Call {
         self.keys.iter().any(|key| !key.is_declared)
     }
 
+    /// Whether it has undeclared keys, and weft computes all of them.
+    pub(super) fn has_only_computed_keys(&self) -> bool {
+        self.has_undeclared_keys() && self.keys.iter().all(|key| key.is_declared || key.is_computed)
+    }
+
     /// Whether an evicted lock could make it wrong, if it crosses shards.
     pub(super) fn relies_on_locks(&self) -> bool {
         let Effects { writes, stores, uses_old_value } = self.effects;
@@ -234,7 +241,7 @@ impl Key {
     /// A declared key that is only read. A long name ends in a digest instead, so that it still differs from others.
     pub(super) fn new(name: &[u8], db: u32) -> Self {
         let name = if name.len() > KEY_BYTES_MAX { [&name[..KEY_BYTES_MAX], digest(name).as_bytes()].concat().into() } else { name.into() };
-        Self { name, db, is_declared: true, is_used: true, is_written: false }
+        Self { name, db, is_declared: true, is_computed: false, is_used: true, is_written: false }
     }
 
     pub(super) fn of(request: &Request, key: KeyRef, db: u32) -> Self {

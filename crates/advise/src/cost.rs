@@ -263,9 +263,10 @@ impl Order {
     }
 }
 
-/// MONITOR rarely shows the text of a script, so one that uses undeclared keys is taken to have no proof.
+/// MONITOR rarely shows the text of a script, so one that uses undeclared keys is taken to have no proof, unless its arguments show
+/// them.
 fn needs_sandbox(call: &Call, span: &Span) -> bool {
-    call.has_undeclared_keys() && span.all_shards > 1.0
+    call.has_undeclared_keys() && !call.has_only_computed_keys() && span.all_shards > 1.0
 }
 
 /// The instructions that any server spends on `call` beyond its [`Operation`].

@@ -162,7 +162,8 @@ impl<'a> Forecast<'a> {
         };
         let is_covered =
             |number: usize| groups[number].is_some() && keys().any(|(key, other)| key.is_declared && groups[*other] == groups[number]);
-        let leaves_groups = !target.map.is_one_server() && keys().any(|(key, number)| !key.is_declared && !is_covered(*number));
+        let has_foreign_key = keys().any(|(key, number)| !key.is_declared && !is_covered(*number));
+        let leaves_groups = !target.map.is_one_server() && has_foreign_key && !call.has_only_computed_keys();
 
         let mut total = Total { requests: weight, direct: target.costs.direct(call) * weight, ..Total::default() };
         let mut unit_load = Cpu::default();

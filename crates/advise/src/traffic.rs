@@ -4,6 +4,7 @@
 //! log has shown that, a command belongs to the recent script whose keys are most like its own.
 
 mod anonymous;
+mod arguments;
 mod pipeline;
 
 use std::collections::VecDeque;
@@ -14,6 +15,7 @@ use weft_redis::command::{self, CommandSpec, Handling, LookupError};
 use weft_redis::slot::hash_tag;
 
 use self::anonymous::AnonymousClients;
+use self::arguments::Arguments;
 use self::pipeline::{BURST_CALLS_MAX, Pipeline};
 use crate::call::{Call, Key, Kind, keys_of, printable};
 use crate::differences::Differences;
@@ -48,6 +50,7 @@ pub(super) struct Traffic {
 struct LastLine {
     client: Vec<u8>,
     is_script: bool,
+    arguments: Arguments,
     /// When the server went on after it, or after the latest command of its script.
     end_time: Option<Duration>,
 }
@@ -139,6 +142,7 @@ impl Traffic {
         let mut open = self.open.take(line.client);
         self.follow_pipeline(line, open.is_transaction);
         self.last.is_script = spec.is_some_and(|spec| spec.handling == Handling::Script);
+        self.last.arguments = if self.last.is_script { Arguments::of(&line.request) } else { Arguments::default() };
 
         let add_to = |call: &mut Call| match spec {
             Some(spec) => call.add(spec, &line.request, line.db),
@@ -207,6 +211,10 @@ impl Traffic {
             if self.has_late_script_lines {
                 // Such a key is more likely a declared one of a call that is not among the recent ones.
                 keys.retain(|key| !caller.declared().any(|name| differs_only_in_digits(name, &key.name)));
+            }
+            let is_first_command = caller.script_commands == 0;
+            for key in &mut keys {
+                key.is_computed = !self.has_late_script_lines && self.last.arguments.explain(&key.name, is_first_command);
             }
             caller.script_commands += 1;
             caller.messages += usize::from(spec.is_some_and(|spec| spec.name == "publish"));
