@@ -39,6 +39,7 @@ mod invariants;
 mod isolation;
 mod key_order;
 mod pipeline;
+mod script_group;
 mod shard;
 mod switch;
 mod symmetry;
