@@ -2,6 +2,7 @@
 //! waits for.
 
 mod cluster;
+mod computed;
 mod functions;
 mod isolation;
 mod later_servers;

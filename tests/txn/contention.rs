@@ -4,6 +4,7 @@
 mod bystanders;
 mod lanes;
 mod readers;
+mod scripts;
 mod watching;
 
 use std::collections::BTreeSet;

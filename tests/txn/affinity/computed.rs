@@ -1,0 +1,126 @@
+//! A key whose name weft can compute from a call counts as declared.
+
+use super::eval;
+use crate::support::{Administered, Flavor, Mode, Reply, Shards, Weft, encode};
+
+const CREDIT: &str = "return redis.call('HINCRBY', 'accounts:' .. ARGV[1], 'balance', 1)";
+
+/// How often a shard has run a script on copies. Each such run ends with a script that reads its notes by LRANGE.
+fn runs_on_copies(shards: &Shards) -> usize {
+    shards.servers().iter().map(|server| server.calls("lrange")).sum()
+}
+
+#[test]
+fn a_script_whose_only_key_is_computed_runs_in_place_in_each_way() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 3);
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        for account in ["1", "2", "3", "4"] {
+            assert_eq!(eval(&mut client, CREDIT, &[], &[account]), Reply::Integer(1));
+            assert_eq!(eval(&mut client, CREDIT, &[], &[account]), Reply::Integer(2));
+        }
+        client.send_raw(Vec::from_iter(["1", "2", "1", "3"].into_iter().flat_map(|account| encode(&["EVAL", CREDIT, "0", account]))));
+        assert_eq!([(); 4].map(|()| client.receive()), [3, 3, 4, 3].map(Reply::Integer));
+        client.must_ok("MULTI");
+        client.must_queue(&["EVAL", CREDIT, "0", "1"]);
+        client.must_queue(&["EVAL", CREDIT, "0", "2"]);
+        client.must_reply("EXEC", Reply::Array(vec![Reply::Integer(5), Reply::Integer(4)]));
+        client.must_bulk("HGET accounts:1 balance", "5");
+        assert_eq!(runs_on_copies(&shards), 0);
+
+        let explained = client.call(&["WEFT", "EXPLAIN", "EVAL", CREDIT, "0", "7"]);
+        let explained = explained.items().unwrap();
+        assert_eq!(explained[1], "one-shard".into());
+        assert_eq!(explained[7].items().unwrap()[0].items().unwrap()[1], "accounts:7".into());
+        assert_eq!(explained[9], Reply::Integer(1));
+    }
+}
+
+#[test]
+fn a_script_does_not_see_its_computed_keys_in_keys() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    for seen in ["#KEYS", "KEYS[1] and 1 or 0", "table.getn(KEYS)", "select('#', unpack(KEYS))"] {
+        let script = format!("redis.call('INCR', 'n:' .. ARGV[1]) return {seen}");
+        for _ in 0..3 {
+            assert_eq!(eval(&mut client, &script, &[], &["a"]), Reply::Integer(0), "{seen}");
+        }
+    }
+    client.must_bulk("GET n:a", "12");
+}
+
+#[test]
+fn a_call_that_skips_its_foreign_key_stays_in_place() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let [own, alarms] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let script = format!("if ARGV[1] == 'rare' then redis.call('INCR', '{alarms}') end return redis.call('INCR', KEYS[1])");
+    let mut count = 0;
+    let mut runs_of = |calls: &[&str]| {
+        let before = runs_on_copies(&shards);
+        for arg in calls {
+            count += 1;
+            assert_eq!(eval(&mut client, &script, &[&own], &[arg]), Reply::Integer(count));
+        }
+        runs_on_copies(&shards) - before
+    };
+    assert_eq!(runs_of(&["usual"; 3]), 0);
+    assert_eq!(runs_of(&["rare"; 5]), 5);
+    // Only a run on copies can show that the calls have changed.
+    assert_eq!(runs_of(&["usual"; 5]), 1);
+    weft.client().must_bulk(&["GET", &alarms], "5");
+}
+
+#[test]
+fn a_pipeline_of_calls_with_computed_keys_on_several_shards_shares_commits() {
+    const MOVE: &str = "redis.call('DECR', ARGV[1]) return redis.call('INCR', ARGV[2])";
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 2);
+        let admin = Administered::start(&shards);
+        let mut client = admin.weft.client();
+        let [from, to] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        assert_eq!(eval(&mut client, MOVE, &[], &[&from, &to]), Reply::Integer(1));
+        client.send_raw(encode(&["EVAL", MOVE, "0", &from, &to]).repeat(40));
+        for count in 2..=41 {
+            assert_eq!(client.receive(), Reply::Integer(count));
+        }
+        client.must_bulk(&["GET", &from], "-41");
+        assert!(admin.metric("weft_ways_total{way=\"script_group\"}") >= 2.0);
+    }
+}
+
+#[test]
+fn a_computed_key_gives_a_user_no_right_and_no_lock() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    client.must_ok("ACL SETUSER app on nopass ~accounts:1 +@all");
+    client.must_ok("AUTH app any");
+    // A call that locked this key would wait.
+    shards.lock("accounts:2", "1-1-1-1", 99_999_999_999_999);
+    for balance in 1..=3 {
+        assert_eq!(eval(&mut client, CREDIT, &[], &["1"]), Reply::Integer(balance));
+        client.must_err(&["EVAL", CREDIT, "0", "2"], "ERR The user executing the script can't access");
+    }
+}
+
+#[test]
+fn a_call_that_skips_a_computed_key_does_not_need_its_shard() {
+    let mut shards = Shards::fixed(Flavor::main(), 3);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let [first, second, audit] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+    let script = format!(
+        "redis.call('INCR', KEYS[1]) if ARGV[1] == 'audit' then redis.call('INCR', '{audit}') end return redis.call('INCR', KEYS[2])"
+    );
+    assert_eq!(eval(&mut client, &script, &[&first, &second], &["audit"]), Reply::Integer(1));
+    shards.server(2).process().kill();
+    for count in 2..=4 {
+        assert_eq!(eval(&mut client, &script, &[&first, &second], &["plain"]), Reply::Integer(count));
+    }
+    client.must_err(&["EVAL", &script, "2", &first, &second, "audit"], "UNAVAILABLE");
+    client.must_bulk(&["GET", &first], "4");
+}

@@ -1,0 +1,218 @@
+//! Scripts that wait for the same key share a hold and a commit, and none of them can notice that.
+
+use std::collections::BTreeSet;
+
+use super::{counted, must_have_no_locks, number};
+use crate::support::{Administered, Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
+
+/// Takes an item from the stock KEYS[1], and notes it at the buyer's own key.
+const BUY: &str = "if tonumber(redis.call('GET', KEYS[1])) < 1 then return 'sold out' end \
+    redis.call('INCR', KEYS[2]) return redis.call('DECR', KEYS[1])";
+
+/// A transaction of another proxy, whose lease does not end during a test.
+const OWNER: &str = "1-1-1-1";
+const FAR_MS: u64 = 99_999_999_999_999;
+
+/// Three shards, a weft with one worker, and a key that all calls use.
+struct Sale {
+    shards: Shards,
+    admin: Administered,
+    stock: String,
+}
+
+impl Sale {
+    fn start(mode: Mode, items: i64) -> Self {
+        let shards = Shards::start(mode, Flavor::main(), 3);
+        let admin = Administered::with(Weft::setup(&shards).set("workers", 1));
+        let stock = shards.key_on(0, "stock");
+        admin.weft.client().must_ok(&format!("SET {stock} {items}"));
+        Self { shards, admin, stock }
+    }
+
+    fn client(&self) -> Client {
+        self.admin.weft.client()
+    }
+
+    /// The key of the buyer with this `number`, on another shard than the stock.
+    fn buyer(&self, number: usize) -> String {
+        self.shards.key_on(1, &format!("buyer{number}:"))
+    }
+
+    fn call(&self, script: &str, buyer: usize, args: &[&str]) -> Vec<u8> {
+        encode(&[&["EVAL", script, "2", &self.stock, &self.buyer(buyer)], args].concat()[..])
+    }
+
+    fn groups(&self) -> f64 {
+        self.admin.metric("weft_ways_total{way=\"script_group\"}")
+    }
+
+    /// Lets each client send its request while the stock is locked, so that all of them wait together. Returns their replies.
+    fn all_at_once(&self, requests: &mut [(Client, Vec<u8>)]) -> Vec<Reply> {
+        self.shards.lock(&self.stock, OWNER, FAR_MS);
+        let mut first = self.client();
+        let polls = counted(&mut self.client(), "lock_waits");
+        first.send_raw(self.call("return redis.call('EXPIRE', KEYS[2], 1) + redis.call('INCRBY', KEYS[1], 0)", usize::MAX, &[]));
+        eventually(PATIENCE, "the first call has the latch", || counted(&mut self.client(), "lock_waits") > polls);
+        for (client, request) in requests.iter_mut() {
+            client.send_raw(&request);
+        }
+        // The only worker has read all calls by then.
+        let polls = counted(&mut self.client(), "lock_waits");
+        eventually(PATIENCE, "the first call has polled meanwhile", || counted(&mut self.client(), "lock_waits") > polls + 10);
+        self.shards.unlock(&self.stock, OWNER);
+        number(&first.receive());
+        requests.iter_mut().map(|(client, _)| client.receive()).collect()
+    }
+}
+
+#[test]
+fn a_crowd_of_buyers_shares_a_few_commits() {
+    const BUYERS: usize = 150;
+    for mode in Mode::ALL {
+        let sale = Sale::start(mode, 100);
+        let mut requests = Vec::from_iter((0..BUYERS).map(|buyer| (sale.client(), sale.call(BUY, buyer, &[]))));
+        let replies = sale.all_at_once(&mut requests);
+        let (refused, served): (Vec<_>, Vec<_>) = replies.iter().enumerate().partition(|(_, reply)| **reply == "sold out".into());
+        assert_eq!(BTreeSet::from_iter(served.iter().map(|(_, reply)| number(reply))), (0..100).collect());
+        assert_eq!(refused.len(), 50);
+        let mut client = sale.client();
+        for (buyer, reply) in replies.iter().enumerate() {
+            client.must_int(&["EXISTS", &sale.buyer(buyer)], i64::from(*reply != "sold out".into()));
+        }
+        assert!((3.0..=5.0).contains(&sale.groups()), "{} groups", sale.groups());
+        let digest = sha1_smol::Sha1::from(BUY).digest();
+        assert_eq!(sale.admin.metric(&format!("weft_script_calls_total{{script=\"{digest}\"}}")), BUYERS as f64);
+        must_have_no_locks(&sale.shards);
+    }
+}
+
+#[test]
+fn each_call_of_a_group_has_its_own_error_rights_messages_and_random_numbers() {
+    let sale = Sale::start(Mode::Static, 10);
+    let mut operator = sale.client();
+    operator.must_ok("ACL SETUSER guest on nopass ~* &* +@all -append");
+    let mut guest = sale.client();
+    guest.must_ok("AUTH guest any");
+    let mut subscriber = sale.client();
+    subscriber.call("SUBSCRIBE left");
+    let append = "redis.call('DECR', KEYS[1]) return redis.call('APPEND', KEYS[2], 'x')";
+    let announce = "local left = redis.call('DECR', KEYS[1]) redis.call('PUBLISH', 'left', left) return left";
+    let draw = "redis.call('INCRBY', KEYS[1], 0) return math.random(1000000000)";
+    let fail = "redis.call('SET', KEYS[2], 'kept') redis.call('INCRBY', KEYS[1], 'x')";
+    let mut requests = vec![(guest, sale.call(append, 0, &[]))];
+    for (buyer, script) in (1..).zip([append, fail, announce, announce, draw, draw, draw]) {
+        requests.push((sale.client(), sale.call(script, buyer, &[])));
+    }
+
+    let replies = sale.all_at_once(&mut requests);
+    assert_eq!(sale.groups(), 1.0);
+    assert!(matches!(&replies[0], Reply::Error(text) if text.contains("can't run this command")), "{replies:?}");
+    assert_eq!(replies[1], Reply::Integer(1));
+    assert!(matches!(&replies[2], Reply::Error(text) if text.starts_with("ERR value is not an integer")), "{replies:?}");
+    let mut left = [number(&replies[3]), number(&replies[4])];
+    left.sort_unstable();
+    for count in left.into_iter().rev() {
+        assert_eq!(subscriber.receive(), Reply::array(["message", "left", &count.to_string()]));
+    }
+    assert_eq!(BTreeSet::from_iter(replies[5..].iter().map(number)).len(), 3);
+    operator.must_bulk(&["GET", &sale.stock], "6");
+    operator.must_nil(&["GET", &sale.buyer(0)]);
+    operator.must_bulk(&["GET", &sale.buyer(2)], "kept");
+    assert_eq!(operator.call("ACL LOG").items().unwrap().len(), 1);
+}
+
+#[test]
+fn a_slow_or_large_call_leaves_its_group_and_fails_no_other() {
+    const SPIN: &str = "for _ = 1, tonumber(ARGV[1]) do end redis.call('INCR', KEYS[2]) return redis.call('DECR', KEYS[1])";
+    const LARGE: &str = "redis.call('DECR', KEYS[1]) return redis.call('SETRANGE', KEYS[2], 0, 'x') .. redis.call('GET', KEYS[2])";
+    const LARGE_BYTES: usize = 6_000_000;
+    let sale = Sale::start(Mode::Static, 100);
+    let mut rng = fastrand::Rng::with_seed(1);
+    sale.client().must_ok(&["SET", &sale.buyer(9), &String::from_iter((0..LARGE_BYTES).map(|_| rng.alphanumeric()))]);
+    let mut requests = Vec::from_iter((0..16).map(|buyer| match buyer {
+        3 => (sale.client(), sale.call(SPIN, buyer, &["1000000"])),
+        9 => (sale.client(), sale.call(LARGE, buyer, &[])),
+        _ => (sale.client(), sale.call(SPIN, buyer, &["10"])),
+    }));
+    let mut replies = sale.all_at_once(&mut requests);
+    assert!(replies.remove(9).text().unwrap().starts_with(&format!("{LARGE_BYTES}x")));
+    assert_eq!(BTreeSet::from_iter(replies.iter().map(number)).len(), 15);
+    assert!(sale.groups() >= 1.0);
+    sale.client().must_bulk(&["GET", &sale.stock], "84");
+    must_have_no_locks(&sale.shards);
+}
+
+#[test]
+fn a_lock_on_the_key_of_one_call_holds_up_none_before_it() {
+    let sale = Sale::start(Mode::Static, 100);
+    let stuck = sale.buyer(0);
+    sale.shards.lock(&stuck, OWNER, FAR_MS);
+    let mut client = sale.client();
+    assert_eq!(client.call(&["SCRIPT", "LOAD", BUY]).text().unwrap().len(), 40);
+    client.send_raw([sale.call(BUY, 1, &[]), sale.call(BUY, 0, &[])].concat());
+    assert_eq!(client.receive(), Reply::Integer(99));
+    sale.shards.unlock(&stuck, OWNER);
+    assert_eq!(client.receive(), Reply::Integer(98));
+}
+
+#[test]
+fn the_calls_of_one_pipeline_share_commits_and_keep_their_order() {
+    const CALLS: i64 = 96;
+    for mode in Mode::ALL {
+        let sale = Sale::start(mode, CALLS);
+        let mut client = sale.client();
+        client.call(&["SCRIPT", "LOAD", BUY]);
+        // On static shards, each third call has both keys at one participant.
+        let call = |at: i64| encode(&["EVAL", BUY, "2", &sale.stock, &sale.shards.key_on(at as usize % 3, &format!("buyer{at}:"))]);
+        client.send_raw(Vec::from_iter((0..CALLS).flat_map(call)));
+        for left in (0..CALLS).rev() {
+            assert_eq!(client.receive(), Reply::Integer(left));
+        }
+        assert!((2.0..=8.0).contains(&sale.groups()), "{} groups", sale.groups());
+        must_have_no_locks(&sale.shards);
+    }
+}
+
+#[test]
+fn calls_through_two_proxies_lose_no_write() {
+    const CLIENTS: usize = 24;
+    const CALLS: usize = 10;
+    for mode in Mode::ALL {
+        let sale = Sale::start(mode, (CLIENTS * CALLS) as i64);
+        let other = Weft::start(&sale.shards);
+        let mut clients = Vec::from_iter((0..CLIENTS).map(|at| if at % 2 == 0 { sale.client() } else { other.client() }));
+        let mut seen = BTreeSet::new();
+        for _ in 0..CALLS {
+            for (buyer, client) in clients.iter_mut().enumerate() {
+                client.send_raw(sale.call(BUY, buyer, &[]));
+            }
+            seen.extend(clients.iter_mut().map(|client| number(&client.receive())));
+        }
+        assert_eq!(seen, (0..(CLIENTS * CALLS) as i64).collect());
+        assert!(sale.groups() > 0.0);
+    }
+}
+
+#[test]
+fn a_script_that_reads_the_clock_joins_no_group_and_the_list_says_why() {
+    const STAMP: &str = "local now = redis.call('TIME') redis.call('DECR', KEYS[1]) return now[1] .. '.' .. now[2]";
+    let sale = Sale::start(Mode::Static, 100);
+    let mut requests = Vec::from_iter((0..6).map(|buyer| (sale.client(), sale.call(STAMP, buyer, &[]))));
+    let replies = sale.all_at_once(&mut requests);
+    assert_eq!(BTreeSet::from_iter(replies.iter().map(Reply::text)).len(), 6);
+    assert_eq!(sale.groups(), 0.0);
+    let listed = sale.client().call("WEFT SCRIPTS");
+    let reasons = listed.items().unwrap().iter().map(|script| script.items().unwrap().last().unwrap().text());
+    let expected = [None, Some("it may read the server's clock, by TIME or INFO".to_owned())];
+    assert_eq!(BTreeSet::from_iter(reasons), BTreeSet::from(expected));
+}
+
+#[test]
+fn calls_with_a_costly_command_join_no_group() {
+    const COMPARE: &str = "redis.call('DECR', KEYS[1]) return redis.call('LCS', KEYS[2], KEYS[2], 'LEN')";
+    let sale = Sale::start(Mode::Static, 100);
+    let mut requests = Vec::from_iter((0..6).map(|buyer| (sale.client(), sale.call(COMPARE, buyer, &[]))));
+    assert_eq!(sale.all_at_once(&mut requests), vec![Reply::Integer(0); 6]);
+    assert_eq!(sale.groups(), 0.0);
+    sale.client().must_bulk(&["GET", &sale.stock], "94");
+}
