@@ -18,7 +18,7 @@ VERSION = $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 WITH_TOOLS = PATH="$(CURDIR)/tests/.venv/bin:$$PATH"
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all check-platforms test-build test-compose test-console redis-suite applications versions versions-previous model soak bench sweep scale bench-capacity bench-advise bench-forecast bench-queues bench-outbox bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
+.PHONY: help run test test-all check-platforms test-build test-compose test-console redis-suite applications versions versions-previous model soak bench sweep scale bench-capacity bench-advise bench-forecast bench-queues bench-outbox bench-scripts bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
 .PHONY: manifests test-chart dist-image checksums draft-release toolchain lint-workflows previous-release
 
 help: ## Print this list
@@ -158,6 +158,11 @@ bench-outbox: ## Hold the rate, the delay and the memory of `weft outbox run` ag
 	cargo build --release --bin weft
 	@tests/.venv/bin/python benches/outbox/rates.py --weft $(TARGET_DIR)/release/weft $(ARGS)
 
+bench-scripts: ## Measure scripts across shards on busy keys, without and with groups
+	@deploy/need.sh cargo cc redis-server python3
+	cargo build --profile cost --bin weft
+	@benches/scripts/crowd.py --weft $(TARGET_DIR)/cost/weft $(ARGS)
+
 bench-idle: ## Hold what 200 idle wefts cost a shard against its limits; needs 6 GB, and ARGS='--only static-tls' a quarter
 	@deploy/need.sh cargo cc redis-server redis-cli
 	cargo bench -p weft --bench compare -- idle $(ARGS)
@@ -244,7 +249,7 @@ lint: ## Check formatting, clippy, the documentation's links, the shell and Lua 
 	luacheck --quiet crates/txn/src/protocol/lua crates/txn/src/chain crates/proxy/src/execute crates/proxy/src/tracking $(addprefix crates/scripts/src/sandbox/lua/,shim.lua notes.lua acl lib scope)
 	@$(MAKE) --silent $(RUFF) $(TARGET_DIR)/mypy/bin/mypy
 	$(RUFF) check
-	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/advise benches/migrate benches/outbox benches/queues examples
+	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/advise benches/migrate benches/outbox benches/queues benches/scripts examples
 	@$(MAKE) --silent lua
 	@# A linked function stands inside its caller, so its lines are longer, and its names may shadow the caller's.
 	luacheck --quiet --no-max-line-length --no-redefined $(TARGET_DIR)/lua

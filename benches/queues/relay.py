@@ -1,4 +1,4 @@
-"""A relay on the loopback that delays each request by a millisecond: `relay.py PORT SERVER_PORT`."""
+"""A relay on the loopback that delays each request, by a millisecond unless told: `relay.py PORT SERVER_PORT [SECONDS]`."""
 
 import select
 import socket
@@ -11,7 +11,8 @@ DELAY_S = 0.001
 
 
 class Relay:
-    def __init__(self, port: int, server_port: int) -> None:
+    def __init__(self, port: int, server_port: int, delay_s: float) -> None:
+        self.delay_s = delay_s
         self.listener = socket.create_server(("127.0.0.1", port))
         self.server_port = server_port
         self.peers: dict[socket.socket, socket.socket] = {}
@@ -43,7 +44,7 @@ class Relay:
         with suppress(OSError):
             data = source.recv(65536)
         if source in self.clients:
-            self.delayed.append((time.monotonic() + DELAY_S, self.peers[source], data))
+            self.delayed.append((time.monotonic() + self.delay_s, self.peers[source], data))
         else:
             send(self.peers[source], data)
         if not data:
@@ -61,4 +62,4 @@ def send(target: socket.socket, data: bytes) -> None:
 
 
 if __name__ == "__main__":
-    Relay(int(sys.argv[1]), int(sys.argv[2])).run()
+    Relay(int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3]) if sys.argv[3:] else DELAY_S).run()

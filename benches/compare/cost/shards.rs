@@ -73,6 +73,7 @@ const SHARDED_ROWS: &[Row] = &[
     ("WATCH loop on one server", Traffic::drawn(WATCH_LOOP, Draw::SameShard), 300),
     ("WATCH loop", Traffic::drawn(WATCH_LOOP, Draw::TwoShards), 300),
     ("script", Traffic::drawn(&[&[Eval]], Draw::TwoShards), 200),
+    ("script, pipelined", Traffic::drawn(&[&[Eval]], Draw::Apart(2)).pipelined(16), 320),
     ("job, sandboxed", SANDBOXED_JOB, 1_000),
 ];
 

@@ -1,6 +1,6 @@
 //! The work that suits each optimization best, chosen by its trigger: data only.
 
-use crate::operation::Step::{AddJob, EvalSha, Exec, Get, MGet, Multi, QueuedGet, Set};
+use crate::operation::Step::{AddJob, Eval, EvalSha, Exec, Get, MGet, Multi, QueuedGet, Set};
 use crate::operation::{A, B, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
 
 /// What the clients do, and where.
@@ -58,6 +58,11 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
         "overtaking" => vec![Work { kind: Kind::BesideLargeReplies, ..work("GET beside large replies", &[&[Get(A)]], Draw::TwoShards) }],
         "shared_snapshots" => vec![work("MGET of ten keys", &[&[MGet(10)]], Draw::Apart(3))],
         "groups" => vec![hot_pair()],
+        "script_groups" => vec![
+            work("a script's transfer between the same two keys, 1 ms away", &[&[Eval]], Draw::HotPair).distant(),
+            work("scripts' transfers with one key in common, 1 ms away", &[&[Eval]], Draw::HotKey).through(2, CLIENTS).distant(),
+            one_connection("64 scripts' transfers in flight, 1 ms away", Eval, Draw::Apart(2)),
+        ],
         "bundles" => vec![many("MULTI of 100 SETs", 100)],
         "anchors" => vec![many("MULTI of 1,000 SETs", 1000)],
         "watch_at_once" => vec![
@@ -104,6 +109,7 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "overtaking" => &["overtaking"],
         "shared_snapshots" => &["shared_snapshot"],
         "groups" => &["group"],
+        "script_groups" => &["script_group"],
         "bundles" => &["prepare_bundled", "commit_bundled"],
         "anchors" => &["anchors"],
         "watch_at_once" => &["watch_at_once"],
