@@ -191,12 +191,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
     let config = running.current();
     let file = running.file().map_or_else(|| "none".into(), |file| file.display().to_string());
     tracing::info!(version = env!("CARGO_PKG_VERSION"), config = file, "starting");
-    for (key, credentials) in [("password", &config.listen.credentials), ("upstream.password", &config.upstream.credentials)] {
-        // Before there were variables, such a password was meant as it is written.
-        if let Some(variable) = credentials.login().and_then(|login| login.password.variable().map(str::to_owned)) {
-            tracing::info!(variable, "`{key}` is from the environment");
-        }
-    }
+    log_passwords_from_environment(config);
     let registry = Arc::new(ClientRegistry::new(config.limits.clients_max));
     let users = Arc::new(Users::new(config, Arc::clone(&registry)));
     if users::is_wrong_anyway(&users, config) {
@@ -291,6 +286,15 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
     let last_probes = if first == Stop::HandedOver { admin.give_way() } else { None };
     let probes = OptionFuture::from(last_probes.map(|task| tokio::time::timeout(NEWCOMERS, task)));
     end_workers(threads, &stop, first, stopped, probes).await
+}
+
+fn log_passwords_from_environment(config: &Config) {
+    for (key, credentials) in [("password", &config.listen.credentials), ("upstream.password", &config.upstream.credentials)] {
+        // Before there were variables, such a password was meant as it is written.
+        if let Some(variable) = credentials.login().and_then(|login| login.password.variable().map(str::to_owned)) {
+            tracing::info!(variable, "`{key}` is from the environment");
+        }
+    }
 }
 
 /// Returns `shutdown_delay_ms` after the first signal, or at the second one. Meanwhile only `/readyz` shows that weft will stop.

@@ -190,7 +190,7 @@ fn scripts_are_counted_everywhere_and_their_keys_shown_to_who_may_read_all() {
         let expected = serde_json::json!({
             "script": digest, "calls": 2, "spanning-calls": 1, "runs": 2, "time-us": shown["time-us"].as_u64().filter(|time| *time > 0),
             "keys": [a, b], "hash-tag": "cart:{id}", "affinity": (mode == Mode::Static).then_some("cart:{id}:*"),
-            "proven": 1, "unproven-reason": null,
+            "proven": 1, "unproven-reason": null, "ungrouped-reason": null,
         });
         assert_eq!(shown, expected);
         assert_eq!(administered.metric(&format!("weft_script_spanning_calls_total{{script=\"{digest}\"}}")) as u64, 1);

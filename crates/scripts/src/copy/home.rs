@@ -564,7 +564,7 @@ mod tests {
             meters_straight_lines: true,
             steps_max: 0,
             notes_use: false,
-            limits: Limits::default(),
+            limits: crate::search::Limits::default(),
             sent: &SentScripts::default(),
             needs_texts: true,
         };
