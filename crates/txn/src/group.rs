@@ -20,7 +20,8 @@
 //! all members: applied, not applied, or not known. An error of a single command stays the reply of that command.
 //!
 //! Two kinds run alone (see [`joins`]): transactions that need the native way, and large ones. A group has the conditions of all its
-//! members. If one is unmet, or its key expires soon, the members go on without the group.
+//! members. If one is unmet, or its key expires soon, the members go on without the group. If all have the same conditions, an unmet
+//! one is the answer to each.
 //!
 //! A client that has waited for `lock_wait_timeout` leaves its group unless the group has started, and is told that nothing was applied. A
 //! client that closes its connection stays in the queue: its EXEC was received, and is carried out as Redis would. Only an
@@ -203,8 +204,15 @@ impl Groups {
         let deadline = if key.awaited == Awaited::Permit { Instant::now() + BRIEFLY.duration() } else { deadline };
         let result = Attempts::new(&self.waits, &parts, key.proto, Admission::new(latched, permit), deadline).of_group().run().await;
         let Ok(Executed::Replies(replies)) = result else {
-            // A shard may have refused another member: for its conditions, or for commands that need memory.
-            let is_own = members.len() == 1 || !matches!(result, Err(ExecError::Refused(_) | ExecError::Unmet(_) | ExecError::Late));
+            let is_own = match result {
+                Err(ExecError::Unmet(_)) if have_same_conditions(&members) => {
+                    self.shards.counts.add(Counter::TwoPhaseRefused, members.len() as u64 - 1);
+                    true
+                }
+                // A shard may have refused another member: for its conditions, or for commands that need memory.
+                Err(ExecError::Refused(_) | ExecError::Unmet(_) | ExecError::Late) => members.len() == 1,
+                _ => true,
+            };
             for member in members {
                 if is_own { member.tell(result.clone()) } else { member.dismiss() }
             }
@@ -220,6 +228,12 @@ impl Groups {
             member.tell(Ok(Executed::Replies(share)));
         }
     }
+}
+
+/// Whether a condition that is unmet for one of `members` is unmet for all, as for the workers of one queue. Running them one by one
+/// would only keep their keys locked for long.
+fn have_same_conditions(members: &[Member<Rc<Parts>>]) -> bool {
+    members.windows(2).all(|pair| conditions(&pair[0].work).eq(conditions(&pair[1].work)))
 }
 
 /// One transaction of all commands, in the order of `members`.
