@@ -214,6 +214,29 @@ fn each_member_of_a_group_gets_the_verdict_of_its_own_conditions() {
 }
 
 #[test]
+fn a_group_whose_common_condition_is_unmet_does_not_run_one_by_one() {
+    const CLIENTS: usize = 12;
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::setup(&shards).set("workers", 1).env("WEFT_WAYS", "groups=on").start();
+    let [total, stop] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let mut clients = Vec::from_iter((0..CLIENTS).map(|_| weft.client()));
+    clients[0].must_ok(&["SET", &stop, "1"]);
+    let transaction = format!("MULTI; INCR {total}; EXEC NX {stop}");
+    let checks = || shards.servers()[1].calls("evalsha");
+    eventually(PATIENCE, "the transactions share a verdict", || {
+        let before = checks();
+        for client in &mut clients {
+            client.send_raw(Vec::from_iter(transaction.split("; ").flat_map(encode)));
+        }
+        for client in &mut clients {
+            assert_eq!((0..3).map(|_| client.receive()).last(), Some(Reply::NilArray));
+        }
+        checks() < before + CLIENTS
+    });
+    clients[0].must_nil(&["GET", &total]);
+}
+
+#[test]
 fn the_first_unmet_condition_decides_however_many_slots_take_part() {
     let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let weft = Weft::start(&shards);
