@@ -25,7 +25,7 @@
 //!
 //! A client that has waited for `lock_wait_timeout` leaves its group unless the group has started, and is told that nothing was applied. A
 //! client that closes its connection stays in the queue: its EXEC was received, and is carried out as Redis would. Only an
-//! [overload] sheds it.
+//! [overload](weft_shards::upstream::overload) sheds it.
 
 pub(crate) mod queue;
 

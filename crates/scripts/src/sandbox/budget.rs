@@ -1,4 +1,4 @@
-//! Which scripts get a sandbox of their own at a shard, in place of the [runner](super::runner).
+//! Which scripts get a sandbox of their own at a shard, in place of the [runner].
 //!
 //! A server keeps a text that it has compiled, counts it towards `maxmemory`, and has no command that drops a single one. Other proxies
 //! load theirs too, and so did this one before its restart. So only the server knows how much of the budget is used. weft asks it for the

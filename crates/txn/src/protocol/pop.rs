@@ -1,4 +1,4 @@
-//! The pop of a blocked client at one participant: a [guarded](super::guarded) command with a deadline.
+//! The pop of a blocked client at one participant: a [guarded] command with a deadline.
 
 use bytes::Bytes;
 use weft_redis::resp::{Proto, Request, Value};
