@@ -28,7 +28,7 @@ fn a_long_value_is_divided_or_refused_although_the_limit_is_hidden() {
 
 #[test]
 fn a_target_with_too_little_memory_stays_empty_and_open() {
-    let target = limited("--maxmemory", "2mb");
+    let target = limited("--maxmemory", "2400kb");
     must_refuse(&backup_after("redis.call('SETRANGE', 'k', 3000000, 'x')"), &target, "its `maxmemory` leaves");
     // These take more than the estimate.
     must_refuse(&backup_after("for i = 1, 15000 do redis.call('XADD', i, 1, 'f', 1) end"), &target, "nothing is restored");

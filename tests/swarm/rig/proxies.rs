@@ -145,9 +145,10 @@ impl<'a> Proxies<'a> {
         settings.extend(herds::settings(world));
         let mut rng = world.dice("limits", door);
         settings.extend(TINY_LIMITS.into_iter().filter(|_| world.has(TinyLimits) && rng.u8(..3) == 0));
+        let earlier = std::env::var_os("WEFT_EARLIER").filter(|_| world.has(Earlier) && door == 0);
         if world.has(Forced) {
             let mut rng = world.dice("ways", door);
-            setup = setup.env("WEFT_WAYS", &forced(world, &mut rng));
+            setup = setup.env("WEFT_WAYS", &forced(world, earlier.is_some(), &mut rng));
             settings.extend(rng.choice([Some(("transactions.kept_reply_bytes_max", 0)), None, None]).flatten());
         }
         if world.has(Eviction) {
@@ -173,7 +174,7 @@ impl<'a> Proxies<'a> {
         if world.has(Roving) {
             setup = setup.env("WEFT_ROVING", "1");
         }
-        if let Some(program) = std::env::var_os("WEFT_EARLIER").filter(|_| world.has(Earlier) && door == 0) {
+        if let Some(program) = earlier {
             setup = setup.of(program.into());
         }
         if world.has_any(&[TinyTimeouts, TinyLimits]) {
@@ -247,8 +248,9 @@ pub(crate) fn time_outs(world: &World) -> [u64; 3] {
 }
 
 /// A value of `WEFT_WAYS`. Unless `world` is eager, half of the optimizations are on, a quarter is off, and load decides the rest.
-fn forced(world: &World, rng: &mut Rng) -> String {
-    let known = Optimization::ALL.iter();
+fn forced(world: &World, is_earlier: bool, rng: &mut Rng) -> String {
+    // The previous release does not start with a switch that it lacks.
+    let known = Optimization::ALL.iter().filter(|way| !is_earlier || **way != Optimization::ScriptGroups);
     if world.has(Eager) {
         return known.map(|way| format!("{}=on", way.name())).collect::<Vec<_>>().join(",");
     }
