@@ -147,7 +147,7 @@ class Row:
 
 
 ROWS = [
-    Row("buyers of a flash sale who get their answer, of 2,000", flash_sale, NEAR_S, form=",.0f"),
+    Row("answered buyers of a flash sale, of 2,000", flash_sale, NEAR_S, form=",.0f"),
     Row("the same through eight wefts", flash_sale, NEAR_S, wefts=8, form=",.0f"),
     Row("a script's rate ÷ a MULTI's, 32 clients on the same two keys", busy_key, form=".2f"),
     Row("round trips of a call that finds the item sold out, among ten", sold_out),
