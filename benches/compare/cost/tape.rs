@@ -162,7 +162,7 @@ impl UntimedScripts {
         if !text.contains(TIME_LIMIT) {
             return self.digests.get(script).cloned();
         }
-        let copy = text.replace(TIME_LIMIT, "> 1e99 ");
+        let copy = text.replace(TIME_LIMIT, "> 1e99");
         self.digests.insert(digest(text).into_bytes(), digest(&copy).into_bytes());
         Some(copy.into_bytes())
     }
@@ -221,7 +221,7 @@ fn in_time(request: &Request) -> Vec<u8> {
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// How `guard.lua` tests whether a script has taken too many seconds.
-const TIME_LIMIT: &str = "> 0.01 ";
+const TIME_LIMIT: &str = "> 0.01";
 
 #[cfg(test)]
 mod tests {
