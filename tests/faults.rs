@@ -66,7 +66,7 @@ fn integers(numbers: impl IntoIterator<Item = i64>) -> Reply {
     Reply::array(numbers)
 }
 
-/// The new internal keys that are not among `before`, as shard and kind: `(0, 'x')`. Gates are left out, since each prepared record has
+/// The new internal keys that are not among `before`, as shard and kind: `(0, 'x')`. Lock sets are left out, since each prepared record has
 /// one.
 fn left(shards: &Shards, before: &[(usize, String)]) -> Vec<(usize, char)> {
     let new = shards.internal_keys().into_iter().filter(|key| !before.contains(key));
@@ -82,7 +82,7 @@ fn kind(name: &str) -> char {
     rest.chars().next().unwrap()
 }
 
-/// Checks that there is no lock and no closed gate on any shard.
+/// Checks that there is no lock and no lock set on any shard.
 #[track_caller]
 fn must_have_no_locks(shards: &Shards) {
     let locks: Vec<_> = shards.internal_keys().into_iter().filter(|(_, name)| kind(name) != 't').collect();

@@ -64,8 +64,8 @@ impl World {
         self.transactions().filter(|transaction| shard.records[*transaction] == Cell::Prepared).collect()
     }
 
-    pub(super) fn gates_tell(&self) -> bool {
-        self.shards.iter().all(|shard| shard.lock.is_none_or(|owner| shard.gate.contains(&owner)))
+    pub(super) fn lock_sets_name_owners(&self) -> bool {
+        self.shards.iter().all(|shard| shard.lock.is_none_or(|owner| shard.lock_set.contains(&owner)))
     }
 
     pub(super) fn is_serial(&self) -> bool {
@@ -97,7 +97,7 @@ impl World {
     }
 
     /// What a cache promises. After the reply, each key has the new value or is locked, and is not written by that transaction again. An
-    /// evicted value is a miss, and an evicted gate only hides locks, so the model needs no action for these.
+    /// evicted value is a miss, and an evicted lock set only hides locks, so the model needs no action for these.
     pub(super) fn is_fresh(&self) -> bool {
         let mut answered = self.transactions().filter(|transaction| self.told[*transaction] == Told::Committed);
         !self.applied_late && answered.all(|one| self.shards.iter().all(|shard| shard.applied(one) > 0 || shard.lock == Some(one)))

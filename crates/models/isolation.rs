@@ -2,18 +2,18 @@
 //! under every schedule of small worlds. Every history must be strictly serializable. For each rule that these commands follow there is a
 //! mutant.
 //!
-//! Plain commands use both methods that they have. One checks the locks of their own keys. The other relies on the gate
-//! ([`gate`](weft_txn::protocol::gate)), where clients share one check or one watch. So clients share connections in this case (`pool`),
-//! and a client sends one command of its pipeline after another (`window`). Sending, running and answering a request are separate events,
-//! because their order decides whether a check covers a read. If a client was told that the outcome of a write is unknown, the write may
-//! still take effect later, or never.
+//! Plain commands use both methods that they have. One checks the locks of their own keys. The other relies on the lock set
+//! ([`lock_set`](weft_txn::protocol::lock_set)), where clients share one check or one watch. So clients share connections in this case
+//! (`pool`), and a client sends one command of its pipeline after another (`window`). Sending, running and answering a request are separate
+//! events, because their order decides whether a check covers a read. If a client was told that the outcome of a write is unknown, the
+//! write may still take effect later, or never.
 //!
 //! There are two participants, with keys *a* and *b* at one of them and *c* at the other. The servers are small models of Redis that run
 //! the requests weft sends:
 //!
 //! - The choice of a path, the requests and the reading of their replies come from `txn::protocol` and `txn::one_phase`. So do the steps
 //!   of WATCH, of its renewal, and of the attempts to hold keys.
-//! - What a shared connection knows of the gate is `upstream::Gate` and `upstream::arming`.
+//! - What a shared connection knows of the lock set is `upstream::LockSet` and `upstream::arming`.
 //! - The model stands in for the tasks that await replies and call these. A mutant changes what goes in or comes out.
 //! - Transactions are the state machines of `txn::state`. A transaction that computes holds its keys first (`exec`). So does one that
 //!   watches keys, after an attempt without that (`at_one`, `at_once`) has met a lock (`renewal`).
@@ -42,9 +42,9 @@ mod client;
 mod conditions;
 mod exec;
 mod fields;
-mod gated;
 mod held;
 mod history;
+mod lock_set;
 mod pool;
 mod renewal;
 mod scripts;
@@ -97,7 +97,8 @@ enum Op {
         reads: &'static [Key],
         writes: &'static [(Key, u8)],
     },
-    /// Reads of one key and writes at one participant, pipelined. They share connections with those of other clients and rely on the gate.
+    /// Reads of one key and writes at one participant, pipelined. They share connections with those of other clients and rely on the lock
+    /// set.
     Piped(&'static [Op]),
 }
 
@@ -161,8 +162,8 @@ struct Scenario {
     resolvers: usize,
     /// How often each pool may lose its connection for writes.
     losses: usize,
-    /// Whether clients watch the gate instead of locks.
-    by_gate: bool,
+    /// Whether clients watch the lock set instead of locks.
+    by_lock_set: bool,
     /// Whether clients of transactions that only write learn of the decision before commit, by `TXNPENDING`.
     early: bool,
     /// Whether an EXEC that watches keys of several participants prepares at once, as it usually does. Otherwise
@@ -224,21 +225,21 @@ enum Mutant {
     NothingShared,
     /// After a read that met a lock, only that read is sent again, not the later ones.
     LaterReadsStay,
-    /// prepare closes the gate in a separate step, after the one that takes the locks.
-    GateBehindLocks,
-    /// The gate is opened in a separate step, before commit.
-    GateBeforeCommit,
-    /// A transaction that releases its locks opens the gate for all.
-    GateOfOne,
-    /// Keys that a transaction only reads or watches do not close the gate.
-    GateOfWriters,
-    /// A gate check counts for reads that are requested before its answer is known.
+    /// prepare joins the lock set in a separate step, after the one that takes the locks.
+    LockSetBehindLocks,
+    /// A transaction leaves the lock set in a separate step, before commit.
+    LockSetBeforeCommit,
+    /// A transaction that releases its locks empties the whole lock set.
+    LockSetOfOne,
+    /// Keys that a transaction only reads or watches do not put it into the lock set.
+    LockSetOfWriters,
+    /// A lock set check counts for reads that are requested before its answer is known.
     LookUntilAnswered,
-    /// A check that found the gate free counts for later reads.
+    /// A check that found the lock set empty counts for later reads.
     LookForGood,
-    /// The connection for writes does not watch the gate.
-    GateUnwatched,
-    /// The connection for writes is armed whatever its gate check found.
+    /// The connection for writes does not watch the lock set.
+    LockSetUnwatched,
+    /// The connection for writes is armed whatever its lock set check found.
     ArmedWhateverFound,
     /// It stays armed although it was lost.
     ArmedForGood,
@@ -262,8 +263,8 @@ enum Mutant {
     HoldTakenForGranted,
     /// A transaction does not check that it still has its locks at participants where it prepares nothing.
     LocksTakenForGranted,
-    /// It does not check that it is still in the gate there.
-    GateTakenForGranted,
+    /// It does not check that it is still in the lock set there.
+    LockSetTakenForGranted,
     /// A renewal takes locks again that were taken away.
     RenewalTakesAnew,
     /// Locks on keys that are only read or watched are released before all locks are taken.
@@ -329,7 +330,9 @@ impl Model for Scenario {
                 world.servers.iter().all(|server| !server.trespassed)
             }),
             Property::always(NIL, |_: &Self, world: &World| world.nil_is_true),
-            Property::always("the gate is closed for those who hold locks", |scenario: &Self, world: &World| world.gates_tell(scenario)),
+            Property::always("the lock set names all who hold locks", |scenario: &Self, world: &World| {
+                world.lock_sets_name_owners(scenario)
+            }),
             Property::always(UNLOCKED, |scenario: &Self, world: &World| {
                 scenario.leases || !world.is_quiet(scenario) || world.is_unlocked()
             }),
@@ -396,7 +399,7 @@ const fn of(clients: &'static [&'static [Op]]) -> Scenario {
         resolvers: 0,
         losses: 0,
         short_lives: false,
-        by_gate: false,
+        by_lock_set: false,
         early: false,
         at_once: false,
         leases: false,
@@ -447,9 +450,9 @@ fn snapshots_are_of_one_moment() {
 }
 
 #[test]
-fn the_gate_is_watched_in_place_of_many_locks() {
-    must_hold(Scenario { by_gate: true, ..of(NATIVE_WRITES) });
-    must_break(Scenario { by_gate: true, mutants: &[Mutant::GateBehindLocks], ..of(NATIVE_WRITES) });
+fn the_lock_set_is_watched_in_place_of_many_locks() {
+    must_hold(Scenario { by_lock_set: true, ..of(NATIVE_WRITES) });
+    must_break(Scenario { by_lock_set: true, mutants: &[Mutant::LockSetBehindLocks], ..of(NATIVE_WRITES) });
 }
 
 #[test]

@@ -200,7 +200,7 @@ impl Model for Spec {
             Property::always("what is held is as it was when its transaction commits", |_: &Self, world: &World| {
                 world.shards.iter().all(|shard| !shard.overtaken)
             }),
-            Property::always("the gate is closed for those who hold locks", |_: &Self, world: &World| world.gates_tell()),
+            Property::always("the lock set names all who hold locks", |_: &Self, world: &World| world.lock_sets_name_owners()),
             Property::always("what was lost is made good in the end, or reported as torn", |spec: &Self, world: &World| {
                 spec.failovers > 0 || world.torn || !world.is_quiet() || world.is_whole()
             }),

@@ -11,7 +11,7 @@ use weft_txn::protocol::{Locked, State, prepare, reapply};
 pub(super) struct Shard {
     pub(super) lock: Option<usize>,
     /// The transactions that hold something here, for commands that check no lock. It may name refused ones too.
-    pub(super) gate: BTreeSet<usize>,
+    pub(super) lock_set: BTreeSet<usize>,
     pub(super) records: Vec<Cell>,
     /// The transactions whose prepare was rolled back.
     pub(super) rolled_back: BTreeSet<usize>,
@@ -76,7 +76,7 @@ impl Shard {
         }
         let met = self.records[transaction] != Cell::Absent || self.lock.is_some_and(|owner| owner != transaction);
         if met && !is_held && self.records[transaction] != Cell::Prepared {
-            self.gate.remove(&transaction);
+            self.lock_set.remove(&transaction);
         }
         if self.records[transaction] != Cell::Absent {
             return prepare::Answer::Found(self.state(transaction));
@@ -107,14 +107,14 @@ impl Shard {
 
     fn stage(&mut self, transaction: usize) {
         self.lock = Some(transaction);
-        self.gate.insert(transaction);
+        self.lock_set.insert(transaction);
         self.records[transaction] = Cell::Prepared;
     }
 
     /// Takes the lock without a record.
     pub(super) fn hold(&mut self, transaction: usize) {
         self.lock = Some(transaction);
-        self.gate.insert(transaction);
+        self.lock_set.insert(transaction);
         self.held.insert(transaction, self.log.len());
     }
 
@@ -134,7 +134,7 @@ impl Shard {
 
     pub(super) fn take_back(&mut self, transaction: usize, cell: Cell) {
         self.lock = self.lock.filter(|owner| *owner != transaction);
-        self.gate.remove(&transaction);
+        self.lock_set.remove(&transaction);
         self.records[transaction] = cell;
     }
 

@@ -497,7 +497,7 @@ fn who_comes_to_a_stream_first_looks_before_it_is_taken_away() {
     let proxy = FaultProxy::start(shards.servers()[0].address());
     let weft = Weft::setup(&shards).through(&proxy, &shards.servers()[0]).set("workers", 1).start();
     let (mut waiter, mut writer, mut other, mut server) = (weft.client(), weft.client(), weft.client(), shards.servers()[0].client());
-    // After the first write, writes have a connection of their own, whose batches end with a check of the gate. So the held read of the
+    // After the first write, writes have a connection of their own, whose batches end with a check of the lock set. So the held read of the
     // stream does not hold back the writes that remove the stream.
     other.must_bulk("XADD s 1-0 f v", "1-0");
     // Only a write that ran in a batch shows that weft has heard the answer to that check.

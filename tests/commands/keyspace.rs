@@ -280,7 +280,7 @@ fn databases_of_a_single_shard_change_places_when_nothing_is_prepared_in_any() {
     client.must_ok("MULTI");
     client.must_err("SWAPDB 0 1", "ERR 'swapdb' inside a transaction is refused by weft");
     client.must_err("EXEC", "EXECABORT");
-    // The gate is in a database that does not take part in the swap.
+    // The lock set is in a database that does not take part in the swap.
     let mut shard = shards.servers()[0].client();
     shard.must_ok("SELECT 5");
     shard.must_int("SADD __weft:g 1-1-1-1", 1);

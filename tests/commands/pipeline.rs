@@ -181,7 +181,7 @@ struct Lock<'a> {
 
 impl<'a> Lock<'a> {
     fn hold(stage: &'a Stage<'_>, key: &'a str) -> Self {
-        // Other tests lock keys of the same shards. A sweeper removes transactions from the gate that began more than a minute ago.
+        // Other tests lock keys of the same shards. A sweeper removes transactions from the lock set that began more than a minute ago.
         static OWNERS: AtomicU64 = AtomicU64::new(1);
         let start_ms = SystemTime::now().duration_since(UNIX_EPOCH).expect("a date").as_millis() as u64;
         let owner = TxnId { proxy: 1, incarnation: 1, sequence: OWNERS.fetch_add(1, Ordering::Relaxed), start_ms }.to_string();
@@ -223,7 +223,7 @@ fn writes_take_another_connection_where_half_a_batch_waits_for_the_first_or_few_
         let proxy = FaultProxy::start(shards.servers()[0].address());
         let weft = Weft::setup(&shards).through(&proxy, &shards.servers()[0]).set("workers", 1).start();
         let mut server = shards.servers()[0].client();
-        // Each connection for writes ends a batch with a check of the gate, which is an EXISTS.
+        // Each connection for writes ends a batch with a check of the lock set, which is an EXISTS.
         let mut connections = || server.call("CLIENT LIST").text().unwrap().lines().filter(|line| line.contains(" cmd=exists ")).count();
         let mut clients = ["first", "second", "third"].map(|name| {
             let mut client = weft.client();

@@ -29,7 +29,7 @@ impl<'a> Rig<'a> {
         Ok(Self { proxies: Proxies::start(world, &servers)?, servers, backups: Vec::new() })
     }
 
-    /// Waits until the wefts have released all locks. A participant has its gate exactly while it has a lock.
+    /// Waits until the wefts have released all locks. A participant has its lock set exactly while it has a lock.
     pub(crate) fn settle(&self) -> Result<(), Finding> {
         self.until_gone("locks", "__weft:*g", |name| name == "__weft:g" || name.ends_with("}g"))
     }

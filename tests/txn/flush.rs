@@ -113,7 +113,7 @@ fn a_flush_waits_for_another_ones_door_only_until_its_lease_ends() {
 
 #[test]
 fn closing_a_cluster_may_take_longer_than_the_lease() {
-    // One node has all slots, and a gate for each.
+    // One node has all slots, and a lock set for each.
     let shards = Shards::cluster(Flavor::main(), 1);
     let patient = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 60_000).set("upstream.reply_timeout_ms", 60_000);
     let weft = patient.set("transactions.lease_ms", 100).start();

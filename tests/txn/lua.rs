@@ -260,10 +260,10 @@ fn a_repeated_commit_returns_the_resp3_replies_of_native_commands_that_ran_in_lu
 }
 
 #[test]
-fn whoever_takes_a_lock_breaks_the_watch_on_the_gate() {
+fn whoever_takes_a_lock_breaks_the_watch_on_the_lock_set() {
     on_each(|mut shard| {
         let mut watching = shard.server.client();
-        // A hold that grows has its name in the gate already.
+        // A hold that grows has its name in the lock set already.
         for was_named in [false, true] {
             let (tid, batch) = (shard.begin(0), batch("x:k", &[]));
             if was_named {

@@ -427,9 +427,9 @@ counters! {
     DoubtedFirst = "weft_doubted_first_total";
     /// A request was shed: by an overloaded queue, or at the end of its session.
     Shed = "weft_requests_shed_total";
-    /// Reads shared one check of the gate.
-    WayGatedRead = "weft_ways_total" r#"way="gated_read""#;
-    /// Writes went as one MULTI under a watch of the gate.
+    /// Reads shared one check of the lock set.
+    WayLockSetRead = "weft_ways_total" r#"way="gated_read""#;
+    /// Writes went as one MULTI under a watch of the lock set.
     WayBatchedWrite = "weft_ways_total" r#"way="batched_write""#;
     /// Writes went as one script call.
     WayRun = "weft_ways_total" r#"way="run""#;

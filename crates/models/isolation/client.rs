@@ -355,10 +355,10 @@ pub(super) fn whole(op: Op) -> Batch {
     share(&op, &[], server_of(op), false)
 }
 
-/// The worlds have too few keys for `LockKeys::lightly` to choose the gate.
+/// The worlds have too few keys for `LockKeys::lightly` to choose the lock set.
 fn locks_against(scenario: &Scenario, batch: &Batch) -> LockKeys {
     let locks = LockKeys::against(batch);
-    if scenario.by_gate { locks.by_gate(&batch.participant) } else { locks }
+    if scenario.by_lock_set { locks.by_lock_set(&batch.participant) } else { locks }
 }
 
 fn look(scenario: &Scenario, locks: &LockKeys) -> [Request; 2] {

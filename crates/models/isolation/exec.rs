@@ -198,7 +198,7 @@ impl World {
     fn locks_at(&self, scenario: &Scenario, client: usize, server: usize) -> Vec<Request> {
         let held = self.held(scenario, client, server);
         let looks = hold::looks(tid(self.entry(scenario, client)), &held);
-        looks.filter(|look| look.arg(0) != b"SISMEMBER" || !scenario.has(Mutant::GateTakenForGranted)).collect()
+        looks.filter(|look| look.arg(0) != b"SISMEMBER" || !scenario.has(Mutant::LockSetTakenForGranted)).collect()
     }
 
     fn has_all(&self, scenario: &Scenario, client: usize, replies: &[Bytes]) -> bool {

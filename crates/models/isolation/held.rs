@@ -11,7 +11,7 @@ const BESIDE: &[&[Op]] = &[
     &[Op::Exec { reads: &[], writes: &[(B, b'2'), (C, b'2')] }],
 ];
 const BESIDE_A_WRITE: &[&[Op]] = &[BESIDE[0], BESIDE[1], &[Op::Write(&[(A, b'3')]), Op::Reads(&[B])]];
-const BESIDE_THEN_A_GATED_WRITE: &[&[Op]] =
+const BESIDE_THEN_A_BATCHED_WRITE: &[&[Op]] =
     &[BESIDE[0], &[Op::Exec { reads: &[], writes: &[(B, b'2'), (C, b'2')] }, Op::Piped(&[Op::Write(&[(A, b'3')])]), Op::Reads(&[B])]];
 const BESIDE_THEN_A_WRITE: &[&[Op]] =
     &[BESIDE[0], &[Op::Exec { reads: &[], writes: &[(B, b'2'), (C, b'2')] }, Op::Write(&[(A, b'3')]), Op::Reads(&[B])]];
@@ -70,10 +70,10 @@ fn locks_are_taken_away_from_who_holds_them() {
     must_hold(Scenario { leases: true, renewals: true, ..of(COMPUTE) });
 }
 
-/// Plain writes that rely on the gate do not see a lock whose owner is no longer in it.
+/// Plain writes that rely on the lock set do not see a lock whose owner is no longer in it.
 #[test]
-fn locks_without_their_gate_protect_nothing() {
-    must_hold(Scenario { leases: true, ..of(BESIDE_THEN_A_GATED_WRITE) });
+fn locks_without_their_lock_set_protect_nothing() {
+    must_hold(Scenario { leases: true, ..of(BESIDE_THEN_A_BATCHED_WRITE) });
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn each_rule_of_holding_is_needed() {
     must_break(leases(COMPUTE, &[HoldTakenForGranted]));
     must_break(leases(COMPUTE_IN_A_TRANSFER, &[LocksTakenForGranted]));
     must_break(leases(WATCHED_IN_A_TRANSFER, &[LocksTakenForGranted]));
-    must_break(leases(BESIDE_THEN_A_GATED_WRITE, &[GateTakenForGranted]));
+    must_break(leases(BESIDE_THEN_A_BATCHED_WRITE, &[LockSetTakenForGranted]));
     must_break(Scenario { renewals: true, ..leases(COMPUTE, &[RenewalTakesAnew]) });
 }
 

@@ -1,11 +1,12 @@
-//! The connections of a worker on which clients share a gate check or a watch on the gate.
+//! The connections of a worker on which clients share a lock set check or a watch on the lock set.
 //!
-//! There is one worker, with two connections to each server. They drive weft's own [`Gate`] and [`Arming`]. A read is requested, its bytes
-//! leave, the server runs it, and the reply is received. Other events may come between any two of these.
+//! There is one worker, with two connections to each server. They drive weft's own [`LockSet`] and [`Arming`]. A read is requested, its
+//! bytes leave, the server runs it, and the reply is received. Other events may come between any two of these.
 //!
-//! The time for which weft avoids a closed gate does not matter here. Reads always rely on the gate, and a connection may arm itself at any
-//! time. A batch takes effect when it runs, and its clients hear of it at once. A later reply would be equivalent to sending the following
-//! requests later. Only the loss of the connection prevents the reply. The server may then run the batch before or after the loss.
+//! The time for which weft avoids a non-empty lock set does not matter here. Reads always rely on the lock set, and a connection may arm
+//! itself at any time. A batch takes effect when it runs, and its clients hear of it at once. A later reply would be equivalent to sending
+//! the following requests later. Only the loss of the connection prevents the reply. The server may then run the batch before or after the
+//! loss.
 //!
 //! The model leaves out:
 //!
@@ -21,9 +22,9 @@ use super::server::Server;
 use super::world::{Act, World, home};
 use super::{Mutant, Op, Scenario};
 use weft_redis::resp::{Limits, Request, RequestDecoder};
-use weft_shards::upstream::Gate;
-use weft_shards::upstream::arming::{Arming, GateGuard, Guard, Heard};
-use weft_txn::protocol::gate;
+use weft_shards::upstream::LockSet;
+use weft_shards::upstream::arming::{Arming, Guard, Heard, LockSetGuard};
+use weft_txn::protocol::lock_set;
 
 /// The connections to one server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -42,14 +43,14 @@ struct Reads {
     out: Vec<Due>,
     /// Requests that were sent and whose replies were not received.
     pending: VecDeque<Due>,
-    /// How many requests were sent. The gate takes these numbers for offsets.
+    /// How many requests were sent. The lock set takes these numbers for offsets.
     written: usize,
-    gate: Gate,
+    lock_set: LockSet,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Due {
-    /// A gate check.
+    /// A lock set check.
     Look,
     Read(PoolMember),
 }
@@ -67,8 +68,10 @@ struct Writes {
 impl Guard for Scenario {
     fn write(&self, out: &mut Vec<u8>) {
         match () {
-            () if self.has(Mutant::CheckBeforeWatch) => out.extend([gate::exists(), gate::watch()].map(Request::into_bytes).concat()),
-            () if self.has(Mutant::GateUnwatched) => out.extend(gate::exists().bytes().repeat(2)),
+            () if self.has(Mutant::CheckBeforeWatch) => {
+                out.extend([lock_set::exists(), lock_set::watch()].map(Request::into_bytes).concat())
+            }
+            () if self.has(Mutant::LockSetUnwatched) => out.extend(lock_set::exists().bytes().repeat(2)),
             () => guard().write(out),
         }
     }
@@ -82,8 +85,8 @@ impl Guard for Scenario {
     }
 }
 
-fn guard() -> GateGuard {
-    GateGuard(gate::watch_and_look().clone())
+fn guard() -> LockSetGuard {
+    LockSetGuard(lock_set::watch_and_look().clone())
 }
 
 /// A command that a client pipelines, by its index in the pipeline.
@@ -99,21 +102,21 @@ impl Pool {
     /// A pool whose connections are `first` and the next one.
     pub(super) fn new(first: usize) -> Self {
         Self {
-            reads: Reads { connection: first, out: Vec::new(), pending: VecDeque::new(), written: 0, gate: Gate::default() },
+            reads: Reads { connection: first, out: Vec::new(), pending: VecDeque::new(), written: 0, lock_set: LockSet::default() },
             writes: Writes { connection: first + 1, arming: Arming::Unarmed, flying: VecDeque::new(), gathered: Vec::new() },
             losses: 0,
         }
     }
 
-    /// Buffers a read, behind a check if the gate asks for one.
+    /// Buffers a read, behind a check if the lock set asks for one.
     pub(super) fn ask_read(&mut self, scenario: &Scenario, member: PoolMember) {
         let reads = &mut self.reads;
         let written = match () {
             () if scenario.has(Mutant::LookUntilAnswered) => reads.written - reads.pending.len(),
-            () if scenario.has(Mutant::LookForGood) && reads.gate.is_free() => 0,
+            () if scenario.has(Mutant::LookForGood) && reads.lock_set.is_empty() => 0,
             () => reads.written,
         };
-        if reads.gate.needs_check(written as u64, (reads.written + reads.out.len()) as u64) {
+        if reads.lock_set.needs_check(written as u64, (reads.written + reads.out.len()) as u64) {
             reads.out.push(Due::Look);
         }
         reads.out.push(Due::Read(member));
@@ -190,7 +193,7 @@ impl World {
         }
         for due in out {
             let requests = match due {
-                Due::Look => requests(gate::look().bytes()),
+                Due::Look => requests(lock_set::look().bytes()),
                 Due::Read(member) => self.command(scenario, member).requests(server),
             };
             let reads = &mut self.pools[server].reads;
@@ -216,8 +219,8 @@ impl World {
         for reply in received {
             let reads = &mut self.pools[server].reads;
             match reads.pending.pop_front() {
-                Some(Due::Look) => reads.gate.answered(&reply),
-                Some(Due::Read(member)) if reads.gate.is_free() || scenario.has(Mutant::UncheckedRead) => {
+                Some(Due::Look) => reads.lock_set.answered(&reply),
+                Some(Due::Read(member)) if reads.lock_set.is_empty() || scenario.has(Mutant::UncheckedRead) => {
                     self.done(scenario, member, Some(&reply))
                 }
                 Some(Due::Read(member)) => self.send_again(scenario, member),

@@ -85,7 +85,7 @@ impl World {
         match step {
             Renewal::Prepared if is_taken_for_granted => replies[1] = Bytes::from_static(b"$2\r\n2p\r\n"),
             Renewal::Shared(_) if is_taken_for_granted => replies[1..2 + self.watched_at(client, server).len()].fill(yes),
-            Renewal::Shared(_) if scenario.has(Mutant::GateTakenForGranted) => replies[1] = yes,
+            Renewal::Shared(_) if scenario.has(Mutant::LockSetTakenForGranted) => replies[1] = yes,
             _ => {}
         }
         match step.next(&replies, Duration::ZERO) {

@@ -105,10 +105,10 @@ impl Server {
                 simple("OK")
             }
             b"EXISTS" => number(command[1..].iter().filter(|name| self.keys.contains_key(*name)).count()),
-            // The look at a gate, which is a set.
+            // The check of a lock set.
             b"HDEL" if self.keys.contains_key(&command[1]) => Bytes::from_static(b"-WRONGTYPE\r\n"),
             b"HDEL" => number(0),
-            // The owners of a lock, and of the gate.
+            // The owners of a lock, and of the lock set.
             b"HEXISTS" | b"SISMEMBER" => {
                 let has = |owners| words(owners).any(|owner| owner.as_bytes() == command[2].as_ref());
                 number(usize::from(self.keys.get(&command[1]).is_some_and(has)))
@@ -182,7 +182,7 @@ impl Server {
         }
         self.write(record, Bytes::from_static(b"prepared"));
         let writes = batch.keys.iter().any(|lock| lock.mode != LockMode::Shared);
-        if !scenario.has(Mutant::GateBehindLocks) && (writes || !scenario.has(Mutant::GateOfWriters)) {
+        if !scenario.has(Mutant::LockSetBehindLocks) && (writes || !scenario.has(Mutant::LockSetOfWriters)) {
             self.add(internal_keys::lock_set(&batch.participant), tid);
         }
         self.take_locks(tid, &batch.keys);
@@ -210,10 +210,10 @@ impl Server {
         (answer, owners)
     }
 
-    /// Adds `tid` to the gate or removes it, in a separate step.
-    pub(super) fn turn_gate(&mut self, tid: TxnId, participant: &Participant) {
-        let gate = internal_keys::lock_set(participant);
-        if self.at_the_gate(participant).contains(&tid) { self.remove(&gate, tid) } else { self.add(gate, tid) }
+    /// Adds `tid` to the lock set or removes it, in a separate step.
+    pub(super) fn toggle_lock_set(&mut self, tid: TxnId, participant: &Participant) {
+        let lock_set = internal_keys::lock_set(participant);
+        if self.lock_set_members(participant).contains(&tid) { self.remove(&lock_set, tid) } else { self.add(lock_set, tid) }
     }
 
     pub(super) fn commit(&mut self, tid: TxnId, batch: &Batch, scenario: &Scenario) -> State {
@@ -262,11 +262,11 @@ impl Server {
     }
 
     fn release(&mut self, tid: TxnId, batch: &Batch, scenario: &Scenario) {
-        let gate = internal_keys::lock_set(&batch.participant);
-        if scenario.has(Mutant::GateOfOne) {
-            self.delete(&gate)
+        let lock_set = internal_keys::lock_set(&batch.participant);
+        if scenario.has(Mutant::LockSetOfOne) {
+            self.delete(&lock_set)
         } else {
-            self.remove(&gate, tid)
+            self.remove(&lock_set, tid)
         }
         for KeyLock { key, mode } in &batch.keys {
             if *mode != LockMode::Shared {
@@ -304,8 +304,8 @@ impl Server {
         })
     }
 
-    /// The transactions that keep the gate closed.
-    pub(super) fn at_the_gate(&self, participant: &Participant) -> Vec<TxnId> {
+    /// The transactions in the lock set.
+    pub(super) fn lock_set_members(&self, participant: &Participant) -> Vec<TxnId> {
         self.keys.get(&internal_keys::lock_set(participant)).into_iter().flat_map(words).map(|owner| owner.parse().unwrap()).collect()
     }
 }

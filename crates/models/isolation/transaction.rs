@@ -143,23 +143,23 @@ impl World {
         }
     }
 
-    /// The steps in which mutants move the gate separately: they close it after the locks are taken, or open it before commit.
-    pub(super) fn gates_to_turn(&self, scenario: &Scenario) -> Vec<Act> {
+    /// The steps in which mutants change the lock set separately: they join it after the locks are taken, or leave it before commit.
+    pub(super) fn lock_sets_to_toggle(&self, scenario: &Scenario) -> Vec<Act> {
         let behind = |transaction: usize, server: usize| {
             let locked = self.servers[server].state(tid(transaction), &participant(server)) == State::Prepared;
-            scenario.has(Mutant::GateBehindLocks) && locked && !self.is_at_the_gate(transaction, server)
+            scenario.has(Mutant::LockSetBehindLocks) && locked && !self.is_in_lock_set(transaction, server)
         };
         let before = |sent: &&Sent| {
-            scenario.has(Mutant::GateBeforeCommit) && sent.step == Step::Commit && self.is_at_the_gate(sent.transaction, sent.server)
+            scenario.has(Mutant::LockSetBeforeCommit) && sent.step == Step::Commit && self.is_in_lock_set(sent.transaction, sent.server)
         };
         let places = self.transactions.keys().flat_map(|transaction| [(*transaction, 0), (*transaction, 1)]);
         let closing = places.filter(|(transaction, server)| behind(*transaction, *server));
         let opening = self.steps.iter().filter(before).map(|sent| (sent.transaction, sent.server));
-        closing.chain(opening).map(|(transaction, server)| Act::TurnGate { transaction, server }).collect()
+        closing.chain(opening).map(|(transaction, server)| Act::ToggleLockSet { transaction, server }).collect()
     }
 
-    fn is_at_the_gate(&self, transaction: usize, server: usize) -> bool {
-        self.servers[server].at_the_gate(&participant(server)).contains(&tid(transaction))
+    fn is_in_lock_set(&self, transaction: usize, server: usize) -> bool {
+        self.servers[server].lock_set_members(&participant(server)).contains(&tid(transaction))
     }
 
     /// Tells the client the outcome of its transaction.

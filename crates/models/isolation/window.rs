@@ -43,7 +43,7 @@ enum Entry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Way {
     /// On a pool's connection for reads.
-    Gated,
+    BehindLockSet,
     /// On a pool's connection for writes.
     Armed,
     /// In a guarded script.
@@ -81,16 +81,16 @@ impl World {
             !scenario.has(Mutant::NothingWaits)
                 && window.has(|index, entry| server_of(ops[index]) == server_of(op) && entry == Entry::Sent(way))
         };
-        self.choose(op, InFlight { reads: has(Way::Gated), writes: has(Way::Scripted), batched: has(Way::Armed) }, true)
+        self.choose(op, InFlight { reads: has(Way::BehindLockSet), writes: has(Way::Scripted), batched: has(Way::Armed) }, true)
     }
 
     /// Asks weft's own machine for the path of `op`.
-    fn choose(&self, op: Op, in_flight: InFlight, prefers_gate: bool) -> Option<Way> {
+    fn choose(&self, op: Op, in_flight: InFlight, prefers_lock_set: bool) -> Option<Way> {
         let server = server_of(op);
         let commands = Vec::from_iter(op.requests(server).iter().map(|request| routed(server, request)));
-        let mut known = Known { is_batcher_ready: self.pools[server].is_ready(), prefers_gate };
+        let mut known = Known { is_batcher_ready: self.pools[server].is_ready(), prefers_lock_set };
         Path::choose(commands.iter(), Duty::Strict, Proto::Resp2, in_flight, &mut known).map(|path| match path {
-            Path::Gated => Way::Gated,
+            Path::BehindLockSet => Way::BehindLockSet,
             Path::Checked => Way::Check,
             Path::Batched => Way::Armed,
             Path::Scripted => Way::Scripted,
@@ -113,7 +113,7 @@ impl World {
         let (PoolMember { client, index }, op) = (member, self.command(scenario, member));
         let server = server_of(op);
         match way {
-            Way::Gated => self.pools[server].ask_read(scenario, member),
+            Way::BehindLockSet => self.pools[server].ask_read(scenario, member),
             Way::Armed => self.pools[server].ask_write(member),
             Way::Scripted => self.send(server, client, SHARED, &[guarded::request(&whole(op), Proto::Resp2)]),
             Way::Check => self.send(server, client, SHARED, &[LockKeys::against(&whole(op)).exists()]),
@@ -220,7 +220,7 @@ impl World {
 /// What a client knows of a pool.
 struct Known {
     is_batcher_ready: bool,
-    prefers_gate: bool,
+    prefers_lock_set: bool,
 }
 
 impl Connections for Known {
@@ -228,7 +228,7 @@ impl Connections for Known {
         self.is_batcher_ready
     }
 
-    fn prefers_gate(&mut self) -> bool {
-        self.prefers_gate
+    fn prefers_lock_set(&mut self) -> bool {
+        self.prefers_lock_set
     }
 }

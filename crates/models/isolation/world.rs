@@ -46,15 +46,15 @@ pub(super) enum Act {
     Step(Sent),
     /// A resolver starts at a server where a transaction is prepared, taking its coordinator for dead.
     Resolve { transaction: usize, server: usize },
-    /// The gate is closed or opened for a transaction in a separate step. Only mutants do that.
-    TurnGate { transaction: usize, server: usize },
+    /// A transaction joins or leaves the lock set in a separate step. Only mutants do that.
+    ToggleLockSet { transaction: usize, server: usize },
     /// The event happens for which a client waits while it holds locks.
     ComeAgain { client: usize },
     /// A client renews the lease of its locks.
     Renew { client: usize },
     /// A proxy takes away a lock without a record, because its lease is over.
     TakeAway { key: Key, owner: TxnId },
-    /// A sweeper removes a transaction without a record from the gate, before it takes away the locks.
+    /// A sweeper removes a transaction without a record from the lock set, before it takes away the locks.
     Expel { server: usize, owner: TxnId },
     /// A client sends the next of its pipelined commands.
     Ask { client: usize },
@@ -112,11 +112,11 @@ impl World {
             acts.extend(alone.map(|owner| Act::TakeAway { key, owner }));
         }
         for (server, shard) in self.servers.iter().enumerate().filter(|_| scenario.leases) {
-            let alone = shard.at_the_gate(&participant(server)).into_iter();
+            let alone = shard.lock_set_members(&participant(server)).into_iter();
             let alone = alone.filter(|owner| shard.state(*owner, &participant(server)) == State::Gone);
             acts.extend(alone.map(|owner| Act::Expel { server, owner }));
         }
-        acts.extend(self.gates_to_turn(scenario));
+        acts.extend(self.lock_sets_to_toggle(scenario));
         acts.extend(self.steps.iter().copied().map(Act::Step));
         if self.resolvers.len() < scenario.resolvers {
             for (transaction, begun) in &self.transactions {
@@ -152,7 +152,7 @@ impl World {
             Act::Run { server, connection } => self.run(scenario, server, connection),
             Act::Step(sent) => self.step(scenario, sent),
             Act::Resolve { transaction, server } => self.resolve(scenario, transaction, server),
-            Act::TurnGate { transaction, server } => self.servers[server].turn_gate(tid(transaction), &participant(server)),
+            Act::ToggleLockSet { transaction, server } => self.servers[server].toggle_lock_set(tid(transaction), &participant(server)),
             Act::ComeAgain { client } => self.come_again(scenario, client),
             Act::Renew { client } => self.renew(scenario, client),
             Act::TakeAway { key, owner } => {
@@ -207,19 +207,19 @@ impl World {
         })
     }
 
-    /// The gate names the transactions that have locks, and only those. (Taking away one lock removes its owner from the gate.)
-    pub(super) fn gates_tell(&self, scenario: &Scenario) -> bool {
+    /// The lock set names the transactions that have locks, and only those. (Taking away one lock removes its owner from the lock set.)
+    pub(super) fn lock_sets_name_owners(&self, scenario: &Scenario) -> bool {
         (0..self.servers.len()).all(|server| {
             let keys = [A, B, C].into_iter().filter(|key| home(key) == server);
             let owners: BTreeSet<_> = keys.flat_map(|key| self.servers[server].owners(key).concat()).collect();
-            scenario.leases || owners == BTreeSet::from_iter(self.servers[server].at_the_gate(&participant(server)))
+            scenario.leases || owners == BTreeSet::from_iter(self.servers[server].lock_set_members(&participant(server)))
         })
     }
 
     pub(super) fn is_unlocked(&self) -> bool {
         let unlocked = |key| self.servers[home(key)].owners(key).iter().all(Vec::is_empty);
         [A, B, C].into_iter().all(unlocked)
-            && (0..self.servers.len()).all(|server| self.servers[server].at_the_gate(&participant(server)).is_empty())
+            && (0..self.servers.len()).all(|server| self.servers[server].lock_set_members(&participant(server)).is_empty())
     }
 }
 

@@ -19,7 +19,7 @@ use weft_settings::config::{Config, Renewal};
 use weft_shards::topology::layout::{CLUSTER, Layout, Side};
 use weft_shards::topology::{AskError, Register, ServerFacts, Topology, connect_primary, introduce, renew_login, set_name};
 use weft_shards::upstream::{Handshake, Upstreams};
-use weft_txn::{Engine, TxnIds, gate};
+use weft_txn::{Engine, TxnIds, lock_set};
 
 use crate::copier::{HEARTBEAT, Server, Servers};
 
@@ -197,7 +197,7 @@ pub(crate) fn engine(config: &'static Config, topology: &Topology) -> (Rc<Engine
     let counts = Metrics::default().worker();
     let handshake = Handshake {
         credentials: config.upstream.credentials.clone(),
-        role_check: topology.register().map(|_| gate::role_check()),
+        role_check: topology.register().map(|_| lock_set::role_check()),
         register: topology.register().cloned(),
         ..Handshake::default()
     };

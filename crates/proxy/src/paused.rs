@@ -1,8 +1,8 @@
 //! Lets reads through while CLIENT PAUSE WRITE is in force at a shard.
 //!
 //! A paused shard holds back a write and everything behind it on that connection. Reads share connections with writes, and at a static
-//! shard they follow a [check](weft_txn::gate::role_check) that counts as a write. The shard announces no pause. So a read that is late makes
-//! a *detour*: it is sent once more, on a leased connection without any write. The first reply counts.
+//! shard they follow a [check](weft_txn::lock_set::role_check) that counts as a write. The shard announces no pause. So a read that is late
+//! makes a *detour*: it is sent once more, on a leased connection without any write. The first reply counts.
 //!
 //! A detour is a [snapshot](weft_txn::protocol::snapshot), so it respects locks. INFO goes before each round trip in place of the
 //! check, and tells that the server is a primary. A detour begins only if a shard answers INFO and has blocked clients. So a shard that is

@@ -8,8 +8,8 @@
 //! stores under the same locks. Inside a transaction the same happens on copies: [`steps`](crate::steps).
 //!
 //! A static shard that is known to have all the keys sorts by itself. That is so if it is the only shard, or if all patterns have hash
-//! tags. The names of the keys are not known yet, so their locks cannot be checked. The [gate](weft_txn::protocol::gate) stands for all
-//! of them. While the gate is closed, the sort takes the longer way.
+//! tags. The names of the keys are not known yet, so their locks cannot be checked. The [lock set](weft_txn::protocol::lock_set) stands for
+//! all of them. While the lock set is not empty, the sort takes the longer way.
 
 use std::collections::BTreeSet;
 

@@ -28,8 +28,8 @@ macro_rules! optimizations {
 }
 
 optimizations! {
-    /// Plain commands at a static shard share one check of the gate.
-    Gate = "gate";
+    /// Plain commands at a static shard share one check of the lock set.
+    LockSet = "gate";
     /// Writes that leave to a node together are one script call.
     Runs = "runs";
     /// Small reads overtake large replies on another connection.
@@ -134,7 +134,7 @@ mod tests {
     #[test]
     fn a_list_names_optimizations_and_their_settings() {
         assert_eq!(parse(""), Ok((0, 0)));
-        assert_eq!(parse("groups=on,gate=off"), Ok((Optimization::Groups.bit(), Optimization::Gate.bit())));
+        assert_eq!(parse("groups=on,gate=off"), Ok((Optimization::Groups.bit(), Optimization::LockSet.bit())));
         assert_eq!(parse("last_agent=on,adoption=off,tracked_reads=on,ordered_first=off,early_release=on"), Ok((0, 0)));
         for wrong in ["groups", "groups=yes", "turbo=on"] {
             assert_eq!(parse(&format!("gate=off,{wrong}")), Err(wrong));

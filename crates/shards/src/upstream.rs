@@ -58,7 +58,7 @@ pub use node::several::{Wanted, lease_several};
 pub use node::{ConnIndex, Node, Pool};
 pub use pipeline::call::{SentCall, call, call_armed, call_by, call_noting, call_written};
 pub use pipeline::replica_wait_conn::{Confirmation, ReplicaWaitConn};
-pub use pipeline::shared::{Coding, Gate, LARGE_FRAME_BYTES, ReplyPart, ReplySink, RunScript, SharedConn};
+pub use pipeline::shared::{Coding, LARGE_FRAME_BYTES, LockSet, ReplyPart, ReplySink, RunScript, SharedConn};
 pub use pipeline::write_batcher::{WriteBatcher, arming};
 pub use replicas::{Pin, Replicas};
 pub use rerouted::{Rerouted, ShardSet};

@@ -60,7 +60,7 @@ pub use outcome::{ExecError, Executed, combine_writes};
 pub use protocol::NAMED_MAX;
 pub use protocol::{
     Batch, Command, Condition, KeyLock, Kind, LockMode, Locked, Malformed, Participant, ReRead, Refusal, Refused, Script, State, Terms,
-    TxnId, TxnIds, Unmet, abort, commit, condition, fence, fits_script, forget, gate, guarded, internal_keys, key_order, lock,
+    TxnId, TxnIds, Unmet, abort, commit, condition, fence, fits_script, forget, guarded, internal_keys, key_order, lock, lock_set,
     parse_participants, part, participants_text, path, prepare, reapply, runs, unlock,
 };
 pub use recovery::{Decision, Found, LockOwner, Overview, ParticipantView, Resolution, Scope, Stranded, TxnView};

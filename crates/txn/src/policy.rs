@@ -121,7 +121,7 @@ impl Policy {
     /// Whether a write waits for the batch in flight, if its shard has so many `unanswered` writes. Otherwise a script takes it at once.
     #[inline]
     pub fn waits_for_batch(unanswered: usize) -> bool {
-        Optimization::Gate.is_taken(unanswered > SMALL_BATCH_MAX)
+        Optimization::LockSet.is_taken(unanswered > SMALL_BATCH_MAX)
     }
 
     /// Below how many bytes the reads of a client overtake a reply of `ahead` bytes. `None` if its `recent` replies were larger.

@@ -5,7 +5,7 @@
 //! | what | where |
 //! |---|---|
 //! | transaction, participant, commands | [`TxnId`], [`Participant`], [`Batch`]; `part` divides commands into batches |
-//! | weft's internal keys at a shard | [`internal_keys`]: records, locks, and the [`gate`] that stands for all locks |
+//! | weft's internal keys at a shard | [`internal_keys`]: records, locks, and the [`lock_set`] that stands for all locks |
 //! | a record's text | `record` |
 //! | a step, as `request` and `answer` | [`hold`], [`prepare`], [`commit`], [`reapply`], [`abort`], [`fence`] (and inspect), [`unlock`], [`forget`] |
 //! | commands in one step, without a record | [`guarded`]; `pop` with a deadline |
@@ -34,12 +34,12 @@ pub mod condition;
 pub mod eviction;
 pub mod fence;
 pub mod forget;
-pub mod gate;
 pub mod guarded;
 pub mod hold;
 pub mod internal_keys;
 pub mod key_order;
 pub mod lock;
+pub mod lock_set;
 pub mod lua_text;
 pub mod memory;
 pub(super) mod migration_guard;

@@ -9,7 +9,7 @@ use weft_settings::affinity::Affinity;
 use weft_shards::upstream::{ReplySink, SharedConn};
 
 use crate::protocol::path::Path;
-use crate::protocol::{gate, lock};
+use crate::protocol::{lock, lock_set};
 
 impl Path {
     /// Queues `command` and its lock check on `conn`. The replies go to `sink`, under `ticket`. Returns `false` if `conn` is closed.
@@ -25,7 +25,8 @@ impl Path {
     ) -> bool {
         let Routed { spec, request, place, .. } = command;
         let is_open = match self {
-            Self::Gated => conn.send_gated(sink, ticket, gate::look().bytes(), |out| _ = Self::Gated.write(out, affinity, command)),
+            Self::BehindLockSet => conn
+                .send_behind_lock_set(sink, ticket, lock_set::look().bytes(), |out| _ = Self::BehindLockSet.write(out, affinity, command)),
             Self::Plain if place.slot.is_none() && is_plain_set(spec, request) => conn.send_set(sink, ticket, request.behind_name()),
             // One command can check a single lock and the server's role.
             Self::Checked

@@ -462,7 +462,7 @@ fn a_read_meets_a_lock_that_its_slot_has_brought_back_from_another_node() {
         };
         client.must_nil(&["GET", &key]);
         move_slot(0, 1);
-        node(1).must_int(&[&b"SADD"[..], &weft_txn::gate::of_slot(slot), &b"1-1-1-1"[..]], 1);
+        node(1).must_int(&[&b"SADD"[..], &weft_txn::lock_set::of_slot(slot), &b"1-1-1-1"[..]], 1);
         node(1).must_ok(&["SET", &shards.lock_of(&key), "1-1-1-1 9999999999999"]);
         move_slot(1, 0);
         client.must_err(&["GET", &key], "LOCKWAIT");

@@ -17,7 +17,7 @@ fn stage(mode: Mode, isolation: &str) -> (Wire, Client, [String; 2]) {
         let info = server.call("INFO commandstats").text().unwrap();
         info.lines().find(|line| line.starts_with("cmdstat_evalsha:")).map(str::to_owned)
     };
-    // Only a transaction that ran without a script shows that weft has heard the answer to its check of the gate.
+    // Only a transaction that ran without a script shows that weft has heard the answer to its check of the lock set.
     eventually(PATIENCE, "it is armed", || {
         let before = scripts();
         client.send_raw(pipeline(&[format!("SET {} 0", wire.keys[1])], ""));
@@ -50,9 +50,9 @@ fn count(wire: &Wire, name: &str) -> String {
 
 #[test]
 fn it_is_answered_like_any_transaction() {
-    for (mode, gate_is_closed) in [(Mode::Static, false), (Mode::Static, true), (Mode::Cluster, false)] {
+    for (mode, has_other_lock) in [(Mode::Static, false), (Mode::Static, true), (Mode::Cluster, false)] {
         let (wire, mut client, [a, b]) = stage(mode, "strict");
-        if gate_is_closed {
+        if has_other_lock {
             wire.shards.lock(&wire.keys[1], "1-1-1-1", 9_999_999_999_999);
         }
         let before = count(&wire, "txn_one_phase_committed");

@@ -65,7 +65,7 @@ fn a_command_that_a_shard_will_never_queue_aborts_the_transaction() {
     send_unknown(&mut client, &keys);
     assert_eq!(client.receive(), Reply::Error("EXECABORT Transaction discarded because of: unknown command 'DELIFEQ'".into()));
     shards.server(1).process().resume();
-    eventually(PATIENCE, "abort has left the gate", || shards.servers()[1].calls("srem") > 0);
+    eventually(PATIENCE, "abort has left the lock set", || shards.servers()[1].calls("srem") > 0);
     client.must_int(&["EXISTS", &keys[0], &keys[1]], 0);
     must_have_no_locks(&shards);
 }

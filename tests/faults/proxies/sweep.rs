@@ -233,10 +233,10 @@ fn reads_go_on_while_a_turn_waits_for_a_node_that_pauses_writes() {
 
 /// A refused prepare of version 0.3.0 can leave such a name.
 #[test]
-fn who_was_left_in_the_gate_is_swept() {
+fn who_was_left_in_the_lock_set_is_swept() {
     let shards = static_shards(2);
     let mut shard = shards.servers()[0].client();
     shard.must_int("SADD __weft:g 1-1-1-1", 1);
     let _sweeper = short_lease(&shards).set("sweep.interval_ms", 100).set("sweep.prepared_age_ms", 100).start();
-    eventually(PATIENCE, "the gate is open", || shards.internal_keys().is_empty());
+    eventually(PATIENCE, "the lock set is empty", || shards.internal_keys().is_empty());
 }

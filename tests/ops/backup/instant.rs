@@ -136,7 +136,7 @@ fn a_pause_ends_by_itself_and_its_cut_is_dropped() {
     let (shards, target) = (Shards::fixed(Flavor::main(), 1), Shards::fixed(Flavor::main(), 1));
     let (wire, operator) = behind_wire(&shards);
     shards.servers()[0].client().must_ok("SET k before");
-    // Only a cut lists the gate. Any weft that comes to this port checks it.
+    // Only a cut lists the lock set. Any weft that comes to this port checks it.
     wire.set(Way::Requests, "SMEMBERS\r\n$8\r\n__weft:g", Fault::Hold);
     let mut run = operator.begin("backup --to b --hold-ms 1000");
     wire.must_spring();

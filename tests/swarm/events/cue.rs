@@ -85,7 +85,7 @@ impl<'a> Conductor<'a, '_> {
     pub(super) fn pick_busy_slot(&mut self) -> Option<Slot> {
         let mut keys = match &self.hold {
             Some(Hold::Client(_, keys)) => keys.clone(),
-            _ => self.rig.servers.keys("__weft:*}g").into_iter().map(|(_, gate)| gate).collect(),
+            _ => self.rig.servers.keys("__weft:*}g").into_iter().map(|(_, lock_set)| lock_set).collect(),
         };
         if keys.is_empty() || self.rng.u8(..5) == 0 {
             keys = self.stage.keys.lock().unwrap().clone();

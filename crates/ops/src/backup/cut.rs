@@ -24,7 +24,7 @@ use weft_shards::topology::Topology;
 use weft_shards::topology::layout::{KEY, Layout, key_in};
 
 use super::file::{Folder, Record};
-use super::log::{Log, gate_of};
+use super::log::{Log, lock_set_of};
 use super::pending;
 use crate::copier::{Code, Copier, Method, Server, Servers, busiest, clients_keys};
 use crate::job::{Lasting, Progress, counted, say, unix_ms};
@@ -66,7 +66,7 @@ impl<'a> Backup<'a> {
             if !is_wanted && !is_internal(key) {
                 found.borrow_mut().get_or_insert_with(|| key.to_vec());
             }
-            is_wanted || map.mode() == Mode::Cluster && gate_of(0, key).is_some()
+            is_wanted || map.mode() == Mode::Cluster && lock_set_of(0, key).is_some()
         });
         let mut code = Code::default();
         code.read(&mut source).await?;
@@ -137,7 +137,7 @@ impl<'a> Backup<'a> {
         ensure!(self.copier.finish(&mut self.log).await?, Dropped("some keys have to be read again"));
         let source = &mut self.copier.source;
         self.code.read(source).await?;
-        let pending = pending::read(source, &self.log.gated, &self.code, unix_ms()).await?;
+        let pending = pending::read(source, &self.log.locked_slots, &self.code, unix_ms()).await?;
         ensure!(source.ask_owners().await? == owners, Dropped("a slot has moved"));
         self.ensure_serving().await?;
         let is_exact = self.copier.is_exact(&mut self.log).await? && self.unpauses() == unpauses;

@@ -14,8 +14,8 @@ use crate::copier::{BURDEN_BYTES, Entry, Filter, Homes, Servers, Sink, Write};
 /// Takes the copies. The source of a key in the file is its home, also after its slot has moved.
 pub(super) struct Log<'a> {
     pub(super) file: Writer<'a>,
-    /// A cluster has too many gates to read all during the pause, so the copier follows them like clients' keys.
-    pub(super) gated: BTreeSet<Participant>,
+    /// A cluster has too many lock sets to read all during the pause, so the copier follows them like clients' keys.
+    pub(super) locked_slots: BTreeSet<Participant>,
     homes: Homes,
     servers: usize,
     /// The keys that the file has. It need not say that others are absent.
@@ -28,7 +28,7 @@ impl<'a> Log<'a> {
     pub(super) fn new(file: Writer<'a>, source: &Servers) -> Self {
         Self {
             file,
-            gated: BTreeSet::new(),
+            locked_slots: BTreeSet::new(),
             homes: source.homes(),
             servers: source.all.len(),
             written: Filter::new(),
@@ -46,9 +46,9 @@ impl<'a> Log<'a> {
 impl Sink for Log<'_> {
     async fn put(&mut self, db: u32, entries: Vec<Entry>) -> Result<()> {
         for entry in entries {
-            match gate_of(db, &entry.key) {
-                Some(participant) if entry.dump.is_empty() => _ = self.gated.remove(&participant),
-                Some(participant) => _ = self.gated.insert(participant),
+            match lock_set_of(db, &entry.key) {
+                Some(participant) if entry.dump.is_empty() => _ = self.locked_slots.remove(&participant),
+                Some(participant) => _ = self.locked_slots.insert(participant),
                 None if entry.dump.is_empty() && !self.written.may_contain((db, &entry.key[..])) => {}
                 None => {
                     self.large.extend((entry.dump.len() >= BURDEN_BYTES).then(|| Bytes::copy_from_slice(&entry.key)));
@@ -87,8 +87,8 @@ impl Sink for Log<'_> {
     }
 }
 
-/// The slot whose gate `key` is.
-pub(super) fn gate_of(db: u32, key: &[u8]) -> Option<Participant> {
+/// The slot whose lock set `key` is.
+pub(super) fn lock_set_of(db: u32, key: &[u8]) -> Option<Participant> {
     let participant = (key.ends_with(b"}g") && is_internal(key)).then(|| Participant::Slot(Slot::of(key), db));
     participant.filter(|participant| internal_keys::lock_set(participant) == key)
 }

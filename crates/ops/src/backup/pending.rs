@@ -18,14 +18,15 @@ use super::cut::Dropped;
 use super::file::Record;
 use crate::copier::{Code, Servers};
 
-/// The keys and the commands that are left of such transactions at the paused `source`. `gated` has the slots of a cluster with locks.
-pub(super) async fn read(source: &mut Servers, gated: &BTreeSet<Participant>, code: &Code, now_ms: u64) -> Result<Vec<Record>> {
+/// The keys and the commands that are left of such transactions at the paused `source`. `locked_slots` has the slots of a cluster with
+/// locks.
+pub(super) async fn read(source: &mut Servers, locked_slots: &BTreeSet<Participant>, code: &Code, now_ms: u64) -> Result<Vec<Record>> {
     let first = Vec::from_iter(source.databases.iter().flat_map(|db| source.participants(*db)).map(|(_, at)| at));
     let doors = ask(source, first.iter().map(|at| (at, Request::new(&[&b"GET"[..], &internal_keys::door(at)])))).await?;
     let lease_end = |door: &Value| str::from_utf8(door.text()?).ok()?.rsplit(' ').next()?.parse::<u64>().ok();
     ensure!(doors.iter().filter_map(lease_end).all(|end| end < now_ms), Dropped("a flush is under way"));
 
-    let prepared = prepared(source, if source.map.mode() == Mode::Static { first } else { gated.iter().cloned().collect() }).await?;
+    let prepared = prepared(source, if source.map.mode() == Mode::Static { first } else { locked_slots.iter().cloned().collect() }).await?;
     let mut others = Vec::new();
     for (tid, parts) in &prepared {
         let named = BTreeSet::from_iter(parts.values().flat_map(|part| &part.participants));
@@ -49,11 +50,13 @@ pub(super) async fn read(source: &mut Servers, gated: &BTreeSet<Participant>, co
 
 /// The prepared records at `participants`.
 async fn prepared(source: &mut Servers, participants: Vec<Participant>) -> Result<HashMap<TxnId, BTreeMap<Participant, Prepared>>> {
-    let gates = ask(source, participants.iter().map(|at| (at, Request::new(&[&b"SMEMBERS"[..], &internal_keys::lock_set(at)])))).await?;
+    let lock_sets =
+        ask(source, participants.iter().map(|at| (at, Request::new(&[&b"SMEMBERS"[..], &internal_keys::lock_set(at)])))).await?;
     let mut holders: Vec<(TxnId, &Participant)> = Vec::new();
-    for (at, gate) in participants.iter().zip(&gates) {
-        holders
-            .extend(gate.items().unwrap_or_default().iter().filter_map(|tid| Some((str::from_utf8(tid.text()?).ok()?.parse().ok()?, at))));
+    for (at, lock_set) in participants.iter().zip(&lock_sets) {
+        holders.extend(
+            lock_set.items().unwrap_or_default().iter().filter_map(|tid| Some((str::from_utf8(tid.text()?).ok()?.parse().ok()?, at))),
+        );
     }
     let texts = ask(source, holders.iter().map(|(tid, at)| (*at, Request::new(&[&b"GET"[..], &internal_keys::record(at, *tid)])))).await?;
     let mut prepared: HashMap<TxnId, BTreeMap<Participant, Prepared>> = HashMap::new();

@@ -22,7 +22,7 @@ use weft_routing::route::{self, Place, Route, RouteError, Routed};
 use weft_routing::slot_map::ShardId;
 use weft_settings::config::Isolation;
 use weft_shards::upstream::{Node, write_node};
-use weft_txn::protocol::gate;
+use weft_txn::protocol::lock_set;
 use weft_txn::single::{self, Pop};
 use weft_txn::{Condition, ExecError, Executed};
 
@@ -232,7 +232,7 @@ impl<'a> Store<'a> {
         let slots: BTreeMap<_, _> = keys.iter().filter_map(|key| self.place(key)).map(|place| (place.shard, place.slot)).collect();
         let probes = slots.into_iter().map(|(shard, slot)| async move {
             let node = self.blocking.upstreams.primary(shard)?;
-            let reply = write_node(&node, 0, Proto::Resp2, &gate::empty_write(slot), &mut None).await.ok()?;
+            let reply = write_node(&node, 0, Proto::Resp2, &lock_set::empty_write(slot), &mut None).await.ok()?;
             if is_error(&reply) {
                 return None;
             }

@@ -40,8 +40,8 @@ impl ReplySink for Counted {
         self.window.is_late(ticket, since);
     }
 
-    fn gated(&self, ticket: u64) {
+    fn declined(&self, ticket: u64) {
         self.excess.set(None);
-        self.window.gated(ticket);
+        self.window.declined(ticket);
     }
 }

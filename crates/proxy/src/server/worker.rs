@@ -28,7 +28,7 @@ use weft_shards::upstream::{
     Handshake, Replicas, ScriptSet, Upstreams, contained_task, delimit_by_echo, overflow, reply_room, trust_scripts,
 };
 use weft_txn::hold::HoldGroups;
-use weft_txn::{Engine, Script, TRACE, TxnIds, gate};
+use weft_txn::{Engine, Script, TRACE, TxnIds, lock_set};
 
 use super::handshake::Handshakes;
 use super::listener::{Accepted, Listeners, Sockets};
@@ -178,7 +178,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
     let handshake = Handshake {
         credentials: upstream.credentials.clone(),
         scripts: Some(Rc::new(ScriptSet::new(&Script::ALL.map(Script::text)))),
-        role_check: (shared.config.isolation == Isolation::Strict).then(gate::role_check),
+        role_check: (shared.config.isolation == Isolation::Strict).then(lock_set::role_check),
         register: shared.topology.register().cloned(),
         name: Some(shared.identity.proxy_id.connection_name().into()),
         ..Handshake::default()

@@ -28,7 +28,7 @@ use weft_shards::upstream::{ConnIndex, ReplySink, ShardSet, SharedConn, Upstream
 use weft_txn::chain::SingleCall;
 use weft_txn::path::{Connections, Duty, InFlight, Path};
 use weft_txn::policy::Policy;
-use weft_txn::{gate, runs};
+use weft_txn::{lock_set, runs};
 
 use self::apart::AppliedLimit;
 use self::overtake::Overtaking;
@@ -239,7 +239,7 @@ impl Session {
         if is_open {
             self.note_sent(conn);
         } else {
-            self.window.gated(ticket);
+            self.window.declined(ticket);
         }
     }
 
@@ -247,7 +247,7 @@ impl Session {
     #[inline(always)]
     pub(super) fn write_batcher(&mut self, place: Place) -> Option<Rc<WriteBatcher>> {
         let batcher = self.context.upstreams.with_primary(place.shard, |node| {
-            let batcher = |index| node.write_batcher(place.db, self.client.proto(), index, gate::watch_and_look());
+            let batcher = |index| node.write_batcher(place.db, self.client.proto(), index, lock_set::watch_and_look());
             if self.window.has_writes() {
                 return batcher(self.forwarding.conn_index);
             }
@@ -330,7 +330,7 @@ impl Session {
         };
         if !self.context.engine.shards.abilities().allow_undeclared_slots() {
             // Each goes again alone, in a script that declares its keys.
-            return members.iter().for_each(|member| self.window.gated(*member));
+            return members.iter().for_each(|member| self.window.declined(*member));
         }
         assert!(members.len() == 1 || members.len() == commands.len(), "a run has one member, or one for each command");
         let sink: Rc<dyn ReplySink> = Rc::<Window>::clone(&self.window);
@@ -443,9 +443,9 @@ impl Connections for Towards<'_> {
     }
 
     #[inline(always)]
-    fn prefers_gate(&mut self) -> bool {
+    fn prefers_lock_set(&mut self) -> bool {
         self.shared = self.session.shared(self.place, false);
-        self.shared.as_ref().is_some_and(|conn| conn.prefers_gate())
+        self.shared.as_ref().is_some_and(|conn| conn.prefers_lock_set())
     }
 
     #[inline(always)]

@@ -286,7 +286,7 @@ mod tests {
             assert_eq!(scene.seen(), (String::new(), 1), "it has run since it rested");
         });
         Scene::run(1, Some(true), async |scene| {
-            scene.window.gated(scene.tickets[0]);
+            scene.window.declined(scene.tickets[0]);
             assert_eq!((scene.seen(), scene.window.wants_again()), ((String::new(), 1), true), "it is to be sent again");
         });
     }

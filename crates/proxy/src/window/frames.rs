@@ -328,7 +328,7 @@ impl ReplySink for Window {
         }
     }
 
-    fn gated(&self, ticket: u64) {
+    fn declined(&self, ticket: u64) {
         let mut inner = self.inner.borrow_mut();
         if let Some(index) = inner.index(ticket) {
             inner.send_again(index);

@@ -248,7 +248,7 @@ impl Node {
         conn
     }
 
-    /// The write batcher `index` for database `db`. `tail` sets the watch on the gate and checks it.
+    /// The write batcher `index` for database `db`. `tail` sets the watch on the lock set and checks it.
     ///
     /// There are several, because a batcher with a batch in flight sends the next one only after the reply.
     #[inline(always)]

@@ -3,7 +3,7 @@
 pub(super) mod batch;
 pub(super) mod call;
 pub(super) mod flush_delay;
-mod gate_backoff;
+mod lock_set_backoff;
 pub(super) mod replica_wait_conn;
 pub(super) mod shared;
 pub(super) mod write_batcher;

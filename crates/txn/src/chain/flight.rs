@@ -21,7 +21,7 @@ use super::step::{Step, Work};
 use super::{ChainKind, ChainTerms, Guarded, Link, LinkResult};
 use crate::protocol::lock::named;
 use crate::protocol::lua_text::ARGUMENTS;
-use crate::protocol::{Batch, gate, guarded, part};
+use crate::protocol::{Batch, guarded, lock_set, part};
 
 /// One round trip of a chain.
 pub(super) struct Flight<'a> {
@@ -189,7 +189,7 @@ impl<'a> Flight<'a> {
                     self.requests.push(read.request.clone());
                 }
                 let check = match self.terms.kind.holder() {
-                    Some(holder) => gate::names(&self.requests.participant, holder),
+                    Some(holder) => lock_set::names(&self.requests.participant, holder),
                     None => named(b"EXISTS", locks.iter()),
                 };
                 self.requests.push(check);

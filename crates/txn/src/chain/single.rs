@@ -17,7 +17,7 @@ use super::{CLIENT_MARK, Guarded};
 use crate::protocol::fields::Fields;
 use crate::protocol::lua_text::ARGUMENTS;
 use crate::protocol::path::Verdict;
-use crate::protocol::{gate, lock};
+use crate::protocol::{lock, lock_set};
 
 /// One call of a guarded script by its digest.
 #[derive(Clone)]
@@ -81,7 +81,7 @@ impl SingleCall {
         for key in call.key_names() {
             write_word(out, key);
         }
-        gate::write_name(out, call.place.slot);
+        lock_set::write_name(out, call.place.slot);
         for argument in call.request.args_from(ARGUMENTS + call.keys.len()) {
             write_word(out, argument);
         }

@@ -2,14 +2,14 @@
 //!
 //! KEYS, DBSIZE and similar commands respect no locks. A client may know of a transaction that is not applied everywhere yet: from a
 //! read, or from `TXNPENDING`. But then it is prepared at every participant, so their
-//! [gates](crate::protocol::gate) contain its name. A command that reads all keys therefore reads the names first, and runs when those
-//! transactions are finished. It does not wait for a gate to be empty: under load it never is. A later transaction was not answered when
-//! the command began, so it may stand after the command.
+//! [lock sets](crate::protocol::lock_set) contain its name. A command that reads all keys therefore reads the names first, and runs when
+//! those transactions are finished. It does not wait for a lock set to be empty: under load it never is. A later transaction was not
+//! answered when the command began, so it may stand after the command.
 //!
 //! A transaction that only [holds](crate::hold) its keys has no record and has written nothing, so this does not wait for it. A transaction
 //! whose lease is over is resolved.
 //!
-//! A static shard has a gate for each database. A node of a cluster has one for each of its slots in each database, which are some
+//! A static shard has a lock set for each database. A node of a cluster has one for each of its slots in each database, which are some
 //! thousands. One script checks all of them, without declared keys. If the node has few keys, the script lists their names instead. A slot
 //! that is moving to another node, or has arrived there, is asked for separately.
 //!
@@ -29,7 +29,7 @@ use super::listing::names_in;
 use super::{ByDatabase, Keyspace};
 use crate::one_phase;
 use crate::outcome::ExecError;
-use crate::protocol::{Batch, Participant, Script, State, TxnId, gate, internal_keys};
+use crate::protocol::{Batch, Participant, Script, State, TxnId, internal_keys, lock_set};
 use crate::shards::ground::{Ground, Standing};
 use crate::shards::target::Attempt;
 
@@ -160,14 +160,14 @@ impl Keyspace {
     /// at their own nodes.
     pub(crate) async fn standing(&self, ground: &Ground, reply: &Bytes) -> Result<Vec<Standing>, ExecError> {
         let (mut standing, elsewhere) = ground.found(reply)?;
-        for gate in try_join_all(elsewhere.into_iter().map(|at| self.at_the_gate(at))).await? {
-            standing.extend(gate);
+        for lock_set in try_join_all(elsewhere.into_iter().map(|at| self.lock_set_members(at))).await? {
+            standing.extend(lock_set);
         }
         Ok(standing)
     }
 
-    /// The transactions in the gate of `at`, wherever that participant is.
-    async fn at_the_gate(&self, at: Participant) -> Result<Vec<Standing>, ExecError> {
+    /// The transactions in the lock set of `at`, wherever that participant is.
+    async fn lock_set_members(&self, at: Participant) -> Result<Vec<Standing>, ExecError> {
         let reply = self.read_at(&at, &Request::new(&[&b"SMEMBERS"[..], &internal_keys::lock_set(&at)])).await?;
         let reply = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
         let names = reply.items().unwrap_or_default().iter().filter_map(|name| std::str::from_utf8(name.text()?).ok()?.parse().ok());
@@ -183,7 +183,7 @@ impl Keyspace {
     }
 
     async fn outlast_one(&self, at: &Participant, tid: TxnId, deadline: Instant) -> Result<(), ExecError> {
-        let look = gate::names(at, tid);
+        let look = lock_set::names(at, tid);
         for tries in 0.. {
             if self.read_at(at, &look).await? != ":1\r\n" {
                 return Ok(());

@@ -4,14 +4,14 @@
 //! Records and locks are stored in the databases, and would be swapped with them. A resolver that does not find a record in its place
 //! concludes that the transaction was never prepared there, and aborts the other participants. So no transaction may be prepared in any
 //! database of the shard, swapped or not. Then every transaction is finished in all of them, or has not begun. Like writes under the
-//! [gate], the swap is a MULTI on a connection that watches the gates and has seen them empty.
+//! [lock set](lock_set), the swap is a MULTI on a connection that watches the lock sets and has seen them empty.
 //!
 //! What remains are records of finished transactions. Those of committed ones are not read again, and the sweeper deletes them where they
 //! are. A tombstone stops a prepare that was given up and may still arrive. One failure is possible, if all of this happens: a transaction
 //! is given up; it loses its tombstone in each of its databases to swaps with others; and then all of its prepares arrive. It would be
 //! applied although its client was told that it was not.
 //!
-//! All weft processes in front of the shard must offer the same databases. Otherwise one would have gates that another does not check.
+//! All weft processes in front of the shard must offer the same databases. Otherwise one would have lock sets that another does not check.
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ use weft_routing::slot_map::{Mode, ShardId};
 use super::Keyspace;
 use crate::one_phase;
 use crate::outcome::ExecError;
-use crate::protocol::gate;
+use crate::protocol::lock_set;
 use crate::shards::target::Attempt;
 
 impl Keyspace {
@@ -90,9 +90,9 @@ impl Keyspace {
     }
 }
 
-/// The requests that watch and check the gate of each database. They end with the first database selected.
+/// The requests that watch and check the lock set of each database. They end with the first database selected.
 fn looks(databases: u16) -> Vec<Request> {
-    let look = |db: u16| [Request::new(&["SELECT", &db.to_string()]), gate::watch(), gate::exists()];
+    let look = |db: u16| [Request::new(&["SELECT", &db.to_string()]), lock_set::watch(), lock_set::exists()];
     (0..databases).rev().flat_map(look).collect()
 }
 

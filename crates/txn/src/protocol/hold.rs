@@ -7,7 +7,7 @@ use weft_redis::resp::{Pieces, Request, Value};
 
 use super::answer::{self, Said};
 use super::bundle::SLOT_BYTES;
-use super::{Batch, KeyLock, LockMode, Locked, Participant, Refusal, Script, State, Terms, TxnId, gate, internal_keys};
+use super::{Batch, KeyLock, LockMode, Locked, Participant, Refusal, Script, State, Terms, TxnId, internal_keys, lock_set};
 
 /// A participant's answer to hold.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -98,7 +98,7 @@ pub fn looks(tid: TxnId, batch: &Batch) -> impl Iterator<Item = Request> {
         LockMode::Shared => Request::new(&[&b"HEXISTS"[..], &internal_keys::shared_lock(at, &lock.key), name.as_bytes()]),
         _ => Request::new(&[&b"GET"[..], &internal_keys::exclusive_lock(at, &lock.key)]),
     };
-    batch.keys.iter().map(look).chain([gate::names(at, tid)])
+    batch.keys.iter().map(look).chain([lock_set::names(at, tid)])
 }
 
 /// Whether `tid` has all locks, by the replies to [`looks`].

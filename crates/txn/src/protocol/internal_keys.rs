@@ -94,7 +94,7 @@ pub fn beginning(participant: &Participant) -> Bytes {
 }
 
 /// The lock set: the transactions that hold locks here. It exists exactly while locks are held, and every new lock changes it; see
-/// [`gate`](super::gate).
+/// [`lock_set`](super::lock_set).
 pub fn lock_set(participant: &Participant) -> Bytes {
     internal(participant, LOCK_SET, b"")
 }

@@ -19,7 +19,7 @@ use super::{Batch, KeyLock, Participant, guarded};
 pub struct LockKeys {
     locks: Vec<Bytes>,
     /// Watched in place of the locks.
-    gate: Option<Bytes>,
+    lock_set: Option<Bytes>,
 }
 
 impl LockKeys {
@@ -28,16 +28,16 @@ impl LockKeys {
         Self::of(&batch.participant, &batch.keys)
     }
 
-    /// The same, but if they are many, the participant's [gate](super::gate) is watched instead. The gate also notices locks on other keys.
-    /// But a server compares each key of a WATCH with all that the connection watches already.
+    /// The same, but if they are many, the participant's [lock set](super::lock_set) is watched instead. The lock set also notices locks on
+    /// other keys. But a server compares each key of a WATCH with all that the connection watches already.
     pub fn lightly(batch: &Batch) -> Self {
         let locks = Self::against(batch);
-        if locks.locks.len() > WATCHED_MAX { locks.by_gate(&batch.participant) } else { locks }
+        if locks.locks.len() > WATCHED_MAX { locks.by_lock_set(&batch.participant) } else { locks }
     }
 
-    /// The same, watched by the gate of `participant`.
-    pub fn by_gate(self, participant: &Participant) -> Self {
-        Self { gate: Some(internal_keys::lock_set(participant)), ..self }
+    /// The same, watched by the lock set of `participant`.
+    pub fn by_lock_set(self, participant: &Participant) -> Self {
+        Self { lock_set: Some(internal_keys::lock_set(participant)), ..self }
     }
 
     /// The locks that may block a transaction on `keys`.
@@ -47,7 +47,7 @@ impl LockKeys {
             // WATCH and EXISTS need a key, in the participant's own slot. A lock of the empty key will do.
             locks.push(internal_keys::exclusive_lock(participant, b""));
         }
-        Self { locks, gate: None }
+        Self { locks, lock_set: None }
     }
 
     /// `WATCH` of the locks, then their check. In this order a new lock is either found or breaks the watch.
@@ -56,7 +56,7 @@ impl LockKeys {
     }
 
     fn watched(&self) -> impl Iterator<Item = &Bytes> {
-        self.gate.iter().chain(self.locks.iter().filter(|_| self.gate.is_none()))
+        self.lock_set.iter().chain(self.locks.iter().filter(|_| self.lock_set.is_none()))
     }
 
     /// `EXISTS` of the locks: `:0` says that none is held.
@@ -132,7 +132,8 @@ pub(crate) fn pack_against(affinity: &Affinity, call: &Routed) -> Fields {
     list
 }
 
-/// With more locks than this, the gate is watched. A Redis 7.0 takes 20 microseconds to watch 32 keys, 200 for 128, and a second for 8,192.
+/// With more locks than this, the lock set is watched. A Redis 7.0 takes 20 microseconds to watch 32 keys, 200 for 128, and a second for
+/// 8,192.
 const WATCHED_MAX: usize = 32;
 
 #[cfg(test)]

@@ -11,7 +11,7 @@
 //! | writes, or any commands after WATCH, if Lua returns their replies unchanged | [`Scripted`](Path::Scripted) |
 //! | other writes | [`Native`](Path::Native) |
 //! | a read that follows unanswered writes of its client | the path of those writes |
-//! | a read of one key that leaves with others, while a static shard has no locks | [`Gated`](Path::Gated) |
+//! | a read of one key that leaves with others, while a static shard has no locks | [`BehindLockSet`](Path::BehindLockSet) |
 //! | a read of one key | [`Checked`](Path::Checked) |
 //! | reads of several keys | [`Atomic`](Path::Atomic) |
 //!
@@ -34,8 +34,8 @@ pub enum Path {
     Plain,
     /// A read from a replica, without a lock check. The session picks this path itself: [`Path::choose`] never returns it.
     Replica,
-    /// The command, after a check that the shard's [lock set](super::gate) is empty. Reads that are sent together share that check.
-    Gated,
+    /// The command, after a check that the shard's [lock set](super::lock_set) is empty. Reads that are sent together share that check.
+    BehindLockSet,
     /// A check of the key's own locks, then the command, adjacent in the pipeline.
     Checked,
     /// `MULTI, EXISTS locks, commands, EXEC`.
@@ -104,7 +104,7 @@ pub trait Connections {
     }
 
     /// Whether a read is likely to share a check of the shard's lock set with others, and to find it empty.
-    fn prefers_gate(&mut self) -> bool {
+    fn prefers_lock_set(&mut self) -> bool {
         false
     }
 
@@ -177,7 +177,7 @@ impl Path {
             let single_read = last.filter(|_| duty == Duty::Strict);
             return Some(match single_read.map(|read| read.keys.len()) {
                 Some(0) => Self::Plain,
-                Some(1) if is_static && connections.prefers_gate() => Self::Gated,
+                Some(1) if is_static && connections.prefers_lock_set() => Self::BehindLockSet,
                 Some(1) => Self::Checked,
                 _ => Self::Atomic,
             });
@@ -212,7 +212,7 @@ impl Path {
         match self {
             Self::Checked => 2,
             Self::Atomic => 4,
-            Self::Plain | Self::Replica | Self::Gated | Self::Batched | Self::Scripted | Self::Native => 1,
+            Self::Plain | Self::Replica | Self::BehindLockSet | Self::Batched | Self::Scripted | Self::Native => 1,
         }
     }
 
@@ -222,7 +222,7 @@ impl Path {
             Self::Replica => Reader::Replica,
             Self::Checked => Reader::Check,
             Self::Atomic => Reader::Atomic { queued: 0, error: None },
-            Self::Plain | Self::Gated | Self::Batched | Self::Scripted | Self::Native => Reader::Reply,
+            Self::Plain | Self::BehindLockSet | Self::Batched | Self::Scripted | Self::Native => Reader::Reply,
         }
     }
 }

@@ -17,7 +17,7 @@ use weft_settings::affinity::Affinity;
 
 use super::lock::named;
 use super::watch::Fate;
-use super::{Batch, Script, State, TxnId, fence, gate, hold, internal_keys, protect, unlock};
+use super::{Batch, Script, State, TxnId, fence, hold, internal_keys, lock_set, protect, unlock};
 
 /// The next round trip at one participant, or the result.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -53,7 +53,7 @@ impl Renewal {
                 let shares =
                     locked.iter().map(|key| Request::new(&[&b"HEXISTS"[..], &internal_keys::shared_lock(at, key), name.as_bytes()]));
                 let locks = locked.iter().map(|key| Request::new(&[&b"GET"[..], &internal_keys::exclusive_lock(at, key)]));
-                Call::Watching([watch(), gate::names(at, tid)].into_iter().chain(shares).chain(locks).collect())
+                Call::Watching([watch(), lock_set::names(at, tid)].into_iter().chain(shares).chain(locks).collect())
             }
             Self::Inspect(owners) => Call::Script(Script::Inspect, fence::inspect(*owners.last()?, at).into()),
             Self::Release(_) => Call::Script(Script::Unlock, unlock::request(tid, at, &batch.keys)),
@@ -86,9 +86,9 @@ impl Renewal {
 /// Those of `owners` that have released their exclusive locks. The others have written nothing yet, and the watch notices if they do.
 /// `None`: the shared locks have not protected all keys until now.
 fn released(replies: &[Bytes], mut owners: Vec<TxnId>) -> Option<Vec<TxnId>> {
-    let [watched, in_gate, locks @ ..] = replies else { return None };
+    let [watched, in_lock_set, locks @ ..] = replies else { return None };
     let (shares, locks) = locks.split_at(locks.len() / 2);
-    if watched != "+OK\r\n" || in_gate != ":1\r\n" || shares.iter().any(|shared| shared != ":1\r\n") {
+    if watched != "+OK\r\n" || in_lock_set != ":1\r\n" || shares.iter().any(|shared| shared != ":1\r\n") {
         return None;
     }
     owners.retain(|owner| !locks.iter().any(|lock| hold::is_lock_of(*owner, lock)));

@@ -3,7 +3,7 @@
 //! A *run* is what one session sends to one participant at once. The script does for each run what guarded does: it checks the same locks,
 //! and runs all commands or none. So a call is a sequence of guarded steps with nothing in between, which is one of the schedules that the
 //! isolation model explores. Each run has a check of its own: nothing stands for a whole node, and no proxy's slot map matters. A lone SET
-//! checks the [gate](super::gate) of its participant first, and its own locks only if that exists.
+//! checks the [lock set](super::lock_set) of its participant first, and its own locks only if that exists.
 //!
 //! Calling a script costs a server more than a SET with its check. This way the writes that leave together share that cost.
 
@@ -43,7 +43,7 @@ pub fn coding(command: &Routed, proto: Proto) -> Coding {
 pub struct Written {
     /// The number of arguments.
     pub args: usize,
-    /// How many of them name a lock or a gate.
+    /// How many of them name a lock or a lock set.
     pub locks: usize,
 }
 

@@ -108,7 +108,7 @@ scripts! {
     Turn = "turn", "allow-oom";
     /// Asks whether another proxy has it.
     Peek = "peek", "no-writes";
-    /// Names the gates and record indexes of a whole shard.
+    /// Names the lock sets and record indexes of a whole shard.
     Lists = "lists", "no-writes,allow-cross-slot-keys";
     /// Counts weft's keys at one participant.
     Own = "own", "no-writes";

@@ -1,4 +1,4 @@
-//! Searches a shard: for weft's internal keys, in steps so small that its other clients do not notice, or for what its gates name.
+//! Searches a shard: for weft's internal keys, in steps so small that its other clients do not notice, or for what its lock sets name.
 //!
 //! No search waits long for a shard that the control plane has found silent. A frozen shard would delay what the others have to tell.
 
@@ -137,7 +137,8 @@ impl Inspector {
         Some(info.text().map(|text| Info::new(text).databases().collect()).unwrap_or_default())
     }
 
-    /// The gates, record indexes and other keys of `shard` that list transactions, however many keys it has; `None` if it does not tell.
+    /// The lock sets, record indexes and other keys of `shard` that list transactions, however many keys it has; `None` if it does not
+    /// tell.
     pub(super) async fn lists(&self, shard: ShardId) -> Option<Vec<FoundKey>> {
         let (ground, map) = (self.shards.ground(shard, None)?, self.shards.upstreams.map());
         let reply = self.unless_silent(shard, async { self.shards.call_ground(&ground, Script::Lists, &[]).await.ok() }).await?;

@@ -1,8 +1,8 @@
 //! The sweeper (protocol §4): resolves the records that no lock leads to, and deletes those that are no longer needed.
 //!
 //! Every proxy has one, because any proxy may be the last one alive. They [take turns](self::turn) at each shard. A round visits what the
-//! gates and record indexes name. What these lack is rare, and only a scan finds it. So each round scans a stretch of the keys, in small
-//! steps, from where the last one has ended. The sweeper handles:
+//! lock sets and record indexes name. What these lack is rare, and only a scan finds it. So each round scans a stretch of the keys, in
+//! small steps, from where the last one has ended. The sweeper handles:
 //!
 //! | what | at the age of | becomes |
 //! |---|---|---|
@@ -12,7 +12,7 @@
 //! | an aborted one, a tombstone | `aborted_age` | deleted |
 //! | a lock without a record | `prepared_age` | deleted ([`unlock`]); the age of a hold counts from the end of its lease |
 //! | a flush lock | its lease | deleted |
-//! | a transaction without a record in the gate, the list of holds or the record index | `prepared_age` | removed |
+//! | a transaction without a record in the lock set, the list of holds or the record index | `prepared_age` | removed |
 //! | a closed record that is not in the record index | `prepared_age` | entered |
 //! | a copy on which a server was to compute | `prepared_age` without use | deleted |
 //!

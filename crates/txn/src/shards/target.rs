@@ -13,7 +13,7 @@ use weft_shards::upstream::{ConnIndex, Leased, Node, ServerRun, UpstreamError, W
 use super::Shards;
 use crate::outcome::ExecError;
 pub use crate::protocol::path::Redirect;
-use crate::protocol::{Locked, Participant, Script, gate, part};
+use crate::protocol::{Locked, Participant, Script, lock_set, part};
 
 /// The result of one attempt at a step that was not carried out yet.
 pub enum Attempt<T> {
@@ -115,9 +115,9 @@ impl Target {
         again.await
     }
 
-    /// The connection that batches writes under a WATCH of the gate; none in a cluster.
+    /// The connection that batches writes under a WATCH of the lock set; none in a cluster.
     pub(crate) fn write_batcher(&self, proto: Proto) -> Option<Rc<WriteBatcher>> {
-        self.place.slot.is_none().then(|| self.node.write_batcher(self.place.db, proto, ConnIndex::default(), gate::watch_and_look()))
+        self.place.slot.is_none().then(|| self.node.write_batcher(self.place.db, proto, ConnIndex::default(), lock_set::watch_and_look()))
     }
 
     /// Leases a connection of its own to the node.

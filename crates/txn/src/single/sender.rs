@@ -89,7 +89,7 @@ impl<'a> Sender<'a> {
                 };
                 conn.send_run(runs::script(proto), &sink, [(0, runs::coding(command, proto))].into_iter(), write);
             }),
-            Path::Plain | Path::Gated | Path::Checked | Path::Atomic => {
+            Path::Plain | Path::BehindLockSet | Path::Checked | Path::Atomic => {
                 call_by(&conn, path.frames(), true, |sink| _ = path.send(&conn, sink, 0, map.affinity(), command, &shards.counts))
             }
         };
@@ -113,8 +113,8 @@ impl Connections for Sender<'_> {
         self.may_batch && self.target.write_batcher(self.proto).is_some_and(|batcher| batcher.is_ready())
     }
 
-    fn prefers_gate(&mut self) -> bool {
-        self.shared().prefers_gate()
+    fn prefers_lock_set(&mut self) -> bool {
+        self.shared().prefers_lock_set()
     }
 }
 

@@ -5,7 +5,7 @@
 //! that promise, and the scan visits every shard. A page that ends a shard with fewer than COUNT keys goes on at the next one, because
 //! clients expect a large COUNT to bring all keys of a small database.
 //!
-//! **DBSIZE and INFO** subtract weft's own keys. Each shard counts these in the same step, by the gates and ledgers of its participants
+//! **DBSIZE and INFO** subtract weft's own keys. Each shard counts these in the same step, by the lock sets and ledgers of its participants
 //! ([`Keyspace::keyspaces`](weft_txn::Keyspace::keyspaces)). The result may include a few of weft's keys in three cases:
 //!
 //! - copies, while `weft reshard` moves the keys of a large database;

@@ -216,7 +216,7 @@ impl Batch {
 
     /// Tells the senders that nothing ran.
     pub(in crate::upstream) fn give_back(self) {
-        self.members.into_iter().for_each(|member| member.sink.gated(member.ticket));
+        self.members.into_iter().for_each(|member| member.sink.declined(member.ticket));
     }
 }
 
@@ -261,7 +261,7 @@ mod tests {
             self.0.borrow_mut().push((ticket, "failed".to_owned()));
         }
 
-        fn gated(&self, ticket: u64) {
+        fn declined(&self, ticket: u64) {
             self.0.borrow_mut().push((ticket, "nothing ran".to_owned()));
         }
     }

@@ -139,8 +139,8 @@ struct Call {
 struct State {
     frames: Vec<Bytes>,
     failure: Option<UpstreamError>,
-    /// The gate was closed: nothing ran.
-    gated: bool,
+    /// The lock set was not empty: nothing ran.
+    declined: bool,
     /// The run of the server that the requests were sent to.
     run: Option<ServerRun>,
     room: Option<Rc<dyn ReplyRoom>>,
@@ -152,11 +152,11 @@ struct State {
 impl Call {
     fn on(conn: &Rc<SharedConn>, frames: usize, only_reads: bool) -> Rc<Self> {
         let (frames, room) = (Vec::with_capacity(frames), reply_room::current());
-        let state = State { frames, failure: None, gated: false, run: None, room, dropped: 0, waker: None };
+        let state = State { frames, failure: None, declined: false, run: None, room, dropped: 0, waker: None };
         Rc::new(Self { conn: Rc::clone(conn), only_reads, state: RefCell::new(state) })
     }
 
-    /// The `count` frames, or `None` if the gate was closed.
+    /// The `count` frames, or `None` if the lock set was not empty.
     async fn answered(&self, count: usize) -> Result<Option<Vec<Bytes>>, UpstreamError> {
         let _timer = self.conn.meter.slow_replies.time(Instant::now());
         poll_fn(|cx| {
@@ -164,7 +164,7 @@ impl Call {
             if let Some(error) = state.failure {
                 return Poll::Ready(Err(error));
             }
-            if state.gated {
+            if state.declined {
                 return Poll::Ready(Ok(None));
             }
             if state.frames.len() == count {
@@ -221,7 +221,7 @@ impl ReplySink for Call {
         });
     }
 
-    fn gated(&self, _ticket: u64) {
-        self.change(|state| state.gated = true);
+    fn declined(&self, _ticket: u64) {
+        self.change(|state| state.declined = true);
     }
 }

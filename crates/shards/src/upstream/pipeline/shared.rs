@@ -15,9 +15,10 @@
 //! primary (see [`Handshake::role_check`](crate::upstream::Handshake)). If it is a replica, nothing that it answers afterwards counts. Requests that
 //! a replica refuses by itself [need no check](SharedConn::send_unchecked).
 //!
-//! A read's lock check can serve as that check, so it costs no further command: the check of its own lock, or that of the participant's gate
-//! (see `txn::gate`). The first request that needs a check puts it into the output. The following ones share it as long as none of its bytes
-//! was sent. After that the next request brings its own check, because the shard may have answered the old one before that request was made.
+//! A read's lock check can serve as that check, so it costs no further command: the check of its own lock, or that of the participant's
+//! lock set (see `txn::lock_set`). The first request that needs a check puts it into the output. The following ones share it as long as
+//! none of its bytes was sent. After that the next request brings its own check, because the shard may have answered the old one before
+//! that request was made.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -35,10 +36,10 @@ use weft_settings::config::Renewal;
 use weft_settings::ways::Optimization;
 
 use self::delimited::PlacedCut;
-pub use self::gate::Gate;
 use self::input::Input;
 pub use self::input::LARGE_FRAME_BYTES;
 use self::late::Partial;
+pub use self::lock_set::LockSet;
 use self::multi::Multi;
 use self::runs::Runs;
 pub use self::runs::{Coding, RunScript};
@@ -47,7 +48,7 @@ pub use self::split::ReplyPart;
 use self::trust::Trust;
 use super::batch::Batch;
 use super::flush_delay::FlushDelay;
-use super::gate_backoff::GateBackoff;
+use super::lock_set_backoff::LockSetBackoff;
 use crate::transport::ShardStream;
 use crate::upstream::conn::PING;
 use crate::upstream::conn::link::Link;
@@ -57,10 +58,10 @@ use crate::upstream::error::UpstreamError;
 
 mod congestion;
 mod delimited;
-mod gate;
 mod input;
 mod large_reply;
 mod late;
+mod lock_set;
 mod multi;
 mod runs;
 mod sink;
@@ -111,8 +112,8 @@ struct State {
     cuts: VecDeque<PlacedCut>,
     /// How often the connection was lost. State that lived in it (a watch) is gone when this has changed.
     losses: u64,
-    gate: Gate,
-    gate_backoff: GateBackoff,
+    lock_set: LockSet,
+    lock_set_backoff: LockSetBackoff,
     /// The stream offset of the last request that checks the server's role.
     role_checked_at: Option<u64>,
     /// The server has refused the last such check, for example because it has too few replicas.
@@ -157,8 +158,8 @@ struct Pending {
 
 /// What an expected frame answers.
 enum Due {
-    /// A check of the gate.
-    Gate,
+    /// A check of the lock set.
+    LockSet,
     /// A check of the server's role.
     Role,
     /// The request sent with `ticket`.
@@ -177,7 +178,7 @@ enum Due {
 #[derive(Clone, Copy)]
 enum Condition {
     None,
-    FreeGate,
+    EmptyLockSet,
     /// The frame answers a check of the server's role.
     Primary,
 }
@@ -203,8 +204,8 @@ impl SharedConn {
                 pending: VecDeque::new(),
                 cuts: VecDeque::new(),
                 losses: 0,
-                gate: Gate::default(),
-                gate_backoff: GateBackoff::default(),
+                lock_set: LockSet::default(),
+                lock_set_backoff: LockSetBackoff::default(),
                 role_checked_at: None,
                 refuses_writes: false,
                 last_gathered: 0,
@@ -230,7 +231,7 @@ impl SharedConn {
     }
 
     /// Sends the whole requests that `write` appends. `frames` frames in all will answer them; each goes to `sink` with `ticket`. Like the
-    /// methods below, it returns whether the connection is open. If not, `sink` gets [`gated`](ReplySink::gated). Without frames,
+    /// methods below, it returns whether the connection is open. If not, `sink` gets [`declined`](ReplySink::declined). Without frames,
     /// nothing is sent.
     ///
     /// If a request may need a delimiter, the caller calls [`delimit_last`](Self::delimit_last) next.
@@ -278,15 +279,15 @@ impl SharedConn {
         })
     }
 
-    /// Sends the one read-only request that `write` appends, behind a gate check. `check` is a request whose answer is `:0` if the gate is
-    /// free. Otherwise `sink` gets [`gated`](ReplySink::gated) in place of the reply.
+    /// Sends the one read-only request that `write` appends, behind a lock set check. `check` is a request whose answer is `:0` if the lock
+    /// set is empty. Otherwise `sink` gets [`declined`](ReplySink::declined) in place of the reply.
     #[inline(always)]
-    pub fn send_gated(&self, sink: Rc<dyn ReplySink>, ticket: u64, check: &[u8], write: impl FnOnce(&mut Vec<u8>)) -> bool {
+    pub fn send_behind_lock_set(&self, sink: Rc<dyn ReplySink>, ticket: u64, check: &[u8], write: impl FnOnce(&mut Vec<u8>)) -> bool {
         self.gather(sink, ticket, |state, sink| {
-            if state.check_gate(check) {
-                self.counts.count(Counter::WayGatedRead);
+            if state.check_lock_set(check) {
+                self.counts.count(Counter::WayLockSetRead);
             }
-            state.append(Due::Frame { sink, ticket, condition: Condition::FreeGate }, 1, write);
+            state.append(Due::Frame { sink, ticket, condition: Condition::EmptyLockSet }, 1, write);
         })
     }
 
@@ -296,7 +297,7 @@ impl SharedConn {
         let mut state = self.state.borrow_mut();
         if state.closed {
             drop(state);
-            sink.gated(ticket);
+            sink.declined(ticket);
             return false;
         }
         state.gathered += 1;
@@ -308,12 +309,12 @@ impl SharedConn {
         true
     }
 
-    /// Whether the next read should rely on the gate: other requests are likely to share that check, and it is likely to pass.
+    /// Whether the next read should rely on the lock set: other requests are likely to share that check, and it is likely to pass.
     #[inline(always)]
-    pub fn prefers_gate(&self) -> bool {
+    pub fn prefers_lock_set(&self) -> bool {
         let mut state = self.state.borrow_mut();
-        let is_shared = state.last_gathered.max(state.gathered) >= GATE_SHARERS_MIN;
-        Optimization::Gate.is_taken(is_shared && state.gate_backoff.admit())
+        let is_shared = state.last_gathered.max(state.gathered) >= LOCK_SET_SHARERS_MIN;
+        Optimization::LockSet.is_taken(is_shared && state.lock_set_backoff.admit())
     }
 
     /// How often the connection was lost. State that the server keeps for it (a watch) holds only while this stays the same.
@@ -439,7 +440,7 @@ impl SharedConn {
             state.cuts.clear();
             state.partial = None;
             state.renewal = None;
-            state.gate.forget();
+            state.lock_set.forget();
             state.role_checked_at = None;
             (std::mem::take(&mut state.pending), written, std::mem::take(&mut state.room))
         };
@@ -449,11 +450,11 @@ impl SharedConn {
         for entry in pending {
             let error = if entry.start < written { UpstreamError::MaybeApplied } else { UpstreamError::NotSent };
             match entry.due {
-                Due::Gate | Due::Role | Due::Life | Due::Login => {}
+                Due::LockSet | Due::Role | Due::Life | Due::Login => {}
                 Due::Doubtful { is_told: true, .. } => {}
                 Due::Doubtful { sink, ticket, .. } => sink.failed(ticket, error),
                 // The shard may have another server, or take another connection.
-                Due::Frame { sink, ticket, .. } if gives_back && error == UpstreamError::NotSent => sink.gated(ticket),
+                Due::Frame { sink, ticket, .. } if gives_back && error == UpstreamError::NotSent => sink.declined(ticket),
                 Due::Sets(sets) if gives_back && error == UpstreamError::NotSent => sets.give_back(),
                 Due::Frame { sink, ticket, .. } => sink.failed(ticket, error),
                 Due::Sets(sets) => sets.fail(error),
@@ -577,11 +578,11 @@ impl State {
 
     /// Puts `check` into the output, unless the last one has not left yet. Returns whether it did.
     #[inline(always)]
-    fn check_gate(&mut self, check: &[u8]) -> bool {
+    fn check_lock_set(&mut self, check: &[u8]) -> bool {
         self.join_sets();
-        let needs_check = self.gate.needs_check(self.written, self.end());
+        let needs_check = self.lock_set.needs_check(self.written, self.end());
         if needs_check {
-            self.append_check(Due::Gate, 1, |out| out.extend_from_slice(check));
+            self.append_check(Due::LockSet, 1, |out| out.extend_from_slice(check));
         }
         needs_check
     }
@@ -646,4 +647,4 @@ impl State {
 const KEPT_BYTES: usize = 1024 * 1024;
 
 /// With fewer requests, a shared check saves little, and any other client's lock would make them all go twice.
-const GATE_SHARERS_MIN: usize = 4;
+const LOCK_SET_SHARERS_MIN: usize = 4;

@@ -1,13 +1,13 @@
 //! Hot path: writes in batches, under a watch that is already set.
 //!
-//! A connection is **armed** when it watches its participant's gate (see `txn::gate`) and has found the gate free: no transaction held a
-//! lock then. The writes of the worker's sessions are then sent together as
+//! A connection is **armed** when it watches its participant's lock set (see `txn::lock_set`) and has found the lock set empty: no
+//! transaction held a lock then. The writes of the worker's sessions are then sent together as
 //!
 //! ```text
-//! MULTI, writes, EXEC, WATCH gate, EXISTS gate
+//! MULTI, writes, EXEC, WATCH lock_set, EXISTS lock_set
 //! ```
 //!
-//! Every transaction that takes a lock touches the gate. So if EXEC runs the writes, no lock was in their way. They are native commands
+//! Every transaction that takes a lock touches the lock set. So if EXEC runs the writes, no lock was in their way. They are native commands
 //! with native replies: no script, and no check for each key. The tail arms the connection for the next batch, so one batch is in flight at
 //! a time. Later writes are buffered, and `batch` merges them.
 //!
@@ -15,11 +15,11 @@
 //! not wait for the batch in flight. A session stays on one connection while any of its writes is in flight.
 //!
 //! EXEC answers nil when a transaction has taken a lock. Nothing ran then, and every write goes back to its session. The sessions send
-//! their writes in another way until the gate is free again.
+//! their writes in another way until the lock set is empty again.
 //!
 //! | what happens | the writes of the batch | the writes buffered behind it |
 //! |---|---|---|
-//! | EXEC answers an array | each gets its replies | go next, if the gate is free |
+//! | EXEC answers an array | each gets its replies | go next, if the lock set is empty |
 //! | EXEC answers nil or an error, a write is not queued | go back: nothing ran | go back |
 //! | MULTI is not accepted, the connection is lost | `MaybeApplied`; go back if nothing of the batch was sent | go back |
 //!
@@ -43,10 +43,10 @@ use weft_redis::command::{self, CommandSpec};
 use weft_redis::resp::Request;
 use weft_settings::ways::Optimization;
 
-use self::arming::{Arming, GateGuard, Heard};
+use self::arming::{Arming, Heard, LockSetGuard};
 use super::batch::Batch;
 use super::flush_delay::FlushDelay;
-use super::gate_backoff::GateBackoff;
+use super::lock_set_backoff::LockSetBackoff;
 use super::shared::{FlushPolicy, ReplyPart, ReplySink, SharedConn};
 use crate::upstream::conn::link::Link;
 use crate::upstream::contain::{CONNECTION, contained};
@@ -56,7 +56,7 @@ use crate::upstream::reply_room::ReplyRoom;
 /// A connection for the writes of a worker to one participant; cheap to share inside its worker.
 pub struct WriteBatcher {
     conn: Rc<SharedConn>,
-    guard: GateGuard,
+    guard: LockSetGuard,
     counts: Arc<WorkerMetrics>,
     state: RefCell<State>,
 }
@@ -70,7 +70,7 @@ struct State {
     /// The buffer of the batch that was sent last.
     spare: Vec<u8>,
     /// Delays the next attempt to arm the connection.
-    backoff: GateBackoff,
+    backoff: LockSetBackoff,
     flush_delay: FlushDelay,
     /// Wakes the task that sends.
     waker: Option<Waker>,
@@ -78,18 +78,18 @@ struct State {
 }
 
 impl WriteBatcher {
-    /// A connection along `link`. `tail` watches and checks the participant's gate. Its tasks end after [`close`](Self::close).
+    /// A connection along `link`. `tail` watches and checks the participant's lock set. Its tasks end after [`close`](Self::close).
     pub fn open(link: Link, tail: Bytes) -> Rc<Self> {
         let this = Rc::new(Self {
             counts: Arc::clone(&link.counts),
             conn: SharedConn::open(link, FlushPolicy::Immediate),
-            guard: GateGuard(tail),
+            guard: LockSetGuard(tail),
             state: RefCell::new(State {
                 arming: Arming::Unarmed,
                 flying: Batch::default(),
                 gathered: VecDeque::new(),
                 spare: Vec::new(),
-                backoff: GateBackoff::default(),
+                backoff: LockSetBackoff::default(),
                 flush_delay: FlushDelay::new(),
                 waker: None,
                 closed: false,
@@ -117,10 +117,10 @@ impl WriteBatcher {
         is_ready && !state.closed
     }
 
-    /// Sends an empty batch, whose tail sets the watch, unless the gate was recently found closed.
+    /// Sends an empty batch, whose tail sets the watch, unless the lock set was recently found not empty.
     #[cold]
     fn prepare_watch(&self, state: &mut State) {
-        if Optimization::Gate.is_taken(state.backoff.admit()) && state.gathered.is_empty() {
+        if Optimization::LockSet.is_taken(state.backoff.admit()) && state.gathered.is_empty() {
             state.gathered.push_back(Batch::default());
             state.wake();
         }
@@ -142,7 +142,7 @@ impl WriteBatcher {
     /// that nothing ran. Must be called right after [`is_ready`](Self::is_ready) has returned true, without an `await` in between.
     pub fn send(&self, sink: Rc<dyn ReplySink>, ticket: u64, commands: u32, write: impl FnOnce(&mut Vec<u8>)) {
         if commands == 0 {
-            return sink.gated(ticket);
+            return sink.declined(ticket);
         }
         self.gather(|batch| {
             batch.push(sink, ticket, commands, write);
@@ -153,7 +153,7 @@ impl WriteBatcher {
     /// Like [`send`](Self::send), for SETs without options. For each, `write` appends the key and the value, encoded as in its frame.
     pub fn send_sets(&self, sink: Rc<dyn ReplySink>, ticket: u64, sets: u32, write: impl FnOnce(&mut Vec<u8>)) {
         if sets == 0 {
-            return sink.gated(ticket);
+            return sink.declined(ticket);
         }
         self.gather(|batch| batch.push_sets(sink, ticket, sets, write));
     }
@@ -292,7 +292,7 @@ impl ReplySink for WriteBatcher {
         self.give_back(gathered);
     }
 
-    fn gated(&self, ticket: u64) {
+    fn declined(&self, ticket: u64) {
         self.failed(ticket, UpstreamError::NotSent);
     }
 
@@ -351,7 +351,7 @@ impl State {
         }
     }
 
-    /// The gate was not free, or its state is unknown. Returns the buffered batches, to be given back.
+    /// The lock set was not empty, or its state is unknown. Returns the buffered batches, to be given back.
     fn disarm(&mut self) -> VecDeque<Batch> {
         self.backoff.fail();
         self.arming = Arming::Unarmed;

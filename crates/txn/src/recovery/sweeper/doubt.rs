@@ -4,8 +4,8 @@
 //! have released. That is a state of the shards, so every proxy finds the same, whichever has begun the transaction and whichever ends it.
 //! A transaction stays in doubt until each such participant has answered that it is no longer prepared. Silence ends no doubt.
 //!
-//! The gates name the prepared transactions, so a look takes one script at each shard. That visits thousands of gates in a cluster. So
-//! proxies [take turns](super::turn) at it, and the others read what the last one has found.
+//! The lock sets name the prepared transactions, so a look takes one script at each shard. That visits thousands of lock sets in a cluster.
+//! So proxies [take turns](super::turn) at it, and the others read what the last one has found.
 //!
 //! | when | looks |
 //! |---|---|

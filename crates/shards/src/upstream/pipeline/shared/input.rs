@@ -221,7 +221,7 @@ impl SharedConn {
     fn hand_on(&self, frame: Frame<'_>) -> Result<Option<Rc<dyn ReplySink>>, Desync> {
         let mut state = self.state.borrow_mut();
         state.reply_arrived();
-        let State { pending, gate, written, .. } = &mut *state;
+        let State { pending, lock_set, written, .. } = &mut *state;
         let Some(Pending { due: Due::Frame { sink, ticket, condition }, frames, .. }) =
             pending.front_mut().filter(|next| next.start < *written)
         else {
@@ -230,7 +230,7 @@ impl SharedConn {
         };
         let counts = match *condition {
             Condition::None => true,
-            Condition::FreeGate => gate.is_free(),
+            Condition::EmptyLockSet => lock_set.is_empty(),
             Condition::Primary => {
                 *condition = Condition::None;
                 if is_error(frame.bytes()) {
@@ -247,7 +247,7 @@ impl SharedConn {
         }
         drop(state);
         match frame {
-            _ if !counts => sink.gated(ticket),
+            _ if !counts => sink.declined(ticket),
             Frame::Small(frame) => sink.frame(ticket, frame),
             Frame::Large(frame) => sink.large_frame(ticket, frame),
             Frame::Dropped(len) => sink.dropped(ticket, len),
@@ -279,12 +279,12 @@ impl SharedConn {
         let written = state.written;
         let next = state.pending.pop_front_if(|next| next.is_asked(written)).ok_or_else(Desync::unasked)?;
         match next.due {
-            Due::Gate => {
-                state.gate.answered(frame);
-                if state.gate.is_free() {
-                    state.gate_backoff.succeed(1)
+            Due::LockSet => {
+                state.lock_set.answered(frame);
+                if state.lock_set.is_empty() {
+                    state.lock_set_backoff.succeed(1)
                 } else {
-                    state.gate_backoff.fail()
+                    state.lock_set_backoff.fail()
                 }
                 self.note_role(&mut state, frame);
             }

@@ -80,7 +80,7 @@ impl State {
         let senders = |due: &Due| match due {
             Due::Frame { sink, ticket, .. } | Due::Doubtful { sink, ticket, .. } => Some(vec![(Rc::clone(sink), *ticket)]),
             Due::Sets(sets) => Some(sets.first_senders()),
-            Due::Gate | Due::Role | Due::Life | Due::Login => None,
+            Due::LockSet | Due::Role | Due::Life | Due::Login => None,
         };
         self.pending.iter().find_map(|pending| senders(&pending.due)).unwrap_or_default()
     }

@@ -125,7 +125,7 @@ impl ReplySink for Multi {
         self.batch.take().fail(error);
     }
 
-    fn gated(&self, _ticket: u64) {
+    fn declined(&self, _ticket: u64) {
         self.batch.take().give_back();
     }
 }
@@ -135,7 +135,7 @@ impl ReplySink for Ignored {
 
     fn failed(&self, _ticket: u64, _error: UpstreamError) {}
 
-    fn gated(&self, _ticket: u64) {}
+    fn declined(&self, _ticket: u64) {}
 }
 
 /// The allocator keeps free blocks up to this size at hand.

@@ -104,7 +104,7 @@ impl SharedConn {
     ) {
         let commands = commands.map(|(ticket, coding)| Command { sink: Rc::clone(sink), ticket, coding });
         if self.state.borrow().closed {
-            return senders(&commands.collect::<Vec<_>>()).for_each(|sender| sender.sink.gated(sender.ticket));
+            return senders(&commands.collect::<Vec<_>>()).for_each(|sender| sender.sink.declined(sender.ticket));
         }
         self.gather(Rc::clone(sink), 0, |state, _| {
             if state.runs.commands.len() >= COMMANDS_MAX || state.runs.size() >= BYTES_MAX || !Optimization::Runs.is_allowed() {
@@ -173,7 +173,7 @@ impl Call {
             None if self.is_all_ok(frame) => return self.commands.iter().for_each(|set| set.sink.frame(set.ticket, b"+OK\r\n")),
             None if is_error(frame) => {
                 self.calls.is_forgotten.set(ServerError::NoScript.matches(frame));
-                return self.gated(0);
+                return self.declined(0);
             }
             None => return self.failed(0, UpstreamError::MaybeApplied),
         };
@@ -189,7 +189,7 @@ fn hand_out(commands: &[Command], mut replies: &[u8], whole: Option<&Bytes>) {
         let reply;
         (reply, replies) = replies.split_at(scanner.scan(replies).ok().flatten().unwrap_or_default());
         match (reply, whole) {
-            (AGAIN, _) if at == 0 => sink.gated(*ticket),
+            (AGAIN, _) if at == 0 => sink.declined(*ticket),
             (AGAIN, _) => {}
             (b":1\r\n", _) if *coding == Coding::OneForOk => sink.frame(*ticket, b"+OK\r\n"),
             ([b'$', ..], _) if *coding == Coding::StringForInteger => {
@@ -248,8 +248,8 @@ impl ReplySink for Call {
         senders(&self.commands).take(FIRST).for_each(|sender| sender.sink.is_late(sender.ticket, since));
     }
 
-    fn gated(&self, _ticket: u64) {
-        senders(&self.commands).for_each(|sender| sender.sink.gated(sender.ticket));
+    fn declined(&self, _ticket: u64) {
+        senders(&self.commands).for_each(|sender| sender.sink.declined(sender.ticket));
     }
 }
 

@@ -47,7 +47,7 @@ pub trait ReplySink {
     fn is_delayed(&self, _ticket: u64, _largest: usize) {}
     /// The connection of the request sent with `ticket` has heard nothing since the last time-out check. Called at each such check.
     fn is_stuck(&self, _ticket: u64) {}
-    /// The gate was not free, or the connection was closed. The request sent with `ticket` did not run, or its reply is void. No frame will
-    /// come.
-    fn gated(&self, ticket: u64);
+    /// The lock set was not empty, or the connection was closed. The request sent with `ticket` did not run, or its reply is void. No frame
+    /// will come.
+    fn declined(&self, ticket: u64);
 }

@@ -106,7 +106,7 @@ impl ReplySink for ReplyPart {
     }
 
     /// The batch has been answered, so it cannot go back.
-    fn gated(&self, ticket: u64) {
+    fn declined(&self, ticket: u64) {
         self.failed(ticket, UpstreamError::MaybeApplied);
     }
 }

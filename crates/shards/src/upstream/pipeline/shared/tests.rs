@@ -30,7 +30,7 @@ impl ReplySink for Replies {
     fn failed(&self, _ticket: u64, error: UpstreamError) {
         unreachable!("{error}");
     }
-    fn gated(&self, _ticket: u64) {
+    fn declined(&self, _ticket: u64) {
         unreachable!();
     }
 }

@@ -16,10 +16,10 @@ pub trait Guard {
     fn is_free(&self, index: usize, frame: &[u8]) -> bool;
 }
 
-/// The batcher's guard: `WATCH gate, EXISTS gate`.
-pub struct GateGuard(pub Bytes);
+/// The batcher's guard: `WATCH lock_set, EXISTS lock_set`.
+pub struct LockSetGuard(pub Bytes);
 
-impl Guard for GateGuard {
+impl Guard for LockSetGuard {
     fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.0);
     }
@@ -36,11 +36,11 @@ impl Guard for GateGuard {
 /// The state of a batcher's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Arming {
-    /// The gate is not watched, or was not free.
+    /// The lock set is not watched, or was not empty.
     Unarmed,
     /// A batch is in flight. It may be an empty one whose tail arms the connection.
     Flying(Flight),
-    /// The gate is watched and was free. This holds while the connection was lost just so often.
+    /// The lock set is watched and was empty. This holds while the connection was lost just so often.
     Armed(u64),
 }
 

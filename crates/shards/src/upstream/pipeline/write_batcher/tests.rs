@@ -29,12 +29,12 @@ impl ReplySink for Recorder {
     fn failed(&self, _ticket: u64, error: UpstreamError) {
         unreachable!("{error}");
     }
-    fn gated(&self, _ticket: u64) {
+    fn declined(&self, _ticket: u64) {
         unreachable!();
     }
 }
 
-/// A shard whose gate is free. It answers each write with the size of its batch.
+/// A shard whose lock set is empty. It answers each write with the size of its batch.
 fn shard() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -69,7 +69,8 @@ fn a_write_waits_for_those_whose_sockets_have_something() {
     runtime.block_on(async {
         let address = shard().to_string().parse().unwrap();
         let node = Node::new(address, None, Handshake::default(), UpstreamConfig::default(), Arc::new(WorkerMetrics::default()));
-        let tail = [Request::new(&["WATCH", "gate"]), Request::new(&["EXISTS", "gate"])].map(|request| request.bytes().to_vec()).concat();
+        let tail =
+            [Request::new(&["WATCH", "lock_set"]), Request::new(&["EXISTS", "lock_set"])].map(|request| request.bytes().to_vec()).concat();
         let (conn, recorder) = (WriteBatcher::open(node.link(0, Proto::Resp2), tail.into()), Rc::new(Recorder::default()));
         while !conn.is_ready() {
             tokio::task::yield_now().await;

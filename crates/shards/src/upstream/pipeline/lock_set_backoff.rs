@@ -5,14 +5,14 @@
 
 /// An exponential back-off, counted in requests.
 #[derive(Default)]
-pub(super) struct GateBackoff {
+pub(super) struct LockSetBackoff {
     /// How many more requests avoid the lock set.
     remaining: usize,
     /// How many will avoid it after the next failure.
     next: usize,
 }
 
-impl GateBackoff {
+impl LockSetBackoff {
     /// Counts a request, and returns whether it should rely on the lock set.
     #[inline]
     pub(super) fn admit(&mut self) -> bool {
@@ -47,7 +47,7 @@ mod tests {
 
     /// How many of 100,000 requests rely on the lock set, if it fails for one in `period` of those.
     fn admitted(period: usize) -> usize {
-        let mut backoff = GateBackoff::default();
+        let mut backoff = LockSetBackoff::default();
         let mut admitted = 0;
         for _ in 0..100_000 {
             if backoff.admit() {

@@ -1,13 +1,14 @@
-//! Worlds whose plain commands rely on the gate, and what breaks without each of its rules.
+//! Worlds whose plain commands rely on the lock set, and what breaks without each of its rules.
 
 use super::Mutant::*;
 use super::*;
 
-const GATED_READS: &[&[Op]] = &[&[TRANSFER], &[Op::Reads(&[C]), Op::Piped(&[Op::Reads(&[A])])]];
-const GATED_READS_OF_TWO: &[&[Op]] = &[&[TRANSFER], &[Op::Piped(&[Op::Reads(&[A])])], &[Op::Reads(&[C]), Op::Piped(&[Op::Reads(&[A])])]];
-/// One gate check is answered before the transaction, another one after it.
-const GATED_TWICE: &[&[Op]] = &[&[TRANSFER], &[Op::Piped(&[Op::Reads(&[A])]), Op::Reads(&[C]), Op::Piped(&[Op::Reads(&[A])])]];
-const GATED_PIPELINE: &[&[Op]] = &[&[TRANSFER], &[Op::Piped(&[Op::Reads(&[A]), Op::Reads(&[B])])], &[Op::Write(&[(A, b'2'), (B, b'2')])]];
+const LOCK_SET_READS: &[&[Op]] = &[&[TRANSFER], &[Op::Reads(&[C]), Op::Piped(&[Op::Reads(&[A])])]];
+const LOCK_SET_READS_OF_TWO: &[&[Op]] = &[&[TRANSFER], &[Op::Piped(&[Op::Reads(&[A])])], &[Op::Reads(&[C]), Op::Piped(&[Op::Reads(&[A])])]];
+/// One lock set check is answered before the transaction, another one after it.
+const LOCK_SET_TWICE: &[&[Op]] = &[&[TRANSFER], &[Op::Piped(&[Op::Reads(&[A])]), Op::Reads(&[C]), Op::Piped(&[Op::Reads(&[A])])]];
+const LOCK_SET_PIPELINE: &[&[Op]] =
+    &[&[TRANSFER], &[Op::Piped(&[Op::Reads(&[A]), Op::Reads(&[B])])], &[Op::Write(&[(A, b'2'), (B, b'2')])]];
 /// Two transactions that hold locks at one participant together.
 const TWO_HOLDERS: &[&[Op]] = &[
     &[Op::Exec { reads: &[C], writes: &[(A, b'1')] }],
@@ -23,26 +24,26 @@ const ARMED_TOGETHER: &[&[Op]] =
 const ARMED_PIPELINE: &[&[Op]] = &[&[TRANSFER], &[Op::Piped(&[Op::Write(&[(A, b'2')]), Op::Write(&[(A, b'3')])])]];
 const WRITE_THEN_READ: &[&[Op]] = &[&[TRANSFER], &[Op::Piped(&[Op::Write(&[(A, b'2')]), Op::Reads(&[A])])]];
 const READ_THEN_WRITE: &[&[Op]] = &[&[TRANSFER], &[Op::Piped(&[Op::Reads(&[A]), Op::Write(&[(A, b'2')])])]];
-const GATED_AMONG_ALL: &[&[Op]] =
+const LOCK_SET_AMONG_ALL: &[&[Op]] =
     &[&[TRANSFER], &[Op::Piped(&[Op::Reads(&[A]), Op::Write(&[(A, b'2')])])], &[Op::Reads(&[C]), Op::Piped(&[Op::Reads(&[A])])]];
 const ARMED_ALONE: &[&[Op]] = &[&[Op::Piped(&[Op::Write(&[(A, b'1')])])], &[Op::Reads(&[A]), Op::Write(&[(A, b'2')])]];
 
 #[test]
-fn reads_that_share_a_look_at_the_gate() {
-    for clients in [GATED_READS_OF_TWO, GATED_TWICE, GATED_PIPELINE, TWO_HOLDERS] {
+fn reads_that_share_a_look_at_the_lock_set() {
+    for clients in [LOCK_SET_READS_OF_TWO, LOCK_SET_TWICE, LOCK_SET_PIPELINE, TWO_HOLDERS] {
         must_hold(of(clients));
     }
 }
 
 #[test]
 fn clients_are_told_when_it_is_decided() {
-    for clients in [GATED_READS_OF_TWO, GATED_TWICE, GATED_PIPELINE, ARMED_WRITES, ARMED_TOGETHER, ARMED_PIPELINE] {
+    for clients in [LOCK_SET_READS_OF_TWO, LOCK_SET_TWICE, LOCK_SET_PIPELINE, ARMED_WRITES, ARMED_TOGETHER, ARMED_PIPELINE] {
         must_hold(Scenario { early: true, ..of(clients) });
     }
 }
 
 #[test]
-fn writes_under_a_watch_of_the_gate() {
+fn writes_under_a_watch_of_the_lock_set() {
     for clients in [ARMED_WRITES, ARMED_SKEW, ARMED_TOGETHER, ARMED_PIPELINE, WRITE_THEN_READ, READ_THEN_WRITE] {
         must_hold(of(clients));
     }
@@ -56,36 +57,36 @@ fn the_connection_for_writes_is_lost() {
 }
 
 #[test]
-fn a_resolver_opens_the_gate() {
-    must_hold(Scenario { resolvers: 1, ..of(GATED_READS) });
+fn a_resolver_empties_the_lock_set() {
+    must_hold(Scenario { resolvers: 1, ..of(LOCK_SET_READS) });
 }
 
 /// `make model` runs it.
 #[test]
 #[ignore = "minutes"]
 fn larger_worlds() {
-    must_hold(Scenario { resolvers: 1, ..of(GATED_READS_OF_TWO) });
+    must_hold(Scenario { resolvers: 1, ..of(LOCK_SET_READS_OF_TWO) });
     must_hold(Scenario { resolvers: 1, ..of(ARMED_SKEW) });
     must_hold(Scenario { losses: 1, ..of(ARMED_PIPELINE) });
     must_hold(Scenario { losses: 1, ..of(ARMED_TOGETHER) });
-    must_hold(of(GATED_AMONG_ALL));
+    must_hold(of(LOCK_SET_AMONG_ALL));
 }
 
 #[test]
-fn each_rule_of_the_gate_is_needed() {
+fn each_rule_of_the_lock_set_is_needed() {
     let table: &[(&[&[Op]], Mutant)] = &[
-        (GATED_READS, GateBehindLocks),
-        (GATED_READS, GateBeforeCommit),
-        (TWO_HOLDERS, GateOfOne),
-        (GATED_READS, UncheckedRead),
-        (GATED_READS, ReadBeforeCheck),
-        (GATED_READS_OF_TWO, LookUntilAnswered),
-        (GATED_TWICE, LookForGood),
-        (GATED_PIPELINE, LaterReadsStay),
-        (ARMED_WRITES, GateBehindLocks),
-        (ARMED_WRITES, GateBeforeCommit),
-        (ARMED_SKEW, GateOfWriters),
-        (ARMED_WRITES, GateUnwatched),
+        (LOCK_SET_READS, LockSetBehindLocks),
+        (LOCK_SET_READS, LockSetBeforeCommit),
+        (TWO_HOLDERS, LockSetOfOne),
+        (LOCK_SET_READS, UncheckedRead),
+        (LOCK_SET_READS, ReadBeforeCheck),
+        (LOCK_SET_READS_OF_TWO, LookUntilAnswered),
+        (LOCK_SET_TWICE, LookForGood),
+        (LOCK_SET_PIPELINE, LaterReadsStay),
+        (ARMED_WRITES, LockSetBehindLocks),
+        (ARMED_WRITES, LockSetBeforeCommit),
+        (ARMED_SKEW, LockSetOfWriters),
+        (ARMED_WRITES, LockSetUnwatched),
         (ARMED_WRITES, CheckBeforeWatch),
         (ARMED_WRITES, ArmedWhateverFound),
         (ARMED_PIPELINE, BatchUnderBatch),
