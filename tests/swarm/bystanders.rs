@@ -44,31 +44,32 @@ impl<'a> Bystanders<'a> {
         Self { stage, pending: Vec::new() }
     }
 
-    /// Takes the four steps, and reports to the stage. `health` has each living weft's door and shards. The party `away` answers no PING.
+    /// Takes the four steps, and reports to the stage. `health` has each living weft's index and shards. The party `away` answers no PING.
     pub(crate) fn watch(&mut self, rig: &Rig<'_>, health: &[(usize, Vec<Health>)], away: Option<usize>, mut rng: Rng) {
-        let (stage, doors, clock, count) = (self.stage, rig.proxies.doors(), &Beats::default(), self.stage.world.shards());
+        let (stage, weft_addresses, clock, count) = (self.stage, rig.proxies.addresses(), &Beats::default(), self.stage.world.shards());
         let new_key = |shard| rig.servers.shards.key_on(shard, &format!("by{}-", fastrand::u64(..)));
         let pairs = || (0..count).flat_map(|one| (0..count).map(move |other| (one, other)));
         let mut pulse = Pulse::new(rig, away, clock);
-        for (door, _) in health {
-            (0..count).for_each(|shard| self.send(*door, format!("GET {}", new_key(shard))));
+        for (weft_index, _) in health {
+            (0..count).for_each(|shard| self.send(*weft_index, format!("GET {}", new_key(shard))));
             for (one, other) in pairs().filter(|(one, other)| one < other) {
-                self.send(*door, format!("MSET {} 1 {} 1", new_key(one), new_key(other)));
+                self.send(*weft_index, format!("MSET {} 1 {} 1", new_key(one), new_key(other)));
             }
         }
         (0..NOTICE_BEATS).for_each(|_| pulse.beat());
         let popular: Vec<String> = (0..count).map(new_key).collect();
         std::thread::scope(|scope| {
-            let start = |(door, shards): &(usize, Vec<Health>)| {
-                let (bystander, requests) = (Bystander { stage, door: *door, address: doors[*door], clock }, requests(shards, &popular));
+            let start = |(weft_index, shards): &(usize, Vec<Health>)| {
+                let (bystander, requests) =
+                    (Bystander { stage, weft_index: *weft_index, address: weft_addresses[*weft_index], clock }, requests(shards, &popular));
                 scope.spawn(move || bystander.run(&requests).map_err(|finding| stage.report(finding)))
             };
             let bystanders: Vec<_> = health.iter().map(start).collect();
             for _ in 0..WAVES {
-                for (door, shards) in health {
+                for (weft_index, shards) in health {
                     let is_ill = |shard: usize| matches!(shards[shard], Health::Unreachable | Health::Unreplicated);
                     for (well, ill) in pairs().filter(|(well, ill)| shards[*well] == Health::Well && is_ill(*ill)) {
-                        self.send(*door, rng.choice(OVER_SHARDS).unwrap().replace("$1", &popular[well]).replace("$2", &new_key(ill)));
+                        self.send(*weft_index, rng.choice(OVER_SHARDS).unwrap().replace("$1", &popular[well]).replace("$2", &new_key(ill)));
                     }
                 }
                 (0..WAVE_BEATS).for_each(|_| pulse.beat());
@@ -86,8 +87,8 @@ impl<'a> Bystanders<'a> {
         }
     }
 
-    fn send(&mut self, door: usize, request: String) {
-        if let Some(mut line) = self.stage.connect(door, &[]) {
+    fn send(&mut self, weft_index: usize, request: String) {
+        if let Some(mut line) = self.stage.connect(weft_index, &[]) {
             line.send(&request.split("; ").map(|command| command.args()).collect::<Vec<_>>());
             self.pending.push((line, request));
         }
@@ -114,7 +115,7 @@ fn name_of(request: &str) -> &str {
 
 struct Bystander<'a> {
     stage: &'a Stage<'a>,
-    door: usize,
+    weft_index: usize,
     address: SocketAddr,
     clock: &'a Beats,
 }
@@ -128,7 +129,7 @@ impl Bystander<'_> {
             for request in requests {
                 let since = self.stage.now();
                 self.ask(&mut client, request).map_err(|what| {
-                    let evidence = format!("{request} at weft {}, from {since:.3?} to {:.3?}: {what}", self.door, self.stage.now());
+                    let evidence = format!("{request} at weft {}, from {since:.3?} to {:.3?}: {what}", self.weft_index, self.stage.now());
                     Finding::new(Kind::HeldUp, name_of(request), evidence)
                 })?;
                 self.stage.prompt.fetch_add(1, Relaxed);
@@ -198,7 +199,7 @@ impl<'a> Pulse<'a> {
     fn new(rig: &'a Rig<'_>, away: Option<usize>, clock: &'a Beats) -> Self {
         let parties = rig.servers.parties();
         let servers = rig.servers.all().map(|server| (parties.of(server), server.address()));
-        let running = rig.proxies.doors().into_iter().enumerate().chain(servers).filter(|(party, _)| Some(*party) != away);
+        let running = rig.proxies.addresses().into_iter().enumerate().chain(servers).filter(|(party, _)| Some(*party) != away);
         Self { clock, network: &parties.network, processes: running.map(|(_, address)| (address, None)).collect(), last: Instant::now() }
     }
 

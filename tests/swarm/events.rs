@@ -73,14 +73,14 @@ impl<'a, 'w> Conductor<'a, 'w> {
     }
 
     fn happen(&mut self, event: Event) -> Result<(), Finding> {
-        let (door, shard) = (self.rng.usize(..self.stage.world.wefts()), self.pick_shard());
-        self.note(&format!("{event:?} begins; it may concern weft {door} or shard {shard}"));
+        let (weft_index, shard) = (self.rng.usize(..self.stage.world.wefts()), self.pick_shard());
+        self.note(&format!("{event:?} begins; it may concern weft {weft_index} or shard {shard}"));
         self.open.push(event);
         match event {
             Delay => self.linger(),
             Cut => self.cut(shard),
-            WeftKilled | WeftDies | WeftStopped => self.end_weft(event, door)?,
-            WeftPaused => self.pause_weft(door)?,
+            WeftKilled | WeftDies | WeftStopped => self.end_weft(event, weft_index)?,
+            WeftPaused => self.pause_weft(weft_index)?,
             ShardRestarted => {
                 self.rig.servers.shards.server(shard).process().kill();
                 self.meanwhile()?;
@@ -93,8 +93,8 @@ impl<'a, 'w> Conductor<'a, 'w> {
                 self.rig.servers.shards.server(shard).process().resume();
             }
             Failover => self.fail_over(shard)?,
-            LossyFailover => self.fail_over_with_loss(shard, door)?,
-            Partition => self.partition(shard, door)?,
+            LossyFailover => self.fail_over_with_loss(shard, weft_index)?,
+            Partition => self.partition(shard, weft_index)?,
             Outage => self.outage(shard)?,
             MoveByKeys | MoveAtOnce => self.move_slot(event)?,
             Reshard => self.reshard()?,
@@ -107,7 +107,8 @@ impl<'a, 'w> Conductor<'a, 'w> {
             }
             FullMemory => self.fill_memory(shard)?,
             ScriptFlush => {
-                let address = if self.rng.bool() { self.rig.servers.primary(shard).address() } else { self.rig.proxies.doors()[door] };
+                let address =
+                    if self.rng.bool() { self.rig.servers.primary(shard).address() } else { self.rig.proxies.addresses()[weft_index] };
                 ask(address, "SCRIPT FLUSH");
             }
         }
@@ -162,40 +163,40 @@ impl<'a, 'w> Conductor<'a, 'w> {
         wires[shard].disarm();
     }
 
-    fn end_weft(&mut self, event: Event, door: usize) -> Result<(), Finding> {
+    fn end_weft(&mut self, event: Event, weft_index: usize) -> Result<(), Finding> {
         if event == WeftDies {
             // Only at the first participant of the first transaction can no other participant have its commit already.
             let failpoint = format!("{}:{}", self.rng.choice(FAILPOINTS).unwrap(), self.rng.choice([1, 1, 2, 3, 5, 8]).unwrap());
             self.hold = None;
-            self.replace_weft(door, Some(&failpoint))?;
-            let has_died = (0..4).any(|_| cue::wait(|| self.rig.proxies.process(door).exit_status().is_some()));
+            self.replace_weft(weft_index, Some(&failpoint))?;
+            let has_died = (0..4).any(|_| cue::wait(|| self.rig.proxies.process(weft_index).exit_status().is_some()));
             self.note(&format!("{failpoint} is {}", if has_died { "hit" } else { "not hit" }));
         } else if event == WeftStopped {
-            self.rig.proxies.process(door).signal(Signal::TERM);
+            self.rig.proxies.process(weft_index).signal(Signal::TERM);
             self.linger();
             self.hold = None;
-            let process = self.rig.proxies.process(door);
+            let process = self.rig.proxies.process(weft_index);
             catching(Kind::Late, || eventually(2 * PATIENCE, "weft ends after SIGTERM", || process.exit_status().is_some()))?;
         }
-        self.rig.proxies.kill(door);
+        self.rig.proxies.kill(weft_index);
         self.meanwhile()?;
-        self.replace_weft(door, None)
+        self.replace_weft(weft_index, None)
     }
 
-    fn replace_weft(&mut self, door: usize, failpoint: Option<&str>) -> Result<(), Finding> {
-        self.rig.proxies.replace(door, failpoint)?;
-        *self.stage.doors.lock().unwrap() = self.rig.proxies.doors();
+    fn replace_weft(&mut self, weft_index: usize, failpoint: Option<&str>) -> Result<(), Finding> {
+        self.rig.proxies.replace(weft_index, failpoint)?;
+        *self.stage.weft_addresses.lock().unwrap() = self.rig.proxies.addresses();
         Ok(())
     }
 
-    fn pause_weft(&mut self, door: usize) -> Result<(), Finding> {
+    fn pause_weft(&mut self, weft_index: usize) -> Result<(), Finding> {
         self.rig.proxies.check()?;
         *self.stage.paused_until.lock().unwrap() = Duration::MAX;
-        self.rig.proxies.process(door).pause();
+        self.rig.proxies.process(weft_index).pause();
         self.linger();
         // Even after a panic the pause must end, or the clients would wait for ever.
         let result = catching(Kind::Rig, || self.meanwhile()).and_then(|result| result);
-        self.rig.proxies.process(door).resume();
+        self.rig.proxies.process(weft_index).resume();
         *self.stage.paused_until.lock().unwrap() = self.stage.now();
         result
     }

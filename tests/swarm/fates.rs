@@ -168,8 +168,8 @@ fn heal(rig: &mut Rig<'_>, hardship: Hardship, ill: usize) {
 impl<'a> Twins<'a> {
     /// Returns when the client's worker has noticed the end of the last round's hardship.
     fn connect(stage: &'a Stage<'_>, rig: &Rig<'_>, plain: &Server, rng: &mut Rng) -> Result<Self, Finding> {
-        let door = rng.usize(..stage.world.wefts());
-        let mut weft = stage.connect(door, &["PING"]).ok_or_else(|| Finding::new(Kind::Ended, "it accepts no client", ""))?;
+        let weft_index = rng.usize(..stage.world.wefts());
+        let mut weft = stage.connect(weft_index, &["PING"]).ok_or_else(|| Finding::new(Kind::Ended, "it accepts no client", ""))?;
         let probe = format!("MULTI; INCR {}; EXEC", new_keys(rig).join("; INCR "));
         let probe = Vec::from_iter(probe.split("; ").map(|command| command.args()));
         let commits = || {

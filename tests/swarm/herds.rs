@@ -71,9 +71,9 @@ pub(crate) fn play(stage: &Stage<'_>) -> usize {
 }
 
 fn stampede(stage: &Stage<'_>, want: Want, rng: &mut Rng) -> usize {
-    let door = rng.usize(..stage.world.wefts());
+    let weft_index = rng.usize(..stage.world.wefts());
     let count = if matches!(want, Want::LargeSnapshots) { LARGE_CLIENTS } else { CLIENTS };
-    let mut lines = Vec::from_iter((0..count).map_while(|_| stage.connect(door, &["PING"])));
+    let mut lines = Vec::from_iter((0..count).map_while(|_| stage.connect(weft_index, &["PING"])));
     let programs = Vec::from_iter((0..lines.len()).map(|client| calls(want, client, rng)));
     let pipelines = Vec::from_iter(programs.iter().map(|calls| Vec::from_iter(calls.iter().map(|call| call.command.args()))));
     for (line, pipeline) in lines.iter_mut().zip(&pipelines) {
@@ -87,7 +87,7 @@ fn stampede(stage: &Stage<'_>, want: Want, rng: &mut Rng) -> usize {
             let Some((reply, _)) = line.receive(name) else { return served };
             is_served &= !matches!(reply, Reply::Error(_));
             if let Some(kind) = fault(stage.world, call, &reply) {
-                stage.report(Finding::new(kind, format!("{name} in a herd"), format!("{want:?} at weft {door}: {reply:?}")));
+                stage.report(Finding::new(kind, format!("{name} in a herd"), format!("{want:?} at weft {weft_index}: {reply:?}")));
                 return served;
             }
         }

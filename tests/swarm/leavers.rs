@@ -45,8 +45,8 @@ enum Exit {
 
 /// Runs the clients of a round.
 pub(crate) fn play(stage: &Stage<'_>) -> Record {
-    let doors = stage.doors.lock().unwrap().clone();
-    let failures = doors.into_iter().map(|door| (door, failures_at(door))).collect();
+    let weft_addresses = stage.weft_addresses.lock().unwrap().clone();
+    let failures = weft_addresses.into_iter().map(|weft_index| (weft_index, failures_at(weft_index))).collect();
     // A round may be played again.
     let prefix = &format!("leave{}:", fastrand::u32(..));
     let mut rng = stage.world.dice("leavers", stage.round);
@@ -64,8 +64,8 @@ fn client(stage: &Stage<'_>, prefix: &str, number: usize, mut rng: Rng) -> Vec<W
     let mut sent = Vec::new();
     let mut serial = 0;
     while (!stage.is_over() || serial < WRITES_MIN) && !stage.is_spoilt() {
-        let door = rng.usize(..stage.world.wefts());
-        let Some(mut neighbour) = stage.connect(door, &[]) else { continue };
+        let weft_index = rng.usize(..stage.world.wefts());
+        let Some(mut neighbour) = stage.connect(weft_index, &[]) else { continue };
         let mut writes = Vec::new();
         for _ in 0..rng.usize(1..=6) {
             serial += 1;
@@ -81,7 +81,7 @@ fn client(stage: &Stage<'_>, prefix: &str, number: usize, mut rng: Rng) -> Vec<W
             Exit::AtOnce if stage.world.ends_wefts() => Exit::Reset,
             exit => exit,
         };
-        if write_and_leave(stage, door, &writes, exit).is_some() {
+        if write_and_leave(stage, weft_index, &writes, exit).is_some() {
             sent.append(&mut writes);
         }
         for command in &hindrance {
@@ -95,8 +95,8 @@ fn client(stage: &Stage<'_>, prefix: &str, number: usize, mut rng: Rng) -> Vec<W
 }
 
 /// Sends `writes` in one piece on a new connection, and closes it. `None` if the weft may not have read them.
-fn write_and_leave(stage: &Stage<'_>, door: usize, writes: &[Write], exit: Exit) -> Option<()> {
-    let mut client = stage.connect(door, &[])?.into_client();
+fn write_and_leave(stage: &Stage<'_>, weft_index: usize, writes: &[Write], exit: Exit) -> Option<()> {
+    let mut client = stage.connect(weft_index, &[])?.into_client();
     let mut bytes = encode("PING");
     if exit == Exit::Muted {
         bytes.extend(encode("CLIENT REPLY OFF"));
@@ -122,8 +122,8 @@ pub(crate) fn judge(record: &Record, stage: &Stage<'_>, rig: &Rig<'_>, tally: &m
             since = Instant::now();
         }
         missing = still_missing;
-        let new_failures = |door| failures_at(door).saturating_sub(record.failures.get(&door).copied().unwrap_or(0));
-        let failures: usize = rig.proxies.doors().into_iter().map(new_failures).sum();
+        let new_failures = |weft_index| failures_at(weft_index).saturating_sub(record.failures.get(&weft_index).copied().unwrap_or(0));
+        let failures: usize = rig.proxies.addresses().into_iter().map(new_failures).sum();
         if missing.len() <= failures {
             tally.count(Count::Operations, record.writes.len());
             tally.count(Count::Unknown, missing.len());
@@ -194,9 +194,9 @@ fn command(line: &str) -> Command {
     line.split(' ').map(str::to_owned).collect()
 }
 
-/// How many requests the weft at `door` has answered with an error that a fault or an overload explains.
-fn failures_at(door: SocketAddr) -> usize {
-    let text = ask(door, "INFO errorstats").and_then(|reply| reply.text()).unwrap_or_default();
+/// How many requests the weft at `weft_index` has answered with an error that a fault or an overload explains.
+fn failures_at(weft_index: SocketAddr) -> usize {
+    let text = ask(weft_index, "INFO errorstats").and_then(|reply| reply.text()).unwrap_or_default();
     let count = |line: &str| {
         let (code, count) = line.strip_prefix("errorstat_")?.split_once(":count=")?;
         told::outcome(code).and(count.parse::<usize>().ok())

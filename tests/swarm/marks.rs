@@ -122,7 +122,7 @@ pub(crate) fn judge(sent: &[Transaction], stage: &Stage<'_>, rig: &Rig<'_>, tall
         let evidence = format!("{} of {} transactions:\n{}", wrong.len(), sent.len(), wrong[..wrong.len().min(10)].join("\n"));
         return Err(Finding::new(Kind::Unexplained, "the marks of transactions", evidence));
     }
-    let counts: Vec<String> = rig.proxies.doors().into_iter().map(|door| info(door, "weft", "txn_torn")).collect();
+    let counts: Vec<String> = rig.proxies.addresses().into_iter().map(|weft_index| info(weft_index, "weft", "txn_torn")).collect();
     match counts.iter().all(|count| count == "0") {
         true => Ok(()),
         false => Err(Finding::new(Kind::Unexplained, "weft counts torn transactions", format!("txn_torn of the wefts: {counts:?}"))),

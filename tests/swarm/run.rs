@@ -51,7 +51,7 @@ fn live(world: &World, length: Length, tally: &mut Tally) -> Result<Vec<Finding>
             Length::UntilItFails { time, .. } if began.elapsed() > time => break,
             Length::UntilItFails { first, .. } => first + if turn % 3 == 0 { 0 } else { turn },
         };
-        let stage = Stage::new(world, number, rig.proxies.doors());
+        let stage = Stage::new(world, number, rig.proxies.addresses());
         let findings = round(&mut rig, stage, programs.as_mut(), tally);
         if !findings.is_empty() {
             return Ok(findings);

@@ -21,7 +21,7 @@ pub(crate) struct Stage<'a> {
     pub(crate) world: &'a World,
     pub(crate) round: usize,
     /// The address of each weft. A weft that replaces another has a new one.
-    pub(crate) doors: Mutex<Vec<SocketAddr>>,
+    pub(crate) weft_addresses: Mutex<Vec<SocketAddr>>,
     /// The keys that clients have used last.
     pub(crate) keys: Mutex<Vec<Vec<u8>>>,
     pub(crate) interlude: Interlude,
@@ -45,11 +45,11 @@ pub(crate) struct Stage<'a> {
 }
 
 impl<'a> Stage<'a> {
-    pub(crate) fn new(world: &'a World, round: usize, doors: Vec<SocketAddr>) -> Self {
+    pub(crate) fn new(world: &'a World, round: usize, weft_addresses: Vec<SocketAddr>) -> Self {
         Self {
             world,
             round,
-            doors: Mutex::new(doors),
+            weft_addresses: Mutex::new(weft_addresses),
             keys: Mutex::default(),
             interlude: Interlude::default(),
             wants_flush: AtomicBool::new(false),
@@ -111,12 +111,12 @@ impl<'a> Stage<'a> {
         true
     }
 
-    /// Connects to the weft at `door`, and sends `greeting`. `None`, after a short pause, if that weft is away.
-    pub(crate) fn connect(&self, door: usize, greeting: &[&str]) -> Option<Line<'_>> {
-        let address = self.doors.lock().unwrap()[door];
+    /// Connects to the weft at `weft_index`, and sends `greeting`. `None`, after a short pause, if that weft is away.
+    pub(crate) fn connect(&self, weft_index: usize, greeting: &[&str]) -> Option<Line<'_>> {
+        let address = self.weft_addresses.lock().unwrap()[weft_index];
         let line = Client::try_connect(address).ok().and_then(|mut client| {
             client.set_patience(self.answer_time());
-            let mut line = Line { stage: self, door, client };
+            let mut line = Line { stage: self, weft_index, client };
             let greeting: Vec<_> = greeting.iter().map(|command| command.args()).collect();
             (line.call(&greeting).len() == greeting.len()).then_some(line)
         });
@@ -147,7 +147,7 @@ impl<'a> Stage<'a> {
 /// A client's connection to a weft.
 pub(crate) struct Line<'a> {
     stage: &'a Stage<'a>,
-    pub(crate) door: usize,
+    pub(crate) weft_index: usize,
     client: Client,
 }
 
@@ -182,7 +182,7 @@ impl Line<'_> {
     /// The reply to the command `name`.
     pub(crate) fn receive(&mut self, name: &str) -> Option<(Reply, Duration)> {
         let (stage, since) = (self.stage, self.stage.now());
-        let evidence = || format!("weft {}, from {since:.3?} to {:.3?}", self.door, stage.now());
+        let evidence = || format!("weft {}, from {since:.3?} to {:.3?}", self.weft_index, stage.now());
         let finding = loop {
             match catching(Kind::Unexplained, || self.client.try_receive()) {
                 Ok(Ok(reply)) => {

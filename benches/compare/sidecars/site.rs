@@ -113,7 +113,7 @@ impl Shards {
     }
 
     /// Where clients connect.
-    fn doors(&self, proxies: &[Server]) -> Vec<SocketAddr> {
+    fn addresses(&self, proxies: &[Server]) -> Vec<SocketAddr> {
         if proxies.is_empty() { self.announced.clone() } else { proxies.iter().map(Server::address).collect() }
     }
 
@@ -124,7 +124,7 @@ impl Shards {
 
     /// Writes the keys, and returns the generator's order for one window of `work`.
     pub(super) fn prepare(&self, work: &Work, proxies: &[Server], window: &Window) -> Result<Order> {
-        let addresses = self.doors(proxies);
+        let addresses = self.addresses(proxies);
         keyspace::fill(&mut Client::connect(addresses[0])?, work.keys, NUMBER_BYTES)?;
         Ok(Order {
             addresses,

@@ -32,8 +32,8 @@ impl Conductor<'_, '_> {
         Ok(())
     }
 
-    /// The primary is killed or frozen, and what is on the way to its replica never arrives. The weft at `door` may die with it.
-    pub(super) fn fail_over_with_loss(&mut self, shard: usize, door: usize) -> Result<(), Finding> {
+    /// The primary is killed or frozen, and what is on the way to its replica never arrives. The weft at `weft_index` may die with it.
+    pub(super) fn fail_over_with_loss(&mut self, shard: usize, weft_index: usize) -> Result<(), Finding> {
         let (world, lag) = (self.stage.world, Duration::from_millis(self.rng.u64(2..=50)));
         self.hold = None;
         self.rig.servers.lags.values().for_each(|relay| relay.set(lag));
@@ -64,7 +64,7 @@ impl Conductor<'_, '_> {
         }
         servers.lags[&old].set(FOR_EVER);
         if ends_weft {
-            self.rig.proxies.kill(door);
+            self.rig.proxies.kill(weft_index);
             // No further event begins within two. One that pauses this weft would report its death as a finding.
             self.open.push(WeftKilled);
         }
@@ -85,7 +85,7 @@ impl Conductor<'_, '_> {
         std::mem::swap(servers.shards.server(shard), &mut servers.replicas[shard]);
         if ends_weft {
             servers.heal();
-            self.replace_weft(door, None)?;
+            self.replace_weft(weft_index, None)?;
             self.open.pop();
         }
         Ok(())

@@ -96,9 +96,9 @@ impl Conductor<'_, '_> {
         std::fs::write(self.rig.servers.folder.path().join("proxy.yaml"), format!("topology: {}", self.rig.servers.topology())).unwrap();
         self.change_shards(&format!("--add new={}", new.address()), shards + 1, &mut new)?;
         self.change_shards("--remove new", shards, &mut new)?;
-        let has_let_go = |door: &std::net::SocketAddr| info(*door, "weft", "shards") == shards.to_string();
-        let doors = self.rig.proxies.doors();
-        catching(Kind::StuckMove, || eventually(PATIENCE, "all wefts let the shard go", || doors.iter().all(has_let_go)))
+        let has_let_go = |weft_index: &std::net::SocketAddr| info(*weft_index, "weft", "shards") == shards.to_string();
+        let weft_addresses = self.rig.proxies.addresses();
+        catching(Kind::StuckMove, || eventually(PATIENCE, "all wefts let the shard go", || weft_addresses.iter().all(has_let_go)))
     }
 
     /// Runs `weft reshard` until the layout has so many `members`. Meanwhile the command or the `new` server may be killed.

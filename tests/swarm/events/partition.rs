@@ -19,15 +19,15 @@ use crate::swarm::world::Feature::{Cluster, Elections, With};
 use crate::swarm::world::World;
 
 impl Conductor<'_, '_> {
-    /// Cuts the network, mostly around `shard` or the weft at `door`. That weft may die then.
-    pub(super) fn partition(&mut self, shard: usize, door: usize) -> Result<(), Finding> {
+    /// Cuts the network, mostly around `shard` or the weft at `weft_index`. That weft may die then.
+    pub(super) fn partition(&mut self, shard: usize, weft_index: usize) -> Result<(), Finding> {
         let (world, roles) = (self.stage.world, self.await_health()?);
-        let mut cuts = roles.draw_cuts(shard, door, &mut self.rng);
+        let mut cuts = roles.draw_cuts(shard, weft_index, &mut self.rng);
         self.set_cuts(&cuts);
-        let dead = Some(door).filter(|_| world.has(With(WeftKilled)) && self.rng.bool());
+        let dead = Some(weft_index).filter(|_| world.has(With(WeftKilled)) && self.rng.bool());
         if dead.is_some() {
             self.linger();
-            self.rig.proxies.kill(door);
+            self.rig.proxies.kill(weft_index);
             self.note("the weft is killed");
         }
         let bystanders = self.endure(&roles, &cuts, dead);
@@ -43,7 +43,7 @@ impl Conductor<'_, '_> {
         }
         self.set_cuts(&Cuts::new());
         self.rig.servers.heal();
-        dead.into_iter().try_for_each(|door| self.replace_weft(door, None))?;
+        dead.into_iter().try_for_each(|weft_index| self.replace_weft(weft_index, None))?;
         bystanders.finish();
         self.await_service()
     }
@@ -94,12 +94,12 @@ impl Conductor<'_, '_> {
             let keys = (0..self.stage.world.shards()).map(|shard| self.rig.servers.shards.key_on(shard, &name));
             keys.fold("MSET".to_owned(), |command, key| format!("{command} {key} 1"))
         };
-        let serves = |door: &_| {
+        let serves = |weft_index: &_| {
             sleep(RETRY);
-            ask(*door, &write()) == Some(Reply::ok())
+            ask(*weft_index, &write()) == Some(Reply::ok())
         };
-        let doors = self.rig.proxies.doors();
-        catching(Kind::Late, || eventually(2 * PATIENCE, "each weft commits again", || doors.iter().all(serves)))
+        let weft_addresses = self.rig.proxies.addresses();
+        catching(Kind::Late, || eventually(2 * PATIENCE, "each weft commits again", || weft_addresses.iter().all(serves)))
     }
 
     fn set_cuts(&mut self, cuts: &Cuts) {
@@ -117,8 +117,9 @@ impl<'a> Conductor<'a, '_> {
             sleep(Duration::from_millis(self.rng.u64(100..3_500)));
             return bystanders;
         }
-        let health = |door| (0..world.shards()).map(|shard| roles.health(cuts, door, shard)).collect();
-        let health: Vec<_> = (0..world.wefts()).filter(|door| Some(*door) != away).map(|door| (door, health(door))).collect();
+        let health = |weft_index| (0..world.shards()).map(|shard| roles.health(cuts, weft_index, shard)).collect();
+        let health: Vec<_> =
+            (0..world.wefts()).filter(|weft_index| Some(*weft_index) != away).map(|weft_index| (weft_index, health(weft_index))).collect();
         self.note(&format!("the shards for each weft: {health:?}"));
         bystanders.watch(self.rig, &health, away, self.rng.fork());
         let is_due = |shard: usize| {
@@ -154,10 +155,10 @@ impl Roles {
         Self { count: parties.all().len(), wefts: world.wefts(), primaries, replicas, voters, has_elections: world.has(Elections) }
     }
 
-    fn draw_cuts(&self, shard: usize, door: usize, rng: &mut Rng) -> Cuts {
+    fn draw_cuts(&self, shard: usize, weft_index: usize, rng: &mut Rng) -> Cuts {
         let mut cuts = Cuts::new();
         while cuts.is_empty() {
-            let (pairs, (out, back)) = (self.draw_pairs(shard, door, rng), rng.choice(MANNERS).unwrap());
+            let (pairs, (out, back)) = (self.draw_pairs(shard, weft_index, rng), rng.choice(MANNERS).unwrap());
             let routes = pairs.into_iter().flat_map(|(near, far)| [((near, far), out), ((far, near), back)]);
             // Nobody connects to a weft.
             cuts.extend(routes.filter(|((from, to), _)| from != to && *to >= self.wefts).filter_map(|(route, cut)| Some((route, cut?))));
@@ -166,7 +167,7 @@ impl Roles {
     }
 
     /// Pairs of parties that lose each other.
-    fn draw_pairs(&self, shard: usize, door: usize, rng: &mut Rng) -> Vec<(usize, usize)> {
+    fn draw_pairs(&self, shard: usize, weft_index: usize, rng: &mut Rng) -> Vec<(usize, usize)> {
         let (primary, replica) = (self.primaries[shard], self.replicas.get(shard).copied());
         let apart = |zone: Vec<usize>| {
             let outside = (0..self.count).filter(|party| !zone.contains(party));
@@ -177,19 +178,19 @@ impl Roles {
             1 => apart(vec![rng.usize(..self.count)]),
             2 => apart((0..self.count).filter(|_| rng.bool()).collect()),
             3 => replica.map(|replica| (primary, replica)).into_iter().collect(),
-            4 | 5 => [primary].into_iter().chain(replica.filter(|_| rng.bool())).map(|server| (door, server)).collect(),
-            6 | 8 => apart([primary, door].into_iter().chain(rng.choice(self.voters.clone()).filter(|_| rng.bool())).collect()),
+            4 | 5 => [primary].into_iter().chain(replica.filter(|_| rng.bool())).map(|server| (weft_index, server)).collect(),
+            6 | 8 => apart([primary, weft_index].into_iter().chain(rng.choice(self.voters.clone()).filter(|_| rng.bool())).collect()),
             // Only the wefts still reach the primary.
             _ => (self.wefts..self.count).filter(|_| replica.is_some()).map(|other| (primary, other)).collect(),
         }
     }
 
-    /// What `shard` can do for the weft at `door`.
-    fn health(&self, cuts: &Cuts, door: usize, shard: usize) -> Health {
+    /// What `shard` can do for the weft at `weft_index`.
+    fn health(&self, cuts: &Cuts, weft_index: usize, shard: usize) -> Health {
         let primary = self.primaries[shard];
         match self.replicas.get(shard) {
             _ if self.may_fail(cuts, shard) => Health::Changing,
-            _ if !are_linked(cuts, door, primary) => Health::Unreachable,
+            _ if !are_linked(cuts, weft_index, primary) => Health::Unreachable,
             Some(replica) if !are_linked(cuts, primary, *replica) => Health::Unreplicated,
             _ => Health::Well,
         }

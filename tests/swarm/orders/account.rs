@@ -32,9 +32,9 @@ pub(super) fn finding(mut case: Case<'_>, impasse: Impasse, requests: &[Request]
     let mut shown: Vec<_> = requests.iter().enumerate().filter(is_shown).collect();
     shown.sort_by_key(|(_, request)| request.invoked);
     for (index, request) in shown {
-        let (reply, client, door) = (request.reply.as_ref().map_or("no reply".to_owned(), show), request.client, request.door);
+        let (reply, client, weft_index) = (request.reply.as_ref().map_or("no reply".to_owned(), show), request.client, request.weft_index);
         let times = times(request.invoked, request.completed);
-        let _ = writeln!(text, "  #{index:<3} client {client} at weft {door}, {times}: {:.600} → {reply:.400}", asked(request));
+        let _ = writeln!(text, "  #{index:<3} client {client} at weft {weft_index}, {times}: {:.600} → {reply:.400}", asked(request));
     }
     let placed = impasse.order.iter().map(|index| &case.steps[*index]).filter(|step| !step.commands.is_empty());
     let order: Vec<String> = placed.map(|step| format!("#{}", step.request)).collect();

@@ -77,7 +77,7 @@ impl Circumstances<'_> {
     pub(super) fn may_have_queued(request: &Request, command: &Command, all: &[Request]) -> bool {
         let is_ahead = |other: &Request| {
             let waits = matches!(&other.what, What::One(own) if own.wait().is_some() && own.keys() & command.keys() != 0);
-            waits && other.door == request.door && other.invoked <= request.completed && request.invoked <= other.completed
+            waits && other.weft_index == request.weft_index && other.invoked <= request.completed && request.invoked <= other.completed
         };
         all.iter().any(|other| !std::ptr::eq(other, request) && is_ahead(other))
     }
@@ -97,7 +97,7 @@ impl Circumstances<'_> {
         let has_reason = self.world.breaks_connections()
             || self.world.has(With(Migration))
             || each(watched).any(|key| self.moved.contains(&Slot::of(&program.keys[key])));
-        if has_reason && (self.has_lost_watches[exec.door] || self.world.ends_wefts()) {
+        if has_reason && (self.has_lost_watches[exec.weft_index] || self.world.ends_wefts()) {
             return true;
         }
         let excuses = |other: &Request| {

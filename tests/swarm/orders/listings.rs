@@ -29,7 +29,7 @@ pub(super) fn check(record: &Record, known: &Circumstances<'_>, stage: &Stage<'_
     // `docs/reference/differences.md` lets DBSIZE be wrong by some records after such a move.
     let counts_exactly = !known.world.has(With(MoveByKeys));
     for request in record.plays.iter().flat_map(|(_, requests)| requests) {
-        let when = format!("from {:.3?} to {:.3?}, through weft {}", request.invoked, request.completed, request.door);
+        let when = format!("from {:.3?} to {:.3?}, through weft {}", request.invoked, request.completed, request.weft_index);
         match (&request.what, &request.reply) {
             (What::List { is_scan }, Some(Reply::Array(names))) => {
                 if let Some(own) = names.iter().filter_map(Reply::text).find(|name| name.starts_with("__weft:")) {

@@ -19,7 +19,7 @@ use crate::swarm::world::Feature::SecondDatabase;
 #[derive(Clone)]
 pub(super) struct Request {
     pub(super) client: usize,
-    pub(super) door: usize,
+    pub(super) weft_index: usize,
     pub(super) what: What,
     /// `None` if the connection broke first.
     pub(super) reply: Option<Reply>,
@@ -70,8 +70,8 @@ pub(super) fn play(program: &Program, stage: &Stage<'_>) -> Vec<Request> {
     furnisher.connect();
     let start = Barrier::new(program.clients.len() + 1);
     let run = |number: usize| {
-        let (door, turns) = &program.clients[number];
-        let mut actor = Actor::new(stage, program, number + 1, *door);
+        let (weft_index, turns) = &program.clients[number];
+        let mut actor = Actor::new(stage, program, number + 1, *weft_index);
         actor.connect();
         // Once for the connections, and once for the furniture.
         start.wait();
@@ -149,15 +149,15 @@ pub(super) struct Actor<'a> {
     stage: &'a Stage<'a>,
     program: &'a Program,
     number: usize,
-    door: usize,
+    weft_index: usize,
     line: Option<Line<'a>>,
     watches: Vec<Watch>,
     requests: Vec<Request>,
 }
 
 impl<'a> Actor<'a> {
-    fn new(stage: &'a Stage<'a>, program: &'a Program, number: usize, door: usize) -> Self {
-        Self { stage, program, number, door, line: None, watches: Vec::new(), requests: Vec::new() }
+    fn new(stage: &'a Stage<'a>, program: &'a Program, number: usize, weft_index: usize) -> Self {
+        Self { stage, program, number, weft_index, line: None, watches: Vec::new(), requests: Vec::new() }
     }
 
     /// The replies to `commands`, which it repeats until none meets a fault.
@@ -192,8 +192,8 @@ impl<'a> Actor<'a> {
         if self.line.is_none() {
             let is_second = self.stage.world.has(SecondDatabase) && !self.stage.round.is_multiple_of(3);
             let greeting = [self.program.resp3.then_some("HELLO 3"), is_second.then_some("SELECT 1")];
-            self.line = self.stage.connect(self.door, &greeting.into_iter().flatten().collect::<Vec<_>>());
-            self.door = (self.door + usize::from(self.line.is_none())) % self.stage.world.wefts();
+            self.line = self.stage.connect(self.weft_index, &greeting.into_iter().flatten().collect::<Vec<_>>());
+            self.weft_index = (self.weft_index + usize::from(self.line.is_none())) % self.stage.world.wefts();
         }
     }
 
@@ -237,9 +237,9 @@ impl<'a> Actor<'a> {
         let watched = self.watches.iter().fold(0, |keys, watch| keys | watch.keys);
         let keys = guest.map_or(watched, |(_, write)| write.keys());
         if self.stage.interlude.offer(each(keys).map(|key| self.program.keys[key].clone()).collect())
-            && let Some((door, write)) = guest
+            && let Some((weft_index, write)) = guest
         {
-            let mut guest = Actor::new(self.stage, self.program, 0, *door);
+            let mut guest = Actor::new(self.stage, self.program, 0, *weft_index);
             guest.plain(std::slice::from_ref(write));
             self.requests.append(&mut guest.requests);
         }
@@ -297,7 +297,7 @@ impl<'a> Actor<'a> {
             self.stage.interlude.offer(Vec::new());
         };
         let (what, completed) = (What::List { is_scan: true }, self.stage.now());
-        self.requests.push(Request { client: self.number, door: self.door, what, reply, invoked, completed });
+        self.requests.push(Request { client: self.number, weft_index: self.weft_index, what, reply, invoked, completed });
     }
 
     fn load_script(&mut self, commands: &[Command]) {
@@ -318,11 +318,11 @@ impl<'a> Actor<'a> {
     fn record_in_bursts<A: AsRef<[u8]>>(&mut self, commands: &[Vec<A>], whats: Vec<Option<What>>, burst: usize) -> Vec<Reply> {
         self.connect();
         let Some(line) = &mut self.line else { return Vec::new() };
-        let (door, invoked) = (line.door, self.stage.now());
+        let (weft_index, invoked) = (line.weft_index, self.stage.now());
         let replies = line.call_in_bursts(commands, burst);
         for (place, what) in whats.into_iter().enumerate().filter_map(|(place, what)| Some((place, what?))) {
             let (reply, completed) = replies.get(place).map_or((None, self.stage.now()), |(reply, time)| (Some(reply.clone()), *time));
-            self.requests.push(Request { client: self.number, door, what, reply, invoked, completed });
+            self.requests.push(Request { client: self.number, weft_index, what, reply, invoked, completed });
         }
         if replies.len() < commands.len() {
             (self.line, self.watches) = (None, Vec::new());

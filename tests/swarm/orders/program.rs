@@ -196,8 +196,8 @@ impl<'a> Author<'a> {
         if self.filler.rng.u8(..15) == 0 {
             turns.push(Turn::Think(Duration::from_millis(self.filler.rng.u64(150..400))));
         }
-        let (door, write) = (self.filler.rng.usize(..self.filler.world.wefts()), self.filler.fill(self.topics[0][0], watched));
-        turns.push(Turn::Interlude(self.filler.rng.bool().then_some((door, write))));
+        let (weft_index, write) = (self.filler.rng.usize(..self.filler.world.wefts()), self.filler.fill(self.topics[0][0], watched));
+        turns.push(Turn::Interlude(self.filler.rng.bool().then_some((weft_index, write))));
         // Most transactions write what they have watched.
         let favoured = if self.filler.rng.u8(..3) > 0 { watched } else { 0 };
         turns.push(self.transaction(favoured));

@@ -144,7 +144,7 @@ fn one((invoked, completed): (u64, u64), command: &str, reply: Reply) -> Request
     let [invoked, completed] = [invoked, completed].map(Duration::from_millis);
     // Those with the same times are one pipeline.
     let client = (invoked + 1_000 * completed).as_millis() as usize;
-    Request { client, door: 0, what: What::One(Command::of(command)), reply: Some(reply), invoked, completed }
+    Request { client, weft_index: 0, what: What::One(Command::of(command)), reply: Some(reply), invoked, completed }
 }
 
 fn expiring(times: (u64, u64), life: u64) -> Request {

@@ -9,7 +9,7 @@ use crate::support::{Network, Process, Reply, Server, bus_port, reserved_port};
 use crate::swarm::world::Feature::{Cluster, Elections};
 use crate::swarm::world::World;
 
-/// The wefts are the first parties, by their doors. The servers follow, and then the sentinels.
+/// The wefts are the first parties, by their index. The servers follow, and then the sentinels.
 pub(crate) struct Parties {
     pub(crate) network: Network,
     /// Those on which each party listens for the others. The first is that for clients.

@@ -15,7 +15,7 @@ use crate::swarm::world::Event::LossyFailover;
 use crate::swarm::world::Feature::*;
 use crate::swarm::world::{Order, World};
 
-/// The wefts, by their door.
+/// The wefts, by their index.
 pub(crate) struct Proxies<'a> {
     world: &'a World,
     /// What all have in common.
@@ -35,38 +35,38 @@ struct Proxy {
 impl<'a> Proxies<'a> {
     pub(super) fn start(world: &'a World, servers: &Servers<'_>) -> Result<Self, Finding> {
         let mut this = Self { world, setup: servers.setup().within(MEMORY), running: Vec::new(), ways: BTreeMap::new() };
-        this.running = (0..world.wefts()).map(|door| Proxy::start(this.setup_of(door))).collect::<Result<_, _>>()?;
+        this.running = (0..world.wefts()).map(|weft_index| Proxy::start(this.setup_of(weft_index))).collect::<Result<_, _>>()?;
         Ok(this)
     }
 
-    pub(crate) fn doors(&self) -> Vec<SocketAddr> {
+    pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
         self.running.iter().map(|proxy| proxy.weft.address()).collect()
     }
 
-    pub(crate) fn process(&mut self, door: usize) -> &mut Process {
-        self.running[door].weft.process()
+    pub(crate) fn process(&mut self, weft_index: usize) -> &mut Process {
+        self.running[weft_index].weft.process()
     }
 
-    /// Kills the weft at `door` if it lives, and keeps its counters.
-    pub(crate) fn kill(&mut self, door: usize) {
-        for (way, count) in self.running[door].ways() {
+    /// Kills the weft at `weft_index` if it lives, and keeps its counters.
+    pub(crate) fn kill(&mut self, weft_index: usize) {
+        for (way, count) in self.running[weft_index].ways() {
             *self.ways.entry(way).or_default() += count;
         }
-        self.process(door).kill();
+        self.process(weft_index).kill();
     }
 
-    /// Starts another weft at `door`. With a `failpoint`, the new one will kill itself there.
-    pub(crate) fn replace(&mut self, door: usize, failpoint: Option<&str>) -> Result<(), Finding> {
-        self.kill(door);
-        self.running[door].check_log()?;
-        let setup = failpoint.into_iter().fold(self.setup_of(door), |setup, step| setup.env("WEFT_FAILPOINT", step));
-        self.running[door] = Proxy::start(setup)?;
+    /// Starts another weft at `weft_index`. With a `failpoint`, the new one will kill itself there.
+    pub(crate) fn replace(&mut self, weft_index: usize, failpoint: Option<&str>) -> Result<(), Finding> {
+        self.kill(weft_index);
+        self.running[weft_index].check_log()?;
+        let setup = failpoint.into_iter().fold(self.setup_of(weft_index), |setup, step| setup.env("WEFT_FAILPOINT", step));
+        self.running[weft_index] = Proxy::start(setup)?;
         Ok(())
     }
 
     /// Ends all wefts, and starts one that deletes records at once.
     pub(super) fn replace_by_sweeper(&mut self) -> Result<(), Finding> {
-        (0..self.running.len()).for_each(|door| self.kill(door));
+        (0..self.running.len()).for_each(|weft_index| self.kill(weft_index));
         self.running.iter_mut().try_for_each(Proxy::check_log)?;
         let ages = ["interval_ms", "prepared_age_ms", "committed_age_ms", "aborted_age_ms"];
         self.running = vec![Proxy::start(ages.iter().fold(self.setup.clone(), |setup, key| setup.set(&format!("sweep.{key}"), 100)))?];
@@ -104,15 +104,15 @@ impl<'a> Proxies<'a> {
 
     /// The end of each weft's log.
     pub(crate) fn logs(&mut self) -> String {
-        let end = |(door, proxy): (usize, &mut Proxy)| {
+        let end = |(weft_index, proxy): (usize, &mut Proxy)| {
             let log = proxy.weft.process().log();
             let lines = log.lines().skip(log.lines().count().saturating_sub(LOG_LINES));
-            lines.map(|line| format!("  weft {door}: {line:.300}\n")).collect::<String>()
+            lines.map(|line| format!("  weft {weft_index}: {line:.300}\n")).collect::<String>()
         };
         self.running.iter_mut().enumerate().map(end).collect()
     }
 
-    fn setup_of(&self, door: usize) -> Setup {
+    fn setup_of(&self, weft_index: usize) -> Setup {
         let (world, mut setup) = (self.world, self.setup.clone());
         let [lock_wait, patience, reply] = time_outs(world);
         // Leases end while events last. Without faults, a slow machine must not end them. Partitions and outages outlast the default.
@@ -143,11 +143,11 @@ impl<'a> Proxies<'a> {
             settings.push(("transactions.wait_lag_ms", reply / 2));
         }
         settings.extend(herds::settings(world));
-        let mut rng = world.dice("limits", door);
+        let mut rng = world.dice("limits", weft_index);
         settings.extend(TINY_LIMITS.into_iter().filter(|_| world.has(TinyLimits) && rng.u8(..3) == 0));
-        let earlier = std::env::var_os("WEFT_EARLIER").filter(|_| world.has(Earlier) && door == 0);
+        let earlier = std::env::var_os("WEFT_EARLIER").filter(|_| world.has(Earlier) && weft_index == 0);
         if world.has(Forced) {
-            let mut rng = world.dice("ways", door);
+            let mut rng = world.dice("ways", weft_index);
             setup = setup.env("WEFT_WAYS", &forced(world, earlier.is_some(), &mut rng));
             settings.extend(rng.choice([Some(("transactions.kept_reply_bytes_max", 0)), None, None]).flatten());
         }
@@ -155,7 +155,7 @@ impl<'a> Proxies<'a> {
             setup = setup.set("transactions.allow_eviction", world.dice("allow eviction", 0).u8(..4) > 0);
         }
         if world.has_network() {
-            setup = Network::environment(door).iter().fold(setup, |setup, (name, value)| setup.env(name, value));
+            setup = Network::environment(weft_index).iter().fold(setup, |setup, (name, value)| setup.env(name, value));
         }
         if world.has(Splits) {
             setup = setup.set("transactions.multi_key", "split");

@@ -15,9 +15,9 @@ use crate::swarm::stage::Stage;
 
 /// Runs `clients` beside the observers, and returns the requests of all.
 pub(super) fn beside(program: &Program, stage: &Stage<'_>, clients: impl FnOnce() -> Vec<Request>) -> Vec<Request> {
-    let door = (program.clients[0].0 + 1) % stage.world.wefts();
-    let [mut poller, mut listener] = [1, 2].map(|number| Actor::new(stage, program, program.clients.len() + number, door));
-    let subscriber = subscribe(program, stage, door);
+    let weft_index = (program.clients[0].0 + 1) % stage.world.wefts();
+    let [mut poller, mut listener] = [1, 2].map(|number| Actor::new(stage, program, program.clients.len() + number, weft_index));
+    let subscriber = subscribe(program, stage, weft_index);
     let socket = subscriber.as_ref().map(|client| client.stream().try_clone().unwrap());
     let (mut requests, heard) = std::thread::scope(|scope| {
         let ((running, ended), poller) = (channel::<()>(), &mut poller);
@@ -38,8 +38,8 @@ pub(super) fn beside(program: &Program, stage: &Stage<'_>, clients: impl FnOnce(
     requests.into_iter().chain(poller.requests).chain(listener.requests).collect()
 }
 
-fn subscribe(program: &Program, stage: &Stage<'_>, door: usize) -> Option<Client> {
-    let mut line = stage.connect(door, &[])?;
+fn subscribe(program: &Program, stage: &Stage<'_>, weft_index: usize) -> Option<Client> {
+    let mut line = stage.connect(weft_index, &[])?;
     line.call(&[vec![b"SUBSCRIBE", &program.keys[0][..]]]).pop()?.0.items()?;
     Some(line.into_client())
 }

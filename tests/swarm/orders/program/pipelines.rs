@@ -25,8 +25,8 @@ impl Program {
         let author = Author::new(menu, Filler { world, rng: rng.fork(), keys: KEYS, many: 3, wait: 20, made: 0 });
         let mut piper = Piper { author, rng: rng.fork(), is_ledger: rng.bool(), is_legible: rng.bool(), tagged, edition: rng.u32(..) };
         let furniture = if piper.is_ledger { Vec::new() } else { piper.author.furniture() };
-        let (door, others) = (rng.usize(..world.wefts()), rng.usize(..3));
-        let mut clients = vec![(door, (0..2).flat_map(|_| piper.turns([48, 32, 16][others])).collect())];
+        let (weft_index, others) = (rng.usize(..world.wefts()), rng.usize(..3));
+        let mut clients = vec![(weft_index, (0..2).flat_map(|_| piper.turns([48, 32, 16][others])).collect())];
         clients.extend((0..others).map(|_| (rng.usize(..world.wefts()), (0..3).flat_map(|_| piper.turns(8 / others)).collect())));
         Self { keys, resp3: rng.bool(), furniture, clients, looks: (0..LOOKS).map(|_| piper.look()).collect() }
     }
