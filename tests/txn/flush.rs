@@ -95,9 +95,9 @@ fn simultaneous_flushes_all_succeed() {
     }
 }
 
-/// A door at the second shard alone is that of a flush which has already emptied the first.
+/// A flush lock at the second shard alone is that of a flush which has already emptied the first.
 #[test]
-fn a_flush_waits_for_another_ones_door_only_until_its_lease_ends() {
+fn a_flush_waits_for_another_ones_flush_lock_only_until_its_lease_ends() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 2);
     let weft = Weft::start(&shards);
     let mut client = weft.client();
@@ -266,7 +266,7 @@ fn a_flush_that_is_late_by_several_leases_keeps_transactions_out() {
 }
 
 #[test]
-fn no_shard_flushes_while_another_has_lost_its_door() {
+fn no_shard_flushes_while_another_has_lost_its_flush_lock() {
     let shards = Shards::fixed(Flavor::main(), 2);
     let wire = FaultProxy::start(shards.servers()[1].address());
     let weft = Weft::setup(&shards).through(&wire, &shards.servers()[1]).start();
@@ -299,7 +299,7 @@ fn no_node_flushes_while_the_cluster_is_down_for_another() {
 }
 
 #[test]
-fn a_flush_outlasts_a_shard_that_stalls_for_longer_than_a_door_and_the_wait_for_locks() {
+fn a_flush_outlasts_a_shard_that_stalls_for_longer_than_a_flush_lock_and_the_wait_for_locks() {
     let shards = Shards::fixed(Flavor::main(), 2);
     let wire = FaultProxy::start(shards.servers()[1].address());
     let setup = Weft::setup(&shards).set("transactions.lock_wait_timeout_ms", 1_000).set("upstream.reply_timeout_ms", 30_000);
@@ -309,9 +309,9 @@ fn a_flush_outlasts_a_shard_that_stalls_for_longer_than_a_door_and_the_wait_for_
     wire.set(Way::Requests, weft_txn::Script::Close.sha1(), Fault::Hold);
     client.send("FLUSHDB");
     wire.must_spring();
-    let door = first.call("GET __weft:x:__weft:").text().unwrap();
-    let lease_end = UNIX_EPOCH + Duration::from_millis(door.split_once(' ').unwrap().1.parse().unwrap());
-    eventually(PATIENCE, "the first door lapses", || SystemTime::now() > lease_end);
+    let flush_lock = first.call("GET __weft:x:__weft:").text().unwrap();
+    let lease_end = UNIX_EPOCH + Duration::from_millis(flush_lock.split_once(' ').unwrap().1.parse().unwrap());
+    eventually(PATIENCE, "the first flush lock lapses", || SystemTime::now() > lease_end);
     wire.release();
     assert_eq!(client.receive(), Reply::ok());
     client.must_int("DBSIZE", 0);

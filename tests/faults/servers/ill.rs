@@ -83,7 +83,7 @@ fn a_producer_does_not_wait_for_a_consumer_that_needs_a_silent_shard() {
 }
 
 #[test]
-fn a_flush_closes_no_door_beside_a_silent_shard_and_a_transaction_is_refused_in_the_end() {
+fn a_flush_takes_no_flush_lock_beside_a_silent_shard_and_a_transaction_is_refused_in_the_end() {
     let mut shards = static_shards(3);
     let (admin, keys) =
         (Administered::with(Weft::setup(&shards).set("workers", 1).set("transactions.patience_ms", 500)), keys(&shards, 3, "k"));

@@ -99,7 +99,7 @@ fn a_bundle_checks_the_right_to_each_key() {
 }
 
 #[test]
-fn a_bundle_respects_locks_doors_and_records_and_nothing_else() {
+fn a_bundle_respects_locks_flush_locks_and_records_and_nothing_else() {
     on_each(|mut shard| {
         let tid = shard.begin(0);
         let terms = shard.terms(tid);

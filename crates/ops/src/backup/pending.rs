@@ -22,9 +22,9 @@ use crate::copier::{Code, Servers};
 /// locks.
 pub(super) async fn read(source: &mut Servers, locked_slots: &BTreeSet<Participant>, code: &Code, now_ms: u64) -> Result<Vec<Record>> {
     let first = Vec::from_iter(source.databases.iter().flat_map(|db| source.participants(*db)).map(|(_, at)| at));
-    let doors = ask(source, first.iter().map(|at| (at, Request::new(&[&b"GET"[..], &internal_keys::door(at)])))).await?;
-    let lease_end = |door: &Value| str::from_utf8(door.text()?).ok()?.rsplit(' ').next()?.parse::<u64>().ok();
-    ensure!(doors.iter().filter_map(lease_end).all(|end| end < now_ms), Dropped("a flush is under way"));
+    let flush_locks = ask(source, first.iter().map(|at| (at, Request::new(&[&b"GET"[..], &internal_keys::flush_lock(at)])))).await?;
+    let lease_end = |flush_lock: &Value| str::from_utf8(flush_lock.text()?).ok()?.rsplit(' ').next()?.parse::<u64>().ok();
+    ensure!(flush_locks.iter().filter_map(lease_end).all(|end| end < now_ms), Dropped("a flush is under way"));
 
     let prepared = prepared(source, if source.map.mode() == Mode::Static { first } else { locked_slots.iter().cloned().collect() }).await?;
     let mut others = Vec::new();

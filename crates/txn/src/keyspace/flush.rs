@@ -3,34 +3,34 @@
 //! A flush deletes records and locks with everything else. In the middle of a transaction that would leave one shard's part of it. So a
 //! flush has three steps:
 //!
-//! 1. **close**: a lock at every participant, the *door*, prevents other transactions from preparing. prepare and hold check the door in
-//!    the same step as their keys' locks. A transaction that meets a closed door releases its locks elsewhere and starts again, so it and
-//!    the flush never wait for each other.
+//! 1. **close**: a lock at every participant, the *flush lock*, prevents other transactions from preparing. prepare and hold check the
+//!    flush lock in the same step as their keys' locks. A transaction that meets a flush lock releases its locks elsewhere and starts
+//!    again, so it and the flush never wait for each other.
 //! 2. **drain**: transactions that are already prepared are finished, as [`settle`](crate::keyspace::settle) describes. The flush also
 //!    waits for transactions that [hold](crate::hold) keys, for half a lease at most. Then it closes again, and revokes the holds
-//!    that may write, which start again. A hold passes the door, so it could otherwise prepare after the flush's last look.
-//! 3. **flush**: if all shards still have their doors closed, each deletes all keys, the doors among them.
+//!    that may write, which start again. A hold ignores the flush lock, so it could otherwise prepare after the flush's last look.
+//! 3. **flush**: if all shards still have their flush locks, each deletes all keys, the flush locks among them.
 //!
 //! A transaction that was answered before the flush began was prepared by then: it is applied, and then deleted. A transaction that
-//! prepares anywhere after the flush of one shard waits for the doors of the others, and stays.
+//! prepares anywhere after the flush of one shard waits for the flush locks of the others, and stays.
 //!
 //! | what goes wrong | then |
 //! |---|---|
-//! | another flush has closed a door | this one waits, without a limit: every flush closes the first shard first, so no two wait for each other |
+//! | another flush has taken a flush lock | this one waits, without a limit: every flush locks the first shard first, so no two wait for each other |
 //! | clients of one worker flush at once | they [share](crate::shards::questions) the next flush |
-//! | one flush follows another | between them the doors stay open long enough for waiting transactions to prepare |
-//! | draining takes long | the doors get a new lease |
+//! | one flush follows another | between them the flush locks stay released long enough for waiting transactions to prepare |
+//! | draining takes long | the flush locks get a new lease |
 //! | a coordinator stalls, and its transaction is resolved | the flush keeps those records, so that the coordinator repairs nothing |
-//! | this proxy dies | the doors do not count when their lease is over; the next prepare deletes them |
-//! | a primary is cut off from its replica, which may replace it | the flush is refused before it closes a door |
-//! | a shard is unreachable, or refuses | the flush opens the doors of the others, and the client is told |
-//! | a shard lacks its doors: it has restarted, or its cluster was down | no shard flushes, and the flush begins again |
+//! | this proxy dies | the flush locks do not count when their lease is over; the next prepare deletes them |
+//! | a primary is cut off from its replica, which may replace it | the flush is refused before it takes a flush lock |
+//! | a shard is unreachable, or refuses | the flush releases the flush locks of the others, and the client is told |
+//! | a shard lacks its flush locks: it has restarted, or its cluster was down | no shard flushes, and the flush begins again |
 //! | the lease was over when a shard was to flush | the flush repeats everything until all shards have flushed |
 //! | a slot has moved, before the flush or during it | the flush waits for the new map, or [repeats everything](Keyspace::again_after_moves) |
 //!
-//! Plain commands and snapshots check no door: between the flushes of two shards they may see one of them empty and the other not. A weft
-//! version that knows no doors prepares all the same. While such a proxy serves the shards, a flush may still delete a part of its
-//! transactions. Slots are not closed while they move key by key.
+//! Plain commands and snapshots check no flush lock: between the flushes of two shards they may see one of them empty and the other not. A
+//! weft version that knows no flush locks prepares all the same. While such a proxy serves the shards, a flush may still delete a part of
+//! its transactions. Slots are not closed while they move key by key.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -68,9 +68,9 @@ impl Keyspace {
     }
 
     async fn flush_once(&self, request: &Request, db: Option<u32>) -> Result<Vec<Bytes>, ExecError> {
-        // Leave the doors open for as long as the last flush kept them closed.
+        // Leave the flush locks released for as long as the last flush held them.
         tokio::time::sleep_until(self.next_flush.get()).await;
-        // Closed doors would stop the transactions of the healthy shards.
+        // Flush locks would stop the transactions of the healthy shards.
         let places = Vec::from_iter(self.shards.upstreams.map().ids().map(|shard| Place { slot: None, shard, db: 0 }));
         self.shards.admit(places.iter(), Need::Replies, &mut Instant::now()).await?;
         try_join_all(self.grounds(db).iter().map(|ground| self.shards.refuse_cut_off(ground.first()))).await?;
@@ -79,7 +79,7 @@ impl Keyspace {
         let has_flushed = Cell::new(false);
         let flushed = self.again_after_moves(|| self.flush_closed(db, tid.as_bytes(), request, &has_flushed)).await;
         if !matches!(&flushed, Ok(replies) if replies.iter().all(|reply| reply.first() == Some(&b'+'))) {
-            // A shard that does not answer keeps its doors closed until their lease is over.
+            // A shard that does not answer keeps its flush locks until their lease is over.
             let grounds = self.grounds(db);
             join_all(grounds.iter().map(async |ground| self.shards.call_ground(ground, Script::Open, &[tid.as_bytes()]).await)).await;
         }
@@ -101,11 +101,11 @@ impl Keyspace {
         has_flushed: &Cell<bool>,
     ) -> Result<Vec<Bytes>, ExecError> {
         let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;
-        // Once a shard has lacked its doors, there is more time to finish.
+        // Once a shard has lacked its flush locks, there is more time to finish.
         let mut extended = deadline + self.shards.config.patience;
         let mut with_holds = true;
         // At an endpoint, closing takes a request for each slot.
-        let least = if self.shards.abilities().keep_to_one_slot() { 8 * DOOR_LEASE_MIN } else { DOOR_LEASE_MIN };
+        let least = if self.shards.abilities().keep_to_one_slot() { 8 * FLUSH_LOCK_LEASE_MIN } else { FLUSH_LOCK_LEASE_MIN };
         let (config, lease, own) = (&self.shards.config, self.shards.config.lease.max(least), [tid]);
         while Instant::now() < deadline {
             // Slots may have moved since the last attempt.
@@ -113,7 +113,7 @@ impl Keyspace {
             let Some(standing) = self.close(grounds, tid, lease, with_holds).await? else {
                 self.shards.counts.count(Counter::LockWaits);
                 self.wait_for_flush(grounds, Instant::now() + CLOSING_INTERVAL).await?;
-                // The other flush has its own deadline, and its doors have a lease.
+                // The other flush has its own deadline, and its flush locks have a lease.
                 deadline += closing.elapsed();
                 extended += closing.elapsed();
                 continue;
@@ -147,7 +147,8 @@ impl Keyspace {
         Err(ExecError::LockWait)
     }
 
-    /// Flushes one shard. Until `patience` it waits for shared locks, which an EXEC takes in place of its watch when it meets the door.
+    /// Flushes one shard. Until `patience` it waits for shared locks, which an EXEC takes in place of its watch when it meets the flush
+    /// lock.
     async fn flush_ground(&self, ground: &Ground, tid: &[u8], request: &Request, patience: Instant) -> Result<Bytes, ExecError> {
         loop {
             let waits = if Instant::now() < patience { b"1" } else { b"0" };
@@ -171,7 +172,7 @@ impl Keyspace {
     /// Waits until another flush is over, and until the transactions that waited for it have prepared.
     async fn wait_for_flush(&self, grounds: &[Ground], deadline: Instant) -> Result<(), ExecError> {
         let Some(at) = grounds.first().map(Ground::first) else { return Ok(()) };
-        let look = Request::new(&[&b"EXISTS"[..], &internal_keys::door(at)]);
+        let look = Request::new(&[&b"EXISTS"[..], &internal_keys::flush_lock(at)]);
         for tries in 0.. {
             if self.read_at(at, &look).await? == ":0\r\n" || Instant::now() >= deadline {
                 break;
@@ -182,8 +183,8 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Closes all doors, the first shard's before the others'. Returns the transactions that are prepared or hold keys behind them, or
-    /// `None` if another flush has closed a door.
+    /// Takes all flush locks, the first shard's before the others'. Returns the transactions that are prepared or hold keys behind them, or
+    /// `None` if another flush has taken a flush lock.
     async fn close(&self, grounds: &[Ground], tid: &[u8], lease: Duration, with_holds: bool) -> Result<Option<Vec<Standing>>, ExecError> {
         let lease = lease.as_millis().to_string();
         let (first, others) = grounds.split_at(grounds.len().min(1));
@@ -203,19 +204,19 @@ impl Keyspace {
     }
 }
 
-/// A short `lease_ms` does transactions no harm, because another proxy finishes them. Nobody finishes a flush: a door that lapses shows it half
-/// done. So doors last longer, though not as long as the transactions before them wait by default.
-const DOOR_LEASE_MIN: Duration = Duration::from_secs(4);
+/// A short `lease_ms` does transactions no harm, because another proxy finishes them. Nobody finishes a flush: a flush lock that lapses
+/// shows it half done. So flush locks last longer, though not as long as the transactions before them wait by default.
+const FLUSH_LOCK_LEASE_MIN: Duration = Duration::from_secs(4);
 
-/// A waiting flush tries to close this often, because the first shard's door may never open. It may be a dead proxy's door. It may also be
-/// this flush's own, if the other flush was still at a later shard.
+/// A waiting flush tries again this often, because the first shard's flush lock may never be released. It may be a dead proxy's flush lock.
+/// It may also be this flush's own, if the other flush was still at a later shard.
 const CLOSING_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Longer than the pause between two tries of a transaction that has met a door.
+/// Longer than the pause between two tries of a transaction that has met a flush lock.
 const COURTESY: Duration = Duration::from_millis(50);
 
-/// After a flush the doors stay open for as long as they were closed, but no longer than this.
+/// After a flush the flush locks stay released for as long as they were held, but no longer than this.
 const COURTESY_MAX: Duration = Duration::from_millis(500);
 
-/// A script's answer if another flush has closed the door, or this one has not.
+/// A script's answer if another flush has taken the flush lock, or this one has not.
 const NOT_CLOSED: &str = "$-1\r\n";

@@ -7,7 +7,7 @@
 //! are out of date, and no script can tell weft's own among them.
 //!
 //! So each node tells its ID and its slots, before and after the question. If those differ from each other or from the map, the question is
-//! asked again. A flush needs the same: by an old map it would leave a moved slot's door open, or miss that slot's node.
+//! asked again. A flush needs the same: by an old map it would not take a moved slot's flush lock, or miss that slot's node.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

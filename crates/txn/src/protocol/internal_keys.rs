@@ -119,8 +119,8 @@ pub fn turns(participant: &Participant) -> Bytes {
     internal(participant, b"u", b"")
 }
 
-/// The door: while it exists, no transaction prepares here; see `flush`. It is the x-lock of a key that no client can name.
-pub fn door(participant: &Participant) -> Bytes {
+/// The flush lock: while it exists, no transaction prepares here; see `flush`. It is the x-lock of a key that no client can name.
+pub fn flush_lock(participant: &Participant) -> Bytes {
     exclusive_lock(participant, &internal(participant, b"", b""))
 }
 

@@ -112,7 +112,7 @@ scripts! {
     Lists = "lists", "no-writes,allow-cross-slot-keys";
     /// Counts weft's keys at one participant.
     Own = "own", "no-writes";
-    /// Asks whether a flush still has its doors.
+    /// Asks whether a flush still has its flush locks.
     Closed = "closed", "no-writes,allow-cross-slot-keys";
     /// Migrating, also when memory is full.
     MigratingFull = "migrating", "allow-oom";

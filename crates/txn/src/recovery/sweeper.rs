@@ -117,7 +117,7 @@ impl Sweeper {
             if let Some(tid) = internal_keys::tid_of(&key) {
                 suspects.extend(self.examine(tid, &at).await);
                 self.tend(config, tid, &at).await;
-            } else if key == internal_keys::door(&at) {
+            } else if key == internal_keys::flush_lock(&at) {
                 self.tend_flush_lock(shard, &key, &at).await;
             } else if let Some(lock) = internal_keys::locked_by(&key) {
                 self.tend_lock(config, &key, lock, &at).await;

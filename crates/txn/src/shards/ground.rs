@@ -66,7 +66,7 @@ impl Shards {
             return Box::pin(self.call_by_slot(ground, script, args)).await;
         }
         if script == Script::Close && !self.abilities().allow_undeclared_slots() {
-            // The server has not run the probe, so the doors might reach the wrong one.
+            // The server has not run the probe, so the flush locks might reach the wrong one.
             self.topology.request_refresh();
             return self.refuse_unfit([&place].into_iter(), || false).and(Err(ExecError::Unreachable));
         }

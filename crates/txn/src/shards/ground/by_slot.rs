@@ -24,7 +24,7 @@ impl Shards {
         let all = Vec::from_iter(slots.map(|slot| Participant::Slot(slot, 0)));
         let slots = match script {
             Script::Flush => return self.flush_plainly(ground, args).await,
-            Script::Closed => return self.look_at_door(ground, args).await,
+            Script::Closed => return self.look_at_flush_lock(ground, args).await,
             Script::Keyspace => return self.count_by_slot(ground.shard, &self.occupied(ground.shard, all).await?).await,
             Script::Close | Script::Open => all,
             _ => self.occupied(ground.shard, all).await?,
@@ -95,14 +95,14 @@ impl Shards {
     /// The answer of `flush.lua` to `args`. No script reaches all servers, so the command goes as it is, and spares no record.
     async fn flush_plainly(&self, ground: &Ground, args: &[&[u8]]) -> Result<Bytes, ExecError> {
         let [tid, _, command @ ..] = args else { unreachable!("a flush has an id and a command") };
-        match self.look_at_door(ground, &[tid]).await? {
+        match self.look_at_flush_lock(ground, &[tid]).await? {
             closed if closed == ":1\r\n" => self.one_shard(ground.shard, &Request::new(command), 0, Proto::Resp2).await,
             open => Ok(open),
         }
     }
 
-    /// The answer of `closed.lua` to `args`. The first door is the oldest.
-    async fn look_at_door(&self, ground: &Ground, args: &[&[u8]]) -> Result<Bytes, ExecError> {
+    /// The answer of `closed.lua` to `args`. The first flush lock is the oldest.
+    async fn look_at_flush_lock(&self, ground: &Ground, args: &[&[u8]]) -> Result<Bytes, ExecError> {
         Ok(self.call_each(std::slice::from_ref(&ground.first), Script::Closed, args).await?.remove(0))
     }
 
@@ -148,7 +148,7 @@ impl Shards {
 
 /// Asks for the keys with which `participants.count_own` begins. These name all others.
 fn look(at: &Participant) -> Request {
-    use internal_keys::{door, holds, lock_set, record_index, resolved, texts, turns};
+    use internal_keys::{flush_lock, holds, lock_set, record_index, resolved, texts, turns};
     Request::new(&[
         "EXISTS".into(),
         lock_set(at),
@@ -156,7 +156,7 @@ fn look(at: &Participant) -> Request {
         holds(at),
         resolved(at),
         turns(at),
-        door(at),
+        flush_lock(at),
         texts(at, "loaded"),
         texts(at, "run"),
     ])
