@@ -107,7 +107,7 @@ pub struct CrossShardCommand {
     draws: Rc<RefCell<Vec<u8>>>,
     /// Whether a client monitors what the script calls.
     pub is_monitored: bool,
-    /// The script's questions about all keys, as the shim names them, and the answers.
+    /// The script's questions about all keys, as the sandbox names them, and the answers.
     pub views: Vec<(Bytes, Rc<[Bytes]>)>,
     /// The caller of the script, if that client may not do everything.
     pub caller: Option<Arc<Caller>>,

@@ -1,22 +1,23 @@
 //! The sandbox of a user's script: Lua text before the script, which confines it to the keys that it may use.
 //!
 //! On one server a script may use any key, whether KEYS names it or not. Behind weft, such a key may live at another shard, or a
-//! transaction may have locked it and no check has looked for that lock. So the shim (`sandbox/lua/shim.lua`) goes before the script and hides the
-//! server's `redis` behind its own. It knows from the command table which words of a command are keys, and asks the server about other
-//! commands. Before a command runs, it refuses keys that are not the script's, and commands that are not about keys. There are three kinds:
+//! transaction may have locked it and no check has looked for that lock. So the sandbox (`sandbox/lua/sandbox.lua`) goes before the script
+//! and hides the server's `redis` behind its own. It knows from the command table which words of a command are keys, and asks the server
+//! about other commands. Before a command runs, it refuses keys that are not the script's, and commands that are not about keys. There are
+//! three kinds:
 //!
 //! - **Declared keys.** A script whose keys are at one place runs there, on the keys themselves. It may use the keys that it declares and
 //!   those of their groups ([`affinity`](weft_settings::affinity)). These live there too, and the group's lock guards them
-//!   (`crates/txn/src/protocol/part.rs`). Its writes stay unless a command is refused: the shim notes before each write how to undo it
+//!   (`crates/txn/src/protocol/part.rs`). Its writes stay unless a command is refused: the sandbox notes before each write how to undo it
 //!   (`sandbox/lua/lib/undo.lua`).
 //! - **Copies.** A script whose keys are on several participants runs on copies of those that it declares ([`compute`](super)). The copies'
 //!   names replace the keys' names. In the first run other keys count as absent, and questions about all keys stay unanswered. Then weft
 //!   fetches what the script has [noted](self::notes).
-//! - **A single server.** The shim only keeps the script from weft's internal keys, and only if the script may reach them
+//! - **A single server.** The sandbox only keeps the script from weft's internal keys, and only if the script may reach them
 //!   (`sandbox/lua/scope/alone.lua`).
 //!
 //! A call that [provably](proven_reach) keeps to its keys and their groups needs no sandbox. If it gets one for its messages or its
-//! caller's rights, the shim keeps no undo log.
+//! caller's rights, the sandbox keeps no undo log.
 //!
 //! If a script ends with a refusal, nothing of it is applied. Any other error has Redis's semantics: earlier writes stay. A refusal ends
 //! the script, and no Lua function can catch it. A script that continued would answer as if the refused command had run.
@@ -25,24 +26,24 @@
 //! the script once more with that key as if the client had declared it, wherever the key is. Such a key is **hidden**: it is the last of
 //! KEYS for the server, and the script does not see it.
 //!
-//! If the caller of the script may not do everything, the shim also checks each call against the caller's rights
+//! If the caller of the script may not do everything, the sandbox also checks each call against the caller's rights
 //! (`sandbox/lua/acl/checked.lua`): at the shards, the script runs as weft's own user. Such a refusal is an error as on one server, and the
 //! script goes on after it.
 //!
 //! A script can tell this `redis` from the server's only by its type: `redis.call` is a table that can be called.
 //!
-//! The shim is one line of text. It goes on the first line of the script, after the line that begins with `#!` if there is one. So the
+//! The sandbox is one line of text. It goes on the first line of the script, after the line that begins with `#!` if there is one. So the
 //! lines in errors stay the client's. This module also restores the client's digest in errors. A function becomes a script first:
-//! [`source`]. Scripts that are seldom called share one shim (`runner`).
+//! [`source`]. Scripts that are seldom called share one sandbox (`runner`).
 
 pub(super) mod budget;
+mod link;
 pub(super) mod meter;
 pub mod notes;
 pub(super) mod packed;
 mod proof;
 mod runner;
 pub(super) mod sent;
-mod shim;
 pub mod source;
 pub(super) mod text;
 mod token;
@@ -65,16 +66,16 @@ pub use weft_txn::protocol::lua_text::{NOBODY, keys_of};
 use weft_txn::protocol::{Participant, internal_keys};
 
 use self::budget::Demand;
+pub use self::link::Scope;
 pub use self::proof::proven_reach;
 use self::sent::Recipient;
-pub use self::shim::Scope;
 use self::source::Source;
 use self::text::{joined, parted};
 pub use self::token::{Refusal, Remedy, Token};
 use crate::search::Limits;
 use crate::{Computations, CrossShardCommand};
 
-/// The shim that confines scripts to their declared keys and groups, ready to go before them.
+/// The code that confines scripts to their declared keys and groups, ready to go before them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sandbox {
     scope: Scope,
@@ -104,9 +105,9 @@ impl Sandbox {
         Self { scope: Scope::Alone, mode: Mode::Static, affinity: Affinity::none() }
     }
 
-    fn shim(&self, is_checked: bool) -> Bytes {
-        let affinity = shim::affinity_table(&self.affinity, self.mode);
-        replace(&self.scope.shim(is_checked).into(), shim::AFFINITY.as_bytes(), affinity.as_bytes())
+    fn code(&self, is_checked: bool) -> Bytes {
+        let affinity = link::affinity_table(&self.affinity, self.mode);
+        replace(&self.scope.code(is_checked).into(), link::AFFINITY.as_bytes(), affinity.as_bytes())
     }
 
     /// What defines its groups.
@@ -116,7 +117,7 @@ impl Sandbox {
 
     /// Puts `source`, which has this `analysis`, into the runner. If `is_checked`, for callers that may not do everything.
     pub fn hold(&self, source: &Source, analysis: Arc<Analysis>, is_checked: bool) -> SandboxedScript {
-        let text = runner::text(split(source.text()).0, &self.shim(is_checked));
+        let text = runner::text(split(source.text()).0, &self.code(is_checked));
         let publishes = source.text().windows(PUBLISH.len()).any(|word| word.eq_ignore_ascii_case(PUBLISH));
         SandboxedScript {
             digest: digest(&text),
@@ -139,33 +140,34 @@ impl Sandbox {
     /// The client's script for `call`, an EVAL or EVALSHA as a server got it, as an EVAL without a sandbox. `known` has texts to find a
     /// digest among. `None` if it is not there, or if the sandbox is of an unknown form or checks rights.
     pub fn release<'a>(&self, call: &Request, mut known: impl Iterator<Item = &'a Bytes>) -> Option<Request> {
-        let (name, shim) = (call.arg(1), &self.shim(false));
+        let (name, sandbox_code) = (call.arg(1), &self.code(false));
         let text = match call.arg(0).eq_ignore_ascii_case(b"EVAL") {
             true => call.arg_bytes(1),
             false if name == NOBODY.as_bytes() => Bytes::new(),
             false => known.find_map(|text| {
-                let forms = [text.clone(), joined(text, shim, false), runner::text(split(text).0, shim)];
+                let forms = [text.clone(), joined(text, sandbox_code, false), runner::text(split(text).0, sandbox_code)];
                 forms.into_iter().find(|text| name.eq_ignore_ascii_case(digest(text).as_bytes()))
             })?,
         };
         let in_runner = runner::source(&text, call.arg(call.argc() - 1)).filter(|_| memmem::find(&text, TAKE_RIGHTS.as_bytes()).is_none());
         let end = call.argc() - usize::from(in_runner.is_some());
-        let bare = in_runner.or_else(|| parted(&text, shim)).or_else(|| without_other_shim(&text)).unwrap_or_else(|| text.clone());
-        let for_shim = keys_of(call).filter(|_| bare != text).map(|keys| ARGUMENTS + keys);
-        let args = (2..end).filter(|index| Some(*index) != for_shim).map(|index| call.arg(index));
+        let bare =
+            in_runner.or_else(|| parted(&text, sandbox_code)).or_else(|| without_other_sandbox(&text)).unwrap_or_else(|| text.clone());
+        let for_sandbox = keys_of(call).filter(|_| bare != text).map(|keys| ARGUMENTS + keys);
+        let args = (2..end).filter(|index| Some(*index) != for_sandbox).map(|index| call.arg(index));
         memmem::find(&bare, BEGINNING).is_none().then(|| Request::new(&Vec::from_iter([&b"EVAL"[..], &bare].into_iter().chain(args))))
     }
 }
 
-/// The client's script inside `text`, which has the shim of another release. Each new command in the table changes the shim's text.
-fn without_other_shim(text: &[u8]) -> Option<Bytes> {
+/// The client's script inside `text`, which has the sandbox of another release. Each new command in the table changes the sandbox's text.
+fn without_other_sandbox(text: &[u8]) -> Option<Bytes> {
     let (_, code) = split(text);
-    let shim = &code[..memmem::find(code, ENDING)? + ENDING.len()];
-    if !shim.starts_with(BEGINNING) || memmem::find(shim, TAKE_RIGHTS.as_bytes()).is_some() {
+    let sandbox_code = &code[..memmem::find(code, ENDING)? + ENDING.len()];
+    if !sandbox_code.starts_with(BEGINNING) || memmem::find(sandbox_code, TAKE_RIGHTS.as_bytes()).is_some() {
         return None;
     }
     // Joining the two again proves that the other release has joined them in the same way.
-    parted(text, shim).filter(|source| joined(source, shim, false)[..] == *text)
+    parted(text, sandbox_code).filter(|source| joined(source, sandbox_code, false)[..] == *text)
 }
 
 /// A script in its sandbox.
@@ -218,7 +220,7 @@ impl SandboxedScript {
     }
 
     fn in_own_sandbox(&self) -> Self {
-        let text = joined(self.source.text(), &self.sandbox.shim(self.is_checked), false);
+        let text = joined(self.source.text(), &self.sandbox.code(self.is_checked), false);
         Self {
             source: self.source.clone(),
             analysis: Arc::clone(&self.analysis),
@@ -306,15 +308,15 @@ impl SandboxedScript {
         };
         let first_key = call.args_from(ARGUMENTS).take(keys).next();
         let stem = first_key.and_then(|key| proof::stem(key, &self.sandbox.affinity)).unwrap_or_default();
-        // To the proof, hidden keys would be among KEYS. Without keys, the shim refuses to publish.
+        // To the proof, hidden keys would be among KEYS. Without keys, the sandbox refuses to publish.
         let is_proven = setting.hidden == 0 && keys > 0 && proven_reach(&self.analysis, call, &self.sandbox.affinity).is_ok();
         let letters = ["w", publishes, roams, if self.is_checked { "l" } else { "" }, if is_proven { "k" } else { "" }];
-        let for_shim = setting.argument(&letters.concat(), stem.len());
+        let for_sandbox = setting.argument(&letters.concat(), stem.len());
         let mut words: Vec<&[u8]> = vec![verb, name, call.arg(2)];
         words.extend((ARGUMENTS..ARGUMENTS + keys).map(|index| call.arg(index)));
         // A caller that may do everything by now has no rights to check, and a script that asks for them denies everything.
         words.extend(self.is_checked.then(|| setting.caller.as_ref().map_or(&b"1:0"[..], |caller| &caller.rights[..])));
-        words.push(&for_shim);
+        words.push(&for_sandbox);
         words.extend(call.args_from(ARGUMENTS + keys));
         if let Some(script) = &self.for_runner {
             words.push(script);
@@ -347,7 +349,7 @@ impl Computations {
     }
 }
 
-/// How a script is called: the shim's parameters.
+/// How a script is called: the sandbox's parameters.
 #[derive(Clone, Debug)]
 pub struct Setting {
     /// The token in its refusals.
@@ -417,8 +419,8 @@ pub(super) struct Terms {
     pub(super) lists: Vec<(&'static str, Vec<Bytes>)>,
 }
 
-/// A request that runs the script of `command`, whose text is `source`, on copies. The script writes notes, so it is the shim that keeps a
-/// read-only script from other writes.
+/// A request that runs the script of `command`, whose text is `source`, on copies. The script writes notes, so it is the sandbox that keeps
+/// a read-only script from other writes.
 pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Setting, terms: Terms, home: Recipient<'_>) -> Request {
     let Terms { letters, steps_max, bytes_max, limits, lists } = terms;
     let (flags, _) = split(source.text());
@@ -460,8 +462,8 @@ pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Se
 fn on_copies(source: &[u8], is_checked: bool, is_in_runner: bool) -> Bytes {
     let (flags, code) = split(source);
     let flags = replace(&Bytes::copy_from_slice(flags), NO_WRITES, b"allow-oom");
-    let shim = Scope::Copies.shim(is_checked).as_bytes();
-    if is_in_runner { runner::text(&flags, shim) } else { joined(&[&flags[..], code].concat(), shim, true) }
+    let sandbox_code = Scope::Copies.code(is_checked).as_bytes();
+    if is_in_runner { runner::text(&flags, sandbox_code) } else { joined(&[&flags[..], code].concat(), sandbox_code, true) }
 }
 
 /// The flag of a read-only script.
@@ -499,13 +501,13 @@ pub(super) fn final_error(commands: &[CrossShardCommand], replies: &[Bytes], tok
     })
 }
 
-/// How the shim of every version begins.
+/// How the sandbox of every version begins.
 const BEGINNING: &[u8] = b"local redis, server, _G, loadstring";
 
-/// How the shim ends, since version 0.4.
+/// How the sandbox ends, since version 0.4.
 const ENDING: &[u8] = b"step, repeated, finish end) ";
 
-/// Only a shim that checks its caller's rights has this statement.
+/// Only a sandbox that checks its caller's rights has this statement.
 const TAKE_RIGHTS: &str = "local granted = table.remove(ARGV, 1)";
 
 /// What the text of a script that publishes contains, in any case, unless the script composes the command's name.
@@ -521,27 +523,29 @@ mod tests {
         let by_rule = Sandbox::new(&Affinity::new(vec!["bull:{queue}:*".parse().unwrap()]), Mode::Static);
         let by_tag = Sandbox::new(&Affinity::default(), Mode::Cluster);
         let on_copies = Sandbox { scope: Scope::Copies, ..Sandbox::alone() };
-        for shim in [by_rule, by_tag, on_copies, Sandbox::alone()].iter().flat_map(|sandbox| [sandbox.shim(false), sandbox.shim(true)]) {
-            let text = std::str::from_utf8(&shim).unwrap();
+        for sandbox_code in
+            [by_rule, by_tag, on_copies, Sandbox::alone()].iter().flat_map(|sandbox| [sandbox.code(false), sandbox.code(true)])
+        {
+            let text = std::str::from_utf8(&sandbox_code).unwrap();
             assert!(!text.contains('\n') && !text.contains("constant.") && !text.contains("--"), "{text}");
-            // A backup of another version finds the shim by these.
-            assert!(shim.starts_with(BEGINNING));
-            assert_eq!(memmem::find(&shim, ENDING), Some(shim.len() - ENDING.len()));
+            // A backup of another version finds the sandbox by these.
+            assert!(sandbox_code.starts_with(BEGINNING));
+            assert_eq!(memmem::find(&sandbox_code, ENDING), Some(sandbox_code.len() - ENDING.len()));
         }
     }
 
     #[test]
-    fn a_script_is_taken_out_of_the_shim_of_another_release_unless_that_checks_rights() {
+    fn a_script_is_taken_out_of_the_sandbox_of_another_release_unless_that_checks_rights() {
         let sandbox = Sandbox::new(&Affinity::default(), Mode::Cluster);
-        let release = |shim: &Bytes| {
-            let other = replace(shim, b" Get=", b" Other=- Get=");
-            assert_ne!(&other, shim);
+        let release = |sandbox_code: &Bytes| {
+            let other = replace(sandbox_code, b" Get=", b" Other=- Get=");
+            assert_ne!(&other, sandbox_code);
             let text = joined(b"return 1", &other, false);
-            let words: [&[u8]; 6] = [b"EVAL", &text, b"1", b"key", b"for the shim", b"argument"];
+            let words: [&[u8]; 6] = [b"EVAL", &text, b"1", b"key", b"for the sandbox", b"argument"];
             sandbox.release(&Request::new(&words), std::iter::empty()).map(Request::into_bytes)
         };
-        assert_eq!(release(&sandbox.shim(false)), Some(Request::new(&["EVAL", "return 1", "1", "key", "argument"]).into_bytes()));
-        assert_eq!(release(&sandbox.shim(true)), None);
+        assert_eq!(release(&sandbox.code(false)), Some(Request::new(&["EVAL", "return 1", "1", "key", "argument"]).into_bytes()));
+        assert_eq!(release(&sandbox.code(true)), None);
     }
 
     #[test]

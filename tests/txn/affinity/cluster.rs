@@ -78,7 +78,7 @@ fn a_script_uses_keys_of_its_hash_tag_where_they_are_and_finds_others() {
     assert_eq!(one.call("DBSIZE"), Reply::Integer(0));
 }
 
-/// If weft cannot follow where a script gets a key name, it runs with a shim before it, under another digest.
+/// If weft cannot follow where a script gets a key name, it runs with a sandbox before it, under another digest.
 #[test]
 fn a_script_that_uses_nothing_but_its_keys_runs_as_it_is() {
     let shards = Shards::start(Mode::Cluster, Flavor::main(), 2);

@@ -502,7 +502,7 @@ fn unix_ms(reply: &Bytes) -> Option<i64> {
 const STEPS_PER_KEY: usize = 200;
 const METERED_BYTES_MIN: usize = 16 << 20;
 
-/// What the shim itself keeps for a key, with its garbage.
+/// What the sandbox itself keeps for a key, with its garbage.
 const BYTES_PER_KEY: usize = 1024;
 
 /// How many copies one command deletes.

@@ -1,4 +1,4 @@
-//! Makes a script count its steps, so that the shim can end it.
+//! Makes a script count its steps, so that the sandbox can end it.
 //!
 //! A run may get replies that the real data would not give: an [excerpt](crate::excerpt) lacks elements, an undeclared key counts as absent,
 //! or an earlier script of the transaction has had such replies. It may loop for ever on them, or fill the memory. A server cannot kill a

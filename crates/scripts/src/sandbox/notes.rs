@@ -1,7 +1,8 @@
 //! What a script leaves for weft to read after it has run: keys and views that it needed and did not have, and messages to be published
 //! or shown.
 //!
-//! The notes are a list under an internal key, written by the shim. They are read and deleted directly after the script, in the same MULTI.
+//! The notes are a list under an internal key, written by the sandbox. They are read and deleted directly after the script, in the same
+//! MULTI.
 
 use bytes::Bytes;
 use weft_redis::resp::{Request, Value};
@@ -33,7 +34,7 @@ pub struct Notes {
     pub(crate) used: Vec<(usize, Need)>,
     /// It has used one of its [foreign keys](crate::computed::ForeignKeys).
     pub(crate) has_used_foreign: bool,
-    /// The script's questions about all keys, as the shim names them.
+    /// The script's questions about all keys, as the sandbox names them.
     pub views: Vec<Bytes>,
     /// What others are to hear of, in order. The messages that it published: PUBLISH or SPUBLISH, the channel and the text. Its calls,
     /// while a client monitors: [`CALL`], the database and the request. What its caller may not do: [`DENIED`].

@@ -1,4 +1,4 @@
-//! Reads the Lua values that the shim has packed by `cmsgpack.pack`, which costs a server much less than writing RESP in Lua.
+//! Reads the Lua values that the sandbox has packed by `cmsgpack.pack`, which costs a server much less than writing RESP in Lua.
 
 use bytes::{Buf, Bytes};
 use weft_redis::resp::write_head;

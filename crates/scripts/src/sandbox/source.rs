@@ -1,6 +1,6 @@
 //! The text that a client runs: a script, or a function turned into one.
 //!
-//! Only the shards have the libraries with the functions' texts. A function runs there as it is, and no shim can go before it. Where a
+//! Only the shards have the libraries with the functions' texts. A function runs there as it is, and no sandbox can go before it. Where a
 //! function needs the sandbox, weft fetches its library and turns it into a script. That script runs the library as at its loading, which
 //! registers its functions, and then calls the client's function.
 //!

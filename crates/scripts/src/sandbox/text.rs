@@ -1,4 +1,4 @@
-//! How the shim and a script's text are joined.
+//! How the sandbox and a script's text are joined.
 
 use bytes::Bytes;
 use memchr::{memchr, memmem};
@@ -7,11 +7,11 @@ use weft_redis::command::script::{Mentions, is_complete, split};
 
 use super::{meter, source};
 
-/// `source` behind `shim`, a function that gets the [`arguments`]. If `is_metered`, the code counts its steps.
+/// `source` behind `sandbox_code`, a function that gets the [`arguments`]. If `is_metered`, the code counts its steps.
 ///
-/// The code becomes a function of its own. So it has all 200 locals that Lua allows, and the shim learns when it ends. Code that is
+/// The code becomes a function of its own. So it has all 200 locals that Lua allows, and the sandbox learns when it ends. Code that is
 /// cut short stays as it is, because the server's error names what follows it.
-pub(crate) fn joined(source: &[u8], shim: &[u8], is_metered: bool) -> Bytes {
+pub(crate) fn joined(source: &[u8], sandbox_code: &[u8], is_metered: bool) -> Bytes {
     let (flags, code) = split(source);
     let (open, close) = match is_complete(code) {
         true if memmem::find(code, b"...").is_some() => (OPEN[1], CLOSE),
@@ -19,19 +19,19 @@ pub(crate) fn joined(source: &[u8], shim: &[u8], is_metered: bool) -> Bytes {
         false => ("", ""),
     };
     let (arguments, metered) = (arguments(source::own_code(code)), is_metered.then(|| meter::metered(code)));
-    [flags, shim, arguments.as_bytes(), open.as_bytes(), metered.as_deref().unwrap_or(code), close.as_bytes()].concat().into()
+    [flags, sandbox_code, arguments.as_bytes(), open.as_bytes(), metered.as_deref().unwrap_or(code), close.as_bytes()].concat().into()
 }
 
-/// The source that was [`joined`] with `shim` to make `text`; `None` if it has no such shim.
-pub(crate) fn parted(text: &[u8], shim: &[u8]) -> Option<Bytes> {
+/// The source that was [`joined`] with `sandbox_code` to make `text`; `None` if it has no such sandbox.
+pub(crate) fn parted(text: &[u8], sandbox_code: &[u8]) -> Option<Bytes> {
     let (flags, code) = split(text);
-    let code = code.strip_prefix(shim)?;
+    let code = code.strip_prefix(sandbox_code)?;
     let code = &code[memchr(b';', code)? + 1..];
     let inner = OPEN.iter().find_map(|open| code.strip_prefix(open.as_bytes())?.strip_suffix(CLOSE.as_bytes()));
     Some([flags, inner.unwrap_or(code)].concat().into())
 }
 
-/// What fits the shim to `code`: which of its costly parts the code may need, and a function that describes the code's commands.
+/// What fits the sandbox to `code`: which of its costly parts the code may need, and a function that describes the code's commands.
 ///
 /// A server would build a table of those anew at each call. A row of comparisons with constants costs less.
 fn arguments(code: &[u8]) -> String {

@@ -1,4 +1,4 @@
-//! How weft recognizes the errors with which its shim ends a script.
+//! How weft recognizes the errors with which its sandbox ends a script.
 
 use bytes::Bytes;
 use weft_redis::resp::error_reply;
@@ -7,7 +7,7 @@ use weft_redis::resp::error_reply;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token(pub(super) u64);
 
-/// The error with which the shim has ended a script.
+/// The error with which the sandbox has ended a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// The error as the client gets it.

@@ -10,15 +10,15 @@ pub fn keys_of(call: &Request) -> Option<usize> {
     (count <= call.argc().saturating_sub(ARGUMENTS)).then_some(count)
 }
 
-/// `source` with `shim` before its code.
-pub fn wrapped(source: &[u8], shim: &[u8]) -> Bytes {
+/// `source` with `sandbox_code` before its code.
+pub fn wrapped(source: &[u8], sandbox_code: &[u8]) -> Bytes {
     let behind = match source.starts_with(b"#!") {
         false => 0,
         // A `#!` line without a second line: the server refuses it.
         true => memchr::memchr(b'\n', source).map_or(source.len(), |end| end + 1),
     };
     let (flags, code) = source.split_at(behind);
-    Bytes::from([flags, shim, code].concat())
+    Bytes::from([flags, sandbox_code, code].concat())
 }
 
 /// The digest by which a server knows `text`.

@@ -14,8 +14,8 @@ use super::scan::{Scan, number};
 use crate::execute::Services;
 
 impl Services {
-    /// The answer to the question `name` about database `db`. The shim puts a command, a type and a pattern into `name`. The command of a
-    /// SCAN also has its cursor, its count and its round.
+    /// The answer to the question `name` about database `db`. The sandbox puts a command, a type and a pattern into `name`. The command of
+    /// a SCAN also has its cursor, its count and its round.
     pub(crate) async fn view(&self, db: u32, name: &[u8]) -> Result<Vec<Bytes>, ExecError> {
         let words: Vec<&[u8]> = name.splitn(3, |byte| *byte == b' ').collect();
         let [command, kind, pattern] = words[..] else { return Err(ExecError::Unreachable) };

@@ -1,4 +1,4 @@
--- Runs before a client's script, and returns what that script gets in place of `redis` and some other globals (`scripts/sandbox/shim.rs`).
+-- Runs before a client's script, and returns what that script gets in place of `redis` and some other globals (`scripts/sandbox/link.rs`).
 -- Its `redis` finds the keys in each command, and refuses keys that the script may not use. The linker gets one module of `scope/`, which
 -- defines those keys, and one of `acl/`. All of it ends up on one line, so every comment has a line of its own.
 --

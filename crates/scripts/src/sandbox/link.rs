@@ -1,4 +1,4 @@
-//! Links the shim from the modules in `lua/`, and fills in their constants.
+//! Links the sandbox from the modules in `lua/`, and fills in their constants.
 
 use std::sync::OnceLock;
 
@@ -29,14 +29,14 @@ impl Scope {
             Self::Alone => include_str!("lua/scope/alone.lua"),
         };
         let acl = if is_checked { include_str!("lua/acl/checked.lua") } else { include_str!("lua/acl/unchecked.lua") };
-        Linker::new(LIBRARIES.iter().copied().chain([scope, acl])).link(include_str!("lua/shim.lua"))
+        Linker::new(LIBRARIES.iter().copied().chain([scope, acl])).link(include_str!("lua/sandbox.lua"))
     }
 
-    /// The shim, on one line. Only [`AFFINITY`] has no value yet.
-    pub(super) fn shim(self, is_checked: bool) -> &'static str {
-        static SHIMS: [[OnceLock<String>; 2]; 3] = [const { [const { OnceLock::new() }; 2] }; 3];
+    /// The sandbox's code, on one line. Only [`AFFINITY`] has no value yet.
+    pub(super) fn code(self, is_checked: bool) -> &'static str {
+        static CODE: [[OnceLock<String>; 2]; 3] = [const { [const { OnceLock::new() }; 2] }; 3];
         let make = || format!("{HEAD}(function(...) {}end) ", self.with_constants(&code(&self.linked(is_checked))));
-        SHIMS[self as usize][usize::from(is_checked)].get_or_init(make)
+        CODE[self as usize][usize::from(is_checked)].get_or_init(make)
     }
 
     fn with_constants(self, code: &str) -> String {
@@ -89,7 +89,7 @@ impl Scope {
             "own_key" => error_reply::SCRIPT_OWN_KEY,
             "mark" => error_reply::SCRIPT_REFUSED,
             "read_only" => error_reply::READ_ONLY_SCRIPT,
-            _ => unreachable!("the shim has no constant {name}"),
+            _ => unreachable!("the sandbox has no constant {name}"),
         }
     }
 }
@@ -111,7 +111,7 @@ fn set_of(names: &[&str]) -> String {
 /// The only constant that changes while weft runs.
 pub(super) const AFFINITY: &str = "constant.affinity";
 
-/// The script gets these locals from the shim.
+/// The script gets these locals from the sandbox.
 pub(super) const HEAD: &str =
     "local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatable, math, _weft_step, _weft_rep, _weft_end = ";
 
