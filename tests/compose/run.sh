@@ -17,7 +17,7 @@ said=$(docker ps 2>&1) || fail "no Docker engine answers. Start one, or get the 
 read -ra optimized <<<"${OPTIMIZED:?}"
 
 # The modules whose tests share their servers. Tests there that start a server or a weft of their own are left to `make test-all`.
-modules=(libraries/{clients,python} txn/multi commands/{compute,connection,excerpts,groups,heavy,pipeline,protocol,reruns}
+modules=(libraries/{clients,python} txn/multi commands/{compute,connection,partial_copies,groups,heavy,pipeline,protocol,reruns}
     commands/{scripts,scripts_over_shards,several_keys,sort,values,write_back})
 shared=$(cargo test "${optimized[@]}" --test main -- --list | sed -n 's/: test$//p' | grep -e "$(printf '^%s::\n' "${modules[@]//\//::}")")
 own=$(awk '/^fn / { name = $2; sub(/\(.*/, "", name) }

@@ -385,7 +385,7 @@ const RECIPES: [(&[Feature], &[Feature]); 7] = [
     (&[Cluster, Forced, Eager, Teams, ManyKeys], &[Histories, Earlier, SharedSlots, Crowd, Eviction]),
     // Reads that overtake.
     (&[Forced, Eager, OneWorker, Teams, Congestion], &[Histories, Earlier, TinyLimits, SeveralWefts]),
-    // Excerpts, and values that travel as commands.
+    // Partial copies, and values that travel as commands.
     (&[Scripts, Transactions, Excerpts, Mixed], &[OneShard, Histories, Earlier, Eviction]),
     // Primaries that are cut off and replaced.
     (&[With(Partition), Elections], &[]),

@@ -509,8 +509,8 @@ counters! {
     ExecAtOnce = "weft_ways_total" r#"way="watch_at_once""#;
     /// It held its keys first.
     ExecHolding = "weft_ways_total" r#"way="watch_holding""#;
-    /// Rounds of a computation over shards that had an excerpt of a large value.
-    ComputedOnExcerpts = "weft_ways_total" r#"way="excerpt""#;
+    /// Rounds of a computation over shards that had a partial copy of a large value.
+    ComputedOnPartialCopies = "weft_ways_total" r#"way="excerpt""#;
     /// Values that went to a server of another version as commands.
     CopiedByCommands = "weft_ways_total" r#"way="copy_by_commands""#;
     /// The request was wrong, or Redis has no specific code for the error.

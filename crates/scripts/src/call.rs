@@ -1,4 +1,4 @@
-//! The calls of a run that write or use an excerpt, from its scripts or as commands of their own, and what their words mean.
+//! The calls of a run that write or use a partial copy, from its scripts or as commands of their own, and what their words mean.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use weft_txn::ExecError;
 
 use crate::CrossShardCommand;
 use crate::copy::image::{Name, Words};
-use crate::excerpt::Run;
+use crate::partial_copy::Run;
 use crate::sandbox::packed::Packed;
 
-/// The index of a command, and for a call of its script the name that `excerpts.lua` gives it.
+/// The index of a command, and for a call of its script the name that `partial_copies.lua` gives it.
 pub(super) type CallId = (usize, Bytes);
 
 /// A command that has run, or will.
@@ -27,7 +27,7 @@ pub(super) struct Call {
     pub(super) proto: Proto,
     /// The positions of its keys.
     pub(super) keys: Vec<usize>,
-    /// The keys with excerpts that it has used, and the keys that it may have written.
+    /// The keys with partial copies that it has used, and the keys that it may have written.
     pub(super) touched: BTreeSet<Name>,
     pub(super) written: BTreeSet<Name>,
     /// The reply to a write, also as a frame. Null before the first run.
@@ -41,8 +41,8 @@ pub(super) struct Call {
     pub(super) driver: Option<(Bytes, Words)>,
 }
 
-/// The calls of `run` in their order, as far as they write, or use a key for which `is_excerpt` holds.
-pub(super) async fn all(run: Run<'_>, is_excerpt: impl Fn(&Name) -> bool) -> Result<Vec<Call>, ExecError> {
+/// The calls of `run` in their order, as far as they write, or use a key for which `is_partial_copy` holds.
+pub(super) async fn all(run: Run<'_>, is_partial_copy: impl Fn(&Name) -> bool) -> Result<Vec<Call>, ExecError> {
     let (mut calls, mut proto) = (Vec::new(), run.proto);
     for (index, command) in run.commands.iter().enumerate() {
         give_way().await;
@@ -58,7 +58,7 @@ pub(super) async fn all(run: Run<'_>, is_excerpt: impl Fn(&Name) -> bool) -> Res
             proto = if request.arg(1) == b"3" { Proto::Resp3 } else { Proto::Resp2 };
         }
         let names = command.keys.iter().map(|(key, place)| (place.db, request.arg_bytes(key.index as usize)));
-        let touched = BTreeSet::from_iter(names.filter(&is_excerpt));
+        let touched = BTreeSet::from_iter(names.filter(&is_partial_copy));
         if !touched.is_empty() || command.writes() {
             let written = command.written().map(|(place, key)| (place.db, request.bytes().slice_ref(key))).collect();
             let reply = run.worked.filter(|_| command.writes()).and_then(|worked| worked.replies.get(index));

@@ -1,7 +1,7 @@
 //! What the calls of a run do to one key, as commands that do the same at commit: SREM for SPOP, XADD with its ID.
 //!
-//! That is the same for a whole copy and for an [excerpt](crate::excerpt). If a call overwrites the key, or has no such command, the key
-//! gets the value of its copy instead.
+//! That is the same for a whole copy and for a [partial copy](crate::partial_copy). If a call overwrites the key, or has no such command,
+//! the key gets the value of its copy instead.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use weft_redis::resp::{Request, Value};
 
 use crate::call::{CUT, Call};
 use crate::copy::image::{Words, with_key};
-use crate::excerpt::digits;
+use crate::partial_copy::digits;
 
 #[derive(Default)]
 pub(crate) struct Effects {

@@ -8,8 +8,8 @@
 //!   as a transaction under these locks. So the copies are the keys' values at the transaction's place in the order. A WATCH of the keys
 //!   would not do: XREADGROUP, XACK, XCLAIM, XAUTOCLAIM, XGROUP and XSETID change a stream, and no watch notices it.
 //!
-//! A small value is copied whole, and the copy of a large one is an `excerpt`. `runs` repeats the computation until the excerpts suffice.
-//! What goes back to either kind of key is the `effects` of the calls, as commands.
+//! A small value is copied whole, and the copy of a large one is a `partial_copy`. `runs` repeats the computation until the partial copies
+//! suffice. What goes back to either kind of key is the `effects` of the calls, as commands.
 //!
 //! The computation itself is one MULTI at one participant, the *home*. It RESTOREs each copy under an internal name and runs the commands
 //! on these names. Then it DUMPs the copies that the commands may have written, and UNLINKs all copies. Inside one MULTI no client ever
@@ -28,14 +28,14 @@
 //! # What it costs
 //!
 //! Each copy travels to the proxy and to the home, and a written one travels back; `compute_bytes_max` bounds that. A computation that
-//! writes takes five round trips, a read-only one three. An excerpt that lacks something adds a fetch, and perhaps a run.
+//! writes takes five round trips, a read-only one three. A partial copy that lacks something adds a fetch, and perhaps a run.
 
 mod call;
 pub mod computed;
 mod copy;
 mod effects;
-mod excerpt;
 mod group;
+mod partial_copy;
 pub mod room;
 mod runs;
 pub mod sandbox;

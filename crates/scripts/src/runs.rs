@@ -17,7 +17,7 @@ use weft_txn::{ExecError, Redirect};
 use crate::copy::home::{self, Given, Worked};
 use crate::copy::image::Item;
 use crate::copy::trial;
-use crate::excerpt::{self, Hints, Review, Run};
+use crate::partial_copy::{self, Hints, Review, Run};
 use crate::steps::Steps;
 use crate::{Computations, CrossShardCommand, Round, Search, Setback, group};
 
@@ -51,13 +51,13 @@ impl Computations {
             let looks = last.as_ref().map_or(&foreseen, |last| &last.looks);
             let run =
                 Run { commands: job.commands, proto: job.proto, worked: last.as_ref(), looks, is_current, misses: search.misses, soon_ms };
-            let review = excerpt::review(run, items, &mut search.wants).await?;
+            let review = partial_copy::review(run, items, &mut search.wants).await?;
             let is_stale = items.iter().any(|item| search.wants.is_stale(item));
             // A script that was stopped after a guess may have looped on it. It needs the keys, and no more steps.
             let is_over = |last: &Worked| !last.was_stopped() || last.has_guessed();
             if let Some(worked) = last.take_if(|last| !is_stale && is_current && last.hints == review.hints && is_over(last)) {
-                if review.has_excerpts {
-                    self.shards.counts.count(Counter::ComputedOnExcerpts);
+                if review.has_partial_copies {
+                    self.shards.counts.count(Counter::ComputedOnPartialCopies);
                 }
                 // Without a new run, it is the one that the search has confirmed.
                 let worked = if runs == 0 { worked } else { search.judge(job.commands, items, worked)? };
@@ -83,14 +83,14 @@ impl Computations {
             }
             (runs, search.runs, search.misses) = (runs + 1, search.runs + 1, search.misses + i64::from(last.is_some()));
             let notes_use = search.stops == 0 && search.needs.is_profiling;
-            let has_excerpts = items.iter().any(|item| item.excerpt.is_some());
+            let has_partial_copies = items.iter().any(|item| item.partial_copy.is_some());
             let given = Given {
                 hints: &review.hints,
                 sent: &self.sent,
                 needs_texts: false,
                 // No server would kill a script after its note of a used key.
-                sure: if notes_use || has_excerpts || search.is_group { 0 } else { sure },
-                meters_straight_lines: has_excerpts || !search.is_group,
+                sure: if notes_use || has_partial_copies || search.is_group { 0 } else { sure },
+                meters_straight_lines: has_partial_copies || !search.is_group,
                 steps_max: if search.is_group { group::STEPS_MAX } else { STEPS[(search.stops as usize).min(STEPS.len() - 1)] },
                 notes_use,
                 limits: search.limits(job.commands, items),
@@ -119,7 +119,7 @@ impl Computations {
             search.learn(job.commands, items, &worked);
             // If the first script that has ended early had real data, it is just long.
             let first = worked.notes.iter().find(|(_, notes)| notes.was_stopped || notes.scan.is_some() || notes.lacks_any());
-            sure = first.filter(|_| !has_excerpts).map_or(sure, |(index, _)| index + 1);
+            sure = first.filter(|_| !has_partial_copies).map_or(sure, |(index, _)| index + 1);
             (last, is_current) = (Some(worked), true);
         }
     }
@@ -129,7 +129,7 @@ impl Computations {
     async fn foresee(&self, hints: &Hints, items: &[Item]) -> BTreeMap<usize, Bytes> {
         let looks = hints.iter().map(async |((index, _), hint)| {
             let (key, _) = hint.look.as_ref()?;
-            let Item { place, .. } = items.iter().find(|item| item.key == key && item.excerpt.is_none())?;
+            let Item { place, .. } = items.iter().find(|item| item.key == key && item.partial_copy.is_none())?;
             let reply = self.shards.one_shard(place.shard, &hint.look(b"")?, place.db, Proto::Resp2).await.ok()?;
             reply.starts_with(b"*").then_some((*index, reply))
         });
@@ -228,7 +228,7 @@ impl Search {
             self.stops += 1;
         }
         if self.stops >= STOPS_MAX {
-            items.iter().filter(|item| item.excerpt.is_some()).for_each(|item| self.wants.of_mut(item).whole());
+            items.iter().filter(|item| item.partial_copy.is_some()).for_each(|item| self.wants.of_mut(item).whole());
         }
     }
 }

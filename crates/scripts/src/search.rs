@@ -30,7 +30,7 @@ use self::needs::Needs;
 pub use self::needs::Profile;
 use crate::copy::home::Worked;
 use crate::copy::image::{self, Image, Item};
-use crate::excerpt::Wants;
+use crate::partial_copy::Wants;
 use crate::sandbox::notes::Guess;
 use crate::{CrossShardCommand, Round, Setback};
 
@@ -63,7 +63,7 @@ pub struct Search {
     finds: u32,
     /// How often the commands have run.
     pub runs: u64,
-    /// How many of these runs were repeated for the sake of an excerpt, and how many of those for their number of steps.
+    /// How many of these runs were repeated for the sake of a partial copy, and how many of those for their number of steps.
     pub(super) misses: i64,
     pub(super) stops: u32,
     /// A shard has denied a command that the home has run, so keys get the values of their copies.

@@ -28,7 +28,7 @@ pub(super) const TYPES: [Topic; 15] =
 /// The topics that have blocking commands.
 pub(super) const QUEUES: [Topic; 5] = [LISTS, LISTS, SORTED_SETS, STREAMS, GROUPS];
 
-/// How the first template of a topic begins, and templates that make its key longer than an excerpt.
+/// How the first template of a topic begins, and templates that make its key longer than a partial copy.
 pub(super) const GROWTH: [(&str, &str); 7] = [
     ("RPUSH K V", "RPUSH K V h i j k l m n o p q r s t u V V"),
     ("SADD", "SADD K h i j k V"),

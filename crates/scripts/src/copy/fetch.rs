@@ -1,4 +1,4 @@
-//! Reads the values of a computation at their shards: small ones whole, and of large ones [what is wanted](crate::excerpt::Wanted).
+//! Reads the values of a computation at their shards: small ones whole, and of large ones [what is wanted](crate::partial_copy::Wanted).
 //!
 //! The key's own server tells them apart (`crates/txn/src/protocol/lua/fetch.lua`), so that takes no round trip of its own. For tests, `WEFT_SMALL_BYTES`
 //! in the environment sets another limit between the two.
@@ -16,7 +16,7 @@ use weft_txn::protocol::{Script, internal_keys};
 use weft_txn::{ExecError, KEYS_PER_CONNECTION, is_watchable};
 
 use super::image::{self, Content, Image, Item, Words, texts};
-use crate::excerpt::{END_MIN, Excerpt, Question, Wanted, Wants, digits};
+use crate::partial_copy::{END_MIN, PartialCopy, Question, Wanted, Wants, digits};
 use crate::{Computations, Round, Setback, on_key};
 
 impl Computations {
@@ -26,7 +26,7 @@ impl Computations {
     pub(crate) async fn fetch(&self, hold: Option<&Hold>, items: &mut [Item], wants: &mut Wants) -> Round<bool> {
         if hold.is_none() {
             reply_room::start_over();
-            items.iter_mut().filter_map(|item| item.excerpt.as_mut()).for_each(|excerpt| excerpt.answers.clear());
+            items.iter_mut().filter_map(|item| item.partial_copy.as_mut()).for_each(|partial_copy| partial_copy.answers.clear());
         }
         let stale = items.iter_mut().filter(|item| hold.is_none() || wants.is_stale(item));
         let (opaque, mut stale): (Vec<_>, Vec<_>) = stale.partition(|item| item.is_opaque);
@@ -112,7 +112,10 @@ fn describe(wanted: &Wanted, words: &mut Words) {
 }
 
 fn unanswered<'a>(item: &'a Item, wanted: &'a Wanted) -> impl Iterator<Item = &'a Question> {
-    wanted.questions.iter().filter(|question| item.excerpt.as_ref().is_none_or(|excerpt| !excerpt.answers.contains_key(question)))
+    wanted
+        .questions
+        .iter()
+        .filter(|question| item.partial_copy.as_ref().is_none_or(|partial_copy| !partial_copy.answers.contains_key(question)))
 }
 
 /// Takes the `replies` to [`reads`]. Returns whether a copy has changed.
@@ -125,13 +128,13 @@ fn fill(group: &mut [&mut Item], wants: &mut Wants, replies: &mut impl Iterator<
         let found = found.get(at).and_then(Value::items).ok_or(ExecError::Unreachable)?;
         let (answers, omitted) = (Vec::from_iter(unanswered(item, wants.of(item)).cloned().zip(replies.by_ref())), item.omitted());
         let copy = Image::of(found.first().unwrap_or(&Value::Null), &replies.next().ok_or(ExecError::Unreachable)?)?;
-        let earlier = item.excerpt.take().map(|excerpt| excerpt.answers).unwrap_or_default();
+        let earlier = item.partial_copy.take().map(|partial_copy| partial_copy.answers).unwrap_or_default();
         if let (Some(_), [_, Value::Bulk(kind), Value::Integer(length), Value::Integer(count), Value::Integer(bytes), drawn, nodes]) =
             (&copy, found)
         {
             wants.of_mut(item).note_drawn(texts(drawn).unwrap_or_default());
             let (kind, answers) = (ValueType::named(kind), earlier.into_iter().chain(answers).collect());
-            item.excerpt = Some(Box::new(Excerpt {
+            item.partial_copy = Some(Box::new(PartialCopy {
                 kind,
                 length: *length,
                 omitted: length - count,
@@ -152,7 +155,8 @@ fn is_safe_in_snapshot(item: &Item) -> bool {
     item.copy.as_ref().is_none_or(|copy| match &copy.content {
         Content::Dump(payload) => is_watchable(payload),
         Content::Commands(_) => {
-            copy.arguments("XADD").next().is_none() && item.excerpt.as_ref().is_none_or(|excerpt| excerpt.kind != ValueType::Other)
+            copy.arguments("XADD").next().is_none()
+                && item.partial_copy.as_ref().is_none_or(|partial_copy| partial_copy.kind != ValueType::Other)
         }
     })
 }

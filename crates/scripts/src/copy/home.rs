@@ -38,7 +38,7 @@ use weft_txn::protocol::{Participant, denial};
 use super::image::{Content, HEAVY_BYTES, Image, Item, Name, Version, Words, texts};
 use super::trial;
 use crate::call::CUT;
-use crate::excerpt::{Hint, Hints, digits};
+use crate::partial_copy::{Hint, Hints, digits};
 use crate::runs::Job;
 use crate::sandbox::notes::{Guess, Notes};
 use crate::sandbox::sent::{Recipient, SentScripts};
@@ -84,7 +84,7 @@ pub(crate) struct Worked {
     pub refused: Vec<(usize, Bytes)>,
     /// The error of a script after which nothing may be applied.
     pub final_error: Option<ExecError>,
-    /// The home's clock at the end, if there is an excerpt, or a key with a time to live that is watched, or written without its value.
+    /// The home's clock at the end, if there is a partial copy, or a key with a time to live that is watched, or written without its value.
     pub now_ms: Option<i64>,
 }
 
@@ -99,7 +99,7 @@ impl Worked {
         self.notes.values().any(Notes::lacks_any)
     }
 
-    /// The memory for reviewing its scripts' calls on excerpts.
+    /// The memory for reviewing its scripts' calls on partial copies.
     pub(crate) fn noted_bytes(&self) -> usize {
         let calls = self.notes.values().flat_map(|notes| &notes.calls).filter(|[id, _]| id.len() > CUT.len());
         calls.flatten().map(|text| room::ELEMENT_BYTES + text.len()).sum()
@@ -174,7 +174,7 @@ impl<'a> Script<'a> {
     pub(crate) async fn new(participant: &'a Participant, place: Place, job: Job<'a>, items: &'a [Item], given: Given<'a>) -> Self {
         let (Job { commands, proto, .. }, db, requests, token) = (job, place.db, vec![MULTI.clone()], Token::random());
         let copies = Setting::new(token, 0, 0, participant).copies();
-        let has_excerpts = items.iter().any(|item| item.excerpt.is_some());
+        let has_partial_copies = items.iter().any(|item| item.partial_copy.is_some());
         let mut script = Self {
             memory: 0,
             withheld: BTreeMap::new(),
@@ -199,7 +199,7 @@ impl<'a> Script<'a> {
             script.memory += given.memory();
             given.requests(&name).into_iter().for_each(|request| script.push(Role::Copy(index), request));
             copy.tally().for_each(|request| script.push(Role::Scaffold, request));
-            if item.write && item.excerpt.is_none() && copy.dump().is_none() {
+            if item.write && item.partial_copy.is_none() && copy.dump().is_none() {
                 script.add(item.place.db, Role::Before(index), &[b"DUMP", &name[..]]);
                 script.add(item.place.db, Role::Expiry, &[b"PEXPIRETIME", &name[..]]);
             }
@@ -228,7 +228,7 @@ impl<'a> Script<'a> {
             let words = Vec::from_iter([Bytes::from_static(b"UNLINK")].into_iter().chain(alike.iter().map(|item| script.name(&item.key))));
             script.add(db, Role::Deleted(if must_exist { alike.len() } else { 0 }), &words);
         }
-        if has_excerpts || items.iter().any(|item| (item.is_watched || item.is_opaque && item.write) && item.expires_ms().is_some()) {
+        if has_partial_copies || items.iter().any(|item| (item.is_watched || item.is_opaque && item.write) && item.expires_ms().is_some()) {
             script.push(Role::Time, Request::new(&["TIME"]));
         }
         script.select(db);

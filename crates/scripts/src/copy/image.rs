@@ -7,8 +7,8 @@ use weft_redis::resp::{Request, Value};
 use weft_routing::route::Place;
 use weft_txn::ExecError;
 
-use crate::excerpt::Excerpt;
 use crate::integer;
+use crate::partial_copy::PartialCopy;
 
 /// A key, and its value.
 #[derive(Clone, Debug)]
@@ -24,10 +24,10 @@ pub(crate) struct Item {
     /// `None`: the key does not exist.
     pub copy: Option<Image>,
     /// What the copy lacks, if it is not the whole value.
-    pub excerpt: Option<Box<Excerpt>>,
-    /// What its shard has answered to the [scans](crate::excerpt::Wanted::scans) of a whole value.
+    pub partial_copy: Option<Box<PartialCopy>>,
+    /// What its shard has answered to the [scans](crate::partial_copy::Wanted::scans) of a whole value.
     pub pages: Words,
-    /// The [revision](crate::excerpt::Wanted::revision) for which it was fetched.
+    /// The [revision](crate::partial_copy::Wanted::revision) for which it was fetched.
     pub revision: Option<i64>,
     /// The version of its server.
     pub version: Version,
@@ -52,7 +52,7 @@ impl Item {
             is_watched,
             is_opaque: false,
             copy: None,
-            excerpt: None,
+            partial_copy: None,
             pages: Vec::new(),
             revision: None,
             version: Version::default(),
@@ -68,14 +68,14 @@ impl Item {
         self.copy.as_ref().map(|copy| copy.expires_ms).filter(|expires_ms| *expires_ms > 0)
     }
 
-    /// How much longer the value is than its copy, if that is an excerpt.
+    /// How much longer the value is than its copy, if that is a partial copy.
     pub(crate) fn omitted(&self) -> Option<i64> {
-        self.excerpt.as_ref().map(|excerpt| excerpt.omitted)
+        self.partial_copy.as_ref().map(|partial_copy| partial_copy.omitted)
     }
 
     /// The bytes that were fetched of it.
     pub(crate) fn bytes(&self) -> usize {
-        let answers = self.excerpt.iter().flat_map(|excerpt| excerpt.answers.values());
+        let answers = self.partial_copy.iter().flat_map(|partial_copy| partial_copy.answers.values());
         self.copy.as_ref().map_or(0, Image::bytes) + answers.chain(&self.pages).map(Bytes::len).sum::<usize>()
     }
 
@@ -92,10 +92,10 @@ impl Item {
         if self.is_opaque {
             return "placeholder";
         }
-        let Some(excerpt) = &self.excerpt else {
+        let Some(partial_copy) = &self.partial_copy else {
             return copy.dump().and_then(|payload| dump::format(payload)?.type_name()).unwrap_or("other");
         };
-        match excerpt.kind {
+        match partial_copy.kind {
             ValueType::String => "string",
             ValueType::List => "list",
             ValueType::Hash => "hash",
@@ -108,7 +108,7 @@ impl Item {
 
     /// The memory that its value takes at its shard.
     pub(crate) fn memory(&self) -> usize {
-        self.excerpt.as_ref().map_or_else(|| self.copy.as_ref().map_or(0, Image::memory), |excerpt| excerpt.bytes as usize)
+        self.partial_copy.as_ref().map_or_else(|| self.copy.as_ref().map_or(0, Image::memory), |partial_copy| partial_copy.bytes as usize)
     }
 }
 

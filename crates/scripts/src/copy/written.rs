@@ -13,7 +13,7 @@ use weft_txn::ExecError;
 use super::home::Worked;
 use super::image::{self, HEAVY_BYTES, Image, Item, with_key};
 use crate::effects::Effects;
-use crate::excerpt::Review;
+use crate::partial_copy::Review;
 use crate::{CrossShardCommand, on_key};
 
 /// A key that was written.
@@ -28,7 +28,7 @@ pub(crate) struct Change<'a> {
 impl Change<'_> {
     /// How much more memory its shard needs, if the copy tells.
     pub(crate) fn growth(&self) -> Option<isize> {
-        let is_whole = self.effects.is_none() || self.item.excerpt.is_none();
+        let is_whole = self.effects.is_none() || self.item.partial_copy.is_none();
         is_whole.then(|| self.after.as_ref().map_or(0, Image::memory) as isize - self.item.memory() as isize)
     }
 }
@@ -48,7 +48,7 @@ pub(crate) async fn changes<'a>(items: &'a [Item], worked: &Worked, mut review: 
         give_way().await;
         let (Some(after), Some(mut effects)) = (after, review.effects.remove(&item.name())) else { continue };
         effects.has_expiring_fields |= !effects.fields.is_empty() && item.is(Format::has_expiring_fields, "HPEXPIREAT");
-        let is_written = if item.excerpt.is_some() {
+        let is_written = if item.partial_copy.is_some() {
             assert!(effects.needs_value || after.is_some() || effects.commands.is_empty(), "an excerpt outlives its calls");
             effects.needs_value || effects.sets_expiry || !effects.commands.is_empty()
         } else if item.is_opaque {
@@ -90,7 +90,7 @@ pub(crate) async fn stage(commands: &[CrossShardCommand], changes: Vec<Change<'_
         let (key, may_fail) = (&item.key[..], effects.is_some() && item.expires_ms().is_some());
         let grows = match &effects {
             // A full server judges a script by its first write.
-            Some(effects) if item.excerpt.is_some() => effects.commands.iter().take(1).flat_map(command::lookup).any(is_deniable),
+            Some(effects) if item.partial_copy.is_some() => effects.commands.iter().take(1).flat_map(command::lookup).any(is_deniable),
             _ => item.copy.as_ref().map(Image::memory) < after.as_ref().map(Image::memory),
         };
         let requests = match (after, effects) {

@@ -121,7 +121,7 @@ const LIBRARIES: &[&str] = &[
     include_str!("lua/lib/chance.lua"),
     include_str!("lua/lib/copies.lua"),
     include_str!("lua/lib/cursors.lua"),
-    include_str!("lua/lib/excerpts.lua"),
+    include_str!("lua/lib/partial_copies.lua"),
     include_str!("lua/lib/general.lua"),
     include_str!("lua/lib/globals.lua"),
     include_str!("lua/lib/listing.lua"),

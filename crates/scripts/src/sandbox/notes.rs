@@ -26,7 +26,7 @@ pub struct Notes {
     pub(crate) draws: Vec<u8>,
     /// It has ended at a scan for which it lacks pages: the key, and what `cursors.lua` asks of its shard.
     pub(crate) scan: Option<[Bytes; 2]>,
-    /// Its writes and its calls on excerpts, in order: the name of each, and what `calls.lua` notes of it.
+    /// Its writes and its calls on partial copies, in order: the name of each, and what `calls.lua` notes of it.
     pub(crate) calls: Vec<[Bytes; 2]>,
     /// It has used up the steps or the memory that this run allows.
     pub(crate) was_stopped: bool,

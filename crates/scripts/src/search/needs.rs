@@ -5,7 +5,7 @@
 //! (`sandbox/lua/lib/search.lua`). weft then raises the need to that of the command. An undeclared key differs only in that it has no lock
 //! yet. So a wrong start costs a run or some bytes, and never gives a wrong result.
 //!
-//! Of a large value, [`Need::Value`] fetches only an [excerpt](crate::excerpt).
+//! Of a large value, [`Need::Value`] fetches only a [partial copy](crate::partial_copy).
 
 use std::collections::{HashMap, HashSet};
 

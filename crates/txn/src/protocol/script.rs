@@ -102,7 +102,7 @@ scripts! {
     Expiring = "expiring", "no-writes";
     /// Notes that a part is lost for good.
     Tear = "tear", "allow-oom";
-    /// Reads values and excerpts for a computation.
+    /// Reads values and partial copies for a computation.
     Fetch = "fetch", "no-writes";
     /// Gives a chore at a shard to one proxy.
     Turn = "turn", "allow-oom";

@@ -85,7 +85,7 @@ function chance.open(run, policy)
     local call = like .. ' ' .. numbers[like]
     local id, is_excerpt = call, policy.is_on_excerpt and policy.is_on_excerpt()
     while earlier[id] do
-      -- While a set is an excerpt, weft itself keeps what it has drawn (`scripts/excerpt/set.rs`).
+      -- While a set is an excerpt, weft itself keeps what it has drawn (`scripts/partial_copy/set.rs`).
       if is_excerpt and earlier[id].is_kept then return (perform(name, args, n, writes, call)) end
       if repeats(name, args, n, earlier[id].reply) then return earlier[id].reply end
       id = id .. '+'

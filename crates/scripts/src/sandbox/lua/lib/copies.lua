@@ -1,6 +1,6 @@
 -- The commands of a run on copies that need more than a renamed key. `state` is that of `scope/copies.lua`.
 local calls, constant = require('calls'), require('constant')
-local cursors, excerpts, listing = require('cursors'), require('excerpts'), require('listing')
+local cursors, excerpts, listing = require('cursors'), require('partial_copies'), require('listing')
 local meter, notes, search, shard = require('meter'), require('notes'), require('search'), require('shard')
 local copies = {}
 

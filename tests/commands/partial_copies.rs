@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, STATE, Server, Shards, Weft, eventually};
 
-/// For each type: a command that adds element `#` to the key K, further commands for it, and calls that an excerpt serves.
+/// For each type: a command that adds element `#` to the key K, further commands for it, and calls that a partial copy serves.
 ///
 /// K and L are two keys of that type, S a small one. `E` is an element, `I` an index, `N` a small number, `R` a score or offset, `D` an ID.
 const TYPES: [(&str, &str, &str); 6] = [
@@ -303,7 +303,7 @@ fn a_key_that_a_script_does_not_use_is_only_locked() {
 }
 
 #[test]
-fn loops_end_although_an_excerpt_lacks_their_elements() {
+fn loops_end_although_a_partial_copy_lacks_their_elements() {
     let bench = Bench::start(Mode::Static, Flavor::main(), "");
     bench.fill(TYPES[2], LARGE);
     let drain = "local last while redis.call('LLEN', KEYS[1]) > 59900 do last = redis.call('LPOP', KEYS[1]) end return last";
@@ -393,7 +393,7 @@ fn a_refused_read_has_the_error_that_a_script_gets() {
 }
 
 #[test]
-fn without_the_rights_for_an_excerpt_the_whole_value_serves() {
+fn without_the_rights_for_a_partial_copy_the_whole_value_serves() {
     let bench = Bench::start(Mode::Static, Flavor::main(), "");
     bench.fill(TYPES[4], 3000);
     bench.shards.servers().iter().for_each(|server| server.client().must_ok("ACL SETUSER default -xrange -xgroup -memory"));

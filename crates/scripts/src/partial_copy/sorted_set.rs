@@ -1,4 +1,4 @@
-//! The rules for sorted sets. An excerpt has the first and the last members, those that the calls name, and those in their ranges.
+//! The rules for sorted sets. A partial copy has the first and the last members, those that the calls name, and those in their ranges.
 
 use weft_redis::command::Part;
 use weft_redis::resp::{Value, c_string};
@@ -62,7 +62,7 @@ fn range(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     plain()
 }
 
-/// A rank is that in the excerpt, which has all members of the same score, and the number of omitted members before that score.
+/// A rank is that in the partial copy, which has all members of the same score, and the number of omitted members before that score.
 fn rank(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     trace.want(call.args(2))?;
     let hint = Hint { look: Some((trace.item.key.clone(), vec!["ZSCORE".into(), call.request.arg_bytes(2)])), ..Hint::default() };

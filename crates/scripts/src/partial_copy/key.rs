@@ -7,7 +7,7 @@ use super::trace::{Trace, plain};
 use super::{Call, Hint};
 
 pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
-    let kind = trace.excerpt.kind;
+    let kind = trace.partial_copy.kind;
     let is_option = |at| call.is(at, "nx xx ex px exat pxat keepttl") || call.integer(at).is_some();
     let (destination, is_collection) = (call.touch.destination(), !matches!(kind, ValueType::String | ValueType::Other));
     match call.touch.part {
@@ -17,7 +17,7 @@ pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
         Part::Key | Part::Expiry => {}
         _ if call.name == "type" && kind != ValueType::Other || call.name == "mget" && is_collection => {}
         _ if destination.is_some() && call.keys.iter().all(|at| Some(*at) == destination || !trace.is_at(call, *at)) => {}
-        // The excerpt has the type of the value.
+        // The partial copy has the type of the value.
         _ if call.keys.len() == 1 && ServerError::WrongType.matches(&call.frame) && is_collection => {}
         _ => return None,
     }
@@ -29,7 +29,7 @@ fn expire(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     match time_ms {
         ..=0 => trace.is_replaced = true,
         _ if call.name.ends_with("at") => trace.expires_ms = trace.expires_ms.into_iter().chain([time_ms]).min(),
-        // The excerpt could expire between two commands of the run.
+        // The partial copy could expire between two commands of the run.
         1..1000 => return None,
         _ => {}
     }

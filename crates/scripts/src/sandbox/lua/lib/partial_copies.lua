@@ -1,4 +1,4 @@
--- Carries out the calls on excerpts of large values, and notes each for weft to review (`scripts/excerpt.rs`). A call's name among the
+-- Carries out the calls on excerpts of large values, and notes each for weft to review (`scripts/partial_copy.rs`). A call's name among the
 -- notes and hints is its command, its first such key, and how many calls had both before.
 local calls, constant = require('calls'), require('constant')
 local excerpts = {}

@@ -1,4 +1,5 @@
-//! The rules for streams. An excerpt has the last ID, the entries that the calls touch, and if they need it the groups with their deliveries.
+//! The rules for streams. A partial copy has the last ID, the entries that the calls touch, and if they need it the groups with their
+//! deliveries.
 
 use weft_redis::command::Part;
 use weft_redis::resp::Value;
@@ -36,7 +37,7 @@ pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     plain()
 }
 
-/// With `~` a server trims whole nodes. An excerpt has other nodes, so weft trims in steps of the stream's average node.
+/// With `~` a server trims whole nodes. A partial copy has other nodes, so weft trims in steps of the stream's average node.
 fn add_and_trim(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     let ([strategy, threshold, end], adds) = (call.trim()?, call.name == "xadd");
     let is_rough = call.is(strategy + 1, "~");
@@ -49,15 +50,15 @@ fn add_and_trim(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
         false => 0,
     };
     // The last node is not full.
-    let (trimmed, node) = (excess.min(limit), (trace.excerpt.length / (trace.excerpt.nodes - 1).max(1)).clamp(1, NODE_ENTRIES));
+    let (trimmed, node) = (excess.min(limit), (trace.partial_copy.length / (trace.partial_copy.nodes - 1).max(1)).clamp(1, NODE_ENTRIES));
     let trimmed = if is_rough && trimmed < length { trimmed - trimmed % node } else { trimmed };
     let exactly = |length: i64| Words::from([call.request.arg_bytes(0), "MAXLEN".into(), digits(length.max(0))]);
     if trimmed > 0 {
         trace.wanted.range(&[b"XRANGE", b"-", b"+", b"COUNT"], trace.removed + trimmed, &[]);
     }
-    // Otherwise the call itself trims nothing from the excerpt.
-    if trimmed > 0 || excess > if hint.look.is_some() { 0 } else { trace.excerpt.omitted } {
-        hint.head = Some((exactly(length - trimmed - trace.excerpt.omitted), end));
+    // Otherwise the call itself trims nothing from the partial copy.
+    if trimmed > 0 || excess > if hint.look.is_some() { 0 } else { trace.partial_copy.omitted } {
+        hint.head = Some((exactly(length - trimmed - trace.partial_copy.omitted), end));
     }
     if call.reply.error().is_none() {
         trace.effects.trims_to = Some(length - trimmed);
@@ -67,7 +68,8 @@ fn add_and_trim(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     Some(hint)
 }
 
-/// How many entries have an ID below `least`, with the one that `call` adds. The excerpt gets `limit` of them or all, and a look counts them.
+/// How many entries have an ID below `least`, with the one that `call` adds. The partial copy gets `limit` of them or all, and a look
+/// counts them.
 fn older(trace: &mut Trace<'_>, call: &Call, least: Id, limit: i64, hint: &mut Hint) -> Option<i64> {
     if least <= (0, 1) {
         return Some(0);

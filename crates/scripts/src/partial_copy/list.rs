@@ -1,4 +1,4 @@
-//! The rules for lists. An excerpt has the first and the last elements.
+//! The rules for lists. A partial copy has the first and the last elements.
 
 use weft_redis::command::Part;
 use weft_redis::resp::Value;
@@ -39,7 +39,7 @@ fn want_equal(trace: &mut Trace<'_>, element: &[u8], count: i64) -> Option<()> {
     let most = if count == 0 { 0 } else { generous(count.abs() + trace.removed + trace.effects.commands.len() as i64) };
     let found = trace.original(&[b"LPOS", element, b"RANK", if count < 0 { b"-1" } else { b"1" }, b"COUNT", &digits(most)]);
     for position in found.items().unwrap_or_default().iter().filter_map(Value::integer) {
-        let (before, after) = (position + 1, trace.excerpt.length - position);
+        let (before, after) = (position + 1, trace.partial_copy.length - position);
         trace.wanted.end(End::First.flipped(after < before), before.min(after));
     }
     found.error().is_none().then_some(())

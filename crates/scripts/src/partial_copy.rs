@@ -1,7 +1,7 @@
-//! Excerpts: copies of large values that have only the elements that the commands touch.
+//! Partial copies: copies of large values that have only the elements that the commands touch.
 //!
-//! The home runs each command on the excerpt, so replies and errors are a server's own. Nothing writes the key itself before commit. After a
-//! run, [`review`] follows its calls in order, and finds three things for each:
+//! The home runs each command on the partial copy, so replies and errors are a server's own. Nothing writes the key itself before commit.
+//! After a run, [`review`] follows its calls in order, and finds three things for each:
 //!
 //! | | | example |
 //! |---|---|---|
@@ -45,13 +45,13 @@ use crate::copy::home::Worked;
 use crate::copy::image::{Item, Name, Words};
 use crate::effects::Effects;
 
-/// What is known of a value beside its excerpt.
+/// What is known of a value beside its partial copy.
 #[derive(Clone, Debug)]
-pub(crate) struct Excerpt {
+pub(crate) struct PartialCopy {
     pub(super) kind: ValueType,
     /// The value's elements, or the bytes of a string.
     pub(super) length: i64,
-    /// How much shorter the excerpt is. No call changes that, since it touches only what the excerpt has.
+    /// How much shorter the partial copy is. No call changes that, since it touches only what the partial copy has.
     pub(super) omitted: i64,
     /// The value's size in its server's memory.
     pub(super) bytes: i64,
@@ -66,8 +66,8 @@ pub(crate) struct Review {
     pub(super) hints: Hints,
     /// What each key gets at commit.
     pub(super) effects: BTreeMap<Name, Effects>,
-    /// Some key has kept its excerpt to the end.
-    pub(super) has_excerpts: bool,
+    /// Some key has kept its partial copy to the end.
+    pub(super) has_partial_copies: bool,
     /// An evicted lock could make one of the writes wrong.
     pub(super) needs_locks: bool,
 }
@@ -83,13 +83,13 @@ pub(super) struct Run<'a> {
     pub(super) looks: &'a BTreeMap<usize, Bytes>,
     /// The copies are still those that it had.
     pub(super) is_current: bool,
-    /// How many runs of this call have not counted for the sake of an excerpt.
+    /// How many runs of this call have not counted for the sake of a partial copy.
     pub(super) misses: i64,
     /// Within so many milliseconds, a key may expire before commit.
     pub(super) soon_ms: i64,
 }
 
-/// Follows the calls of `run`, and adds what the excerpts among `items` lack to `wants`.
+/// Follows the calls of `run`, and adds what the partial copies among `items` lack to `wants`.
 pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> Result<Review, ExecError> {
     let traces = items.iter().enumerate().filter_map(|(index, item)| Some((item.name(), Trace::new(index, item, wants)?)));
     let (mut traces, mut review): (BTreeMap<Name, Trace<'_>>, _) = (traces.collect(), Review::default());
@@ -117,7 +117,7 @@ pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> R
             let own = trace.follow(&call).filter(|_| !is_cheaper_whole(trace, run.misses));
             // Most scripts name all of their elements in their first run.
             if let Some(missed) = trace.missed.take().filter(|missed| run.misses > 0 && missed.len() <= NAME_BYTES_MAX)
-                && trace.excerpt.kind != ValueType::Stream
+                && trace.partial_copy.kind != ValueType::Stream
                 && run.commands[call.id.0].is_script()
                 && foreseen.insert((call.id.0, trace.index))
             {
@@ -140,7 +140,7 @@ pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> R
         if is_cheaper_whole(&trace, run.misses) || run.worked.is_some_and(|worked| is_sound && trace.is_short_lived(worked, run.soon_ms)) {
             trace.wanted.whole();
         }
-        review.has_excerpts |= !trace.is_replaced;
+        review.has_partial_copies |= !trace.is_replaced;
         review.effects.insert(trace.item.name(), Effects { needs_value: trace.is_replaced, ..trace.effects });
         *wants.of_mut(trace.item) = trace.wanted;
     }
@@ -151,7 +151,10 @@ pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> R
 fn driver(call: &Call, traces: &BTreeMap<Name, Trace<'_>>, items: &BTreeMap<Name, &Item>) -> Option<Bytes> {
     let mut sources = call.keys.iter().filter(|at| Some(**at) != call.touch.destination()).map(|at| (call.db, call.request.arg_bytes(*at)));
     let size = |name: &Name| {
-        (traces.get(name).filter(|trace| !trace.is_replaced).map(|trace| trace.excerpt.length), items.get(name).map(|item| item.bytes()))
+        (
+            traces.get(name).filter(|trace| !trace.is_replaced).map(|trace| trace.partial_copy.length),
+            items.get(name).map(|item| item.bytes()),
+        )
     };
     match call.name {
         "sdiff" | "sdiffstore" | "zdiff" | "zdiffstore" => sources.next(),
@@ -178,7 +181,7 @@ fn listing(run: Run<'_>, call: &Call, key: Bytes, items: &BTreeMap<Name, &Item>)
 
 /// Whether the runs or the calls so far have cost more than the whole value would. So a script that follows a chain of elements ends.
 fn is_cheaper_whole(trace: &Trace<'_>, misses: i64) -> bool {
-    let bytes = trace.excerpt.bytes.max(SMALL_BYTES_DEFAULT);
+    let bytes = trace.partial_copy.bytes.max(SMALL_BYTES_DEFAULT);
     trace.calls > 0 && misses > MISSES_FREE && misses * misses * SMALL_BYTES_DEFAULT > bytes || trace.calls * CALL_BYTES > bytes
 }
 
@@ -187,7 +190,8 @@ pub(super) fn digits(number: impl ToString) -> Bytes {
     number.to_string().into()
 }
 
-/// A field or member that `values.lua` adds to the excerpt of a hash or set. It keeps the excerpt from becoming empty, like those omitted.
+/// A field or member that `values.lua` adds to the partial copy of a hash or set. It keeps the partial copy from becoming empty, like those
+/// omitted.
 const SPARE: &[u8] = b"__weft:";
 
 const MISSES_FREE: i64 = 6;

@@ -1,6 +1,6 @@
 //! One key on its way through the calls of a run, and what the rules for all types share.
 //!
-//! A *rule* takes a call, adds what it wants, and returns its hint. `None` means that no excerpt serves the call. A rule
+//! A *rule* takes a call, adds what it wants, and returns its hint. `None` means that no partial copy serves the call. A rule
 //! accepts only the options of Redis 7.0, because the key's shard may be older than the home.
 
 use std::cmp::Reverse;
@@ -13,15 +13,15 @@ use weft_redis::resp::{Request, Value, is_error};
 use weft_txn::protocol::denial;
 
 use super::wanted::{End, Question, Wanted, Wants};
-use super::{Call, Effects, Excerpt, HUGE, Hint, SPARE, digits, key, list, set, sorted_set, stream, string};
+use super::{Call, Effects, HUGE, Hint, PartialCopy, SPARE, digits, key, list, set, sorted_set, stream, string};
 use crate::copy::home::Worked;
 use crate::copy::image::{Item, Words, with_key};
 
-/// A key with an excerpt, after some of the calls.
+/// A key with a partial copy, after some of the calls.
 pub(super) struct Trace<'a> {
     pub(super) index: usize,
     pub(super) item: &'a Item,
-    pub(super) excerpt: &'a Excerpt,
+    pub(super) partial_copy: &'a PartialCopy,
     pub(super) wanted: Wanted,
     pub(super) effects: Effects,
     pub(super) calls: i64,
@@ -42,12 +42,12 @@ pub(super) struct Trace<'a> {
 }
 
 impl<'a> Trace<'a> {
-    /// `None` unless `item` has an excerpt.
+    /// `None` unless `item` has a partial copy.
     pub(super) fn new(index: usize, item: &'a Item, wants: &Wants) -> Option<Self> {
         Some(Self {
             index,
             item,
-            excerpt: item.excerpt.as_ref()?,
+            partial_copy: item.partial_copy.as_ref()?,
             wanted: wants.of(item).clone(),
             effects: Effects::default(),
             calls: 0,
@@ -78,8 +78,8 @@ impl<'a> Trace<'a> {
             let is_replayed = self.effects.add(call, &self.item.key).is_some();
             (is_replayed || self.is_replaced || of_key.is_some() || call.touch.destination().is_some()).then_some(())?;
         }
-        if matches!(self.excerpt.kind, ValueType::List | ValueType::SortedSet) {
-            // A server deletes an excerpt that has lost all its elements.
+        if matches!(self.partial_copy.kind, ValueType::List | ValueType::SortedSet) {
+            // A server deletes a partial copy that has lost all its elements.
             self.want_end(End::First, 1);
         }
         hint
@@ -87,11 +87,11 @@ impl<'a> Trace<'a> {
 
     /// The rule for a `call` on elements.
     fn rule(&mut self, call: &Call) -> Option<Hint> {
-        match (self.excerpt.kind, call.touch.part) {
+        match (self.partial_copy.kind, call.touch.part) {
             (ValueType::Set | ValueType::SortedSet, _) if call.driver.is_some() => self.combine(call),
             (kind, _) if kind != call.touch.kind => None,
             (_, Part::Length) => plain(),
-            // No excerpt is empty, so a pop of several keys picks the same one as among the whole values.
+            // No partial copy is empty, so a pop of several keys picks the same one as among the whole values.
             (_, Part::Pop) => {
                 let (is_last, count) = call.pop(&self.item.key)?;
                 self.want_end(End::First.flipped(is_last), count);
@@ -115,13 +115,13 @@ impl<'a> Trace<'a> {
         call.name == "hgetex" && call.is(2, "persist") && !call.args(5).any(may_expire)
     }
 
-    /// Whether the excerpt has all that the calls so far want.
+    /// Whether the partial copy has all that the calls so far want.
     pub(super) fn is_fetched(&self) -> bool {
         self.item.revision == Some(self.wanted.revision())
     }
 
-    /// Whether only the whole value is safe from an expiry. The excerpt may have expired during the run. Or the calls prolong the life of a
-    /// key that may expire before commit: their effects would not bring back the omitted elements.
+    /// Whether only the whole value is safe from an expiry. The partial copy may have expired during the run. Or the calls prolong the life
+    /// of a key that may expire before commit: their effects would not bring back the omitted elements.
     pub(super) fn is_short_lived(&self, worked: &Worked, soon_ms: i64) -> bool {
         let (Some(now), true) = (worked.now_ms, self.calls > 0) else { return false };
         let is_prolonged = |before: i64, after: i64| before < now + soon_ms && (after == 0 || after > before);
@@ -140,7 +140,7 @@ impl<'a> Trace<'a> {
 
     /// The length of a list or stream now.
     pub(super) fn length(&self) -> i64 {
-        (self.excerpt.length + self.added - self.removed).max(0)
+        (self.partial_copy.length + self.added - self.removed).max(0)
     }
 
     pub(super) fn remove(&mut self, count: i64) {
@@ -176,7 +176,7 @@ impl<'a> Trace<'a> {
     }
 
     fn answer(&mut self, question: Question) -> Option<Bytes> {
-        let answer = self.excerpt.answers.get(&question).cloned();
+        let answer = self.partial_copy.answers.get(&question).cloned();
         self.wanted.questions.insert(question);
         answer
     }
@@ -198,7 +198,7 @@ impl<'a> Trace<'a> {
         let found = rests.filter_map(|rest| Some((rest, memmem::rfind(missed, rest[0])?))).min_by_key(|(rest, _)| Reverse(rest[0].len()));
         let Some((rest, at)) = found else { return };
         // With many more, `values.lua` would give the whole value.
-        let room = (self.excerpt.length as usize / 20).max(800).saturating_sub(self.wanted.names.len());
+        let room = (self.partial_copy.length as usize / 20).max(800).saturating_sub(self.wanted.names.len());
         let names = rest.iter().take(room).map(|word| [&missed[..at], word, &missed[at + rest[0].len()..]].concat());
         self.wanted.names.extend(names.filter(|name| name != SPARE).map(Bytes::from));
     }
@@ -216,9 +216,9 @@ impl<'a> Trace<'a> {
             let index = call.integer(at)?;
             let (own, distance) = (from.flipped(index < 0), if index < 0 { -index - 1 } else { index });
             // No omitted element may lie between the index and its own end, or else all of them must.
-            let (near, far) = (distance + self.removed + 1, self.excerpt.length + self.added - distance);
+            let (near, far) = (distance + self.removed + 1, self.partial_copy.length + self.added - distance);
             let is_moved = (1..near).contains(&far);
-            head.push(if is_moved { digits(index - index.signum() * self.excerpt.omitted) } else { call.request.arg_bytes(at) });
+            head.push(if is_moved { digits(index - index.signum() * self.partial_copy.omitted) } else { call.request.arg_bytes(at) });
             ends.push(own.flipped(far < near));
             depths.push(near.min(far));
         }

@@ -1,4 +1,4 @@
-//! Hints make up for the elements that an excerpt omits.
+//! Hints make up for the elements that a partial copy omits.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::copy::image::{Words, with_key};
 /// The hints for a run.
 pub(crate) type Hints = BTreeMap<CallId, Hint>;
 
-/// How the home carries out a call, so that it acts on an excerpt as on the whole value.
+/// How the home carries out a call, so that it acts on a partial copy as on the whole value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Hint {
     /// A key and a read of its copy. It runs just before the call, and the review gets its reply.
@@ -37,7 +37,7 @@ impl Hint {
         with_key(&Vec::from_iter(head.iter().map(|word| &word[..]).chain(request.args_from(*cut))), request.arg(1))
     }
 
-    /// The client's reply, if the home has given `reply` to the command `name` on an excerpt that has `omitted` so many elements.
+    /// The client's reply, if the home has given `reply` to the command `name` on a partial copy that has `omitted` so many elements.
     pub(crate) fn reply(&self, name: &str, omitted: Option<i64>, reply: Bytes) -> Bytes {
         let reply = self.answer.clone().filter(|_| self.head.is_none() || !is_error(&reply)).unwrap_or(reply);
         match self.more.or_else(|| omitted.filter(|_| Touch::of(name.as_bytes()).answers_length())) {
@@ -46,7 +46,7 @@ impl Hint {
         }
     }
 
-    /// As `excerpts.lua` reads it.
+    /// As `partial_copies.lua` reads it.
     pub(crate) fn encoded(&self, prefix: &[u8]) -> Bytes {
         let mut out = b"*5\r\n".to_vec();
         for request in [self.look(prefix), self.head.as_ref().map(|(head, _)| with_key(head, b""))] {
