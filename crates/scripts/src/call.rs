@@ -80,7 +80,7 @@ impl Call {
     ) -> Self {
         let mut keys = Keys::new();
         let spec = command::lookup(&request).ok().filter(|spec| id.1 != CUT && command::keys(spec, &request, &mut keys).is_ok());
-        // PFCOUNT stores its result in the value. The home must be able to restore what DUMP answers.
+        // PFCOUNT stores its result in the value. The compute shard must be able to restore what DUMP answers.
         let only_reads = spec.is_some_and(|spec| {
             spec.flags.contains(Flags::READONLY) && !command::may_wait(spec, &request) && !matches!(spec.name, "dump" | "pfcount")
         });

@@ -1,7 +1,7 @@
-//! The way of a value: from its shard (`fetch`) to the shard that computes (`home`), and back (`written`, `trial`).
+//! The way of a value: from its shard (`fetch`) to the shard that computes (`compute_shard`), and back (`written`, `trial`).
 
+pub(super) mod compute_shard;
 pub(super) mod fetch;
-pub(super) mod home;
 pub(super) mod image;
 pub(super) mod trial;
 pub(super) mod written;

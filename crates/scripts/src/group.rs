@@ -1,12 +1,12 @@
 //! Which calls of scripts may share one hold, one run on copies and one commit, although they are requests of their own.
 //!
-//! The home runs them one after the other in one MULTI. Each has its own reply, error, rights, random numbers and messages there, as the
-//! scripts of an EXEC have. This module rules out what they would share beside that:
+//! The compute shard runs them one after the other in one MULTI. Each has its own reply, error, rights, random numbers and messages there,
+//! as the scripts of an EXEC have. This module rules out what they would share beside that:
 //!
 //! | They would share | so a call is left out if |
 //! |---|---|
 //! | the rounds and the limits of a search | weft does not know all of its keys |
-//! | the home's clock, which stands still in a MULTI | it may read the time |
+//! | the compute shard's clock, which stands still in a MULTI | it may read the time |
 //! | an unknown outcome of the commit | it only reads |
 //! | the memory of the group | it is large |
 //! | the time of the run | it may call a [costly](COSTLY) command, or takes more than [`STEPS_MAX`] steps; the group then runs again without it |
@@ -19,7 +19,7 @@ use weft_settings::ways::Optimization;
 use weft_txn::ExecError;
 use weft_txn::protocol::lua_text::ARGUMENTS;
 
-use crate::copy::home::Worked;
+use crate::copy::compute_shard::Worked;
 use crate::{CrossShardCommand, Search};
 
 /// Why a call of a script joins no group, as WEFT SCRIPTS shows it.

@@ -11,15 +11,15 @@
 //! A small value is copied whole, and the copy of a large one is a `partial_copy`. `runs` repeats the computation until the partial copies
 //! suffice. What goes back to either kind of key is the `effects` of the calls, as commands.
 //!
-//! The computation itself is one MULTI at one participant, the *home*. It RESTOREs each copy under an internal name and runs the commands
-//! on these names. Then it DUMPs the copies that the commands may have written, and UNLINKs all copies. Inside one MULTI no client ever
-//! sees a copy, and no copy survives. Since the server itself computes, replies, errors and encodings are its own. Internal names in a
+//! The computation itself is one MULTI at one participant, the *compute shard*. It RESTOREs each copy under an internal name and runs the
+//! commands on these names. Then it DUMPs the copies that the commands may have written, and UNLINKs all copies. Inside one MULTI no client
+//! ever sees a copy, and no copy survives. Since the server itself computes, replies, errors and encodings are its own. Internal names in a
 //! reply are replaced by the client's names.
 //!
 //! `written` tells which keys go back, by what the commands have done. `trial` has their servers try these values before the decision.
 //!
-//! `home` builds that MULTI and reads its result. It also handles a server with full memory, which accepts the commands but no MULTI.
-//! [`sandbox`] shows a script the clients' names of the keys, and confines the script to them. [`Search`] finds out what to
+//! `compute_shard` builds that MULTI and reads its result. It also handles a server with full memory, which accepts the commands but no
+//! MULTI. [`sandbox`] shows a script the clients' names of the keys, and confines the script to them. [`Search`] finds out what to
 //! fetch of which keys.
 //!
 //! `sort` works differently: SORT with patterns has keys that the request does not name, and no server of a cluster computes it. Inside a
@@ -27,8 +27,8 @@
 //!
 //! # What it costs
 //!
-//! Each copy travels to the proxy and to the home, and a written one travels back; `compute_bytes_max` bounds that. A computation that
-//! writes takes five round trips, a read-only one three. A partial copy that lacks something adds a fetch, and perhaps a run.
+//! Each copy travels to the proxy and to the compute shard, and a written one travels back; `compute_bytes_max` bounds that. A computation
+//! that writes takes five round trips, a read-only one three. A partial copy that lacks something adds a fetch, and perhaps a run.
 
 mod call;
 pub mod computed;

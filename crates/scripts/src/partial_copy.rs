@@ -1,7 +1,7 @@
 //! Partial copies: copies of large values that have only the elements that the commands touch.
 //!
-//! The home runs each command on the partial copy, so replies and errors are a server's own. Nothing writes the key itself before commit.
-//! After a run, [`review`] follows its calls in order, and finds three things for each:
+//! The compute shard runs each command on the partial copy, so replies and errors are a server's own. Nothing writes the key itself before
+//! commit. After a run, [`review`] follows its calls in order, and finds three things for each:
 //!
 //! | | | example |
 //! |---|---|---|
@@ -40,8 +40,8 @@ use self::trace::{NAME_BYTES_MAX, Trace};
 pub(super) use self::wanted::{END_MIN, Question, Wanted, Wants};
 use crate::CrossShardCommand;
 use crate::call::{self, Call, HUGE};
+use crate::copy::compute_shard::Worked;
 use crate::copy::fetch::SMALL_BYTES_DEFAULT;
-use crate::copy::home::Worked;
 use crate::copy::image::{Item, Name, Words};
 use crate::effects::Effects;
 

@@ -1,4 +1,4 @@
-//! Fetches values and runs the commands at the home, until a run has had all that it needs of its keys.
+//! Fetches values and runs the commands at the compute shard, until a run has had all that it needs of its keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
@@ -14,7 +14,7 @@ use weft_txn::hold::Hold;
 use weft_txn::protocol::part;
 use weft_txn::{ExecError, Redirect};
 
-use crate::copy::home::{self, Given, Worked};
+use crate::copy::compute_shard::{self, Given, Worked};
 use crate::copy::image::Item;
 use crate::copy::trial;
 use crate::partial_copy::{self, Hints, Review, Run};
@@ -26,7 +26,8 @@ use crate::{Computations, CrossShardCommand, Round, Search, Setback, group};
 pub(crate) struct Job<'a> {
     pub(super) commands: &'a [CrossShardCommand],
     pub(super) proto: Proto,
-    /// How many rounds have failed. Any participant can be the home, so each retry picks another: the slot of the first may be moving.
+    /// How many rounds have failed. Any participant can be the compute shard, so each retry picks another: the slot of the first may be
+    /// moving.
     pub(super) tries: usize,
 }
 
@@ -96,21 +97,25 @@ impl Computations {
                 limits: search.limits(job.commands, items),
             };
             let worked = match self.work(job, items, given).await {
-                // The home has forgotten a script. The run has changed only copies.
+                // The compute shard has forgotten a script. The run has changed only copies.
                 Err(Setback::More) => Box::pin(self.work(job, items, Given { needs_texts: true, ..given })).await,
                 round => round,
             }?;
             if let Some((_, error)) = worked.refused.first() {
-                // The home cannot read these values. They may come as commands, or another participant may be the home.
+                // The compute shard cannot read these values. They may come as commands, or another participant may be the compute shard.
                 let spelt = worked.refused.iter().filter(|(index, _)| !replace(&mut search.wants.of_mut(&items[*index]).as_commands, true));
                 if spelt.count() == 0 {
-                    return if job.tries + 1 < home::places(items).len() { Err(Setback::Again) } else { Err(trial::refusal(error).into()) };
+                    return if job.tries + 1 < compute_shard::places(items).len() {
+                        Err(Setback::Again)
+                    } else {
+                        Err(trial::refusal(error).into())
+                    };
                 }
                 self.shards.counts.count(Counter::CopiedByCommands);
                 continue;
             }
             if worked.has_missed_watched(items) {
-                // The next round finds the key expired, or computes at another home.
+                // The next round finds the key expired, or computes at another compute shard.
                 return Err(Setback::Again);
             }
             if search.is_group {
@@ -136,16 +141,16 @@ impl Computations {
         join_all(looks).await.into_iter().flatten().collect()
     }
 
-    /// Computes at the home. [`Setback::More`]: it needs the texts of the scripts.
+    /// Computes at the compute shard. [`Setback::More`]: it needs the texts of the scripts.
     async fn work(&self, job: Job<'_>, items: &[Item], given: Given<'_>) -> Round<Worked> {
         let (Job { commands, proto, tries }, map) = (job, self.shards.upstreams.map());
         // The commands may consist of a script that uses no key.
-        let (places, declared) = (home::places(items), commands.iter().find_map(|command| Some(command.keys.first()?.1)));
+        let (places, declared) = (compute_shard::places(items), commands.iter().find_map(|command| Some(command.keys.first()?.1)));
         let place = places.get(tries % places.len().max(1)).copied().or(declared);
         let place = place.or_else(|| Place::of(&map, 0, b"")).ok_or(ExecError::Unreachable)?;
         let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
         let node = self.shards.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?;
-        let script = home::Script::new(&participant, place, job, items, given).await;
+        let script = compute_shard::Script::new(&participant, place, job, items, given).await;
         self.load_due_sandbox(place.shard).await;
         let is_taken = trial::within_bulk_limit(&node, items.iter().map(Item::bytes)).await;
         let is_taken = is_taken.and(self.shards.refuse_without_multi(&participant));

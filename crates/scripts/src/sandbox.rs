@@ -421,18 +421,24 @@ pub(super) struct Terms {
 
 /// A request that runs the script of `command`, whose text is `source`, on copies. The script writes notes, so it is the sandbox that keeps
 /// a read-only script from other writes.
-pub(super) fn request(command: &CrossShardCommand, source: &Source, setting: &Setting, terms: Terms, home: Recipient<'_>) -> Request {
+pub(super) fn request(
+    command: &CrossShardCommand,
+    source: &Source,
+    setting: &Setting,
+    terms: Terms,
+    compute_shard: Recipient<'_>,
+) -> Request {
     let Terms { letters, steps_max, bytes_max, limits, lists } = terms;
     let (flags, _) = split(source.text());
     let (is_called_so, says_so) = (command.spec.flags.contains(Flags::READONLY), memmem::find(flags, NO_WRITES).is_some());
     let is_checked = command.caller.is_some();
     let own_digest = digest(source.text());
-    let is_in_runner = home.count_run(&own_digest, source.text(), is_checked);
+    let is_in_runner = compute_shard.count_run(&own_digest, source.text(), is_checked);
     let variant = if is_in_runner { format!("runner {}", digest(flags)) } else { own_digest };
     let text = || on_copies(source.text(), is_checked, is_in_runner);
     // A server refuses EVAL_RO for a script that has flags without `no-writes`.
     let is_refused = is_called_so && !says_so && !flags.is_empty();
-    let [verb, script] = if is_refused { ["EVAL_RO".into(), text()] } else { home.head(variant, is_checked, text) };
+    let [verb, script] = if is_refused { ["EVAL_RO".into(), text()] } else { compute_shard.head(variant, is_checked, text) };
     let most = limits.undeclared.min(GUESSES_MIN.max(4 * command.keys.len()) + command.listed());
     let clients: Vec<Bytes> = command.keys.iter().map(|(key, _)| command.request.arg_bytes(key.index as usize)).collect();
     let (copies, number) = (setting.copies(), |number: usize| Bytes::from(number.to_string()));

@@ -28,7 +28,7 @@ use weft_txn::protocol::Condition;
 pub(crate) use self::needs::Need;
 use self::needs::Needs;
 pub use self::needs::Profile;
-use crate::copy::home::Worked;
+use crate::copy::compute_shard::Worked;
 use crate::copy::image::{self, Image, Item};
 use crate::partial_copy::Wants;
 use crate::sandbox::notes::Guess;
@@ -66,7 +66,7 @@ pub struct Search {
     /// How many of these runs were repeated for the sake of a partial copy, and how many of those for their number of steps.
     pub(super) misses: i64,
     pub(super) stops: u32,
-    /// A shard has denied a command that the home has run, so keys get the values of their copies.
+    /// A shard has denied a command that the compute shard has run, so keys get the values of their copies.
     pub(super) by_value: bool,
     /// After [`ExecError::Undeclared`]: the index of each script that lacked something, and what its caller has to add.
     pub lacking: Vec<(usize, Lacking)>,

@@ -15,7 +15,7 @@ use weft_redis::command::{self, KeyError, Keys, Lookup, Sort};
 use weft_redis::resp::{Proto, is_error};
 use weft_txn::ExecError;
 
-use crate::copy::home::Worked;
+use crate::copy::compute_shard::Worked;
 use crate::sort::{Reads, array};
 use crate::{Computations, CrossShardCommand, Round, Search, Setback, room};
 

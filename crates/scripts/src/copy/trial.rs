@@ -6,8 +6,8 @@
 //! stores, replicates and announces nothing. No answer is remembered, so an upgrade or a failover between two computations changes nothing.
 //! The keys are held meanwhile, and prepare is refused at a server that does not have these locks.
 //!
-//! If the server refuses a value of one of Redis's own types, weft spells it as commands. A server of the home's version needs no trial for
-//! the [plain](Format::is_plain) types. Streams are not among them: Redis 8 refuses its own DUMP of some.
+//! If the server refuses a value of one of Redis's own types, weft spells it as commands. A server of the compute shard's version needs no
+//! trial for the [plain](Format::is_plain) types. Streams are not among them: Redis 8 refuses its own DUMP of some.
 //!
 //! Three faults do not show in that way:
 //!
@@ -33,7 +33,7 @@ use weft_shards::upstream::{Node, give_way, read_node};
 use weft_txn::protocol::part;
 use weft_txn::{ExecError, Redirect};
 
-use super::home::{Worked, forced};
+use super::compute_shard::{Worked, forced};
 use super::image::{Content, HEAVY_BYTES, Image};
 use super::written::Change;
 use crate::sandbox::{Setting, Token};

@@ -10,7 +10,7 @@ use weft_routing::route::Routed;
 use weft_shards::upstream::give_way;
 use weft_txn::ExecError;
 
-use super::home::Worked;
+use super::compute_shard::Worked;
 use super::image::{self, HEAVY_BYTES, Image, Item, with_key};
 use crate::effects::Effects;
 use crate::partial_copy::Review;
@@ -73,7 +73,7 @@ pub(crate) async fn changes<'a>(items: &'a [Item], worked: &Worked, mut review: 
 
 /// The commands that make `changes`, the result of `commands`.
 pub(crate) async fn stage(commands: &[CrossShardCommand], changes: Vec<Change<'_>>) -> Result<Staged, ExecError> {
-    // The home's server has judged the commands by its own memory. A script may need memory at another server.
+    // The compute shard's server has judged the commands by its own memory. A script may need memory at another server.
     let is_deniable = |spec: &CommandSpec| spec.flags.contains(Flags::DENYOOM);
     let needs_memory = commands.iter().any(|command| command.is_script() || is_deniable(command.spec));
     // Only errors matter among the replies, so each command counts as a RESTORE, whose reply survives Lua.

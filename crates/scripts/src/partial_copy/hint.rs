@@ -12,7 +12,7 @@ use crate::copy::image::{Words, with_key};
 /// The hints for a run.
 pub(crate) type Hints = BTreeMap<CallId, Hint>;
 
-/// How the home carries out a call, so that it acts on a partial copy as on the whole value.
+/// How the compute shard carries out a call, so that it acts on a partial copy as on the whole value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Hint {
     /// A key and a read of its copy. It runs just before the call, and the review gets its reply.
@@ -31,13 +31,14 @@ impl Hint {
         self.look.as_ref().map(|(key, words)| with_key(words, &[prefix, key].concat()))
     }
 
-    /// What the home runs for `request`, a command outside scripts.
+    /// What the compute shard runs for `request`, a command outside scripts.
     pub(crate) fn request(&self, request: Request) -> Request {
         let Some((head, cut)) = &self.head else { return request };
         with_key(&Vec::from_iter(head.iter().map(|word| &word[..]).chain(request.args_from(*cut))), request.arg(1))
     }
 
-    /// The client's reply, if the home has given `reply` to the command `name` on a partial copy that has `omitted` so many elements.
+    /// The client's reply, if the compute shard has given `reply` to the command `name` on a partial copy that has `omitted` so many
+    /// elements.
     pub(crate) fn reply(&self, name: &str, omitted: Option<i64>, reply: Bytes) -> Bytes {
         let reply = self.answer.clone().filter(|_| self.head.is_none() || !is_error(&reply)).unwrap_or(reply);
         match self.more.or_else(|| omitted.filter(|_| Touch::of(name.as_bytes()).answers_length())) {

@@ -38,8 +38,8 @@ pub(super) fn rule(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     plain()
 }
 
-/// The home would pick among the few members of the partial copy. So weft picks a rank in the whole set. The members that the calls have
-/// seen have the first ranks, and for any other rank it takes the next unseen member that the shard has drawn.
+/// The compute shard would pick among the few members of the partial copy. So weft picks a rank in the whole set. The members that the
+/// calls have seen have the first ranks, and for any other rank it takes the next unseen member that the shard has drawn.
 fn draw(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
     let count = usize::try_from(call.count(2)?).ok().filter(|count| *count <= DRAWN_MAX)?;
     let (mut members, length) = (Words::new(), trace.length());

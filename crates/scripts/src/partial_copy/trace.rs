@@ -1,7 +1,7 @@
 //! One key on its way through the calls of a run, and what the rules for all types share.
 //!
 //! A *rule* takes a call, adds what it wants, and returns its hint. `None` means that no partial copy serves the call. A rule
-//! accepts only the options of Redis 7.0, because the key's shard may be older than the home.
+//! accepts only the options of Redis 7.0, because the key's shard may be older than the compute shard.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -14,7 +14,7 @@ use weft_txn::protocol::denial;
 
 use super::wanted::{End, Question, Wanted, Wants};
 use super::{Call, Effects, HUGE, Hint, PartialCopy, SPARE, digits, key, list, set, sorted_set, stream, string};
-use crate::copy::home::Worked;
+use crate::copy::compute_shard::Worked;
 use crate::copy::image::{Item, Words, with_key};
 
 /// A key with a partial copy, after some of the calls.
@@ -164,7 +164,7 @@ impl<'a> Trace<'a> {
             .answer(Question { words: call.args(0).map(Bytes::copy_from_slice).collect(), number: if is_random { self.calls } else { 0 } });
         let deleted = HashSet::from_iter(self.effects.commands.iter().flat_map(|effect| effect.args_from(2)));
         let is_stale = |answer: &Bytes| !deleted.is_empty() && Value::parse(answer).is_ok_and(|answer| has_any(&answer, &deleted));
-        // The shard may lack or forbid the command. Its refusal is no reply: the home decides then, as for a small value.
+        // The shard may lack or forbid the command. Its refusal is no reply: the compute shard decides then, as for a small value.
         let is_unusable = |answer: &Bytes| is_stale(answer) || is_error(answer) && denial::is_denial(answer);
         (!answer.as_ref().is_some_and(is_unusable)).then(|| Hint { answer, more: Some(0), ..Hint::default() })
     }

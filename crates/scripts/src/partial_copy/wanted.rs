@@ -37,7 +37,7 @@ impl Wants {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Wanted {
     pub is_whole: bool,
-    /// A whole value travels as commands, because the home has refused its DUMP.
+    /// A whole value travels as commands, because the compute shard has refused its DUMP.
     pub as_commands: bool,
     /// Fields, members, or IDs of entries.
     pub names: BTreeSet<Bytes>,

@@ -85,8 +85,8 @@ impl Notes {
     }
 
     /// Reads and deletes the notes of a run on copies whose names begin with `copies`, and the copies that the script has added.
-    pub(crate) fn request_on(copies: &[u8], home: Recipient<'_>) -> Request {
-        let [verb, script] = home.head("notes".to_owned(), false, || TEXT.into());
+    pub(crate) fn request_on(copies: &[u8], compute_shard: Recipient<'_>) -> Request {
+        let [verb, script] = compute_shard.head("notes".to_owned(), false, || TEXT.into());
         Request::new(&[&verb[..], &script, b"1", copies.strip_suffix(b":").unwrap_or(copies)])
     }
 

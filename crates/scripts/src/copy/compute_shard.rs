@@ -59,7 +59,7 @@ pub(crate) struct Given<'a> {
     /// Scripts note what they need of their declared keys.
     pub notes_use: bool,
     pub limits: Limits,
-    /// Scripts among these go by their digests, unless the home `needs_texts`.
+    /// Scripts among these go by their digests, unless the compute shard `needs_texts`.
     pub sent: &'a SentScripts,
     pub needs_texts: bool,
 }
@@ -80,11 +80,12 @@ pub(crate) struct Worked {
     pub after: Vec<Option<Option<Image>>>,
     /// The notes of each script, by its index among the commands.
     pub notes: BTreeMap<usize, Notes>,
-    /// The items whose copies the home could not make, each with its error. Then nothing else counts.
+    /// The items whose copies the compute shard could not make, each with its error. Then nothing else counts.
     pub refused: Vec<(usize, Bytes)>,
     /// The error of a script after which nothing may be applied.
     pub final_error: Option<ExecError>,
-    /// The home's clock at the end, if there is a partial copy, or a key with a time to live that is watched, or written without its value.
+    /// The compute shard's clock at the end, if there is a partial copy, or a key with a time to live that is watched, or written without
+    /// its value.
     pub now_ms: Option<i64>,
 }
 
@@ -105,8 +106,8 @@ impl Worked {
         calls.flatten().map(|text| room::ELEMENT_BYTES + text.len()).sum()
     }
 
-    /// Whether the copy of a watched key has expired at the home. The key itself may live on, and its watch hold: its shard has another
-    /// clock, and RESTORE drops a value one millisecond early.
+    /// Whether the copy of a watched key has expired at the compute shard. The key itself may live on, and its watch hold: its shard has
+    /// another clock, and RESTORE drops a value one millisecond early.
     pub(crate) fn has_missed_watched(&self, items: &[Item]) -> bool {
         items.iter().filter(|item| item.is_watched).filter_map(Item::expires_ms).any(|expires_ms| self.now_ms >= Some(expires_ms))
     }
@@ -134,9 +135,9 @@ pub(crate) struct Script<'a> {
     commands: &'a [CrossShardCommand],
     items: &'a [Item],
     given: Given<'a>,
-    /// The memory that the copies take at the home.
+    /// The memory that the copies take at the compute shard.
     pub memory: usize,
-    /// The values that the home does not get, by their placeholders.
+    /// The values that the compute shard does not get, by their placeholders.
     withheld: BTreeMap<Bytes, &'a Content>,
     requests: Vec<Bytes>,
     roles: Vec<Role>,
@@ -165,7 +166,7 @@ enum Role {
     Before(usize),
     After(usize),
     Expiry,
-    /// The home's clock.
+    /// The compute shard's clock.
     Time,
 }
 
