@@ -293,7 +293,7 @@ impl Shards {
     }
 
     /// weft's internal keys on the shards, each with the index of its shard. There are none when no transaction is in progress. The texts
-    /// of scripts are left out, and so are ledgers, which exist wherever a closed record does.
+    /// of scripts are left out, and so are record indexes, which exist wherever a closed record does.
     pub(crate) fn internal_keys(&self) -> Vec<(usize, String)> {
         let stays = |name: &str| {
             ["l:loaded", "l:run", "}r", "}k", "}u"].iter().any(|end| name.ends_with(end))

@@ -39,9 +39,9 @@ impl<'a> Rig<'a> {
     /// Records must outlast every delay of a live coordinator. So one weft with short ages does this when the others have ended.
     pub(crate) fn sweep(&mut self) -> Result<(), Finding> {
         self.proxies.replace_by_sweeper()?;
-        // The sweepers' turns stay at a shard with many keys, and so does the ledger that names nothing else.
-        let names_turns = |ledger: &str| {
-            self.servers.shards.servers().iter().any(|server| server.client().call(&["SMEMBERS", ledger]) == Reply::array(["u"]))
+        // The sweepers' turns stay at a shard with many keys, and so does the record index that names nothing else.
+        let names_turns = |record_index: &str| {
+            self.servers.shards.servers().iter().any(|server| server.client().call(&["SMEMBERS", record_index]) == Reply::array(["u"]))
         };
         let stays = |name: &str| ["l:loaded", "l:run", "__weft:m", "__weft:u", "}u"].iter().any(|end| name.ends_with(end));
         self.until_gone("weft's own keys", "__weft:*", |name| !stays(name) && !name.ends_with('r'))?;

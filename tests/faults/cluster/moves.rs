@@ -389,24 +389,24 @@ fn a_lost_watch_beside_a_script_leaves_its_node_usable() {
     client.must_int(&["EXISTS", &keys[0], &third], 0);
 }
 
-/// Leaves a ledger at the second node, and holds a transaction of `commands` there at the bytes `pattern`.
-fn held_beside_a_ledger(commands: impl FnOnce(&[String]) -> Vec<String>, way: Way, pattern: &str) -> (Wire, Client, String) {
+/// Leaves a record index at the second node, and holds a transaction of `commands` there at the bytes `pattern`.
+fn held_beside_a_record_index(commands: impl FnOnce(&[String]) -> Vec<String>, way: Way, pattern: &str) -> (Wire, Client, String) {
     let wire = Wire::with(Mode::Cluster, |setup| setup.set("upstream.reply_timeout_ms", 20_000));
     let mut client = wire.weft.client();
     wire.keys.iter().for_each(|key| client.must_ok(&["SET", key, "1"]));
-    let ledger = String::from_utf8(internal_keys::record_index(&wire.shards.participant(&wire.keys[1])).to_vec()).unwrap();
-    wire.shards.servers()[1].client().must_int(&["SADD", &ledger, "1-1-1-1"], 1);
+    let record_index = String::from_utf8(internal_keys::record_index(&wire.shards.participant(&wire.keys[1])).to_vec()).unwrap();
+    wire.shards.servers()[1].client().must_int(&["SADD", &record_index, "1-1-1-1"], 1);
     wire.proxy.set(way, pattern, Fault::Hold);
     send_transaction(&mut client, commands(&wire.keys));
     wire.proxy.must_spring();
-    (wire, client, ledger)
+    (wire, client, record_index)
 }
 
 #[test]
 fn a_commit_at_the_importing_node_does_not_stop_the_move() {
-    let (wire, mut client, ledger) = held_beside_a_ledger(|keys| increments(keys).collect(), Way::Replies, "prepared");
+    let (wire, mut client, record_index) = held_beside_a_record_index(|keys| increments(keys).collect(), Way::Replies, "prepared");
     let moving = Move::begin(&wire.shards, &wire.keys[1], 1, 2);
-    let own = wire.shards.internal_keys().into_iter().filter(|(shard, name)| *shard == 1 && *name != ledger);
+    let own = wire.shards.internal_keys().into_iter().filter(|(shard, name)| *shard == 1 && *name != record_index);
     own.map(|(_, name)| name).chain([wire.keys[1].clone()]).for_each(|name| moving.move_key(&name));
     wire.proxy.release();
     assert_eq!(client.receive(), integers([2, 2]));
@@ -417,7 +417,7 @@ fn a_commit_at_the_importing_node_does_not_stop_the_move() {
 
 #[test]
 fn a_fence_at_the_importing_node_does_not_stop_the_move() {
-    let (wire, mut client, _) = held_beside_a_ledger(|keys| increments(keys).collect(), Way::Requests, "INCR");
+    let (wire, mut client, _) = held_beside_a_record_index(|keys| increments(keys).collect(), Way::Requests, "INCR");
     let moving = Move::begin(&wire.shards, &wire.keys[1], 1, 2);
     wire.proxy.cut_all();
     eventually(PATIENCE, "the tombstone is at the target", || left(&wire.shards, &[]).contains(&(2, 't')));
@@ -430,7 +430,7 @@ fn a_fence_at_the_importing_node_does_not_stop_the_move() {
 #[test]
 fn a_key_that_is_deleted_and_made_again_by_a_commit_survives_the_move_of_its_slot() {
     let commands = |keys: &[String]| vec![format!("INCR {}", keys[0]), format!("DEL {}", keys[1]), format!("RPUSH {} a", keys[1])];
-    let (wire, mut client, _) = held_beside_a_ledger(commands, Way::Replies, "prepared");
+    let (wire, mut client, _) = held_beside_a_record_index(commands, Way::Replies, "prepared");
     let moving = Move::begin(&wire.shards, &wire.keys[1], 1, 2);
     wire.proxy.release();
     client.must_stay_silent(Duration::from_millis(200));

@@ -116,8 +116,8 @@ fn a_record_that_is_forgotten_while_the_sweeper_looks_at_it_does_not_change_dbsi
     let (scans, entries) = (calls("scan"), calls("sadd"));
     wire.release();
     eventually(PATIENCE, "the sweeper's round is over", || calls("scan") > scans);
-    // DBSIZE alone would not tell, since the next round repairs the ledger.
-    assert_eq!(calls("sadd"), entries, "the ledger has named a record that is gone");
+    // DBSIZE alone would not tell, since the next round repairs the record index.
+    assert_eq!(calls("sadd"), entries, "the record index has named a record that is gone");
     counter.client().must_int("DBSIZE", 2);
 }
 

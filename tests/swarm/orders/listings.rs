@@ -55,10 +55,10 @@ pub(super) fn check(record: &Record, known: &Circumstances<'_>, stage: &Stage<'_
         return Ok(());
     }
     let (unlisted, again) = (unlisted(rig), Actor::insist(stage, &[vec!["DBSIZE"]])?);
-    wrong("DBSIZE is wrong", format!("{counted:?} and then {again:?} for {there} keys; no ledger names {unlisted:?}"))
+    wrong("DBSIZE is wrong", format!("{counted:?} and then {again:?} for {there} keys; no record index names {unlisted:?}"))
 }
 
-/// weft's keys, without the ledgers and the records that these name.
+/// weft's keys, without the record indexes and the records that these name.
 fn unlisted(rig: &Rig<'_>) -> Vec<(usize, String)> {
     let mut clients = Vec::from_iter(rig.servers.shards.servers().iter().map(|server| server.client()));
     let keys = rig.servers.keys("__weft:*").into_iter().map(|(shard, name)| (shard, name.escape_ascii().to_string()));

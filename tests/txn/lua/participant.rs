@@ -208,7 +208,7 @@ impl Shard {
         assert_eq!(self.guarded(batch), Ok(guarded::Answer::Done(replies)));
     }
 
-    /// Checks that the shard has only these keys and the ledger, and that none has a TTL.
+    /// Checks that the shard has only these keys and the record index, and that none has a TTL.
     #[track_caller]
     pub(crate) fn must_have_keys(&mut self, keys: &[&str]) {
         let frame = weft_redis::resp::Value::parse(&self.run("KEYS *")).unwrap();

@@ -80,9 +80,9 @@ impl Baseline {
         let marks = Vec::from_iter(self.0.iter().map(|primary| (primary.position(&servers), primary)));
         let write = async |position, server: &mut Server| {
             for (_, Primary { at, mark, .. }) in marks.iter().filter(|(other, _)| *other == Some(position)) {
-                let (turns, ledger, mark) = (internal_keys::turns(at), internal_keys::record_index(at), mark.to_string());
+                let (turns, record_index, mark) = (internal_keys::turns(at), internal_keys::record_index(at), mark.to_string());
                 server.select(0).await?;
-                server.call(&[b"EVAL", MARK.as_bytes(), b"2", &turns, &ledger, verb.as_bytes(), mark.as_bytes()]).await?;
+                server.call(&[b"EVAL", MARK.as_bytes(), b"2", &turns, &record_index, verb.as_bytes(), mark.as_bytes()]).await?;
             }
             Ok(())
         };

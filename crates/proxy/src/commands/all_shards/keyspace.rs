@@ -5,12 +5,12 @@
 //! that promise, and the scan visits every shard. A page that ends a shard with fewer than COUNT keys goes on at the next one, because
 //! clients expect a large COUNT to bring all keys of a small database.
 //!
-//! **DBSIZE and INFO** subtract weft's own keys. Each shard counts these in the same step, by the lock sets and ledgers of its participants
-//! ([`Keyspace::keyspaces`](weft_txn::Keyspace::keyspaces)). The result may include a few of weft's keys in three cases:
+//! **DBSIZE and INFO** subtract weft's own keys. Each shard counts these in the same step, by the lock sets and record indexes of its
+//! participants ([`Keyspace::keyspaces`](weft_txn::Keyspace::keyspaces)). The result may include a few of weft's keys in three cases:
 //!
 //! - copies, while `weft reshard` moves the keys of a large database;
 //! - while a slot moves key by key;
-//! - while a weft version without ledgers serves the same shards.
+//! - while a weft version without record indexes serves the same shards.
 //!
 //! **All of these commands** see every transaction that any weft has acknowledged. They wait for the transactions that are prepared when
 //! they begin ([`Keyspace::settle`](weft_txn::Keyspace::settle)). They also find a key that has expired under the lock of a
