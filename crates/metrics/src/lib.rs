@@ -351,8 +351,8 @@ counters! {
     UpstreamFailed = "weft_upstream_connections_total" r#"event="failed""#;
     /// A connection to a shard broke, or was given up because a reply was late or unexpected.
     UpstreamLost = "weft_upstream_connections_total" r#"event="lost""#;
-    /// A new connection got a screen, because its server was loading or busy.
-    UpstreamScreened = "weft_upstream_connections_total" r#"event="screened""#;
+    /// A new connection got a loading guard, because its server was loading or busy.
+    UpstreamLoadingGuard = "weft_upstream_connections_total" r#"event="screened""#;
     /// A server whose replies had stopped got a PING, which makes Valkey 9 go on.
     UpstreamNudged = "weft_upstream_nudges_total";
     /// A command over several participants was computed again, because one of its keys had changed meanwhile.

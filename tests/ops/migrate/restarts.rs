@@ -79,7 +79,7 @@ fn connections_that_were_made_while_the_source_loaded_write_nothing_there() {
 }
 
 #[test]
-fn a_screen_is_counted_and_is_gone_when_the_server_has_loaded() {
+fn a_loading_guard_is_counted_and_is_gone_when_the_server_has_loaded() {
     let mut source = filled();
     begin_loading(source.server(0));
     let administered = Administered::with(Weft::setup(&source).set("workers", 1));

@@ -10,7 +10,7 @@ use weft_routing::slot_map::{IdCheck, Mode, SlotMap};
 use weft_settings::config::Credentials;
 use weft_settings::node_addr::NodeAddr;
 
-use super::screen::is_unready;
+use super::loading_guard::is_unready;
 use super::script_set::ScriptSet;
 use crate::topology::Register;
 use crate::topology::layout::Head;

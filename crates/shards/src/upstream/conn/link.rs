@@ -18,9 +18,9 @@ use weft_settings::node_addr::NodeAddr;
 use super::backoff::{Backoff, Scope, is_full};
 use super::framed::FramedStream;
 use super::handshake::Handshake;
+use super::loading_guard::with_loading_guard;
 use super::meter::Meter;
 use super::pulse::Pulse;
-use super::screen::screened;
 use super::server_run::{self, ServerRun};
 use super::usage::{ConnectionUsage, IdleConnections};
 use crate::topology::Register;
@@ -123,8 +123,8 @@ async fn before_end<T>(pass: Option<&mut Pass>, making: impl Future<Output = io:
 pub(in crate::upstream) async fn connect(link: &Link) -> io::Result<Connected> {
     let (mut connected, unasked) = open(link).await?;
     if let Some(register) = unasked {
-        link.counts.count(Counter::UpstreamScreened);
-        connected.stream = screened(connected.stream, link, register);
+        link.counts.count(Counter::UpstreamLoadingGuard);
+        connected.stream = with_loading_guard(connected.stream, link, register);
     }
     Ok(connected)
 }

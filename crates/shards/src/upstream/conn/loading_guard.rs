@@ -2,13 +2,13 @@
 //!
 //! A server that loads its data or runs a long script refuses the handshake's look at the layout. Clients still need the connection: for
 //! INFO, for SCRIPT KILL, and to hear LOADING or BUSY. But the server may become ready between any two requests, and the keys may have left
-//! it. So the screen looks again before each pipeline.
+//! it. So the loading guard looks again before each pipeline.
 //!
 //! | the server | the requests |
 //! |---|---|
-//! | still refuses | those that it allows in this state are sent, and touch no key; the screen answers the others with the refusal |
+//! | still refuses | those that it allows in this state are sent, and touch no key; the loading guard answers the others with the refusal |
 //! | has a layout that this process does not obey yet | the same, with LOADING |
-//! | has one that it obeys | are sent, and the screen is gone |
+//! | has one that it obeys | are sent, and the loading guard is gone |
 
 use std::io;
 use std::pin::Pin;
@@ -32,8 +32,8 @@ pub(in crate::upstream) fn is_unready(reply: &[u8]) -> bool {
     ServerError::of(reply).is_some_and(ServerError::is_occupied)
 }
 
-/// `stream` behind a screen. It was made along `link`, and its server has not shown `register` its layout.
-pub(in crate::upstream) fn screened(stream: ShardStream, link: &Link, register: &Arc<Register>) -> ShardStream {
+/// `stream` behind a loading guard. It was made along `link`, and its server has not shown `register` its layout.
+pub(in crate::upstream) fn with_loading_guard(stream: ShardStream, link: &Link, register: &Arc<Register>) -> ShardStream {
     let line = Line {
         stream,
         register: Arc::clone(register),
@@ -48,17 +48,17 @@ pub(in crate::upstream) fn screened(stream: ShardStream, link: &Link, register: 
         scanner: ReplyScanner::default(),
         replies: BytesMut::new(),
     };
-    ShardStream::Filtered(Box::new(Screen::Idle(Box::new(line))))
+    ShardStream::Filtered(Box::new(LoadingGuard::Idle(Box::new(line))))
 }
 
-enum Screen {
+enum LoadingGuard {
     Idle(Box<Line>),
     /// It deals with what was written last. Reading and writing both drive it.
     Working(BoxFuture<'static, io::Result<Box<Line>>>),
     Gone,
 }
 
-/// The connection to the server, and what is on its way through the screen.
+/// The connection to the server, and what is on its way through the loading guard.
 struct Line {
     stream: ShardStream,
     register: Arc<Register>,
@@ -170,7 +170,7 @@ fn is_harmless(request: &Request) -> bool {
     }
 }
 
-impl Screen {
+impl LoadingGuard {
     fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<&mut Line>> {
         if let Self::Working(work) = self {
             let ended = ready!(work.as_mut().poll(cx));
@@ -183,7 +183,7 @@ impl Screen {
     }
 }
 
-impl Filter for Screen {
+impl Filter for LoadingGuard {
     fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let line = ready!(self.poll_idle(cx))?;
         if line.replies.is_empty() {
