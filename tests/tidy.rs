@@ -75,7 +75,7 @@ const PURE: &[&str] = &[
 const LAYERS: &[(&str, &str)] = &[
     ("crates/redis/src/", "slot glob resp dump command acl"),
     ("crates/settings/src/", "calendar encoding platform affinity node_addr ring ways threshold tls config"),
-    ("crates/routing/src/", "digest tenure slot_map route plan"),
+    ("crates/routing/src/", "digest primary_term slot_map route plan"),
     ("crates/shards/src/", "transport topology upstream sampler"),
     ("crates/outbox/src/", "cursor row database target batch locate admin operator relay"),
     ("crates/ops/src/", "job listen copier fleet diagnose reshard declare_lost migrate backup"),

@@ -14,7 +14,7 @@ use futures::future::{join_all, try_join_all};
 use redis::aio::MultiplexedConnection;
 use weft_doctor::{Finding, writers_at};
 use weft_metrics::Metrics;
-use weft_routing::tenure::Tenure;
+use weft_routing::primary_term::PrimaryTerm;
 use weft_settings::config::{Config, Renewal};
 use weft_shards::topology::layout::{CLUSTER, Layout, Side};
 use weft_shards::topology::{AskError, Register, ServerFacts, Topology, connect_primary, introduce, renew_login, set_name};
@@ -35,7 +35,7 @@ pub(crate) struct Fleet {
     renewals: RefCell<HashMap<String, Renewal>>,
 }
 
-type Controls = RefCell<HashMap<String, (MultiplexedConnection, Option<Tenure>)>>;
+type Controls = RefCell<HashMap<String, (MultiplexedConnection, Option<PrimaryTerm>)>>;
 
 impl Fleet {
     /// Its tasks end with the runtime.
@@ -59,11 +59,11 @@ impl Fleet {
     /// The connection for small requests to `shard`, which serves or is one of the layout's keepers.
     pub(crate) async fn control(&self, shard: &str) -> Result<MultiplexedConnection> {
         let map = self.topology.current();
-        let tenure = map.shard_named(shard).and_then(|id| map.tenure(id)).cloned();
+        let primary_term = map.shard_named(shard).and_then(|id| map.primary_term(id)).cloned();
         let known = self.controls.borrow().get(shard).cloned();
-        // Each switch of a migration ends the tenures.
-        if let Some((mut server, first)) = known.filter(|(_, first)| first == &tenure || self.layout().migration.is_none()) {
-            ensure!(first == tenure, "the shard `{shard}` has another server");
+        // Each switch of a migration ends the primary terms.
+        if let Some((mut server, first)) = known.filter(|(_, first)| first == &primary_term || self.layout().migration.is_none()) {
+            ensure!(first == primary_term, "the shard `{shard}` has another server");
             let renewal = self.renewals.borrow_mut().remove_entry(shard);
             if let Some((shard, mut renewal)) = renewal {
                 renew_login(&mut server, &mut renewal).await?;
@@ -75,16 +75,16 @@ impl Fleet {
         self.renewals.borrow_mut().insert(shard.to_owned(), renewal);
         let server = match map.shard_named(shard).and_then(|id| map.shard(id)) {
             // Just after a switch, the search for its primary is not over.
-            _ if self.layout().migration.is_some() && tenure.as_ref().is_some_and(|it| it.server().is_none()) => {
+            _ if self.layout().migration.is_some() && primary_term.as_ref().is_some_and(|it| it.server().is_none()) => {
                 self.register.connect(shard).await
             }
-            Some(_) if tenure.is_some() => connect_primary(&self.config.upstream, &map, shard).await,
+            Some(_) if primary_term.is_some() => connect_primary(&self.config.upstream, &map, shard).await,
             Some(node) => introduce(&self.config.upstream, &node.address).await.map(|(server, _)| server),
             None => self.register.connect(shard).await,
         };
         let mut server = server.map_err(|error| anyhow!("shard `{shard}`: {error}"))?;
         set_name(&mut server, self.register.name()).await?;
-        self.controls.borrow_mut().insert(shard.to_owned(), (server.clone(), tenure));
+        self.controls.borrow_mut().insert(shard.to_owned(), (server.clone(), primary_term));
         Ok(server)
     }
 

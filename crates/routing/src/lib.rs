@@ -8,6 +8,6 @@
 
 pub mod digest;
 pub mod plan;
+pub mod primary_term;
 pub mod route;
 pub mod slot_map;
-pub mod tenure;

@@ -13,7 +13,7 @@ use weft_settings::node_addr::NodeAddr;
 use weft_settings::ring::{Pool, Ring};
 
 pub use self::numbering::ScanOrder;
-use crate::tenure::Tenure;
+use crate::primary_term::PrimaryTerm;
 
 /// The number of a shard in this process. A static shard has its place in the layout. A cluster's shard keeps its number when slots move
 /// and when others come or go, so the numbers may have gaps.
@@ -75,7 +75,7 @@ pub struct SlotMap {
     /// Only hash tags in a cluster, where the servers compute the slots.
     affinity: Affinity,
     /// What says which server is the primary of each static shard; `None` in a cluster.
-    tenures: Box<[Option<Tenure>]>,
+    primary_terms: Box<[Option<PrimaryTerm>]>,
     /// How connections make sure of each of `shards`.
     id_checks: Box<[IdCheck]>,
     /// Empty with static shards.
@@ -145,7 +145,7 @@ impl SlotMap {
         }
         let common = |block: &[u16]| if block.iter().all(|owner| *owner == block[0]) { block[0] } else { MIXED };
         let blocks = owners.chunks(BLOCK).map(common).collect();
-        let tenures = vec![None; shards.len()].into();
+        let primary_terms = vec![None; shards.len()].into();
         Self {
             epoch: 0,
             mode,
@@ -157,7 +157,7 @@ impl SlotMap {
             owners,
             blocks,
             affinity: Affinity::default(),
-            tenures,
+            primary_terms,
             ring: None,
             moves: Moves::default(),
         }
@@ -244,18 +244,18 @@ impl SlotMap {
         self.mode == Mode::Static && has_one_owner && (self.ring.is_none() || self.shards.len() == 1)
     }
 
-    /// The same map with another primary of the static shard `name`: its address, and the tenure that says which server that is.
-    pub fn with_primary(mut self, name: &str, address: NodeAddr, tenure: Tenure) -> Self {
+    /// The same map with another primary of the static shard `name`: its address, and the primary term that says which server that is.
+    pub fn with_primary(mut self, name: &str, address: NodeAddr, primary_term: PrimaryTerm) -> Self {
         if let Some(position) = self.shards.iter().position(|shard| shard.name == name) {
             self.shards[position].address = address;
-            self.tenures[position] = Some(tenure);
+            self.primary_terms[position] = Some(primary_term);
         }
         self
     }
 
     /// What says which server is the primary of the static shard `id`; `None` in a cluster, whose nodes say it themselves.
-    pub fn tenure(&self, id: ShardId) -> Option<&Tenure> {
-        self.tenures.get(self.position(id)?)?.as_ref()
+    pub fn primary_term(&self, id: ShardId) -> Option<&PrimaryTerm> {
+        self.primary_terms.get(self.position(id)?)?.as_ref()
     }
 
     /// The rules for which keys are kept on one shard.
@@ -362,7 +362,7 @@ impl SlotMap {
     pub fn agrees_with(&self, other: &Self) -> bool {
         self.places_like(other)
             && self.shards == other.shards
-            && self.tenures == other.tenures
+            && self.primary_terms == other.primary_terms
             && self.id_checks == other.id_checks
             && self.moves == other.moves
     }

@@ -27,8 +27,8 @@ use tokio::time::Instant;
 use weft_metrics::Counter;
 use weft_redis::command::is_unbounded_read;
 use weft_redis::resp::{EXEC, MULTI, Proto, Request};
+use weft_routing::primary_term::PrimaryTerm;
 use weft_routing::route::{Place, Routed};
-use weft_routing::tenure::Tenure;
 use weft_settings::ways::Optimization;
 use weft_shards::topology::OutputLimit;
 use weft_shards::upstream::{Node, call, call_dedicated, call_written, needs_own_conn, overflow};
@@ -288,7 +288,7 @@ async fn send(target: &Target, flight: &Flight<'_>, terms: ChainTerms, writes: b
             flight.read(&replies).map(Some).map_or_else(stopped, Attempt::Done)
         }
         Attempt::Redirected(redirect) => {
-            node.tenure().into_iter().for_each(Tenure::doubt);
+            node.primary_term().into_iter().for_each(PrimaryTerm::doubt);
             Attempt::Redirected(redirect)
         }
         failed => failed.map(|_| None),

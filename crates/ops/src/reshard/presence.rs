@@ -29,8 +29,8 @@ async fn stay_at_decider(fleet: &Fleet) -> Result<()> {
     let decider = || {
         let name = fleet.layout().decider().to_owned();
         let map = fleet.topology.current();
-        let tenure = map.shard_named(&name).and_then(|id| map.tenure(id)).cloned();
-        (name, tenure)
+        let primary_term = map.shard_named(&name).and_then(|id| map.primary_term(id)).cloned();
+        (name, primary_term)
     };
     let first = decider();
     let mut server = fleet.register.connect(&first.0).await?;

@@ -9,7 +9,7 @@ use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::oneshot;
 use weft_metrics::Metrics;
 use weft_redis::acl;
-use weft_routing::tenure::Tenure;
+use weft_routing::primary_term::PrimaryTerm;
 use weft_settings::config::{Config, ConfigError, Running, TopologyConfig};
 use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::Topology;
@@ -18,7 +18,7 @@ use weft_shards::upstream::{Handshake, Node, learn_catalogue};
 use crate::clients::Users;
 
 /// A server to ask, and what says which one that is.
-type Server = (NodeAddr, Option<Tenure>);
+type Server = (NodeAddr, Option<PrimaryTerm>);
 
 /// Why the file was not taken over.
 enum Flaw {
@@ -120,7 +120,7 @@ fn load(users: &Users, config: &Config) -> Result<bool, String> {
 
 fn primaries(topology: &Topology) -> Vec<Server> {
     let map = topology.current();
-    map.shards().iter().zip(map.ids()).map(|(shard, id)| (shard.address.clone(), map.tenure(id).cloned())).collect()
+    map.shards().iter().zip(map.ids()).map(|(shard, id)| (shard.address.clone(), map.primary_term(id).cloned())).collect()
 }
 
 fn configured(config: &Config) -> Vec<Server> {
@@ -139,7 +139,9 @@ fn ask(config: &Config, servers: Vec<Server>) -> bool {
     let learn = || {
         let Ok(runtime) = Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) else { return false };
         let handshake = Handshake { credentials: config.upstream.credentials.clone(), ..Handshake::default() };
-        let node = |(address, tenure)| Node::new(address, tenure, handshake.clone(), config.upstream.clone(), Metrics::default().worker());
+        let node = |(address, primary_term)| {
+            Node::new(address, primary_term, handshake.clone(), config.upstream.clone(), Metrics::default().worker())
+        };
         runtime.block_on(learn_catalogue(&servers.into_iter().map(node).collect::<Vec<_>>()))
     };
     std::thread::scope(|scope| std::thread::Builder::new().spawn_scoped(scope, learn).is_ok_and(|thread| thread.join().unwrap_or(false)))

@@ -301,10 +301,11 @@ pub async fn introduce(upstream: &UpstreamConfig, address: &NodeAddr) -> Result<
 /// # Errors
 /// It gives no answer, or is another server.
 pub async fn connect_primary(upstream: &UpstreamConfig, map: &SlotMap, name: &str) -> Result<MultiplexedConnection, AskError> {
-    let found = map.shard_named(name).and_then(|id| Some((&map.shard(id)?.address, map.tenure(id)?, map.tenure(id)?.server()?)));
-    let (address, tenure, server) = found.ok_or(AskError::NoPrimary)?;
-    let (connection, facts) = ask_server(upstream, address, server).await.inspect_err(|_| tenure.doubt())?;
-    tenure.is_of(&facts.run_id).then_some(connection).ok_or(AskError::NoPrimary)
+    let found =
+        map.shard_named(name).and_then(|id| Some((&map.shard(id)?.address, map.primary_term(id)?, map.primary_term(id)?.server()?)));
+    let (address, primary_term, server) = found.ok_or(AskError::NoPrimary)?;
+    let (connection, facts) = ask_server(upstream, address, server).await.inspect_err(|_| primary_term.doubt())?;
+    primary_term.is_of(&facts.run_id).then_some(connection).ok_or(AskError::NoPrimary)
 }
 
 /// Asks the cluster's node at `node`, on `line` if there is one. It gets a script only if it is the `primary` with that ID.

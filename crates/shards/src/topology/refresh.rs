@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
+use weft_routing::primary_term::PrimaryTerm;
 use weft_routing::slot_map::{Mode, SlotMap};
-use weft_routing::tenure::Tenure;
 use weft_settings::config::{ClusterConfig, StaticConfig, TopologyConfig, UpstreamConfig};
 use weft_settings::node_addr::NodeAddr;
 
@@ -168,7 +168,7 @@ impl Topology {
     pub fn request_refresh(&self) {
         self.wake.notify_one();
         let map = self.map.borrow();
-        map.ids().filter_map(|id| map.tenure(id)).for_each(Tenure::doubt);
+        map.ids().filter_map(|id| map.primary_term(id)).for_each(PrimaryTerm::doubt);
     }
 
     /// Reports that a client uses a shard `now`.

@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use weft_metrics::{Counter, Failure, Limit, Seldom, WorkerMetrics};
 use weft_redis::resp::{Proto, Request};
-use weft_routing::tenure::Tenure;
+use weft_routing::primary_term::PrimaryTerm;
 use weft_settings::config::UpstreamConfig;
 use weft_settings::node_addr::NodeAddr;
 
@@ -44,7 +44,7 @@ use super::reply_room;
 pub struct Node {
     this: Weak<Self>,
     address: NodeAddr,
-    tenure: Option<Tenure>,
+    primary_term: Option<PrimaryTerm>,
     handshake: Handshake,
     config: UpstreamConfig,
     counts: Arc<WorkerMetrics>,
@@ -99,10 +99,10 @@ impl ConnIndex {
 }
 
 impl Node {
-    /// A node that is not connected to yet. A `tenure` says which server that is.
+    /// A node that is not connected to yet. A `primary_term` says which server that is.
     pub fn new(
         address: NodeAddr,
-        tenure: Option<Tenure>,
+        primary_term: Option<PrimaryTerm>,
         handshake: Handshake,
         config: UpstreamConfig,
         counts: Arc<WorkerMetrics>,
@@ -115,7 +115,7 @@ impl Node {
             this: Weak::clone(this),
             meter: Meter::new(&handshake.shard, &counts),
             address,
-            tenure,
+            primary_term,
             handshake,
             config,
             counts,
@@ -144,8 +144,8 @@ impl Node {
     }
 
     /// What says which server this is; `None` in a cluster.
-    pub fn tenure(&self) -> Option<&Tenure> {
-        self.tenure.as_ref()
+    pub fn primary_term(&self) -> Option<&PrimaryTerm> {
+        self.primary_term.as_ref()
     }
 
     /// Whether the shard has another server, or the topology no longer names this one.
@@ -179,7 +179,7 @@ impl Node {
     /// themselves.
     #[inline]
     pub(super) fn is_left(&self) -> bool {
-        self.closed.get() && (self.tenure.is_some() || self.is_abandoned.get())
+        self.closed.get() && (self.primary_term.is_some() || self.is_abandoned.get())
     }
 
     /// What to send before requests that a replica would answer; see [`Handshake::role_check`].
@@ -199,7 +199,7 @@ impl Node {
 
     /// Tells the control plane that the server has answered as a replica.
     pub(super) fn doubt_role(&self) {
-        self.tenure.iter().for_each(Tenure::doubt);
+        self.primary_term.iter().for_each(PrimaryTerm::doubt);
     }
 
     /// The limit on the time that a reply takes.
@@ -481,9 +481,9 @@ impl Node {
         is_used
     }
 
-    /// Whether this is a cluster's node that could not be connected to since the last call. A static shard tells its tenure instead.
+    /// Whether this is a cluster's node that could not be connected to since the last call. A static shard tells its primary term instead.
     pub(super) fn take_failure(&self) -> bool {
-        self.pulse.has_failed.take() && self.tenure.is_none()
+        self.pulse.has_failed.take() && self.primary_term.is_none()
     }
 
     /// Whether to give up a connection on which nothing was heard since `since`, although a reply was due.
@@ -519,7 +519,7 @@ impl Node {
     pub(super) fn link(&self, db: u32, proto: Proto) -> Link {
         Link {
             address: self.address.clone(),
-            tenure: self.tenure.clone(),
+            primary_term: self.primary_term.clone(),
             db,
             proto,
             handshake: self.handshake.clone(),

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use weft_metrics::{Counter, WorkerMetrics};
 use weft_redis::resp::Request;
 use weft_redis::slot::Slot;
+use weft_routing::primary_term::PrimaryTerm;
 use weft_routing::slot_map::{Mode, Shard, ShardId, SlotMap};
-use weft_routing::tenure::Tenure;
 use weft_settings::config::UpstreamConfig;
 use weft_settings::node_addr::NodeAddr;
 
@@ -126,16 +126,21 @@ impl Upstreams {
             .iter()
             .zip(map.ids())
             .map(|(shard, id)| {
-                let (tenure, id_check) = (map.tenure(id), map.id_check(id));
+                let (primary_term, id_check) = (map.primary_term(id), map.id_check(id));
                 // A node that is known to be displaced gets new connections: those that it has may lead to the other one.
-                let is_same = |old: ShardId| !are_all_left && former.id_check(old) == id_check && former.tenure(old) == tenure;
+                let is_same = |old: ShardId| !are_all_left && former.id_check(old) == id_check && former.primary_term(old) == primary_term;
                 let kept = former.shard_named(&shard.name).filter(|old| is_same(*old)).and_then(|old| before.get(former.position(old)?));
                 match kept.filter(|node| *node.address() == shard.address) {
                     Some(node) => Rc::clone(node),
                     None => {
                         let handshake = Handshake { shard: shard.name.as_str().into(), id_check, ..self.handshake.under(&map) };
-                        let node =
-                            Node::new(shard.address.clone(), tenure.cloned(), handshake, self.config.clone(), Arc::clone(&self.counts));
+                        let node = Node::new(
+                            shard.address.clone(),
+                            primary_term.cloned(),
+                            handshake,
+                            self.config.clone(),
+                            Arc::clone(&self.counts),
+                        );
                         // The control plane has asked the servers of the first map. A later map may only say that a shard has none.
                         if !before.is_empty() {
                             node.meter.breaker.distrust();
@@ -217,7 +222,7 @@ impl Upstreams {
         let mut is_used = false;
         for node in self.primaries.borrow().iter() {
             if node.close_idle(now, keeps_one) && has_served {
-                node.tenure().into_iter().for_each(Tenure::note_use);
+                node.primary_term().into_iter().for_each(PrimaryTerm::note_use);
                 is_used = true;
             }
         }

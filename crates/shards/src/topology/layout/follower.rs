@@ -246,9 +246,9 @@ impl Follower {
         }
         self.register.obeyed.send_replace(layout.epoch);
         self.published.change_map(|before| {
-            let found = before.ids().zip(before.shards()).filter_map(|(id, shard)| Some((shard, before.tenure(id)?.clone())));
+            let found = before.ids().zip(before.shards()).filter_map(|(id, shard)| Some((shard, before.primary_term(id)?.clone())));
             let map = if layout.cluster.is_some() { before.clone() } else { layout.map(&self.register.file.affinity) };
-            let map = found.fold(map, |map, (shard, tenure)| map.with_primary(&shard.name, shard.address.clone(), tenure));
+            let map = found.fold(map, |map, (shard, primary_term)| map.with_primary(&shard.name, shard.address.clone(), primary_term));
             let map: SlotMap = self.new.values().fold(map, |map, primary| primary.enter(map));
             let moves = Moves {
                 placement: before.moves().placement + u64::from(!map.places_like(before) || before.moves().switches != layout.switches),
@@ -290,7 +290,7 @@ async fn report(register: Arc<Register>, published: Arc<Published>) {
 /// Ends when another server decides.
 async fn report_to_decider(register: &Register, published: &Published) -> Result<(), AskError> {
     let (map, decider) = (Arc::clone(&published.map.borrow()), register.layout().decider().to_owned());
-    let tenure = |map: &SlotMap| map.tenure(map.shard_named(&decider)?).cloned();
+    let primary_term = |map: &SlotMap| map.primary_term(map.shard_named(&decider)?).cloned();
     let mut renewal = register.renewal(&decider).await?;
     let mut server =
         if decider == CLUSTER { register.connect(CLUSTER).await? } else { connect_primary(&register.upstream, &map, &decider).await? };
@@ -303,7 +303,7 @@ async fn report_to_decider(register: &Register, published: &Published) -> Result
         // Only a sample needs the run ID, and none is taken during a reshard.
         register.compare(&decider, "", &mut server).await?;
         let (layout, epoch) = (register.layout(), *obeyed.borrow_and_update());
-        if !layout.is_alert() || layout.decider() != decider || tenure(&published.map.borrow()) != tenure(&map) {
+        if !layout.is_alert() || layout.decider() != decider || primary_term(&published.map.borrow()) != primary_term(&map) {
             return Ok(());
         }
         let name = format!("{}-{epoch}{}", register.name(), if register.reaches_standby() { "" } else { Register::UNREADY });

@@ -14,8 +14,8 @@
 //! With [`Sentinels`], these name the address. When they begin a failover or name another one, connections to the old server end at once,
 //! whatever it says about itself: what it still acknowledges will be lost.
 //!
-//! The next server is connected to only after the last connection to the old one has ended, in every worker ([`Tenure`]). So this process
-//! never uses two servers for one key. Several processes notice a change one after the other.
+//! The next server is connected to only after the last connection to the old one has ended, in every worker ([`PrimaryTerm`]). So this
+//! process never uses two servers for one key. Several processes notice a change one after the other.
 
 mod contact;
 
@@ -29,8 +29,8 @@ use futures::future::OptionFuture;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
+use weft_routing::primary_term::PrimaryTerm;
 use weft_routing::slot_map::SlotMap;
-use weft_routing::tenure::Tenure;
 use weft_settings::config::{Renewal, StaticShard, UpstreamConfig};
 use weft_settings::node_addr::NodeAddr;
 
@@ -53,9 +53,9 @@ pub(in crate::topology) struct Primary {
     address: NodeAddr,
     sentinels: Option<Sentinels>,
     /// What the workers know.
-    tenure: Tenure,
-    /// The tenure before, as long as it may have connections.
-    left: Option<Tenure>,
+    primary_term: PrimaryTerm,
+    /// The primary term before, as long as it may have connections.
+    left: Option<PrimaryTerm>,
     /// The connection on which the last search has found the primary.
     contact: Option<Contact>,
     probe: Probe,
@@ -94,7 +94,7 @@ impl Primary {
             wake: Arc::clone(wake),
             address: shard.address.clone(),
             sentinels: shard.sentinel.as_ref().map(|config| Sentinels::new(config, upstream, wake)),
-            tenure: Tenure::new(None, None, Arc::clone(wake)),
+            primary_term: PrimaryTerm::new(None, None, Arc::clone(wake)),
             left: None,
             contact: None,
             probe: Probe::default(),
@@ -104,7 +104,7 @@ impl Primary {
 
     /// `map` with the server that this search has found.
     pub(in crate::topology) fn enter(&self, map: SlotMap) -> SlotMap {
-        map.with_primary(&self.name, self.address.clone(), self.tenure.clone())
+        map.with_primary(&self.name, self.address.clone(), self.primary_term.clone())
     }
 
     /// Goes on until the task is aborted.
@@ -112,12 +112,12 @@ impl Primary {
         let mut pause = PAUSE.0;
         loop {
             sleep(pause).await;
-            let is_settled = self.left.is_none() && self.tenure.server().is_some();
+            let is_settled = self.left.is_none() && self.primary_term.server().is_some();
             let is_hinted = !is_settled || timeout(INTERVAL, self.hint()).await.is_ok();
             // A failure is logged already.
             let has_answered = self.look(is_hinted).await.is_ok();
-            self.tenure.set_disputed(false);
-            pause = if has_answered && self.tenure.server().is_some() { PAUSE.0 } else { (pause * 2).min(PAUSE.1) };
+            self.primary_term.set_disputed(false);
+            pause = if has_answered && self.primary_term.server().is_some() { PAUSE.0 } else { (pause * 2).min(PAUSE.1) };
         }
     }
 
@@ -134,12 +134,12 @@ impl Primary {
     /// # Errors
     /// There is no primary that weft can use.
     pub(in crate::topology) async fn look(&mut self, is_hinted: bool) -> Result<(), (NodeAddr, AskError)> {
-        let news = OptionFuture::from(self.sentinels.as_ref().filter(|_| self.tenure.server().is_some()).map(Sentinels::news));
+        let news = OptionFuture::from(self.sentinels.as_ref().filter(|_| self.primary_term.server().is_some()).map(Sentinels::news));
         self.ask_sentinels(is_hinted).await.map_err(|error| (self.address.clone(), error))?;
         if self.is_being_replaced() {
             return Ok(());
         }
-        if self.tenure.take_use() {
+        if self.primary_term.take_use() {
             self.used = Instant::now();
         }
         let contact = self.contact.take().filter(|_| !is_hinted);
@@ -154,7 +154,7 @@ impl Primary {
             Err(AskError::AddressReused | AskError::Unfit(Unfit::Replica | Unfit::Layout(_) | Unfit::Sealed | Unfit::TooOld(_))) => None,
             // It may come back. Until then clients hear at once that it is away.
             Err(_) => {
-                let present = self.tenure.server().filter(|present| servers.contains(present));
+                let present = self.primary_term.server().filter(|present| servers.contains(present));
                 present.or(servers.first().copied()).map(|server| Successor { server, run: None })
             }
         };
@@ -224,30 +224,30 @@ impl Primary {
 
     /// Whether the workers are already connected to `next`. A server that does not tell its run is known by its address.
     fn is_led_by(&self, next: Option<&Successor>) -> bool {
-        match (self.tenure.server(), next) {
+        match (self.primary_term.server(), next) {
             (Some(server), Some(next)) => match next.run.as_deref() {
                 None | Some("") => server == next.server,
-                Some(run) if server == next.server => self.tenure.is_of(run),
-                // A tenure whose address has never answered must not take the run of a server at another address.
-                Some(run) => self.tenure.run() == Some(run),
+                Some(run) if server == next.server => self.primary_term.is_of(run),
+                // A primary term whose address has never answered must not take the run of a server at another address.
+                Some(run) => self.primary_term.run() == Some(run),
             },
             (None, None) => true,
             _ => false,
         }
     }
 
-    /// Ends the present tenure, if it has a server. Returns that server.
+    /// Ends the present primary term, if it has a server. Returns that server.
     fn leave(&mut self) -> Option<SocketAddr> {
-        let server = self.tenure.server()?;
-        let vacant = Tenure::new(None, None, Arc::clone(&self.wake));
-        let left = std::mem::replace(&mut self.tenure, vacant);
+        let server = self.primary_term.server()?;
+        let vacant = PrimaryTerm::new(None, None, Arc::clone(&self.wake));
+        let left = std::mem::replace(&mut self.primary_term, vacant);
         left.end();
         self.left = Some(left);
         self.publish();
         Some(server)
     }
 
-    /// Begins the tenure of `next` if the shard has no server, as soon as no connection leads to the one before.
+    /// Begins the primary term of `next` if the shard has no server, as soon as no connection leads to the one before.
     async fn succeed(&mut self, next: Option<Successor>) {
         if let Some(left) = &self.left {
             if timeout(LEAVE_MAX, left.deserted()).await.is_err() && !left.is_deserted() {
@@ -255,12 +255,12 @@ impl Primary {
             }
             self.left = None;
         }
-        if let (None, Some(next)) = (self.tenure.server(), next) {
+        if let (None, Some(next)) = (self.primary_term.server(), next) {
             if self.sentinels.is_none() && next.run.is_some() {
                 // The workers' hints were about the server before.
                 self.wake.notified().now_or_never();
             }
-            self.tenure = Tenure::new(Some(next.server), next.run, Arc::clone(&self.wake));
+            self.primary_term = PrimaryTerm::new(Some(next.server), next.run, Arc::clone(&self.wake));
             self.publish();
         }
     }
@@ -287,7 +287,7 @@ impl Primary {
 
     /// Looks for a primary where the shard's address leads.
     async fn search(&self, contact: Option<Contact>) -> Search {
-        let present = self.tenure.server();
+        let present = self.primary_term.server();
         let is_quiet = contact.is_some() && self.used.elapsed() >= IDLE_AFTER;
         let age_max = if is_quiet { self.upstream.dns_refresh } else { Duration::ZERO };
         let (mut servers, failure) = match self.resolve(age_max).await {
@@ -299,7 +299,7 @@ impl Primary {
         if let Some(present) = present {
             match servers.iter().position(|server| *server == present) {
                 Some(at) => servers.swap(0, at),
-                None if self.tenure.run().is_some() => servers.push(present),
+                None if self.primary_term.run().is_some() => servers.push(present),
                 None => {}
             }
         }
@@ -312,7 +312,7 @@ impl Primary {
 
     /// The first of `servers` that is a primary. The error is `failure` if there are none.
     async fn first_primary(&self, servers: &[SocketAddr], contact: Option<Contact>, mut failure: AskError) -> Result<Contact, AskError> {
-        let (present, limit) = (self.tenure.server(), patience(&self.upstream));
+        let (present, limit) = (self.primary_term.server(), patience(&self.upstream));
         if let Some(contact) = contact.filter(|contact| present == Some(contact.server) && servers.first() == Some(&contact.server))
             && let Ok(Some(contact)) =
                 timeout(limit / 2, contact.confirmed(&self.register, &self.name, self.used.elapsed() < IDLE_AFTER)).await
@@ -341,7 +341,7 @@ impl Primary {
         let renewal = Renewal::new(&self.upstream.at(&self.address).credentials);
         let (mut connection, facts) = ask_server(&self.upstream, &self.address, server).await?;
         // This comes before the layouts are compared, which writes to a server that has none.
-        if self.tenure.run().unwrap_or_default() != facts.run_id && !dns::verify(&self.address, server).await {
+        if self.primary_term.run().unwrap_or_default() != facts.run_id && !dns::verify(&self.address, server).await {
             return Err(AskError::AddressReused);
         }
         timeout(patience(&self.upstream), self.register.compare(&self.name, &facts.run_id, &mut connection)).await.unwrap_or(Ok(()))?;

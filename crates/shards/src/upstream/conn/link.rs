@@ -1,7 +1,7 @@
 //! Making one connection to a server, up to the end of the handshake.
 //!
 //! For a static shard the control plane says which server that is, and a connection that meets another one is refused (see
-//! [`Tenure`]). A node of a cluster is reached by its name.
+//! [`PrimaryTerm`]). A node of a cluster is reached by its name.
 
 use std::io;
 use std::rc::{Rc, Weak};
@@ -10,8 +10,8 @@ use std::time::Instant;
 
 use weft_metrics::{Counter, Failure, Seldom, WorkerMetrics};
 use weft_redis::resp::Proto;
+use weft_routing::primary_term::{Pass, PrimaryTerm};
 use weft_routing::slot_map::IdCheck;
-use weft_routing::tenure::{Pass, Tenure};
 use weft_settings::config::{Renewal, UpstreamConfig};
 use weft_settings::node_addr::NodeAddr;
 
@@ -31,7 +31,7 @@ use crate::transport::{Dialled, ShardStream, dial, dial_known, dial_server};
 pub struct Link {
     pub(in crate::upstream) address: NodeAddr,
     /// What decides which server that is; `None` in a cluster.
-    pub(in crate::upstream) tenure: Option<Tenure>,
+    pub(in crate::upstream) primary_term: Option<PrimaryTerm>,
     pub(in crate::upstream) db: u32,
     pub(in crate::upstream) proto: Proto,
     pub(in crate::upstream) handshake: Handshake,
@@ -97,20 +97,21 @@ impl Link {
         if let Some(bar) = self.handshake.bar {
             return Err(io::Error::other(bar));
         }
-        let Some(tenure) = &self.tenure else {
+        let Some(primary_term) = &self.primary_term else {
             let dialled = match self.handshake.id_check {
                 IdCheck::None => dial(&self.address, &self.config).await?,
                 IdCheck::Asked | IdCheck::Required => dial_known(&self.address, &self.config).await?,
             };
             return Ok((dialled, None));
         };
-        let (server, mut pass) = tenure.enter().ok_or_else(|| io::Error::other(NoPrimary))?;
-        let dialled = before_end(Some(&mut pass), dial_server(server, &self.address, &self.config)).await.inspect_err(|_| tenure.doubt());
+        let (server, mut pass) = primary_term.enter().ok_or_else(|| io::Error::other(NoPrimary))?;
+        let dialled =
+            before_end(Some(&mut pass), dial_server(server, &self.address, &self.config)).await.inspect_err(|_| primary_term.doubt());
         dialled.map(|dialled| (dialled, Some(pass)))
     }
 }
 
-/// The result of `making` a connection, or an error as soon as the tenure of `pass` ends.
+/// The result of `making` a connection, or an error as soon as the primary term of `pass` ends.
 async fn before_end<T>(pass: Option<&mut Pass>, making: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let Some(pass) = pass else { return making.await };
     tokio::select! {
@@ -181,7 +182,7 @@ pub(in crate::upstream) async fn greet<'a>(wire: &mut FramedStream, link: &'a Li
         replies = wire.exchange(&requests).await?;
     }
     if let Some(text) = requests.iter().zip(&replies).find_map(|(request, reply)| link.handshake.refusal(&link.address, request, reply)) {
-        link.tenure.iter().for_each(Tenure::doubt);
+        link.primary_term.iter().for_each(PrimaryTerm::doubt);
         return Err(io::Error::other(text));
     }
     if let Some(register) = link.handshake.register.as_ref().filter(|_| link.handshake.is_clustered)
@@ -191,11 +192,11 @@ pub(in crate::upstream) async fn greet<'a>(wire: &mut FramedStream, link: &'a Li
     }
     let Some(info) = replies.last() else { return Ok((None, None)) };
     let run = ServerRun::read(&link.address, info);
-    if let Some(tenure) = &link.tenure
-        && (server_run::is_replica(info) || run.as_ref().is_some_and(|run| !tenure.is_of(run.id())))
+    if let Some(primary_term) = &link.primary_term
+        && (server_run::is_replica(info) || run.as_ref().is_some_and(|run| !primary_term.is_of(run.id())))
     {
-        tenure.set_disputed(true);
-        tenure.doubt();
+        primary_term.set_disputed(true);
+        primary_term.doubt();
         return Err(io::Error::other(NoPrimary));
     }
     if link.db != 0 {

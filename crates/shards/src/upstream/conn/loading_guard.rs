@@ -20,7 +20,7 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use weft_redis::command::{self, Flags};
 use weft_redis::resp::{EXEC, Limits, MULTI, ReplyScanner, Request, RequestDecoder, ServerError, Value};
-use weft_routing::tenure::Tenure;
+use weft_routing::primary_term::PrimaryTerm;
 
 use super::link::Link;
 use crate::topology::Register;
@@ -38,7 +38,7 @@ pub(in crate::upstream) fn with_loading_guard(stream: ShardStream, link: &Link, 
         stream,
         register: Arc::clone(register),
         shard: link.handshake.shard.to_string(),
-        tenure: link.tenure.clone(),
+        primary_term: link.primary_term.clone(),
         db: link.db,
         requests: BytesMut::new(),
         decoder: RequestDecoder::new(),
@@ -63,7 +63,7 @@ struct Line {
     stream: ShardStream,
     register: Arc<Register>,
     shard: String,
-    tenure: Option<Tenure>,
+    primary_term: Option<PrimaryTerm>,
     db: u32,
     /// What was written, and is neither sent nor answered.
     requests: BytesMut,
@@ -121,7 +121,7 @@ impl Line {
         if Value::parse(&head).map_err(io::Error::other)?.text().is_none_or(|head| self.register.admits(&self.shard, head)) {
             return Ok(None);
         }
-        self.tenure.iter().for_each(Tenure::doubt);
+        self.primary_term.iter().for_each(PrimaryTerm::doubt);
         Ok(Some(UNKNOWN))
     }
 

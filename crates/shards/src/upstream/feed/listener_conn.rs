@@ -16,7 +16,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures::future::OptionFuture;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use weft_redis::resp::{ReplyScanner, Request, ServerError};
-use weft_routing::tenure::Pass;
+use weft_routing::primary_term::Pass;
 use weft_settings::config::Renewal;
 
 use crate::transport::ShardStream;

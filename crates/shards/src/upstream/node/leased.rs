@@ -21,7 +21,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Sleep;
 use weft_metrics::Counter;
 use weft_redis::resp::{Frame, MULTI, Proto, Request, ServerError};
-use weft_routing::tenure::Pass;
+use weft_routing::primary_term::Pass;
 use weft_settings::config::Renewal;
 
 use crate::upstream::conn::framed::{Answered, FramedStream};

@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 use tokio::io::AsyncWrite;
 use weft_metrics::{Counter, Failure, WorkerMetrics};
 use weft_redis::resp::{Request, SendBuffer};
-use weft_routing::tenure::Tenure;
+use weft_routing::primary_term::PrimaryTerm;
 use weft_settings::config::Renewal;
 use weft_settings::ways::Optimization;
 
@@ -86,7 +86,7 @@ pub struct SharedConn {
     pace: FlushPolicy,
     /// Goes before requests that do not bring a check of their own.
     role_check: Option<Request>,
-    tenure: Option<Tenure>,
+    primary_term: Option<PrimaryTerm>,
     /// How long one reply may take to arrive before later requests wait for it: a tenth of the time-out.
     overdue: Duration,
     counts: Arc<WorkerMetrics>,
@@ -190,7 +190,7 @@ impl SharedConn {
             pace,
             // The users of the others send nothing that a replica would answer.
             role_check: link.handshake.role_check.clone().filter(|_| pace == FlushPolicy::Coalesce),
-            tenure: link.tenure.clone(),
+            primary_term: link.primary_term.clone(),
             overdue: link.config.reply_timeout / 10,
             counts: Arc::clone(&link.counts),
             meter: Rc::clone(&link.meter),

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::AsyncReadExt;
 use weft_redis::resp::{ReplyError, ServerError, is_error};
-use weft_routing::tenure::Tenure;
+use weft_routing::primary_term::PrimaryTerm;
 
 use super::congestion::Congestion;
 use super::large_reply::{Arrived, LargeReply, RoomWait};
@@ -268,7 +268,7 @@ impl SharedConn {
         state.refuses_writes = is_error(frame) && !ServerError::WrongType.matches(frame);
         if state.refuses_writes && ServerError::ReadOnly.matches(frame) {
             state.doubt();
-            self.tenure.iter().for_each(Tenure::doubt);
+            self.primary_term.iter().for_each(PrimaryTerm::doubt);
         }
     }
 

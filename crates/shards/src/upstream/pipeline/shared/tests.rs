@@ -148,7 +148,7 @@ fn a_count_that_overflows_ends_the_connection_and_the_next_request_makes_another
 fn a_node_that_was_left_gives_a_late_call_back_at_once() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     LocalSet::new().block_on(&runtime, async {
-        let (address, vacant) = (pongs().to_string().parse().unwrap(), Tenure::new(None, None, Arc::default()));
+        let (address, vacant) = (pongs().to_string().parse().unwrap(), PrimaryTerm::new(None, None, Arc::default()));
         let node = Node::new(address, Some(vacant), Handshake::default(), UpstreamConfig::default(), Arc::default());
         node.close();
         let (conn, ping) = (node.shared(0, Proto::Resp2), [Request::new(&["PING"])]);

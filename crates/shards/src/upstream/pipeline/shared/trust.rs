@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::{Either, select};
 use tokio::io::AsyncWrite;
-use weft_routing::tenure::Pass;
+use weft_routing::primary_term::Pass;
 use weft_settings::config::Renewal;
 
 use super::input::Input;

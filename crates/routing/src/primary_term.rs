@@ -1,9 +1,9 @@
 //! Which server the connections to a static shard may lead to.
 //!
 //! An address is not a server: a name may move to another address, and another server may take over behind the same one. If some connections
-//! led to the old server and some to the new, one key would live on both. So every connection to a static shard belongs to a [`Tenure`], the
-//! time in which one run of one server is the shard's primary. The control plane begins the next tenure only after the last connection of
-//! the one before has ended, in every worker.
+//! led to the old server and some to the new, one key would live on both. So every connection to a static shard belongs to a
+//! [`PrimaryTerm`], the time in which one run of one server is the shard's primary. The control plane begins the next primary term only
+//! after the last connection of the one before has ended, in every worker.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,16 +11,16 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::sync::{Notify, watch};
 
-/// The time in which one server is the primary of a static shard, or in which the shard has none. Clones are the same tenure.
+/// The time in which one server is the primary of a static shard, or in which the shard has none. Clones are the same primary term.
 #[derive(Clone, Debug)]
-pub struct Tenure(Arc<Inner>);
+pub struct PrimaryTerm(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     server: Option<SocketAddr>,
     /// The server's run ID. The first connection that learns it sets it.
     run: OnceLock<String>,
-    /// Whether the tenure has ended. Every connection has a receiver as long as it exists.
+    /// Whether the primary term has ended. Every connection has a receiver as long as it exists.
     ended: watch::Sender<bool>,
     /// Whether a client has used the server since the control plane last asked.
     is_used: AtomicBool,
@@ -33,8 +33,9 @@ struct Inner {
 #[derive(Debug)]
 pub struct Pass(watch::Receiver<bool>);
 
-impl Tenure {
-    /// The tenure of `server`, which `run` names if it is known. Without a server, nothing can be connected. `wake` wakes the control plane.
+impl PrimaryTerm {
+    /// The primary term of `server`, which `run` names if it is known. Without a server, nothing can be connected. `wake` wakes the control
+    /// plane.
     pub fn new(server: Option<SocketAddr>, run: Option<String>, wake: Arc<Notify>) -> Self {
         let run = run.filter(|run| !run.is_empty()).map(OnceLock::from).unwrap_or_default();
         Self(Arc::new(Inner {
@@ -61,7 +62,7 @@ impl Tenure {
         (!has_ended).then_some((server, pass))
     }
 
-    /// Whether `run` is the server that the tenure is about. The first one that is asked about is.
+    /// Whether `run` is the server that the primary term is about. The first one that is asked about is.
     pub fn is_of(&self, run: &str) -> bool {
         self.0.run.get_or_init(|| run.to_owned()) == run
     }
@@ -92,7 +93,7 @@ impl Tenure {
         self.0.is_used.swap(false, Ordering::Relaxed)
     }
 
-    /// Ends the tenure: no connection can be made any more, and those that exist have to end.
+    /// Ends the primary term: no connection can be made any more, and those that exist have to end.
     pub fn end(&self) {
         self.0.ended.send_replace(true);
     }
@@ -108,18 +109,18 @@ impl Tenure {
     }
 }
 
-impl PartialEq for Tenure {
+impl PartialEq for PrimaryTerm {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl Eq for Tenure {}
+impl Eq for PrimaryTerm {}
 
 impl Pass {
-    /// Returns when the tenure ends.
+    /// Returns when the primary term ends.
     pub async fn ended(&mut self) {
-        // Fails if nothing knows the tenure any more, which is its end too.
+        // Fails if nothing knows the primary term any more, which is its end too.
         let _ = self.0.wait_for(|ended| *ended).await;
     }
 }
@@ -130,16 +131,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tenure_that_has_ended_admits_none_and_waits_for_the_last() {
+    fn a_primary_term_that_has_ended_admits_none_and_waits_for_the_last() {
         let server = "127.0.0.1:1".parse().unwrap();
-        let tenure = Tenure::new(Some(server), None, Arc::default());
-        assert!(tenure.is_of("a") && tenure.is_of("a") && !tenure.is_of("b"));
-        let (to, pass) = tenure.enter().unwrap();
+        let primary_term = PrimaryTerm::new(Some(server), None, Arc::default());
+        assert!(primary_term.is_of("a") && primary_term.is_of("a") && !primary_term.is_of("b"));
+        let (to, pass) = primary_term.enter().unwrap();
         assert_eq!(to, server);
-        tenure.end();
-        assert!(tenure.enter().is_none() && !tenure.is_deserted());
+        primary_term.end();
+        assert!(primary_term.enter().is_none() && !primary_term.is_deserted());
         drop(pass);
-        assert!(tenure.is_deserted());
-        assert!(Tenure::new(None, None, Arc::default()).enter().is_none());
+        assert!(primary_term.is_deserted());
+        assert!(PrimaryTerm::new(None, None, Arc::default()).enter().is_none());
     }
 }
