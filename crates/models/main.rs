@@ -126,11 +126,11 @@ enum Mutant {
     HoldTakenForGranted,
     /// A vote counts before the replica has it.
     VoteUnreplicated,
-    /// A vote counts without a silent replica, whatever the deciders have heard.
+    /// A vote counts without a silent replica, whatever the voters have heard.
     SilentReplicaGivenUp,
     /// Only coordinators need evidence for that.
     ResolverNeedsNoEvidence,
-    /// It is evidence that the deciders heard from the primary before its replica fell silent.
+    /// It is evidence that the voters heard from the primary before its replica fell silent.
     OldEvidence,
     /// Records are forgotten before the replicas have the commits.
     ForgetUnreplicated,
@@ -335,7 +335,7 @@ fn a_failover_takes_a_transaction_whole_or_not_at_all() {
     must_break(Spec { losses: 0, ..lagging }, Mutant::ForgetUnreplicated);
 }
 
-/// To a proxy, a replica that has failed looks like one that a partition hides. Only the deciders tell the two apart.
+/// To a proxy, a replica that has failed looks like one that a partition hides. Only the voters tell the two apart.
 #[test]
 fn a_partition_tears_nothing() {
     let cut = Spec { failovers: 1, partitions: true, losses: 0, ..SMALL };

@@ -24,7 +24,7 @@ pub(super) struct Shard {
     /// What its replica has, in worlds with failovers.
     pub(super) replica: Option<Box<Shard>>,
     pub(super) link: Link,
-    /// The proxies have evidence that the deciders hear from it.
+    /// The proxies have evidence that the voters hear from it.
     pub(super) is_vouched: bool,
 }
 
@@ -34,8 +34,8 @@ pub(super) enum Link {
     #[default]
     All,
     /// Its replica has failed, and nobody promotes it.
-    Deciders,
-    /// The deciders may promote its replica at any moment.
+    Voters,
+    /// The voters may promote its replica at any moment.
     Nobody,
 }
 

@@ -114,7 +114,7 @@ pub(super) enum Act {
     FailOver(usize),
     /// A primary's replica falls silent, or is back.
     Relink(usize, Link),
-    /// The deciders tell that they hear from a primary, or that evidence expires.
+    /// The voters tell that they hear from a primary, or that evidence expires.
     Vouch(usize, bool),
     LoseRecord(usize, usize),
     Evict(usize, usize),
@@ -210,9 +210,9 @@ impl World {
             Link::All if self.shards.iter().any(|shard| shard.link != Link::All) => acts.push(Act::Replicate(at)),
             Link::All => {
                 acts.extend([Act::Replicate(at), Act::FailOver(at)]);
-                acts.extend([Link::Deciders, Link::Nobody].map(|link| Act::Relink(at, link)).into_iter().filter(|_| spec.partitions));
+                acts.extend([Link::Voters, Link::Nobody].map(|link| Act::Relink(at, link)).into_iter().filter(|_| spec.partitions));
             }
-            Link::Deciders => acts.extend([Act::Relink(at, Link::All), Act::Vouch(at, !is_vouched)]),
+            Link::Voters => acts.extend([Act::Relink(at, Link::All), Act::Vouch(at, !is_vouched)]),
             Link::Nobody => acts.extend([Act::Relink(at, Link::All), Act::FailOver(at)]),
         }
     }

@@ -11,12 +11,12 @@ use crate::support::{Administered, Cut, Network, PATIENCE, Process, Server, Way,
 /// The parties of a [`Rig`]. A sentinel exists only with static shards.
 const WEFT: usize = 0;
 const PRIMARY: usize = 1;
-const DECIDERS: [usize; 3] = [2, 3, SENTINEL];
+const VOTERS: [usize; 3] = [2, 3, SENTINEL];
 const SENTINEL: usize = 4;
 const REPLICA: usize = 5;
 const FAR_SIDE: [usize; 4] = [2, 3, SENTINEL, REPLICA];
 
-/// Three shards, of which the first has replicas. No decider acts by itself before [`Rig::promote`].
+/// Three shards, of which the first has replicas. No voter acts by itself before [`Rig::promote`].
 struct Rig {
     shards: Shards,
     replicas: Vec<Server>,
@@ -92,7 +92,7 @@ impl Rig {
         self.cut(&[], &[], Cut::Silent);
     }
 
-    /// Has the deciders promote the first replica.
+    /// Has the voters promote the first replica.
     fn promote(&self) {
         match &self.sentinel {
             Some((_, port, _)) => Client::connect(([127, 0, 0, 1], *port).into()).must_ok("SENTINEL SET m down-after-milliseconds 2000"),
@@ -295,20 +295,20 @@ fn must_serve_until_evidence_expires(mode: Mode) {
     rig.replicas[0].process().pause();
     (0..20).for_each(|_| assert_eq!(rig.try_transfer(&weft), integers([1, 1])));
     listener.must_reply("PING", Reply::array(["pong", ""]));
-    // No decider hears from a busy primary, which is no reason to refuse.
+    // No voter hears from a busy primary, which is no reason to refuse.
     let (mut sleeper, end) = (rig.shards.servers()[0].client(), std::time::Instant::now() + Duration::from_secs(4));
     sleeper.send("DEBUG SLEEP 3");
     while std::time::Instant::now() < end {
         assert_eq!(rig.try_transfer(&weft), integers([1, 1]));
     }
-    rig.cut(&[PRIMARY], &DECIDERS, Cut::Silent);
+    rig.cut(&[PRIMARY], &VOTERS, Cut::Silent);
     eventually(PATIENCE, "the evidence expires", || is_refusal(&rig.try_transfer(&weft)));
     rig.replicas[0].process().kill();
     // Its relays would still accept connections.
     let closed = (WEFT..REPLICA).map(|party| ((party, REPLICA), Cut::Refuses));
     rig.network
-        .set(&DECIDERS.into_iter().flat_map(|far| [(PRIMARY, far), (far, PRIMARY)]).map(|way| (way, Cut::Silent)).chain(closed).collect());
-    eventually(PATIENCE, "a dead replica needs no deciders", || rig.try_transfer(&weft) == integers([1, 1]));
+        .set(&VOTERS.into_iter().flat_map(|far| [(PRIMARY, far), (far, PRIMARY)]).map(|way| (way, Cut::Silent)).chain(closed).collect());
+    eventually(PATIENCE, "a dead replica needs no voters", || rig.try_transfer(&weft) == integers([1, 1]));
 }
 
 #[test]

@@ -270,7 +270,7 @@ fn a_lost_part_that_only_read_is_no_loss() {
 
 #[test]
 fn a_flush_is_answered_when_the_replicas_have_it() {
-    // With deciders, the flush would wait before it begins.
+    // With voters, the flush would wait before it begins.
     let shards = unreplicated();
     let (lag, replica) = replica(&shards, &[]);
     let weft = patient(Weft::setup(&shards)).start();

@@ -11,7 +11,7 @@ use weft_shards::topology::{Identity, Replication, Report};
 pub(super) struct Replicas {
     primary: NodeAddr,
     upstream: UpstreamConfig,
-    /// Knows the primary's deciders, unless it is on the standby of a migration.
+    /// Knows the primary's voters, unless it is on the standby of a migration.
     replication: Arc<Replication>,
     tools: Vec<NodeAddr>,
 }

@@ -141,7 +141,7 @@ impl Replication {
         Some(result)
     }
 
-    /// Whether some shard with deciders misses a replica. Otherwise every [`Clearance`] is given.
+    /// Whether some shard with voters misses a replica. Otherwise every [`Clearance`] is given.
     pub fn has_absence(&self) -> bool {
         self.has_absence.load(Ordering::Relaxed)
     }
@@ -159,7 +159,7 @@ impl Replication {
         self.lock().servers.get(address).is_none_or(|server| !server.is_refused() && server.has_enough != Some(false))
     }
 
-    /// Takes in what the deciders of the primary at `address` know.
+    /// Takes in what the voters of the primary at `address` know.
     pub(super) fn enrol(&self, address: &NodeAddr, roll: Roll) {
         self.with(address, |server| server.enrol(roll, Instant::now()));
     }

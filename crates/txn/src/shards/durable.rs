@@ -84,7 +84,7 @@ impl Shards {
                     Confirmation::TooFew if primary.is_former() => return Ok(Confirmation::Lost),
                     Confirmation::Enough | Confirmation::TooFew if wait.is_auto() => wait.lag,
                     // The replicas have had their time. This only finds out which are absent.
-                    Confirmation::TooFew if wait.replicas > Some(0) && primary.has_deciders() => wait.lag.min(ROLL_CALL.duration()),
+                    Confirmation::TooFew if wait.replicas > Some(0) && primary.has_voters() => wait.lag.min(ROLL_CALL.duration()),
                     _ => return Ok(required),
                 };
                 let counts = primary.wait(&mut conn, &participant, lag).await? == Confirmation::Enough;
@@ -145,7 +145,7 @@ impl Shards {
 
     /// Refuses a step without a prepare if the primary of `at` may be replaced. Only a wait shows that a replica has fallen silent.
     pub(crate) async fn refuse_cut_off(&self, at: &Participant) -> Result<(), ExecError> {
-        match self.node_of(at).filter(|node| self.primary_at(node).has_deciders()) {
+        match self.node_of(at).filter(|node| self.primary_at(node).has_voters()) {
             Some(node) => self.confirm_unless_refused(&node, at).await.map(drop),
             None => Ok(()),
         }

@@ -11,7 +11,7 @@
 //! A primary that is cut off, or was replaced without knowing it, reports its successor as slow or away. All that it takes then is lost. So a
 //! wait that leaves a replica out lasts until the shard has a [`Clearance`]. Without one the vote stays in doubt.
 //!
-//! An operator may promote a replica without any decider. So a wait also asks a replica that has just left whether it was promoted. If so,
+//! An operator may promote a replica without any voter. So a wait also asks a replica that has just left whether it was promoted. If so,
 //! it lasts until the failover is known, and the vote is void. Without one, the replica was only detached.
 
 use std::collections::HashMap;
@@ -67,7 +67,7 @@ impl Primary {
     /// Returns when the replicas that are in step have all that the primary has answered, or are behind after `lag`, and no other one is
     /// about to replace it. `send` reaches it.
     pub(super) async fn wait(&self, send: &mut impl Sender, at: &Participant, lag: Duration) -> Result<Confirmation, UpstreamError> {
-        // Only the pauses count as waiting for evidence. While the primary is busy, no decider can hear from it.
+        // Only the pauses count as waiting for evidence. While the primary is busy, no voter can hear from it.
         let (begun, mut waited) = (Instant::now(), Duration::ZERO);
         loop {
             if let Err(uncounted) = self.wait_in_step(send, at, lag, !waited.is_zero()).await {
@@ -202,7 +202,7 @@ impl Primary {
         !self.is_importing && self.with(|_| ()).is_none()
     }
 
-    pub(super) fn has_deciders(&self) -> bool {
+    pub(super) fn has_voters(&self) -> bool {
         self.with(|server| server.roll.is_some()) == Some(true)
     }
 
@@ -245,7 +245,7 @@ struct Due {
     promotion: Option<(Instant, Listing)>,
 }
 
-/// Where a primary's replicas are; how many its deciders have reached, and how many addresses they tell.
+/// Where a primary's replicas are; how many its voters have reached, and how many addresses they tell.
 type Listing = (Vec<NodeAddr>, Option<(usize, usize)>);
 
 impl Shards {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::Server;
 use super::evidence::{Findings, LEASE, Roll};
 
-/// The time in which a shard with deciders misses a replica.
+/// The time in which a shard with voters misses a replica.
 #[derive(Debug, Default)]
 pub(super) struct Absence {
     /// The replicas' [`missed`](super::replicas::Replicas::missed) for which there is evidence, and when that expires.
@@ -63,7 +63,7 @@ impl Server {
         evidence.is_some_and(|(missed, until)| missed == self.replicas.missed() && now < until)
     }
 
-    /// Whether the deciders should be asked. An idle weft leaves them alone.
+    /// Whether the voters should be asked. An idle weft leaves them alone.
     pub(super) fn wants_evidence(&self) -> bool {
         self.absence.as_ref().is_some_and(|absence| absence.is_refused || absence.needed.is_some())
     }
@@ -88,7 +88,7 @@ impl Server {
         let vouched = findings.vouched_until(missed).filter(|until| now < *until);
         let are_unlinked = findings.all_have(|candidates| candidates.linked <= awaited);
         let dead = self.dead_until(findings).filter(|until| are_unlinked && now < *until);
-        // Deciders remember dead replicas for ever. Should one come back, they prefer the one in step, which is ahead of it.
+        // Voters remember dead replicas for ever. Should one come back, they prefer the one in step, which is ahead of it.
         if vouched.is_some() && are_unlinked && (awaited > 0 || findings.all_have(|candidates| candidates.known == 0)) {
             self.replicas.write_off(now);
         }
@@ -102,7 +102,7 @@ impl Server {
     /// Until when the closed ports of all absent replicas count as their death.
     fn dead_until(&self, findings: &Findings) -> Option<Instant> {
         let (tried, closed) = findings.closed.as_ref()?;
-        // A firewall that rejects connections cuts deciders and replicas off at one time.
+        // A firewall that rejects connections cuts voters and replicas off at one time.
         let have_outlived = self.roll.as_ref()?.lost.is_some_and(|lost| self.replicas.all_seen() > Some(lost + ONE_EVENT));
         let is_credible = Some(*tried) >= self.replicas.missed() && (have_outlived || !findings.is_walled());
         (is_credible && self.replicas.are_absent_only_at(closed)).then(|| *tried + LEASE)

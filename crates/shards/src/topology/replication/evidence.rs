@@ -1,10 +1,10 @@
 //! What shows that no failover is coming. Nothing here asks or waits.
 //!
-//! The *deciders* of a shard are its sentinels, or the primaries of its cluster. A replica that falls silent may be on their side of a
+//! The *voters* of a shard are its sentinels, or the primaries of its cluster. A replica that falls silent may be on their side of a
 //! partition, and about to be promoted. So a vote counts without it only on one of two grounds:
 //!
-//! - A majority of the deciders has heard from the primary since then, and none is replacing it.
-//! - The replica is dead: its primary has lost the connection, its port refuses new ones, and no decider has one.
+//! - A majority of the voters has heard from the primary since then, and none is replacing it.
+//! - The replica is dead: its primary has lost the connection, its port refuses new ones, and no voter has one.
 //!
 //! Either holds for a [`LEASE`].
 
@@ -33,7 +33,7 @@ pub struct Roll {
     pub lost: Option<Instant>,
 }
 
-/// The last word of one decider.
+/// The last word of one voter.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Word {
     Silent,
@@ -42,7 +42,7 @@ pub(super) enum Word {
     Given(Testimony),
 }
 
-/// What a decider knows of the shard.
+/// What a voter knows of the shard.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Testimony {
     pub(super) stance: Stance,
@@ -50,7 +50,7 @@ pub(super) struct Testimony {
     pub(super) candidates: Option<Candidates>,
 }
 
-/// What a decider thinks of the primary.
+/// What a voter thinks of the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stance {
     /// It has `heard` from it then or later, which counts `until` then.
@@ -69,7 +69,7 @@ impl Stance {
     }
 }
 
-/// The replicas that a decider might promote.
+/// The replicas that a voter might promote.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidates {
     pub(super) known: usize,
@@ -80,7 +80,7 @@ pub(super) struct Candidates {
 /// All that an [inquest](super::inquest) has found so far.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
-    /// One for each decider; `None` before its first.
+    /// One for each voter; `None` before its first.
     pub(super) words: Vec<Option<Word>>,
     /// So many sentinels begin a failover when they miss the primary, whatever the others hear.
     pub(super) quorum: Option<usize>,
@@ -109,18 +109,18 @@ impl Findings {
         ends.into_iter().nth_back(self.words.len() / 2)
     }
 
-    /// Whether each decider that answers tells its candidates, and `holds` is true of them.
+    /// Whether each voter that answers tells its candidates, and `holds` is true of them.
     pub(super) fn all_have(&self, holds: impl Fn(Candidates) -> bool) -> bool {
         self.testimonies().all(|testimony| testimony.candidates.is_some_and(&holds))
     }
 
-    /// Whether so many deciders refuse connections that a firewall is as likely a cause as their death.
+    /// Whether so many voters refuse connections that a firewall is as likely a cause as their death.
     pub(super) fn is_walled(&self) -> bool {
         2 * self.words.iter().filter(|word| matches!(word, Some(Word::Closed))).count() >= self.words.len()
     }
 }
 
-/// Longer than the second between two PINGs of a sentinel, and far shorter than the time-outs after which deciders act by default.
+/// Longer than the second between two PINGs of a sentinel, and far shorter than the time-outs after which voters act by default.
 pub(super) const LEASE: Duration = Duration::from_secs(2);
 
 #[cfg(test)]

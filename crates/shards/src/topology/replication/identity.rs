@@ -1,7 +1,7 @@
 //! Finds out who answers at the address that a replica announces. Transactions, reads and the operator's commands all go by this.
 //!
 //! The replica chooses that address, and a NAT may give it another meaning. So weft believes only a server that has the primary's history.
-//! It asks without a password, unless the shard's deciders name the address too. Where replicas are to be read, a server that wants a
+//! It asks without a password, unless the shard's voters name the address too. Where replicas are to be read, a server that wants a
 //! password as Redis does then gets it, because nothing else could name the replicas of a plain address.
 
 use std::time::{Duration, Instant};
@@ -32,7 +32,7 @@ pub enum Identity {
     Guarded,
     /// The port refuses connections.
     Nobody,
-    /// A program that only reads the stream. It is told from [`Nobody`](Self::Nobody) by the deciders, who know no such replica.
+    /// A program that only reads the stream. It is told from [`Nobody`](Self::Nobody) by the voters, who know no such replica.
     Tool,
     /// Another server, or no answer.
     Unknown,
@@ -58,7 +58,7 @@ impl Replication {
         join_all(unasked.iter().map(async |address| {
             let identity = examiner.identify(address, limit).await;
             self.with(primary, |server| {
-                // Without deciders, only this shows the promotion of a replica that has a password.
+                // Without voters, only this shows the promotion of a replica that has a password.
                 let has_hung_up = identity == Identity::Guarded && server.roll.is_none() && !server.replicas.addresses().contains(address);
                 server.replicas.set_promoted(address, identity == Identity::Successor || has_hung_up);
             });
@@ -97,7 +97,7 @@ impl Replication {
 /// Which addresses get the shard's password.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Login {
-    /// Those that the deciders name.
+    /// Those that the voters name.
     WhereNamed,
     /// Also those at which a server asks for it.
     WhereWanted,
@@ -167,7 +167,7 @@ impl<'a> Examiner<'a> {
     }
 }
 
-/// The deciders' name for `address`. A cluster may have hostnames, while a primary lists IP addresses.
+/// The voters' name for `address`. A cluster may have hostnames, while a primary lists IP addresses.
 async fn named<'a>(roll: Option<&'a Roll>, address: &NodeAddr) -> Option<&'a NodeAddr> {
     for named in roll?.addresses.iter().filter(|named| named.port() == address.port()) {
         if named == address

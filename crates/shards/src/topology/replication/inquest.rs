@@ -1,7 +1,7 @@
 //! Gathers [evidence](super::evidence) for the shards that miss a replica, as long as transactions need it.
 //!
-//! Each decider is asked again and again on a connection of its own, so that a silent one delays no other. A decider that forbids weft's
-//! questions counts as having heard: such a shard is no worse off than one without deciders.
+//! Each voter is asked again and again on a connection of its own, so that a silent one delays no other. A voter that forbids weft's
+//! questions counts as having heard: such a shard is no worse off than one without voters.
 
 mod peers;
 mod sentinels;
@@ -50,8 +50,8 @@ struct Inquest {
     findings: Mutex<Findings>,
 }
 
-/// A decider, and the way to ask it.
-trait Decider {
+/// A voter, and the way to ask it.
+trait Voter {
     type Line;
 
     async fn connect(&self) -> Result<Self::Line, AskError>;
@@ -60,7 +60,7 @@ trait Decider {
 }
 
 impl Inquest {
-    /// Ends when no evidence is wanted any more, or the deciders may be others.
+    /// Ends when no evidence is wanted any more, or the voters may be others.
     async fn hold(self) {
         let mut maps = self.published.map.subscribe();
         let map = Arc::clone(&maps.borrow_and_update());
@@ -90,16 +90,16 @@ impl Inquest {
         }
     }
 
-    /// Keeps the word of `decider`, which has the place `seat` in the findings, up to date.
-    async fn question<D: Decider>(&self, seat: usize, decider: D) {
+    /// Keeps the word of `voter`, which has the place `seat` in the findings, up to date.
+    async fn question<D: Voter>(&self, seat: usize, voter: D) {
         let (mut kept, limit) = (None, patience(&self.upstream));
         loop {
             let asked = async {
                 let mut line = match kept.take() {
                     Some(line) => line,
-                    None => decider.connect().await?,
+                    None => voter.connect().await?,
                 };
-                decider.testify(&mut line).await.inspect(|_| kept = Some(line))
+                voter.testify(&mut line).await.inspect(|_| kept = Some(line))
             };
             let word = match timeout(limit, asked).await {
                 Ok(Ok(testimony)) => Word::Given(testimony),
@@ -159,5 +159,5 @@ fn allowed<T>(reply: RedisResult<T>) -> RedisResult<Option<T>> {
 const PAUSE: Duration = Duration::from_millis(500);
 const HASTE: Duration = Duration::from_millis(50);
 
-/// A decider that has waited so many milliseconds for the answer to a PING misses the primary.
+/// A voter that has waited so many milliseconds for the answer to a PING misses the primary.
 const OVERDUE_MS: u64 = 500;

@@ -22,7 +22,7 @@ pub struct Replicas {
     /// The primary was a replica itself, so its shard is meant to have one.
     is_successor: bool,
     departures: Vec<Departure>,
-    /// How many the shard's deciders know, if it has any; and how many of those `all` lacks.
+    /// How many the shard's voters know, if it has any; and how many of those `all` lacks.
     enrolled: Option<usize>,
     unseen: usize,
     missed: Option<Instant>,
@@ -78,7 +78,7 @@ struct Replica {
     is_promotable: bool,
     /// Who has last answered at its address.
     identity: Identity,
-    /// It is away, and its shard's deciders would not promote it.
+    /// It is away, and its shard's voters would not promote it.
     is_written_off: bool,
     offset: u64,
     /// It has all that its primary had at this moment.
@@ -226,7 +226,7 @@ impl Replicas {
         real.filter(|replica| replica.offset >= offset).count()
     }
 
-    /// Notes that the deciders know `count` replicas. One that the primary has not listed is `missed` from then on.
+    /// Notes that the voters know `count` replicas. One that the primary has not listed is `missed` from then on.
     pub(super) fn expect(&mut self, count: usize, missed: Option<Instant>) {
         if self.enrolled.replace(count) < Some(count) && count > self.all.len().saturating_add(self.unseen) {
             (self.unseen, self.missed) = (count - self.all.len(), self.missed.max(missed));
@@ -355,19 +355,19 @@ impl Replicas {
         self.departures.extend(addresses.map(|address| Departure { address, at, is_promoted: false }));
     }
 
-    /// A failover prefers a replica that is in step to any that is away, unless a partition hides that one from the deciders.
+    /// A failover prefers a replica that is in step to any that is away, unless a partition hides that one from the voters.
     fn forget_replaced(&mut self, now: Instant) {
-        let (is_crowded, has_deciders) = (self.all.len() > REMEMBERED_MAX, self.enrolled.is_some());
+        let (is_crowded, has_voters) = (self.all.len() > REMEMBERED_MAX, self.enrolled.is_some());
         if self.awaited() > 0 || is_crowded {
             let may_win =
-                |replica: &Replica| has_deciders && replica.is_absent() && replica.stepped_out.is_some_and(|at| now < at + ELECTION_MAX);
+                |replica: &Replica| has_voters && replica.is_absent() && replica.stepped_out.is_some_and(|at| now < at + ELECTION_MAX);
             let forgotten = self.all.extract_if(.., |replica| replica.standing == Standing::Away && (is_crowded || !may_win(replica)));
-            self.unseen = self.unseen.saturating_add(forgotten.filter(|replica| has_deciders && replica.is_absent()).count());
+            self.unseen = self.unseen.saturating_add(forgotten.filter(|replica| has_voters && replica.is_absent()).count());
         }
     }
 }
 
-/// So long, records are kept for a replica that has left while another is in step, unless the deciders write it off.
+/// So long, records are kept for a replica that has left while another is in step, unless the voters write it off.
 const ELECTION_MAX: Duration = Duration::from_secs(3600);
 
 /// A replica acknowledges once a second, even if there is nothing new.

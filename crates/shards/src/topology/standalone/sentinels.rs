@@ -175,7 +175,7 @@ impl Sentinels {
         Ok(self.known.insert(address).clone())
     }
 
-    /// These sentinels as the deciders of their shard.
+    /// These sentinels as the voters of their shard.
     pub(in crate::topology) fn roll(&self) -> Option<Roll> {
         let is_elected = self.elected.is_some_and(|at| at.elapsed() < PROMOTION_MAX);
         Some(Roll { sentinels: Some(self.config.clone()), is_elected, lost: self.lost.map(Instant::into_std), ..self.roll.clone()? })

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use weft_routing::slot_map::{IdCheck, Shard, SlotMap};
 
-use super::{Decider, HASTE, Inquest, OVERDUE_MS, allowed};
+use super::{HASTE, Inquest, OVERDUE_MS, Voter, allowed};
 use crate::topology::inquiry::{AskError, connect, subscriber};
 use crate::topology::replication::evidence::{Candidates, LEASE, Stance, Testimony};
 
@@ -42,7 +42,7 @@ struct Peer<'a> {
     primary: &'a Shard,
     /// Tells this inquest's channels from those of others.
     token: u64,
-    /// How many deciders there are.
+    /// How many voters there are.
     count: usize,
     /// The nodes tell their IDs. Some managed services do not.
     has_ids: bool,
@@ -100,7 +100,7 @@ impl Peer<'_> {
     }
 }
 
-impl Decider for Peer<'_> {
+impl Voter for Peer<'_> {
     type Line = Line;
 
     async fn connect(&self) -> Result<Line, AskError> {

@@ -11,12 +11,12 @@ use tokio::time::timeout;
 use weft_settings::config::{SentinelConfig, UpstreamConfig};
 use weft_settings::node_addr::NodeAddr;
 
-use super::{Decider, Inquest, OVERDUE_MS, allowed};
+use super::{Inquest, OVERDUE_MS, Voter, allowed};
 use crate::topology::inquiry::{AskError, connect};
 use crate::topology::replication::evidence::{Candidates, Stance, Testimony};
 use crate::topology::standalone::sentinels::{Instance, KnownReplicas, address_of};
 
-/// Asks the sentinels of `config` for ever. If one of them knows more sentinels than the file lists, those are the deciders.
+/// Asks the sentinels of `config` for ever. If one of them knows more sentinels than the file lists, those are the voters.
 pub(super) async fn ask(inquest: &Inquest, config: &SentinelConfig) {
     let upstream = &config.upstream(&inquest.upstream);
     let sentinel = |address| Sentinel { inquest, upstream, master: &config.master, address };
@@ -60,7 +60,7 @@ impl Sentinel<'_> {
     }
 }
 
-impl Decider for Sentinel<'_> {
+impl Voter for Sentinel<'_> {
     type Line = MultiplexedConnection;
 
     async fn connect(&self) -> Result<Self::Line, AskError> {
