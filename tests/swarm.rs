@@ -8,7 +8,7 @@
 //! | some order on a plain server explains every reply and the final data | [`orders`] for short programs, [`histories`] for long ones |
 //! | that order keeps what `pipeline_order` promises | [`orders`] |
 //! | no partition, and no failover that loses writes, tears a transaction | [`marks`] |
-//! | a request on healthy, unlocked keys succeeds promptly, whatever else is ill | [`bystanders`] |
+//! | a request on healthy, unlocked keys succeeds promptly, whatever else is unhealthy | [`bystanders`] |
 //! | a request on keys of its own at a healthy shard gets one Redis's reply, whatever is pipelined beside it | [`fates`] |
 //! | more clients at once than a pool has room for are all served | [`herds`] |
 //! | a script that finds its keys in data that others change never gives up | [`seekers`] |

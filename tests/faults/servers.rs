@@ -2,10 +2,10 @@
 
 mod cache;
 mod forgotten;
-mod ill;
 mod longest_wait;
 mod lost;
 mod refusal;
 pub(crate) mod troubled_servers;
+mod unhealthy;
 
 use super::*;

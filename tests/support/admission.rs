@@ -1,7 +1,7 @@
 //! Lets a test begin when the machine has room for it, as `make --load-average` does.
 //!
 //! Some tests only compute, and others mostly wait for time-outs. No fixed number of threads suits both: the cores either idle, or weft
-//! takes a starved shard for ill. So the harness has many threads, and each test waits here before it uses a server.
+//! takes a starved shard for unhealthy. So the harness has many threads, and each test waits here before it uses a server.
 
 use std::num::NonZero;
 use std::sync::atomic::{AtomicUsize, Ordering};

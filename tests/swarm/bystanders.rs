@@ -1,8 +1,8 @@
 //! Clients that need nothing of what is broken. Each of their requests must succeed promptly.
 //!
-//! 1. When a fault has begun, each weft gets requests for each shard, and time to find out which are ill.
+//! 1. When a fault has begun, each weft gets requests for each shard, and time to find out which are unhealthy.
 //! 2. Each shard then gets a *popular* key. It is new, so no transaction that was under way at the failure has locked it.
-//! 3. Each weft gets transactions over a popular key and an ill shard. They may wait or fail, but must hold nothing.
+//! 3. Each weft gets transactions over a popular key and an unhealthy shard. They may wait or fail, but must hold nothing.
 //! 4. Meanwhile the bystanders use the popular keys, each through a weft that reaches their shards.
 //!
 //! Time is counted in *beats*. A beat is a pause, and a PING to each process. So it stretches when the machine is busy, but not when a
@@ -67,9 +67,14 @@ impl<'a> Bystanders<'a> {
             let bystanders: Vec<_> = health.iter().map(start).collect();
             for _ in 0..WAVES {
                 for (weft_index, shards) in health {
-                    let is_ill = |shard: usize| matches!(shards[shard], Health::Unreachable | Health::Unreplicated);
-                    for (well, ill) in pairs().filter(|(well, ill)| shards[*well] == Health::Well && is_ill(*ill)) {
-                        self.send(*weft_index, rng.choice(OVER_SHARDS).unwrap().replace("$1", &popular[well]).replace("$2", &new_key(ill)));
+                    let is_unhealthy = |shard: usize| matches!(shards[shard], Health::Unreachable | Health::Unreplicated);
+                    for (healthy, unhealthy) in
+                        pairs().filter(|(healthy, unhealthy)| shards[*healthy] == Health::Well && is_unhealthy(*unhealthy))
+                    {
+                        self.send(
+                            *weft_index,
+                            rng.choice(OVER_SHARDS).unwrap().replace("$1", &popular[healthy]).replace("$2", &new_key(unhealthy)),
+                        );
                     }
                 }
                 (0..WAVE_BEATS).for_each(|_| pulse.beat());
@@ -80,7 +85,7 @@ impl<'a> Bystanders<'a> {
         });
     }
 
-    /// Waits for the replies to the requests over ill shards, which have only their usual time-outs.
+    /// Waits for the replies to the requests over unhealthy shards, which have only their usual time-outs.
     pub(crate) fn finish(self) {
         for (mut line, request) in self.pending {
             request.split("; ").map_while(|command| line.receive(name_of(command))).for_each(drop);
@@ -98,12 +103,12 @@ impl<'a> Bystanders<'a> {
 /// What a weft with such `shards` must answer promptly.
 fn requests(shards: &[Health], popular: &[String]) -> Vec<String> {
     let keys = |fit: &[Health]| popular.iter().zip(shards).filter(|(_, health)| fit.contains(health)).map(|(key, _)| key).collect();
-    let (served, well): (Vec<_>, Vec<_>) = (keys(&[Health::Well, Health::Unreplicated]), keys(&[Health::Well]));
+    let (served, healthy): (Vec<_>, Vec<_>) = (keys(&[Health::Well, Health::Unreplicated]), keys(&[Health::Well]));
     let mut requests: Vec<String> = served.iter().flat_map(|key| [format!("GET {key}"), format!("INCR {key}")]).collect();
-    if let [one, .., other] = well[..] {
+    if let [one, .., other] = healthy[..] {
         requests.extend(OVER_SHARDS[..3].iter().map(|request| request.replace("$1", one).replace("$2", other)));
     }
-    if !well.is_empty() && !shards.contains(&Health::Changing) {
+    if !healthy.is_empty() && !shards.contains(&Health::Changing) {
         requests.extend(KEYLESS.map(str::to_owned));
     }
     requests
@@ -141,7 +146,7 @@ impl Bystander<'_> {
         }
     }
 
-    /// After a stall, weft may rightly take a healthy shard for ill or shed work. Then a later attempt must succeed in the same time.
+    /// After a stall, weft may rightly take a healthy shard for unhealthy or shed work. Then a later attempt must succeed in the same time.
     fn ask(&self, client: &mut Client, request: &str) -> Result<(), String> {
         let deadline = self.clock.now() + PROMPT_BEATS;
         loop {
@@ -239,9 +244,9 @@ const KEYLESS: [&str; 6] = [
 
 /// The pause of each beat.
 const BEAT: Duration = Duration::from_millis(10);
-/// Well below the half second after which weft takes a silent shard for ill.
+/// Well below the half second after which weft takes a silent shard for unhealthy.
 const STALL: Duration = Duration::from_millis(200);
-/// Longer than `wait_timeout_ms`, the slowest way in which a weft learns that a shard is ill.
+/// Longer than `wait_timeout_ms`, the slowest way in which a weft learns that a shard is unhealthy.
 const NOTICE_BEATS: u64 = 200;
 /// Shorter than `lease_ms`, the shortest wait at the lock of a transaction that is stuck.
 const PROMPT_BEATS: u64 = 120;

@@ -1,8 +1,8 @@
 //! Each request has its own fate: one with keys of its own on a healthy shard gets one Redis's reply, whatever is pipelined beside it.
 //!
 //! Each client has keys of its own. It sends a random pipeline twice, and a plain server gets the same commands. The first time nothing is
-//! wrong, and all replies must be equal. The second time the pipeline meets a [`Hardship`]. Only requests for the ill shard, and those
-//! across shards, may differ then.
+//! wrong, and all replies must be equal. The second time the pipeline meets a [`Hardship`]. Only requests for the unhealthy shard, and
+//! those across shards, may differ then.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -52,11 +52,11 @@ pub(crate) fn play(stage: &Stage<'_>, rig: &mut Rig<'_>, tally: &mut Tally) -> R
     let mut rng = stage.world.dice("fates", stage.round);
     let first = stage.world.dice("first hardship", 0).usize(..2);
     let hardship = HARDSHIPS[(first + stage.round) % HARDSHIPS.len()];
-    let ill = Some(rng.usize(..SHARDS)).filter(|_| hardship != Hardship::LargeReplies);
+    let unhealthy = Some(rng.usize(..SHARDS)).filter(|_| hardship != Hardship::LargeReplies);
     let plain = Server::start(stage.world.newest_flavor(), &[]);
     let mut observer = Twins::connect(stage, rig, &plain, &mut rng)?;
     let mut pipelines = Vec::new();
-    for _ in 0..if ill.is_some() { CLIENTS } else { 1 } {
+    for _ in 0..if unhealthy.is_some() { CLIENTS } else { 1 } {
         let tags = new_keys(rig);
         let requests = draw_pipeline(hardship, &tags, &new_keys(rig), &mut rng);
         let mut client = Twins::connect(stage, rig, &plain, &mut rng)?;
@@ -66,8 +66,8 @@ pub(crate) fn play(stage: &Stage<'_>, rig: &mut Rig<'_>, tally: &mut Tally) -> R
     }
 
     let context = format!("{hardship:?}");
-    if let Some(ill) = ill {
-        rig.servers.wires[ill].set_latency(STAGGER);
+    if let Some(unhealthy) = unhealthy {
+        rig.servers.wires[unhealthy].set_latency(STAGGER);
     } else {
         let writes = at_each_shard("SETRANGE {$1}value 3000000 x", &pipelines[0].tags);
         observer.send(&writes);
@@ -78,14 +78,14 @@ pub(crate) fn play(stage: &Stage<'_>, rig: &mut Rig<'_>, tally: &mut Tally) -> R
         pipeline.client.send(&pipeline.requests);
     }
     let verdict = std::thread::scope(|scope| {
-        let judge = scope.spawn(|| judge(pipelines, observer, ill, &context));
-        if let Some(ill) = ill {
-            strike(rig, hardship, ill);
+        let judge = scope.spawn(|| judge(pipelines, observer, unhealthy, &context));
+        if let Some(unhealthy) = unhealthy {
+            strike(rig, hardship, unhealthy);
             let began = Instant::now();
-            while !judge.is_finished() && began.elapsed() < ILLNESS {
+            while !judge.is_finished() && began.elapsed() < OUTAGE {
                 sleep(RETRY);
             }
-            heal(rig, hardship, ill);
+            heal(rig, hardship, unhealthy);
         }
         judge.join().expect("the plain server answers")
     });
@@ -94,14 +94,14 @@ pub(crate) fn play(stage: &Stage<'_>, rig: &mut Rig<'_>, tally: &mut Tally) -> R
 }
 
 /// Compares the replies. The `observer` must then find each write applied once, and no lock. Returns how many requests were compared.
-fn judge(pipelines: Vec<Pipeline<'_>>, mut observer: Twins<'_>, ill: Option<usize>, context: &str) -> Result<usize, Finding> {
+fn judge(pipelines: Vec<Pipeline<'_>>, mut observer: Twins<'_>, unhealthy: Option<usize>, context: &str) -> Result<usize, Finding> {
     let mut compared = 0;
     for mut pipeline in pipelines {
-        compared += pipeline.client.compare(&pipeline.requests, ill, context)?;
+        compared += pipeline.client.compare(&pipeline.requests, unhealthy, context)?;
         let mut reads = at_each_shard("GET {$1}a; GET {$1}b; LLEN {$1}list; DEL {$1}value", &pipeline.tags);
-        reads.retain(|read| read.shard != ill);
+        reads.retain(|read| read.shard != unhealthy);
         observer.send(&reads);
-        compared += observer.compare(&reads, ill, context)?;
+        compared += observer.compare(&reads, unhealthy, context)?;
     }
     Ok(compared)
 }
@@ -143,24 +143,24 @@ fn at_each_shard(template: &str, tags: &[String]) -> Vec<Request> {
     tags.iter().enumerate().map(|(shard, tag)| Request { commands: template.replace("$1", tag), shard: Some(shard) }).collect()
 }
 
-fn strike(rig: &mut Rig<'_>, hardship: Hardship, ill: usize) {
+fn strike(rig: &mut Rig<'_>, hardship: Hardship, unhealthy: usize) {
     match hardship {
         Hardship::LargeReplies => {}
-        Hardship::Frozen => rig.servers.shards.server(ill).process().pause(),
-        Hardship::Full => insist(rig.servers.primary(ill), "CONFIG SET maxmemory 1"),
-        Hardship::MissingRight => insist(rig.servers.primary(ill), "ACL SETUSER default -incr"),
-        Hardship::WritesPaused => insist(rig.servers.primary(ill), "CLIENT PAUSE 600000 WRITE"),
+        Hardship::Frozen => rig.servers.shards.server(unhealthy).process().pause(),
+        Hardship::Full => insist(rig.servers.primary(unhealthy), "CONFIG SET maxmemory 1"),
+        Hardship::MissingRight => insist(rig.servers.primary(unhealthy), "ACL SETUSER default -incr"),
+        Hardship::WritesPaused => insist(rig.servers.primary(unhealthy), "CLIENT PAUSE 600000 WRITE"),
     }
-    rig.servers.wires[ill].set_latency(Duration::ZERO);
+    rig.servers.wires[unhealthy].set_latency(Duration::ZERO);
 }
 
-fn heal(rig: &mut Rig<'_>, hardship: Hardship, ill: usize) {
+fn heal(rig: &mut Rig<'_>, hardship: Hardship, unhealthy: usize) {
     match hardship {
         Hardship::LargeReplies => {}
-        Hardship::Frozen => rig.servers.shards.server(ill).process().resume(),
-        Hardship::Full => insist(rig.servers.primary(ill), "CONFIG SET maxmemory 0"),
-        Hardship::MissingRight => insist(rig.servers.primary(ill), "ACL SETUSER default +incr"),
-        Hardship::WritesPaused => insist(rig.servers.primary(ill), "CLIENT UNPAUSE"),
+        Hardship::Frozen => rig.servers.shards.server(unhealthy).process().resume(),
+        Hardship::Full => insist(rig.servers.primary(unhealthy), "CONFIG SET maxmemory 0"),
+        Hardship::MissingRight => insist(rig.servers.primary(unhealthy), "ACL SETUSER default +incr"),
+        Hardship::WritesPaused => insist(rig.servers.primary(unhealthy), "CLIENT UNPAUSE"),
     }
     rig.servers.heal();
 }
@@ -185,11 +185,11 @@ impl<'a> Twins<'a> {
         self.weft.send(&Vec::from_iter(commands.map(|command| command.args())));
     }
 
-    /// Receives the replies to `requests`. Returns how many requests need nothing of the shard `ill`, and so were compared.
-    fn compare(&mut self, requests: &[Request], ill: Option<usize>, context: &str) -> Result<usize, Finding> {
+    /// Receives the replies to `requests`. Returns how many requests need nothing of the shard `unhealthy`, and so were compared.
+    fn compare(&mut self, requests: &[Request], unhealthy: Option<usize>, context: &str) -> Result<usize, Finding> {
         let mut compared = 0;
         for (index, request) in requests.iter().enumerate() {
-            let is_judged = ill.is_none() || request.shard.is_some() && request.shard != ill;
+            let is_judged = unhealthy.is_none() || request.shard.is_some() && request.shard != unhealthy;
             compared += usize::from(is_judged);
             for command in request.commands.split("; ") {
                 let name = command.split(' ').next().unwrap_or_default();
@@ -197,7 +197,8 @@ impl<'a> Twins<'a> {
                 let expected = Some(self.plain.call(command));
                 if reply.is_none() || is_judged && reply != expected {
                     let [reply, expected] = [reply, expected].map(|reply| format!("{reply:?}"));
-                    let mut evidence = format!("request {index} got {reply:.300}, not {expected:.300}; the ill shard is {ill:?}");
+                    let mut evidence =
+                        format!("request {index} got {reply:.300}, not {expected:.300}; the unhealthy shard is {unhealthy:?}");
                     for (index, request) in requests.iter().enumerate() {
                         evidence += &format!("\n  {index:2} at {:?}: {}", request.shard, request.commands);
                     }
@@ -250,8 +251,8 @@ const SHARDS: usize = 3;
 const REQUESTS: usize = 64;
 const CLIENTS: usize = 8;
 
-/// The time between two pipelines, half a round trip to the shard that will be ill. So the hardship meets each at another step.
+/// The time between two pipelines, half a round trip to the shard that will be unhealthy. So the hardship meets each at another step.
 const STAGGER: Duration = Duration::from_millis(25);
 
 /// Longer than each of weft's time-outs.
-const ILLNESS: Duration = Duration::from_secs(12);
+const OUTAGE: Duration = Duration::from_secs(12);

@@ -55,7 +55,7 @@ fn wefts_follow_the_forced_failovers_of_newer_servers() {
 }
 
 #[test]
-fn an_ill_shard_holds_up_no_bystander() {
+fn an_unhealthy_shard_holds_up_no_bystander() {
     let tally = must_hold(&World::named(26, "SeveralWefts,Partition,Outage"), Length::Usual);
     assert!(tally.of(Count::Prompt) > 0, "no bystander is judged\n{tally}");
 }

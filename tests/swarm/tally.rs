@@ -40,7 +40,7 @@ pub(crate) enum Count {
     Restored,
     /// Requests of bystanders that succeeded in time during a partition or an outage.
     Prompt,
-    /// Pipelined requests that got one Redis's reply beside an ill shard or large replies.
+    /// Pipelined requests that got one Redis's reply beside an unhealthy shard or large replies.
     OwnFates,
     /// Primaries that sentinels or nodes replaced by themselves.
     Elections,

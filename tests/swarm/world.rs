@@ -76,7 +76,7 @@ pub(crate) enum Feature {
     Seekers,
     /// The clients write and close without waiting, in place of short programs.
     EarlyClose,
-    /// Clients with keys of their own send pipelines while a shard falls ill, in place of short programs and events.
+    /// Clients with keys of their own send pipelines while a shard becomes unhealthy, in place of short programs and events.
     Fates,
     /// The wefts have `multi_key: split`, and the clients send writes of several keys in place of short programs.
     Splits,
@@ -389,7 +389,7 @@ const RECIPES: [(&[Feature], &[Feature]); 7] = [
     (&[Scripts, Transactions, Excerpts, Mixed], &[OneShard, Histories, Earlier, Eviction]),
     // Primaries that are cut off and replaced.
     (&[With(Partition), Elections], &[]),
-    // Shards that are ill in each way.
+    // Shards that are unhealthy in each way.
     (&[With(Partition), With(Outage), Replicas], &[Elections]),
 ];
 const RECIPES_PERIOD: u64 = 20;

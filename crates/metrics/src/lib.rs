@@ -43,7 +43,7 @@ pub struct Metrics {
     hot_keys: Mutex<History>,
     doubts: Mutex<Doubts>,
     /// The shards that are not healthy: the worker that has found so, the shard's name, and its state.
-    ill: Mutex<Vec<(usize, String, Health)>>,
+    unhealthy: Mutex<Vec<(usize, String, Health)>>,
 }
 
 impl Metrics {

@@ -65,19 +65,19 @@ impl Metrics {
     /// Notes the states of the `shards` as `worker` finds them now.
     pub fn set_health<'a>(&self, worker: usize, shards: impl Iterator<Item = (&'a str, Health)>) {
         let found = Vec::from_iter(shards.filter(|(_, health)| *health != Health::Healthy));
-        let mut ill = lock(&self.ill);
-        ill.retain(|(other, ..)| *other != worker);
-        ill.extend(found.into_iter().map(|(name, health)| (worker, name.to_owned(), health)));
+        let mut unhealthy = lock(&self.unhealthy);
+        unhealthy.retain(|(other, ..)| *other != worker);
+        unhealthy.extend(found.into_iter().map(|(name, health)| (worker, name.to_owned(), health)));
     }
 
-    /// The names of the shards that some worker finds ill.
-    pub fn ill_shards(&self) -> Vec<String> {
-        lock(&self.ill).iter().map(|(_, name, _)| name.clone()).collect()
+    /// The names of the shards that some worker finds unhealthy.
+    pub fn unhealthy_shards(&self) -> Vec<String> {
+        lock(&self.unhealthy).iter().map(|(_, name, _)| name.clone()).collect()
     }
 
     /// The worst state that a worker finds `shard` in.
     pub fn health(&self, shard: &str) -> Health {
-        lock(&self.ill).iter().filter(|(_, name, _)| name == shard).map(|(.., health)| *health).max().unwrap_or_default()
+        lock(&self.unhealthy).iter().filter(|(_, name, _)| name == shard).map(|(.., health)| *health).max().unwrap_or_default()
     }
 
     /// The sums over all workers, by the names of the shards.

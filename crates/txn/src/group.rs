@@ -198,7 +198,7 @@ impl Groups {
         }
         let Some(deadline) = members.iter().map(|member| member.deadline).min() else { return };
         let parts = merged(&members);
-        if self.shards.is_ill(parts.keys(), Need::Votes) {
+        if self.shards.is_unhealthy(parts.keys(), Need::Votes) {
             return members.into_iter().for_each(Member::dismiss);
         }
         let deadline = if key.awaited == Awaited::Permit { Instant::now() + BRIEFLY.duration() } else { deadline };

@@ -175,7 +175,7 @@ impl Hold {
                     biased;
                     taken = &mut taking => taken,
                     // Others can then reach its locks, and remove them after their lease.
-                    () = waits.shards.fallen_ill(places.clone(), Need::Replies) => {
+                    () = waits.shards.until_unhealthy(places.clone(), Need::Replies) => {
                         latched = None;
                         taking.await
                     }
@@ -235,7 +235,7 @@ impl Hold {
         let more = Vec::from_iter(wanted.iter().filter(|placed| !is_among(&self.batches, placed)).cloned());
         let places = more.iter().map(|(place, _)| place);
         // A slot may have moved, or a shared lock has to become exclusive.
-        if !self.batches.iter().all(|placed| is_among(&wanted, placed)) || self.waits.shards.is_ill(places.clone(), Need::Votes) {
+        if !self.batches.iter().all(|placed| is_among(&wanted, placed)) || self.waits.shards.is_unhealthy(places.clone(), Need::Votes) {
             return Ok(false);
         }
         if more.is_empty() {
@@ -254,7 +254,7 @@ impl Hold {
             let taken = tokio::select! {
                 biased;
                 taken = self.take_each(&more) => taken,
-                () = self.waits.shards.fallen_ill(places.clone(), Need::Replies) => return Ok(false),
+                () = self.waits.shards.until_unhealthy(places.clone(), Need::Replies) => return Ok(false),
             };
             let (at, locked) = match taken {
                 Ok(()) => return Ok(true),
@@ -541,7 +541,7 @@ impl Hold {
         let is_harmless = self.has_harmless_writes && given.is_none() && self.conditions.is_empty();
         let needs_records = || !is_harmless && parts.values().any(|part| part.writes());
         let shards = &self.waits.shards;
-        let unconfirmable = self.refusal.take().filter(|_| shards.is_ill(parts.keys(), Need::Votes));
+        let unconfirmable = self.refusal.take().filter(|_| shards.is_unhealthy(parts.keys(), Need::Votes));
         if let Some(refusal) = shards.refuse_unfit(self.batches.iter().map(|(place, _)| place), needs_records).err().or(unconfirmable) {
             self.release().await;
             return Err(refusal);
@@ -611,9 +611,9 @@ impl Hold {
         Release { tid: self.terms.tid, bundling: self.bundling, is_intact: self.is_intact }
     }
 
-    /// Releases all keys, and returns when that is done, unless a shard is ill.
+    /// Releases all keys, and returns when that is done, unless a shard is unhealthy.
     pub async fn release(mut self) {
-        if self.waits.shards.is_ill(self.batches.iter().map(|(place, _)| place), Need::Replies) {
+        if self.waits.shards.is_unhealthy(self.batches.iter().map(|(place, _)| place), Need::Replies) {
             return;
         }
         self.renewal.take().inspect(AbortHandle::abort);

@@ -89,7 +89,7 @@ impl Snapshots {
 
     async fn read_or_lock(&self, commands: Vec<Routed>, proto: Proto, effort: Effort) -> Result<Option<Vec<Bytes>>, ExecError> {
         // A read that waits for a silent shard would keep connections of the healthy ones from other clients.
-        if self.shards.is_ill(commands.iter().map(|command| &command.place), Need::Replies) {
+        if self.shards.is_unhealthy(commands.iter().map(|command| &command.place), Need::Replies) {
             Box::pin(self.reach(&commands, proto)).await?;
         }
         let mut deadline = Instant::now() + self.shards.config.lock_wait_timeout;

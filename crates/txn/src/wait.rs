@@ -2,7 +2,7 @@
 //!
 //! 1. Queue for the key's latch. If the owner's transaction is of this process, that wait ends when the transaction does.
 //! 2. Poll while the owner may be alive. Of all writers of a key in one process, only the first in the latch's queue does.
-//! 3. Resolve the owner when its lease is over. That takes all of the owner's shards, so it lasts as long as one of them is ill.
+//! 3. Resolve the owner when its lease is over. That takes all of the owner's shards, so it lasts as long as one of them is unhealthy.
 //!
 //! A request [begins](Waits::begin) a [`Wait`], and calls [`Waits::until_retry`] after each refusal.
 //!
@@ -81,11 +81,11 @@ impl Waits {
                 tokio::select! {
                     biased;
                     latched = self.latches.take_by(wanted, *deadline) => latched.map(Some),
-                    () = self.shards.fallen_ill(places.clone(), need) => Ok(None),
+                    () = self.shards.until_unhealthy(places.clone(), need) => Ok(None),
                 }
             });
             match queued.await.map_err(|unserved| self.unserved(unserved))? {
-                Some(latched) if !self.shards.is_ill(places.clone(), need) => return Ok(latched),
+                Some(latched) if !self.shards.is_unhealthy(places.clone(), need) => return Ok(latched),
                 _ => {}
             }
         }

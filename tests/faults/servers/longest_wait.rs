@@ -37,21 +37,21 @@ fn longest_wait(weft: &Weft) -> Duration {
 /// Requests of each kind that need the first shard. Each has keys of its own.
 fn requests(shards: &Shards) -> Vec<String> {
     let templates = [
-        "GET <ill>",
-        "INCR <ill>",
-        "MGET <ill> <well>",
-        "MSET <ill> 1 <well> 1",
-        "COPY <well> <ill> REPLACE",
-        "WATCH <ill> <well>",
-        "EVAL return(redis.call('INCR',KEYS[1])) 1 <ill>",
-        "EVAL return(redis.call('INCR',ARGV[1])) 1 <well> <ill>",
-        "SPUBLISH <ill> message",
+        "GET <unhealthy>",
+        "INCR <unhealthy>",
+        "MGET <unhealthy> <healthy>",
+        "MSET <unhealthy> 1 <healthy> 1",
+        "COPY <healthy> <unhealthy> REPLACE",
+        "WATCH <unhealthy> <healthy>",
+        "EVAL return(redis.call('INCR',KEYS[1])) 1 <unhealthy>",
+        "EVAL return(redis.call('INCR',ARGV[1])) 1 <healthy> <unhealthy>",
+        "SPUBLISH <unhealthy> message",
         "SCRIPT LOAD return(1)",
         "DBSIZE",
     ];
     let request = |(number, template): (usize, &&str)| {
-        let [ill, well] = [0, 1].map(|shard| shards.key_on(shard, &format!("k{number}:")));
-        template.replace("<ill>", &ill).replace("<well>", &well)
+        let [unhealthy, healthy] = [0, 1].map(|shard| shards.key_on(shard, &format!("k{number}:")));
+        template.replace("<unhealthy>", &unhealthy).replace("<healthy>", &healthy)
     };
     templates.iter().enumerate().map(request).collect()
 }
@@ -69,7 +69,7 @@ fn must_answer_in_time(shards: &mut Shards, weft: &Weft, failure: Failure) {
     std::thread::scope(|scope| {
         for (client, request) in &mut clients {
             scope.spawn(move || {
-                // The second request finds a shard that is known to be ill.
+                // The second request finds a shard that is known to be unhealthy.
                 for _ in 0..2 {
                     let start = Instant::now();
                     let reply = client.call(request);

@@ -101,7 +101,7 @@ impl Blocking {
 
     /// Whether a client that waits for one of `keys` has a key on an unhealthy shard. Its attempt may hang, so writers do not wait for it.
     fn waiters_need_unhealthy_shard(&self, mut keys: impl Iterator<Item = (u32, Bytes)>) -> bool {
-        let unhealthy = self.metrics.ill_shards();
+        let unhealthy = self.metrics.unhealthy_shards();
         if unhealthy.is_empty() {
             return false;
         }

@@ -110,8 +110,8 @@ impl InfoCommand {
 
     /// The number of replicas that every shard has, and so the most that a client can ask of WAIT.
     ///
-    /// Clients ask for it while they connect, so an ill shard must not hold them up. Nor may it make the number 0, because they would stop
-    /// sending WAIT. So the shards' last reports count if one of them does not answer at once.
+    /// Clients ask for it while they connect, so an unhealthy shard must not hold them up. Nor may it make the number 0, because they would
+    /// stop sending WAIT. So the shards' last reports count if one of them does not answer at once.
     async fn fewest_replicas(&self) -> usize {
         let shards = &self.engine.shards;
         let map = shards.upstreams.map();

@@ -294,7 +294,7 @@ impl Node {
     pub fn rounds(&self) -> Rc<ReplicaWaitConn> {
         let known = self.shared.find(0, Proto::Resp2, |entry| if let Role::Rounds(rounds) = &entry.role { Some(rounds) } else { None });
         known.unwrap_or_else(|| {
-            // A wait for replicas is no round trip, and no sign of illness, so it has a meter of its own.
+            // A wait for replicas is no round trip, and no sign of bad health, so it has a meter of its own.
             let link = Link { meter: Meter::new(&self.handshake.shard, &self.counts), ..self.link(0, Proto::Resp2) };
             let conn = SharedConn::open(link, FlushPolicy::Immediate);
             if self.closed.get() {

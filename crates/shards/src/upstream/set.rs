@@ -202,13 +202,13 @@ impl Upstreams {
         self.primaries.borrow().iter().for_each(|node| node.meter.breaker.set_patience(patience));
     }
 
-    /// Lets no transaction rely on earlier replies of a shard that `is_ill` for others. Must be called before each
+    /// Lets no transaction rely on earlier replies of a shard that `is_unhealthy` for others. Must be called before each
     /// [`check_timeouts`](Self::check_timeouts), which notes the replies since the last one.
-    pub fn distrust(&self, is_missed: impl Fn(&Shard) -> bool, is_ill: impl Fn(&Shard) -> bool) {
+    pub fn distrust(&self, is_missed: impl Fn(&Shard) -> bool, is_unhealthy: impl Fn(&Shard) -> bool) {
         let (map, nodes) = (self.map.borrow(), self.primaries.borrow());
         for (shard, node) in map.shards().iter().zip(&*nodes) {
             node.is_missed.set(is_missed(shard));
-            if node.is_missed.get() || is_ill(shard) {
+            if node.is_missed.get() || is_unhealthy(shard) {
                 node.meter.breaker.distrust();
             }
         }

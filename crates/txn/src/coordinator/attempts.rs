@@ -40,7 +40,7 @@ impl<'a> Attempts<'a> {
         Self { waits, parts, proto, admission: Some(admission), deadline, is_group: false, order: Order::Parallel, aborted: 0 }
     }
 
-    /// The same for a group. A group waits neither for an ill shard nor for a stuck owner. It fails
+    /// The same for a group. A group waits neither for an unhealthy shard nor for a stuck owner. It fails
     /// with [`ExecError::Unreachable`], and its members go on alone, so that only those wait who have to.
     pub(crate) fn of_group(self) -> Self {
         Self { is_group: true, ..self }
@@ -109,7 +109,7 @@ impl<'a> Attempts<'a> {
         Ok(())
     }
 
-    /// Releases the latches while it waits for a `stuck` owner, and for ill shards.
+    /// Releases the latches while it waits for a `stuck` owner, and for unhealthy shards.
     async fn queue_again(&mut self, stuck: Option<&Stuck>) -> Result<(), ExecError> {
         self.admission = None;
         if self.is_group {

@@ -115,7 +115,7 @@ impl<W: HeldWork> HoldGroups<W> {
         let places = batches.iter().map(|(place, _)| place);
         let mut latched = None;
         for _ in 0..JOINS_MAX {
-            if waits.shards.is_ill(places.clone(), Need::Votes) {
+            if waits.shards.is_unhealthy(places.clone(), Need::Votes) {
                 break;
             }
             let taken = match waits.latches.try_take(&wanted) {
@@ -176,7 +176,7 @@ impl<W: HeldWork> HoldGroups<W> {
             }
             return Vec::new();
         }
-        if self.waits.shards.is_ill(members.iter().flat_map(|member| &member.work.places), Need::Votes) {
+        if self.waits.shards.is_unhealthy(members.iter().flat_map(|member| &member.work.places), Need::Votes) {
             tell_unfit(members);
             return Vec::new();
         }

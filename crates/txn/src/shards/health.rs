@@ -1,9 +1,10 @@
-//! Keeps an ill shard from holding up the others.
+//! Keeps an unhealthy shard from holding up the others.
 //!
-//! **Guarantee:** a request takes no latch and no lock while one of its shards is known to be ill. It may wait for that shard as a plain
-//! command would, so a long command or a planned failover causes no error. That time does not count as a wait for locks.
+//! **Guarantee:** a request takes no latch and no lock while one of its shards is known to be unhealthy. It may wait for that shard as a
+//! plain command would, so a long command or a planned failover causes no error. That time does not count as a wait for locks.
 //!
-//! **Not guaranteed:** a transaction that was under way at the failure keeps its locks, because only the ill shard knows its own vote.
+//! **Not guaranteed:** a transaction that was under way at the failure keeps its locks, because only the unhealthy shard knows its own
+//! vote.
 //!
 //! The state is that of the node's circuit breaker ([`Node::health`]), and whether its replicas can confirm a vote.
 
@@ -85,15 +86,15 @@ impl Shards {
     }
 
     /// Whether a shard of `places` is known not to meet the `need`. A request that was admitted earlier then gives its latches back.
-    pub(crate) fn is_ill<'a>(&self, places: impl Places<'a>, need: Need) -> bool {
+    pub(crate) fn is_unhealthy<'a>(&self, places: impl Places<'a>, need: Need) -> bool {
         self.is_any(places, |node| node.is_stalled() || need == Need::Votes && self.holds_votes_back(node))
     }
 
-    /// Returns when a shard of `places` has fallen [ill](Self::is_ill).
-    pub(crate) async fn fallen_ill(&self, places: impl Places<'_>, need: Need) {
+    /// Returns when a shard of `places` has become [unhealthy](Self::is_unhealthy).
+    pub(crate) async fn until_unhealthy(&self, places: impl Places<'_>, need: Need) {
         loop {
             sleep(LOOK).await;
-            if self.is_ill(places.clone(), need) {
+            if self.is_unhealthy(places.clone(), need) {
                 return;
             }
         }
@@ -153,14 +154,14 @@ impl Shards {
     }
 
     /// The result of `asking` all shards for something that its client can do without. `None` if a shard is silent, or if it takes long
-    /// while one is ill or holds votes back: it may be waiting for transactions that only this shard can decide.
+    /// while one is unhealthy or holds votes back: it may be waiting for transactions that only this shard can decide.
     pub async fn unless_outage<T>(&self, asking: impl Future<Output = T>) -> Option<T> {
         let outage = async {
             for looks in 0u32.. {
                 let map = self.upstreams.map();
-                let is_ill = |node: &Node| matches!(node.health(), Health::Refused | Health::Unable) || self.holds_votes_back(node);
-                let is_ill = |shard| self.upstreams.with_primary(shard, is_ill) == Some(true);
-                let is_degraded = || map.ids().any(is_ill) || map.mode() == Mode::Cluster && map.covered() < usize::from(SLOT_COUNT);
+                let is_unhealthy = |node: &Node| matches!(node.health(), Health::Refused | Health::Unable) || self.holds_votes_back(node);
+                let is_unhealthy = |shard| self.upstreams.with_primary(shard, is_unhealthy) == Some(true);
+                let is_degraded = || map.ids().any(is_unhealthy) || map.mode() == Mode::Cluster && map.covered() < usize::from(SLOT_COUNT);
                 if map.ids().any(|shard| self.is_left_out(shard)) || looks >= DEGRADED_LOOKS && is_degraded() {
                     break;
                 }
@@ -222,5 +223,5 @@ impl Shards {
 /// How often a request that waits reads the state again. It changes with the worker's ticks.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// For so many looks, a question to all shards is waited for although one of them is ill.
+/// For so many looks, a question to all shards is waited for although one of them is unhealthy.
 const DEGRADED_LOOKS: u32 = 5;

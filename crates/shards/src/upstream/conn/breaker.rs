@@ -26,7 +26,7 @@ pub(in crate::upstream) struct Breaker {
     patience: Cell<u32>,
     /// Ticks since the last reply.
     quiet: Cell<u32>,
-    /// Others have found the server ill since.
+    /// Others have found the server unhealthy since.
     is_distrusted: Cell<bool>,
     /// The worst delay since the last tick, and before it.
     noted: Cell<Delay>,

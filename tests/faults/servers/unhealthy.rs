@@ -1,11 +1,11 @@
-//! An ill shard holds up no request that needs none of its keys.
+//! An unhealthy shard holds up no request that needs none of its keys.
 
 use super::{increments, integers, keys, must_have_no_locks, send_transaction, static_shards};
 use crate::support::{Administered, Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, eventually};
 
 const BOTH: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
 
-/// No time-out of this weft ends before the client's, so a request that waits for the ill shard fails its test.
+/// No time-out of this weft ends before the client's, so a request that waits for the unhealthy shard fails its test.
 fn patient(shards: &Shards) -> Setup {
     let limits = ["upstream.reply_timeout_ms", "transactions.patience_ms", "transactions.lock_wait_timeout_ms"];
     limits.into_iter().fold(Weft::setup(shards).set("workers", 1), |setup, limit| setup.set(limit, 60_000))
