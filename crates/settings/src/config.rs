@@ -458,9 +458,9 @@ impl MultiKeys {
 /// What a transaction waits for at each of its shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WaitConfig {
-    /// How many replicas must have it. `None`: those that are in step, for a transaction over shards.
+    /// How many replicas must have it. `None`: those that are in sync, for a transaction over shards.
     pub replicas: Option<u16>,
-    /// A replica that takes longer is no longer in step.
+    /// A replica that takes longer is no longer in sync.
     pub lag: Duration,
     /// Which servers must have it in the append-only file, with that file on disk.
     pub fsync: WaitFsync,
@@ -475,7 +475,7 @@ impl WaitConfig {
         self.replicas > Some(0) || self.fsync != WaitFsync::None
     }
 
-    /// Whether a transaction over shards waits for the replicas that are in step.
+    /// Whether a transaction over shards waits for the replicas that are in sync.
     pub fn is_auto(&self) -> bool {
         self.replicas.is_none()
     }

@@ -134,7 +134,7 @@ fn a_replica_that_lags_or_is_away_is_left_out_until_it_has_caught_up() {
         } else {
             lag.set(Duration::ZERO)
         }
-        eventually(PATIENCE, "the replica is in step again", || !is_unprotected(&admin));
+        eventually(PATIENCE, "the replica is in sync again", || !is_unprotected(&admin));
         must_wait_for(&lag, &mut client, &keys);
     }
     let log = admin.weft.process().log();

@@ -1,4 +1,4 @@
-//! What this process knows of each primary's replication: which replicas are in step, and since when the server has its history.
+//! What this process knows of each primary's replication: which replicas are in sync, and since when the server has its history.
 //!
 //! All of it comes from the primaries' `INFO replication`, which lists a replica before any slot map does. The control plane and the workers
 //! hand in each [`Report`] that they get, so a busy weft knows more recent ones than an idle one.
@@ -164,7 +164,7 @@ impl Replication {
         self.with(address, |server| server.enrol(roll, Instant::now()));
     }
 
-    /// Whether the shard of the primary at `address` has or had replicas, and none is in step.
+    /// Whether the shard of the primary at `address` has or had replicas, and none is in sync.
     pub fn is_unprotected(&self, address: &NodeAddr) -> bool {
         self.lock().servers.get(address).is_some_and(|server| server.replicas.is_unprotected())
     }

@@ -1,7 +1,7 @@
 //! Waits until replicas, and append-only files, have what a shard was told (`transactions.wait_replicas`, `wait_fsync`).
 //!
 //! This page is about a number of replicas. With `auto`, votes are confirmed in the same way, by the replicas that
-//! [`semi_sync`](super::semi_sync) finds in step, and there are never too few. But a vote that an absent replica lacks is in doubt
+//! [`semi_sync`](super::semi_sync) finds in sync, and there are never too few. But a vote that an absent replica lacks is in doubt
 //! until there is evidence that no failover is coming. So is one that too few have.
 //!
 //! # Guarantee

@@ -1,4 +1,4 @@
-//! `wait_replicas: auto`: waits for the replicas that are in step, and finds out which those are.
+//! `wait_replicas: auto`: waits for the replicas that are in sync, and finds out which those are.
 //!
 //! | who | when | what |
 //! |---|---|---|
@@ -64,13 +64,13 @@ impl Uncounted {
 }
 
 impl Primary {
-    /// Returns when the replicas that are in step have all that the primary has answered, or are behind after `lag`, and no other one is
+    /// Returns when the replicas that are in sync have all that the primary has answered, or are behind after `lag`, and no other one is
     /// about to replace it. `send` reaches it.
     pub(super) async fn wait(&self, send: &mut impl Sender, at: &Participant, lag: Duration) -> Result<Confirmation, UpstreamError> {
         // Only the pauses count as waiting for evidence. While the primary is busy, no voter can hear from it.
         let (begun, mut waited) = (Instant::now(), Duration::ZERO);
         loop {
-            if let Err(uncounted) = self.wait_in_step(send, at, lag, !waited.is_zero()).await {
+            if let Err(uncounted) = self.wait_in_sync(send, at, lag, !waited.is_zero()).await {
                 return uncounted.into_confirmation();
             }
             let now = Instant::now();
@@ -99,8 +99,8 @@ impl Primary {
         }
     }
 
-    /// Waits for the replicas that are in step, and gives up those that take more than `lag`. Without any, it asks only if it `insists`.
-    async fn wait_in_step(&self, send: &mut impl Sender, at: &Participant, lag: Duration, insists: bool) -> Result<(), Uncounted> {
+    /// Waits for the replicas that are in sync, and gives up those that take more than `lag`. Without any, it asks only if it `insists`.
+    async fn wait_in_sync(&self, send: &mut impl Sender, at: &Participant, lag: Duration, insists: bool) -> Result<(), Uncounted> {
         let wanted = self.with(|server| server.replicas.awaited()).unwrap_or(0);
         if wanted == 0 && !insists {
             return Ok(());
@@ -255,7 +255,7 @@ impl Shards {
         Primary { address, is_importing, topology, counts, map: self.upstreams.map(), upstreams: Rc::clone(&self.upstreams) }
     }
 
-    /// Whether a transaction over shards waits for a replica of `node` because that one is in step, or may replace or have replaced it.
+    /// Whether a transaction over shards waits for a replica of `node` because that one is in sync, or may replace or have replaced it.
     pub(crate) fn awaits_replicas(&self, node: &Node) -> bool {
         let awaits = || self.topology.replication().with(node.address(), Server::delays_votes);
         self.config.wait.is_auto() && awaits().unwrap_or(!node.is_importing())

@@ -1,6 +1,6 @@
 //! Whether votes may count although a replica that could be promoted lacks them. Nothing here asks or waits.
 //!
-//! One absent replica is enough to need [evidence](super::evidence): those in step may be cut off together with their primary.
+//! One absent replica is enough to need [evidence](super::evidence): those in sync may be cut off together with their primary.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ pub(super) struct Absence {
     is_slow: bool,
 }
 
-/// Whether a vote counts that only the replicas in step have.
+/// Whether a vote counts that only the replicas in sync have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Clearance {
     /// It does.
@@ -88,7 +88,7 @@ impl Server {
         let vouched = findings.vouched_until(missed).filter(|until| now < *until);
         let are_unlinked = findings.all_have(|candidates| candidates.linked <= awaited);
         let dead = self.dead_until(findings).filter(|until| are_unlinked && now < *until);
-        // Voters remember dead replicas for ever. Should one come back, they prefer the one in step, which is ahead of it.
+        // Voters remember dead replicas for ever. Should one come back, they prefer the one in sync, which is ahead of it.
         if vouched.is_some() && are_unlinked && (awaited > 0 || findings.all_have(|candidates| candidates.known == 0)) {
             self.replicas.write_off(now);
         }

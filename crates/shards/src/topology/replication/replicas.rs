@@ -1,11 +1,11 @@
 //! The replicas of one primary: which of them transactions wait for, and what each is known to have. Nothing here asks or waits.
 //!
 //! ```text
-//! online ──▶ in step ──too slow, or silent──▶ behind ──a probe is acknowledged in time──▶ in step
+//! online ──▶ in sync ──too slow, or silent──▶ behind ──a probe is acknowledged in time──▶ in sync
 //!               └────no longer online────▶ away ──online──▶ behind
 //! ```
 //!
-//! To its primary, a replica that was promoted looks like one that has died. So one that ceases to be in step counts as a possible
+//! To its primary, a replica that was promoted looks like one that has died. So one that ceases to be in sync counts as a possible
 //! *successor* until it has been asked.
 
 use std::time::{Duration, Instant};
@@ -52,7 +52,7 @@ impl Departure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// They do, if a failover could promote it.
-    InStep,
+    InSync,
     /// It is connected, and too slow.
     Behind,
     /// It is not connected, or gets a new copy.
@@ -87,7 +87,7 @@ struct Replica {
     covered: Option<u64>,
     /// A moment, and the primary's offset then. When the replica gets there, that moment becomes `has_until`.
     goal: (Instant, u64),
-    /// When it has last ceased to be in step.
+    /// When it has last ceased to be in sync.
     stepped_out: Option<Instant>,
     /// When a report has last had it online.
     seen: Instant,
@@ -95,15 +95,15 @@ struct Replica {
 
 impl Replica {
     fn is_awaited(&self) -> bool {
-        self.is_promotable && self.standing == Standing::InStep
+        self.is_promotable && self.standing == Standing::InSync
     }
 
     fn is_absent(&self) -> bool {
-        self.is_promotable && self.standing != Standing::InStep && !self.is_written_off
+        self.is_promotable && self.standing != Standing::InSync && !self.is_written_off
     }
 
     fn step_out(&mut self, standing: Standing, now: Instant) {
-        if std::mem::replace(&mut self.standing, standing) == Standing::InStep {
+        if std::mem::replace(&mut self.standing, standing) == Standing::InSync {
             self.stepped_out = Some(now);
         }
     }
@@ -163,7 +163,7 @@ impl Replicas {
         self.all.iter().filter(|replica| replica.standing == standing).count()
     }
 
-    /// Whether the shard has or had replicas that could be promoted, and none is in step.
+    /// Whether the shard has or had replicas that could be promoted, and none is in sync.
     pub fn is_unprotected(&self) -> bool {
         (self.is_successor || self.all.iter().any(|replica| replica.is_promotable)) && self.awaited() == 0
     }
@@ -183,7 +183,7 @@ impl Replicas {
     /// Waits again for the replicas that have everything up to `offset`.
     pub fn admit(&mut self, offset: u64) {
         let timely = self.all.iter_mut().filter(|replica| replica.standing == Standing::Behind && replica.offset >= offset);
-        timely.for_each(|replica| replica.standing = Standing::InStep);
+        timely.for_each(|replica| replica.standing = Standing::InSync);
     }
 
     /// Notes that the replicas that are online have all that the primary had at `moment`, when it was not beyond `offset`.
@@ -238,12 +238,12 @@ impl Replicas {
         self.missed
     }
 
-    /// When all were last found in step.
+    /// When all were last found in sync.
     pub(super) fn all_seen(&self) -> Option<Instant> {
         self.all_seen
     }
 
-    /// Whether each that could be promoted is in step, or has left one of the `closed` addresses.
+    /// Whether each that could be promoted is in sync, or has left one of the `closed` addresses.
     pub(super) fn are_absent_only_at(&self, closed: &[NodeAddr]) -> bool {
         let has_left =
             |replica: &Replica| replica.standing == Standing::Away && replica.address.as_ref().is_some_and(|at| closed.contains(at));
@@ -267,7 +267,7 @@ impl Replicas {
     pub fn need(&self, begun: Instant, ended: Instant) -> Need {
         let lacking = self.all.iter().filter(|replica| replica.is_promotable && replica.has_until < Some(ended));
         let need = |replica: &Replica| match replica.standing {
-            Standing::InStep => Need::Decision,
+            Standing::InSync => Need::Decision,
             _ if replica.stepped_out >= Some(begun) => Need::Decision,
             _ if self.may_take_over(replica) => Need::Evidence,
             Standing::Behind | Standing::Away => Need::None,
@@ -320,7 +320,7 @@ impl Replicas {
         }
         for listed in unmatched {
             // A failover could promote it at once. If it is slow, one wait finds that out.
-            let (address, standing, goal) = (listed.address.clone(), Standing::InStep, (report.asked, report.offset));
+            let (address, standing, goal) = (listed.address.clone(), Standing::InSync, (report.asked, report.offset));
             let mut replica = Replica {
                 address,
                 standing,
@@ -355,7 +355,7 @@ impl Replicas {
         self.departures.extend(addresses.map(|address| Departure { address, at, is_promoted: false }));
     }
 
-    /// A failover prefers a replica that is in step to any that is away, unless a partition hides that one from the voters.
+    /// A failover prefers a replica that is in sync to any that is away, unless a partition hides that one from the voters.
     fn forget_replaced(&mut self, now: Instant) {
         let (is_crowded, has_voters) = (self.all.len() > REMEMBERED_MAX, self.enrolled.is_some());
         if self.awaited() > 0 || is_crowded {
@@ -367,7 +367,7 @@ impl Replicas {
     }
 }
 
-/// So long, records are kept for a replica that has left while another is in step, unless the voters write it off.
+/// So long, records are kept for a replica that has left while another is in sync, unless the voters write it off.
 const ELECTION_MAX: Duration = Duration::from_secs(3600);
 
 /// A replica acknowledges once a second, even if there is nothing new.
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_leaves_is_missed_beside_one_in_step_until_it_is_written_off() {
+    fn a_replica_that_leaves_is_missed_beside_one_in_sync_until_it_is_written_off() {
         let mut scene = Scene::new();
         scene.0.expect(2, None);
         scene.hear(1, 10, &[(1, 10)]);
