@@ -21,13 +21,13 @@ pub(crate) struct Usages(Mutex<HashMap<Vec<u8>, Usage>>);
 pub(crate) struct Usage {
     pub(crate) calls: u64,
     /// The calls that had keys at several participants.
-    pub(crate) spanning: u64,
+    pub(crate) cross_shard_calls: u64,
     /// How often a shard has run it.
     pub(crate) runs: u64,
     pub(crate) time: Duration,
     /// `None` before its first call on copies.
     profile: Option<Profile>,
-    /// Two keys that lay apart in the last spanning call, cut.
+    /// Two keys that lay apart in the last cross-shard call, cut.
     apart: Option<[Bytes; 2]>,
     /// Why the latest unproven call had no proof. `None` if all calls had one.
     unproven: Option<Unproven>,
@@ -35,7 +35,7 @@ pub(crate) struct Usage {
     ungrouped: Option<Ungrouped>,
     /// Until then its calls join no group, because they were too slow for one.
     slow_until: Option<Instant>,
-    /// The latest spanning calls. A reader analyses them without the lock.
+    /// The latest cross-shard calls. A reader analyses them without the lock.
     latest: Arc<ScriptCalls>,
 }
 
@@ -94,7 +94,7 @@ impl Usages {
             usage.time += time;
             usage.profile.get_or_insert_default().merge(&command.profile.borrow());
             if apart.is_some() {
-                usage.spanning += 1;
+                usage.cross_shard_calls += 1;
                 usage.apart = apart;
                 Arc::make_mut(&mut usage.latest).note(names(), command.keys.len().saturating_sub(command.hidden));
             }
@@ -118,12 +118,14 @@ impl Usages {
     pub(crate) fn write(&self, reply: &mut ReplyWriter<'_>, mode: Mode, shows_keys: bool) {
         let scripts = self.costliest();
         reply.array(scripts.len());
-        for (name, Usage { calls, spanning, runs, time, apart, latest, unproven, ungrouped, .. }) in scripts {
+        for (name, Usage { calls, cross_shard_calls, runs, time, apart, latest, unproven, ungrouped, .. }) in scripts {
             let apart = apart.as_ref().filter(|_| shows_keys);
             reply.map(11);
             reply.bulk(b"script");
             reply.bulk(name.as_bytes());
-            for (field, number) in [("calls", calls), ("spanning-calls", spanning), ("runs", runs), ("time-us", time.as_micros() as u64)] {
+            for (field, number) in
+                [("calls", calls), ("spanning-calls", cross_shard_calls), ("runs", runs), ("time-us", time.as_micros() as u64)]
+            {
                 reply.bulk(field.as_bytes());
                 reply.integer(number as i64);
             }

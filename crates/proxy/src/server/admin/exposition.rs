@@ -191,7 +191,7 @@ fn scripts(out: &mut String, shared: &Shared) {
     };
     if !scripts.is_empty() {
         counter("weft_script_calls_total", "Calls of a script or function.", |usage| usage.calls as f64);
-        counter("weft_script_spanning_calls_total", "Script calls that crossed shards or slots.", |usage| usage.spanning as f64);
+        counter("weft_script_spanning_calls_total", "Script calls that crossed shards or slots.", |usage| usage.cross_shard_calls as f64);
         counter("weft_script_runs_total", "How often a shard has run the script, with reruns.", |usage| usage.runs as f64);
         counter("weft_script_seconds_total", "Total duration of the script's calls.", |usage| usage.time.as_secs_f64());
     }
