@@ -27,7 +27,7 @@ pub struct Recovery {
     pub(crate) inspector: Rc<Inspector>,
     /// Acts when a request meets a lock whose lease is over.
     pub(crate) resolver: Rc<Resolver>,
-    /// Acts in the seconds after a commit, and when a shard has another history.
+    /// Acts in the seconds after a commit, and when a shard has another replication ID.
     pub losses: Rc<LossDetector>,
     /// Acts periodically, for the records that no lock leads to.
     pub sweeper: Sweeper,

@@ -320,7 +320,7 @@ fn hand_over(old: &Server, new: &Server) {
 }
 
 #[test]
-fn a_promoted_node_is_asked_for_its_history_at_once() {
+fn a_promoted_node_is_asked_for_its_replication_id_at_once() {
     let shards = Shards::cluster(Flavor::main(), 3);
     let replica = shards.replica_of(1, Flavor::main());
     let admin = Administered::with(Weft::setup(&shards).believing_its_map());

@@ -112,7 +112,9 @@ impl Conductor<'_, '_> {
     pub(super) fn await_histories(&mut self) -> Result<(), Finding> {
         for shard in 0..self.stage.world.shards() {
             let replid = info(self.rig.servers.primary(shard).address(), "replication", "master_replid");
-            catching(Kind::Late, || eventually(PATIENCE, "each weft hears from the primary", || self.rig.proxies.know_history(&replid)))?;
+            catching(Kind::Late, || {
+                eventually(PATIENCE, "each weft hears from the primary", || self.rig.proxies.know_replication_id(&replid))
+            })?;
         }
         Ok(())
     }
@@ -187,7 +189,7 @@ impl Conductor<'_, '_> {
         set_node_timeout(60_000);
         let replid = info(servers.replicas[shard].address(), "replication", "master_replid");
         let found = catching(Kind::Late, || {
-            eventually(PATIENCE, "each weft finds the promoted replica", || self.rig.proxies.know_history(&replid))
+            eventually(PATIENCE, "each weft finds the promoted replica", || self.rig.proxies.know_replication_id(&replid))
         });
         set_node_timeout(5_000);
         found

@@ -98,7 +98,7 @@ impl<'a> Proxies<'a> {
     }
 
     /// Whether each weft has heard of the replication ID `replid`. One of an earlier release does not tell.
-    pub(crate) fn know_history(&mut self, replid: &str) -> bool {
+    pub(crate) fn know_replication_id(&mut self, replid: &str) -> bool {
         self.running.iter_mut().map(Proxy::metrics).all(|text| text.contains(replid) || !text.contains("weft_shard_replication_info"))
     }
 

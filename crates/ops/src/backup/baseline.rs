@@ -31,7 +31,7 @@ struct Primary {
     /// Its time of day. A later backup writes a higher one.
     mark: u64,
     run: String,
-    history: String,
+    replication_id: String,
     offset: u64,
     aof_bytes: Option<u64>,
     keys: u64,
@@ -97,7 +97,7 @@ impl Primary {
             at,
             mark: server.number("server_time_usec"),
             run: server.field("run_id").to_owned(),
-            history: server.field("master_replid").to_owned(),
+            replication_id: server.field("master_replid").to_owned(),
             offset: server.number("master_repl_offset"),
             aof_bytes: server.field("aof_current_size").parse().ok(),
             keys: server.size(),
@@ -115,7 +115,7 @@ impl Primary {
     }
 
     fn lives_on_in(&self, next: &Server) -> bool {
-        if next.field("master_replid2") == self.history && next.number("second_repl_offset") > self.offset {
+        if next.field("master_replid2") == self.replication_id && next.number("second_repl_offset") > self.offset {
             return true;
         }
         let loaded = next.number("rdb_last_load_keys_loaded").saturating_add(next.number("rdb_last_load_keys_expired"));

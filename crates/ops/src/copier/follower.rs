@@ -51,7 +51,7 @@ impl Follower {
         let links = try_join_all(origins.map(|(origin, server)| Link::open(origin, None, spool_bytes_max(server)))).await?;
         let mut this = Self::new(links, source.homes());
         source.hear().await?;
-        this.ensure_histories(source)?;
+        this.ensure_replication_ids(source)?;
         for server in &source.all {
             busy::note(Duration::from_micros(server.number("latest_fork_usec")));
         }
@@ -159,14 +159,14 @@ impl Follower {
     /// Where the streams of `source` are now.
     async fn ends(&self, source: &mut Servers) -> Result<Vec<u64>> {
         source.look().await?;
-        self.ensure_histories(source)?;
+        self.ensure_replication_ids(source)?;
         Ok(source.all.iter().map(|server| server.number("master_repl_offset")).collect())
     }
 
     /// Fails unless each link has the replication ID of its server's last look. Offsets under two IDs cannot be compared.
-    fn ensure_histories(&self, source: &Servers) -> Result<()> {
+    fn ensure_replication_ids(&self, source: &Servers) -> Result<()> {
         for (link, server) in self.links.iter().zip(&source.all) {
-            let is_same = link.position.history == server.field("master_replid");
+            let is_same = link.position.replication_id == server.field("master_replid");
             ensure!(is_same, Broken(format!("`{}`, which has another replication ID than the stream that was read", server.name)));
         }
         Ok(())
@@ -330,7 +330,7 @@ async fn ensure_backlog(origin: &Origin, server: &mut Server) -> Result<Position
         is_answered = tokio::time::timeout(Duration::from_millis(10), &mut asking).await.ok().transpose()?.is_some();
         server.look().await?;
     }
-    Ok(Position { history: server.field("master_replid").to_owned(), offset: server.number("master_repl_offset") })
+    Ok(Position { replication_id: server.field("master_replid").to_owned(), offset: server.number("master_repl_offset") })
 }
 
 /// Room for a snapshot, and for the writes while that is copied.

@@ -59,7 +59,7 @@ impl Origin {
 /// A place in a stream: its replication ID, and the number of bytes before.
 #[derive(Clone)]
 pub(super) struct Position {
-    pub(super) history: String,
+    pub(super) replication_id: String,
     pub(super) offset: u64,
 }
 
@@ -82,7 +82,9 @@ impl Psync {
             // A server closes the link of a replica that it would have to answer. With GETACK at its end, REPLCONF has no reply.
             this.send(&["REPLCONF", "version", "7.2.0", "GETACK", "*"]).await?;
         }
-        let read = |(history, offset): (&str, &str)| Some(Position { history: history.to_owned(), offset: offset.parse().ok()? });
+        let read = |(replication_id, offset): (&str, &str)| {
+            Some(Position { replication_id: replication_id.to_owned(), offset: offset.parse().ok()? })
+        };
         let position = reply.strip_prefix("+FULLRESYNC ").and_then(|rest| read(rest.split_once(' ')?));
         Ok((this, position.ok_or_else(|| Unfit("PSYNC has an unknown reply".into()))?))
     }
@@ -95,7 +97,7 @@ impl Psync {
         let (this, reply) = loop {
             let asked = async {
                 let mut this = Self::connect(origin).await?;
-                let reply = this.call(&["PSYNC", &position.history, &position.offset.saturating_add(1).to_string()]).await?;
+                let reply = this.call(&["PSYNC", &position.replication_id, &position.offset.saturating_add(1).to_string()]).await?;
                 anyhow::Ok((this, reply))
             };
             match asked.await {
@@ -103,10 +105,14 @@ impl Psync {
                 reply => break reply?,
             }
         };
-        let history = reply.strip_prefix("+CONTINUE").map(str::trim);
-        let history = history.context("the server no longer has the writes that were missed; a higher `repl-backlog-size` keeps more")?;
+        let replication_id = reply.strip_prefix("+CONTINUE").map(str::trim);
+        let replication_id =
+            replication_id.context("the server no longer has the writes that were missed; a higher `repl-backlog-size` keeps more")?;
         // A server that names no ID has only one.
-        ensure!(history.is_empty() || history == position.history, "the server was promoted, or follows another primary");
+        ensure!(
+            replication_id.is_empty() || replication_id == position.replication_id,
+            "the server was promoted, or follows another primary"
+        );
         Ok(this)
     }
 

@@ -196,7 +196,7 @@ impl Topology {
         self.facts.clone()
     }
 
-    /// The replicas and the history of each primary.
+    /// The replicas and the replication ID of each primary.
     pub fn replication(&self) -> &Arc<Replication> {
         &self.replication
     }

@@ -57,12 +57,12 @@ struct Known {
 pub struct Server {
     shard: String,
     /// Its replication ID, which a restart and a promotion change.
-    history: Option<String>,
+    replication_id: Option<String>,
     /// Its offset in that history, by its last report.
     offset: u64,
     /// Since when it is known as a primary with that history. It may lack what was written to its shard before.
     pub since: Instant,
-    /// Since when its process is known as the primary. Its first replica changes its history, but not this.
+    /// Since when its process is known as the primary. Its first replica changes its replication ID, but not this.
     pub met: Instant,
     /// When its last report was asked for.
     pub heard: Option<Instant>,
@@ -92,8 +92,8 @@ impl Server {
     }
 
     /// Its replication ID, once it has reported.
-    pub fn history(&self) -> Option<&str> {
-        self.history.as_deref()
+    pub fn replication_id(&self) -> Option<&str> {
+        self.replication_id.as_deref()
     }
 
     /// An offset that has all writes up to `moment`, which lies before its last report.
@@ -176,14 +176,14 @@ impl Replication {
             if server.heard.is_some_and(|heard| heard >= report.asked) {
                 return None;
             }
-            is_first = server.history.as_ref() != Some(&report.history);
-            let is_other = is_first && server.history.is_some();
+            is_first = server.replication_id.as_ref() != Some(&report.replication_id);
+            let is_other = is_first && server.replication_id.is_some();
             let broken = server.doubtful(now).filter(|_| is_other);
             if is_other {
                 server.since = now;
                 server.replicas.lose_all(now);
             }
-            (server.history, server.heard) = (Some(report.history.clone()), Some(report.asked));
+            (server.replication_id, server.heard) = (Some(report.replication_id.clone()), Some(report.asked));
             server.offset = report.offset;
             server.connected = Some(report.connected);
             server.replicas.observe(report, now);
@@ -197,14 +197,14 @@ impl Replication {
         self.note_breaks(&mut known, broken.flatten());
     }
 
-    /// Each history that a server has a part of, and up to which offset, if it has `history` up to `reach`. The newest comes first.
-    pub fn ancestry(&self, history: &str, reach: u64) -> Vec<(String, u64)> {
+    /// Each history that a server has a part of, and up to which offset, if it has `replication_id` up to `reach`. The newest comes first.
+    pub fn ancestry(&self, replication_id: &str, reach: u64) -> Vec<(String, u64)> {
         let known = self.lock();
-        let before = |(history, reach): &(String, u64)| {
-            let first = known.lineage.iter().find(|first| first.history == *history)?;
+        let before = |(replication_id, reach): &(String, u64)| {
+            let first = known.lineage.iter().find(|first| first.replication_id == *replication_id)?;
             Some((first.predecessor.clone()?, first.inherited.min(*reach)))
         };
-        std::iter::successors(Some((history.to_owned(), reach)), before).take(BREAKS_MAX).collect()
+        std::iter::successors(Some((replication_id.to_owned(), reach)), before).take(BREAKS_MAX).collect()
     }
 
     /// Takes over the primaries of `map`.
@@ -217,7 +217,7 @@ impl Replication {
         for shard in map.shards().iter().filter(|shard| map.is_serving(&shard.address)) {
             let new = || Server {
                 shard: String::new(),
-                history: None,
+                replication_id: None,
                 offset: 0,
                 connected: None,
                 since: now,
@@ -252,13 +252,13 @@ impl Replication {
         self.lock().unreported = Some(Instant::now());
     }
 
-    /// When a shard last got another history, or a worker last had a loss that it could not report.
+    /// When a shard last got another replication ID, or a worker last had a loss that it could not report.
     pub fn last_doubt(&self) -> Option<Instant> {
         let known = self.lock();
         known.breaks.back().map(|doubtful| *doubtful.end()).max(known.unreported)
     }
 
-    /// A receiver that is told whenever a shard has got another history.
+    /// A receiver that is told whenever a shard has got another replication ID.
     pub fn subscribe_to_breaks(&self) -> watch::Receiver<()> {
         self.broke.subscribe()
     }
@@ -302,7 +302,7 @@ mod tests {
         format!("{name}:1").parse().unwrap()
     }
 
-    /// The shard `name`, at offset 100, reports a replica at `offset`, and then another history. Returns since when it has that.
+    /// The shard `name`, at offset 100, reports a replica at `offset`, and then another replication ID. Returns since when it has that.
     fn fail_over(replication: &Replication, name: &str, offset: u64) -> Instant {
         let before =
             format!("role:master\r\nmaster_replid:x\r\nslave0:ip=r,port=1,state=online,offset={offset},lag=0\r\nmaster_repl_offset:100");
@@ -313,14 +313,15 @@ mod tests {
     }
 
     #[test]
-    fn a_history_is_followed_through_failovers_in_a_row() {
+    fn a_replication_id_is_followed_through_failovers_in_a_row() {
         let shard = (Shard { name: "a".to_owned(), address: address("a"), replicas: vec![] }, vec![]);
         let (replication, now) = (Replication::of(&SlotMap::new(Mode::Static, vec![shard])), Instant::now());
-        for (second, (history, predecessor, next)) in (0..).zip([("x", "0", -1), ("y", "x", 101), ("z", "y", 201)]) {
-            let info = format!("role:master\r\nmaster_replid:{history}\r\nmaster_replid2:{predecessor}\r\nsecond_repl_offset:{next}");
+        for (second, (replication_id, predecessor, next)) in (0..).zip([("x", "0", -1), ("y", "x", 101), ("z", "y", 201)]) {
+            let info =
+                format!("role:master\r\nmaster_replid:{replication_id}\r\nmaster_replid2:{predecessor}\r\nsecond_repl_offset:{next}");
             replication.observe(&address("a"), &Report::read(&info, now + Duration::from_secs(second)).unwrap());
         }
-        let owned = |(history, reach): (&str, u64)| (history.to_owned(), reach);
+        let owned = |(replication_id, reach): (&str, u64)| (replication_id.to_owned(), reach);
         assert_eq!(replication.ancestry("z", 300), [("z", 300), ("y", 200), ("x", 100)].map(owned));
         assert_eq!(replication.ancestry("z", 150), [("z", 150), ("y", 150), ("x", 100)].map(owned));
         assert_eq!(replication.ancestry("unseen", 300), [("unseen", 300)].map(owned));

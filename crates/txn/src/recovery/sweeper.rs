@@ -350,7 +350,7 @@ const ROUND_PAGES: usize = 100;
 /// The pause between two steps.
 const PAGE_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long coordinators have to repair their transactions after a shard has got another history.
+/// How long coordinators have to repair their transactions after a shard has got another replication ID.
 const REPAIR_TIME: Duration = Duration::from_secs(8);
 
 /// How long a torn transaction stays listed.

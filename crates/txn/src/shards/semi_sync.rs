@@ -77,11 +77,11 @@ impl Primary {
             let found = self.with(|server| {
                 (server.since > begun, server.clearance(now), server.replicas.has_unasked(), server.replicas.have_taken_over(now))
             });
-            let Some((has_other_history, clearance, has_unasked, is_taken_over)) = found else {
+            let Some((has_other_replication_id, clearance, has_unasked, is_taken_over)) = found else {
                 return Ok(if self.is_former() { Confirmation::Lost } else { Confirmation::Enough });
             };
             match clearance {
-                _ if has_other_history => return Ok(Confirmation::Lost),
+                _ if has_other_replication_id => return Ok(Confirmation::Lost),
                 _ if has_unasked => {
                     self.topology.replication().ask_departed(&self.address, self.upstreams.config(), lag).await;
                     continue;
@@ -278,7 +278,7 @@ impl Shards {
         }
     }
 
-    /// Asks `node` for its replicas and its history; false if it does not answer as a primary.
+    /// Asks `node` for its replicas and its replication ID; false if it does not answer as a primary.
     pub(crate) async fn look_at(&self, node: &Node) -> bool {
         self.primary_at(node).look(&mut node.shared(0, Proto::Resp2)).await.is_ok()
     }

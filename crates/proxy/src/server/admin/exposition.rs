@@ -49,8 +49,8 @@ pub(super) fn text(shared: &Shared, status: &Status) -> String {
     }
     head(&mut out, "weft_shard_replication_info", "gauge", "1, with the replication ID that the shard's primary has last told this weft.");
     for shard in map.shards() {
-        let history = shared.topology.replication().with(&shard.address, |server| server.history().map(escaped));
-        if let Some(replid) = history.flatten() {
+        let replication_id = shared.topology.replication().with(&shard.address, |server| server.replication_id().map(escaped));
+        if let Some(replid) = replication_id.flatten() {
             sample(&mut out, "weft_shard_replication_info", &format!("{},replid=\"{replid}\"", label(shard)), 1);
         }
     }

@@ -90,7 +90,7 @@ impl Replication {
 
     fn examiner<'a>(&self, primary: &NodeAddr, report: &Report, upstream: &'a UpstreamConfig) -> Examiner<'a> {
         let roll = self.with(primary, |server| server.roll.clone()).flatten();
-        Examiner { history: Some(report.history.clone()), roll, upstream, login: Login::WhereNamed }
+        Examiner { replication_id: Some(report.replication_id.clone()), roll, upstream, login: Login::WhereNamed }
     }
 }
 
@@ -106,7 +106,7 @@ enum Login {
 /// What the answers at the addresses of one primary's replicas are judged by.
 struct Examiner<'a> {
     /// The primary's replication ID; `None` before its first report.
-    history: Option<String>,
+    replication_id: Option<String>,
     roll: Option<Roll>,
     upstream: &'a UpstreamConfig,
     login: Login,
@@ -114,7 +114,7 @@ struct Examiner<'a> {
 
 impl<'a> Examiner<'a> {
     fn of(primary: &Server, upstream: &'a UpstreamConfig) -> Self {
-        Self { history: primary.history.clone(), roll: primary.roll.clone(), upstream, login: Login::WhereNamed }
+        Self { replication_id: primary.replication_id.clone(), roll: primary.roll.clone(), upstream, login: Login::WhereNamed }
     }
 
     /// Who is at each of `addresses`, which are all that the primary lists.
@@ -127,8 +127,8 @@ impl<'a> Examiner<'a> {
     }
 
     async fn identify(&self, address: &NodeAddr, limit: Duration) -> Identity {
-        let Some(history) = &self.history else { return Identity::Unknown };
-        match timeout(limit, self.ask(address, history)).await {
+        let Some(replication_id) = &self.replication_id else { return Identity::Unknown };
+        match timeout(limit, self.ask(address, replication_id)).await {
             Ok(Ok(identity)) => identity,
             Ok(Err(AskError::Redis(error))) if error.is_connection_refusal() => Identity::Nobody,
             Ok(Err(error)) if error.is_lasting() => Identity::Guarded,
@@ -136,24 +136,26 @@ impl<'a> Examiner<'a> {
         }
     }
 
-    async fn ask(&self, address: &NodeAddr, history: &str) -> Result<Identity, AskError> {
+    async fn ask(&self, address: &NodeAddr, replication_id: &str) -> Result<Identity, AskError> {
         if let Some(named) = named(self.roll.as_ref(), address).await {
-            return self.ask_with(self.upstream, named, history).await;
+            return self.ask_with(self.upstream, named, replication_id).await;
         }
         let anonymous = UpstreamConfig { credentials: Credentials::default(), ..self.upstream.at(address) };
-        match self.ask_with(&anonymous, address, history).await {
-            Err(error) if error.is_lasting() && self.login == Login::WhereWanted => self.ask_with(self.upstream, address, history).await,
+        match self.ask_with(&anonymous, address, replication_id).await {
+            Err(error) if error.is_lasting() && self.login == Login::WhereWanted => {
+                self.ask_with(self.upstream, address, replication_id).await
+            }
             answer => answer,
         }
     }
 
-    async fn ask_with(&self, upstream: &UpstreamConfig, address: &NodeAddr, history: &str) -> Result<Identity, AskError> {
+    async fn ask_with(&self, upstream: &UpstreamConfig, address: &NodeAddr, replication_id: &str) -> Result<Identity, AskError> {
         let mut connection = connect(upstream, address).await?;
         let info: String = redis::cmd("INFO").arg("replication").query_async(&mut connection).await?;
         if let Some(report) = Report::read(&info, Instant::now()) {
-            return Ok(if report.predecessor.as_deref() == Some(history) { Identity::Successor } else { Identity::Unknown });
+            return Ok(if report.predecessor.as_deref() == Some(replication_id) { Identity::Successor } else { Identity::Unknown });
         }
-        if !Info::new(&info).has("master_replid", history) {
+        if !Info::new(&info).has("master_replid", replication_id) {
             return Ok(Identity::Unknown);
         }
         let declines = if self.roll.as_ref().is_some_and(|roll| roll.sentinels.is_none()) {

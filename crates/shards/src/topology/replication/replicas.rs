@@ -291,7 +291,7 @@ impl Replicas {
         self.all.iter().filter(|replica| self.may_take_over(replica)).map(|replica| replica.has_until)
     }
 
-    /// The primary has another history, in which the known offsets mean nothing.
+    /// The primary has another replication ID, in which the known offsets mean nothing.
     pub(super) fn lose_all(&mut self, now: Instant) {
         self.departures.clear();
         for replica in &mut self.all {
@@ -456,7 +456,7 @@ mod tests {
         scene.hear(7, 90, &[]);
         assert_eq!([1, 2].map(|second| scene.0.offset_covering(scene.at(second))), [Some(10), None]);
         scene.0.lose_all(scene.at(8));
-        assert_eq!(scene.0.offset_covering(scene.at(1)), None, "the offsets of another history mean nothing");
+        assert_eq!(scene.0.offset_covering(scene.at(1)), None, "the offsets of another replication ID mean nothing");
     }
 
     #[test]

@@ -12,8 +12,8 @@ pub struct Report {
     /// A moment before the server wrote it.
     pub asked: Instant,
     /// Its replication ID; empty if it tells none.
-    pub(super) history: String,
-    /// The replication ID of the run whose history it has taken over.
+    pub(super) replication_id: String,
+    /// The replication ID of the run whose replication ID it has taken over.
     pub(super) predecessor: Option<String>,
     /// Up to which offset it has that history.
     pub(super) inherited: u64,
@@ -43,7 +43,7 @@ impl Report {
     pub fn read(info: &str, asked: Instant) -> Option<Self> {
         let mut report = Self {
             asked,
-            history: String::new(),
+            replication_id: String::new(),
             predecessor: None,
             inherited: 0,
             offset: 0,
@@ -55,7 +55,7 @@ impl Report {
         for (name, value) in Info::new(info).fields() {
             match name {
                 "role" => is_primary = value != "slave",
-                "master_replid" => value.clone_into(&mut report.history),
+                "master_replid" => value.clone_into(&mut report.replication_id),
                 "master_replid2" => report.predecessor = value.bytes().any(|digit| digit != b'0').then(|| value.to_owned()),
                 "second_repl_offset" => report.inherited = value.parse().map_or(0, |next: u64| next.saturating_sub(1)),
                 "master_repl_offset" => report.offset = value.parse().unwrap_or(0),

@@ -1,7 +1,7 @@
 //! Deletes the records of committed transactions, many at once.
 //!
 //! A transaction that has its record at only some shards looks like one that is [torn](super::torn). So all shards are asked at once. A
-//! deletion is repeated if its shard has missed it, or gets another history, which may have the records again.
+//! deletion is repeated if its shard has missed it, or gets another replication ID, which may have the records again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -39,7 +39,7 @@ struct Deletion {
 
 /// What is to become of a deletion.
 enum Fate {
-    /// Its shard has another history.
+    /// Its shard has another replication ID.
     Undone,
     /// A failover or a restart could still undo it.
     Open,
@@ -97,7 +97,7 @@ impl LossDetector {
 
     /// Looks after the transactions that this worker has forgotten, for ever.
     pub async fn forget_again(&self) {
-        tokio::join!(self.repeat_deletions(), self.follow_histories());
+        tokio::join!(self.repeat_deletions(), self.follow_replication_ids());
     }
 
     /// Repeats the deletions that a shard has missed or may have lost, for ever. It asks no shard about the others.

@@ -1,11 +1,11 @@
 //! The transactions that this worker has committed or resolved, until no failover or restart can take a part of them.
 //!
-//! Five to eight seconds after its commit, the primaries of a transaction are asked for their replicas and their history. Then:
+//! Five to eight seconds after its commit, the primaries of a transaction are asked for their replicas and their replication ID. Then:
 //!
 //! | what is found | the transaction |
 //! |---|---|
 //! | a primary does not answer | stays |
-//! | a shard has another history, or lacks the note of its loss | is [checked](super::repair), and begins its five seconds again |
+//! | a shard has another replication ID, or lacks the note of its loss | is [checked](super::repair), and begins its five seconds again |
 //! | a replica that could be promoted lacks the commit | stays |
 //! | otherwise | is [forgotten](super::forget) if nothing has happened to it, and leaves a [trail](super::unvouched) |
 
@@ -89,7 +89,7 @@ impl Entry {
 enum Fate {
     /// Its records are needed so much.
     Needed(Need),
-    /// For each participant, whether its shard has got another history.
+    /// For each participant, whether its shard has got another replication ID.
     Doubtful(Vec<bool>),
 }
 

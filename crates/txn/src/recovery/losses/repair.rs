@@ -25,8 +25,8 @@ pub(crate) enum Checked {
 }
 
 impl LossDetector {
-    /// The numbers of those `participants` whose history has `changed`, and that lack a part which another one has committed. `None` if
-    /// that cannot be told yet.
+    /// The numbers of those `participants` whose replication ID has `changed`, and that lack a part which another one has committed. `None`
+    /// if that cannot be told yet.
     pub(crate) async fn find_losses(&self, tid: TxnId, participants: &[&Participant], changed: &[bool]) -> Option<Vec<usize>> {
         let doubtful = participants.iter().zip(changed).enumerate().filter(|(_, (_, changed))| **changed);
         let mut lost = Vec::new();

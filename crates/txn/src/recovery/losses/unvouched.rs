@@ -1,7 +1,7 @@
 //! Reports the spans of time in which transactions may be torn without being listed, because their records were deleted before the loss.
 //!
 //! For each primary, a worker keeps a *trail* of the transactions that it has forgotten there: when they began, and which replication offset
-//! has them. When the shard gets another history, its new primary tells how much of the old one it has:
+//! has them. When the shard gets another replication ID, its new primary tells how much of the old one it has:
 //!
 //! | the new primary | has |
 //! |---|---|
@@ -45,13 +45,13 @@ struct Trail {
     shard: String,
     address: NodeAddr,
     /// The server's replication ID, since when the process knows it, and the server's run ID.
-    history: String,
+    replication_id: String,
     since: Instant,
     run_id: String,
-    /// The node IDs of its replicas in a cluster. One that restarts after its promotion names no earlier history, like a new node.
+    /// The node IDs of its replicas in a cluster. One that restarts after its promotion names no earlier replication ID, like a new node.
     replicas: Vec<String>,
     /// The replication ID that the server has taken later, with all of its data, while the cluster was down.
-    later_history: Option<String>,
+    later_replication_id: Option<String>,
     /// Whether the server has lacked its data while the cluster was down. A file that it writes later proves nothing.
     has_lost_data: bool,
     /// One of the server's participants.
@@ -87,17 +87,17 @@ impl Origin {
         Info::new(&self.info).get(name).unwrap_or_default()
     }
 
-    /// Up to which offset it has `history`, if it continues that one.
-    fn reach_in(&self, history: &str) -> Option<u64> {
-        let inherited = self.ancestry.iter().find(|(ancestor, _)| ancestor == history).map(|(_, reach)| *reach);
-        if self.field("master_replid") == history { Some(u64::MAX) } else { inherited }
+    /// Up to which offset it has `replication_id`, if it continues that one.
+    fn reach_in(&self, replication_id: &str) -> Option<u64> {
+        let inherited = self.ancestry.iter().find(|(ancestor, _)| ancestor == replication_id).map(|(_, reach)| *reach);
+        if self.field("master_replid") == replication_id { Some(u64::MAX) } else { inherited }
     }
 
     fn has_predecessor(&self) -> bool {
         self.field("master_replid2").bytes().any(|digit| digit != b'0')
     }
 
-    /// Whether it is the server of `trail`, and has begun a new history with all of its data.
+    /// Whether it is the server of `trail`, and has begun a new replication ID with all of its data.
     fn has_kept_data(&self, trail: &Trail) -> bool {
         let has_own_file = self.is_same_server && self.field("aof_enabled") == "1" && !trail.has_lost_data;
         let has_own_data = self.field("run_id") == trail.run_id || has_own_file;
@@ -106,11 +106,12 @@ impl Origin {
 
     /// The `stretch` of `trail` in the offsets of this server, if it has its transactions.
     fn inherit(&self, trail: &Trail, stretch: Stretch) -> Option<Stretch> {
-        if let Some(reach) = self.reach_in(&trail.history) {
+        if let Some(reach) = self.reach_in(&trail.replication_id) {
             return (stretch.offset <= reach).then_some(stretch);
         }
-        let has_later_history = trail.later_history.as_ref().is_some_and(|history| self.reach_in(history).is_some());
-        (has_later_history || self.has_kept_data(trail)).then_some(Stretch { offset: 0, ..stretch })
+        let has_later_replication_id =
+            trail.later_replication_id.as_ref().is_some_and(|replication_id| self.reach_in(replication_id).is_some());
+        (has_later_replication_id || self.has_kept_data(trail)).then_some(Stretch { offset: 0, ..stretch })
     }
 }
 
@@ -125,8 +126,11 @@ impl LossDetector {
     fn extend_trail(&self, at: &Participant, stretch: Stretch) -> Option<()> {
         let map = self.shards.upstreams.map();
         let shard = map.shard(part::place(&map, at)?.shard)?;
-        let (history, since) =
-            self.shards.topology.replication().with(&shard.address, |server| Some((server.history()?.to_owned(), server.since)))??;
+        let (replication_id, since) = self
+            .shards
+            .topology
+            .replication()
+            .with(&shard.address, |server| Some((server.replication_id()?.to_owned(), server.since)))??;
         let run_id = self.shards.topology.facts().get(&shard.address).map(|facts| facts.run_id.clone()).unwrap_or_default();
         let trails = &mut self.trails.borrow_mut().all;
         let known = trails.iter().position(|trail| trail.since == since && trail.address == shard.address);
@@ -135,11 +139,11 @@ impl LossDetector {
         trails.push(Trail {
             shard: shard.name.clone(),
             address: shard.address.clone(),
-            history,
+            replication_id,
             since,
             run_id,
             replicas: self.replicas_of(&shard.address, since).unwrap_or_default(),
-            later_history: None,
+            later_replication_id: None,
             has_lost_data: false,
             at: at.clone(),
             extended: Instant::now(),
@@ -156,8 +160,8 @@ impl LossDetector {
         })?
     }
 
-    /// Reports what the shards lack whenever one gets another history, for ever.
-    pub(crate) async fn follow_histories(&self) {
+    /// Reports what the shards lack whenever one gets another replication ID, for ever.
+    pub(crate) async fn follow_replication_ids(&self) {
         let mut breaks = self.shards.topology.replication().subscribe_to_breaks();
         let mut pause = PAUSE_MAX;
         loop {
@@ -168,13 +172,13 @@ impl LossDetector {
         }
     }
 
-    /// Asks each primary for its history, which an idle process seldom does. Returns whether all have told it.
-    pub(crate) async fn refresh_histories(&self) -> bool {
+    /// Asks each primary for its replication ID, which an idle process seldom does. Returns whether all have told it.
+    pub(crate) async fn refresh_replication_ids(&self) -> bool {
         let look = async |shard| {
             let node = self.shards.upstreams.primary(shard)?;
             // The endpoint of a managed service may never tell one.
-            let has_history = self.shards.topology.replication().with(node.address(), |server| server.history().is_some())?;
-            (!has_history || self.shards.look_at(&node).await).then_some(())
+            let has_replication_id = self.shards.topology.replication().with(node.address(), |server| server.replication_id().is_some())?;
+            (!has_replication_id || self.shards.look_at(&node).await).then_some(())
         };
         let looks = join_all(self.shards.upstreams.map().ids().map(|shard| self.inspector.unless_silent(shard, look(shard)))).await;
         let have_told = looks.iter().all(Option::is_some);
@@ -189,11 +193,11 @@ impl LossDetector {
         if self.trails.borrow().all.is_empty() {
             return;
         }
-        let _ = tokio::time::timeout(LAST_LOOK.duration(), self.refresh_histories()).await;
+        let _ = tokio::time::timeout(LAST_LOOK.duration(), self.refresh_replication_ids()).await;
         let _ = tokio::time::timeout(LAST_LOOK.duration(), self.report_unvouched()).await;
     }
 
-    /// Reports what the shards with another history may lack. It asks no other shard.
+    /// Reports what the shards with another replication ID may lack. It asks no other shard.
     async fn report_unvouched(&self) {
         let has_ended = |trail: &mut Trail| {
             let Some(replicas) = self.replicas_of(&trail.address, trail.since) else { return true };
@@ -226,8 +230,9 @@ impl LossDetector {
         let newer = map.ids().filter(|shard| since(*shard) > Some(trail.extended));
         let origins =
             join_all(newer.map(async |shard| Some((shard, self.inspector.unless_silent(shard, self.origin(shard, trail)).await?)))).await;
-        let histories: Vec<&str> = std::iter::once(trail.history.as_str()).chain(trail.later_history.as_deref()).collect();
-        let (shard, origin) = match successor(&origins, &histories, map.shard_named(&trail.shard), owner) {
+        let replication_ids: Vec<&str> =
+            std::iter::once(trail.replication_id.as_str()).chain(trail.later_replication_id.as_deref()).collect();
+        let (shard, origin) = match successor(&origins, &replication_ids, map.shard_named(&trail.shard), owner) {
             Successor::Found(shard, origin) => (shard, origin),
             Successor::Unknown => return None,
             Successor::Nobody => return Some(()),
@@ -235,7 +240,7 @@ impl LossDetector {
         let is_promoted = !origin.is_same_server && origin.has_predecessor();
         if origin.is_cluster_down && !is_promoted {
             if origin.has_kept_data(trail) {
-                trail.later_history = Some(origin.field("master_replid").to_owned());
+                trail.later_replication_id = Some(origin.field("master_replid").to_owned());
             } else if origin.is_same_server {
                 trail.has_lost_data = true;
             }
@@ -254,7 +259,7 @@ impl LossDetector {
                 shard = trail.shard,
                 from_ms,
                 until_ms,
-                former_replid = trail.history,
+                former_replid = trail.replication_id,
                 continues = ?origin.ancestry,
                 "cannot vouch for the transactions of this span of time: the shard may have lost its parts, and their records are deleted"
             );
@@ -303,11 +308,17 @@ enum Successor<'a> {
     Nobody,
 }
 
-/// The successor of the server that had `histories`, among the `origins` of all newer primaries. `namesake` has the name of its shard now,
-/// and `owner` has one of its participants.
-fn successor<'a>(origins: &'a [Option<(ShardId, Origin)>], histories: &[&str], namesake: Option<ShardId>, owner: ShardId) -> Successor<'a> {
+/// The successor of the server that had `replication_ids`, among the `origins` of all newer primaries. `namesake` has the name of its shard
+/// now, and `owner` has one of its participants.
+fn successor<'a>(
+    origins: &'a [Option<(ShardId, Origin)>],
+    replication_ids: &[&str],
+    namesake: Option<ShardId>,
+    owner: ShardId,
+) -> Successor<'a> {
     let answered = || origins.iter().flatten();
-    let is_heir = |origin: &Origin| origin.was_replica || histories.iter().any(|history| origin.reach_in(history).is_some());
+    let is_heir =
+        |origin: &Origin| origin.was_replica || replication_ids.iter().any(|replication_id| origin.reach_in(replication_id).is_some());
     if let Some((shard, origin)) = answered().find(|(shard, origin)| is_heir(origin) || namesake == Some(*shard)) {
         return Successor::Found(*shard, origin);
     }

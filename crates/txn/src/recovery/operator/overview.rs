@@ -192,7 +192,7 @@ impl Operator {
     /// Whether each primary still has the history that this process knows, and all proxies have had time to note what earlier ones lost.
     async fn are_losses_noted(&self) -> bool {
         let begun = Instant::now();
-        let have_told = self.losses.refresh_histories().await;
+        let have_told = self.losses.refresh_replication_ids().await;
         have_told && self.shards.topology.replication().last_doubt().is_none_or(|doubt| doubt + REPORT_TIME <= begun)
     }
 
@@ -319,7 +319,7 @@ impl Oldest {
 /// How long a scan for keys may take.
 const LOOK_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Only the proxy that has deleted a transaction's records can report its loss. An idle one takes 30 s to notice a new history.
+/// Only the proxy that has deleted a transaction's records can report its loss. An idle one takes 30 s to notice a new replication ID.
 const REPORT_TIME: Duration = Duration::from_secs(35);
 
 /// How many transactions are looked up at the same time.

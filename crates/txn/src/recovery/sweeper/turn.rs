@@ -18,7 +18,7 @@ use crate::protocol::{Participant, Script, TxnId, internal_keys};
 pub(crate) enum Chore {
     /// A round of the [sweeper](crate::recovery::sweeper).
     Sweep,
-    /// The same among the proxies that have seen a shard get another history. Only they can tell which transactions it has torn.
+    /// The same among the proxies that have seen a shard get another replication ID. Only they can tell which transactions it has torn.
     SweepAfterBreak,
     /// A look for transactions [in doubt](super::doubt).
     Look,
