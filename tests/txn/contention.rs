@@ -2,7 +2,7 @@
 //! is lost.
 
 mod bystanders;
-mod lanes;
+mod group_commit;
 mod readers;
 mod scripts;
 mod watching;

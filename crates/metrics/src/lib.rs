@@ -418,7 +418,7 @@ counters! {
     /// A command met a lock and waited.
     LockWaits = "weft_lock_waits_total";
     /// A transaction waited to run together with others over the same shards.
-    LaneWaits = "weft_lane_waits_total";
+    GroupCommitWaits = "weft_lane_waits_total";
     /// A command waited for a lock until its time-out.
     LockTimeouts = "weft_lock_timeouts_total";
     /// A command took locks only to keep its place in the order of a pipeline.

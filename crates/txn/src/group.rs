@@ -100,7 +100,7 @@ impl Groups {
             }
         }
         if needs_permit {
-            self.shards.counts.count(Counter::LaneWaits);
+            self.shards.counts.count(Counter::GroupCommitWaits);
             if let Some(result) = self.exec_together(key.clone(), parts, wanted.clone(), deadline).await {
                 return result.map(Admitted::InGroup);
             }

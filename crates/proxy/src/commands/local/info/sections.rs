@@ -238,7 +238,7 @@ const WEFT_COUNTERS: &[(&str, &[Counter])] = &[
     ("watches_lost", &[Counter::WatchesLost]),
     ("watches_tracked", &[Counter::WatchesTracked]),
     ("lock_waits", &[Counter::LockWaits]),
-    ("lane_waits", &[Counter::LaneWaits]),
+    ("lane_waits", &[Counter::GroupCommitWaits]),
     ("lock_timeouts", &[Counter::LockTimeouts]),
     ("redirects", &[Counter::RedirectMoved, Counter::RedirectAsk, Counter::RedirectTryAgain]),
     ("upstream_connections_opened", &[Counter::UpstreamOpened]),
