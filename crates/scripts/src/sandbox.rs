@@ -17,7 +17,7 @@
 //!   (`sandbox/lua/scope/alone.lua`).
 //!
 //! A call that [provably](proven_reach) keeps to its keys and their groups needs no sandbox. If it gets one for its messages or its
-//! caller's rights, the sandbox keeps no undo log.
+//! caller's rights, that one keeps no undo log.
 //!
 //! If a script ends with a refusal, nothing of it is applied. Any other error has Redis's semantics: earlier writes stay. A refusal ends
 //! the script, and no Lua function can catch it. A script that continued would answer as if the refused command had run.

@@ -49,7 +49,7 @@ pub(crate) async fn changes<'a>(items: &'a [Item], worked: &Worked, mut review: 
         let (Some(after), Some(mut effects)) = (after, review.effects.remove(&item.name())) else { continue };
         effects.has_expiring_fields |= !effects.fields.is_empty() && item.is(Format::has_expiring_fields, "HPEXPIREAT");
         let is_written = if item.partial_copy.is_some() {
-            assert!(effects.needs_value || after.is_some() || effects.commands.is_empty(), "an excerpt outlives its calls");
+            assert!(effects.needs_value || after.is_some() || effects.commands.is_empty(), "a partial copy outlives its calls");
             effects.needs_value || effects.sets_expiry || !effects.commands.is_empty()
         } else if item.is_opaque {
             // The calls have only deleted the key or set its expiry, and the placeholder shows the result. It must not go back itself.

@@ -291,7 +291,7 @@ impl Replicas {
         self.all.iter().filter(|replica| self.may_take_over(replica)).map(|replica| replica.has_until)
     }
 
-    /// The primary has another replication ID, in which the known offsets mean nothing.
+    /// The primary has another replication ID, under which the known offsets mean nothing.
     pub(super) fn lose_all(&mut self, now: Instant) {
         self.departures.clear();
         for replica in &mut self.all {

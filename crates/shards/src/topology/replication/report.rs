@@ -13,9 +13,9 @@ pub struct Report {
     pub asked: Instant,
     /// Its replication ID; empty if it tells none.
     pub(super) replication_id: String,
-    /// The replication ID of the run whose replication ID it has taken over.
+    /// The replication ID of the run whose data it has taken over.
     pub(super) predecessor: Option<String>,
-    /// Up to which offset it has that history.
+    /// Up to which offset it has that data.
     pub(super) inherited: u64,
     /// How many bytes it has written for replicas.
     pub offset: u64,

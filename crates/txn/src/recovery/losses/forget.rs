@@ -1,7 +1,7 @@
 //! Deletes the records of committed transactions, many at once.
 //!
 //! A transaction that has its record at only some shards looks like one that is [torn](super::torn). So all shards are asked at once. A
-//! deletion is repeated if its shard has missed it, or gets another replication ID, which may have the records again.
+//! deletion is repeated if its shard has missed it, or gets another replication ID and so may have the records again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! Reports the spans of time in which transactions may be torn without being listed, because their records were deleted before the loss.
 //!
 //! For each primary, a worker keeps a *trail* of the transactions that it has forgotten there: when they began, and which replication offset
-//! has them. When the shard gets another replication ID, its new primary tells how much of the old one it has:
+//! has them. When the shard gets another replication ID, its new primary tells how much of the old history it has:
 //!
 //! | the new primary | has |
 //! |---|---|
@@ -97,7 +97,7 @@ impl Origin {
         self.field("master_replid2").bytes().any(|digit| digit != b'0')
     }
 
-    /// Whether it is the server of `trail`, and has begun a new replication ID with all of its data.
+    /// Whether it is the server of `trail`, and has taken a new replication ID and kept all of its data.
     fn has_kept_data(&self, trail: &Trail) -> bool {
         let has_own_file = self.is_same_server && self.field("aof_enabled") == "1" && !trail.has_lost_data;
         let has_own_data = self.field("run_id") == trail.run_id || has_own_file;
