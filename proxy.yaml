@@ -110,17 +110,15 @@ upstream:
   reply_timeout_ms: 5000
   # A connection that goes unused for so long is closed. An idle weft keeps two to each shard.
   idle_timeout_ms: 30000
-  # Connections that native batches, functions and scripts over shards hold, for each worker and shard. Clients that WATCH have others, one for
-  # each shard whose keys they watch, as they would without weft.
+  # Dedicated connections of each worker to each shard, for cross-shard reads, scripts and some commits. A client in a WATCH has its own
+  # connections, which do not count.
   leased_connections_max: 64
-  # Has no effect: each read in a cluster checks its own locks. It is read because older files set it.
-  track_locks_from: 64
   # Bytes of requests that wait to be sent on one connection; above it, clients wait. 64 MiB.
   pending_bytes_max: 67108864
 
 # MULTI, WATCH, EXEC, and commands whose keys are on several shards.
 transactions:
-  # A transaction older than this is finished by whoever meets its locks. Safety never depends on it.
+  # A transaction older than this is finished by any weft that meets its locks. Safety never depends on it.
   lease_ms: 2000
   # How long a command waits for a lock; then it fails, with nothing applied.
   lock_wait_timeout_ms: 5000
@@ -132,12 +130,10 @@ transactions:
   watch_keys_max: 65536
   # Clients whose WATCH loops over the same keys break each other go one after another, each for so long at most. 0: they do not wait.
   watch_turn_ms: 50
-  # Has no effect: WATCH loops share no connection. It is read because older files set it.
-  track_watches_from: 8
   # Run all cross-shard transactions although a shard's maxmemory-policy is allkeys-*, which may evict their records and locks.
   allow_eviction: false
-  # Replies kept with a committed transaction for a proxy that missed them; larger ones are not kept. Who asks for one that was not kept, because
-  # the connection to a shard was lost, is told TXNPENDING.
+  # Replies kept with a committed transaction for a proxy that missed them; larger ones are not kept. If such a reply is lost with its
+  # connection, the client gets TXNPENDING.
   kept_reply_bytes_max: 65536
   # SUNIONSTORE, RENAME ... over several shards: bytes of values that one of them may move to the shard that computes it.
   compute_bytes_max: 67108864
@@ -147,24 +143,24 @@ transactions:
   # reject: CROSSSLOT. For all of them, or by class: {reads: split, writes: atomic, deletes: split, computed: atomic, scripts: reject}.
   multi_key: atomic
   # Which replicas a transaction waits for (WAIT); the same for all proxies of the same shards. auto: one over several shards waits
-  # for the replicas that are in step, so that a failover does not tear it. A number: every transaction needs so many, or fails. 0: none.
+  # for the replicas that are in sync, so that a failover does not tear it. A number: every transaction needs so many, or fails. 0: none.
   wait_replicas: auto
   # With auto, a replica that takes longer is not waited for until it has caught up. At most half of reply_timeout_ms counts.
   wait_lag_ms: 500
-  # Who must have it in the append-only file on disk, too (WAITAOF: Redis 7.2, Valkey): none, primary, or all, the replicas counted above.
+  # Which servers must also have it on disk (WAITAOF: Redis 7.2, Valkey): none, primary, or all, the replicas counted above.
   wait_fsync: none
   # How long that may take: more than the second of `appendfsync everysec`, less than reply_timeout_ms. Then it is committed all the
   # same, the client is told so by an error, and new transactions are refused until the replicas are back.
   wait_timeout_ms: 1500
 
-# The sweeper: it looks for transactions whose proxy died where no lock leads anyone. All wefts take turns at it.
+# The sweeper finishes the transactions of dead wefts whose keys no client asks for. All wefts take turns at it.
 sweep:
   # The mean pause between two rounds.
   interval_ms: 60000
   # Prepared transactions older than this are finished: committed if every shard is prepared, else aborted.
   prepared_age_ms: 60000
-  # Records of committed and of aborted transactions older than this are deleted. Both must stay above 600000, the age up to which a proxy
-  # that comes back believes in the absence of a record; less is for tests.
+  # Records of committed and of aborted transactions older than this are deleted. Keep both above 600000, except in tests: for that
+  # long, a weft that has stalled relies on finding the records of its transactions.
   committed_age_ms: 3600000
   aborted_age_ms: 1800000
 
@@ -189,7 +185,7 @@ limits:
   clients_bytes_max: 0
   # A client that asks for nothing for so long is disconnected, unless it waits for a key or for messages (Redis: timeout). 0: none is.
   client_idle_timeout_ms: 0
-  # When nothing was heard of a client for so long, the kernel asks whether it is still there (Redis: tcp-keepalive). 0: it never does.
+  # When a client has been silent for this long, the kernel asks whether it is still there (Redis: tcp-keepalive). 0: it never does.
   client_keepalive_ms: 60000
   # Keys that clients keep and are told of when they change (Redis: tracking-table-max-keys); above it some are told of as if they had
   # changed. CONFIG SET tracking-table-max-keys changes it while weft runs.

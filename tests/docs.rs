@@ -261,8 +261,9 @@ fn commands() -> String {
     let mut rows: Vec<(String, Vec<String>)> = Vec::new();
     for spec in command::all().filter(|spec| spec.subcommands.is_empty() || spec.name == "command") {
         let how = how(spec);
-        let name = spec.name.to_uppercase().replace('|', " ");
+        let name = listed_name(spec);
         match rows.iter_mut().find(|(other, _)| *other == how) {
+            Some((_, names)) if names.contains(&name) => {}
             Some((_, names)) => names.push(name),
             None => rows.push((how, vec![name])),
         }
@@ -273,6 +274,18 @@ fn commands() -> String {
         table.push_str(&format!("| {how} | {} |\n", names.join(", ")));
     }
     table
+}
+
+/// The name of a command in the table. Subcommands that weft handles all alike share one entry.
+fn listed_name(spec: &CommandSpec) -> String {
+    if let Some((container, _)) = spec.name.split_once('|') {
+        let prefix = format!("{container}|");
+        let mut siblings = command::all().filter(|other| other.name.starts_with(&prefix));
+        if siblings.all(|other| how(other) == how(spec)) {
+            return container.to_uppercase();
+        }
+    }
+    spec.name.to_uppercase().replace('|', " ")
 }
 
 /// A short description of how weft handles a command.

@@ -162,12 +162,12 @@ def check(options: argparse.Namespace, name: str, application: Application) -> b
         report = advised(options, application, Path(folder))
         config = report["config"] if follows_advice else []
         found = measured(options, application, config, Path(folder))
-    foretold = report["verdict"]["cured" if config else "uncured"]
-    cpu = foretold["cpu"]["sidecars"]
+    predicted = report["verdict"]["cured" if config else "uncured"]
+    cpu = predicted["cpu"]["sidecars"]
     crossing = found.crossing_requests / report["requests"]
     advice = ", ".join(f"`{line}`" for line in config) or ("none" if follows_advice else "ignored")
-    print(f"| {name} | {advice} | {foretold['crossing']:.1%} | {crossing:.1%} | {cpu:.1f} | {found.cpu_multiple:.1f} |", flush=True)
-    is_close = abs(foretold["crossing"] - crossing) * 100 <= POINTS_MAX and 1 / FACTOR_MAX <= found.cpu_multiple / cpu <= FACTOR_MAX
+    print(f"| {name} | {advice} | {predicted['crossing']:.1%} | {crossing:.1%} | {cpu:.1f} | {found.cpu_multiple:.1f} |", flush=True)
+    is_close = abs(predicted["crossing"] - crossing) * 100 <= POINTS_MAX and 1 / FACTOR_MAX <= found.cpu_multiple / cpu <= FACTOR_MAX
     rules = [rule for cure in report["cures"] for rule in cure["affinity"]]
     return bool(is_close) and (application.is_held_out or rules == application.rules)
 
@@ -186,7 +186,7 @@ def main() -> None:
     for title, is_held_out in ("Application", False), ("Held out", True):
         names = [name for name in options.only or known if known[name].is_held_out == is_held_out]
         if names:
-            print(f"\n| {title} | Advice | Crossing, foretold | measured | Shards' CPU, foretold | measured |\n|---|---|---|---|---|---|")
+            print(f"\n| {title} | Advice | Crossing, predicted | measured | Shards' CPU, predicted | measured |\n|---|---|---|---|---|---|")
         for name in names:
             if not check(options, name, known[name]):
                 failed.append(name)

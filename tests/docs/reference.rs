@@ -13,20 +13,41 @@ use crate::support::{Administered, Authority, Flavor, Mode, Shards, Weft, reserv
 fn it_has_every_flag() {
     let mut weft = Cli::command().disable_help_subcommand(true);
     weft.build();
-    let commands = weft.get_subcommands().map(|command| section(&format!("weft {}", command.get_name()), command));
-    must_show("flags", &(section("weft", &weft) + &String::from_iter(commands)));
+    let mut sections = section("weft", &weft);
+    for command in weft.get_subcommands().filter(|command| command.get_name() != "outbox") {
+        sections += &section(&format!("weft {}", command.get_name()), command);
+    }
+    must_show("flags", &sections);
+    must_show("flags of the outbox", &subcommands(weft.find_subcommand("outbox").unwrap()));
 }
 
 fn section(title: &str, command: &Command) -> String {
     // The options that all commands share are listed once.
-    let is_own = |flag: &Arg| title == "weft" || flag.get_help_heading() != Some("Configuration");
-    let rows = command.get_arguments().filter(|flag| flag.get_id() != "help" && !flag.is_hide_set() && is_own(flag)).map(flag);
-    let heading = format!("## {title}\n\n{}.\n\n", command.get_about().unwrap());
-    if command.is_subcommand_required_set() {
-        return heading
-            + &String::from_iter(command.get_subcommands().map(|inner| section(&format!("{title} {}", inner.get_name()), inner)));
+    let is_own = |flag: &&Arg| title == "weft" || flag.get_help_heading() != Some("Configuration");
+    let rows = String::from_iter(visible_flags(command).filter(is_own).map(flag));
+    format!("## {title}\n\n{}.\n\n| Option | Meaning |\n|---|---|\n{rows}\n", command.get_about().unwrap())
+}
+
+/// A table of the subcommands of `parent`, and one that lists each of their options once.
+fn subcommands(parent: &Command) -> String {
+    let mut commands = "| Command | Effect |\n|---|---|\n".to_owned();
+    let mut options = "| Commands | Option | Meaning |\n|---|---|---|\n".to_owned();
+    let mut listed = BTreeSet::new();
+    for command in parent.get_subcommands() {
+        commands += &format!("| `weft {} {}` | {} |\n", parent.get_name(), command.get_name(), command.get_about().unwrap());
+        for row in visible_flags(command).map(flag) {
+            if listed.insert(row.clone()) {
+                let users = parent.get_subcommands().filter(|other| visible_flags(other).any(|it| flag(it) == row));
+                let names = Vec::from_iter(users.map(Command::get_name));
+                options += &format!("| {} {row}", names.join(", "));
+            }
+        }
     }
-    format!("{heading}| Option | Meaning |\n|---|---|\n{}\n", String::from_iter(rows))
+    format!("{commands}\n{options}")
+}
+
+fn visible_flags(command: &Command) -> impl Iterator<Item = &Arg> {
+    command.get_arguments().filter(|flag| flag.get_id() != "help" && !flag.is_hide_set())
 }
 
 fn flag(flag: &Arg) -> String {
@@ -53,10 +74,13 @@ fn it_has_every_problem() {
 
 #[test]
 fn it_has_every_metric() {
-    let rows = String::from_iter(BTreeSet::from_iter(all_metrics().split("# HELP ").skip(1).map(metric)));
+    let mut rows = BTreeSet::from_iter(all_metrics().split("# HELP ").skip(1).map(metric));
     for name in read("crates/proxy/src/server/admin/exposition.rs").split('"').filter(|literal| literal.starts_with("weft_")) {
-        assert!(rows.contains(&format!("| `{name}` |")), "all_metrics() must do what makes {name} appear");
+        assert!(rows.iter().any(|row| row.starts_with(&format!("| `{name}` |"))), "all_metrics() must do what makes {name} appear");
     }
+    // It exists only for old dashboards: `docs/reference/older-versions.md`.
+    rows.retain(|row| !row.contains("weft_watches_tracked_total"));
+    let rows = String::from_iter(rows);
     must_show("metrics", &format!("| Metric | Type | Labels | Meaning |\n|---|---|---|---|\n{rows}"));
 }
 

@@ -1,4 +1,4 @@
-//! A shard is lost for good. The commands are those of `docs/operate/lost-shard.md`.
+//! A shard is lost for good. The commands are those of `docs/operate/failover.md`.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use crate::txn::operators::leave;
 
 /// Runs command number `step` of the page for `shard`. Returns whether it has succeeded, and its output.
 fn run(weft: &Weft, step: usize, shard: &str, failpoint: &str) -> (bool, String) {
-    let (page, folder) = (std::fs::read_to_string(in_tests("../docs/operate/lost-shard.md")).unwrap(), tempfile::tempdir().unwrap());
+    let (page, folder) = (std::fs::read_to_string(in_tests("../docs/operate/failover.md")).unwrap(), tempfile::tempdir().unwrap());
     let line = page.split("```\nweft ").nth(step).unwrap().lines().next().unwrap().replace("s0", shard);
     let mut command = Command::new(binary());
     command.current_dir(weft.folder()).args(line.split(' ')).env("WEFT_FAILPOINT", failpoint);

@@ -81,7 +81,7 @@ fn has_exact_groups(world: &World) -> bool {
 }
 
 /// Whether groups are exact but for the consumers that have never received an entry. A migration may drop those, because newer servers do
-/// not replicate them (`docs/reference/copying.md`). The checker then compares the names of the other consumers in place of the count.
+/// not replicate them (`docs/reference/migration.md`). The checker then compares the names of the other consumers in place of the count.
 pub(super) fn may_drop_unused_consumers(world: &World) -> bool {
     has_exact_groups(world) && world.has(With(Migration)) && world.has_any(&[Redis8, Valkey])
 }
