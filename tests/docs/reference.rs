@@ -1,6 +1,6 @@
 //! The reference pages that the program itself writes: every flag, problem and metric.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Arg, Command, CommandFactory as _};
 use weft::cli::Cli;
@@ -65,11 +65,14 @@ fn flag(flag: &Arg) -> String {
 
 #[test]
 fn it_has_every_problem() {
-    let mut table = "| Name | Check | Severity | Kind | Problem | Remedy |\n|---|---|---|---|---|---|\n".to_owned();
+    let mut tables = BTreeMap::new();
     for Problem { name, check, severity, kind, summary, remedy, .. } in problems::ALL {
-        table += &format!("| `{name}` | `{check}` | {} | {} | {summary} | {remedy} |\n", severity.label(), kind.label());
+        let title = format!("Severity `{}`, kind `{}`", severity.label(), kind.label());
+        let head = format!("## {title}\n\n| Name | Check | Problem | Remedy |\n|---|---|---|---|\n");
+        let table = tables.entry(title).or_insert(head);
+        *table += &format!("| `{name}` | `{check}` | {summary} | {remedy} |\n");
     }
-    must_show("problems", &table);
+    must_show("problems", &Vec::from_iter(tables.into_values()).join("\n"));
 }
 
 #[test]
