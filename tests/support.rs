@@ -28,6 +28,7 @@ pub(crate) mod slot_move;
 mod spares;
 mod state;
 mod timed;
+mod turns;
 mod weft;
 
 use std::time::{Duration, Instant};
@@ -51,6 +52,7 @@ pub(crate) use reply::{Reply, decode};
 pub(crate) use server::Server;
 pub(crate) use shards::{Mode, Shards, bus_port};
 pub(crate) use slot_move::Move;
+pub(crate) use turns::Turns;
 pub(crate) use weft::{Setup, Weft, binary, earlier, without_test_variables};
 
 /// The time limit for operations that take milliseconds on an idle machine. Two cores run many tests at once.

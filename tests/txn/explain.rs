@@ -3,7 +3,7 @@
 mod random;
 
 use super::operators::field;
-use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft};
+use crate::support::{Client, Flavor, Mode, Reply, Shards, Turns, Weft, encode};
 
 /// Commands by their ways. A word `name@n` is a key on shard `n`, and `MANY` stands for keys in 70 slots.
 const ATOMIC: &[(&str, &str)] = &[
@@ -59,49 +59,12 @@ fn round_trips_are_those_that_the_command_takes() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// Runs `line` while weft and the shards take turns, each frozen while the other works. Returns how many turns the shards have needed. So
-/// neither the machine's speed nor weft's chores count.
 fn count_round_trips(shards: &mut Shards, weft: &mut Weft, client: &mut Client, line: &str) -> i64 {
-    let mut at_weft = weft.client();
-    let mut at_shards = Vec::from_iter(shards.servers().iter().map(|server| server.client()));
-    for number in 0..at_shards.len() {
-        shards.server(number).process().pause();
-    }
-    client.send(&words(shards, line)[..]);
-    finish_turn(&mut at_weft);
-    let mut turns = 0;
-    while !has_reply(client) {
-        assert!(turns < 100, "{line} gets no reply");
-        turns += 1;
-        weft.process().pause();
-        for (number, at_shard) in at_shards.iter_mut().enumerate() {
-            shards.server(number).process().resume();
-            finish_turn(at_shard);
-            shards.server(number).process().pause();
-        }
-        weft.process().resume();
-        finish_turn(&mut at_weft);
-    }
-    for number in 0..at_shards.len() {
-        shards.server(number).process().resume();
-    }
+    let request = encode(&words(shards, line)[..]);
+    let turns = Turns::connect(shards, weft).count(shards, weft, client, &request, |reply| !reply.is_empty());
     let reply = client.receive();
     assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
-    turns
-}
-
-/// Returns when a process has handled all of its input. Each ECHO takes its only event loop round once more.
-fn finish_turn(client: &mut Client) {
-    for _ in 0..16 {
-        client.must_bulk("ECHO turn", "turn");
-    }
-}
-
-fn has_reply(client: &Client) -> bool {
-    client.stream().set_nonblocking(true).unwrap();
-    let peeked = client.stream().peek(&mut [0]);
-    client.stream().set_nonblocking(false).unwrap();
-    peeked.is_ok()
+    turns as i64
 }
 
 fn words(shards: &Shards, line: &str) -> Vec<String> {
