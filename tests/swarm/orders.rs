@@ -16,6 +16,7 @@ mod plain;
 mod play;
 mod precedence;
 mod program;
+mod release;
 mod search;
 mod step;
 mod templates;

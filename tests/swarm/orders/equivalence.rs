@@ -87,7 +87,7 @@ fn start(shards: &Shards, order: &str, switch: &str) -> Administered {
     admin
 }
 
-fn set_up(mut client: Client) {
+pub(super) fn set_up(mut client: Client) {
     client.must_ok("ACL SETUSER restricted on nopass ~* &* +@all -append -lpush -hdel -srem -zincrby -mset -echo");
     client.must_bulk(&["FUNCTION", "LOAD", "REPLACE", LIBRARY], "swarm");
     assert!(matches!(client.call(&["SCRIPT", "LOAD", GENERIC]), Reply::Bulk(_)));
@@ -224,7 +224,7 @@ fn compare(sessions: &[Session], runs: [&[Observed]; 2], world: &World, context:
 }
 
 /// The commands of `request` on the wire.
-fn commands_of(request: &Piped) -> Vec<Command> {
+pub(super) fn commands_of(request: &Piped) -> Vec<Command> {
     match request {
         Piped::One(command) => vec![command.clone()],
         Piped::Transaction(commands) => {

@@ -14,7 +14,7 @@ use super::templates::{COPIES, GROWTH, KEYLESS, KEYS, PLAIN_WRITES, QUEUES, SCRI
 use crate::swarm::world::Feature::*;
 use crate::swarm::world::{Feature, World};
 pub(super) use pipelines::Piped;
-pub(super) use sessions::{Session, shared_keys};
+pub(super) use sessions::{Sample, Session, shared_keys};
 
 /// A random program of several clients.
 #[derive(Default)]

@@ -2,11 +2,14 @@
 //!
 //! A session has its own keys and its own channel. To the keys that it shares with other sessions, it only adds new members.
 
+mod samples;
+
 use fastrand::Rng;
 
 use super::{Author, Piped, Place, names};
 use crate::swarm::orders::commands::{Command, Filler, Keys, Menu, Word};
 use crate::swarm::world::World;
+pub(in crate::swarm::orders) use samples::Sample;
 
 /// What one client sends.
 pub(in crate::swarm::orders) struct Session {
@@ -57,7 +60,7 @@ impl Session {
 }
 
 /// A kind of command. Each can stand alone or in a transaction.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum Ingredient {
     /// Any command or script of the swarm's templates.
     Template,
