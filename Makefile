@@ -19,10 +19,12 @@ WITH_TOOLS = PATH="$(CURDIR)/tests/.venv/bin:$$PATH"
 
 .DEFAULT_GOAL := help
 .PHONY: help run test test-all check-platforms test-build test-compose test-console redis-suite applications versions versions-previous model soak bench sweep scale bench-capacity bench-advise bench-forecast bench-queues bench-outbox bench-scripts bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
-.PHONY: manifests test-chart dist-image checksums draft-release toolchain lint-workflows previous-release
+.PHONY: manifests test-chart dist-image checksums draft-release toolchain lint-workflows previous-release compare-release
+
+##@ First steps
 
 help: ## Print this list
-	@awk -F ': ## ' '/^[a-z-]*: ## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ': ## ' '/^##@ / { printf "%s%s\n", gap, substr($$0, 5); gap = "\n" } /^[a-z-]*: ## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # A build without optimisation, TLS and the outbox takes a fraction of the time that a release takes. The same with a release:
 #   cargo build --release && target/release/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
@@ -34,6 +36,12 @@ run: ## Start three shards and weft in front of them, show a transfer across sha
 test: ## Run the tests that need only one server; ARGS='name -- --nocapture' goes to cargo test, and finds any test
 	@deploy/need.sh cargo cc server
 	@tests/run.sh $(if $(ARGS),some $(ARGS),first)
+
+clean: ## Remove what was built and the tests' packages of Python and Node
+	cargo clean
+	rm -rf tests/.venv tests/libraries/clients/node/node_modules
+
+##@ More tests
 
 test-all: export WEFT_REDIS_SERVER = $(CURDIR)/tests/.venv/bin/$(SERVER)-server
 test-all: ## Run every test, on Linux; SERVER=redis7, redis8 or valkey is the main server; ARGS='name…' narrows the integration tests
@@ -76,6 +84,8 @@ applications: ## Run queues, caches and locks of five languages through two weft
 	cargo build
 	@tests/applications/run.py --weft $(TARGET_DIR)/debug/weft --packages $(TARGET_DIR)/applications $(ARGS)
 
+##@ Tests with earlier releases
+
 # The only release that this weft serves side by side with: 0.6.0.
 PREVIOUS_RELEASE = 1f53ebab
 
@@ -100,6 +110,13 @@ versions: ## The same, and then on what each older release has stored
 	$(call with_release,b484f93,versions::stored early_releases,third_release recent_releases)
 	$(call with_release,f361f85,versions::stored early_releases,third_release recent_releases later_releases)
 
+compare-release: ## Compare what each kind of request costs with the previous release and with this weft; KIND=BLPOP narrows it
+	@deploy/need.sh cargo cc redis-server redis-cli git
+	WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier $(PREVIOUS_RELEASE))} && export WEFT_EARLIER && \
+	WEFT_KIND='$(KIND)' cargo test $(OPTIMIZED) --test main -- swarm::orders::release --ignored --nocapture
+
+##@ Long searches for bugs
+
 model: ## Explore the larger worlds of the models of the commit protocol and the switch; prints how many states each has
 	@deploy/need.sh cargo cc
 	cargo test $(OPTIMIZED) --test models -- --ignored --nocapture --test-threads 1
@@ -110,6 +127,12 @@ soak: ## Run new seeds of the swarm for MINUTES=n, WORLDS=1 at a time; SEED=n is
 	WEFT_EARLIER=$${WEFT_EARLIER:-$$(tests/earlier.sh $(TARGET_DIR)/earlier $(PREVIOUS_RELEASE))} && export WEFT_EARLIER && \
 	WEFT_MINUTES=$(MINUTES) WEFT_WORLDS=$(WORLDS) WEFT_SEED=$(SEED) WEFT_GO_ON=$(GO_ON) \
 	cargo test $(OPTIMIZED) --test main -- --exact swarm::soak --ignored --nocapture
+
+fuzz: ## Feed random bytes to what reads from clients, shards and files, each for SECONDS=60; ARGS='replies' narrows it
+	@deploy/need.sh cargo cc
+	@fuzz/run.sh $(or $(SECONDS),60) $(ARGS)
+
+##@ Benchmarks
 
 # tests/setup.sh builds the tests before it installs Node's packages, so it is asked for them only if they are out of date.
 install_bullmq = cmp -s tests/libraries/clients/node/package-lock.json tests/libraries/clients/node/node_modules/made-from || tests/setup.sh bullmq
@@ -190,9 +213,7 @@ cost: ## Count what each operation costs weft and the shards, and hold that agai
 	@deploy/need.sh cargo cc redis-server redis-cli valgrind
 	cargo bench -p weft --profile cost --bench compare -- cost $(ARGS)
 
-fuzz: ## Feed random bytes to what reads from clients, shards and files, each for SECONDS=60; ARGS='replies' narrows it
-	@deploy/need.sh cargo cc
-	@fuzz/run.sh $(or $(SECONDS),60) $(ARGS)
+##@ Packages and releases
 
 dist: ## Build a Debian package and an archive in target/dist; BINARY=target/debug/weft packs another build
 	@deploy/need.sh cargo cc
@@ -227,6 +248,8 @@ test-chart: ## Apply the chart to a temporary Kubernetes API server; CRDS=folder
 	@deploy/need.sh python3 openssl
 	@tests/tools.sh helm kubectl kube-apiserver etcd
 	@$(WITH_TOOLS) tests/server/kubernetes/apply.sh $(CRDS)
+
+##@ Checks of the source
 
 toolchain: ## Add clippy and rustfmt to a minimal Rust toolchain
 	rustup component add clippy rustfmt
@@ -265,7 +288,3 @@ $(TARGET_DIR)/ruff/bin/ruff:
 	@echo installing ruff
 	python3 -m venv --clear $(TARGET_DIR)/ruff
 	$(TARGET_DIR)/ruff/bin/pip install --quiet --disable-pip-version-check ruff
-
-clean: ## Remove what was built and the tests' packages of Python and Node
-	cargo clean
-	rm -rf tests/.venv tests/libraries/clients/node/node_modules
