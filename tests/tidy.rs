@@ -51,6 +51,8 @@ const PURE: &[&str] = &[
     "crates/shards/src/topology/layout/sample.rs",
     "crates/shards/src/topology/layout/stored.rs",
     "crates/shards/src/topology/cluster/discovery.rs",
+    "crates/routing/src/order.rs",
+    "crates/routing/src/order/",
     "crates/routing/src/plan.rs",
     "crates/routing/src/plan/",
     "crates/routing/src/route.rs",
@@ -75,7 +77,7 @@ const PURE: &[&str] = &[
 const LAYERS: &[(&str, &str)] = &[
     ("crates/redis/src/", "slot glob resp dump command acl"),
     ("crates/settings/src/", "calendar encoding platform affinity node_addr ring ways threshold tls config"),
-    ("crates/routing/src/", "digest primary_term slot_map route plan"),
+    ("crates/routing/src/", "digest primary_term slot_map route plan order"),
     ("crates/shards/src/", "transport topology upstream sampler"),
     ("crates/outbox/src/", "cursor row database target batch locate admin operator relay"),
     ("crates/ops/src/", "job listen copier fleet diagnose reshard declare_lost migrate backup"),
@@ -95,7 +97,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         PROXY,
-        "clients errors catalogue order weight queue window barrier departed paused pubsub monitor scripts tracking blocking execute \
+        "clients errors catalogue weight queue window barrier departed paused pubsub monitor scripts tracking blocking execute \
          commands session server",
     ),
     // Only the modules after the type `Session` may see it.
@@ -104,7 +106,7 @@ const LAYERS: &[(&str, &str)] = &[
         "state backoff schedule placement task::closing task::socket context forward::apart forward::overtake \
          forward::replica_reads forward::script Session permission admission submit forward multi connection run_exclusive dispatch task",
     ),
-    ("crates/proxy/src/session/schedule/", "profile predecessors components contention pace share planned job round unit held again"),
+    ("crates/proxy/src/session/schedule/", "contention pace share planned job unit held again"),
 ];
 
 const PROXY: &str = "crates/proxy/src/";

@@ -22,7 +22,6 @@
 //! | `window` | a client's requests in flight; puts their replies in order |
 //! | `queue` | the commands between MULTI and EXEC |
 //! | `weight` | estimates the memory that a request needs |
-//! | `order` | which requests of one client may overtake each other |
 //! | `catalogue` | asks the shards about commands that weft does not know |
 //! | `errors` | turns errors into replies |
 //! | `clients` | what all workers share: the list of clients, users, the memory budget and the slow log |
@@ -36,7 +35,6 @@ mod departed;
 mod errors;
 mod execute;
 mod monitor;
-mod order;
 mod paused;
 mod pubsub;
 mod queue;

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use weft_redis::command::Handling;
 use weft_redis::resp::{ServerError, error_reply};
+use weft_routing::order::Class;
 use weft_routing::plan::{Pending, Plan};
 use weft_txn::ContentionHint;
 
@@ -14,7 +15,6 @@ use crate::commands::info::unix_time;
 use crate::commands::local::weft::Inquiry;
 use crate::commands::local::{self, Call, LocalContext, LocalOutcome};
 use crate::commands::operator::explain::explain;
-use crate::order::Class;
 use crate::pubsub;
 
 impl Session {

@@ -18,6 +18,7 @@ use std::time::Instant;
 use smallvec::SmallVec;
 use weft_redis::acl::User;
 use weft_redis::command::{self, Handling};
+use weft_routing::order::Class;
 use weft_routing::plan::{Pending, Plan};
 use weft_routing::route::{Place, Routed};
 use weft_routing::slot_map::SlotMap;
@@ -38,7 +39,6 @@ use super::Session;
 use super::state::Step;
 use super::submit::REQUEST_BYTES_MAX;
 use crate::errors;
-use crate::order::Class;
 use crate::scripts::ProvenCall;
 use crate::window::{RequestClass, Shape, Window};
 

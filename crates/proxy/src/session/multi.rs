@@ -16,6 +16,7 @@ use smallvec::SmallVec;
 use weft_metrics::{Counter, Limit};
 use weft_redis::command::{self, Flags, Handling, Scope};
 use weft_redis::resp::{Request, error_reply};
+use weft_routing::order::Class;
 use weft_routing::plan::{Pending, Plan, Planner, Way};
 use weft_routing::route::{self, Place, Routed};
 use weft_shards::upstream::{ReplySink, ShardSet, WriteBatcher, overflow};
@@ -30,7 +31,6 @@ use crate::clients::state::Queued;
 use crate::commands::local;
 use crate::errors;
 use crate::execute::{Exec, Executor, Work};
-use crate::order::Class;
 use crate::queue::{Queue, vet};
 use crate::window::{RequestClass, Shape, Window, add_receivers};
 

@@ -12,7 +12,7 @@
 //! | module | job |
 //! |---|---|
 //! | `pace` | how many jobs may be in flight |
-//! | `planned`, `profile`, `round`, `predecessors`, `components` | choose the next round by the [rule](crate::order) |
+//! | `planned` | describes a job for the [`RoundPolicy`], which chooses the next round |
 //! | `unit`, `held` | run a round: without locks, or under them |
 //! | `again` | runs requests of the fast path that have met a lock |
 //! | `contention` | which keys are better left unlocked |
@@ -21,15 +21,11 @@
 //! A job that meets anything unusual has changed nothing, and goes on in a smaller unit, or back to the session to run exclusively.
 
 pub(crate) mod again;
-mod components;
 mod contention;
 mod held;
 mod job;
 mod pace;
 mod planned;
-mod predecessors;
-mod profile;
-mod round;
 mod share;
 mod unit;
 
@@ -42,6 +38,9 @@ use futures::StreamExt as _;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
+use weft_routing::order::Class;
+use weft_routing::order::profile::UnitKind;
+use weft_routing::order::round::{Round, RoundPolicy, Waiting};
 use weft_settings::config::PipelineOrder;
 use weft_settings::ways::Optimization;
 use weft_shards::upstream::overload::on_behalf_of;
@@ -53,13 +52,11 @@ pub(crate) use self::job::Job;
 use self::job::Stage;
 pub(crate) use self::pace::{Pace, Permit};
 pub(crate) use self::planned::key_id;
-use self::profile::UnitKind;
-use self::round::{Round, RoundPolicy, Waiting};
 use self::unit::Unit;
 use crate::barrier::Running;
 use crate::clients::budget::Claim;
+use crate::execute::cross_shard::script_group;
 use crate::execute::{Executor, Services};
-use crate::order::Class;
 use crate::window::Window;
 
 /// The unfinished jobs of a connection.
@@ -208,8 +205,12 @@ impl Schedule {
             return self.window.run_again(ticket);
         }
         let now = Instant::now();
-        let policy =
-            RoundPolicy { order: services.config.pipeline_order, is_strict: services.is_strict(), group_max: contention.group_max(now) };
+        let policy = RoundPolicy {
+            order: services.config.pipeline_order,
+            is_strict: services.is_strict(),
+            group_max: contention.group_max(now),
+            script_group_max: script_group::CALLS_MAX,
+        };
         let round = if messages.is_empty() {
             policy.next(&self.candidates(placement, policy.order), |number| may_lock(services, contention, &self.jobs[number].job, now))
         } else {

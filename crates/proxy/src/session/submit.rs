@@ -5,6 +5,7 @@ use std::task::{Context, Poll};
 
 use smallvec::SmallVec;
 use weft_redis::resp::ReplyWriter;
+use weft_routing::order::{Class, Lane};
 use weft_routing::plan::{Pending, Plan};
 use weft_routing::route::Routed;
 use weft_routing::slot_map::SlotMap;
@@ -16,7 +17,6 @@ use super::Session;
 use super::backoff::Backoff;
 use super::schedule::{Job, Pace, Schedule, key_id};
 use super::state::{Mode, Step};
-use crate::order::{Class, Lane};
 use crate::window::{Room, Sent, Window};
 
 /// Keeps a client's pipelined requests in order, between the fast path and the scheduler.

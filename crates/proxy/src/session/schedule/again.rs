@@ -6,11 +6,11 @@ use std::rc::Rc;
 
 use weft_metrics::Counter;
 use weft_redis::command;
+use weft_routing::order::profile::UnitKind;
 use weft_routing::plan::Pending;
 use weft_settings::ways::Optimization;
 
 use super::job::{Job, Stage};
-use super::profile::UnitKind;
 use super::unit::Unit;
 use crate::clients::budget::Claim;
 use crate::execute::Executor;

@@ -8,6 +8,8 @@ use smallvec::SmallVec;
 use weft_metrics::Counter;
 use weft_redis::command::{Handling, returns_data};
 use weft_redis::resp::{Proto, ReplyWriter};
+use weft_routing::order::Class;
+use weft_routing::order::profile::{Profile, UnitKind};
 use weft_routing::plan::{Plan, Way};
 use weft_routing::route::{self, Place, Routed};
 use weft_shards::upstream::Upstreams;
@@ -16,13 +18,11 @@ use weft_txn::{Condition, ExecError};
 
 use super::pace::{self, Sample};
 use super::planned::{Planned, for_each_key};
-use super::profile::{Profile, UnitKind};
 use crate::blocking::wake::{Effect, Writer};
 use crate::errors;
 use crate::execute::script::call::ScriptCall;
 use crate::execute::script::chain::Chained;
 use crate::execute::{Executor, Services};
-use crate::order::Class;
 use crate::window::Window;
 
 /// A command, or the commands of an EXEC.

@@ -6,16 +6,16 @@ use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 use weft_redis::command::Handling;
 use weft_redis::resp::is_error;
+use weft_routing::order::Class;
+use weft_routing::order::profile::{Profile, UnitKind};
 use weft_routing::plan::{Plan, Way};
 use weft_routing::route::Routed;
 use weft_routing::slot_map::SlotMap;
 use weft_scripts::CrossShardCommand;
 use weft_txn::{Condition, chain, part};
 
-use super::profile::{Profile, UnitKind};
 use crate::execute::script::call::{ScriptCall, may_publish};
 use crate::execute::{Executor, Services};
-use crate::order::Class;
 use crate::scripts::is_function;
 
 /// A request that is to become a job.

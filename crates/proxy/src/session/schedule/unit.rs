@@ -11,12 +11,12 @@ use bytes::Bytes;
 use weft_metrics::Counter;
 use weft_redis::command::returns_data;
 use weft_redis::resp::is_error;
+use weft_routing::order::profile::UnitKind;
 use weft_shards::upstream::reply_room::{self, ReplyRoom as _};
 use weft_txn::chain::{self, ChainKind, Form};
 use weft_txn::{ExecError, Executed, single};
 
 use super::job::{Job, Stage};
-use super::profile::UnitKind;
 use super::share::{READ_BYTES_MAX, Share};
 use crate::clients::budget::Claim;
 use crate::errors;

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use foldhash::HashMap;
 use smallvec::SmallVec;
+use weft_routing::order::components::{Components, Contents};
 use weft_routing::route::Place;
 use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_settings::ways::Optimization;
@@ -12,7 +13,6 @@ use weft_txn::part::{self, Parts};
 
 use super::results::Portion;
 use crate::execute::script::chain::Chained;
-use crate::session::schedule::components::{Components, Contents};
 use crate::session::schedule::job::Job;
 
 #[derive(Default)]

@@ -1,11 +1,11 @@
 //! Finds the units of the earlier requests that a request must follow, in a time that does not depend on their number (pure).
 
 use foldhash::HashMap;
-use weft_routing::route::Place;
 use weft_settings::config::PipelineOrder;
 
 use super::profile::Profile;
 use crate::order::Class;
+use crate::route::Place;
 
 /// Where some requests are.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

@@ -3,13 +3,18 @@
 //! Requests with a common key always keep their order, and so do messages among themselves. Beyond that, `pipeline_order` decides by the
 //! [`Class`] of both. The fast path and the scheduler ask the same table.
 
+pub mod components;
+mod predecessors;
+pub mod profile;
+pub mod round;
+
 use weft_redis::command::{Categories, CommandSpec};
 use weft_settings::config::PipelineOrder;
 
 bitflags::bitflags! {
     /// The kind of a request, or a set of kinds.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub(crate) struct Class: u8 {
+    pub struct Class: u8 {
         /// A plain command of one participant that changes nothing.
         const READ = 1;
         /// A plain write of one participant that cannot wake a blocked client.
@@ -26,7 +31,7 @@ bitflags::bitflags! {
 impl Class {
     /// The class of a plain command of one participant.
     #[inline(always)]
-    pub(crate) fn of(spec: &CommandSpec, writes: bool) -> Self {
+    pub fn of(spec: &CommandSpec, writes: bool) -> Self {
         match writes {
             false => Self::READ,
             true if spec.own_categories.intersects(WAITED_FOR) && may_create_queue(spec.name) => Self::PUSH,
@@ -36,7 +41,7 @@ impl Class {
 
     /// The classes of later requests that take effect after one of this class, whatever their keys.
     #[inline(always)]
-    pub(crate) fn followers(self, order: PipelineOrder) -> Self {
+    pub fn followers(self, order: PipelineOrder) -> Self {
         match (order, self) {
             (PipelineOrder::None, _) => Self::empty(),
             // Messages keep their order among themselves by sharing a connection.
@@ -51,32 +56,36 @@ impl Class {
 
 /// What the fast path may send without waiting, by the classes of what it has sent since it was last empty.
 #[derive(Clone, Copy)]
-pub(crate) struct Lane {
+pub struct Lane {
     barred: Class,
     /// The classes that it has sent, and that are not barred. Another such request changes nothing.
     open: Class,
 }
 
 impl Lane {
-    pub(crate) const EMPTY: Self = Self { barred: Class::empty(), open: Class::empty() };
-    pub(crate) const CLOSED: Self = Self { barred: Class::all(), open: Class::empty() };
+    /// Nothing was sent.
+    pub const EMPTY: Self = Self { barred: Class::empty(), open: Class::empty() };
+    /// Every request has to follow.
+    pub const CLOSED: Self = Self { barred: Class::all(), open: Class::empty() };
 
+    /// Whether a request of `class` may be sent without entering.
     #[inline(always)]
-    pub(crate) fn is_open_to(self, class: Class) -> bool {
+    pub fn is_open_to(self, class: Class) -> bool {
         self.open.intersects(class)
     }
 
     /// Makes the next request enter again, whatever its class.
-    pub(crate) fn check_next(&mut self) {
+    pub fn check_next(&mut self) {
         self.open = Class::empty();
     }
 
-    pub(crate) fn bars(self, class: Class) -> bool {
+    /// Whether a request of `class` has to follow one that was sent.
+    pub fn bars(self, class: Class) -> bool {
         self.barred.intersects(class)
     }
 
     /// Notes a request of `class`. Returns whether it may be sent.
-    pub(crate) fn enter(&mut self, class: Class, order: PipelineOrder) -> bool {
+    pub fn enter(&mut self, class: Class, order: PipelineOrder) -> bool {
         let may = !self.bars(class);
         self.barred |= class.followers(order);
         self.open = (self.open | class) - self.barred;

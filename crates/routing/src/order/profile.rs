@@ -1,37 +1,41 @@
 //! What the scheduler knows of a request when it chooses a round (pure).
 
 use smallvec::SmallVec;
-use weft_routing::route::Place;
 
 use crate::order::Class;
+use crate::route::Place;
 
-pub(super) struct Profile {
-    pub(super) class: Class,
-    pub(super) unit_kind: UnitKind,
+/// The facts about a request that decide which others it must follow, and which may share its round trip.
+pub struct Profile {
+    /// Its class, by which `pipeline_order` applies.
+    pub class: Class,
+    /// The kind of unit that can run it.
+    pub unit_kind: UnitKind,
     /// A hash of each key, or of its group if it has one.
-    pub(super) keys: SmallVec<[u64; 4]>,
+    pub keys: SmallVec<[u64; 4]>,
     /// A hash of each key of its commands, or of each group that a script may use.
-    pub(super) used: SmallVec<[u64; 4]>,
+    pub used: SmallVec<[u64; 4]>,
     /// The hashes of each key of its conditions, and of that key's group.
-    pub(super) checked: Vec<u64>,
-    pub(super) writes: bool,
+    pub checked: Vec<u64>,
+    /// It may change data.
+    pub writes: bool,
     /// It is a script of one participant.
-    pub(super) is_script: bool,
+    pub is_script: bool,
     /// It is such a script, and may read its server's clock. So it cannot follow another request in a chain.
-    pub(super) reads_clock: bool,
+    pub reads_clock: bool,
     /// It is such a script, and could as well run in a unit of [copies](UnitKind::Copies).
-    pub(super) may_run_on_copies: bool,
+    pub may_run_on_copies: bool,
     /// It is a message, or a script that may publish one.
-    pub(super) publishes: bool,
+    pub publishes: bool,
     /// The locks of its keys and their groups certainly hide all that it does.
-    pub(super) is_confined: bool,
+    pub is_confined: bool,
 }
 
 /// The way of a request's plan, with its destination. Only requests of an equal kind form a unit, so no request depends on a shard that it
 /// does not need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum UnitKind {
-    /// At one participant, where it can be a link of a [chain](weft_txn::chain).
+pub enum UnitKind {
+    /// At one participant, where it can be a link of a chain.
     Chained(Place),
     /// The same for a script that wakes blocked clients. They must be served before a plain command can take what the script has added.
     Waking(Place),
@@ -63,7 +67,7 @@ pub(super) enum Demand {
 
 impl Profile {
     /// The profile of messages.
-    pub(super) fn of_messages() -> Self {
+    pub fn of_messages() -> Self {
         Self {
             class: Class::MESSAGE,
             unit_kind: UnitKind::Message,
@@ -87,12 +91,15 @@ impl Profile {
         }
     }
 
-    pub(super) fn is_message(&self) -> bool {
+    /// Whether it is PUBLISH or SPUBLISH.
+    #[inline]
+    pub fn is_message(&self) -> bool {
         self.unit_kind == UnitKind::Message
     }
 
     /// Whether it has a script that may publish. weft sends such messages only when the shard has answered the script's unit.
-    pub(super) fn publishes_inside(&self) -> bool {
+    #[inline]
+    pub fn publishes_inside(&self) -> bool {
         self.publishes && !self.is_message()
     }
 
@@ -108,7 +115,9 @@ impl Profile {
 }
 
 impl UnitKind {
-    pub(super) fn place(self) -> Option<Place> {
+    /// The participant, if there is only one.
+    #[inline]
+    pub fn place(self) -> Option<Place> {
         if let Self::Chained(place) | Self::Waking(place) | Self::Native(place) = self { Some(place) } else { None }
     }
 

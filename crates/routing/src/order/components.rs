@@ -7,7 +7,7 @@ use foldhash::{HashMap, HashMapExt as _};
 use super::profile::{Profile, UnitKind};
 
 /// The components of the requests so far, which are numbered in their order.
-pub(super) struct Components {
+pub struct Components {
     nodes: Vec<Node>,
     /// The first request with each key.
     users: HashMap<u64, usize>,
@@ -22,22 +22,26 @@ struct Node {
 bitflags::bitflags! {
     /// The kinds of requests in a component.
     #[derive(Clone, Copy)]
-    pub(super) struct Contents: u8 {
+    pub struct Contents: u8 {
         /// A write across participants.
         const TRANSACTION = 1;
+        /// A script of one participant.
         const SCRIPT = 1 << 1;
+        /// A request that changes nothing.
         const READ = 1 << 2;
+        /// A request that may change something.
         const WRITE = 1 << 3;
     }
 }
 
 impl Components {
-    pub(super) fn with_capacity(requests: usize) -> Self {
+    /// An empty set, with room for so many `requests`.
+    pub fn with_capacity(requests: usize) -> Self {
         Self { nodes: Vec::with_capacity(requests), users: HashMap::with_capacity(requests) }
     }
 
     /// Adds a request, and returns the contents of its component.
-    pub(super) fn add(&mut self, profile: &Profile) -> Contents {
+    pub fn add(&mut self, profile: &Profile) -> Contents {
         let number = self.nodes.len();
         let mut contents = Contents::empty();
         contents.set(Contents::TRANSACTION, matches!(profile.unit_kind, UnitKind::TwoPhase(_)));
@@ -58,14 +62,17 @@ impl Components {
     }
 
     /// The first request of the component of the request `number`.
-    pub(super) fn root(&self, mut number: usize) -> usize {
+    #[inline]
+    pub fn root(&self, mut number: usize) -> usize {
         while self.nodes[number].parent != number {
             number = self.nodes[number].parent;
         }
         number
     }
 
-    pub(super) fn contents(&self, number: usize) -> Contents {
+    /// The contents of the component of the request `number`.
+    #[inline]
+    pub fn contents(&self, number: usize) -> Contents {
         self.nodes[self.root(number)].contents
     }
 

@@ -4,30 +4,31 @@
 //! that would take more than three round trips, a group of requests locks its keys instead, and then runs at all shards at once.
 //!
 //! Running together must never delay the first request. So a write does not join a read, and a commit does not join a plain write: the
-//! first request would then wait for a paused shard or for votes that it does not need (see [`Profile::demand`]).
+//! first request would then wait for a paused shard or for votes that it does not need (see `Profile::demand`).
 
 use weft_settings::config::PipelineOrder;
 
 use super::components::{Components, Contents};
 use super::predecessors::{EarlierRequests, Predecessors};
 use super::profile::{Profile, UnitKind};
-use crate::execute::cross_shard::script_group::CALLS_MAX;
 use crate::order::Class;
 
 /// An unfinished request.
 #[derive(Clone, Copy)]
-pub(super) struct Waiting<'a> {
+pub struct Waiting<'a> {
     /// The number by which a [`Round`] names it.
-    pub(super) number: usize,
-    pub(super) profile: &'a Profile,
-    pub(super) is_running: bool,
+    pub number: usize,
+    /// What it does.
+    pub profile: &'a Profile,
+    /// An earlier round has it.
+    pub is_running: bool,
     /// The most requests that a unit with it may have, after a larger unit has met a lock. If this is set, it joins no group.
-    pub(super) unit_max: Option<usize>,
+    pub unit_max: Option<usize>,
 }
 
 /// Requests that begin together.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Round {
+pub enum Round {
     /// *Units* that may pass each other. The requests of one unit have one kind, and keep their order by being sent together.
     Free(Vec<Vec<usize>>),
     /// A group that holds all of its keys before any request runs.
@@ -36,17 +37,20 @@ pub(super) enum Round {
 
 /// The settings by which rounds are chosen.
 #[derive(Clone, Copy)]
-pub(super) struct RoundPolicy {
-    pub(super) order: PipelineOrder,
+pub struct RoundPolicy {
+    /// The setting `pipeline_order`.
+    pub order: PipelineOrder,
     /// Plain commands respect locks, so locks can keep an order.
-    pub(super) is_strict: bool,
+    pub is_strict: bool,
     /// How many requests may share locks.
-    pub(super) group_max: usize,
+    pub group_max: usize,
+    /// How many scripts on copies may share a commit.
+    pub script_group_max: usize,
 }
 
 impl RoundPolicy {
     /// The next round of `requests`. `may_lock` says by its number whether a request's keys may be locked to keep the order.
-    pub(super) fn next(self, requests: &[Waiting<'_>], may_lock: impl Fn(usize) -> bool) -> Round {
+    pub fn next(self, requests: &[Waiting<'_>], may_lock: impl Fn(usize) -> bool) -> Round {
         let mut units = self.units(requests);
         let locks_keep_order = self.is_strict && self.order != PipelineOrder::None;
         let all_can_begin = units.iter().map(Vec::len).sum::<usize>() == requests.len();
@@ -174,7 +178,7 @@ impl RoundPolicy {
             UnitKind::Native(_) | UnitKind::Snapshot(_) if request.profile.has_conditions() => 1,
             UnitKind::Chained(_) | UnitKind::Waking(_) | UnitKind::Native(_) | UnitKind::Message => usize::MAX,
             UnitKind::Snapshot(_) | UnitKind::TwoPhase(_) if self.is_strict => self.group_max,
-            UnitKind::Copies if self.is_strict => self.group_max.min(CALLS_MAX),
+            UnitKind::Copies if self.is_strict => self.group_max.min(self.script_group_max),
             UnitKind::Snapshot(_) | UnitKind::TwoPhase(_) | UnitKind::Copies | UnitKind::Solo | UnitKind::Split => 1,
         };
         by_kind.min(request.unit_max.unwrap_or(usize::MAX))
@@ -224,10 +228,9 @@ const HELD_ROUND_TRIPS: usize = 3;
 
 #[cfg(test)]
 mod tests {
-    use weft_routing::route::Place;
-    use weft_routing::slot_map::ShardId;
-
     use super::*;
+    use crate::route::Place;
+    use crate::slot_map::ShardId;
 
     /// Each word is a request: a letter for its kind, a digit for its shard, and a letter for its key.
     fn plan(order: PipelineOrder, words: &str, may_lock: impl Fn(usize) -> bool) -> Round {
@@ -259,7 +262,7 @@ mod tests {
         };
         let profiles = Vec::from_iter(words.split(' ').map(profile));
         let requests = profiles.iter().enumerate().map(|(number, profile)| Waiting { number, profile, is_running: false, unit_max: None });
-        RoundPolicy { order, is_strict: true, group_max: 64 }.next(&Vec::from_iter(requests), may_lock)
+        RoundPolicy { order, is_strict: true, group_max: 64, script_group_max: 64 }.next(&Vec::from_iter(requests), may_lock)
     }
 
     fn free(units: &[&[usize]]) -> Round {
