@@ -1,19 +1,27 @@
 //! A model check of the rules for chains and held groups (protocol §7): requests keep their order, and each has its own fate.
 //!
-//! One connection sends three requests, of all kinds, to two shards. Each has keys of its own. The first ones may run as a held group, and
+//! One connection sends four requests, of all kinds, to two shards. Each has keys of its own. The first ones may run as a held group, and
 //! the rest goes as chains. Any hold may be lost, one shard may stop answering, and the proxy may die with steps in flight.
 //!
 //! Other clients need no actions. A request is *overtaken* once a later one has taken effect while its own keys are not locked: a reader
 //! could then see the later one without it. It must never take effect after that.
 //!
-//! The model stands in for `session/schedule`, and runs none of its code. A commit is one step here, which the main model justifies.
+//! The scheduler's own [`RoundPolicy`] chooses the group and the chains, and its [`Components`] say which requests share the commit. The
+//! model supplies the shards and the steps of a group. A commit is one step here, which the main model justifies.
 //! `reads` covers the reads that take no lock.
 
 mod reads;
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
+use weft_routing::order::Class;
+use weft_routing::order::components::{Components, Contents};
+use weft_routing::order::profile::{Profile, UnitKind};
+use weft_routing::order::round::{Round, RoundPolicy, Waiting};
+use weft_routing::route::Place;
+use weft_routing::slot_map::ShardId;
+use weft_settings::config::PipelineOrder;
 
-/// A rule that is left out.
+/// A rule that is left out. To take a rule from the real code, a mutant gives it a wrong [`Profile`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mutant {
     /// A link runs although the one before it has met a lock.
@@ -107,7 +115,7 @@ enum Conditions {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct World {
-    requests: [Request; 3],
+    requests: [Request; REQUESTS],
     parts: [Part; 3],
     silent_shard: Option<usize>,
     /// The chains no longer wait for the transaction.
@@ -116,7 +124,7 @@ struct World {
     is_dead: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Act {
     Lock(usize),
     LoseHold(usize),
@@ -139,10 +147,14 @@ enum Act {
     Settle,
     /// A chain without locks. Another client may have locked the key of one request.
     Chain {
+        unit: Vec<usize>,
         blocked: Option<usize>,
     },
     Die,
 }
+
+/// Fewer requests of one participant each would never be worth a group.
+const REQUESTS: usize = 4;
 
 /// The number of the part that is the transaction. A chain has the number of its shard.
 const COMMIT: usize = 2;
@@ -170,7 +182,7 @@ impl Request {
 }
 
 impl World {
-    fn new(kinds: [Kind; 3]) -> Self {
+    fn new(kinds: [Kind; REQUESTS]) -> Self {
         let request =
             |kind| Request { kind, part: None, writes_applied: 0, is_overtaken: false, ran_overtaken: false, result: None, reply: None };
         Self {
@@ -228,19 +240,43 @@ impl Rules {
         self.0 == Some(mutant)
     }
 
-    fn with_group(&self, mut world: World) -> World {
-        let may_commit = world.requests[0].kind == Kind::Transaction || self.has(Mutant::TransactionJoinsLate);
-        for request in &mut world.requests {
-            let part = match request.kind {
-                Kind::Strays(_) if !self.has(Mutant::UnprovenScriptJoins) => break,
-                Kind::Transaction if !may_commit => break,
-                Kind::Write(_) if may_commit && self.has(Mutant::StrangersCommit) => COMMIT,
-                _ => request.shard().unwrap_or(COMMIT),
-            };
+    fn profile(&self, world: &World, number: usize) -> Profile {
+        let request = &world.requests[number];
+        let key = if request.writes() && self.has(Mutant::StrangersCommit) { REQUESTS } else { number };
+        match request.kind {
+            Kind::Read(shard) => profile(Class::READ, chained_at(shard), key),
+            Kind::Write(shard) => profile(Class::WRITE, chained_at(shard), key),
+            Kind::Strays(shard) => {
+                Profile { is_confined: self.has(Mutant::UnprovenScriptJoins), ..profile(Class::ATOMIC, chained_at(shard), key) }
+            }
+            Kind::Transaction if self.has(Mutant::TransactionJoinsLate) => profile(Class::ATOMIC, UnitKind::Split, key),
+            Kind::Transaction => profile(Class::ATOMIC, TWO_PHASE, key),
+        }
+    }
+
+    /// The round that the scheduler chooses for the unanswered requests.
+    fn next_round(&self, world: &World, may_lock: bool) -> Round {
+        let unanswered = (0..REQUESTS).filter(|number| world.requests[*number].reply.is_none());
+        let profiles = Vec::from_iter(unanswered.map(|number| (number, self.profile(world, number))));
+        let waiting = profiles.iter().map(|(number, profile)| Waiting { number: *number, profile, is_running: false, unit_max: None });
+        policy(PipelineOrder::All).next(&Vec::from_iter(waiting), |_| may_lock)
+    }
+
+    /// The world in which the first round has begun, if the scheduler makes that a group.
+    fn with_group(&self, mut world: World) -> Option<World> {
+        let Round::Held(group) = self.next_round(&world, true) else { return None };
+        let mut components = Components::with_capacity(group.len());
+        for number in &group {
+            components.add(&self.profile(&world, *number));
+        }
+        for (position, number) in group.into_iter().enumerate() {
+            let request = &mut world.requests[number];
+            let commits = components.contents(position).contains(Contents::TRANSACTION);
+            let part = if commits { COMMIT } else { request.shard().unwrap_or(COMMIT) };
             request.part = Some(part);
             world.parts[part].phase = Phase::Locking;
         }
-        world
+        Some(world)
     }
 
     fn awaits_commit(&self, world: &World, part: usize) -> bool {
@@ -278,28 +314,22 @@ impl Rules {
         }
     }
 
-    fn run_chain(&self, world: &mut World, blocked: Option<usize>) -> Option<()> {
-        let first = world.requests.iter().position(|request| request.reply.is_none())?;
-        let shard = world.requests[first].shard();
-        for number in first..world.requests.len() {
+    fn run_chain(&self, world: &mut World, unit: &[usize], blocked: Option<usize>) {
+        for &number in unit {
             let request = &mut world.requests[number];
-            if request.shard() != shard || request.reply.is_some() {
-                break;
-            }
             let passes_baton = if blocked == Some(number) {
                 self.has(Mutant::NoBaton)
-            } else if request.strays() && number > first {
+            } else if request.strays() && number > unit[0] {
                 self.has(Mutant::StrayPassesBaton)
             } else {
                 request.run();
                 request.reply = Some(Reply::Done);
-                shard.is_some() && !request.strays()
+                !request.strays()
             };
             if !passes_baton {
                 break;
             }
         }
-        Some(())
     }
 
     /// What the shards and other proxies can do, also after the proxy's death.
@@ -326,7 +356,12 @@ impl Rules {
 
     fn proxy_actions(&self, world: &World, acts: &mut Vec<Act>) {
         if !world.has_group() {
-            return acts.extend([None, Some(0), Some(1), Some(2)].map(|blocked| Act::Chain { blocked }));
+            let Round::Free(units) = self.next_round(world, false) else { unreachable!("a group needs locks") };
+            for unit in units {
+                acts.extend(unit.iter().map(|number| Act::Chain { unit: unit.clone(), blocked: Some(*number) }));
+                acts.push(Act::Chain { unit, blocked: None });
+            }
+            return;
         }
         acts.push(Act::Die);
         let has_all = world.parts.iter().all(|part| part.phase != Phase::Locking) || self.has(Mutant::RunsBeforeAllHolds);
@@ -349,6 +384,30 @@ impl Rules {
     }
 }
 
+/// The profile of a request with one `key`.
+fn profile(class: Class, unit_kind: UnitKind, key: usize) -> Profile {
+    Profile {
+        class,
+        unit_kind,
+        keys: vec![key as u64].into(),
+        writes: class != Class::READ,
+        is_script: class == Class::ATOMIC && unit_kind.place().is_some(),
+        publishes: class == Class::MESSAGE,
+        ..Profile::of_messages()
+    }
+}
+
+fn chained_at(shard: usize) -> UnitKind {
+    UnitKind::Chained(Place { slot: None, shard: ShardId::new(shard as u16), db: 0 })
+}
+
+fn policy(order: PipelineOrder) -> RoundPolicy {
+    RoundPolicy { order, is_strict: true, group_max: usize::MAX, script_group_max: usize::MAX }
+}
+
+/// The kind of a transaction over both shards.
+const TWO_PHASE: UnitKind = UnitKind::TwoPhase(0b11);
+
 impl Model for Rules {
     type State = World;
     type Action = Act;
@@ -360,9 +419,11 @@ impl Model for Rules {
         for first in &kinds[..4] {
             for second in kinds {
                 for third in kinds {
-                    let world = World::new([*first, second, third]);
-                    worlds.push(self.with_group(world.clone()));
-                    worlds.push(world);
+                    for fourth in kinds {
+                        let world = World::new([*first, second, third, fourth]);
+                        worlds.extend(self.with_group(world.clone()));
+                        worlds.push(world);
+                    }
                 }
             }
         }
@@ -398,7 +459,7 @@ impl Model for Rules {
                 next.parts[COMMIT].has_lapsed = true;
             }
             Act::Settle => self.settle(&mut next),
-            Act::Chain { blocked } => self.run_chain(&mut next, blocked)?,
+            Act::Chain { unit, blocked } => self.run_chain(&mut next, &unit, blocked),
             Act::Die => next.is_dead = true,
         }
         next.note_overtaken();
