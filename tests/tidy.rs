@@ -97,7 +97,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         PROXY,
-        "clients errors catalogue weight queue window barrier departed paused pubsub monitor scripts tracking blocking execute \
+        "clients errors catalogue weight queue writer window barrier departed paused pubsub monitor scripts tracking blocking execute \
          commands session server",
     ),
     // Only the modules after the type `Session` may see it.

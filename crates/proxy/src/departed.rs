@@ -148,13 +148,13 @@ impl Departed {
         if entry.backlog.is_none()
             && let Some(claim) = &claim
         {
-            if window.awaits_input() || !window.is_closed_by_client() {
+            if window.awaits_input() || !window.writer().is_closed_by_client() {
                 return;
             }
             self.registry.note_departed(claim.client_id(), self.clients_max());
         }
         let undispatched = claim.map_or(0, |claim| claim.undispatched());
-        let progress = Progress { undispatched, answered: window.head(), written: window.taken() };
+        let progress = Progress { undispatched, answered: window.head(), written: window.writer().flow.taken() };
         if entry.backlog.as_ref().is_some_and(|backlog| backlog.progress == progress) {
             return;
         }

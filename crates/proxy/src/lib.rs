@@ -20,6 +20,7 @@
 //! | `departed` | limits the memory of clients that closed with requests outstanding |
 //! | `barrier` | holds commands back while keys move to another shard |
 //! | `window` | a client's requests in flight; puts their replies in order |
+//! | `writer` | writes replies and messages to a client's socket, and limits what it leaves unread |
 //! | `queue` | the commands between MULTI and EXEC |
 //! | `weight` | estimates the memory that a request needs |
 //! | `catalogue` | asks the shards about commands that weft does not know |
@@ -43,5 +44,6 @@ mod session;
 mod tracking;
 mod weight;
 mod window;
+mod writer;
 
 pub mod server;

@@ -36,7 +36,8 @@ use weft_shards::upstream::Upstreams;
 use self::scripts::ScriptFeed;
 use crate::clients::{Budget, ClientState};
 use crate::queue::{Queue, Shown, acts_at_once};
-use crate::window::{Message, Window};
+use crate::window::Window;
+use crate::writer::Message;
 
 /// MONITOR for the clients of one worker. Clones share their state.
 #[derive(Clone)]

@@ -67,7 +67,8 @@ use crate::execute::Executor;
 use crate::monitor::Monitoring;
 use crate::pubsub::subscriptions::Subscriptions;
 use crate::tracking::{CacheTracking, Tracking};
-use crate::window::{Room, Window};
+use crate::window::Window;
+use crate::writer::Room;
 
 /// A client's connection.
 ///
@@ -128,7 +129,7 @@ fn begin(
     context.barrier.add(&window);
     window.log_slow_requests(&context.clients.slow_log, client.shared());
     let claim = Rc::new(Claim::new(Arc::clone(&context.clients.budget), Arc::clone(client.shared())));
-    window.charge_messages_to(&claim);
+    window.writer_mut().limit(context.config.limits.client_output_bytes_max, &claim);
     context.sockets.departed.add(&window, &claim);
     let subscriptions = Subscriptions::new(&context.services.pubsub, &client, Rc::clone(&window), &context.clients.budget);
     let session = Box::new(Session {
@@ -230,9 +231,9 @@ impl Session {
     /// Logs the command that began at `begun` and has its reply now, if it is slow. A large reply still has to go to the client.
     fn note_time(&self, begun: Instant, words: impl FnOnce() -> Words) {
         let log = &self.context.clients.slow_log;
-        if log.is_slow(begun.elapsed()) || self.window.with_out(|out| out.has_large()) {
+        if log.is_slow(begun.elapsed()) || self.window.writer().out.has_large() {
             let answered = Answered::new(log, self.client.shared(), words(), begun, lock_time()).with_shards(&self.context.upstreams);
-            self.window.with_out(|out| out.note_written(answered));
+            self.window.writer_mut().out.note_written(answered);
         }
     }
 
@@ -282,7 +283,7 @@ impl Session {
 
     /// Whether the session is to end now: the client was killed, or does not read what it is sent.
     fn is_doomed(&mut self, cx: &TaskContext<'_>) -> bool {
-        if self.window.is_overrun() && !self.client.is_killed() {
+        if self.window.writer().is_overrun() && !self.client.is_killed() {
             self.give_up(Limit::MessageBytes);
         }
         self.client.is_called() && self.attend(cx)
@@ -314,7 +315,7 @@ impl Session {
     fn is_drained(&self) -> bool {
         self.is_leaving()
             && self.window.len() == 0
-            && self.window.out_len() == 0
+            && self.window.writer().out.is_empty()
             && matches!(self.mode, Mode::Plain)
             && self.watched.keys.is_none()
     }

@@ -223,7 +223,7 @@ impl Tracking<'_> {
         let Some(TrackedCall { touched, unarmed, holds }) = turn else { return };
         let (tracker, id) = (Rc::clone(&self.tracked.tracker), self.client.id());
         if let Some(terms) = self.client.profile.tracking {
-            let is_ok = self.window.with_out(|out| out.is_behind(before, b"+OK\r\n"));
+            let is_ok = self.window.writer().out.is_behind(before, b"+OK\r\n");
             match terms.noloop {
                 false => tracker.changed_by(id, &touched.written),
                 true if touched.replaced.is_empty() || !is_ok => {}

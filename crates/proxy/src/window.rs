@@ -12,54 +12,43 @@
 mod delayed;
 mod delivery;
 mod early;
-mod fan_out;
-mod flow;
 mod frames;
 mod idle_buffers;
 mod messages;
-mod output;
 mod scheduled;
 mod timing;
 mod traffic;
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Ref, RefCell, RefMut};
 use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use bytes::Bytes;
-use tokio::net::tcp::OwnedWriteHalf;
 use weft_metrics::{ONE_IN, WorkerMetrics, is_sampled};
 use weft_redis::command::{self, Flags};
 use weft_redis::resp::{Proto, ReplyWriter, Request};
 use weft_routing::plan::Plan;
 use weft_routing::route::Place;
-use weft_settings::tls::TlsSession;
-use weft_shards::upstream::{LARGE_FRAME_BYTES, Upstreams};
+use weft_shards::upstream::Upstreams;
 use weft_txn::path::{InFlight, Path, Reader, Verdict};
 
 use self::early::{EarlyReplies, EarlyReply};
-pub(crate) use self::fan_out::{BODY_BYTES_MIN, Bodies, Message};
-use self::flow::Flow;
-pub(crate) use self::flow::Room;
 pub(crate) use self::frames::add_receivers;
 pub(crate) use self::idle_buffers::IdleBuffers;
-use self::output::Output;
 use self::timing::Timing;
 pub(crate) use self::traffic::RequestClass;
 use self::traffic::Traffic;
-use crate::clients::budget::{Claim, Running};
+use crate::clients::budget::Running;
 use crate::clients::pause;
 use crate::errors;
 use crate::queue::Queue;
+use crate::writer::{Room, Writer};
 
-/// What is in flight for one session, and what can be written to its client. The session and the connections share it.
-#[repr(C)]
+/// The unanswered requests of one client. Its session and the connections to the shards share the window.
 pub(crate) struct Window {
     inner: RefCell<Inner>,
-    /// Where messages take their memory from, which arrive while the session does not run.
-    claim: OnceCell<Weak<Claim>>,
 }
 
 /// The order of the fields matters: what every request needs comes first.
@@ -69,10 +58,6 @@ struct Inner {
     resting: bool,
     /// Some entry has to be sent again.
     again: bool,
-    /// The client does not read what it is sent.
-    overrun: bool,
-    /// Bodies of messages may wait for the client; see `fan_out`.
-    pins: bool,
     /// A request waits behind large replies, and the session has not heard of it.
     delayed: bool,
     /// The window is in its worker's [`IdleBuffers`].
@@ -95,12 +80,8 @@ struct Inner {
     /// Writes that are not answered yet.
     writes: usize,
     counts: Arc<WorkerMetrics>,
-    /// Where `out` is written, as long as the session lasts.
-    client: Option<OwnedWriteHalf>,
-    /// Encrypts and decrypts if the client speaks TLS.
-    tls: Option<Box<TlsSession>>,
-    out: Output,
-    flow: Flow,
+    /// Takes the replies that leave the window.
+    writer: Writer,
     early: EarlyReplies,
     /// The entries after the request that is being run again. Its reply goes out before them.
     behind: VecDeque<Entry>,
@@ -108,8 +89,6 @@ struct Inner {
     delayed_by: usize,
     traffic: Traffic,
     timing: Timing,
-    /// Messages that arrive in the middle of a reply. They go behind it.
-    withheld: Option<Output>,
     /// Has the names of the shards, for errors.
     upstreams: Weak<Upstreams>,
 }
@@ -224,11 +203,8 @@ impl Window {
     pub(crate) fn new(counts: Arc<WorkerMetrics>, upstreams: Weak<Upstreams>) -> Rc<Self> {
         Rc::new(Self {
             inner: RefCell::new(Inner {
-                out: Output::default(),
-                flow: Flow::default(),
+                writer: Writer::new(Arc::clone(&counts)),
                 early: EarlyReplies::default(),
-                client: None,
-                tls: None,
                 resting: false,
                 buffered: 0,
                 // At any block, so that short sessions are sampled as often as long ones.
@@ -241,10 +217,7 @@ impl Window {
                 timing: Timing::default(),
                 writes: 0,
                 sent: 0,
-                withheld: None,
                 upstreams,
-                overrun: false,
-                pins: false,
                 delayed: false,
                 delayed_by: 0,
                 turns: 0,
@@ -254,8 +227,25 @@ impl Window {
                 waker: None,
                 counts,
             }),
-            claim: OnceCell::new(),
         })
+    }
+
+    /// The writer of the client's output. It is reached through the window, so that a connection can write a reply that it has delivered.
+    #[inline(always)]
+    pub(crate) fn writer(&self) -> Ref<'_, Writer> {
+        Ref::map(self.inner.borrow(), |inner| &inner.writer)
+    }
+
+    #[inline(always)]
+    pub(crate) fn writer_mut(&self) -> RefMut<'_, Writer> {
+        RefMut::map(self.inner.borrow_mut(), |inner| &mut inner.writer)
+    }
+
+    /// Takes the credit for the next request, whose reply may be large. Returns false if earlier ones have to be answered first.
+    pub(crate) fn take_credit(&self) -> bool {
+        let ticket = self.next();
+        let head = self.head();
+        self.writer_mut().flow.take_credit(ticket, head)
     }
 
     /// Adds an entry for a request that is about to be sent. Returns its number.
@@ -308,14 +298,14 @@ impl Window {
     pub(crate) fn awaits_exec(&self) -> bool {
         let inner = self.inner.borrow();
         let under_way = inner.entries.front().and_then(|entry| entry.sent.as_ref());
-        matches!(under_way, Some(Sent::Transaction(queue)) if inner.out.len() <= queue.answers_len())
+        matches!(under_way, Some(Sent::Transaction(queue)) if inner.writer.out.len() <= queue.answers_len())
     }
 
     /// Appends a reply of weft's own behind everything that is in flight.
     pub(crate) fn reply(&self, write: impl FnOnce(&mut Vec<u8>)) {
         let mut inner = self.inner.borrow_mut();
         if inner.entries.is_empty() && !inner.mutes {
-            let Inner { out, counts, .. } = &mut *inner;
+            let Inner { writer: Writer { out, .. }, counts, .. } = &mut *inner;
             let start = out.end().len();
             write(out.end());
             return errors::count(counts, &out.end()[start..]);
@@ -336,14 +326,14 @@ impl Window {
         assert!(inner.entries.is_empty(), "a reply in pieces would overtake the requests in flight");
         pieces.first().into_iter().for_each(|head| errors::count(&inner.counts, head));
         if !inner.mutes {
-            inner.out.append_pieces(pieces);
+            inner.writer.out.append_pieces(pieces);
         }
     }
 
     /// Like [`reply`](Self::reply), for whole frames that exist already. Large ones are not copied.
     pub(crate) fn reply_with(&self, pieces: impl IntoIterator<Item = Bytes>) {
         let mut inner = self.inner.borrow_mut();
-        let Inner { out, buffered, entries, counts, flow, mutes, .. } = &mut *inner;
+        let Inner { writer: Writer { out, flow, .. }, buffered, entries, counts, mutes, .. } = &mut *inner;
         for piece in pieces {
             flow.note_exclusive(piece.len());
             errors::count(counts, &piece);
@@ -391,34 +381,7 @@ impl Window {
         if inner.again || inner.entries.len() >= entries_max || inner.sent >= IN_FLIGHT_BYTES_HIGH {
             return Room::None;
         }
-        inner.flow.room(inner.out.len() + inner.buffered, inner.open)
-    }
-
-    /// Whether the client reads enough for the next request to be sent again. The complete replies after it do not count, because they wait
-    /// for it.
-    pub(crate) fn room_again(&self) -> Room {
-        let inner = self.inner.borrow();
-        inner.flow.room(inner.out.len(), 0)
-    }
-
-    /// How many bytes a reply may be expected to take, if a recent one was large.
-    pub(crate) fn expected(&self) -> usize {
-        self.inner.borrow().flow.expected()
-    }
-
-    /// Notes that a large reply was dropped, whose size is not known.
-    pub(crate) fn expect_large(&self) {
-        self.inner.borrow_mut().flow.expect(LARGE_FRAME_BYTES);
-    }
-
-    /// How often the client has read something.
-    pub(crate) fn taken(&self) -> u32 {
-        self.inner.borrow().flow.taken()
-    }
-
-    /// Whether the client has as much to read as it may, and has read nothing for long.
-    pub(crate) fn is_stuck(&self) -> bool {
-        self.inner.borrow().flow.is_stuck()
+        inner.writer.flow.room(inner.writer.out.len() + inner.buffered, inner.open)
     }
 
     /// Whether a write was sent that is not answered yet.
@@ -435,12 +398,7 @@ impl Window {
     #[inline]
     pub(crate) fn is_interrupted(&self) -> bool {
         let inner = self.inner.borrow();
-        inner.overrun || inner.again || inner.delayed
-    }
-
-    /// Whether the client has more to read than it may.
-    pub(crate) fn is_overrun(&self) -> bool {
-        self.inner.borrow().overrun
+        inner.writer.is_overrun() || inner.again || inner.delayed
     }
 
     /// How many entries there are.
@@ -448,15 +406,10 @@ impl Window {
         self.inner.borrow().entries.len()
     }
 
-    /// How many bytes wait to be written to the client.
-    pub(crate) fn out_len(&self) -> usize {
-        self.inner.borrow().out.len()
-    }
-
     /// How many bytes of replies weft holds for the client alone, ready to be written or not.
     pub(crate) fn buffered(&self) -> usize {
         let inner = self.inner.borrow();
-        inner.out.size() + inner.buffered
+        inner.writer.out.size() + inner.buffered
     }
 
     /// How many bytes of requests are in flight.
@@ -468,11 +421,6 @@ impl Window {
     pub(crate) fn unanswered_bytes(&self) -> usize {
         let inner = self.inner.borrow();
         inner.entries.iter().chain(&inner.behind).map(|entry| size_of::<Entry>() + entry.sent.as_ref().map_or(0, Sent::size)).sum()
-    }
-
-    /// Gives `take` the bytes that wait to be written to the client.
-    pub(crate) fn with_out<T>(&self, take: impl FnOnce(&mut Output) -> T) -> T {
-        take(&mut self.inner.borrow_mut().out)
     }
 
     /// Registers the session's running task, so that it is woken when there is something to do. Returns whether the waker is a new one.

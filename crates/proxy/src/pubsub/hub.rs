@@ -40,7 +40,8 @@ use self::subscriber_counts::SubscriberCounts;
 use crate::clients::budget::{Budget, FREE_BYTES, Kept};
 use crate::clients::state::ClientShared;
 use crate::weight::TOPIC_BYTES;
-use crate::window::{BODY_BYTES_MIN, Bodies, Message, Window};
+use crate::window::Window;
+use crate::writer::{BODY_BYTES_MIN, Bodies, Message};
 
 /// All subscriptions of one worker's clients.
 pub(crate) struct Hub {

@@ -456,7 +456,7 @@ impl Connections for Towards<'_> {
     /// In a run, each write takes only one read along.
     fn may_join_writes(&mut self, path: Path) -> bool {
         let follows_write = || self.open_run().and_then(|run| run.commands.last()).is_some_and(Routed::writes);
-        self.session.window.expected() == 0 && (path == Path::Batched || follows_write())
+        self.session.window.writer().flow.expected() == 0 && (path == Path::Batched || follows_write())
     }
 }
 

@@ -195,7 +195,7 @@ impl Session {
     /// replies can leave together, because a client that has already sent EXEC did not wait for the others.
     pub(super) fn answers_together(&self, pending: &Pending) -> bool {
         match &self.mode {
-            Mode::Multi(queue) if pending.spec.name == "exec" => self.window.out_len() <= queue.answers_len(),
+            Mode::Multi(queue) if pending.spec.name == "exec" => self.window.writer().out.len() <= queue.answers_len(),
             Mode::Multi(_) | Mode::Plain => false,
         }
     }

@@ -36,7 +36,7 @@ impl Session {
             pending = Box::pin(self.learn(pending.request)).await?;
         }
         self.note_write(&pending);
-        let before = self.window.out_len();
+        let before = self.window.writer().out.len();
         let is_transaction = pending.spec.name == "exec" && matches!(self.mode, Mode::Multi(_));
         let (mut turn, spec) = (self.tracking().begin_turn(&pending), pending.spec);
         let (begun, sent) = (Instant::now(), pending.request.clone());
@@ -215,7 +215,7 @@ impl Session {
 
     /// Tries once more for a client that waits. Returns true when the waiting is over, because the client was answered.
     pub(super) async fn attempt_again(&mut self, blocked: &mut Blocked) -> bool {
-        let (mut turn, before) = (self.tracking().resume_turn(std::mem::take(&mut blocked.touched)), self.window.out_len());
+        let (mut turn, before) = (self.tracking().resume_turn(std::mem::take(&mut blocked.touched)), self.window.writer().out.len());
         let answered = self.attempt(blocked).await;
         if !answered && let Some(turn) = &mut turn {
             blocked.touched = turn.put_off();

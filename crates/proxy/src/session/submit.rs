@@ -17,7 +17,8 @@ use super::Session;
 use super::backoff::Backoff;
 use super::schedule::{Job, Pace, Schedule, key_id};
 use super::state::{Mode, Step};
-use crate::window::{Room, Sent, Window};
+use crate::window::{Sent, Window};
+use crate::writer::Room;
 
 /// Keeps a client's pipelined requests in order, between the fast path and the scheduler.
 pub(super) struct Pipeline {
@@ -125,7 +126,7 @@ impl Session {
     /// Makes a job of `plan`, which has keys or is a message or an EXEC. With nothing before or behind it, it runs exclusively instead.
     pub(super) fn submit(&mut self, plan: Plan) -> Step {
         let jobs = self.pipeline.schedule.as_ref().map_or(0, |schedule| schedule.len());
-        let needs_job = !self.is_alone() && self.window.has_room_for_replies(jobs);
+        let needs_job = !self.is_alone() && self.window.writer().flow.room(0, jobs as u32) != Room::None;
         let Some((spec, request)) = plan.request().filter(|(_, request)| needs_job && request.bytes().len() <= REQUEST_BYTES_MAX) else {
             return Step::Exclusive(plan.into());
         };
@@ -199,7 +200,7 @@ impl Session {
         let before = schedule.len();
         let is_killed = self.client.is_killed();
         while schedule.poll_rounds(cx)
-            && (is_killed || schedule.may_begin() && !self.window.is_again() && self.window.room_again() != Room::None)
+            && (is_killed || schedule.may_begin() && !self.window.is_again() && self.window.writer().has_room())
             && let Poll::Ready(running) = self.context.barrier.poll_enter(cx)
         {
             if is_killed {

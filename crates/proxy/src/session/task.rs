@@ -39,7 +39,7 @@ use crate::blocking::Blocked;
 use crate::clients::budget::FREE_BYTES;
 use crate::queue::acts_at_once;
 use crate::weight::{self, Weight};
-use crate::window::{Room, Window};
+use crate::window::Window;
 
 /// The client's socket and the input that was read from it. Output goes through the window.
 pub(super) struct Downstream {
@@ -65,7 +65,7 @@ struct WayOut(Rc<Window>);
 
 impl Drop for WayOut {
     fn drop(&mut self) {
-        if let Some((client, Some(mut tls))) = self.0.leave() {
+        if let Some((client, Some(mut tls))) = self.0.writer_mut().detach() {
             tls.close(|bytes| client.try_write(bytes));
         }
     }
@@ -124,8 +124,7 @@ pub(super) async fn run(
     decoder: RequestDecoder,
 ) {
     let (is_tls, (stream, client)) = (tls.is_some(), stream.into_split());
-    let output_bytes_max = session.context.config.limits.client_output_bytes_max;
-    session.window.enter(client, tls, output_bytes_max, Rc::clone(&session.claim));
+    session.window.writer_mut().attach(client, tls);
     let mut downstream = Downstream {
         stream,
         _way_out: WayOut(Rc::clone(&session.window)),
@@ -188,7 +187,7 @@ async fn run_again(session: &mut Session, count: usize) -> usize {
     let _running = session.context.barrier.enter().await;
     let (client, more) = (Rc::clone(&session.window), (4 * count).min(AGAIN_MAX));
     // A large reply needs all the room of its client.
-    if count > 1 && client.expected() == 0 {
+    if count > 1 && client.writer().flow.expected() == 0 {
         let executor = session.executor();
         let together = Box::pin(again::together(&executor, &client, &session.claim, count, session.context.barrier.placement()));
         match on_behalf_of(Rc::<Window>::clone(&client), with_lock_time(together)).await {
@@ -233,10 +232,10 @@ impl Downstream {
                 // Input that was not granted is not read, and so not held.
                 let wanted = present + self.decoder.buffered();
                 session.claim.set(wanted.min(session.claim.bytes()).max(present));
-                let acted = self.reads.wrapping_add(session.window.taken());
-                session.claim.rests(session.context.engine.now(), acted, session.window.out_len() > 0);
+                let acted = self.reads.wrapping_add(session.window.writer().flow.taken());
+                session.claim.rests(session.context.engine.now(), acted, !session.window.writer().out.is_empty());
                 let awaits_shards = session.pipeline.schedule.is_some() || present > FREE_BYTES && !session.window.is_settled();
-                if awaits_shards && session.window.out_len() == 0 {
+                if awaits_shards && session.window.writer().out.is_empty() {
                     session.claim.works();
                 }
             }
@@ -282,7 +281,7 @@ impl Downstream {
                 _ => session.window.awaits_exec(),
             };
             if !joined {
-                session.window.poll_write(cx);
+                session.window.writer_mut().poll_write(cx);
             }
             let is_awaited = session.tell_tracker();
             match advance {
@@ -291,7 +290,9 @@ impl Downstream {
                 DispatchResult::Exclusive(pending) => return Poll::Ready(FastPathExit::Exclusive(pending)),
                 DispatchResult::Paused => return Poll::Ready(FastPathExit::Paused),
                 // Writing may have made room.
-                DispatchResult::Full if session.has_room(cx) || session.window.widen(|| is_filled(self.stream.as_ref())) => continue,
+                DispatchResult::Full if session.has_room(cx) || session.window.writer_mut().widen(|| is_filled(self.stream.as_ref())) => {
+                    continue;
+                }
                 DispatchResult::Full if self.is_stuck(session) => return Poll::Ready(FastPathExit::Over),
                 DispatchResult::Full => {
                     self.note_undispatched(session, 0);
@@ -307,7 +308,7 @@ impl Downstream {
             if session.intake.closing || self.ended {
                 self.answer_oversize(session, cx);
                 self.note_undispatched(session, 0);
-                let flushed = session.window.len() == 0 && session.window.out_len() == 0;
+                let flushed = session.window.len() == 0 && session.window.writer().out.is_empty();
                 return if flushed { Poll::Ready(FastPathExit::Over) } else { Poll::Pending };
             }
             if self.poll_input(session, cx).is_ready() {
@@ -346,7 +347,7 @@ impl Downstream {
             }
             let _running = session.context.barrier.enter().await;
             // The client may have left while keys moved, or behind more input than was read.
-            if session.window.is_closed_by_client() {
+            if session.window.writer().is_closed_by_client() {
                 break false;
             }
             // Boxed, so that waiting costs little: very many clients may wait.
@@ -397,7 +398,7 @@ impl Downstream {
         if session.is_doomed(cx) {
             return Poll::Ready(());
         }
-        session.window.poll_write(cx);
+        session.window.writer_mut().poll_write(cx);
         session.tell_tracker();
         self.heed_stop(session, cx);
         self.read_ahead(session, WAITING_BYTES_MAX, cx);
@@ -411,27 +412,28 @@ impl Downstream {
         if session.is_doomed(cx) {
             return Poll::Ready(false);
         }
-        session.window.poll_write(cx);
+        session.window.writer_mut().poll_write(cx);
         session.tell_tracker();
         self.heed_stop(session, cx);
         if self.is_stuck(session) {
             return Poll::Ready(false);
         }
-        let (buffered, expected) = (self.buffered(session), session.window.expected());
+        let (buffered, expected) = (self.buffered(session), session.window.writer().flow.expected());
         // The client has read earlier replies, which must not count against the next one.
         session.claim.set(buffered.min(session.claim.bytes()));
-        if session.window.room_again() != Room::None && (expected == 0 || session.claim.poll_expect(buffered, expected, cx).is_ready()) {
+        if session.window.writer().has_room() && (expected == 0 || session.claim.poll_expect(buffered, expected, cx).is_ready()) {
             return Poll::Ready(true);
         }
-        let acted = self.reads.wrapping_add(session.window.taken());
-        session.claim.rests(session.context.engine.now(), acted, session.window.out_len() > 0);
+        let acted = self.reads.wrapping_add(session.window.writer().flow.taken());
+        session.claim.rests(session.context.engine.now(), acted, !session.window.writer().out.is_empty());
         session.window.list(&session.context.sockets.idle_buffers);
         Poll::Pending
     }
 
     /// Whether the client waits for weft to read more, and reads nothing itself.
     fn is_stuck(&self, session: &Session) -> bool {
-        let is_stuck = session.window.is_stuck() && (session.intake.stalled.is_some() || !self.input.is_empty() || self.has_unread());
+        let is_stuck =
+            session.window.writer().flow.is_stuck() && (session.intake.stalled.is_some() || !self.input.is_empty() || self.has_unread());
         if is_stuck {
             session.give_up(Limit::OutputBytes);
         }

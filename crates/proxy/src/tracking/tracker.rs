@@ -34,7 +34,7 @@ use crate::clients::Budget;
 use crate::clients::tracking_options::{Kind, TrackingOptions};
 use crate::pubsub::hub::Listener;
 use crate::tracking::invalidation_queue::{Invalidation, InvalidationQueues};
-use crate::window::{Bodies, Message};
+use crate::writer::{Bodies, Message};
 
 /// CLIENT TRACKING for the clients of one worker.
 pub(crate) struct Tracker {

@@ -1,112 +1,22 @@
-//! Hot path: writes replies to the client.
+//! Hot path: decides which task writes the replies to the client.
 //!
 //! When the session's task runs, it writes the replies that have left the window. The session *rests* while it waits only for the client's
 //! next request and for the replies to earlier ones. Then the task need not run for these replies. The connection that delivers the last of
 //! them writes them to the client. That saves a fifth of weft's own work for a GET. The task still does the rest: what the socket does not
 //! take at once, and all special cases.
 
-use std::io;
-use std::pin::Pin;
-use std::rc::{Rc, Weak};
-use std::task::{Context, Poll};
-
-use bytes::BytesMut;
-use futures::FutureExt as _;
-use rustix::net::{SendFlags, Shutdown, send, shutdown};
-use tokio::io::{AsyncWrite, Interest};
-use tokio::net::tcp::OwnedWriteHalf;
-use weft_metrics::Counter;
-use weft_settings::tls::TlsSession;
 use weft_shards::upstream::overload::Requester;
 
-use super::flow::Flow;
-use super::output::Output;
 use super::{Inner, Window};
-use crate::clients::budget::Claim;
-
-impl Window {
-    /// Writes as much as the client takes now. The task is woken when it takes more. The output for a client that is gone is dropped.
-    pub(crate) fn poll_write(&self, cx: &mut Context<'_>) {
-        let mut inner = self.inner.borrow_mut();
-        let written = if inner.pins { self.poll_write_messages(&mut inner, cx) } else { inner.poll_write(cx) };
-        drop(inner);
-        if written.is_err() {
-            self.end_output();
-        }
-    }
-
-    /// The same while bodies of messages wait.
-    #[cold]
-    fn poll_write_messages(&self, inner: &mut Inner, cx: &mut Context<'_>) -> io::Result<()> {
-        // Each message wakes the task, and gathering for a full socket would be in vain.
-        if inner.client.as_ref().is_some_and(|client| client.as_ref().poll_write_ready(cx).is_ready()) {
-            inner.poll_write(cx)?;
-        }
-        self.count_pinned(inner);
-        Ok(())
-    }
-
-    /// Drops the output, and shuts the socket down for writing. So later writes fail too, and no reply follows a gap.
-    #[cold]
-    pub(crate) fn end_output(&self) {
-        let mut inner = self.inner.borrow_mut();
-        if let Some(client) = &inner.client {
-            // This fails only for a socket that is closed already.
-            let _ = shutdown(client.as_ref(), Shutdown::Write);
-        }
-        inner.out = Output::default();
-        inner.flow.takes();
-        inner.flow.is_drained();
-        self.count_pinned(&mut inner);
-    }
-
-    /// Sets the socket `client` that output is written to. The client may leave `bytes_max` bytes unread. `claim` is its part of the
-    /// budget.
-    pub(crate) fn enter(&self, client: OwnedWriteHalf, tls: Option<Box<TlsSession>>, bytes_max: usize, claim: Rc<Claim>) {
-        let mut inner = self.inner.borrow_mut();
-        (inner.client, inner.tls) = (Some(client), tls);
-        inner.flow = Flow::new(bytes_max, claim);
-    }
-
-    /// Gives up the socket.
-    pub(crate) fn leave(&self) -> Option<(OwnedWriteHalf, Option<Box<TlsSession>>)> {
-        let mut inner = self.inner.borrow_mut();
-        inner.flow = Flow::default();
-        // Requests in flight keep the window alive, but the budget no longer counts it.
-        inner.out = Output::default();
-        let tls = inner.tls.take();
-        inner.client.take().map(|client| (client, tls))
-    }
-
-    /// Whether the session waits for its client's next request, and so would notice by itself that the client closes.
-    pub(crate) fn awaits_input(&self) -> bool {
-        self.inner.borrow().resting
-    }
-
-    /// Whether the client has closed its connection, or the half on which it sends.
-    pub(crate) fn is_closed_by_client(&self) -> bool {
-        // The kernel reports the end of the input while requests before it are still unread.
-        let is_closed = |client: &OwnedWriteHalf| client.ready(Interest::READABLE).now_or_never()?.ok().map(|ready| ready.is_read_closed());
-        self.inner.borrow().client.as_ref().and_then(is_closed) == Some(true)
-    }
-
-    /// Decrypts `wire`, which a client that speaks TLS has sent, and appends the result to `input`. Returns whether it may send more.
-    ///
-    /// # Errors
-    /// The client breaks the protocol.
-    pub(crate) fn decrypt(&self, wire: &[u8], input: &mut BytesMut) -> io::Result<bool> {
-        self.inner.borrow_mut().tls.as_mut().map_or(Ok(false), |tls| tls.receive(wire, input))
-    }
-}
 
 impl Requester for Window {
     fn has_left(&self) -> bool {
         // The client of a muted request waits for no reply, so it does not give up by closing.
-        !self.inner.borrow().mutes && self.is_closed_by_client()
+        !self.inner.borrow().mutes && self.writer().is_closed_by_client()
     }
 
     fn is_shed(&self) -> bool {
-        self.claim.get().and_then(Weak::upgrade).is_some_and(|claim| claim.is_shed())
+        self.writer().is_shed()
     }
 }
 
@@ -117,13 +27,11 @@ impl Inner {
     /// Writes the output to the client if the session rests. Wakes the session's task if anything is left for it to do.
     pub(super) fn deliver(&mut self) {
         let all_answered = self.entries.is_empty() && self.behind.is_empty();
-        let awaits_shards = self.open > 0 && self.out.len() + self.buffered <= UNCOUNTED_BYTES_MAX;
+        let awaits_shards = self.open > 0 && self.writer.out.len() + self.buffered <= UNCOUNTED_BYTES_MAX;
         if !self.resting || self.again || !(all_answered || awaits_shards) {
             return self.wake();
         }
-        // The runtime need not know of this write: if the socket is full, the task writes again.
-        let write = |client: &mut OwnedWriteHalf, bytes: &[u8]| Ok(send(client.as_ref(), bytes, SendFlags::empty())?);
-        if self.write(write).is_err() || !self.out.is_empty() {
+        if !self.writer.try_write() {
             self.wake();
         }
     }
@@ -133,54 +41,18 @@ impl Inner {
             waker.wake_by_ref();
         }
     }
-
-    #[inline(always)]
-    fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        self.write(|client, bytes| match Pin::new(client).poll_write(cx, bytes) {
-            Poll::Ready(written) => written,
-            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
-        })
-    }
-
-    /// Writes the output by `write`, until that would have to wait.
-    fn write(&mut self, mut write: impl FnMut(&mut OwnedWriteHalf, &[u8]) -> io::Result<usize>) -> io::Result<()> {
-        if self.out.is_empty() {
-            return Ok(());
-        }
-        let Some(client) = &mut self.client else { return Ok(()) };
-        while !self.out.is_empty() {
-            let written = match &mut self.tls {
-                None if self.out.shared_len() == 0 => write(client, self.out.first()),
-                None => write(client, &self.out.gather()),
-                Some(tls) if self.out.shared_len() == 0 => tls.write(self.out.first(), |bytes| write(client, bytes)),
-                Some(tls) => tls.write(&self.out.gather(), |bytes| write(client, bytes)),
-            };
-            match written {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(written) => {
-                    self.counts.add(Counter::BytesWritten, written as u64);
-                    self.out.advance(written);
-                    self.flow.takes();
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-                Err(error) => return Err(error),
-            }
-        }
-        self.out.shed();
-        self.flow.is_drained();
-        Ok(())
-    }
 }
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use std::future::poll_fn;
-    use std::io::Read;
+    use std::io::{self, Read};
     use std::net::{TcpListener, TcpStream};
+    use std::rc::Rc;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::task::{Wake, Waker};
+    use std::task::{Context, Poll, Wake, Waker};
 
     use weft_metrics::Metrics;
     use weft_redis::resp::Request;
@@ -225,7 +97,7 @@ mod tests {
                 let stream = tokio::net::TcpStream::from_std(socket.try_clone().unwrap()).unwrap();
                 stream.writable().await.unwrap();
                 let (window, task) = (Window::new(Metrics::default().worker(), Default::default()), Arc::<Task>::default());
-                window.inner.borrow_mut().client = Some(stream.into_split().1);
+                window.writer_mut().attach(stream.into_split().1, None);
                 let place = Place { slot: None, shard: ShardId::new(0), db: 0 };
                 let read =
                     |_| window.push(Shape::Command(weft_txn::path::Path::Plain), place, RequestClass::Read, Request::new(&["GET", "k"]));
@@ -309,7 +181,7 @@ mod tests {
             assert!(scene.window.answer_open_reads(&["+one\r\n".into()]));
             scene.window.large_frame(scene.tickets[0], "+late\r\n".into());
             scene.window.settled();
-            assert_eq!((scene.seen().1, scene.window.out_len()), (1, 6));
+            assert_eq!((scene.seen().1, scene.window.writer().out.len()), (1, 6));
         });
     }
 
@@ -319,7 +191,7 @@ mod tests {
             scene.reply(0, b"+newer\r\n");
             assert!(!scene.window.answer_open_reads(&["+old\r\n".into(), "+old\r\n".into()]));
             scene.reply(1, b"+newest\r\n");
-            assert_eq!(scene.window.with_out(|out| out.first().to_vec()), b"+newer\r\n+newest\r\n");
+            assert_eq!(scene.window.writer().out.first(), b"+newer\r\n+newest\r\n");
         });
     }
 
@@ -331,11 +203,14 @@ mod tests {
             scene.window.settled();
             let (mut got, woken) = scene.seen();
             assert_eq!(woken, 1);
-            assert!(got.is_empty() && scene.window.out_len() > 0, "the task counts the memory of a large one, so it also writes it");
+            assert!(
+                got.is_empty() && !scene.window.writer().out.is_empty(),
+                "the task counts the memory of a large one, so it also writes it"
+            );
             poll_fn(|cx| {
-                scene.window.poll_write(cx);
+                scene.window.writer_mut().poll_write(cx);
                 got += &scene.seen().0;
-                if scene.window.out_len() > 0 { Poll::Pending } else { Poll::Ready(()) }
+                if !scene.window.writer().out.is_empty() { Poll::Pending } else { Poll::Ready(()) }
             })
             .await;
             assert!(got == reply);
@@ -348,8 +223,8 @@ mod tests {
             scene.socket.shutdown(std::net::Shutdown::Write).unwrap();
             scene.reply(0, b"+one\r\n");
             assert_eq!(scene.seen(), (String::new(), 1));
-            scene.window.poll_write(&mut Context::from_waker(Waker::noop()));
-            assert_eq!(scene.window.out_len(), 0);
+            scene.window.writer_mut().poll_write(&mut Context::from_waker(Waker::noop()));
+            assert_eq!(scene.window.writer().out.len(), 0);
         });
     }
 

@@ -6,8 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::fan_out::Message;
-use super::output::Output;
+use crate::writer::{Message, Writer};
 
 /// A complete reply that is not at the head of the window.
 pub(super) enum EarlyReply {
@@ -25,8 +24,6 @@ pub(super) struct EarlyReplies {
     bytes: Vec<u8>,
     /// How many of the copied replies still wait.
     waiting: usize,
-    /// The length of the bodies of the messages that wait.
-    shared_len: usize,
 }
 
 impl EarlyReply {
@@ -46,6 +43,12 @@ impl From<Bytes> for EarlyReply {
     }
 }
 
+impl From<Message> for EarlyReply {
+    fn from(message: Message) -> Self {
+        if message.body.is_empty() { Self::Owned(message.head) } else { Self::Shared(Box::new(message)) }
+    }
+}
+
 impl EarlyReplies {
     /// Keeps a copy of `reply`, until it is [passed on](Self::pass_on) or [discarded](Self::discard).
     #[inline(always)]
@@ -62,30 +65,13 @@ impl EarlyReplies {
         EarlyReply::Copied(start..self.bytes.len())
     }
 
-    /// Keeps `message` until it is [passed on](Self::pass_on).
-    pub(super) fn keep_message(&mut self, message: Message) -> EarlyReply {
-        if message.body.is_empty() {
-            return message.head.into();
-        }
-        self.shared_len += message.body.len();
-        EarlyReply::Shared(Box::new(message))
-    }
-
-    /// How many of the bytes that wait are shared with other clients.
-    pub(super) fn shared_len(&self) -> usize {
-        self.shared_len
-    }
-
-    /// Appends `reply` to `out`.
+    /// Appends `reply` to the output of `writer`.
     #[inline(always)]
-    pub(super) fn pass_on(&mut self, reply: &mut EarlyReply, out: &mut Output) {
+    pub(super) fn pass_on(&mut self, reply: &mut EarlyReply, writer: &mut Writer) {
         match reply {
-            EarlyReply::Copied(range) => out.end().extend_from_slice(&self.bytes[range.clone()]),
-            EarlyReply::Owned(reply) => out.append(std::mem::take(reply)),
-            EarlyReply::Shared(message) => {
-                self.shared_len -= message.body.len();
-                out.append_message(message, false);
-            }
+            EarlyReply::Copied(range) => writer.out.end().extend_from_slice(&self.bytes[range.clone()]),
+            EarlyReply::Owned(reply) => writer.out.append(std::mem::take(reply)),
+            EarlyReply::Shared(message) => writer.append_queued(message),
         }
         self.discard(reply);
     }
@@ -114,14 +100,15 @@ mod tests {
 
     #[test]
     fn replies_leave_in_any_order_and_the_last_frees_the_buffer() {
-        let (mut early, mut out) = (EarlyReplies::default(), Output::default());
+        let mut early = EarlyReplies::default();
+        let mut writer = Writer::new(weft_metrics::Metrics::default().worker());
         let [mut first, second, mut large, mut third] = [&b"1"[..], b"2", &[b'x'; BYTES_MAX], b"3"].map(|reply| early.keep(reply));
         assert!(matches!(large, EarlyReply::Owned(_)));
-        early.pass_on(&mut third, &mut out);
+        early.pass_on(&mut third, &mut writer);
         early.discard(&second);
-        early.pass_on(&mut first, &mut out);
-        assert_eq!((&out.end()[..], early.bytes.capacity()), (&b"31"[..], 0));
-        early.pass_on(&mut large, &mut out);
-        assert_eq!(out.len(), 2 + BYTES_MAX);
+        early.pass_on(&mut first, &mut writer);
+        assert_eq!((&writer.out.end()[..], early.bytes.capacity()), (&b"31"[..], 0));
+        early.pass_on(&mut large, &mut writer);
+        assert_eq!(writer.out.len(), 2 + BYTES_MAX);
     }
 }

@@ -11,9 +11,9 @@ use weft_shards::upstream::{LARGE_FRAME_BYTES, ReplySink, UpstreamError};
 use weft_txn::path::{Pipelined, Reader, Verdict, is_redirect};
 
 use super::early::EarlyReply;
-use super::output::Output;
 use super::{Entry, Inner, RequestClass, Sent, State, Window};
 use crate::errors;
+use crate::writer::Output;
 
 /// The number of receivers in `reply`, plus `excess`. If the shard has none, no worker listens there, whatever its clients want.
 pub(crate) fn add_receivers(reply: &[u8], excess: i64) -> Bytes {
@@ -70,7 +70,7 @@ impl Inner {
                 self.done_large(index, frame.slice(start..))
             }
             State::Exec { .. } => {
-                self.flow.expect(frame.len());
+                self.writer.flow.expect(frame.len());
                 self.element(index, &frame.clone(), |out| out.append(frame));
             }
             State::Script(_) => self.script_frame(index, &frame, Some(&frame)),
@@ -94,7 +94,8 @@ impl Inner {
     ///
     /// A connection delivers all replies of a transaction in one go, so the entry cannot become the head in between.
     fn element(&mut self, index: usize, frame: &[u8], append: impl FnOnce(&mut Output)) {
-        let Inner { entries, out, counts, .. } = self;
+        let Inner { entries, writer, counts, .. } = self;
+        let out = &mut writer.out;
         let State::Exec { commands, seen, gathered } = &mut entries[index].state else { return };
         if *seen == 0 {
             let target = if index == 0 { out.end() } else { &mut *gathered };
@@ -131,10 +132,10 @@ impl Inner {
         if !self.counts_for(index, reply) {
             return;
         }
-        self.flow.note_small();
+        self.writer.flow.note_small();
         if index == 0 {
             if !self.entries[0].is_muted {
-                self.out.end().extend_from_slice(reply);
+                self.writer.out.end().extend_from_slice(reply);
             }
             self.entries.pop_front();
             self.base += 1;
@@ -154,6 +155,23 @@ impl Inner {
             self.advance();
             self.leaves();
         }
+    }
+
+    /// Whether to drop the reply to the read at `index`, of `len` bytes, and to repeat the read later.
+    fn is_too_much(&mut self, index: usize, len: usize) -> bool {
+        let buffered = self.writer.out.len() + self.buffered;
+        if self.writer.flow.admits(buffered, len) {
+            return false;
+        }
+        self.may_read_again(index)
+    }
+
+    /// Whether the entry at `index` is a read that may be repeated later. It must not see later writes of the session.
+    fn may_read_again(&self, index: usize) -> bool {
+        let Some(Entry { class, place, .. }) = self.entries.get(index) else { return false };
+        // A script in flight has no key in common with the read.
+        let is_write_there = |later: &Entry| later.place == *place && later.class.changes() && later.class != RequestClass::Script;
+        !class.changes() && !self.entries.range(index + 1..).any(is_write_there)
     }
 
     /// Whether the next frame for the entry may be dropped, because the request can be repeated.
@@ -232,7 +250,7 @@ impl Inner {
             if *is_muted {
                 self.early.discard(reply);
             } else {
-                self.early.pass_on(reply, &mut self.out);
+                self.early.pass_on(reply, &mut self.writer);
             }
             self.entries.pop_front();
             self.base += 1;
@@ -254,18 +272,18 @@ impl ReplySink for Window {
         inner.resting = false;
         if let Some(index) = inner.index(ticket) {
             // Nothing counts the memory of a client that has gone.
-            let frame = if inner.client.is_some() { frame } else { Bytes::from_static(b"_\r\n") };
+            let frame = if inner.writer.is_attached() { frame } else { Bytes::from_static(b"_\r\n") };
             inner.large_frame(index, frame);
         }
     }
 
     fn room(&self) -> Option<Rc<dyn ReplyRoom>> {
-        self.inner.borrow().flow.reply_room()
+        self.writer().flow.reply_room()
     }
 
     fn gives_up(&self, ticket: u64) -> bool {
         let mut inner = self.inner.borrow_mut();
-        if inner.client.is_none() {
+        if !inner.writer.is_attached() {
             return true;
         }
         let gives_up = inner.index(ticket).is_none_or(|index| inner.may_do_without(index));
@@ -281,8 +299,8 @@ impl ReplySink for Window {
     fn dropped(&self, ticket: u64, len: usize) {
         let mut inner = self.inner.borrow_mut();
         match inner.index(ticket) {
-            Some(index) if inner.may_do_without(index) && inner.flow.may_ever_take(len) => {
-                inner.flow.expect(len);
+            Some(index) if inner.may_do_without(index) && inner.writer.flow.may_ever_take(len) => {
+                inner.writer.flow.expect(len);
                 inner.send_again(index);
             }
             Some(index) => {

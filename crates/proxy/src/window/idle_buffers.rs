@@ -3,7 +3,7 @@
 //! Buffers are kept from one burst to the next, because growing them again costs time. So a client would keep for ever what its largest
 //! burst has needed, and ten thousand clients would keep a gigabyte. When a session pauses and its window holds memory, the window joins
 //! its worker's list. A periodic check frees the buffers of windows that have done nothing since the last one. The same check finds clients
-//! that do not read what they are sent; see `flow`.
+//! that do not read what they are sent; see `writer/flow.rs`.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -34,6 +34,11 @@ impl Window {
         }
     }
 
+    /// Whether the session waits for its client's next request, and so would notice by itself that the client closes.
+    pub(crate) fn awaits_input(&self) -> bool {
+        self.inner.borrow().resting
+    }
+
     /// Notes that the session waits for its client to read. The periodic check then finds out whether the client does.
     pub(crate) fn list(self: &Rc<Self>, resting: &IdleBuffers) {
         let mut inner = self.inner.borrow_mut();
@@ -46,8 +51,8 @@ impl Window {
     /// Whether to keep the window in the list, because it was used since the last check. Otherwise its buffers are freed.
     fn stays_listed(&self) -> bool {
         let mut inner = self.inner.borrow_mut();
-        let buffered = inner.out.len() + inner.buffered;
-        if !inner.out.is_empty() && inner.flow.look(buffered) {
+        let buffered = inner.writer.out.len() + inner.buffered;
+        if !inner.writer.out.is_empty() && inner.writer.flow.look(buffered) {
             inner.wake();
         }
         if inner.turns != inner.turns_seen || !inner.is_idle() {
@@ -55,7 +60,7 @@ impl Window {
             return true;
         }
         (inner.entries, inner.behind) = (VecDeque::new(), VecDeque::new());
-        inner.out.rest();
+        inner.writer.out.rest();
         inner.listed = false;
         false
     }
@@ -63,11 +68,11 @@ impl Window {
 
 impl Inner {
     fn has_buffers(&self) -> bool {
-        self.entries.capacity() > 0 || self.behind.capacity() > 0 || self.out.has_buffers()
+        self.entries.capacity() > 0 || self.behind.capacity() > 0 || self.writer.out.has_buffers()
     }
 
     fn is_idle(&self) -> bool {
-        self.entries.is_empty() && self.behind.is_empty() && self.out.is_empty()
+        self.entries.is_empty() && self.behind.is_empty() && self.writer.out.is_empty()
     }
 }
 
@@ -84,8 +89,8 @@ mod tests {
         window.rest(&resting, true);
         resting.look();
         resting.look();
-        assert_eq!(window.out_len(), 5, "what is not written yet stays");
-        window.with_out(|out| out.advance(5));
+        assert_eq!(window.writer().out.len(), 5, "what is not written yet stays");
+        window.writer_mut().out.advance(5);
         window.rest(&resting, true);
         resting.look();
         assert!(window.inner.borrow().has_buffers(), "it has only just become idle");

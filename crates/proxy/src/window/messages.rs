@@ -1,103 +1,60 @@
-//! Messages that a client gets without a request, and their place among the replies.
+//! The place among the replies of the messages that a client gets without a request.
 
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 
 use weft_redis::resp::Proto;
-use weft_shards::upstream::note_fan_out;
 
-use super::fan_out::Message;
-use super::output::Output;
-use super::{Entry, Inner, Window};
-use crate::clients::budget::Claim;
+use super::early::EarlyReply;
+use super::{Entry, Window};
+use crate::writer::Message;
 
 impl Window {
-    /// Lets messages take their memory from `claim`.
-    pub(crate) fn charge_messages_to(&self, claim: &Rc<Claim>) {
-        self.claim.get_or_init(|| Rc::downgrade(claim));
-    }
-
-    /// Whether the client gets `message`, while `buffered` bytes wait for it outside its output. If not, it gets none again, and is
-    /// disconnected.
-    fn admits(&self, inner: &mut Inner, message: &Message, buffered: usize, bytes_max: usize) -> bool {
-        let withheld = inner.withheld.as_ref();
-        let waiting = inner.out.len() + withheld.map_or(0, Output::len) + inner.early.shared_len() + buffered + message.len();
-        let own = inner.out.size() + withheld.map_or(0, Output::size) + buffered + message.own_size();
-        let pinned = inner.pinned() + message.body.len();
-        let has_memory = || self.claim().is_none_or(|claim| claim.take_unasked(own, pinned));
-        inner.overrun = inner.overrun || waiting > bytes_max || !has_memory();
-        inner.pins |= pinned > 0;
-        inner.wake();
-        note_fan_out(message.own_size());
-        !inner.overrun
-    }
-
-    /// Tells the budget how much the client pins after a write.
-    pub(super) fn count_pinned(&self, inner: &mut Inner) {
-        let pinned = inner.pinned();
-        inner.pins = pinned > 0;
-        if let Some(claim) = self.claim() {
-            claim.set_pinned(pinned);
-        }
-    }
-
-    fn claim(&self) -> Option<Rc<Claim>> {
-        self.claim.get().and_then(Weak::upgrade)
-    }
-
     /// Appends a message of a subscription, behind the last whole reply. A client with more than `bytes_max` bytes to read is disconnected.
     pub(crate) fn message(&self, proto: Proto, message: &Message, bytes_max: usize) {
         let mut inner = self.inner.borrow_mut();
-        if self.admits(&mut inner, message, 0, bytes_max) {
-            let Inner { out, withheld, .. } = &mut *inner;
-            withheld.as_mut().unwrap_or(out).append_message(message, proto == Proto::Resp3);
+        inner.wake();
+        if inner.writer.admit(message, 0, bytes_max) {
+            inner.writer.append_message(message, proto == Proto::Resp3);
         }
     }
 
     /// Appends a message that must not overtake the replies to requests in flight. It goes behind them. A client with more than `bytes_max`
     /// bytes to read is disconnected.
     pub(crate) fn message_behind(&self, message: Message, bytes_max: usize) {
-        let mut inner = self.inner.borrow_mut();
-        let buffered = inner.buffered;
-        if !self.admits(&mut inner, &message, buffered, bytes_max) {
+        let inner = &mut *self.inner.borrow_mut();
+        inner.wake();
+        if !inner.writer.admit(&message, inner.buffered, bytes_max) {
             return;
         }
-        let Inner { out, buffered, early, entries, behind, withheld, .. } = &mut *inner;
-        let queue = if behind.is_empty() { entries } else { behind };
-        match withheld {
-            Some(withheld) => withheld.append_message(&message, false),
-            None if queue.is_empty() => out.append_message(&message, false),
-            None => {
-                let frame = early.keep_message(message);
-                *buffered += frame.len();
-                queue.push_back(Entry::done(frame));
-            }
+        let queue = if inner.behind.is_empty() { &mut inner.entries } else { &mut inner.behind };
+        if queue.is_empty() || inner.writer.is_withholding() {
+            return inner.writer.append_message(&message, false);
         }
+        inner.writer.note_queued(&message);
+        let frame = EarlyReply::from(message);
+        inner.buffered += frame.len();
+        queue.push_back(Entry::done(frame));
     }
 
     /// Holds messages back until the returned guard is dropped, because a reply is written in several steps.
     pub(crate) fn withhold(self: &Rc<Self>) -> Withheld {
-        let mut inner = self.inner.borrow_mut();
-        let outer = inner.withheld.is_none();
-        inner.withheld.get_or_insert_default();
-        Withheld(outer.then(|| Rc::clone(self)))
+        let mut writer = self.writer_mut();
+        if writer.is_withholding() {
+            return Withheld(None);
+        }
+        writer.withhold();
+        Withheld(Some(Rc::clone(self)))
     }
 }
 
-impl Inner {
-    /// The length of the shared bodies of all messages that wait for the client.
-    fn pinned(&self) -> usize {
-        self.out.shared_len() + self.withheld.as_ref().map_or(0, Output::shared_len) + self.early.shared_len()
-    }
-}
-
-/// Holds messages back as long as it lives.
+/// Holds messages back as long as it lives. Of nested guards, only the outermost has the window.
 pub(crate) struct Withheld(Option<Rc<Window>>);
 
 impl Withheld {
     /// Drops the messages that were held back, because the client would not understand them.
     pub(crate) fn discard(self) {
         if let Some(window) = &self.0 {
-            window.inner.borrow_mut().withheld = None;
+            window.writer_mut().take_withheld();
         }
     }
 }
@@ -105,11 +62,12 @@ impl Withheld {
 impl Drop for Withheld {
     fn drop(&mut self) {
         let Some(window) = &self.0 else { return };
-        let mut inner = window.inner.borrow_mut();
-        if let Some(messages) = inner.withheld.take_if(|messages| !messages.is_empty()) {
-            inner.out.append_output(messages);
+        let mut writer = window.writer_mut();
+        if let Some(messages) = writer.take_withheld()
+            && !messages.is_empty()
+        {
+            writer.out.append_output(messages);
         }
-        inner.withheld = None;
     }
 }
 
@@ -139,7 +97,7 @@ mod tests {
 
     #[track_caller]
     fn must_have_written(window: &Window, expected: &str) {
-        assert_eq!(String::from_utf8_lossy(&window.with_out(|out| out.take())), expected);
+        assert_eq!(String::from_utf8_lossy(&window.writer_mut().out.take()), expected);
     }
 
     #[test]
@@ -183,8 +141,8 @@ mod tests {
         let window = window();
         read(&window);
         window.message_behind(Message::copied("12345".into()), 9);
-        assert!(!window.is_overrun());
+        assert!(!window.writer().is_overrun());
         window.message_behind(Message::copied("12345".into()), 9);
-        assert!(window.is_overrun());
+        assert!(window.writer().is_overrun());
     }
 }

@@ -22,11 +22,6 @@ impl Window {
         inner.entries.push_back(Entry { state: State::Scheduled, class: RequestClass::Read, is_muted, place: None, sent: Some(sent) });
     }
 
-    /// Whether there is room for the replies of one more job than these `jobs`, if they are as large as the last ones.
-    pub(crate) fn has_room_for_replies(&self, jobs: usize) -> bool {
-        self.inner.borrow().flow.room(0, jobs as u32) != super::Room::None
-    }
-
     /// Gives the job with `ticket` the reply that consists of `pieces`.
     pub(crate) fn answer(&self, ticket: u64, pieces: &[Bytes]) {
         let mut inner = self.inner.borrow_mut();
@@ -34,9 +29,9 @@ impl Window {
         pieces.iter().for_each(|piece| errors::count(&inner.counts, piece));
         let reply = if let [only] = pieces { only.clone() } else { pieces.concat().into() };
         if reply.len() < LARGE_FRAME_BYTES {
-            inner.flow.note_small();
+            inner.writer.flow.note_small();
         } else {
-            inner.flow.expect(reply.len());
+            inner.writer.flow.expect(reply.len());
         }
         inner.ends(ticket, reply.len());
         inner.buffered += reply.len();

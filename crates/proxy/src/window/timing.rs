@@ -10,10 +10,10 @@ use smallvec::SmallVec;
 use weft_metrics::{Timed, WorkerMetrics, is_sampled};
 use weft_redis::command;
 
-use super::output::PIECE_BYTES_MIN;
 use super::{Inner, Sent, Window};
 use crate::clients::slow_log::{Answered, SlowLog, Words};
 use crate::clients::state::ClientShared;
+use crate::writer::PIECE_BYTES_MIN;
 
 /// The requests that are timed.
 #[derive(Default)]
@@ -99,7 +99,7 @@ impl Inner {
     /// The last reply has gone to the output. If it is large, the client's time for reading it counts too.
     pub(super) fn leaves(&mut self) {
         if let Some(answered) = self.timing.answered.take() {
-            self.out.note_written(answered);
+            self.writer.out.note_written(answered);
         }
     }
 }

@@ -39,7 +39,7 @@ impl Session {
         if stalled.is_empty() || uses_healthy_keys && stalled.len() < shards.len() {
             return Verdict::Admit;
         }
-        if is_watch || self.may_replicate(pending) || self.window.is_closed_by_client() {
+        if is_watch || self.may_replicate(pending) || self.window.writer().is_closed_by_client() {
             return Verdict::Refuse;
         }
         let answers_reads =

@@ -39,7 +39,7 @@ impl AppliedLimit {
         let in_flight = window.in_flight(routed.place);
         let (is_large, must_wait) = match routed.writes() {
             true => (overflow::writes_alone([(routed.spec, &routed.request)].into_iter()), in_flight.reads),
-            false => (window.expected() > 0, in_flight.writes || in_flight.batched),
+            false => (window.writer().flow.expected() > 0, in_flight.writes || in_flight.batched),
         };
         if is_large { Some(Step::Exclusive) } else { must_wait.then_some(Step::Stalled) }
     }

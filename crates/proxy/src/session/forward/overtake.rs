@@ -54,7 +54,7 @@ impl Overtaking<'_> {
                 }
             }
             ahead => {
-                let Some(small) = Policy::overtakes_below(ahead, self.window.expected()) else { return };
+                let Some(small) = Policy::overtakes_below(ahead, self.window.writer().flow.expected()) else { return };
                 if self.answer_by(async |reads| self.read_if_below(small, reads).await).await {
                     self.context.counts.count(Counter::WayOvertaking);
                 }

@@ -56,7 +56,7 @@ pub(crate) async fn together(executor: &Executor, window: &Rc<Window>, claim: &R
         unit.supervise(unit.try_once()).await;
     }
     if unit.has_lacked_room() {
-        window.expect_large();
+        window.writer_mut().flow.expect(weft_shards::upstream::LARGE_FRAME_BYTES);
     }
     if !jobs[0].is_answered() {
         return Together::Failed;

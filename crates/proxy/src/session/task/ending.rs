@@ -66,10 +66,7 @@ impl Downstream {
             self.read_ahead(session, LAST_INPUT_BYTES_MAX, cx);
             self.ended |= self.input.len() >= LAST_INPUT_BYTES_MAX || !self.has_unread();
         }
-        session.window.poll_write(cx);
-        if session.window.out_len() > 0 {
-            session.window.end_output();
-        }
+        session.window.writer_mut().write_or_shut_down(cx);
     }
 
     /// Whether to give up on a client because its next request waits for the end of a CLIENT PAUSE. Waits for SUBSCRIBEs are short.
@@ -98,7 +95,7 @@ impl Downstream {
 impl Session {
     /// Whether the client learns from missing replies which of its requests have not run.
     fn awaits_replies(&self) -> bool {
-        !self.client.reply_mode.mutes() && !self.window.is_closed_by_client()
+        !self.client.reply_mode.mutes() && !self.window.writer().is_closed_by_client()
     }
 
     /// Whether `pending` is a blocking command that runs now, and not in a transaction.
@@ -110,7 +107,7 @@ impl Session {
     /// Notes if the client has left while its last request waited. Called when the session goes on after a wait.
     pub(super) fn look_back(&mut self) {
         let waited = self.context.engine.now().saturating_duration_since(self.client.profile.last_interaction);
-        if waited >= LONG_WAIT && self.window.is_closed_by_client() {
+        if waited >= LONG_WAIT && self.window.writer().is_closed_by_client() {
             self.client.is_long_gone = true;
         }
     }
@@ -124,7 +121,7 @@ impl Session {
     /// Lets the rounds of jobs end that have begun, so that they release their locks.
     pub(super) async fn finish_rounds(&mut self) {
         poll_fn(|cx| {
-            self.window.end_output();
+            self.window.writer_mut().shut_down();
             self.poll_schedule(cx);
             if self.pipeline.schedule.is_some() { Poll::Pending } else { Poll::Ready(()) }
         })
@@ -168,14 +165,14 @@ impl Session {
 
     /// The worker that the client migrates to now, if all its requests are answered.
     pub(super) fn departs(&self) -> Option<usize> {
-        self.migration.target.filter(|_| self.is_idle() && self.window.out_len() == 0 && !self.window.is_again())
+        self.migration.target.filter(|_| self.is_idle() && self.window.writer().out.is_empty() && !self.window.is_again())
     }
 
     /// Sends the client to worker `target`. `stream` is its socket; the rest was read from there.
     pub(super) fn depart(self: Box<Self>, target: usize, stream: OwnedReadHalf, input: BytesMut, decoder: RequestDecoder) {
         let context = Rc::clone(&self.context);
         // The connection would close if the socket could not be taken along, which does not happen.
-        let Some((client, tls)) = self.window.leave() else { return };
+        let Some((client, tls)) = self.window.writer_mut().detach() else { return };
         let Ok(Ok(stream)) = stream.reunite(client).map(TcpStream::into_std) else { return };
         context.counts.count(Counter::ClientsMoved);
         let mut migrant = self.into_migrant(stream, input, decoder);

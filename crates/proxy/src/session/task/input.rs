@@ -32,7 +32,7 @@ impl Downstream {
             Ok(_) => {}
             Err(_) => {
                 self.ended = true;
-                session.window.end_output();
+                session.window.writer_mut().shut_down();
             }
         }
         Poll::Ready(())
@@ -113,10 +113,7 @@ impl Downstream {
             };
             session.reply(|reply| reply.error(text));
         }
-        session.window.poll_write(cx);
-        if session.window.out_len() > 0 {
-            session.window.end_output();
-        }
+        session.window.writer_mut().write_or_shut_down(cx);
     }
 
     /// Reads as [`poll_read`](Self::poll_read) does, with a new buffer. In the scratch buffer, large requests would often be cut at its end, and have to be copied.
@@ -142,7 +139,7 @@ impl Downstream {
         let read = loop {
             scratch.clear();
             match poll_receive(self.stream.as_ref(), &mut (&mut *scratch).limit(most), cx) {
-                Poll::Ready(Ok(1..)) => match session.window.decrypt(&scratch, &mut self.input) {
+                Poll::Ready(Ok(1..)) => match session.window.writer_mut().decrypt(&scratch, &mut self.input) {
                     Ok(goes_on) => self.ended |= !goes_on,
                     Err(error) => break Poll::Ready(Err(error)),
                 },

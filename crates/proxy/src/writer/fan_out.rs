@@ -15,9 +15,9 @@ use crate::clients::budget::{Budget, SharedBytes};
 #[derive(Clone, Debug)]
 pub(crate) struct Message {
     /// What each client gets a copy of.
-    pub(super) head: Bytes,
+    pub(crate) head: Bytes,
     /// The rest, which all of them share. It may be empty.
-    pub(super) body: Bytes,
+    pub(crate) body: Bytes,
 }
 
 impl Message {
@@ -46,7 +46,7 @@ impl Message {
     }
 
     /// How much memory it takes of each client.
-    pub(super) fn own_size(&self) -> usize {
+    pub(crate) fn own_size(&self) -> usize {
         self.head.len() + if self.body.is_empty() { 0 } else { REFERENCE_BYTES }
     }
 }

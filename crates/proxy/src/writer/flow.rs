@@ -19,7 +19,6 @@ use weft_shards::topology::OutputLimit;
 use weft_shards::upstream::reply_room::ReplyRoom;
 use weft_shards::upstream::{LARGE_FRAME_BYTES, overflow};
 
-use super::{Entry, Inner, RequestClass, Window};
 use crate::clients::budget::Claim;
 
 /// Whether weft may take one more request from a client.
@@ -34,7 +33,7 @@ pub(crate) enum Room {
 }
 
 /// What weft knows about how a client reads.
-pub(super) struct Flow {
+pub(crate) struct Flow {
     /// When more than this is held for the client, weft takes no further request.
     room: usize,
     /// The client's limit.
@@ -73,13 +72,13 @@ impl Default for Flow {
 
 impl Flow {
     /// For a client that may leave `bytes_max` bytes unread. `claim` is its part of the budget.
-    pub(super) fn new(bytes_max: usize, claim: Rc<Claim>) -> Self {
+    pub(crate) fn new(bytes_max: usize, claim: Rc<Claim>) -> Self {
         Self { room: OUT_BYTES_HIGH.min(bytes_max), bytes_max, claim: Some(claim), ..Self::default() }
     }
 
     /// Whether weft may take one more request while `buffered` bytes wait for the client and `open` replies are to come.
     #[inline]
-    pub(super) fn room(&self, buffered: usize, open: u32) -> Room {
+    pub(crate) fn room(&self, buffered: usize, open: u32) -> Room {
         if buffered >= self.room || open as usize * self.expected >= EXPECTED_BYTES_HIGH {
             Room::None
         } else if buffered < OUT_BYTES_HIGH {
@@ -90,37 +89,37 @@ impl Flow {
     }
 
     /// Notes that the client has read something.
-    pub(super) fn takes(&mut self) {
+    pub(crate) fn takes(&mut self) {
         self.taken = self.taken.wrapping_add(1);
         self.idle_looks = 0;
     }
 
     /// How often the client has read something.
-    pub(super) fn taken(&self) -> u32 {
+    pub(crate) fn taken(&self) -> u32 {
         self.taken
     }
 
     /// Notes that the client has read everything.
-    pub(super) fn is_drained(&mut self) {
+    pub(crate) fn is_drained(&mut self) {
         self.room = OUT_BYTES_HIGH.min(self.bytes_max);
     }
 
     /// Makes room for a client that may be blocked in a write. Returns whether that is more room than before.
-    fn widen(&mut self) -> bool {
+    pub(super) fn widen(&mut self) -> bool {
         let before = self.room;
         self.room = before.max(WRITER_BYTES.min(self.bytes_max));
         self.room > before
     }
 
     /// Notes that a small reply has come.
-    pub(super) fn note_small(&mut self) {
+    pub(crate) fn note_small(&mut self) {
         if self.expected > 0 {
             self.expected /= 2;
         }
     }
 
     /// Notes a reply of `len` bytes to a request that ran exclusively. Under a tight limit, reads run so while large replies are expected.
-    pub(super) fn note_exclusive(&mut self, len: usize) {
+    pub(crate) fn note_exclusive(&mut self, len: usize) {
         match overflow::limit() {
             OutputLimit::Tight if len >= LARGE_FRAME_BYTES => self.expect(len),
             OutputLimit::Tight => self.note_small(),
@@ -129,12 +128,12 @@ impl Flow {
     }
 
     /// How large a reply may be expected to be.
-    pub(super) fn expected(&self) -> usize {
+    pub(crate) fn expected(&self) -> usize {
         self.expected
     }
 
     /// Notes that a reply of `len` bytes has come.
-    pub(super) fn expect(&mut self, len: usize) {
+    pub(crate) fn expect(&mut self, len: usize) {
         self.expected = self.expected.max(len);
         let fitting = EXPECTED_BYTES_HIGH.div_ceil(len.max(1)) as u32;
         self.credit = self.credit.min(fitting);
@@ -142,17 +141,17 @@ impl Flow {
     }
 
     /// Whether the client can get a reply of `len` bytes when it has read everything else.
-    pub(super) fn may_ever_take(&self, len: usize) -> bool {
+    pub(crate) fn may_ever_take(&self, len: usize) -> bool {
         self.claim.as_ref().is_none_or(|claim| claim.may_ever_hold(len))
     }
 
     /// Where large replies count while they arrive.
-    pub(super) fn reply_room(&self) -> Option<Rc<dyn ReplyRoom>> {
+    pub(crate) fn reply_room(&self) -> Option<Rc<dyn ReplyRoom>> {
         self.claim.clone().map(|claim| claim as _)
     }
 
     /// Whether `len` more bytes than `buffered` may be kept for the client.
-    fn admits(&mut self, buffered: usize, len: usize) -> bool {
+    pub(crate) fn admits(&mut self, buffered: usize, len: usize) -> bool {
         self.expect(len);
         let alone = buffered == 0 || buffered + len <= self.bytes_max;
         alone && self.claim.as_ref().is_none_or(|claim| claim.grow(buffered + len))
@@ -160,7 +159,7 @@ impl Flow {
 
     /// Checks whether the client reads, while `buffered` bytes of replies wait for it. Call it periodically. Returns whether its session has to
     /// react.
-    pub(super) fn look(&mut self, buffered: usize) -> bool {
+    pub(crate) fn look(&mut self, buffered: usize) -> bool {
         if std::mem::replace(&mut self.taken_seen, self.taken) != self.taken || buffered < self.room {
             self.idle_looks = 0;
             return false;
@@ -174,56 +173,28 @@ impl Flow {
     }
 
     /// Whether the client has as much to read as it may, and has read nothing for long.
-    pub(super) fn is_stuck(&self) -> bool {
+    pub(crate) fn is_stuck(&self) -> bool {
         self.idle_looks >= STUCK_LOOKS
     }
-}
 
-impl Window {
-    /// Takes the credit for one request. False if those that have taken it have to be answered first.
-    pub(crate) fn take_credit(&self) -> bool {
-        let ticket = self.next();
-        let Inner { flow, base, .. } = &mut *self.inner.borrow_mut();
-        if flow.credit == 0 {
-            if *base < flow.credit_end {
+    /// Takes the credit for the request with `ticket`, while the window begins at `head`. Returns false if those that have taken it have to
+    /// be answered first.
+    pub(crate) fn take_credit(&mut self, ticket: u64, head: u64) -> bool {
+        if self.credit == 0 {
+            if head < self.credit_end {
                 return false;
             }
-            flow.credit = flow.next_credit;
-            flow.next_credit = flow.next_credit.saturating_mul(CREDIT_GROWTH);
+            self.credit = self.next_credit;
+            self.next_credit = self.next_credit.saturating_mul(CREDIT_GROWTH);
         }
-        flow.credit -= 1;
-        flow.credit_end = ticket + 1;
+        self.credit -= 1;
+        self.credit_end = ticket + 1;
         true
-    }
-
-    /// Makes room if the client reads nothing and `is_writing` says that it is blocked in a write. Returns whether it did.
-    pub(crate) fn widen(&self, is_writing: impl FnOnce() -> bool) -> bool {
-        let mut inner = self.inner.borrow_mut();
-        inner.out.len() >= inner.flow.room && is_writing() && inner.flow.widen()
-    }
-}
-
-impl Inner {
-    /// Whether to drop the reply to the read at `index`, of `len` bytes, and to repeat the read later.
-    pub(super) fn is_too_much(&mut self, index: usize, len: usize) -> bool {
-        let buffered = self.out.len() + self.buffered;
-        if self.flow.admits(buffered, len) {
-            return false;
-        }
-        self.may_read_again(index)
-    }
-
-    /// Whether the entry at `index` is a read that may be repeated later. It must not see later writes of the session.
-    pub(super) fn may_read_again(&self, index: usize) -> bool {
-        let Some(Entry { class, place, .. }) = self.entries.get(index) else { return false };
-        // A script in flight has no key in common with the read.
-        let is_write_there = |later: &Entry| later.place == *place && later.class.changes() && later.class != RequestClass::Script;
-        !class.changes() && !self.entries.range(index + 1..).any(is_write_there)
     }
 }
 
 /// While more than this is held for a client that reads, weft takes no further request from it.
-pub(super) const OUT_BYTES_HIGH: usize = 256 * 1024;
+const OUT_BYTES_HIGH: usize = 256 * 1024;
 
 /// A client that has filled its socket gets this at once. It lasts about until the next check, which sees whether the client reads.
 const WRITER_BYTES: usize = 32 * 1024 * 1024;

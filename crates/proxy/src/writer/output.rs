@@ -51,7 +51,7 @@ impl Output {
     }
 
     /// How much memory it takes, beside what it shares with other clients.
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         if self.pieces_len == 0 {
             return self.tail.len();
         }
@@ -59,17 +59,17 @@ impl Output {
     }
 
     /// How many of its bytes it shares with other clients.
-    pub(super) fn shared_len(&self) -> usize {
+    pub(crate) fn shared_len(&self) -> usize {
         self.shared_len
     }
 
     /// The buffer to which small replies are appended.
-    pub(super) fn end(&mut self) -> &mut Vec<u8> {
+    pub(crate) fn end(&mut self) -> &mut Vec<u8> {
         self.tail.end()
     }
 
     /// Appends `bytes`. Copies them only if they are few.
-    pub(super) fn append(&mut self, bytes: Bytes) {
+    pub(crate) fn append(&mut self, bytes: Bytes) {
         if bytes.len() < PIECE_BYTES_MIN {
             return self.end().extend_from_slice(&bytes);
         }
@@ -78,7 +78,7 @@ impl Output {
     }
 
     /// Appends a reply that consists of `pieces`. Copies them only if they are few bytes, in all or each.
-    pub(super) fn append_pieces(&mut self, pieces: Vec<Bytes>) {
+    pub(crate) fn append_pieces(&mut self, pieces: Vec<Bytes>) {
         let len = pieces.iter().map(Bytes::len).sum::<usize>();
         if len < PIECE_BYTES_MIN.max(pieces.len() * SLICE_BYTES_MIN) {
             self.end().reserve_exact(len);
@@ -93,7 +93,7 @@ impl Output {
     }
 
     /// Appends `message`. If it `is_push`, it gets the type of RESP3's pushes.
-    pub(super) fn append_message(&mut self, message: &Message, is_push: bool) {
+    pub(crate) fn append_message(&mut self, message: &Message, is_push: bool) {
         let start = self.end().len();
         self.end().extend_from_slice(&message.head);
         if is_push && let Some(kind) = self.end().get_mut(start) {
@@ -106,7 +106,7 @@ impl Output {
     }
 
     /// Appends `other`, of which nothing was written.
-    pub(super) fn append_output(&mut self, other: Self) {
+    pub(crate) fn append_output(&mut self, other: Self) {
         for piece in other.pieces {
             self.close_tail();
             self.push_piece(piece);
@@ -172,7 +172,7 @@ impl Output {
     }
 
     /// Like [`first`](Self::first), but a small piece comes with a copy of what follows it.
-    pub(super) fn gather(&self) -> Cow<'_, [u8]> {
+    pub(crate) fn gather(&self) -> Cow<'_, [u8]> {
         if self.first().len() >= PIECE_BYTES_MIN {
             return self.first().into();
         }
@@ -227,18 +227,18 @@ impl Output {
     }
 
     /// Frees all buffers. Only for an empty output.
-    pub(super) fn rest(&mut self) {
+    pub(crate) fn rest(&mut self) {
         *self = Self::default();
     }
 
     /// Whether it holds memory.
-    pub(super) fn has_buffers(&self) -> bool {
+    pub(crate) fn has_buffers(&self) -> bool {
         self.pieces.capacity() > 0 || self.tail.capacity() > 0
     }
 }
 
 /// From this size on, copying costs more than another write.
-pub(super) const PIECE_BYTES_MIN: usize = 64 * 1024;
+pub(crate) const PIECE_BYTES_MIN: usize = 64 * 1024;
 
 /// A smaller slice takes hardly less memory than a copy.
 const SLICE_BYTES_MIN: usize = 256;
@@ -249,7 +249,7 @@ const KEPT_BYTES: usize = 64 * 1024;
 #[cfg(test)]
 impl Output {
     /// Takes everything.
-    pub(super) fn take(&mut self) -> Vec<u8> {
+    pub(crate) fn take(&mut self) -> Vec<u8> {
         let mut all = Vec::new();
         while !self.is_empty() {
             let first = self.first().to_vec();
