@@ -103,10 +103,10 @@ const LAYERS: &[(&str, &str)] = &[
     // Only the modules after the type `Session` may see it.
     (
         "crates/proxy/src/session/",
-        "state backoff schedule placement task::closing task::socket context forward::apart forward::overtake \
-         forward::replica_reads forward::script Session permission admission submit forward multi connection run_exclusive dispatch task",
+        "state direct::backoff pace schedule placement closing task::socket context direct::apart direct::overtake \
+         replica_reads direct::script Session permission intake submit direct transaction local exclusive dispatch task",
     ),
-    ("crates/proxy/src/session/schedule/", "contention pace share planned job unit held again"),
+    ("crates/proxy/src/session/schedule/", "contention share planned job unit held retry"),
 ];
 
 const PROXY: &str = "crates/proxy/src/";

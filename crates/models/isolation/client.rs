@@ -227,7 +227,7 @@ impl World {
     }
 }
 
-/// Reads of one participant: session/forward.rs and session/window.rs.
+/// Reads of one participant: session/direct.rs and session/window.rs.
 impl World {
     /// A read that met a lock is sent again, and so is every later one to its participant.
     fn read_reads(&mut self, scenario: &Scenario, client: usize, keys: &'static [Key]) -> Course {

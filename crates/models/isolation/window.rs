@@ -1,4 +1,4 @@
-//! How a session uses the pools: `crates/proxy/src/session/forward.rs`, `crates/proxy/src/window.rs`, and `crates/txn/src/engine.rs` for requests that are sent again.
+//! How a session uses the pools: `crates/proxy/src/session/direct.rs`, `crates/proxy/src/window.rs`, and `crates/txn/src/engine.rs` for requests that are sent again.
 //!
 //! A client sends one command of its pipeline after another, each as soon as it may be sent. Replies are delivered in order. A command that
 //! was given back or has met a lock runs again alone when nothing is in flight any more. Later reads of its participant then run again too.
@@ -6,18 +6,16 @@
 //! The model leaves out several writes of one client in one script, which is a single step.
 
 use bytes::Bytes;
+use weft_redis::resp::Proto;
+use weft_txn::protocol::path::{Connections, Duty, InFlight, Path, Pipelined};
+use weft_txn::protocol::{LockKeys, guarded};
+use weft_txn::{Attempt, guarded_answer};
 
 use super::client::{SHARED, server_of, whole};
 use super::pool::PoolMember;
 use super::transaction::value;
 use super::world::{World, routed};
 use super::{Mutant, Op, Scenario};
-use weft_redis::resp::Proto;
-use weft_txn::Attempt;
-use weft_txn::guarded_answer;
-use weft_txn::protocol::LockKeys;
-use weft_txn::protocol::guarded;
-use weft_txn::protocol::path::{Connections, Duty, InFlight, Path, Pipelined};
 
 /// The commands of a pipeline that were sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -22,20 +22,22 @@
 //! | `context` | what the sessions of a worker share |
 //! | `state` | the parts of a session that several modules use |
 
-mod admission;
-mod backoff;
-mod connection;
+mod closing;
 mod context;
+mod direct;
 mod dispatch;
-mod forward;
-mod multi;
+mod exclusive;
+mod intake;
+mod local;
+mod pace;
 mod permission;
 mod placement;
-mod run_exclusive;
+mod replica_reads;
 mod schedule;
 mod state;
 mod submit;
 mod task;
+mod transaction;
 
 use std::io;
 use std::rc::Rc;
@@ -54,7 +56,7 @@ use weft_shards::upstream::SharedConn;
 use weft_txn::lock_time;
 
 pub(crate) use self::context::{ClientSockets, Context, Warnings};
-use self::forward::Forwarding;
+use self::direct::Forwarding;
 pub(crate) use self::placement::{ActiveClients, MigratingClient, Placement};
 use self::placement::{Migration, SessionState};
 use self::state::{Intake, Mode, Watched};

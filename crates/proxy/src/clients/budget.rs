@@ -4,7 +4,7 @@
 //! MULTI, and replies that the client has not read. While the budget is used up, weft does not read from a client that would need more. Its
 //! bytes wait in its socket until other clients are done. The size of a reply is not known before it arrives. A large one takes its room as
 //! soon as its first bytes tell how large it is. If there is no room then, weft drops it, and repeats the read when there is room
-//! (`window/flow.rs`). On a connection that only this client uses, the reply waits at the shard instead. See
+//! (`writer/flow.rs`). On a connection that only this client uses, the reply waits at the shard instead. See
 //! [`reply_room`](weft_shards::upstream::reply_room).
 //!
 //! Keys, arguments and queued commands take far more memory than their bytes, so a request also claims its weight (`session::weight`). What

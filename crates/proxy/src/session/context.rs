@@ -10,9 +10,9 @@ use weft_settings::config::{Config, Current, Isolation};
 use weft_shards::upstream::{Replicas, Upstreams};
 use weft_txn::Engine;
 
+use super::closing::Closing;
 use super::placement::{ActiveClients, Placement};
 use super::schedule::Contention;
-use super::task::closing::Closing;
 use crate::barrier::Barrier;
 use crate::blocking::Blocking;
 use crate::clients::Clients;

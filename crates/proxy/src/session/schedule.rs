@@ -20,12 +20,11 @@
 //!
 //! A job that meets anything unusual has changed nothing, and goes on in a smaller unit, or back to the session to run exclusively.
 
-pub(crate) mod again;
 mod contention;
 mod held;
 mod job;
-mod pace;
 mod planned;
+pub(crate) mod retry;
 mod share;
 mod unit;
 
@@ -50,9 +49,10 @@ pub(crate) use self::contention::Contention;
 use self::held::EarlierReads;
 pub(crate) use self::job::Job;
 use self::job::Stage;
-pub(crate) use self::pace::{Pace, Permit};
 pub(crate) use self::planned::key_id;
 use self::unit::Unit;
+use super::pace;
+pub(crate) use super::pace::{Pace, Permit};
 use crate::barrier::Running;
 use crate::clients::budget::Claim;
 use crate::execute::cross_shard::script_group;

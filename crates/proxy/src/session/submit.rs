@@ -14,7 +14,7 @@ use weft_settings::ways::Optimization;
 use weft_txn::key_order::{KeyOrder, Use};
 
 use super::Session;
-use super::backoff::Backoff;
+use super::direct::backoff::Backoff;
 use super::schedule::{Job, Pace, Schedule, key_id};
 use super::state::{Mode, Step};
 use crate::window::{Sent, Window};

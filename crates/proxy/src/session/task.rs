@@ -7,7 +7,6 @@
 //!
 //! The session outlasts its connection until the requests that it has read have run: see `ending`.
 
-pub(crate) mod closing;
 mod ending;
 mod input;
 mod socket;
@@ -32,8 +31,8 @@ use weft_txn::with_lock_time;
 use self::input::Oversize;
 use self::socket::is_filled;
 use super::Session;
-use super::admission::departed::Verdict;
-use super::schedule::again::{self, Together};
+use super::intake::departed::Verdict;
+use super::schedule::retry::{self, Together};
 use super::state::{Mode, Step};
 use crate::blocking::Blocked;
 use crate::clients::budget::FREE_BYTES;
@@ -189,7 +188,7 @@ async fn run_again(session: &mut Session, count: usize) -> usize {
     // A large reply needs all the room of its client.
     if count > 1 && client.writer().flow.expected() == 0 {
         let executor = session.executor();
-        let together = Box::pin(again::together(&executor, &client, &session.claim, count, session.context.barrier.placement()));
+        let together = Box::pin(retry::together(&executor, &client, &session.claim, count, session.context.barrier.placement()));
         match on_behalf_of(Rc::<Window>::clone(&client), with_lock_time(together)).await {
             Together::Answered => return more,
             Together::Failed => return 1,

@@ -1,4 +1,4 @@
-//! The window's part in overtaking large replies: which reads wait, and their replies from another connection. See `forward::overtake`.
+//! The window's part in overtaking large replies: which reads wait, and their replies from another connection. See `direct::overtake`.
 
 use bytes::Bytes;
 use weft_redis::resp::Request;

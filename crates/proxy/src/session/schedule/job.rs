@@ -16,13 +16,13 @@ use weft_shards::upstream::Upstreams;
 use weft_txn::chain::Link;
 use weft_txn::{Condition, ExecError};
 
-use super::pace::{self, Sample};
 use super::planned::{Planned, for_each_key};
 use crate::blocking::wake::{Effect, Writer};
 use crate::errors;
 use crate::execute::script::call::ScriptCall;
 use crate::execute::script::chain::Chained;
 use crate::execute::{Executor, Services};
+use crate::session::pace::{self, Sample};
 use crate::window::Window;
 
 /// A command, or the commands of an EXEC.

@@ -13,8 +13,8 @@ use tokio::sync::{Notify, watch};
 use weft_txn::{ExecError, combine_writes};
 
 use crate::execute::Executor;
+use crate::session::pace::REPLY_BYTES_MAX;
 use crate::session::schedule::job::Job;
-use crate::session::schedule::pace::REPLY_BYTES_MAX;
 use crate::session::schedule::share::Share;
 
 /// The results of `jobs` so far, by their numbers in the group.

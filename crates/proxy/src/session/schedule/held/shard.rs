@@ -18,7 +18,7 @@ use super::layout::Chain;
 use super::results::Results;
 use crate::execute::Executor;
 use crate::execute::script::chain::Chained;
-use crate::session::schedule::pace::REPLY_BYTES_MAX;
+use crate::session::pace::REPLY_BYTES_MAX;
 use crate::session::schedule::share::Share;
 
 /// A shard at which `holder` holds the keys of a group's chains.

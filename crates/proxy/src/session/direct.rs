@@ -6,8 +6,8 @@
 //! of these writes needs no waiting between them.
 
 mod apart;
+pub(super) mod backoff;
 mod overtake;
-mod replica_reads;
 mod script;
 
 use std::cell::Cell;
@@ -33,9 +33,9 @@ use weft_txn::{lock_set, runs};
 
 use self::apart::AppliedLimit;
 use self::overtake::Overtaking;
-use self::replica_reads::{ReplicaReads, Target};
 use self::script::ScriptInFlight;
 use super::Session;
+use super::replica_reads::{ReplicaReads, Target};
 use super::state::Step;
 use super::submit::REQUEST_BYTES_MAX;
 use crate::errors;

@@ -5,7 +5,7 @@
 
 /// An exponential backoff, counted in requests.
 #[derive(Default)]
-pub(super) struct Backoff {
+pub(in crate::session) struct Backoff {
     /// The number of the first request that may try the fast path again.
     until: u64,
     length: u64,
@@ -13,12 +13,12 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// Whether the request with the number `ticket` should go to the scheduler.
-    pub(super) fn covers(&self, ticket: u64) -> bool {
+    pub(in crate::session) fn covers(&self, ticket: u64) -> bool {
         ticket < self.until
     }
 
     /// Notes that the request with the number `ticket` has started the scheduler.
-    pub(super) fn start(&mut self, ticket: u64) {
+    pub(in crate::session) fn start(&mut self, ticket: u64) {
         if self.covers(ticket) {
             return;
         }
