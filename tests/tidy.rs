@@ -24,7 +24,7 @@ fn no_type_of_the_proxy_has_its_methods_in_a_dozen_files() {
             files.entry(name.to_owned()).or_default().insert(path.to_owned());
         }
     });
-    assert!(files.contains_key("Session"));
+    assert!(files["Session"].len() <= 4, "a session only connects its parts: {:#?}", files["Session"]);
     files.retain(|_, paths| paths.len() > IMPL_FILES_MAX);
     assert!(files.is_empty(), "give a part of the state, with its methods, to a type of its own: {files:#?}");
 }
@@ -103,10 +103,10 @@ const LAYERS: &[(&str, &str)] = &[
     // Only the modules after the type `Session` may see it.
     (
         "crates/proxy/src/session/",
-        "state direct::backoff pace schedule placement closing task::socket context direct::apart direct::overtake \
-         replica_reads direct::script Session permission intake submit direct transaction local exclusive dispatch task",
+        "closing placement pace replica_reads schedule::contention context client socket transaction schedule intake local direct exclusive \
+         Session dispatch ending waiting",
     ),
-    ("crates/proxy/src/session/schedule/", "contention share planned job unit held retry"),
+    ("crates/proxy/src/session/schedule/", "contention share planned job unit held retry rounds"),
 ];
 
 const PROXY: &str = "crates/proxy/src/";

@@ -8,9 +8,10 @@
 //!
 //! The scheduler's own [`RoundPolicy`] chooses the group and the chains, and its [`Components`] say which requests share the commit. The
 //! model supplies the shards and the steps of a group. A commit is one step here, which the main model justifies.
-//! `reads` covers the reads that take no lock.
+//! `routes` covers how requests start and are tried again, and `reads` the reads that take no lock.
 
 mod reads;
+mod routes;
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 use weft_routing::order::Class;

@@ -160,7 +160,7 @@ impl Departed {
         }
         // A request is copied into the buffer of its connection.
         let mut bytes = SESSION_BYTES + 2 * (undispatched + window.unanswered_bytes()) + window.buffered();
-        let is_all_forwarded = undispatched == 0 && !window.is_settled() && !window.is_again();
+        let is_all_forwarded = undispatched == 0 && !window.is_settled() && !window.has_retries();
         if !is_all_forwarded && entry.claim.strong_count() > 0 {
             bytes += FUTURE_BYTES;
         }

@@ -1,102 +1,102 @@
-//! One client connection. A session reads requests from its socket, starts them, and keeps their order. It also has the client's MULTI.
+//! Hot path: one client's session. Its task reads requests, admits them, starts each on its route, and writes the replies.
 //!
-//! A request passes these modules from top to bottom:
+//! The parts own the state, and none of them sees the [`Session`]. A request passes them from top to bottom:
 //!
-//! | module | job |
+//! | part | job |
 //! |---|---|
-//! | `task` | reads and decodes requests, writes replies, and ends the session |
-//! | `admission`, `permission` | look up the command, check the user's ACL rules, and reserve memory for large requests |
-//! | `dispatch` | makes the request's plan, and passes it to one of the next three |
-//! | `forward` | the fast path: writes a plain command to a shared connection, with its lock check |
-//! | `submit` | hands a pipelined script, transaction or cross-shard command to the scheduler |
-//! | `run_exclusive` | awaits a request while the client has no other one in flight |
+//! | `socket` | reads and decodes requests |
+//! | `intake` | looks up the command, and checks rights, pauses and memory; keeps a request that has to wait |
+//! | `transaction` | WATCH, and the commands between MULTI and EXEC |
+//! | `local`, `direct`, `schedule`, `exclusive` | the four [routes](weft_routing::order::route); the scheduler also makes all retries |
+//! | [`window`](crate::window) | has an entry for each unanswered request, and puts the replies in order |
 //!
-//! `multi` handles MULTI and EXEC. `connection` passes commands without keys to their handlers.
-//!
-//! The other modules do not see the [`Session`]:
-//!
-//! | module | job |
-//! |---|---|
-//! | `schedule` | the scheduler: runs a client's pipelined requests in batches |
-//! | `placement` | balances clients between the workers |
-//! | `context` | what the sessions of a worker share |
-//! | `state` | the parts of a session that several modules use |
+//! All of them work for the `client`. This file and three others connect them: `dispatch` chooses the route, `waiting` serves a client whose
+//! request waits for long, and `ending` closes the session or moves it to another worker.
 
+mod client;
 mod closing;
 mod context;
 mod direct;
 mod dispatch;
+mod ending;
 mod exclusive;
 mod intake;
 mod local;
 mod pace;
-mod permission;
 mod placement;
 mod replica_reads;
 mod schedule;
-mod state;
-mod submit;
-mod task;
+mod socket;
 mod transaction;
+mod waiting;
 
+use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
-use std::sync::Arc;
-use std::task::Context as TaskContext;
-use std::time::Instant;
+use std::task::{Context as TaskContext, Poll, ready};
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tracing::Instrument as _;
 use weft_metrics::Limit;
-use weft_redis::command::{CommandSpec, Handling};
-use weft_redis::resp::{Limits, ReplyWriter, Request, error_reply};
+use weft_redis::resp::error_reply;
 use weft_routing::plan::Pending;
-use weft_shards::upstream::SharedConn;
-use weft_txn::lock_time;
 
+use self::client::Client;
 pub(crate) use self::context::{ClientSockets, Context, Warnings};
-use self::direct::Forwarding;
+use self::direct::Direct;
+use self::dispatch::Dispatched;
+use self::exclusive::{Exclusive, Outcome};
+use self::intake::{Intake, Next, Wait};
 pub(crate) use self::placement::{ActiveClients, MigratingClient, Placement};
 use self::placement::{Migration, SessionState};
-use self::state::{Intake, Mode, Watched};
-use self::submit::Pipeline;
-use crate::clients::budget::{Claim, Kept, Running};
-use crate::clients::slow_log::{Answered, Words};
-use crate::clients::{ClientState, Registration, pause};
-use crate::commands::all_shards::Writes;
-use crate::execute::Executor;
-use crate::monitor::Monitoring;
-use crate::pubsub::subscriptions::Subscriptions;
-use crate::tracking::{CacheTracking, Tracking};
-use crate::window::Window;
+use self::schedule::Scheduler;
+use self::socket::Socket;
+use self::transaction::Transaction;
+use crate::clients::budget::FREE_BYTES;
+use crate::clients::{ClientState, Registration};
 use crate::writer::Room;
 
-/// A client's connection.
-///
-/// The order of the fields matters. What every request needs comes first, on as few cache lines as possible. What is rare and large is
-/// boxed. With many clients, none of this is in the processor's nearest cache when it is needed.
+/// The parts of one client's session. They stay in this order, so that what every request needs is on few cache lines.
 #[repr(C)]
 struct Session {
-    context: Rc<Context>,
-    window: Rc<Window>,
-    mode: Mode,
-    /// Set while the client is in MONITOR.
-    monitoring: Option<Box<Monitoring>>,
-    forwarding: Forwarding,
-    pipeline: Pipeline,
-    migration: Migration,
+    socket: Socket,
     intake: Intake,
-    client: ClientState,
-    /// The client's share of the budget.
-    claim: Rc<Claim>,
-    /// What WAIT has to know about the client's writes.
-    writes: Writes,
-    tracked: CacheTracking,
-    watched: Watched,
-    subscriptions: Subscriptions,
+    direct: Direct,
+    scheduler: Scheduler,
+    migration: Migration,
+    client: Client,
+    transaction: Transaction,
     /// Keeps the client in the registry.
     registration: Registration,
+}
+
+/// What makes the task stop polling the session, and await something else.
+enum Event {
+    /// A new request takes the exclusive route.
+    Exclusive(Pending),
+    /// The scheduler wants the head of the window to be tried again exclusively.
+    Retry,
+    /// Direct reads wait behind the large replies of other clients.
+    Delayed,
+    /// The next request has to wait for the end of a CLIENT PAUSE, or for SUBSCRIBEs.
+    Paused,
+    /// The client migrates to the worker with this index.
+    Migrate(usize),
+    /// The session is over.
+    End,
+}
+
+/// Why the session starts no further request now.
+enum Stop {
+    /// All complete requests have started.
+    NoInput,
+    /// Enough is in flight, or waits to be tried again or to be written.
+    Full,
+    /// The next request waits in the intake.
+    Wait(Wait),
+    /// This request has to run first.
+    Exclusive(Pending),
 }
 
 /// Serves a client until it has disconnected and its requests have run, it is disconnected, or it migrates to another worker.
@@ -118,6 +118,12 @@ pub(crate) fn receive(context: Rc<Context>, migrant: MigratingClient) -> io::Res
     Ok(begin(context, client, registration, stream, state))
 }
 
+/// Tells a client that too many clients are connected.
+pub(crate) async fn turn_away(mut stream: TcpStream) {
+    // This is a courtesy: it does not matter whether the text arrives.
+    let _ = stream.write_all(format!("-{}\r\n", error_reply::MAX_CLIENTS).as_bytes()).await;
+}
+
 fn begin(
     context: Rc<Context>,
     client: ClientState,
@@ -125,264 +131,250 @@ fn begin(
     stream: TcpStream,
     state: SessionState,
 ) -> impl Future<Output = ()> {
-    let SessionState { input, decoder, stalled, contention_hint, writes, tls, has_past } = state;
-    let window = Window::new(Arc::clone(&context.counts), Rc::downgrade(&context.upstreams));
-    window.set_muted(client.reply_mode.mutes());
-    context.barrier.add(&window);
-    window.log_slow_requests(&context.clients.slow_log, client.shared());
-    let claim = Rc::new(Claim::new(Arc::clone(&context.clients.budget), Arc::clone(client.shared())));
-    window.writer_mut().limit(context.config.limits.client_output_bytes_max, &claim);
-    context.sockets.departed.add(&window, &claim);
-    let subscriptions = Subscriptions::new(&context.services.pubsub, &client, Rc::clone(&window), &context.clients.budget);
+    let SessionState { socket, waiting, contention_hint, writes, has_past } = state;
+    // A span costs each poll of its task, so it exists only where the log asks for details.
+    let span = tracing::debug_span!("client", id = client.id());
+    let client = Client::new(context, client, writes, has_past);
     let session = Box::new(Session {
-        tracked: CacheTracking::new(
-            Rc::clone(&context.services.tracker),
-            client.id(),
-            Rc::clone(subscriptions.listener()),
-            &context.clients.budget,
-        ),
-        subscriptions,
-        forwarding: Forwarding::new(context.config.replicas.read_from, has_past),
-        pipeline: Pipeline::new(context.config.pipeline_order),
-        migration: Migration::new(&context.active_clients),
-        intake: Intake { stalled, ..Intake::default() },
-        watched: Watched { keys: None, memory: Kept::new(&context.clients.budget), contention_hint },
-        mode: Mode::Plain,
-        monitoring: None,
-        context,
-        window,
+        socket: Socket::new(stream, socket, &client.window),
+        intake: Intake::new(waiting),
+        direct: Direct::new(),
+        scheduler: Scheduler::default(),
+        migration: Migration::new(&client.context.active_clients),
+        transaction: Transaction::new(&client, contention_hint),
         client,
-        claim,
-        writes,
         registration,
     });
-    // A span costs each poll of its task, so it exists only where the log asks for details.
-    let span = tracing::debug_span!("client", id = session.client.id());
-    task::run(session, stream, tls, input, decoder).instrument(span)
-}
-
-/// Tells a client that too many clients are connected.
-pub(crate) async fn turn_away(mut stream: TcpStream) {
-    // This is a courtesy: it does not matter whether the text arrives.
-    let _ = stream.write_all(format!("-{}\r\n", error_reply::MAX_CLIENTS).as_bytes()).await;
+    session.run().instrument(span)
 }
 
 impl Session {
-    /// Appends a reply that weft itself writes.
-    fn reply(&self, write: impl FnOnce(&mut ReplyWriter<'_>)) {
-        let proto = self.client.proto();
-        self.window.reply(|out| write(&mut ReplyWriter::new(out, proto)));
-    }
-
-    /// What runs a request for the client as it is now.
-    fn executor(&self) -> Executor {
-        Executor {
-            services: Rc::clone(&self.context.services),
-            databases: self.context.commands.settings.databases.get().count(),
-            db: self.client.profile.db,
-            proto: self.client.proto(),
-            caller: self.caller(),
-            is_tracked: self.client.profile.tracking.is_some(),
-            noloop_client: self.client.profile.tracking.filter(|terms| terms.noloop).map(|_| self.client.id()),
-            begun: Instant::now(),
-            deferred_notes: None,
+    /// The session's task. Rare futures are boxed, because an idle client pays for the largest thing that its task may ever wait for.
+    async fn run(mut self: Box<Self>) {
+        loop {
+            match poll_fn(|cx| self.poll(cx)).await {
+                Event::Exclusive(pending) if self.is_late_pop(&pending) => self.shed_input(),
+                Event::Exclusive(pending) => {
+                    let running = self.client.context.barrier.pass(pending.spec);
+                    let outcome = self.exclusive().start(pending).await;
+                    drop(running);
+                    match outcome {
+                        Outcome::Answered => {}
+                        Outcome::Blocked(blocked) => Box::pin(self.wait_while_blocked(blocked)).await,
+                        Outcome::Unstarted(pending) => self.intake.keep(*pending),
+                    }
+                }
+                Event::Retry => Box::pin(self.retry_exclusively()).await,
+                Event::Delayed => Box::pin(direct::overtake(&self.client)).await,
+                Event::Paused => Box::pin(self.wait_out_pause()).await,
+                Event::Migrate(worker) => return self.migrate(worker),
+                Event::End => return Box::pin(self.end()).await,
+            }
+            self.client.note_if_left_during_wait();
         }
     }
 
-    fn tracking(&mut self) -> Tracking<'_> {
-        Tracking {
-            tracked: &self.tracked,
-            client: &mut self.client,
-            queue: self.mode.queue(),
-            window: &self.window,
-            scripts: &self.context.services.scripts,
+    async fn retry_exclusively(&mut self) {
+        self.scheduler.begin_exclusive(&self.client);
+        // The earlier replies are written first, because this request may have to wait for a lock.
+        if poll_fn(|cx| self.poll_room_for_retry(cx)).await {
+            let _running = self.client.context.barrier.enter().await;
+            self.exclusive().retry().await;
         }
+        self.scheduler.end_exclusive(&self.client);
     }
 
-    /// Tells the tracker which replies have left. Returns whether it waits for further ones.
-    #[inline(always)]
-    fn tell_tracker(&self) -> bool {
-        self.client.profile.tracking.is_some() && self.tracked.note_answered(&self.window)
+    fn exclusive(&mut self) -> Exclusive<'_> {
+        Exclusive { client: &mut self.client, transaction: &mut self.transaction }
     }
 
-    /// If the client monitors, shows it the waiting lines.
-    fn drain_monitor(&self, cx: &TaskContext<'_>) {
-        if let Some(monitoring) = &self.monitoring {
-            monitoring.drain(&self.window, cx);
+    /// Does all that needs no waiting: first for the client's socket, then for its jobs.
+    fn poll(&mut self, cx: &mut TaskContext<'_>) -> Poll<Event> {
+        let event = match self.poll_requests(cx) {
+            Poll::Ready(event) => event,
+            Poll::Pending if self.scheduler.poll(&self.client, cx).is_ready() => Event::Retry,
+            Poll::Pending => {
+                self.prepare_to_sleep();
+                return Poll::Pending;
+            }
+        };
+        self.prepare_to_await(&event);
+        Poll::Ready(event)
+    }
+
+    /// Starts requests, writes replies and reads more input, until none of that can go on.
+    fn poll_requests(&mut self, cx: &mut TaskContext<'_>) -> Poll<Event> {
+        self.client.register(cx);
+        self.client.drain_monitor(cx);
+        self.note_activity();
+        loop {
+            let is_interrupted = self.client.window.is_interrupted() || self.client.state.is_called() || self.migration.target.is_some();
+            if is_interrupted && let Some(event) = self.interruption(cx) {
+                return Poll::Ready(event);
+            }
+            let stop = self.start_requests(cx);
+            self.direct.flush(&self.client);
+            if !self.is_output_for_exec(&stop) {
+                self.client.window.writer_mut().poll_write(cx);
+            }
+            let is_tracker_waiting = self.client.tell_tracker();
+            match stop {
+                Stop::NoInput if self.client.is_closing || self.socket.has_ended() => {
+                    ready!(self.poll_last_replies(cx));
+                    return Poll::Ready(Event::End);
+                }
+                Stop::NoInput if self.poll_input(cx).is_ready() => {}
+                Stop::NoInput => return self.rest(is_tracker_waiting),
+                Stop::Exclusive(pending) => return Poll::Ready(Event::Exclusive(pending)),
+                Stop::Wait(Wait::Pause) => return Poll::Ready(Event::Paused),
+                Stop::Wait(Wait::EarlierReplies | Wait::Memory | Wait::Reshard) => break,
+                // The write may have made room, or have been all that a migration waited for.
+                Stop::Full if self.migration_due().is_some() || self.has_room(cx) => {}
+                Stop::Full if self.client.window.writer_mut().widen(|| self.socket.is_filled()) => {}
+                Stop::Full if self.disconnect_if_stuck() => return Poll::Ready(Event::End),
+                Stop::Full => {
+                    self.client.window.list(&self.client.context.sockets.idle_buffers);
+                    break;
+                }
+            }
         }
+        self.note_undispatched(0);
+        Poll::Pending
     }
 
-    /// The limits of the decoder. They are tighter before the client has authenticated.
-    fn limits(&self) -> &Limits {
-        if self.client.authenticated { &self.context.engine.limits } else { &Limits::UNAUTHENTICATED }
-    }
-
-    /// Notes that a request was sent on `conn`.
-    #[inline(always)]
-    fn note_sent(&mut self, conn: &Rc<SharedConn>) {
-        if conn.is_full(self.context.config.upstream.pending_bytes_max) {
-            self.forwarding.full_conn = Some(Rc::clone(conn));
+    /// Looks at what other tasks want of the session.
+    #[cold]
+    fn interruption(&mut self, cx: &mut TaskContext<'_>) -> Option<Event> {
+        if self.client.is_doomed(cx) {
+            return Some(Event::End);
         }
-    }
-
-    /// Records the shards that `pending` may write, for WAIT.
-    fn note_write(&mut self, pending: &Pending) {
-        self.writes.note_request(pending, self.mode.queue(), self.client.profile.db, &self.context.upstreams);
-    }
-
-    /// Logs the command that began at `begun` and has its reply now, if it is slow. A large reply still has to go to the client.
-    fn note_time(&self, begun: Instant, words: impl FnOnce() -> Words) {
-        let log = &self.context.clients.slow_log;
-        if log.is_slow(begun.elapsed()) || self.window.writer().out.has_large() {
-            let answered = Answered::new(log, self.client.shared(), words(), begun, lock_time()).with_shards(&self.context.upstreams);
-            self.window.writer_mut().out.note_written(answered);
+        self.heed_stop(cx);
+        if self.client.window.take_delayed() {
+            return Some(Event::Delayed);
         }
+        self.migration_due().map(Event::Migrate)
     }
 
-    /// Whether the session may take one more request. If not, the session's task is woken when that may have changed.
+    /// Starts as many of the requests in the input as possible.
+    fn start_requests(&mut self, cx: &TaskContext<'_>) -> Stop {
+        while !self.client.is_closing {
+            if !self.has_room(cx) {
+                return Stop::Full;
+            }
+            match self.intake.next(&mut self.socket, &mut self.client, &mut self.transaction, &self.scheduler, cx) {
+                Next::Admitted(pending, obstacle) => match self.dispatch(pending, obstacle) {
+                    Dispatched::Started => {}
+                    Dispatched::Exclusive(pending) => return Stop::Exclusive(pending),
+                    Dispatched::Waits => return Stop::Wait(Wait::EarlierReplies),
+                },
+                Next::Refused => {}
+                Next::Waits(wait) => return Stop::Wait(wait),
+                Next::Incomplete => break,
+            }
+        }
+        Stop::NoInput
+    }
+
+    /// Whether the session may start one more request. If not, its task is woken when that may have changed.
     #[inline(always)]
     fn has_room(&mut self, cx: &TaskContext<'_>) -> bool {
-        let is_free = self.forwarding.full_conn.is_none() && self.migration.target.is_none() && self.room() == Room::Free;
-        is_free || self.finds_room(cx)
-    }
-
-    #[inline(always)]
-    fn room(&self) -> Room {
-        self.window.room(self.context.config.limits.client_pending_commands_max)
-    }
-
-    #[cold]
-    fn finds_room(&mut self, cx: &TaskContext<'_>) -> bool {
-        if let Some(conn) = &self.forwarding.full_conn {
-            if conn.poll_room(cx, self.context.config.upstream.pending_bytes_max).is_pending() {
-                return false;
-            }
-            self.forwarding.full_conn = None;
-        }
-        if self.migration.target.is_some() {
+        if self.direct.poll_room(&self.client, cx).is_pending() || self.migration.target.is_some() {
             return false;
         }
-        match self.room() {
+        match self.client.window.room(self.client.context.config.limits.client_pending_commands_max) {
             Room::Free => true,
-            Room::Shared => self.claim.poll_grow(self.buffered(), cx).is_ready(),
+            Room::Shared => self.client.claim.poll_grow(self.buffered(), cx).is_ready(),
             Room::None => false,
         }
     }
 
-    /// Registers the session's running task, so that it is woken when there is something to do.
-    fn register(&self, cx: &TaskContext<'_>) {
-        // `ClientShared::wake` consumes the waker that `is_served_by` registers. Only idle clients are woken that way more than once.
-        if self.window.register(cx) || self.context.clients.registry.times().idle_timeout().is_some() {
-            self.client.is_served_by(cx);
+    /// Whether the output has only the replies to MULTI and to the queued commands, and their EXEC is under way. All replies can then leave
+    /// in one write, because a client that has already sent EXEC did not wait for the others.
+    fn is_output_for_exec(&self, stop: &Stop) -> bool {
+        let Stop::Exclusive(pending) = stop else { return self.client.window.awaits_exec() };
+        self.transaction.queue_run_by(pending).is_some_and(|queue| self.client.window.writer().out.len() <= queue.answers_len())
+    }
+
+    /// Ready when there is more input, or the input has ended.
+    #[inline(always)]
+    fn poll_input(&mut self, cx: &mut TaskContext<'_>) -> Poll<()> {
+        if self.socket.has_input() && self.socket.poll_reserve(&self.client, self.buffered(), cx).is_pending() {
+            self.note_undispatched(0);
+            return Poll::Pending;
+        }
+        self.socket.poll_read(&self.client, cx)
+    }
+
+    /// Waits for the client's next request, unless the session is to end instead.
+    fn rest(&mut self, is_tracker_waiting: bool) -> Poll<Event> {
+        if self.is_idle_for_long() {
+            self.client.log_limit(Limit::IdleTime);
+            return Poll::Ready(Event::End);
+        }
+        // While the process stops, the session checks after each reply whether it can end.
+        let is_stopping = self.client.context.clients.registry.is_draining();
+        if is_stopping && self.is_drained() {
+            return Poll::Ready(Event::End);
+        }
+        self.client.state.publish();
+        let holds_budget = self.socket.buffered() + self.buffered() > FREE_BYTES;
+        let must_see_replies = is_stopping || is_tracker_waiting || holds_budget;
+        self.client.window.rest(&self.client.context.sockets.idle_buffers, !must_see_replies);
+        Poll::Pending
+    }
+
+    /// Releases what a sleeping session must not keep, and tells the memory budget what the client holds, and who has to act.
+    fn prepare_to_sleep(&mut self) {
+        if let Some(queue) = self.transaction.queue_mut() {
+            queue.detach();
+        }
+        self.intake.end_subscribing();
+        let Client { claim, window, state, .. } = &self.client;
+        let buffered = self.buffered();
+        let held = buffered + self.socket.input_len();
+        state.shared().set_buffered(held);
+        // The rest of an unfinished request counts only as far as it was granted, because it is not read before that.
+        let wanted = buffered + self.socket.buffered();
+        claim.set(wanted.min(claim.bytes()).max(held));
+        self.note_wait_for_client();
+        let awaits_shards = !self.scheduler.is_idle() || held > FREE_BYTES && !window.is_settled();
+        if awaits_shards && window.writer().out.is_empty() {
+            claim.works();
         }
     }
 
-    /// Whether anything may keep the session from taking requests: it is to end, to send requests again, or to migrate.
-    #[inline]
-    fn is_interrupted(&self) -> bool {
-        self.window.is_interrupted() || self.client.is_called() || self.migration.target.is_some()
-    }
-
-    /// Whether the session is to end now: the client was killed, or does not read what it is sent.
-    fn is_doomed(&mut self, cx: &TaskContext<'_>) -> bool {
-        if self.window.writer().is_overrun() && !self.client.is_killed() {
-            self.give_up(Limit::MessageBytes);
-        }
-        self.client.is_called() && self.attend(cx)
-    }
-
-    /// Disconnects the client, because it has exceeded `limit`.
-    fn give_up(&self, limit: Limit) {
-        self.log_limit(limit);
-        self.client.shared().kill();
-    }
-
-    fn log_limit(&self, limit: Limit) {
-        self.client.shared().log_limit(limit);
-    }
-
-    /// Whether the client has sent no request for so long that it is to be disconnected. Called when there is nothing to read from it.
-    fn is_idle_for_long(&self) -> bool {
-        let Some(timeout) = self.context.clients.registry.times().idle_timeout() else { return false };
-        self.window.len() == 0 && self.client.profile.is_idle(timeout, self.context.engine.now())
-    }
-
-    /// Whether the session is to end because the process is to stop.
-    fn is_leaving(&self) -> bool {
-        let registry = &self.context.clients.registry;
-        registry.is_draining() && self.client.shared().age(self.context.engine.now()) >= registry.newcomers()
-    }
-
-    /// Whether the process is to stop and this session is done: all requests are answered, and no transaction is under way.
-    fn is_drained(&self) -> bool {
-        self.is_leaving()
-            && self.window.len() == 0
-            && self.window.writer().out.is_empty()
-            && matches!(self.mode, Mode::Plain)
-            && self.watched.keys.is_none()
-    }
-
-    /// Whether `pending` has to wait for the end of a CLIENT PAUSE or, if it was just read, for SUBSCRIBEs.
-    fn is_paused(&mut self, pending: &Pending, is_new: bool) -> bool {
-        let pause = self.context.clients.registry.pause();
-        let only_reads = self.intake.reads_in_pause.take() == Some(pause.number());
-        pause.holds(!only_reads && self.may_replicate(pending)) || is_new && self.is_behind_subscribes(pending)
-    }
-
-    /// Whether `pending`, which was just read, has to wait for SUBSCRIBEs from the client's host.
-    fn is_behind_subscribes(&mut self, pending: &Pending) -> bool {
-        if matches!(pending.spec.handling, Handling::Local | Handling::PubSub) {
-            return false;
-        }
-        // The client's own SUBSCRIBEs are done, because they run exclusively.
-        self.intake.subscribing = None;
-        self.context.services.pubsub.is_subscribing(self.client.peer().addr.host())
-    }
-
-    /// Whether CLIENT PAUSE counts `pending` as a write. For EXEC, the queued commands decide.
-    fn may_replicate(&self, pending: &Pending) -> bool {
-        match &self.mode {
-            Mode::Multi(queue) if pending.spec.name == "exec" => queue.may_replicate(),
-            _ => pause::may_replicate(pending.spec),
-        }
-    }
-
-    /// Whether `pending` may run during CLIENT PAUSE WRITE, because its only possible writers are scripts with the flag `no-writes`. For
-    /// EXEC, the queued commands decide. Finding a script's flags may need a shard.
-    fn only_reads(&self, pending: &Pending) -> impl Future<Output = bool> + use<> {
-        let writer = |(spec, request): (_, &Request)| pause::may_replicate(spec).then(|| (spec, request.clone()));
-        let writers: Vec<(&'static CommandSpec, Request)> = match &self.mode {
-            Mode::Multi(queue) if pending.spec.name == "exec" => queue.commands().filter_map(writer).collect(),
-            _ => Vec::from_iter(writer((pending.spec, &pending.request))),
+    /// The same before the task handles `event`.
+    fn prepare_to_await(&mut self, event: &Event) {
+        self.scheduler.suspend();
+        let running = match event {
+            Event::Exclusive(pending) => self.intake.memory_of(&self.transaction, pending),
+            _ => 0,
         };
-        let scripts = Rc::clone(&self.context.services.scripts);
-        async move {
-            for (spec, request) in &writers {
-                if !scripts.is_read_only(spec, request).await {
-                    return false;
-                }
-            }
-            true
-        }
+        let held = self.buffered() + self.socket.input_len();
+        self.client.state.shared().set_buffered(held);
+        self.client.claim.set(held + running);
+        self.client.claim.works();
+        self.note_undispatched(running);
     }
 
-    /// What `pending` may do if it runs now.
-    fn running(&self, pending: &Pending) -> Running {
-        if self.may_replicate(pending) { Running::Write } else { Running::Read }
+    /// Tells the budget that weft waits for the client to send or read. One that does neither may lose its memory to others.
+    #[inline(always)]
+    fn note_wait_for_client(&self) {
+        let writer = self.client.window.writer();
+        let actions = self.socket.reads().wrapping_add(writer.flow.taken());
+        self.client.claim.rests(self.client.context.engine.now(), actions, !writer.out.is_empty());
+    }
+
+    /// Records what the client would leave behind outside the window if it closed now, including a `running` request of that many bytes.
+    fn note_undispatched(&self, running: usize) {
+        let waiting = self.socket.input_len() + self.intake.buffered() + self.transaction.buffered() + self.scheduler.weight();
+        self.client.claim.set_undispatched(waiting + running);
     }
 
     /// How many bytes the session holds, beside input that is not decoded yet.
     #[inline(always)]
     fn buffered(&self) -> usize {
-        let stalled = self.intake.stalled.as_ref().map_or(0, |pending| pending.request.bytes().len());
-        let queued = match &self.mode {
-            Mode::Plain => 0,
-            Mode::Multi(queue) => queue.bytes(),
-        };
-        stalled
-            + queued
-            + self.pipeline.schedule.as_ref().map_or(0, |schedule| schedule.weight())
-            + self.window.sent()
-            + self.window.buffered()
+        let window = &self.client.window;
+        self.intake.buffered() + self.transaction.buffered() + self.scheduler.weight() + window.sent() + window.buffered()
     }
 }

@@ -81,7 +81,7 @@ impl CacheTracking {
         self.kept.set(0);
     }
 
-    /// Holds the client's invalidations back, while a request has left the window to run again. Its keys were noted at its dispatch.
+    /// Holds the client's invalidations back, while a request is tried again exclusively. Its keys were noted at its dispatch.
     pub(crate) fn hold(&self) {
         self.tracker.hold(self.id);
     }

@@ -1,21 +1,26 @@
 //! Hot path: puts the replies of one session back into the order of its requests.
 //!
-//! The session appends an entry for each request that it sends. Connections deliver frames to entries by their number. Frames of different
-//! shards may come in any order. Complete entries at the head move to the output buffer.
+//! Each request that cannot be answered at once gets one entry, whatever its route, and is known by that entry's number, its *ticket*. Replies
+//! may come in any order. Complete entries at the head move to the output of the [`Writer`].
 //!
-//! If an entry's lock check finds a lock, or a server redirects the request, the entry changes to *again*. So do the later entries of its
-//! participant. Their replies are dropped. When nothing is in flight any more, the session sends all of these requests again, each
-//! participant's in order.
+//! ```text
+//! direct ──a lock or a redirect──▶ Retry ──▶ Exclusive ◀── Scheduled
+//!    │                               │           │             │
+//!    └───────────────────────────────┴─▶ reply ◀─┴─────────────┘
+//! ```
+//!
+//! When a direct request changes to `Retry`, so do the later reads of its participant, because they have run too early. Their replies are
+//! dropped. The scheduler tries all of them again when no direct request is in flight any more.
 //!
 //! A request is *muted* if CLIENT REPLY has turned its reply off. Its entry is like any other, until its reply would move to the output.
 
 mod delayed;
 mod delivery;
 mod early;
+mod entry;
 mod frames;
 mod idle_buffers;
 mod messages;
-mod scheduled;
 mod timing;
 mod traffic;
 
@@ -24,26 +29,25 @@ use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Context, Waker};
+use std::time::Instant;
 
 use bytes::Bytes;
 use weft_metrics::{ONE_IN, WorkerMetrics, is_sampled};
-use weft_redis::command::{self, Flags};
-use weft_redis::resp::{Proto, ReplyWriter, Request};
-use weft_routing::plan::Plan;
+use weft_redis::resp::{Proto, ReplyWriter};
+use weft_routing::plan::Pending;
 use weft_routing::route::Place;
-use weft_shards::upstream::Upstreams;
-use weft_txn::path::{InFlight, Path, Reader, Verdict};
+use weft_shards::upstream::{LARGE_FRAME_BYTES, Upstreams};
+use weft_txn::path::InFlight;
 
-use self::early::{EarlyReplies, EarlyReply};
+use self::early::EarlyReplies;
+use self::entry::{Entry, State};
+pub(crate) use self::entry::{ScriptReader, Sent, Shape};
 pub(crate) use self::frames::add_receivers;
 pub(crate) use self::idle_buffers::IdleBuffers;
 use self::timing::Timing;
 pub(crate) use self::traffic::RequestClass;
 use self::traffic::Traffic;
-use crate::clients::budget::Running;
-use crate::clients::pause;
 use crate::errors;
-use crate::queue::Queue;
 use crate::writer::{Room, Writer};
 
 /// The unanswered requests of one client. Its session and the connections to the shards share the window.
@@ -56,8 +60,8 @@ pub(crate) struct Window {
 struct Inner {
     /// The session's task need not run for replies; see `delivery`.
     resting: bool,
-    /// Some entry has to be sent again.
-    again: bool,
+    /// A direct request has to be tried again.
+    has_retries: bool,
     /// A request waits behind large replies, and the session has not heard of it.
     delayed: bool,
     /// The window is in its worker's [`IdleBuffers`].
@@ -67,8 +71,9 @@ struct Inner {
     /// How often the session has paused, and the same number at the last check.
     turns: u32,
     turns_seen: u32,
-    /// Entries that still expect a frame.
+    /// Direct requests that still expect a frame, and the scripts among them.
     open: u32,
+    scripts: u32,
     waker: Option<Waker>,
     entries: VecDeque<Entry>,
     /// The number of the entry at the head.
@@ -83,120 +88,12 @@ struct Inner {
     /// Takes the replies that leave the window.
     writer: Writer,
     early: EarlyReplies,
-    /// The entries after the request that is being run again. Its reply goes out before them.
-    behind: VecDeque<Entry>,
     /// The size of the largest reply that a request was last reported to wait behind.
     delayed_by: usize,
     traffic: Traffic,
     timing: Timing,
     /// Has the names of the shards, for errors.
     upstreams: Weak<Upstreams>,
-}
-
-/// One request in flight.
-struct Entry {
-    state: State,
-    class: RequestClass,
-    /// The client does not get the reply.
-    is_muted: bool,
-    place: Option<Place>,
-    /// For sending the request again. `None` if that never happens.
-    sent: Option<Sent>,
-}
-
-impl Entry {
-    /// The entry for a `frame` that waits only for the replies before it.
-    fn done(frame: impl Into<EarlyReply>) -> Self {
-        Self { state: State::Done(frame.into()), class: RequestClass::Read, is_muted: false, place: None, sent: None }
-    }
-}
-
-/// What an entry contains.
-pub(crate) enum Sent {
-    /// A command.
-    Command(Request),
-    /// EXEC, and what had been queued.
-    Transaction(Box<Queue>),
-}
-
-impl Sent {
-    /// How many bytes of requests it holds.
-    #[inline(always)]
-    pub(crate) fn size(&self) -> usize {
-        match self {
-            Self::Command(request) => request.bytes().len(),
-            Self::Transaction(queue) => queue.bytes(),
-        }
-    }
-}
-
-impl Sent {
-    /// What it may do when it runs again.
-    pub(crate) fn running(&self) -> Running {
-        let may_write = match self {
-            Self::Command(request) => command::lookup(request).map_or(true, pause::may_replicate),
-            Self::Transaction(queue) => queue.may_replicate(),
-        };
-        if may_write { Running::Write } else { Running::Read }
-    }
-
-    /// Whether it [only reads](Plan::only_reads), although it may have been sent as writes are.
-    fn only_reads(&self) -> bool {
-        match self {
-            Self::Command(request) => command::lookup(request).is_ok_and(|spec| spec.flags.contains(Flags::READONLY)),
-            Self::Transaction(queue) => queue.plans.iter().all(Plan::only_reads),
-        }
-    }
-}
-
-impl From<Request> for Sent {
-    fn from(request: Request) -> Self {
-        Self::Command(request)
-    }
-}
-
-impl From<Box<Queue>> for Sent {
-    fn from(queue: Box<Queue>) -> Self {
-        Self::Transaction(queue)
-    }
-}
-
-enum State {
-    /// The frames of a command and its lock check are to come.
-    Sent(Reader),
-    /// The next frame is the reply to PUBLISH, to which `excess` is added. A message that may have been published is not published again.
-    Published { excess: i64 },
-    /// EXEC. One frame comes for each of `commands`, and `seen` of them have come. They are `gathered` unless the entry is the head.
-    Exec { commands: u32, seen: u32, gathered: Vec<u8> },
-    /// The next frame answers a script.
-    Script(Box<dyn ScriptReader>),
-    /// The scheduler has it.
-    Scheduled,
-    /// Complete.
-    Done(EarlyReply),
-    /// To be sent again.
-    Again,
-}
-
-/// Which frames will answer a request.
-pub(crate) enum Shape {
-    /// Those of a command on this path.
-    Command(Path),
-    /// A number of receivers, to which `excess` is added.
-    Published {
-        /// How many more receivers there are.
-        excess: i64,
-    },
-    /// A reply for each of so many commands, which EXEC has run. It is not muted.
-    Exec(u32),
-    /// The reply to a script.
-    Script(Box<dyn ScriptReader>),
-}
-
-/// Interprets the reply to a script, which may be an answer of its lock check.
-pub(crate) trait ScriptReader {
-    /// The outcome of the call that was answered with `frame`. The window calls this at most once.
-    fn read(&self, frame: &[u8]) -> Verdict;
 }
 
 impl Window {
@@ -210,9 +107,9 @@ impl Window {
                 // At any block, so that short sessions are sampled as often as long ones.
                 base: fastrand::u64(..1 << 16) * ONE_IN,
                 entries: VecDeque::new(),
-                behind: VecDeque::new(),
+                scripts: 0,
                 open: 0,
-                again: false,
+                has_retries: false,
                 traffic: Traffic::default(),
                 timing: Timing::default(),
                 writes: 0,
@@ -248,12 +145,12 @@ impl Window {
         self.writer_mut().flow.take_credit(ticket, head)
     }
 
-    /// Adds an entry for a request that is about to be sent. Returns its number.
+    /// Adds the entry of a direct request, whose frames have this `shape`. Returns its number.
     #[inline(always)]
-    pub(crate) fn push(&self, shape: Shape, place: Place, class: RequestClass, sent: impl Into<Sent>) -> u64 {
-        let (mut inner, sent) = (self.inner.borrow_mut(), sent.into());
+    pub(crate) fn push_direct(&self, shape: Shape, place: Place, class: RequestClass, sent: Sent) -> u64 {
+        let mut inner = self.inner.borrow_mut();
         let state = match shape {
-            Shape::Command(path) => State::Sent(path.reader()),
+            Shape::Command(path) => State::Command(path.reader()),
             Shape::Published { excess } => State::Published { excess },
             Shape::Exec(commands) => State::Exec { commands, seen: 0, gathered: Vec::new() },
             Shape::Script(reader) => State::Script(reader),
@@ -262,13 +159,75 @@ impl Window {
         inner.sent += sent.size();
         inner.writes += usize::from(class.is_write());
         inner.traffic.count(place, class).add();
-        let number = inner.base + inner.entries.len() as u64;
-        if is_sampled(number) {
-            inner.timing.begin(number, &sent);
+        inner.scripts += u32::from(class == RequestClass::Script);
+        inner.push(state, class, Some(place), Some(sent))
+    }
+
+    /// Adds the entry of a job. Jobs stand behind all direct requests.
+    pub(crate) fn push_scheduled(&self, sent: Sent) {
+        let number = self.inner.borrow_mut().push(State::Scheduled, RequestClass::Read, None, Some(sent));
+        self.time(number, Instant::now());
+    }
+
+    /// Adds the entry of an exclusive request. Until [`end_exclusive`](Self::end_exclusive), any [reply](Self::reply) is a piece of its own.
+    pub(crate) fn push_exclusive(&self) {
+        assert!(self.is_empty(), "an exclusive request waits for all earlier ones");
+        self.inner.borrow_mut().push(State::Exclusive, RequestClass::Read, None, None);
+    }
+
+    /// Makes the head an exclusive entry, and returns its request for a retry. The window [mutes](Self::set_muted) as it did for that request.
+    pub(crate) fn make_head_exclusive(&self) -> Sent {
+        let inner = &mut *self.inner.borrow_mut();
+        let head = &mut inner.entries[0];
+        assert!(
+            inner.open == 0 && matches!(head.state, State::Retry | State::Scheduled),
+            "nothing is in flight beside an exclusive request"
+        );
+        head.state = State::Exclusive;
+        inner.mutes = head.is_muted;
+        let Some(sent) = head.sent.take() else { unreachable!("an entry keeps its request until it is answered") };
+        sent
+    }
+
+    /// Removes the exclusive entry.
+    ///
+    /// Complete replies after it leave together with its reply. A client that caches values may check for invalidations only once, when its
+    /// own write is answered.
+    pub(crate) fn end_exclusive(&self) {
+        let inner = &mut *self.inner.borrow_mut();
+        assert!(matches!(inner.entries[0].state, State::Exclusive), "the exclusive entry stays at the head");
+        inner.ends(inner.base, 0);
+        inner.entries.pop_front();
+        inner.base += 1;
+        inner.advance();
+    }
+
+    /// Gives the job with `ticket` the reply that consists of `pieces`.
+    pub(crate) fn answer(&self, ticket: u64, pieces: &[Bytes]) {
+        let mut inner = self.inner.borrow_mut();
+        let Some(index) = inner.index(ticket) else { return };
+        for piece in pieces {
+            errors::count(&inner.counts, piece);
         }
-        let is_muted = inner.mutes;
-        inner.entries.push_back(Entry { state, class, is_muted, place: Some(place), sent: Some(sent) });
-        number
+        let reply = if let [only] = pieces { only.clone() } else { pieces.concat().into() };
+        if reply.len() < LARGE_FRAME_BYTES {
+            inner.writer.flow.note_small();
+        } else {
+            inner.writer.flow.expect(reply.len());
+        }
+        inner.ends(ticket, reply.len());
+        inner.buffered += reply.len();
+        inner.entries[index].state = State::Done(reply.into());
+        inner.advance();
+        inner.leaves();
+        if index == 0 {
+            inner.wake();
+        }
+    }
+
+    /// Counts a job of the command `name` that has crossed shards.
+    pub(crate) fn count_cross_shard(&self, name: &'static str) {
+        self.inner.borrow().counts.count_cross_shard(name);
     }
 
     /// Sets whether the requests and replies that are added from now on are muted. Returns the earlier setting. Messages are never muted.
@@ -283,7 +242,7 @@ impl Window {
 
     /// How many requests wait to be sent, for the first time or again.
     pub(crate) fn unsent(&self) -> usize {
-        self.inner.borrow().entries.iter().filter(|entry| matches!(entry.state, State::Again | State::Scheduled)).count()
+        self.inner.borrow().entries.iter().filter(|entry| matches!(entry.state, State::Retry | State::Scheduled)).count()
     }
 
     /// The number of the next entry.
@@ -293,18 +252,17 @@ impl Window {
         inner.base + inner.entries.len() as u64
     }
 
-    /// Whether EXEC is in flight, and the unsent output contains only the replies to MULTI and to the queued commands. They leave with
-    /// EXEC's reply.
+    /// Whether an EXEC is on its first try, and the unsent output has only the replies to MULTI and to the queued commands.
     pub(crate) fn awaits_exec(&self) -> bool {
         let inner = self.inner.borrow();
-        let under_way = inner.entries.front().and_then(|entry| entry.sent.as_ref());
-        matches!(under_way, Some(Sent::Transaction(queue)) if inner.writer.out.len() <= queue.answers_len())
+        let Some(Entry { sent: Some(Sent::Transaction(queue)), .. }) = inner.entries.front() else { return false };
+        !inner.has_retries && inner.writer.out.len() <= queue.answers_len()
     }
 
-    /// Appends a reply of weft's own behind everything that is in flight.
+    /// Appends a reply of weft's own. It answers the exclusive request if there is one, and otherwise goes behind all entries.
     pub(crate) fn reply(&self, write: impl FnOnce(&mut Vec<u8>)) {
         let mut inner = self.inner.borrow_mut();
-        if inner.entries.is_empty() && !inner.mutes {
+        if inner.is_output_next() && !inner.mutes {
             let Inner { writer: Writer { out, .. }, counts, .. } = &mut *inner;
             let start = out.end().len();
             write(out.end());
@@ -323,8 +281,10 @@ impl Window {
     /// be in flight.
     pub(crate) fn reply_in_pieces(&self, pieces: Vec<Bytes>) {
         let mut inner = self.inner.borrow_mut();
-        assert!(inner.entries.is_empty(), "a reply in pieces would overtake the requests in flight");
-        pieces.first().into_iter().for_each(|head| errors::count(&inner.counts, head));
+        assert!(inner.is_output_next(), "a reply in pieces would overtake the requests in flight");
+        if let Some(first) = pieces.first() {
+            errors::count(&inner.counts, first);
+        }
         if !inner.mutes {
             inner.writer.out.append_pieces(pieces);
         }
@@ -333,6 +293,7 @@ impl Window {
     /// Like [`reply`](Self::reply), for whole frames that exist already. Large ones are not copied.
     pub(crate) fn reply_with(&self, pieces: impl IntoIterator<Item = Bytes>) {
         let mut inner = self.inner.borrow_mut();
+        let is_output_next = inner.is_output_next();
         let Inner { writer: Writer { out, flow, .. }, buffered, entries, counts, mutes, .. } = &mut *inner;
         for piece in pieces {
             flow.note_exclusive(piece.len());
@@ -340,7 +301,7 @@ impl Window {
             if *mutes {
                 continue;
             }
-            if entries.is_empty() {
+            if is_output_next {
                 out.append(piece);
             } else {
                 *buffered += piece.len();
@@ -378,7 +339,7 @@ impl Window {
     #[inline]
     pub(crate) fn room(&self, entries_max: usize) -> Room {
         let inner = self.inner.borrow();
-        if inner.again || inner.entries.len() >= entries_max || inner.sent >= IN_FLIGHT_BYTES_HIGH {
+        if inner.has_retries || inner.entries.len() >= entries_max || inner.sent >= IN_FLIGHT_BYTES_HIGH {
             return Room::None;
         }
         inner.writer.flow.room(inner.writer.out.len() + inner.buffered, inner.open)
@@ -389,21 +350,26 @@ impl Window {
         self.inner.borrow().writes > 0
     }
 
-    /// Whether a script that the fast path has sent is not answered yet. This visits every entry.
+    /// Whether a direct script is not answered yet.
     pub(crate) fn has_scripts(&self) -> bool {
-        self.inner.borrow().entries.iter().any(|entry| matches!(entry.state, State::Script(_)))
+        self.inner.borrow().scripts > 0
     }
 
     /// Whether the client has more to read than it may, or requests must be sent again or are held up.
     #[inline]
     pub(crate) fn is_interrupted(&self) -> bool {
         let inner = self.inner.borrow();
-        inner.writer.is_overrun() || inner.again || inner.delayed
+        inner.writer.is_overrun() || inner.has_retries || inner.delayed
     }
 
-    /// How many entries there are.
-    pub(crate) fn len(&self) -> usize {
-        self.inner.borrow().entries.len()
+    /// Whether all requests are answered.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.inner.borrow().entries.is_empty()
+    }
+
+    /// Whether their replies are written too.
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.is_empty() && self.writer().out.is_empty()
     }
 
     /// How many bytes of replies weft holds for the client alone, ready to be written or not.
@@ -420,7 +386,7 @@ impl Window {
     /// The memory of all requests in the window, also of those that wait to be sent. This visits every entry.
     pub(crate) fn unanswered_bytes(&self) -> usize {
         let inner = self.inner.borrow();
-        inner.entries.iter().chain(&inner.behind).map(|entry| size_of::<Entry>() + entry.sent.as_ref().map_or(0, Sent::size)).sum()
+        inner.entries.iter().map(|entry| size_of::<Entry>() + entry.sent.as_ref().map_or(0, Sent::size)).sum()
     }
 
     /// Registers the session's running task, so that it is woken when there is something to do. Returns whether the waker is a new one.
@@ -434,77 +400,64 @@ impl Window {
         is_news
     }
 
-    /// Whether no frame is still to come.
+    /// Whether no direct request is in flight.
     pub(crate) fn is_settled(&self) -> bool {
         self.inner.borrow().open == 0
     }
 
-    /// Whether requests must be sent again. Until then, no later request may be sent.
-    pub(crate) fn is_again(&self) -> bool {
-        self.inner.borrow().again
+    /// Whether direct requests have to be tried again. No later request may start until [`end_retries`](Self::end_retries).
+    pub(crate) fn has_retries(&self) -> bool {
+        self.inner.borrow().has_retries
     }
 
-    /// Whether requests must be sent again, and nothing is in flight that they would have to wait for.
-    pub(crate) fn wants_again(&self) -> bool {
-        let inner = self.inner.borrow();
-        inner.again && inner.open == 0
-    }
-
-    /// The first request, if it is a plain command that is to run again, and those after it for its participant. At most `count`, each with
-    /// its number. The fast path had them in flight beside those for other participants, so they may pass these.
-    pub(crate) fn repeats(&self, count: usize) -> Vec<(u64, Request)> {
-        let inner = self.inner.borrow();
-        let is_plain =
-            |entry: &&Entry| matches!(entry.state, State::Again) && !matches!(entry.class, RequestClass::Message | RequestClass::Script);
-        let Some(place) = inner.entries.front().filter(is_plain).and_then(|entry| entry.place) else { return Vec::new() };
-        // A slot may have changed its shard between two of them.
-        let is_there = |other: Place| other == place || other.slot.is_some() && other.slot == place.slot;
-        let repeats = (inner.base..).zip(&inner.entries).filter(|(_, entry)| is_plain(entry) && entry.place.is_some_and(is_there));
-        let command = |(number, entry): (u64, &Entry)| match &entry.sent {
-            Some(Sent::Command(request)) => Some((number, request.clone())),
-            _ => None,
-        };
-        repeats.map_while(command).take(count).collect()
-    }
-
-    /// Takes the first request that is to run again. `None` if there is none left. Nothing may be in flight.
-    ///
-    /// Complete replies before it have moved to the output. The entries after it are set aside until [`carried_out`](Self::carried_out), so
-    /// that the reply that the session appends gets the right place. The window [mutes](Self::set_muted) as it did for that request.
-    pub(crate) fn take_again(&self) -> Option<Sent> {
+    /// Lets later requests start again if all retries are answered. Returns whether that is new.
+    pub(crate) fn end_retries(&self) -> bool {
         let mut inner = self.inner.borrow_mut();
-        assert!(inner.open == 0 && inner.behind.is_empty(), "requests run again one at a time, with nothing in flight");
-        inner.advance();
-        match inner.entries.pop_front() {
-            Some(Entry { state: State::Again, sent: Some(sent), is_muted, .. }) => {
-                inner.base += 1;
-                inner.mutes = is_muted;
-                inner.behind = std::mem::take(&mut inner.entries);
-                Some(sent)
-            }
-            Some(other) => {
-                inner.entries.push_front(other);
-                inner.again = false;
-                None
-            }
-            None => {
-                inner.again = false;
-                None
+        // With nothing in flight, the first unanswered request is the head, and retries come before all jobs.
+        let have_ended = inner.has_retries && inner.open == 0 && !matches!(inner.entries.front(), Some(Entry { state: State::Retry, .. }));
+        if have_ended {
+            inner.has_retries = false;
+        }
+        have_ended
+    }
+
+    /// The head, if it is a plain command that waits for its retry, and the next such commands of its participant: at most `count_max`, each
+    /// with its number. They were in flight beside the requests for other participants, so they may pass those.
+    pub(crate) fn retries_of_first_participant(&self, count_max: usize) -> Vec<(u64, Pending)> {
+        let inner = self.inner.borrow();
+        let mut retries = Vec::new();
+        let Some(first) = inner.entries.front().and_then(Entry::place_of_retry) else { return retries };
+        for (number, entry) in (inner.base..).zip(&inner.entries) {
+            let Some(place) = entry.place_of_retry() else { continue };
+            // A slot may have changed its shard between two requests.
+            let is_same_participant = place == first || place.slot.is_some() && place.slot == first.slot;
+            match &entry.sent {
+                _ if !is_same_participant => {}
+                Some(Sent::Command(pending)) if retries.len() < count_max => retries.push((number, pending.clone())),
+                _ => break,
             }
         }
+        retries
+    }
+}
+
+impl Inner {
+    /// Appends an entry, and returns its number.
+    #[inline(always)]
+    fn push(&mut self, state: State, class: RequestClass, place: Option<Place>, sent: Option<Sent>) -> u64 {
+        let number = self.base + self.entries.len() as u64;
+        if is_sampled(number)
+            && let Some(sent) = &sent
+        {
+            self.timing.begin(number, sent.name());
+        }
+        self.entries.push_back(Entry { state, class, place, is_muted: self.mutes, sent });
+        number
     }
 
-    /// The session has answered the request from [`take_again`](Self::take_again).
-    ///
-    /// Complete replies after it leave together with that reply. A client that caches values may check for invalidations only once, when
-    /// its own write is answered.
-    pub(crate) fn carried_out(&self) {
-        let mut inner = self.inner.borrow_mut();
-        let number = inner.base.wrapping_sub(1);
-        inner.ends(number, 0);
-        let mut behind = std::mem::take(&mut inner.behind);
-        inner.entries.append(&mut behind);
-        inner.advance();
+    /// Whether a reply from the session has no earlier one to wait for.
+    fn is_output_next(&self) -> bool {
+        self.entries.front().is_none_or(|head| matches!(head.state, State::Exclusive))
     }
 }
 

@@ -1,19 +1,29 @@
-//! Hot path: the one rule for which requests of a connection may pass each other (pure).
+//! Hot path: the rules that keep the requests of one connection in order (pure).
 //!
 //! Requests with a common key always keep their order, and so do messages among themselves. Beyond that, `pipeline_order` decides by the
-//! [`Class`] of both. The fast path and the scheduler ask the same table.
+//! [`Class`] of both. The session applies these rules, and so does the model in `crates/models/pipeline.rs`.
+//!
+//! | module | decides |
+//! |---|---|
+//! | [`route`] | how a request starts: in the proxy, directly, as a job of the scheduler, or exclusively |
+//! | [`lane`] | whether a request may be in flight beside the direct ones before it |
+//! | [`round`], with [`profile`] and [`components`] | which jobs run next, and whether they lock their keys first |
+//! | [`retry`] | how a request that has not run is tried again |
 
 pub mod components;
+pub mod lane;
 mod predecessors;
 pub mod profile;
+pub mod retry;
 pub mod round;
+pub mod route;
 
 use weft_redis::command::{Categories, CommandSpec};
 use weft_settings::config::PipelineOrder;
 
 bitflags::bitflags! {
     /// The kind of a request, or a set of kinds.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
     pub struct Class: u8 {
         /// A plain command of one participant that changes nothing.
         const READ = 1;
@@ -54,42 +64,41 @@ impl Class {
     }
 }
 
-/// What the fast path may send without waiting, by the classes of what it has sent since it was last empty.
-#[derive(Clone, Copy)]
-pub struct Lane {
-    barred: Class,
-    /// The classes that it has sent, and that are not barred. Another such request changes nothing.
-    open: Class,
+/// What a client has sent before and behind the request that is about to start.
+#[derive(Clone, Copy, Debug)]
+pub struct Pipeline {
+    /// The setting `pipeline_order`.
+    pub order: PipelineOrder,
+    /// All earlier requests have ended.
+    pub is_idle: bool,
+    /// The client has sent more behind this request.
+    pub has_more_input: bool,
+    /// Direct requests are in flight.
+    pub has_direct: bool,
+    /// One of them may write.
+    pub has_direct_write: bool,
+    /// One of them is a script.
+    pub has_direct_script: bool,
+    /// What the scheduler has.
+    pub jobs: Jobs,
 }
 
-impl Lane {
-    /// Nothing was sent.
-    pub const EMPTY: Self = Self { barred: Class::empty(), open: Class::empty() };
-    /// Every request has to follow.
-    pub const CLOSED: Self = Self { barred: Class::all(), open: Class::empty() };
+/// The unfinished requests that a client has with the scheduler.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Jobs {
+    /// There are none.
+    None,
+    /// None of them is running.
+    Waiting,
+    /// Some are running. The set has the classes of all jobs.
+    Running(Class),
+}
 
-    /// Whether a request of `class` may be sent without entering.
+impl Pipeline {
+    /// Whether the request is the only one of its client.
     #[inline(always)]
-    pub fn is_open_to(self, class: Class) -> bool {
-        self.open.intersects(class)
-    }
-
-    /// Makes the next request enter again, whatever its class.
-    pub fn check_next(&mut self) {
-        self.open = Class::empty();
-    }
-
-    /// Whether a request of `class` has to follow one that was sent.
-    pub fn bars(self, class: Class) -> bool {
-        self.barred.intersects(class)
-    }
-
-    /// Notes a request of `class`. Returns whether it may be sent.
-    pub fn enter(&mut self, class: Class, order: PipelineOrder) -> bool {
-        let may = !self.bars(class);
-        self.barred |= class.followers(order);
-        self.open = (self.open | class) - self.barred;
-        may
+    pub fn is_alone(self) -> bool {
+        self.is_idle && !self.has_more_input
     }
 }
 

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::command::{self, Keys};
 use weft_redis::resp::{Proto, Request, Value, error_reply};
+use weft_routing::plan::Pending;
 use weft_routing::route::{Place, Routed};
 use weft_routing::slot_map::{Mode, ShardId};
 use weft_shards::upstream::{ReplySink, SHARING_LEASE, Topic, TopicKind, UpstreamError, call_node, needs_own_conn};
@@ -24,7 +25,7 @@ use super::PubSub;
 use super::counted::Counted;
 use crate::pubsub::hub::subscriber_counts::Excess;
 use crate::pubsub::hub::{echoes, home_slot};
-use crate::window::{RequestClass, Shape, Window, add_receivers};
+use crate::window::{RequestClass, Sent, Shape, Window, add_receivers};
 
 /// Until when no other process shares a subscription at each shard.
 #[derive(Default)]
@@ -37,10 +38,11 @@ impl Unshared {
 }
 
 impl PubSub {
-    /// The fast path of PUBLISH and SPUBLISH: sends `request` on the shared connection, and gives it an entry in `window`.
+    /// The direct route of PUBLISH and SPUBLISH: sends `message` on the shared connection, and gives it an entry in `window`.
     ///
     /// Returns false, with nothing sent, if the message needs [`publish`](Self::publish). An error is the text for the client.
-    pub(crate) fn try_forward(&self, request: &Request, window: &Rc<Window>, proto: Proto) -> Result<bool, &'static str> {
+    pub(crate) fn try_forward(&self, message: &Pending, window: &Rc<Window>, proto: Proto) -> Result<bool, &'static str> {
+        let request = &message.request;
         let topic = topic_of(request);
         let place = self.place_of(&topic).ok_or(error_reply::CLUSTERDOWN_SLOT)?;
         let is_one_request = self.unshared.holds_at(place.shard) && !self.has_echoes(&topic);
@@ -50,7 +52,7 @@ impl PubSub {
         let node = self.upstreams.primary(place.shard).ok_or(error_reply::UPSTREAM_UNAVAILABLE)?;
         let excess = self.hub.census().excess(&topic);
         let shape = Shape::Published { excess: excess.as_ref().map_or(0, Excess::receivers) };
-        let ticket = window.push(shape, place, RequestClass::Message, request.clone());
+        let ticket = window.push_direct(shape, place, RequestClass::Message, Sent::Command(message.clone()));
         let sink: Rc<dyn ReplySink> = match excess {
             Some(excess) => Rc::new(Counted::new(window, excess)),
             None => Rc::<Window>::clone(window),

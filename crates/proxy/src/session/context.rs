@@ -12,7 +12,7 @@ use weft_txn::Engine;
 
 use super::closing::Closing;
 use super::placement::{ActiveClients, Placement};
-use super::schedule::Contention;
+use super::schedule::contention::Contention;
 use crate::barrier::Barrier;
 use crate::blocking::Blocking;
 use crate::clients::Clients;

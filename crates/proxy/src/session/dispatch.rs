@@ -1,165 +1,205 @@
-//! Hot path: plans each request, and hands it to the fast path, to the scheduler, or back to the task to run exclusively.
+//! Hot path: plans an admitted request, asks the [table](weft_routing::order::route) for its route, and starts it there.
 
 use weft_redis::command::Handling;
-use weft_redis::resp::Request;
-use weft_routing::plan::{Pending, Plan, Planner, Refusal, is_cluster_command};
+use weft_routing::order::Class;
+use weft_routing::order::route::{Kind, Obstacle, Route, Situation};
+use weft_routing::plan::{Pending, Plan, Refusal, is_cluster_command};
 use weft_routing::slot_map::SlotMap;
 
-use super::Session;
-use super::state::{Mode, Step};
-use crate::clients::state::ReplyMode;
+use super::client::Client;
+use super::direct::{Declined, Sender};
+use super::{Session, local};
 use crate::clients::tracking_options::TrackingOptions;
-use crate::commands::local;
-use crate::queue::acts_at_once;
+
+/// What has become of an admitted request.
+pub(super) enum Dispatched {
+    /// It is answered or queued, or has its entry in the window.
+    Started,
+    /// The session has to await it now.
+    Exclusive(Pending),
+    /// It is back in the intake.
+    Waits,
+}
 
 impl Session {
-    /// Runs, sends or queues `pending`.
-    pub(super) fn dispatch(&mut self, pending: Pending) -> Step {
+    /// Starts or queues `pending`. The intake may have found an `obstacle` already.
+    pub(super) fn dispatch(&mut self, pending: Pending, obstacle: Option<Obstacle>) -> Dispatched {
+        if let Some(obstacle) = obstacle {
+            return self.defer(pending, obstacle);
+        }
         // A command without a name is unknown, so a shard is asked about it.
         if pending.spec.name.is_empty() {
-            return Step::Exclusive(pending);
+            return self.defer(pending, Obstacle::NeedsSession);
         }
-        let step = match self.client.profile.tracking {
-            None => self.plan_and_start(pending),
-            Some(terms) => self.dispatch_tracked(pending, terms),
+        let dispatched = if self.transaction.queues(pending.spec) {
+            self.enqueue(pending)
+        } else if let Some(options) = self.client.state.profile.tracking {
+            self.start_tracked(pending, options)
+        } else {
+            self.plan_and_start(pending)
         };
-        if matches!(step, Step::Handled) {
-            self.advance_reply_mode();
+        if matches!(dispatched, Dispatched::Started) {
+            self.client.advance_reply_mode();
         }
-        step
+        dispatched
     }
 
-    /// Notes that a request has its reply, or its entry in the window. CLIENT REPLY SKIP means the request after it.
-    #[inline(always)]
-    pub(super) fn advance_reply_mode(&mut self) {
-        if self.client.reply_mode != ReplyMode::On {
-            self.client.reply_mode = self.client.reply_mode.next();
-            self.follow_reply_mode();
+    fn enqueue(&mut self, pending: Pending) -> Dispatched {
+        // While a script runs for long, only a shard can tell whether the command gets BUSY.
+        if self.client.context.services.scripts.cache.running.is_long() {
+            return self.defer(pending, Obstacle::NeedsSession);
         }
+        self.transaction.enqueue(&mut self.client, pending);
+        Dispatched::Started
     }
 
-    /// Makes the window mute as CLIENT REPLY says now.
+    /// Starts a request of a client that uses CLIENT TRACKING, and tells the tracker of its keys.
     #[inline(never)]
-    pub(super) fn follow_reply_mode(&self) {
-        self.window.set_muted(self.client.reply_mode.mutes());
-    }
-
-    /// Dispatches a request of a client that uses CLIENT TRACKING.
-    #[inline(never)]
-    fn dispatch_tracked(&mut self, pending: Pending, terms: TrackingOptions) -> Step {
-        // The keys of queued commands are noted at EXEC.
-        if matches!(self.mode, Mode::Multi(_)) && !acts_at_once(pending.spec.name) {
-            return self.plan_and_start(pending);
+    fn start_tracked(&mut self, pending: Pending, options: TrackingOptions) -> Dispatched {
+        let tracking = self.client.tracking(self.transaction.queue());
+        let touched = tracking.touched(&pending);
+        if options.noloop && tracking.has_echo(&touched, options) {
+            return self.defer(pending, Obstacle::NeedsSession);
         }
-        let touched = self.tracking().touched(&pending);
-        if terms.noloop && self.tracking().has_echo(&touched, terms) {
-            return Step::Exclusive(pending);
-        }
-        if terms.noloop && self.tracking().reads_own_write(&touched, terms) {
-            return Step::Stalled(pending);
+        if options.noloop && tracking.reads_own_write(&touched, options) {
+            return self.defer(pending, Obstacle::InFlight);
         }
         let spec = pending.spec;
-        let step = self.plan_and_start(pending);
-        if matches!(step, Step::Handled) {
-            self.tracking().note_sent(&touched, terms);
-            self.tracking().forget_caching(spec);
+        let dispatched = self.plan_and_start(pending);
+        if matches!(dispatched, Dispatched::Started) {
+            let mut tracking = self.client.tracking(self.transaction.queue());
+            tracking.note_sent(&touched, options);
+            tracking.forget_caching(spec);
         }
-        step
+        dispatched
     }
 
-    fn plan_and_start(&mut self, pending: Pending) -> Step {
-        if matches!(self.mode, Mode::Multi(_)) && !acts_at_once(pending.spec.name) {
-            return if self.context.services.scripts.cache.running.is_long() { Step::Exclusive(pending) } else { self.enqueue(pending) };
-        }
+    fn plan_and_start(&mut self, pending: Pending) -> Dispatched {
         if matches!(pending.spec.handling, Handling::Transaction) {
-            return self.transaction(pending);
+            if self.transaction.answer(&mut self.client, pending.spec) {
+                return Dispatched::Started;
+            }
+            // WATCH leases connections, and only the session counts the errors inside the reply to an EXEC.
+            let is_watch = pending.spec.name == "watch";
+            if is_watch || !self.client.state.is_unrestricted && self.transaction.deny_queued(&self.client) {
+                return self.defer(pending, Obstacle::NeedsSession);
+            }
         }
-        let map = self.context.upstreams.map();
-        match self.planner(&map).plan(pending) {
-            Ok(Plan::OneShard(command)) if !command.is_script() => self.forward(command, &map),
-            Ok(plan) => self.start(plan),
-            Err(refusal) => self.answer_refusal(*refusal),
-        }
-    }
-
-    /// The planner for the client's next request, outside a transaction.
-    #[inline(always)]
-    pub(super) fn planner<'a>(&'a self, map: &'a SlotMap) -> Planner<'a> {
-        Planner {
-            map,
-            multi_key: &self.context.config.transactions.multi_key,
-            databases: self.context.commands.settings.databases.get().count(),
-            db: self.client.profile.db,
-            is_queued: false,
-            is_cluster_client: self.client.cluster.is_some(),
+        let map = self.client.context.upstreams.map();
+        match self.client.planner(&map).plan(pending) {
+            // The table's first row needs no facts about the session, so a plain command does not gather them.
+            Ok(Plan::OneShard(command)) if !command.is_script() => match self.sender().send_command(command, &map) {
+                Ok(()) => Dispatched::Started,
+                Err(Declined { plan, obstacle }) => self.start(plan, Some(obstacle), &map),
+            },
+            Ok(plan) => self.start(plan, None, &map),
+            Err(refusal) => self.refuse(*refusal),
         }
     }
 
-    /// Starts any plan but that of a plain command at one participant.
-    #[cold]
+    /// Starts `plan` on the route that the table chooses. If that route declines it, the table chooses again.
     #[inline(never)]
-    fn start(&mut self, plan: Plan) -> Step {
-        match plan {
-            Plan::OneShard(script) => self.forward_script(script),
-            Plan::Parts(..) | Plan::Streams(..) | Plan::Move(_) | Plan::Copies(_) => self.submit(plan),
-            Plan::Proxy(pending) => self.start_in_proxy(pending),
-            // The scheduler orders requests by their keys, and the other plans do not name all that they use.
-            _ => Step::Exclusive(plan.into()),
+    fn start(&mut self, plan: Plan, obstacle: Option<Obstacle>, map: &SlotMap) -> Dispatched {
+        let kind = kind(&self.client, &plan);
+        if let (Kind::Other, Plan::Proxy(pending)) = (kind, &plan) {
+            self.intake.begin_subscribing(&self.client, pending);
+        }
+        let situation = self.situation(kind, obstacle);
+        match situation.route() {
+            Route::Local => {
+                let pending = plan.into();
+                match local::try_answer(&mut self.client, &mut self.transaction, &pending) {
+                    Ok(()) => Dispatched::Started,
+                    Err(obstacle) => self.defer(pending, obstacle),
+                }
+            }
+            Route::Direct => match self.sender().send(plan, map) {
+                Ok(()) => Dispatched::Started,
+                Err(Declined { plan, obstacle }) => self.start(plan, Some(obstacle), map),
+            },
+            Route::Scheduled => match self.scheduler.submit(&mut self.client, &mut self.transaction, plan) {
+                Ok(ticket) => {
+                    self.direct.note_job(ticket, situation.pipeline.jobs);
+                    Dispatched::Started
+                }
+                Err((pending, obstacle)) => self.defer(pending, obstacle),
+            },
+            Route::Exclusive => Dispatched::Exclusive(plan.into()),
+            Route::Wait => self.wait(plan.into()),
         }
     }
 
-    fn start_in_proxy(&mut self, pending: Pending) -> Step {
-        if pending.spec.handling == Handling::PubSub {
-            return self.pubsub(pending);
+    /// Routes a request whose `obstacle` leaves only the routes that need no plan yet.
+    #[inline(never)]
+    fn defer(&mut self, pending: Pending, obstacle: Obstacle) -> Dispatched {
+        match self.situation(Kind::Other, Some(obstacle)).route() {
+            Route::Exclusive => Dispatched::Exclusive(pending),
+            Route::Wait => self.wait(pending),
+            route => unreachable!("the route {route:?} needs a plan"),
         }
-        if pending.spec.name == "ping" && self.context.services.scripts.cache.running.is_long() {
-            return Step::Exclusive(pending);
-        }
-        // The command may change what jobs and scripts run with, or tell of what they have done. And requests in flight may have to be sent
-        // again, in the same database and with the same protocol version.
-        let must_wait = || {
-            self.pipeline.schedule.is_some()
-                || !self.window.is_settled() && (changes_the_connection(pending.spec.name) || self.window.has_scripts())
-        };
-        if !self.is_independent(&pending) && must_wait() { Step::Stalled(pending) } else { self.local(pending) }
     }
 
+    fn wait(&mut self, pending: Pending) -> Dispatched {
+        self.intake.keep(pending);
+        Dispatched::Waits
+    }
+
+    /// Answers a request that the planner has refused.
     #[cold]
-    fn answer_refusal(&mut self, refusal: Refusal) -> Step {
+    fn refuse(&mut self, refusal: Refusal) -> Dispatched {
         let spec = refusal.pending.spec;
         // NOSCRIPT takes precedence, and finding the script may need a shard.
         if spec.handling == Handling::Script {
-            return Step::Exclusive(refusal.pending);
+            return self.defer(refusal.pending, Obstacle::NeedsSession);
         }
-        if let Some(step) = self.set_read_mode(spec.name) {
-            return step;
+        // The planner does not know that reads may go to replicas, which gives these two a meaning.
+        if self.client.replica_reads.is_some() && matches!(spec.name, "readonly" | "readwrite") {
+            self.client.state.reads_replicas = Some(spec.name == "readonly");
+            self.client.reply_ok();
+        } else {
+            self.client.deliver_refusal(&refusal);
         }
-        self.deliver_refusal(&refusal);
-        Step::Handled
+        Dispatched::Started
     }
 
-    /// Whether the local command `pending` neither affects earlier requests nor depends on them.
-    fn is_independent(&self, pending: &Pending) -> bool {
-        match pending.spec.name {
-            "ping" | "echo" | "client|caching" | "client|reply" | "client|id" | "client|getname" => true,
-            "select" => self.keeps_database(&pending.request),
-            name => is_cluster_command(name),
+    #[inline(always)]
+    fn situation(&self, kind: Kind, obstacle: Option<Obstacle>) -> Situation {
+        Situation {
+            kind,
+            obstacle,
+            pipeline: self.client.pipeline(self.scheduler.jobs(), self.socket.has_input()),
+            is_tracked: self.client.state.profile.tracking.is_some(),
+            reads_replicas: self.client.replica_reads.is_some(),
+            is_backing_off: self.direct.is_backing_off(self.client.window.next()),
         }
     }
 
-    /// Whether `select` names the database in use. StackExchange.Redis sends such a SELECT after each EXEC.
-    pub(super) fn keeps_database(&self, select: &Request) -> bool {
-        local::selected(select, self.context.commands.settings.databases.get()) == Some(self.client.profile.db)
-    }
-
-    /// Answers with an error.
-    pub(super) fn refuse(&mut self, text: &str) -> Step {
-        self.reply(|reply| reply.error(text));
-        Step::Handled
+    #[inline(always)]
+    fn sender(&mut self) -> Sender<'_> {
+        Sender {
+            direct: &mut self.direct,
+            client: &mut self.client,
+            transaction: &mut self.transaction,
+            jobs: self.scheduler.jobs(),
+            has_more_input: self.socket.has_input(),
+        }
     }
 }
 
-/// Whether the command changes the database or protocol version with which earlier requests were sent.
-fn changes_the_connection(name: &str) -> bool {
-    matches!(name, "select" | "hello" | "reset")
+fn kind(client: &Client, plan: &Plan) -> Kind {
+    match plan {
+        Plan::OneShard(command) if !command.is_script() => Kind::Plain(Class::of(command.spec, command.writes())),
+        Plan::OneShard(_) | Plan::Exec(_) => Kind::Atomic,
+        Plan::Parts(..) | Plan::Streams(..) | Plan::Move(_) | Plan::Copies(_) => Kind::CrossShard,
+        Plan::Proxy(Pending { spec, request }) => match spec.name {
+            "publish" | "spublish" => Kind::Plain(Class::MESSAGE),
+            _ if spec.handling == Handling::PubSub => Kind::Other,
+            "ping" | "echo" | "client|caching" | "client|reply" | "client|id" | "client|getname" => Kind::Independent,
+            "select" if client.keeps_database(request) => Kind::Independent,
+            "select" | "hello" | "reset" => Kind::ChangesConnection,
+            name if is_cluster_command(name) => Kind::Independent,
+            _ => Kind::Local,
+        },
+        _ => Kind::Other,
+    }
 }

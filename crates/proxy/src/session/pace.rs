@@ -21,7 +21,7 @@ pub(crate) struct Pace {
     permitted_load: Cell<usize>,
 }
 
-/// The part of [`CAPACITY`] that a script takes while the fast path has it in flight.
+/// The part of [`CAPACITY`] that a script takes while the direct route has it in flight.
 pub(crate) struct Permit {
     pace: Rc<Pace>,
     kind: u64,
@@ -63,7 +63,7 @@ impl Pace {
         Some(Permit { pace: Rc::clone(self), kind, load, in_flight: self.permits.get() })
     }
 
-    /// Whether the fast path has pipelined scripts in flight.
+    /// Whether the direct route has pipelined scripts in flight.
     pub(crate) fn has_permits(&self) -> bool {
         self.permits.get() > 0
     }

@@ -69,11 +69,18 @@ pub(crate) struct MigratingClient {
 pub(crate) struct SessionState {
     /// Whether a worker has served the client before.
     pub(crate) has_past: bool,
-    pub(crate) input: BytesMut,
-    pub(crate) decoder: RequestDecoder,
-    pub(crate) stalled: Option<Box<Pending>>,
+    pub(crate) socket: SocketState,
+    /// A request that was admitted, and has not started.
+    pub(crate) waiting: Option<Box<Pending>>,
     pub(crate) contention_hint: ContentionHint,
     pub(crate) writes: Writes,
+}
+
+/// What was read from a client's socket, and its TLS session.
+#[derive(Default)]
+pub(crate) struct SocketState {
+    pub(crate) input: BytesMut,
+    pub(crate) decoder: RequestDecoder,
     pub(crate) tls: Option<Box<TlsSession>>,
 }
 
@@ -204,8 +211,8 @@ impl MigratingClient {
     /// It has broken the protocol since.
     pub(crate) fn with_tls(mut self, mut tls: TlsSession) -> io::Result<Self> {
         // Requests may have come together with the end of the handshake.
-        tls.receive(&[], &mut self.state.input)?;
-        self.state.tls = Some(Box::new(tls));
+        tls.receive(&[], &mut self.state.socket.input)?;
+        self.state.socket.tls = Some(Box::new(tls));
         Ok(self)
     }
 }

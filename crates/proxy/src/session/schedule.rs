@@ -1,7 +1,10 @@
 //! The scheduler of one connection: it runs many scripts, transactions and commands over shards at once, in the order that the client is owed.
 //!
-//! A request that the fast path cannot send becomes a [`Job`], and so does every request behind it. Each has its entry in the window at
-//! once, so the order of replies is not this module's concern. Jobs run when the fast path has nothing in flight.
+//! A request on the scheduled route becomes a [`Job`], and so does every request behind it. Each has its entry in the window at once, so
+//! the order of replies is not this module's concern. Jobs run when no direct request is in flight.
+//!
+//! The scheduler also makes all retries, of jobs and of direct requests. A request that has applied nothing goes again
+//! [in a smaller unit, or exclusively](weft_routing::order::retry::Retry). Direct requests come before all jobs, and so do their retries.
 //!
 //! **Guarantee:** a request fails, waits for a shard, or is applied only for its own reasons, or to keep its order. Only writes across
 //! participants share a commit, so these succeed or fail together.
@@ -11,346 +14,175 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `pace` | how many jobs may be in flight |
-//! | `planned` | describes a job for the [`RoundPolicy`], which chooses the next round |
+//! | `rounds` | keeps the unfinished jobs, and begins the next retry or round |
+//! | `planned` | describes a job for the [policy](weft_routing::order::round) that chooses a round |
 //! | `unit`, `held` | run a round: without locks, or under them |
-//! | `again` | runs requests of the fast path that have met a lock |
+//! | `retry` | makes a unit of direct requests that have met a lock |
 //! | `contention` | which keys are better left unlocked |
 //! | `share` | the memory of jobs that run |
-//!
-//! A job that meets anything unusual has changed nothing, and goes on in a smaller unit, or back to the session to run exclusively.
 
-mod contention;
+pub(super) mod contention;
 mod held;
 mod job;
 mod planned;
-pub(crate) mod retry;
+mod retry;
+mod rounds;
 mod share;
 mod unit;
 
-use std::mem::replace;
-use std::rc::Rc;
 use std::task::{Context, Poll};
-use std::time::Instant;
 
-use futures::StreamExt as _;
-use futures::future::LocalBoxFuture;
-use futures::stream::FuturesUnordered;
-use tokio::sync::oneshot;
-use weft_routing::order::Class;
-use weft_routing::order::profile::UnitKind;
-use weft_routing::order::round::{Round, RoundPolicy, Waiting};
-use weft_settings::config::PipelineOrder;
-use weft_settings::ways::Optimization;
-use weft_shards::upstream::overload::on_behalf_of;
-use weft_txn::with_lock_time;
+use weft_redis::resp::ReplyWriter;
+use weft_routing::order::Jobs;
+use weft_routing::order::route::Obstacle;
+use weft_routing::plan::{Pending, Plan};
 
-pub(crate) use self::contention::Contention;
-use self::held::EarlierReads;
-pub(crate) use self::job::Job;
-use self::job::Stage;
-pub(crate) use self::planned::key_id;
-use self::unit::Unit;
-use super::pace;
-pub(crate) use super::pace::{Pace, Permit};
-use crate::barrier::Running;
-use crate::clients::budget::Claim;
-use crate::execute::cross_shard::script_group;
-use crate::execute::{Executor, Services};
-use crate::window::Window;
+use self::job::Job;
+pub(super) use self::planned::key_id;
+use self::rounds::Schedule;
+use super::client::Client;
+use super::transaction::Transaction;
+use crate::window::Sent;
+use crate::writer::Room;
 
-/// The unfinished jobs of a connection.
-pub(crate) struct Schedule {
-    window: Rc<Window>,
-    claim: Rc<Claim>,
-    pace: Rc<Pace>,
-    /// In their order.
-    jobs: Vec<Entry>,
-    /// The units of each round. Each ends by itself, with its number.
-    rounds: Vec<FuturesUnordered<LocalBoxFuture<'static, u64>>>,
-    units_begun: u64,
-    weight: usize,
-    /// A job has come or a unit has ended since the last round was chosen.
-    has_changed: bool,
-    head_start: HeadStart,
+/// The scheduler of one client.
+#[derive(Default)]
+pub(super) struct Scheduler {
+    /// Exists only while there are jobs or retries, so that other clients need no memory for it.
+    schedule: Option<Box<Schedule>>,
 }
 
-/// The first group may take its locks while the reads before it are still on the fast path, which saves it a round trip.
-enum HeadStart {
-    Possible,
-    /// The group runs no job until this tells it that the reads are answered.
-    Taken(oneshot::Sender<()>),
-    Over,
-}
-
-struct Entry {
-    job: Rc<Job>,
-    /// The number of the unit or group that has it. The job stays until that has released its locks.
-    unit: Option<u64>,
-}
-
-impl Schedule {
-    pub(crate) fn new(window: Rc<Window>, claim: Rc<Claim>, pace: Rc<Pace>) -> Self {
-        Self {
-            window,
-            claim,
-            pace,
-            jobs: Vec::new(),
-            rounds: Vec::new(),
-            units_begun: 0,
-            weight: 0,
-            has_changed: false,
-            head_start: HeadStart::Possible,
+impl Scheduler {
+    /// Makes a job of `plan`, or for an EXEC of the queued plans. Returns the number of its entry in the window.
+    ///
+    /// # Errors
+    /// The request cannot be a job.
+    pub(super) fn submit(&mut self, client: &mut Client, transaction: &mut Transaction, plan: Plan) -> Result<u64, (Pending, Obstacle)> {
+        let Some((spec, request)) = plan.request() else { unreachable!("only a queued command has a plan without a request") };
+        let pending = Pending { spec, request: request.clone() };
+        let job_count = self.schedule.as_ref().map_or(0, |schedule| schedule.len());
+        let has_room_for_reply = client.window.writer().flow.room(0, job_count as u32) != Room::None;
+        if !has_room_for_reply || self.weight() >= WEIGHT_MAX || pending.request.bytes().len() > REQUEST_BYTES_MAX {
+            return Err((pending, Obstacle::Size));
         }
-    }
-
-    pub(crate) fn push(&mut self, job: Job) {
-        self.weight += job.weight;
-        self.has_changed = true;
-        self.jobs.push(Entry { job: Rc::new(job), unit: None });
-    }
-
-    /// Drops the jobs that have not begun, after their client was killed.
-    pub(crate) fn abandon(&mut self) {
-        self.remove(|entry| entry.unit.is_none());
-    }
-
-    fn remove(&mut self, is_over: impl FnMut(&mut Entry) -> bool) {
-        for entry in self.jobs.extract_if(.., is_over) {
-            self.weight -= entry.job.weight;
-        }
-    }
-
-    /// How many jobs are unfinished.
-    pub(crate) fn len(&self) -> usize {
-        self.jobs.len()
-    }
-
-    /// The memory that they need.
-    pub(crate) fn weight(&self) -> usize {
-        self.weight
-    }
-
-    pub(crate) fn is_running(&self) -> bool {
-        !self.rounds.is_empty()
-    }
-
-    /// Whether all jobs are of these `classes`.
-    pub(crate) fn has_only(&self, classes: Class) -> bool {
-        self.jobs.iter().rev().all(|entry| classes.contains(entry.job.profile.class))
-    }
-
-    /// Whether the fast path is far enough for a round to begin.
-    pub(crate) fn may_begin(&self) -> bool {
-        self.window.is_settled() || matches!(self.head_start, HeadStart::Possible) && !self.window.has_writes()
-    }
-
-    /// Drops a group that waits for earlier reads, and with it its locks. The session is about to repeat a read, which may need those keys.
-    pub(crate) fn cancel_head_start(&mut self) {
-        if let HeadStart::Taken(_) = replace(&mut self.head_start, HeadStart::Over) {
-            self.rounds.clear();
-            self.end_units(&[self.units_begun]);
-        }
-    }
-
-    /// Lets the rounds go on. Returns whether a new one might begin.
-    pub(crate) fn poll_rounds(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.window.is_again() {
-            self.cancel_head_start();
-        } else if self.window.is_settled()
-            && let HeadStart::Taken(group) = replace(&mut self.head_start, HeadStart::Over)
-        {
-            // The group may have given up.
-            let _ = group.send(());
-        }
-        let mut ended = Vec::new();
-        for round in &mut self.rounds {
-            while let Poll::Ready(Some(unit)) = round.poll_next_unpin(cx) {
-                ended.push(unit);
-            }
-        }
-        if !ended.is_empty() {
-            ended.sort_unstable();
-            self.end_units(&ended);
-        }
-        if self.due_messages().next().is_some() {
-            self.has_changed = true;
-        }
-        self.has_changed && !self.jobs.is_empty() && self.rounds.len() < ROUNDS_MAX
-    }
-
-    fn end_units(&mut self, ended: &[u64]) {
-        for Entry { job, unit } in &mut self.jobs {
-            if unit.take_if(|unit| ended.binary_search(unit).is_ok()).is_some() && job.stage.get() == Stage::Running {
-                job.stage.set(Stage::Waiting);
-            }
-        }
-        self.remove(|entry| entry.unit.is_none() && entry.job.is_answered());
-        self.rounds.retain(|round| !round.is_empty());
-        self.has_changed = true;
-    }
-
-    /// Begins the next round, if there is one, or hands the first job to the window to run exclusively.
-    pub(crate) fn begin_round(&mut self, executor: Executor, contention: &Rc<Contention>, placement: u64, running: Running) {
-        let services = &executor.services;
-        let messages = Vec::from_iter(self.due_messages());
-        let is_early = matches!(self.head_start, HeadStart::Possible) && !self.window.is_settled();
-        if !is_early
-            && messages.is_empty()
-            && self.rounds.is_empty()
-            && self.jobs.first().is_some_and(|entry| is_exclusive(placement, &entry.job))
-        {
-            let ticket = self.jobs[0].job.ticket;
-            self.remove(|entry| entry.job.ticket == ticket);
-            return self.window.run_again(ticket);
-        }
-        let now = Instant::now();
-        let policy = RoundPolicy {
-            order: services.config.pipeline_order,
-            is_strict: services.is_strict(),
-            group_max: contention.group_max(now),
-            script_group_max: script_group::CALLS_MAX,
+        let ticket = client.window.next();
+        let job = match plan {
+            Plan::Exec(_) => job_of_exec(client, transaction, &pending, ticket),
+            plan => Job::new(client, &client.executor(), ticket, [plan].into(), None),
         };
-        let round = if messages.is_empty() {
-            policy.next(&self.candidates(placement, policy.order), |number| may_lock(services, contention, &self.jobs[number].job, now))
-        } else {
-            Round::Free(vec![messages])
-        };
-        let is_held = matches!(round, Round::Held(_));
-        let units = match round {
-            Round::Free(units) => units,
-            Round::Held(group) => vec![group],
-        };
-        let mut earlier = None;
-        if is_early {
-            if !is_held || !self.jobs[0].job.profile.writes {
-                self.head_start = HeadStart::Over;
-                return;
-            }
-            let (sender, receiver) = oneshot::channel();
-            self.head_start = HeadStart::Taken(sender);
-            earlier = Some(receiver);
+        let Some(job) = job else { return Err((pending, Obstacle::NeedsSession)) };
+        // What a script or a transaction publishes to its own client must follow its reply.
+        if job.profile.publishes_inside() && client.state.profile.subscriptions.any() {
+            return Err((pending, Obstacle::NeedsSession));
         }
-        if units.is_empty() {
-            self.has_changed = false;
-            return;
+        let buffered = transaction.buffered() + self.weight() + client.window.sent() + client.window.buffered();
+        if !client.claim.grow(buffered + job.weight) {
+            return Err((pending, Obstacle::Size));
         }
-        let runner = Rc::new(Runner {
-            executor,
-            contention: Rc::clone(contention),
-            claim: Rc::clone(&self.claim),
-            pace: Rc::clone(&self.pace),
-            is_held,
-            _running: running,
-        });
-        let round = units.iter().map(|numbers| self.begin_unit(numbers, Rc::clone(&runner), earlier.take())).collect();
-        self.rounds.push(round);
+        client.note_write(&pending, transaction.queue());
+        client.leave_replicas();
+        let sent = transaction.take_queue(client).map_or(Sent::Command(pending), Sent::Transaction);
+        client.window.push_scheduled(sent);
+        self.schedule.get_or_insert_default().push(job);
+        Ok(ticket)
     }
 
-    /// The messages before which all jobs are answered. They do not wait for the end of a group, whose later replies wait for theirs.
-    fn due_messages(&self) -> impl Iterator<Item = usize> {
-        let is_ready = |job: &Job| job.profile.is_message() && job.stage.get() == Stage::Waiting;
-        let unanswered = self.jobs.iter().enumerate().filter(|(_, entry)| !entry.job.is_answered());
-        unanswered.map_while(move |(number, entry)| is_ready(&entry.job).then_some(number)).take(JOBS_MAX)
+    /// Lets the rounds go on, and begins the retries and jobs whose turn has come. The session calls this when it has started all that it
+    /// can, so that jobs begin together.
+    ///
+    /// Ready when the head of the window has to run exclusively. The session then runs it, and calls [`end_exclusive`](Self::end_exclusive).
+    #[inline(always)]
+    pub(super) fn poll(&mut self, client: &Client, cx: &mut Context<'_>) -> Poll<()> {
+        if self.schedule.is_none() && !client.window.has_retries() {
+            return Poll::Pending;
+        }
+        let polled = self.schedule.get_or_insert_default().poll(client, cx);
+        self.drop_finished_schedule(client);
+        polled
     }
 
-    /// The first jobs, as many as may be in flight together.
-    fn candidates(&self, placement: u64, order: PipelineOrder) -> Vec<Waiting<'_>> {
-        // Replies pile up behind a first job that waits.
-        let count_max = if self.window.buffered() > pace::REPLY_BYTES_MAX { 1 } else { JOBS_MAX };
-        let mut candidates = Vec::with_capacity(self.jobs.len().min(count_max));
-        let mut keys = 0;
-        let mut load = 0;
-        let mut only_reads = true;
-        for (number, Entry { job, unit }) in self.jobs.iter().take(count_max).enumerate() {
-            keys += job.profile.keys.len();
-            // Reads that travel without a write can be dropped and repeated.
-            only_reads &= job.is_plain_read();
-            if !only_reads && let Some(kind) = job.pace_key {
-                load += self.pace.load(kind);
-            }
-            if keys > KEYS_MAX || load > pace::CAPACITY || is_exclusive(placement, job) {
-                break;
-            }
-            let is_running = unit.is_some();
-            candidates.push(Waiting { number, profile: &job.profile, is_running, unit_max: job.unit_max.get() });
-            // No job can begin behind a running one that all have to follow.
-            if is_running && job.profile.class.followers(order).is_all() {
-                break;
-            }
+    /// Drops the job of the request at the head of the window, if it has one, because that request is about to run exclusively.
+    pub(super) fn begin_exclusive(&mut self, client: &Client) {
+        if let Some(schedule) = &mut self.schedule {
+            schedule.remove_job(client.window.head());
         }
-        candidates
     }
 
-    fn begin_unit(&mut self, numbers: &[usize], runner: Rc<Runner>, earlier: Option<EarlierReads>) -> LocalBoxFuture<'static, u64> {
-        self.units_begun += 1;
-        let unit = self.units_begun;
-        let mut jobs = Vec::with_capacity(numbers.len());
-        for number in numbers {
-            let entry = &mut self.jobs[*number];
-            entry.unit = Some(unit);
-            entry.job.stage.set(Stage::Running);
-            jobs.push(Rc::clone(&entry.job));
+    /// Notes that this request is answered.
+    pub(super) fn end_exclusive(&mut self, client: &Client) {
+        if let Some(schedule) = &mut self.schedule {
+            schedule.end_retries(&client.window);
         }
-        let work = async move {
-            runner.run(&jobs, earlier).await;
-            unit
-        };
-        Box::pin(on_behalf_of(Rc::<Window>::clone(&self.window), with_lock_time(work)))
+        self.drop_finished_schedule(client);
+    }
+
+    /// Notes that the session will not poll for a while. A group must not keep locks meanwhile that it has taken early.
+    pub(super) fn suspend(&mut self) {
+        if let Some(schedule) = &mut self.schedule {
+            schedule.cancel_head_start();
+        }
+    }
+
+    /// Whether there are neither jobs nor retries.
+    pub(super) fn is_idle(&self) -> bool {
+        self.schedule.is_none()
+    }
+
+    /// Whether a round has begun and not ended.
+    pub(super) fn is_running(&self) -> bool {
+        self.schedule.as_ref().is_some_and(|schedule| schedule.is_running())
+    }
+
+    #[inline(always)]
+    pub(super) fn jobs(&self) -> Jobs {
+        self.schedule.as_ref().map_or(Jobs::None, |schedule| schedule.jobs())
+    }
+
+    /// The memory that the jobs need.
+    pub(super) fn weight(&self) -> usize {
+        self.schedule.as_ref().map_or(0, |schedule| schedule.weight())
+    }
+
+    fn drop_finished_schedule(&mut self, client: &Client) {
+        let has_jobs = self.schedule.as_ref().is_some_and(|schedule| schedule.len() > 0);
+        if !has_jobs && !self.is_running() && !client.window.has_retries() {
+            self.schedule = None;
+        }
     }
 }
 
-/// What the units of a round have in common.
-struct Runner {
-    executor: Executor,
-    claim: Rc<Claim>,
-    pace: Rc<Pace>,
-    contention: Rc<Contention>,
-    is_held: bool,
-    _running: Running,
-}
-
-impl Runner {
-    async fn run(&self, jobs: &[Rc<Job>], earlier: Option<EarlierReads>) {
-        let begun = Instant::now();
-        if self.is_held {
-            Box::pin(held::run(&self.executor, jobs, &self.claim, &self.contention, earlier)).await;
-        } else {
-            let unit = Unit::new(&self.executor, jobs, &self.claim);
-            unit.supervise(unit.run()).await;
-            if unit.has_unmet.get() {
-                Box::pin(held::run_met_conditions(&unit, &self.contention)).await;
-            }
-        }
-        let samples = jobs.iter().filter_map(|job| job.sample()).collect();
-        self.pace.note(samples, begun.elapsed(), self.executor.services.config.upstream.reply_timeout);
+/// The job for the queued plans. `None` if their `exec` needs the session.
+fn job_of_exec(client: &Client, transaction: &mut Transaction, exec: &Pending, ticket: u64) -> Option<Job> {
+    let context = &client.context;
+    if transaction.is_watching() || context.monitor.is_any() {
+        return None;
     }
-}
-
-/// Whether `job` has to run exclusively. It does if keys have moved since it was planned.
-fn is_exclusive(placement: u64, job: &Job) -> bool {
-    job.stage.get() == Stage::Exclusive || job.placement != placement
-}
-
-/// Whether `job` may join a group: no other job should wait for its shards, or other clients for its keys.
-fn may_lock(services: &Services, contention: &Contention, job: &Job, now: Instant) -> bool {
-    if !Optimization::HeldPipelines.is_allowed() {
-        return false;
+    let queue = transaction.queue_mut()?;
+    if queue.is_aborted || queue.placement != context.barrier.placement() || queue.bytes > REQUEST_BYTES_MAX {
+        return None;
     }
-    let shards = &services.engine.shards;
-    let locks_anyway = matches!(job.profile.unit_kind, UnitKind::TwoPhase(_));
-    let are_well = match job.profile.unit_kind.place() {
-        Some(place) => shards.is_well(place.shard),
-        None => job.places().all(|place| shards.is_well(place.shard)),
-    };
-    are_well
-        && (!shards.abilities().evicts || job.is_plain_read() || shards.may_lock(job.places()))
-        && (locks_anyway || !job.profile.keys.iter().any(|key| contention.is_popular(*key, now)))
+    queue.close(&exec.request);
+    let conditions = queue.conditions(client.db(), &context.upstreams.map(), &context.config.transactions).ok()?;
+    let plans = queue.plans.iter().map(|plan| answer_ahead(client, plan).unwrap_or_else(|| plan.clone())).collect();
+    Job::new(client, &client.executor(), ticket, plans, Some(conditions))
 }
 
-/// How many jobs a round is chosen from. That also limits the locks of a connection, and the time for which it keeps the worker and the shards.
-const JOBS_MAX: usize = 192;
-const KEYS_MAX: usize = 1024;
+/// Answers a queued command that needs neither a shard nor the session at EXEC, so that its transaction can be a job.
+fn answer_ahead(client: &Client, plan: &Plan) -> Option<Plan> {
+    let Plan::Proxy(Pending { spec, request }) = plan else { return None };
+    let mut out = Vec::new();
+    let mut reply = ReplyWriter::new(&mut out, client.proto());
+    match (spec.name, request.argc()) {
+        ("select", _) if client.keeps_database(request) => reply.simple("OK"),
+        ("ping", 1) => reply.simple("PONG"),
+        ("ping" | "echo", 2) => reply.bulk(request.arg(1)),
+        _ => return None,
+    }
+    Some(Plan::Reply(out.into()))
+}
 
-/// With more rounds, jobs that come one by one wait for each other, and share their costs.
-const ROUNDS_MAX: usize = 8;
+/// A larger request fills its round trips by itself.
+pub(super) const REQUEST_BYTES_MAX: usize = 64 * 1024;
+
+/// While the jobs of a connection weigh more, its next request waits.
+const WEIGHT_MAX: usize = 1024 * 1024;

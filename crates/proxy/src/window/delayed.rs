@@ -1,7 +1,7 @@
 //! The window's part in overtaking large replies: which reads wait, and their replies from another connection. See `direct::overtake`.
 
 use bytes::Bytes;
-use weft_redis::resp::Request;
+use weft_routing::plan::Pending;
 use weft_routing::route::Place;
 use weft_txn::path::Reader;
 
@@ -19,18 +19,18 @@ impl Window {
     }
 
     /// The requests that are not answered, if all of them are reads at primaries and none is to be sent again.
-    pub(crate) fn open_reads(&self) -> Option<Vec<(Place, Request)>> {
+    pub(crate) fn open_reads(&self) -> Option<Vec<(Place, Pending)>> {
         let inner = self.inner.borrow();
         let read = |entry: &Entry| match (&entry.state, &entry.sent) {
-            (State::Sent(Reader::Replica), _) => None,
-            (State::Sent(_), Some(Sent::Command(request))) => Some((entry.place?, request.clone())),
+            (State::Command(Reader::Replica), _) => None,
+            (State::Command(_), Some(Sent::Command(request))) => Some((entry.place?, request.clone())),
             _ => None,
         };
         let open = inner.entries.iter().filter(|entry| !matches!(entry.state, State::Done(_) | State::Scheduled));
         let reads: Vec<_> = open.map(read).collect::<Option<_>>()?;
         // In relaxed isolation, a write behind a read may be answered already.
         let has_write = inner.entries.iter().any(|entry| entry.class.is_write());
-        (!inner.again && !has_write && !reads.is_empty()).then_some(reads)
+        (!inner.has_retries && !has_write && !reads.is_empty()).then_some(reads)
     }
 
     /// Answers all [open reads](Self::open_reads) with `replies`, unless one of them got its own reply meanwhile. That reply may be the
@@ -39,7 +39,7 @@ impl Window {
     /// The entries leave the window, which therefore ignores their frames.
     pub(crate) fn answer_open_reads(&self, replies: &[Bytes]) -> bool {
         let mut inner = self.inner.borrow_mut();
-        if inner.again || inner.open as usize != replies.len() {
+        if inner.has_retries || inner.open as usize != replies.len() {
             return false;
         }
         assert_eq!(inner.writes, 0, "only reads overtake");

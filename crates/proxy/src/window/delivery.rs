@@ -26,9 +26,9 @@ const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
 impl Inner {
     /// Writes the output to the client if the session rests. Wakes the session's task if anything is left for it to do.
     pub(super) fn deliver(&mut self) {
-        let all_answered = self.entries.is_empty() && self.behind.is_empty();
+        let all_answered = self.entries.is_empty();
         let awaits_shards = self.open > 0 && self.writer.out.len() + self.buffered <= UNCOUNTED_BYTES_MAX;
-        if !self.resting || self.again || !(all_answered || awaits_shards) {
+        if !self.resting || self.has_retries || !(all_answered || awaits_shards) {
             return self.wake();
         }
         if !self.writer.try_write() {
@@ -55,13 +55,12 @@ mod tests {
     use std::task::{Context, Poll, Wake, Waker};
 
     use weft_metrics::Metrics;
-    use weft_redis::resp::Request;
     use weft_routing::route::Place;
     use weft_routing::slot_map::ShardId;
     use weft_shards::upstream::ReplySink;
 
     use super::super::idle_buffers::IdleBuffers;
-    use super::super::{RequestClass, Shape};
+    use super::super::{RequestClass, Sent, Shape};
     use super::*;
 
     /// Counts how often the session's task is woken.
@@ -99,8 +98,7 @@ mod tests {
                 let (window, task) = (Window::new(Metrics::default().worker(), Default::default()), Arc::<Task>::default());
                 window.writer_mut().attach(stream.into_split().1, None);
                 let place = Place { slot: None, shard: ShardId::new(0), db: 0 };
-                let read =
-                    |_| window.push(Shape::Command(weft_txn::path::Path::Plain), place, RequestClass::Read, Request::new(&["GET", "k"]));
+                let read = |_| window.push_direct(Shape::Command(weft_txn::path::Path::Plain), place, RequestClass::Read, Sent::get());
                 let tickets = (0..reads).map(read).collect();
                 let mut scene = Self { window, tickets, task, client, socket };
                 scene.task_runs();
@@ -159,7 +157,7 @@ mod tests {
         });
         Scene::run(1, Some(true), async |scene| {
             scene.window.declined(scene.tickets[0]);
-            assert_eq!((scene.seen(), scene.window.wants_again()), ((String::new(), 1), true), "it is to be sent again");
+            assert_eq!((scene.seen(), scene.window.has_retries()), ((String::new(), 1), true), "it is to be sent again");
         });
     }
 

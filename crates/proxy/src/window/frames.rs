@@ -30,7 +30,7 @@ impl Entry {
             place: self.place,
             writes: self.class.changes() || self.class == RequestClass::Message,
             // No read in flight shares a key with a script, so none has to follow its retry.
-            is_repeated: matches!(self.state, State::Again) && self.class != RequestClass::Script,
+            is_repeated: matches!(self.state, State::Retry) && self.class != RequestClass::Script,
         }
     }
 }
@@ -45,13 +45,13 @@ impl Inner {
     #[inline(always)]
     fn frame(&mut self, index: usize, frame: &[u8]) {
         match &mut self.entries[index].state {
-            State::Sent(reader) => match reader.read(frame) {
+            State::Command(reader) => match reader.read(frame) {
                 None => {}
                 Some(Verdict::Done(start)) => self.complete(index, &frame[start..]),
                 Some(Verdict::Failed(error)) => self.done(index, &error),
-                Some(Verdict::Locked | Verdict::Redirected) => self.send_again(index),
+                Some(Verdict::Locked | Verdict::Redirected) => self.mark_for_retry(index),
             },
-            State::Published { .. } if is_redirect(frame) => self.send_again(index),
+            State::Published { .. } if is_redirect(frame) => self.mark_for_retry(index),
             State::Published { excess } => {
                 let reply = add_receivers(frame, *excess);
                 self.done(index, &reply);
@@ -59,14 +59,14 @@ impl Inner {
             State::Exec { .. } => self.element(index, frame, |out| out.end().extend_from_slice(frame)),
             State::Script(_) => self.script_frame(index, frame, None),
             // Not possible, because the connection counts the frames.
-            State::Done(_) | State::Again | State::Scheduled => {}
+            State::Done(_) | State::Retry | State::Scheduled | State::Exclusive => {}
         }
     }
 
     /// Handles a large frame for the entry at `index`.
     fn large_frame(&mut self, index: usize, frame: Bytes) {
         match &self.entries[index].state {
-            State::Sent(reader) if let Some(Verdict::Done(start)) = reader.clone().read(&frame) => {
+            State::Command(reader) if let Some(Verdict::Done(start)) = reader.clone().read(&frame) => {
                 self.done_large(index, frame.slice(start..))
             }
             State::Exec { .. } => {
@@ -86,7 +86,7 @@ impl Inner {
             (Verdict::Done(start), Some(whole)) => self.done_large(index, whole.slice(start..)),
             (Verdict::Done(start), None) => self.done(index, &frame[start..]),
             (Verdict::Failed(error), _) => self.done(index, &error),
-            (Verdict::Locked | Verdict::Redirected, _) => self.send_again(index),
+            (Verdict::Locked | Verdict::Redirected, _) => self.mark_for_retry(index),
         }
     }
 
@@ -148,7 +148,7 @@ impl Inner {
 
     fn done_large(&mut self, index: usize, reply: Bytes) {
         if self.is_too_much(index, reply.len()) {
-            return self.send_again(index);
+            return self.mark_for_retry(index);
         }
         if self.counts_for(index, &reply) {
             self.keep(index, reply.into());
@@ -176,7 +176,7 @@ impl Inner {
 
     /// Whether the next frame for the entry may be dropped, because the request can be repeated.
     fn may_do_without(&self, index: usize) -> bool {
-        matches!(&self.entries[index].state, State::Sent(reader) if reader.awaits_reply()) && self.may_read_again(index)
+        matches!(&self.entries[index].state, State::Command(reader) if reader.awaits_reply()) && self.may_read_again(index)
     }
 
     /// Whether the entry's request applies nothing, so that no error may say that it has.
@@ -188,8 +188,8 @@ impl Inner {
     #[inline(always)]
     fn counts_for(&mut self, index: usize, reply: &[u8]) -> bool {
         self.close(index);
-        if self.again && self.ran_ahead_of_retry(index) {
-            self.entries[index].state = State::Again;
+        if self.has_retries && self.ran_ahead_of_retry(index) {
+            self.entries[index].state = State::Retry;
             return false;
         }
         errors::count(&self.counts, reply);
@@ -207,10 +207,10 @@ impl Inner {
         self.entries[index].pipelined().ran_ahead_of_retry(self.entries.range(..index).map(Entry::pipelined))
     }
 
-    fn send_again(&mut self, index: usize) {
+    fn mark_for_retry(&mut self, index: usize) {
         self.close(index);
-        self.again = true;
-        self.entries[index].state = State::Again;
+        self.has_retries = true;
+        self.entries[index].state = State::Retry;
         let repeated = self.entries[index].pipelined();
         for entry in self.entries.range_mut(index + 1..) {
             if let State::Done(reply) = &entry.state
@@ -218,7 +218,7 @@ impl Inner {
             {
                 self.buffered = self.buffered.saturating_sub(reply.len());
                 self.early.discard(reply);
-                entry.state = State::Again;
+                entry.state = State::Retry;
             }
         }
     }
@@ -226,11 +226,12 @@ impl Inner {
     /// Notes that no more frames come for the entry.
     #[inline(always)]
     fn close(&mut self, index: usize) {
-        assert!(!matches!(self.entries[index].state, State::Done(_) | State::Again), "an entry ends only once");
+        assert!(!matches!(self.entries[index].state, State::Done(_) | State::Retry), "an entry ends only once");
         self.open -= 1;
         let Entry { place, class, ref sent, .. } = self.entries[index];
         self.sent -= sent.as_ref().map_or(0, Sent::size);
         self.writes -= usize::from(class.is_write());
+        self.scripts -= u32::from(class == RequestClass::Script);
         if let Some(place) = place {
             self.traffic.count(place, class).remove();
         }
@@ -288,7 +289,7 @@ impl ReplySink for Window {
         }
         let gives_up = inner.index(ticket).is_none_or(|index| inner.may_do_without(index));
         // Until the reply has passed, the session must not send a write that the repeated read would see.
-        inner.again |= gives_up;
+        inner.has_retries |= gives_up;
         gives_up
     }
 
@@ -301,7 +302,7 @@ impl ReplySink for Window {
         match inner.index(ticket) {
             Some(index) if inner.may_do_without(index) && inner.writer.flow.may_ever_take(len) => {
                 inner.writer.flow.expect(len);
-                inner.send_again(index);
+                inner.mark_for_retry(index);
             }
             Some(index) => {
                 let mut reply = Vec::new();
@@ -349,7 +350,7 @@ impl ReplySink for Window {
     fn declined(&self, ticket: u64) {
         let mut inner = self.inner.borrow_mut();
         if let Some(index) = inner.index(ticket) {
-            inner.send_again(index);
+            inner.mark_for_retry(index);
         }
         inner.wake();
     }
@@ -361,9 +362,9 @@ impl ReplySink for Window {
         if matches!(inner.entries[index].sent, Some(Sent::Transaction(_))) {
             inner.counts.count(if error == UpstreamError::MaybeApplied { Counter::OnePhaseUnknown } else { Counter::OnePhaseRefused });
         }
-        let is_replicas = matches!(inner.entries[index].state, State::Sent(Reader::Replica));
+        let is_replicas = matches!(inner.entries[index].state, State::Command(Reader::Replica));
         if is_replicas || error == UpstreamError::MaybeApplied && !write && inner.may_read_again(index) {
-            inner.send_again(index);
+            inner.mark_for_retry(index);
         } else {
             let mut reply = Vec::new();
             let shard =

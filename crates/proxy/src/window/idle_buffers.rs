@@ -59,7 +59,7 @@ impl Window {
             inner.turns_seen = inner.turns;
             return true;
         }
-        (inner.entries, inner.behind) = (VecDeque::new(), VecDeque::new());
+        inner.entries = VecDeque::new();
         inner.writer.out.rest();
         inner.listed = false;
         false
@@ -68,11 +68,11 @@ impl Window {
 
 impl Inner {
     fn has_buffers(&self) -> bool {
-        self.entries.capacity() > 0 || self.behind.capacity() > 0 || self.writer.out.has_buffers()
+        self.entries.capacity() > 0 || self.writer.out.has_buffers()
     }
 
     fn is_idle(&self) -> bool {
-        self.entries.is_empty() && self.behind.is_empty() && self.writer.out.is_empty()
+        self.entries.is_empty() && self.writer.out.is_empty()
     }
 }
 

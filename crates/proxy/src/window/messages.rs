@@ -26,14 +26,15 @@ impl Window {
         if !inner.writer.admit(&message, inner.buffered, bytes_max) {
             return;
         }
-        let queue = if inner.behind.is_empty() { &mut inner.entries } else { &mut inner.behind };
-        if queue.is_empty() || inner.writer.is_withholding() {
+        // The tracker itself holds back what must follow the reply to an exclusive request.
+        let is_next = inner.is_output_next() && inner.entries.len() <= 1;
+        if is_next || inner.writer.is_withholding() {
             return inner.writer.append_message(&message, false);
         }
         inner.writer.note_queued(&message);
         let frame = EarlyReply::from(message);
         inner.buffered += frame.len();
-        queue.push_back(Entry::done(frame));
+        inner.entries.push_back(Entry::done(frame));
     }
 
     /// Holds messages back until the returned guard is dropped, because a reply is written in several steps.
@@ -74,13 +75,12 @@ impl Drop for Withheld {
 #[cfg(test)]
 mod tests {
     use weft_metrics::Metrics;
-    use weft_redis::resp::Request;
     use weft_routing::route::Place;
     use weft_routing::slot_map::ShardId;
     use weft_shards::upstream::ReplySink;
 
     use super::*;
-    use crate::window::{RequestClass, Shape};
+    use crate::window::{RequestClass, Sent, Shape};
 
     fn window() -> Rc<Window> {
         Window::new(Metrics::default().worker(), Default::default())
@@ -88,7 +88,7 @@ mod tests {
 
     fn read(window: &Window) -> u64 {
         let place = Place { slot: None, shard: ShardId::new(0), db: 0 };
-        window.push(Shape::Command(weft_txn::path::Path::Checked), place, RequestClass::Read, Request::new(&["GET", "k"]))
+        window.push_direct(Shape::Command(weft_txn::path::Path::Checked), place, RequestClass::Read, Sent::get())
     }
 
     fn tell(window: &Window, text: &'static str) {
@@ -114,7 +114,7 @@ mod tests {
         window.frame(first, b":0\r\n");
         window.frame(first, b"+first\r\n");
         must_have_written(&window, "+first\r\n1+second\r\n");
-        assert_eq!((window.len(), window.buffered()), (0, 0));
+        assert_eq!((window.is_empty(), window.buffered()), (true, 0));
     }
 
     #[test]
@@ -127,13 +127,14 @@ mod tests {
         window.frame(tickets[0], b"+locked\r\n");
         tell(&window, "1");
         for (name, written) in [("first", "first"), ("second", "second1firstsecond")] {
-            assert!(window.take_again().is_some());
+            assert!(!window.end_retries());
+            window.make_head_exclusive();
             tell(&window, name);
             window.reply(|out| out.extend_from_slice(name.as_bytes()));
-            window.carried_out();
+            window.end_exclusive();
             must_have_written(&window, written);
         }
-        assert!(window.take_again().is_none());
+        assert!(window.end_retries());
     }
 
     #[test]

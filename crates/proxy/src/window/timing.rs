@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 use weft_metrics::{Timed, WorkerMetrics, is_sampled};
-use weft_redis::command;
 
 use super::{Inner, Sent, Window};
 use crate::clients::slow_log::{Answered, SlowLog, Words};
@@ -29,13 +28,9 @@ pub(super) struct Timing {
 }
 
 impl Timing {
-    /// The request `sent` begins, at the entry `number`.
+    /// A request with the command `name` begins, at the entry `number`.
     #[cold]
-    pub(super) fn begin(&mut self, number: u64, sent: &Sent) {
-        let name = match sent {
-            Sent::Command(request) => command::lookup(request).map_or("", |spec| spec.name),
-            Sent::Transaction(_) => "exec",
-        };
+    pub(super) fn begin(&mut self, number: u64, name: &'static str) {
         self.sampled.push((number, name, Instant::now()));
     }
 
@@ -86,9 +81,9 @@ impl Inner {
             return;
         }
         let words = match self.index(number).and_then(|index| self.entries[index].sent.as_ref()) {
-            Some(Sent::Command(request)) => Words::Command(request.clone()),
+            Some(Sent::Command(pending)) => Words::Command(pending.request.clone()),
             Some(Sent::Transaction(queue)) => queue.words(),
-            // It ran again, and the session has timed that.
+            // It ran exclusively, and the session has timed that.
             None => return,
         };
         let Some(upstreams) = self.upstreams.upgrade() else { return };

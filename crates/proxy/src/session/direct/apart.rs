@@ -1,11 +1,10 @@
 //! A session's part in keeping large replies apart from writes, at servers with an output limit. See [`overflow`].
 
-use weft_routing::plan::Pending;
+use weft_routing::order::route::Obstacle;
 use weft_routing::route::{Place, Routed};
 use weft_shards::topology::OutputLimit;
 use weft_shards::upstream::overflow;
 
-use crate::session::state::Step;
 use crate::window::Window;
 
 /// The servers' output limit as it was when the session's requests in flight got their connections.
@@ -25,23 +24,26 @@ impl AppliedLimit {
         self.0 != OutputLimit::None
     }
 
-    /// What becomes of `routed` if it cannot go on a shared connection now.
+    /// Checks that `routed` can go on a shared connection now.
     #[inline(never)]
-    pub(super) fn keep_apart(&mut self, routed: &Routed, window: &Window) -> Option<fn(Pending) -> Step> {
+    pub(super) fn keep_apart(&mut self, routed: &Routed, window: &Window) -> Result<(), Obstacle> {
         // On another connection, it could overtake the requests in flight.
         if self.0 != overflow::limit() && !window.is_settled() {
-            return Some(Step::Stalled);
+            return Err(Obstacle::InFlight);
         }
         self.0 = overflow::limit();
         if self.0 != OutputLimit::Tight {
-            return None;
+            return Ok(());
         }
         let in_flight = window.in_flight(routed.place);
         let (is_large, must_wait) = match routed.writes() {
             true => (overflow::writes_alone([(routed.spec, &routed.request)].into_iter()), in_flight.reads),
             false => (window.writer().flow.expected() > 0, in_flight.writes || in_flight.batched),
         };
-        if is_large { Some(Step::Exclusive) } else { must_wait.then_some(Step::Stalled) }
+        if is_large {
+            return Err(Obstacle::Size);
+        }
+        if must_wait { Err(Obstacle::InFlight) } else { Ok(()) }
     }
 
     /// Whether reads of `place` take the connection for reads, under a limit. In relaxed isolation on static shards, only a common

@@ -1,24 +1,24 @@
 //! Decides for how long a connection's scripts and MULTIs stay with the scheduler, once a request has needed it (pure).
 //!
-//! Each change between the fast path and the scheduler waits for the requests in flight. So a client whose scripts keep sharing a key
+//! Each change between the direct route and the scheduler waits for the requests in flight. So a client whose scripts keep sharing a key
 //! should stay with the scheduler, and one that has had a rare conflict should soon return.
 
 /// An exponential backoff, counted in requests.
 #[derive(Default)]
-pub(in crate::session) struct Backoff {
-    /// The number of the first request that may try the fast path again.
+pub(super) struct Backoff {
+    /// The number of the first request that may try the direct route again.
     until: u64,
     length: u64,
 }
 
 impl Backoff {
     /// Whether the request with the number `ticket` should go to the scheduler.
-    pub(in crate::session) fn covers(&self, ticket: u64) -> bool {
+    pub(super) fn covers(&self, ticket: u64) -> bool {
         ticket < self.until
     }
 
     /// Notes that the request with the number `ticket` has started the scheduler.
-    pub(in crate::session) fn start(&mut self, ticket: u64) {
+    pub(super) fn start(&mut self, ticket: u64) {
         if self.covers(ticket) {
             return;
         }
@@ -38,7 +38,7 @@ const RECURRING: u64 = 256;
 mod tests {
     use super::*;
 
-    /// How many of 100,000 requests try the fast path, if one in `interval` needs the scheduler.
+    /// How many of 100,000 requests try the direct route, if one in `interval` needs the scheduler.
     fn tries(interval: u64) -> usize {
         let mut backoff = Backoff::default();
         let mut tries = 0;

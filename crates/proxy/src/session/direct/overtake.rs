@@ -16,8 +16,8 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use weft_metrics::Counter;
-use weft_redis::command;
 use weft_redis::resp::{Request, Value};
+use weft_routing::plan::Pending;
 use weft_routing::route::{self, Place, Route, Routed};
 use weft_shards::upstream::{SharedConn, call_written, reply_room};
 use weft_txn::path::{Batcher, Duty, InFlight, Path, Verdict};
@@ -68,7 +68,11 @@ impl Overtaking<'_> {
             poll_fn(|cx| {
                 self.window.register(cx);
                 self.client.is_served_by(cx);
-                if self.window.is_settled() || self.window.is_again() || self.client.is_called() { Poll::Ready(()) } else { Poll::Pending }
+                if self.window.is_settled() || self.window.has_retries() || self.client.is_called() {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending
+                }
             })
         };
         while let Some(reads) = self.open_reads() {
@@ -87,11 +91,10 @@ impl Overtaking<'_> {
 
     fn open_reads(&self) -> Option<Vec<Routed>> {
         let map = self.context.upstreams.map();
-        let routed =
-            |(place, request): (Place, Request)| match route::route(&map, place.db, command::lookup(&request).ok()?, &request).ok()? {
-                Route::One(read) => Some(read).filter(|read| read.place.site() == place.site() && !read.keys.is_empty()),
-                Route::Several(_) => None,
-            };
+        let routed = |(place, read): (Place, Pending)| match route::route(&map, place.db, read.spec, &read.request).ok()? {
+            Route::One(read) => Some(read).filter(|read| read.place.site() == place.site() && !read.keys.is_empty()),
+            Route::Several(_) => None,
+        };
         let reads: Vec<Routed> = self.window.open_reads()?.into_iter().map(routed).collect::<Option<_>>()?;
         (reads.iter().map(|read| read.keys.len()).sum::<usize>() <= KEYS_MAX).then_some(reads)
     }

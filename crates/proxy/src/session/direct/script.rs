@@ -5,15 +5,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use weft_metrics::Counter;
-use weft_routing::route::Routed;
-use weft_routing::slot_map::ShardId;
+use weft_routing::route::{Place, Routed};
 use weft_txn::chain::SingleCall;
 use weft_txn::path::Verdict;
 
 use crate::execute::Services;
 use crate::scripts::running::Guard;
 use crate::scripts::{ProvenCall, is_by_text};
-use crate::session::schedule::Permit;
+use crate::session::pace::Permit;
 use crate::window::ScriptReader;
 
 pub(super) struct ScriptInFlight {
@@ -23,7 +22,7 @@ pub(super) struct ScriptInFlight {
     digest: Bytes,
     is_by_text: bool,
     has_undeclared_keys: bool,
-    shard: ShardId,
+    pub(super) place: Place,
     pub(super) sent: Instant,
     /// Only a script in a pipeline needs one.
     permit: Option<Permit>,
@@ -43,7 +42,7 @@ impl ScriptInFlight {
             digest: proven.digest,
             is_by_text,
             has_undeclared_keys: !proven.script.analysis().uses_only_keys(),
-            shard: routed.place.shard,
+            place: routed.place,
             sent: Instant::now(),
             permit,
             _running: cache.running.begin(routed.place.shard, true, None),
@@ -55,7 +54,7 @@ impl ScriptReader for ScriptInFlight {
     fn read(&self, frame: &[u8]) -> Verdict {
         let cache = &self.services.scripts.cache;
         let now = Instant::now();
-        cache.running.note_progress(self.shard, now);
+        cache.running.note_progress(self.place.shard, now);
         let verdict = self.call.read(frame);
         if matches!(verdict, Verdict::Locked | Verdict::Redirected) {
             return verdict;

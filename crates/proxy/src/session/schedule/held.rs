@@ -23,6 +23,7 @@ use tokio::task::{spawn_local, yield_now};
 use tokio::time::timeout;
 use weft_metrics::Counter;
 use weft_routing::order::profile::UnitKind;
+use weft_routing::order::retry::Retry;
 use weft_routing::route::Routed;
 use weft_settings::threshold::Threshold;
 use weft_txn::hold::Hold;
@@ -34,14 +35,14 @@ use self::results::{Portion, Results};
 use self::shard::HeldShard;
 use self::snapshot::Snapshot;
 use super::contention::Contention;
-use super::job::{Job, Stage};
+use super::job::Job;
 use super::planned::key_id;
 use super::share::Share;
 use super::unit::{Unit, mark_exclusive};
 use crate::clients::budget::Claim;
 use crate::execute::Executor;
 
-/// Resolves when the fast path has answered the reads that came before a group. The group only takes its locks until then.
+/// Resolves when the direct reads that came before a group are answered. The group only takes its locks until then.
 pub(super) type EarlierReads = oneshot::Receiver<()>;
 
 /// Runs the jobs of a group. Those that it leaves unanswered have changed nothing. If there are `earlier` reads, the first job must write.
@@ -60,7 +61,7 @@ pub(super) async fn run(
         let unit = Unit::new(executor, jobs, claim);
         is_late = timeout(SNAPSHOT_PATIENCE.duration(), unit.supervise(Box::pin(unit.try_snapshot()))).await.is_err();
     }
-    if jobs[0].stage.get() == Stage::Running && !is_late {
+    if jobs[0].is_running() && !is_late {
         let unit = Unit::new(executor, jobs, claim);
         let reads = if !only_reads && contention.allows_snapshot(begun) { Reads::Unlocked } else { Reads::Locked };
         if attempt(&unit, contention, Conditions::Assumed, reads, earlier).await == Attempt::Postponed {
@@ -70,9 +71,9 @@ pub(super) async fn run(
             Box::pin(run_met_conditions(&unit, contention)).await;
         }
     }
-    if jobs[0].stage.get() == Stage::Running {
+    if jobs[0].is_running() {
         // The group may have failed because of a later job's key or shard, so the first job runs alone next.
-        jobs[0].unit_max.set(Some(1));
+        jobs[0].retry(Retry::Together(1));
         contention.note_failure(jobs.len(), begun.elapsed(), Instant::now());
     }
 }
@@ -206,7 +207,7 @@ impl Group<'_> {
         // chains keep their keys locked until a slow shard has voted. So these jobs run outside any group.
         if !judged.expiring.is_empty() {
             for portion in &judged.expiring {
-                self.jobs[portion.job].unit_max.set(Some(1));
+                self.jobs[portion.job].retry(Retry::Together(1));
             }
             release(holds.into_iter().chain([transaction]), patience).await;
             return Ok(Attempt::Postponed);

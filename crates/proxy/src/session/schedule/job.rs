@@ -10,6 +10,7 @@ use weft_redis::command::{Handling, returns_data};
 use weft_redis::resp::{Proto, ReplyWriter};
 use weft_routing::order::Class;
 use weft_routing::order::profile::{Profile, UnitKind};
+use weft_routing::order::retry::Retry;
 use weft_routing::plan::{Plan, Way};
 use weft_routing::route::{self, Place, Routed};
 use weft_shards::upstream::Upstreams;
@@ -22,11 +23,12 @@ use crate::errors;
 use crate::execute::script::call::ScriptCall;
 use crate::execute::script::chain::Chained;
 use crate::execute::{Executor, Services};
+use crate::session::client::Client;
 use crate::session::pace::{self, Sample};
 use crate::window::Window;
 
 /// A command, or the commands of an EXEC.
-pub(crate) struct Job {
+pub(super) struct Job {
     pub(super) way: Way,
     pub(super) plans: SmallVec<[Plan; 1]>,
     pub(super) conditions: Vec<Condition>,
@@ -36,16 +38,16 @@ pub(crate) struct Job {
     pub(super) profile: Profile,
     /// The key under which the [pace] records it, unless its reply is certainly small.
     pub(super) pace_key: Option<u64>,
-    /// The most jobs that a unit with it may have. Set after a larger unit has met a lock.
-    pub(super) unit_max: Cell<Option<usize>>,
+    /// Set after a try that has failed.
+    retry: Cell<Option<Retry>>,
     pub(super) stage: Cell<Stage>,
     /// The [placement](weft_routing::slot_map::Moves::placement) by which it was routed.
-    pub(super) placement: u64,
+    placement: u64,
     /// The memory that it needs while it runs.
-    pub(crate) weight: usize,
+    pub(super) weight: usize,
     /// Its reply goes to this entry of the window.
     pub(super) ticket: u64,
-    window: Rc<Window>,
+    pub(super) window: Rc<Window>,
     proto: Proto,
 }
 
@@ -55,22 +57,20 @@ pub(super) enum Stage {
     Waiting,
     /// A round has it. If that ends without it, nothing was applied, and it waits again.
     Running,
-    /// Nothing was applied, and it has to run exclusively, where it gets its own error and all the memory that its client may have.
-    Exclusive,
     Answered {
         reply_bytes: usize,
     },
 }
 
 impl Job {
-    /// The job for the next entry of `window`. It has one plan, or the `plans` and the `conditions` of an EXEC. Returns `None` if the request
+    /// The job for the entry `ticket` of the window. It has one plan, or the `plans` and the `conditions` of an EXEC. Returns `None` if the request
     /// has to run exclusively.
-    pub(crate) fn new(
+    pub(super) fn new(
+        client: &Client,
         executor: &Executor,
-        window: &Rc<Window>,
+        ticket: u64,
         mut plans: SmallVec<[Plan; 1]>,
         conditions: Option<Vec<Condition>>,
-        placement: u64,
     ) -> Option<Self> {
         let is_exec = conditions.is_some();
         let conditions = conditions.unwrap_or_default();
@@ -94,19 +94,37 @@ impl Job {
             is_exec,
             call,
             profile,
-            unit_max: Cell::new(None),
+            retry: Cell::new(None),
             stage: Cell::new(Stage::Waiting),
-            placement,
+            placement: client.context.barrier.placement(),
             weight: bytes + (key_count + 1) * KEY_BYTES,
-            ticket: window.next(),
-            window: Rc::clone(window),
+            ticket,
+            window: Rc::clone(&client.window),
             proto: executor.proto,
         })
     }
 
-    /// Whether it is a script, or an EXEC with one, that may publish.
-    pub(crate) fn publishes_inside(&self) -> bool {
-        self.profile.publishes_inside()
+    /// Notes that this try has applied nothing, and how the next one is to run.
+    pub(super) fn retry(&self, retry: Retry) {
+        self.retry.set(Some(retry));
+    }
+
+    /// The most jobs that a unit with it may have, if a larger unit has failed.
+    pub(super) fn unit_max(&self) -> Option<usize> {
+        match self.retry.get()? {
+            Retry::Together(count_max) => Some(count_max),
+            Retry::Exclusive => None,
+        }
+    }
+
+    /// Whether it has to run exclusively. That plans it again, so it also does if keys have moved to a new `placement`.
+    pub(super) fn is_exclusive(&self, placement: u64) -> bool {
+        self.retry.get() == Some(Retry::Exclusive) || self.placement != placement
+    }
+
+    /// Whether a round has it, and may still answer it.
+    pub(super) fn is_running(&self) -> bool {
+        self.stage.get() == Stage::Running && self.retry.get() != Some(Retry::Exclusive)
     }
 
     /// Whether a snapshot can answer it.
@@ -199,8 +217,8 @@ impl Job {
     }
 
     fn finish(&self, pieces: &[Bytes]) {
-        let answered = Stage::Answered { reply_bytes: pieces.iter().map(Bytes::len).sum() };
-        assert_eq!(self.stage.replace(answered), Stage::Running, "a job is answered once, by the round that has it");
+        assert!(self.is_running(), "a job is answered once, by the round that has it");
+        self.stage.set(Stage::Answered { reply_bytes: pieces.iter().map(Bytes::len).sum() });
         if let Some(name) = self.cross_shard_name() {
             self.window.count_cross_shard(name);
         }

@@ -1,66 +1,58 @@
-//! Sends plain commands again together, after one before them has met a lock or a redirect.
+//! Tries direct commands again together, after one before them has met a lock or a redirect.
 //!
-//! They get one try, which waits for nothing: their keys may never be free at the same moment. If it fails, the first one runs alone.
+//! Such a unit waits for no lock, because its keys may never be free at the same moment. The commands that it leaves unanswered keep their
+//! entries in the window, from which the next step makes new jobs. So they are always planned for the present place of their keys.
 
 use std::rc::Rc;
 
 use weft_metrics::Counter;
-use weft_redis::command;
 use weft_routing::order::profile::UnitKind;
-use weft_routing::plan::Pending;
 use weft_settings::ways::Optimization;
+use weft_shards::upstream::LARGE_FRAME_BYTES;
 
-use super::job::{Job, Stage};
+use super::job::Job;
 use super::unit::Unit;
-use crate::clients::budget::Claim;
 use crate::execute::Executor;
-use crate::window::Window;
+use crate::session::client::Client;
 
-/// What became of the first request that is to be sent again.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Together {
-    /// It is answered, and so are some after it.
-    Answered,
-    /// No other request can go with it.
-    Alone,
-    /// Something stood in the way. Nothing was applied.
-    Failed,
+/// The jobs for the head of the window and the next retries of its participant, at most `count_max`. `None` if the head has to go alone.
+pub(super) fn jobs(client: &Client, executor: &Executor, count_max: usize) -> Option<Vec<Rc<Job>>> {
+    // A large reply needs all the memory of its client.
+    if !Optimization::RepeatsTogether.is_allowed() || client.window.writer().flow.expected() > 0 {
+        return None;
+    }
+    let map = client.context.upstreams.map();
+    let mut jobs: Vec<Rc<Job>> = Vec::new();
+    for (ticket, pending) in client.window.retries_of_first_participant(count_max) {
+        let Ok(plan) = client.planner(&map).by_keys(pending) else { break };
+        let Some(job) = Job::new(client, executor, ticket, [plan].into(), None) else { break };
+        let unit_kind = job.profile.unit_kind;
+        let has_moved = jobs.first().is_some_and(|first| first.profile.unit_kind != unit_kind);
+        if has_moved || !matches!(unit_kind, UnitKind::Chained(_)) {
+            break;
+        }
+        jobs.push(Rc::new(job));
+    }
+    let unit = Unit::new(executor, &jobs, &client.claim);
+    if unit.needs_chain() {
+        let chain_len = unit.links().len();
+        jobs.truncate(chain_len);
+    }
+    (jobs.len() > 1).then_some(jobs)
 }
 
-/// Tries the first request of `window`, and at most `count` in all of its participant.
-pub(crate) async fn together(executor: &Executor, window: &Rc<Window>, claim: &Rc<Claim>, count: usize, placement: u64) -> Together {
-    if !Optimization::RepeatsTogether.is_allowed() {
-        return Together::Alone;
-    }
-    let job = |(ticket, request)| {
-        let pending = Pending { spec: command::lookup(&request).ok()?, request };
-        let plan = executor.planner(&executor.services.upstreams.map()).by_keys(pending).ok()?;
-        let mut job = Job::new(executor, window, [plan].into(), None, placement)?;
-        job.ticket = ticket;
-        job.stage.set(Stage::Running);
-        (matches!(job.profile.unit_kind, UnitKind::Chained(_)) && job.call.is_none()).then(|| Rc::new(job))
-    };
-    let mut jobs = Vec::from_iter(window.repeats(count).into_iter().map_while(job));
-    // Keys may have moved since they were sent.
-    jobs.truncate(jobs.iter().take_while(|job| job.profile.unit_kind == jobs[0].profile.unit_kind).count());
-    let all = Unit::new(executor, &jobs, claim);
-    let count = if all.needs_chain() { all.links().len() } else { jobs.len() };
-    jobs.truncate(count);
-    if jobs.len() < 2 {
-        return Together::Alone;
-    }
-    let unit = Unit::new(executor, &jobs, claim);
+/// Gives a unit of these jobs one try.
+pub(super) async fn run(unit: &Unit<'_>) {
     if unit.needs_chain() {
         unit.supervise(unit.try_chain()).await;
     } else {
         unit.supervise(unit.try_once()).await;
     }
+    let first = &unit.jobs[0];
     if unit.has_lacked_room() {
-        window.writer_mut().flow.expect(weft_shards::upstream::LARGE_FRAME_BYTES);
+        first.window.writer_mut().flow.expect(LARGE_FRAME_BYTES);
     }
-    if !jobs[0].is_answered() {
-        return Together::Failed;
+    if first.is_answered() {
+        unit.executor.services.counts.count(Counter::WayRepeatedTogether);
     }
-    executor.services.counts.count(Counter::WayRepeatedTogether);
-    Together::Answered
 }

@@ -12,11 +12,12 @@ use weft_metrics::Counter;
 use weft_redis::command::returns_data;
 use weft_redis::resp::is_error;
 use weft_routing::order::profile::UnitKind;
+use weft_routing::order::retry::Retry;
 use weft_shards::upstream::reply_room::{self, ReplyRoom as _};
 use weft_txn::chain::{self, ChainKind, Form};
 use weft_txn::{ExecError, Executed, single};
 
-use super::job::{Job, Stage};
+use super::job::Job;
 use super::share::{READ_BYTES_MAX, Share};
 use crate::clients::budget::Claim;
 use crate::errors;
@@ -110,7 +111,7 @@ impl<'a> Unit<'a> {
             Err(ExecError::LockWait) if !self.has_healthy_shards() => {}
             Err(ExecError::LockWait) => {
                 for job in self.jobs {
-                    job.unit_max.set(Some(self.jobs.len().div_ceil(4)));
+                    job.retry(Retry::Together(self.jobs.len().div_ceil(4)));
                 }
             }
             Err(error) => self.fail(self.jobs, &error),
@@ -183,9 +184,9 @@ impl<'a> Unit<'a> {
             Ok(Executed::Replies(replies)) => self.conclude(Ok(replies)),
             Err(error) if error.may_be_applied() || error == ExecError::Unreachable => self.fail(self.jobs, &error),
             Ok(Executed::WatchBroken) | Err(_) => {
-                self.jobs[0].unit_max.set(Some(1));
+                self.jobs[0].retry(Retry::Together(1));
                 for job in &self.jobs[1..] {
-                    job.unit_max.set(Some(self.jobs.len().div_ceil(4)));
+                    job.retry(Retry::Together(self.jobs.len().div_ceil(4)));
                 }
             }
         }
@@ -269,7 +270,7 @@ impl<'a> Unit<'a> {
             } else if is_final || needs_failed_shard(job) {
                 job.fail(error, &services.upstreams);
             } else {
-                job.stage.set(Stage::Exclusive);
+                job.retry(Retry::Exclusive);
             }
         }
     }
@@ -277,7 +278,11 @@ impl<'a> Unit<'a> {
 
 /// Leaves those of `jobs` that are not answered to run exclusively.
 pub(super) fn mark_exclusive(jobs: &[Rc<Job>]) {
-    jobs.iter().filter(|job| job.stage.get() == Stage::Running).for_each(|job| job.stage.set(Stage::Exclusive));
+    for job in jobs {
+        if job.is_running() {
+            job.retry(Retry::Exclusive);
+        }
+    }
 }
 
 /// The counter of committed transactions that `job` would raise if it ran alone.

@@ -34,11 +34,3 @@ pub(super) fn poll_receive(stream: &TcpStream, into: &mut impl BufMut, cx: &mut 
         }
     }
 }
-
-/// Whether so much waits in the socket that the client may be blocked in a write.
-pub(super) fn is_filled(stream: &TcpStream) -> bool {
-    rustix::io::ioctl_fionread(stream).is_ok_and(|bytes| bytes >= FILLED_BYTES)
-}
-
-/// Half of what a new socket takes on Linux.
-const FILLED_BYTES: u64 = 32 * 1024;

@@ -18,76 +18,53 @@ use bytes::Bytes;
 use weft_redis::acl::{self, Denial, Reason};
 use weft_redis::command::{CommandSpec, sort_patterns};
 use weft_redis::resp::Request;
-use weft_redis::resp::error_reply::{self, acl as texts};
+use weft_redis::resp::error_reply::acl as texts;
 use weft_scripts::sandbox::Caller;
 
-use super::Session;
-use super::state::Mode;
+use super::Client;
 use crate::clients::users::Account;
-use crate::commands::local;
 
-impl Session {
+impl Client {
     /// Whether the session is to end now, after it has looked at what others want of it.
     pub(super) fn attend(&mut self, cx: &TaskContext<'_>) -> bool {
         // A wake-up has consumed the waker. This comes first, so that the next change either is seen here or wakes the task.
-        self.client.is_served_by(cx);
-        if self.client.takes_user_change() {
+        self.state.is_served_by(cx);
+        if self.state.takes_user_change() {
             self.look_at_user();
         }
-        self.client.is_killed()
+        self.state.is_killed()
     }
 
     /// Takes over the present rules of the client's user.
     fn look_at_user(&mut self) {
         let users = Arc::clone(&self.context.clients.users);
-        if !self.client.authenticated && users.admits_anyone() {
-            self.client.authenticated = true;
+        if !self.state.authenticated && users.admits_anyone() {
+            self.state.authenticated = true;
         }
-        let found = match self.client.account() {
+        let found = match self.state.account() {
             Some(account) => users.find(account.name()),
             None => Some(users.default_user()),
         };
         match found {
             Some(account) => {
-                self.client.set_account(&account);
+                self.state.set_account(&account);
                 let may_hear = |(name, is_pattern): (&[u8], bool)| account.may_hear(name, is_pattern);
                 if !account.may_do_all() && !self.subscriptions.names().all(may_hear) {
-                    self.client.shared().kill();
+                    self.state.shared().kill();
                 }
             }
             // The user is gone. A client that waits for a key gets no reply; any other one gets those that it has earned.
-            None if self.client.profile.blocked => self.client.shared().kill(),
-            None => self.intake.closing = true,
+            None if self.state.profile.blocked => self.state.shared().kill(),
+            None => self.is_closing = true,
         }
-    }
-
-    /// Whether the client may not send `request`. Then it has got the error.
-    #[cold]
-    pub(super) fn is_refused(&mut self, spec: &'static CommandSpec, request: &Request) -> bool {
-        if local::needs_auth(&self.client, spec) {
-            self.refuse_in_transaction(spec, error_reply::NOAUTH);
-            return true;
-        }
-        let db = self.next_db();
-        if let Some(text) = self.denied(spec, request, db) {
-            self.refuse_in_transaction(spec, &text);
-            return true;
-        }
-        if matches!(self.mode, Mode::Plain)
-            && let Some(text) = self.denied_patterns(spec, request, db)
-        {
-            self.refuse_outright(|reply| reply.error(text));
-            return true;
-        }
-        false
     }
 
     /// The error for a command that the client may not run, which also goes to ACL LOG.
-    pub(super) fn denied(&mut self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
-        let account = self.client.account().cloned()?;
+    pub(in crate::session) fn denied(&mut self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
+        let account = self.state.account().cloned()?;
         let denial = account.check(spec, request, db).err()?;
         // The entry shows the client's last command.
-        self.client.profile.command = Some(spec.name);
+        self.state.profile.command = Some(spec.name);
         self.log_denial(&account, denial, spec, request);
         Some(match denial {
             Denial::Command => texts::noperm(spec.name),
@@ -97,22 +74,17 @@ impl Session {
         })
     }
 
-    /// The database of the client's next command, after the SELECTs that it has queued.
-    pub(super) fn next_db(&self) -> u32 {
-        if let Mode::Multi(queue) = &self.mode { queue.db } else { self.client.profile.db }
-    }
-
     /// The error for a SORT with patterns that the client may not use.
-    pub(super) fn denied_patterns(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<&'static str> {
-        let account = self.client.account().filter(|_| !self.client.is_unrestricted)?;
+    pub(in crate::session) fn denied_patterns(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<&'static str> {
+        let account = self.state.account().filter(|_| !self.state.is_unrestricted)?;
         let gets = sort_patterns(spec, request)?;
         let may = account.may_read_all_keys_by(spec, request, db);
         (!may).then_some(if gets { texts::SORT_GET } else { texts::SORT_BY })
     }
 
     /// The error for a queued command that the client may no longer run.
-    pub(super) fn denied_since(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
-        let account = self.client.account()?;
+    pub(in crate::session) fn denied_since(&self, spec: &'static CommandSpec, request: &Request, db: u32) -> Option<String> {
+        let account = self.state.account()?;
         let denial = account.check(spec, request, db).err()?;
         self.log_denial(account, denial, spec, request);
         Some(texts::changed_since(match denial {
@@ -125,8 +97,8 @@ impl Session {
 
     /// The rights to which the client's scripts are held. `None` if it may do everything.
     pub(super) fn caller(&self) -> Option<Arc<Caller>> {
-        let account = self.client.account().filter(|_| !self.client.is_unrestricted)?;
-        let client = self.client.line(self.context.engine.now()).trim_ascii_end().to_vec().into();
+        let account = self.state.account().filter(|_| !self.state.is_unrestricted)?;
+        let client = self.state.line(self.context.engine.now()).trim_ascii_end().to_vec().into();
         Some(Arc::new(Caller { rights: account.for_scripts().clone(), user: Arc::clone(&account.user), client }))
     }
 
@@ -137,8 +109,8 @@ impl Session {
             Denial::Key(index) => (Reason::Key, request.arg_bytes(index)),
             Denial::Channel(index) => (Reason::Channel, request.arg_bytes(index)),
         };
-        let context = if matches!(self.mode, Mode::Multi(_)) { acl::Context::Multi } else { acl::Context::Toplevel };
-        let client = self.client.line(self.context.engine.now()).trim_ascii_end().to_vec().into();
+        let context = if self.state.profile.queued.is_some() { acl::Context::Multi } else { acl::Context::Toplevel };
+        let client = self.state.line(self.context.engine.now()).trim_ascii_end().to_vec().into();
         self.context.clients.users.log_denial(reason, context, object, account.name().clone(), client);
     }
 }

@@ -1,0 +1,316 @@
+//! A model check of the routes: under each `pipeline_order`, requests take effect in the order that the manual promises, and all of them end.
+//!
+//! One connection sends three requests with keys of their own, which arrive together or one by one. The proxy's own rules start them: the
+//! table of routes, the [`Lane`], the scheduler's policy and the [`RetrySteps`]. Any request may meet a lock, and then applies nothing.
+//!
+//! A unit or a held group is one step here, which the parent model justifies. `crates/models/isolation/window.rs` checks the order of plain
+//! commands at one participant, and `crates/models/key_order.rs` that on common keys.
+
+use stateright::{Checker, HasDiscoveries, Model, Property};
+use weft_routing::order::lane::Lane;
+use weft_routing::order::profile::{Profile, UnitKind};
+use weft_routing::order::retry::{Retry, RetrySteps};
+use weft_routing::order::round::{Round, Waiting};
+use weft_routing::order::route::{Kind, Obstacle, Route, Situation};
+use weft_routing::order::{Class, Jobs, Pipeline};
+use weft_settings::config::PipelineOrder;
+
+use super::{TWO_PHASE, chained_at, policy, profile};
+
+/// A duty of the session that is left out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mutant {
+    /// A direct request does not ask the lane.
+    NoLane,
+    /// A job does not close the lane.
+    LaneStaysOpen,
+    /// The session starts new requests while an earlier one waits for its retry.
+    StartsBeforeRetries,
+    /// The scheduler begins a round while a direct request is in flight.
+    RoundBeforeReplies,
+    /// The scheduler begins a round while a direct request waits for its retry.
+    RoundBeforeRetries,
+}
+
+struct Rules {
+    order: PipelineOrder,
+    mutant: Option<Mutant>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Request {
+    class: Class,
+    /// `None` for a message, and for a write across shards.
+    shard: Option<usize>,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Stage {
+    Unread,
+    Direct,
+    Retry,
+    Job,
+    /// In the unit that begins with the request of this number.
+    InUnit(usize),
+    Done,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct World {
+    requests: [Request; 3],
+    lane: Lane,
+    retries: RetrySteps,
+    is_out_of_order: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Act {
+    Start {
+        has_more_input: bool,
+    },
+    /// A shard gets the direct request with this number, or the unit that begins with it.
+    Arrive {
+        number: usize,
+        is_locked: bool,
+    },
+    Retry {
+        is_locked: bool,
+    },
+    BeginRound,
+}
+
+impl Request {
+    fn kind(self) -> Kind {
+        match (self.class, self.shard) {
+            (Class::ATOMIC, Some(_)) => Kind::Atomic,
+            (Class::ATOMIC, None) => Kind::CrossShard,
+            (class, _) => Kind::Plain(class),
+        }
+    }
+
+    fn profile(self, number: usize) -> Profile {
+        let unit_kind = if self.class == Class::MESSAGE { UnitKind::Message } else { self.shard.map_or(TWO_PHASE, chained_at) };
+        profile(self.class, unit_kind, number)
+    }
+}
+
+impl World {
+    fn numbers(&self, is_wanted: impl Fn(Stage) -> bool) -> Vec<usize> {
+        (0..self.requests.len()).filter(|number| is_wanted(self.requests[*number].stage)).collect()
+    }
+
+    fn classes(&self, is_wanted: impl Fn(Stage) -> bool) -> Class {
+        self.requests.iter().filter(|request| is_wanted(request.stage)).map(|request| request.class).collect()
+    }
+
+    fn has(&self, stage: Stage) -> bool {
+        self.requests.iter().any(|request| request.stage == stage)
+    }
+
+    fn jobs(&self) -> Jobs {
+        let waiting = self.classes(|stage| stage == Stage::Job);
+        let running = self.classes(|stage| matches!(stage, Stage::InUnit(_)));
+        match (running.is_empty(), waiting.is_empty()) {
+            (true, true) => Jobs::None,
+            (true, false) => Jobs::Waiting,
+            (false, _) => Jobs::Running(running | waiting),
+        }
+    }
+}
+
+impl Rules {
+    fn has(&self, mutant: Mutant) -> bool {
+        self.mutant == Some(mutant)
+    }
+
+    /// The promise of `docs/use/pipelines.md`, written without the code that keeps it.
+    fn must_follow(&self, earlier: Class, later: Class) -> bool {
+        match (self.order, earlier, later) {
+            // Their common connection keeps messages in order.
+            (_, Class::MESSAGE, Class::MESSAGE) | (PipelineOrder::None, ..) => false,
+            (PipelineOrder::All, ..) | (_, Class::ATOMIC, _) | (_, _, Class::ATOMIC) => true,
+            (_, Class::WRITE | Class::PUSH, Class::MESSAGE) | (_, Class::WRITE, Class::PUSH) => true,
+            _ => false,
+        }
+    }
+
+    fn apply(&self, world: &mut World, number: usize) {
+        let class = world.requests[number].class;
+        let mut unapplied = world.requests[..number].iter().filter(|earlier| earlier.stage != Stage::Done);
+        world.is_out_of_order |= unapplied.any(|earlier| self.must_follow(earlier.class, class));
+        world.requests[number].stage = Stage::Done;
+    }
+
+    fn start(&self, world: &mut World, has_more_input: bool) {
+        let number = world.numbers(|stage| stage == Stage::Unread)[0];
+        let request = world.requests[number];
+        let direct = world.classes(|stage| stage == Stage::Direct);
+        let pipeline = Pipeline {
+            order: self.order,
+            is_idle: world.requests[..number].iter().all(|earlier| earlier.stage == Stage::Done),
+            has_more_input,
+            has_direct: !direct.is_empty(),
+            has_direct_write: direct.intersects(Class::WRITE | Class::PUSH | Class::ATOMIC),
+            has_direct_script: direct.contains(Class::ATOMIC),
+            jobs: world.jobs(),
+        };
+        let mut situation =
+            Situation { kind: request.kind(), obstacle: None, pipeline, is_tracked: false, reads_replicas: false, is_backing_off: false };
+        if situation.route() == Route::Direct {
+            let may_send = world.lane.is_open_to(request.class) || world.lane.enter(request.class, pipeline);
+            if !may_send && !self.has(Mutant::NoLane) {
+                situation.obstacle = Some(Obstacle::Order);
+            }
+        }
+        match situation.route() {
+            Route::Direct => world.requests[number].stage = Stage::Direct,
+            Route::Scheduled => {
+                world.requests[number].stage = Stage::Job;
+                if !self.has(Mutant::LaneStaysOpen) {
+                    world.lane = Lane::CLOSED;
+                }
+            }
+            Route::Exclusive => self.apply(world, number),
+            Route::Wait => {}
+            Route::Local => unreachable!("all requests need a shard"),
+        }
+    }
+
+    fn arrive(&self, world: &mut World, first: usize, is_locked: bool) {
+        let is_direct = world.requests[first].stage == Stage::Direct;
+        let numbers = if is_direct { vec![first] } else { world.numbers(|stage| stage == Stage::InUnit(first)) };
+        for number in numbers {
+            if is_locked {
+                world.requests[number].stage = if is_direct { Stage::Retry } else { Stage::Job };
+            } else {
+                self.apply(world, number);
+            }
+        }
+    }
+
+    fn retry(&self, world: &mut World, is_locked: bool) {
+        let mut numbers = world.numbers(|stage| stage == Stage::Retry);
+        let head = numbers[0];
+        numbers.retain(|number| world.requests[*number].shard == world.requests[head].shard);
+        let count = match world.retries.next(head as u64) {
+            Retry::Exclusive => 1,
+            Retry::Together(_) if is_locked => 0,
+            Retry::Together(count) => count,
+        };
+        for number in numbers.into_iter().take(count) {
+            self.apply(world, number);
+        }
+        if !world.has(Stage::Retry) {
+            world.retries = RetrySteps::default();
+        }
+    }
+
+    fn begin_round(&self, world: &mut World) {
+        let numbers = world.numbers(|stage| matches!(stage, Stage::Job | Stage::InUnit(_)));
+        let profiles = Vec::from_iter(numbers.iter().map(|number| world.requests[*number].profile(*number)));
+        let mut jobs = Vec::new();
+        for (number, profile) in numbers.into_iter().zip(&profiles) {
+            jobs.push(Waiting { number, profile, is_running: world.requests[number].stage != Stage::Job, unit_max: None });
+        }
+        let units = match policy(self.order).next(&jobs, |_| true) {
+            Round::Free(units) => units,
+            Round::Held(group) => vec![group],
+        };
+        for unit in units {
+            for number in &unit {
+                world.requests[*number].stage = Stage::InUnit(unit[0]);
+            }
+        }
+    }
+}
+
+impl Model for Rules {
+    type State = World;
+    type Action = Act;
+
+    fn init_states(&self) -> Vec<World> {
+        let request = |class, shard| Request { class, shard, stage: Stage::Unread };
+        let mut kinds = vec![request(Class::ATOMIC, None), request(Class::MESSAGE, None)];
+        for shard in 0..2 {
+            kinds.extend([Class::READ, Class::WRITE, Class::PUSH, Class::ATOMIC].map(|class| request(class, Some(shard))));
+        }
+        let mut worlds = Vec::new();
+        // The shards are alike, so the first request needs only one of them.
+        for &first in kinds.iter().filter(|first| first.shard != Some(1)) {
+            for &second in &kinds {
+                for &third in &kinds {
+                    worlds.push(World {
+                        requests: [first, second, third],
+                        lane: Lane::EMPTY,
+                        retries: RetrySteps::default(),
+                        is_out_of_order: false,
+                    });
+                }
+            }
+        }
+        worlds
+    }
+
+    fn actions(&self, world: &World, acts: &mut Vec<Act>) {
+        let has_direct = world.has(Stage::Direct);
+        let has_retries = world.has(Stage::Retry);
+        if world.has(Stage::Unread) && (!has_retries || self.has(Mutant::StartsBeforeRetries)) {
+            acts.extend([false, true].map(|has_more_input| Act::Start { has_more_input }));
+        }
+        for (number, request) in world.requests.iter().enumerate() {
+            if request.stage == Stage::Direct || request.stage == Stage::InUnit(number) {
+                acts.extend([false, true].map(|is_locked| Act::Arrive { number, is_locked }));
+            }
+        }
+        if has_retries && !has_direct {
+            acts.extend([false, true].map(|is_locked| Act::Retry { is_locked }));
+        }
+        let awaits_replies = has_direct && !self.has(Mutant::RoundBeforeReplies);
+        let awaits_retries = has_retries && !self.has(Mutant::RoundBeforeRetries);
+        if world.has(Stage::Job) && !awaits_replies && !awaits_retries {
+            acts.push(Act::BeginRound);
+        }
+    }
+
+    fn next_state(&self, world: &World, act: Act) -> Option<World> {
+        let mut next = world.clone();
+        match act {
+            Act::Start { has_more_input } => self.start(&mut next, has_more_input),
+            Act::Arrive { number, is_locked } => self.arrive(&mut next, number, is_locked),
+            Act::Retry { is_locked } => self.retry(&mut next, is_locked),
+            Act::BeginRound => self.begin_round(&mut next),
+        }
+        Some(next)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always(ORDER, |_, world: &World| !world.is_out_of_order),
+            Property::always("some request can go on until all are done", |rules: &Rules, world: &World| {
+                let is_over = world.requests.iter().all(|request| request.stage == Stage::Done);
+                is_over || rules.next_states(world).iter().any(|next| next.requests != world.requests)
+            }),
+            Property::sometimes("a job waits behind a retry", |_, world: &World| world.has(Stage::Retry) && world.has(Stage::Job)),
+        ]
+    }
+}
+
+const ORDER: &str = "no request takes effect before one that it must follow";
+
+#[test]
+fn every_route_keeps_the_promised_order() {
+    for order in [PipelineOrder::Transactions, PipelineOrder::All, PipelineOrder::None] {
+        Rules { order, mutant: None }.checker().spawn_bfs().join().assert_properties();
+    }
+}
+
+#[test]
+fn each_rule_is_needed() {
+    use Mutant::*;
+    for mutant in [NoLane, LaneStaysOpen, StartsBeforeRetries, RoundBeforeReplies, RoundBeforeRetries] {
+        let rules = Rules { order: PipelineOrder::Transactions, mutant: Some(mutant) };
+        let checker = rules.checker().finish_when(HasDiscoveries::AnyOf([ORDER].into()));
+        assert!(checker.spawn_bfs().join().discovery(ORDER).is_some(), "{mutant:?}");
+    }
+}

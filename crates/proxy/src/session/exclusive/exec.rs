@@ -1,0 +1,180 @@
+//! Runs an EXEC exclusively: checks that its queue can run, gives it to the executor, and puts the reply together.
+
+use std::rc::Rc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+use weft_metrics::Counter;
+use weft_redis::resp::{Request, error_reply};
+use weft_routing::plan::{Plan, Way};
+use weft_routing::route;
+use weft_txn::watch::Watch;
+use weft_txn::{Condition, ExecError, Executed};
+
+use super::Exclusive;
+use crate::errors;
+use crate::execute::{Exec, Executor, Work};
+use crate::queue::{Queue, vet};
+use crate::session::transaction;
+use crate::window::add_receivers;
+
+/// Why an EXEC is refused before any of its commands is sent.
+enum Refusal {
+    /// weft's own error.
+    Text(String),
+    Shard(ExecError),
+}
+
+impl Exclusive<'_> {
+    /// Runs the client's transaction. `request` is its EXEC.
+    pub(super) async fn exec(&mut self, request: &Request) {
+        let Some(mut queue) = self.transaction.take_queue(self.client) else { return };
+        queue.close(request);
+        let shown = std::mem::take(&mut queue.shown);
+        let watch = self.transaction.take_watch();
+        let has_run = self.exec_queue(*queue, watch).await;
+        self.transaction.discard(self.client);
+        self.client.context.monitor.show_transaction(if has_run { &shown } else { &[] }, request, &self.client.state);
+    }
+
+    /// Runs the queued commands and answers EXEC. Returns whether the commands ran.
+    pub(super) async fn exec_queue(&mut self, mut queue: Queue, mut watch: Option<Watch>) -> bool {
+        let begun = Instant::now();
+        let context = Rc::clone(&self.client.context);
+        let (way, conditions) = match self.check(&mut queue, watch.as_ref()).await {
+            Ok(checked) => checked,
+            Err(refusal) => {
+                self.client.reply(|reply| match refusal {
+                    Refusal::Text(text) => reply.error(&text),
+                    Refusal::Shard(error) => errors::transaction(reply, &error, &context.upstreams),
+                });
+                return false;
+            }
+        };
+        let is_watching = watch.is_some();
+        // A watch that is already broken or lost decides the outcome.
+        let mut decided = None;
+        if let Some(watch) = &mut watch {
+            let written = queue.plans.iter().flat_map(Plan::written);
+            decided = context.engine.watches.begin_exec(watch, written, &mut self.transaction.contention_hint).await;
+        }
+        let own_scripts = context.services.scripts.preload(&queue).await;
+        let mut executor = self.client.executor();
+        if queue.has_script_after_message() {
+            Box::pin(self.keep_message_order(&mut queue, way, &mut executor)).await;
+        }
+
+        let executed = if let Some(decided) = decided {
+            decided
+        } else {
+            let plans = SmallVec::<[&Plan; 8]>::from_iter(&queue.plans);
+            executor.exec(&mut Exec { work: Work { way, plans: &plans, is_scheduled: false }, conditions, watch }).await
+        };
+
+        if is_watching {
+            self.transaction.contention_hint.set_broken(matches!(executed, Ok(Executed::WatchBroken)));
+        }
+        let has_run = matches!(executed, Ok(Executed::Replies(_)) | Err(ExecError::Unconfirmed));
+        if !has_run {
+            context.services.scripts.unload(&own_scripts);
+        }
+        let is_slow = context.clients.slow_log.is_slow(begun.elapsed());
+        let slow_words = is_slow.then(|| queue.words());
+        match executed {
+            Ok(Executed::Replies(replies)) => self.exec_replies(queue, replies, &executor).await,
+            Ok(Executed::WatchBroken) => {
+                context.counts.count(Counter::WatchAborts);
+                self.client.reply(|reply| reply.null_array());
+            }
+            Err(error) => {
+                let error = errors::of_plans(error, &queue.plans);
+                self.client.reply(|reply| errors::transaction(reply, &error, &context.upstreams));
+            }
+        }
+        if let Some(words) = slow_words {
+            self.log_if_slow(begun, words);
+        }
+        has_run
+    }
+
+    /// Checks that `queue` can run. Returns its way, and the conditions of its EXEC.
+    async fn check(&self, queue: &mut Queue, watch: Option<&Watch>) -> Result<(Way, Vec<Condition>), Refusal> {
+        let context = &self.client.context;
+        transaction::replan(self.client, queue).map_err(Refusal::abort)?;
+        let shards = queue.plans.iter().flat_map(Plan::places).map(|place| place.shard);
+        if let Some(busy) = context.services.scripts.busy(shards).await {
+            return Err(Refusal::Shard(ExecError::Refused(busy)));
+        }
+        if queue.is_aborted {
+            return Err(Refusal::Text(error_reply::EXECABORT.to_owned()));
+        }
+        let conditions =
+            queue.conditions(self.client.db(), &context.upstreams.map(), &context.config.transactions).map_err(Refusal::abort)?;
+        let watched = watch.into_iter().flat_map(Watch::places).map(|(place, _)| place);
+        let checked = SmallVec::<[_; 8]>::from_iter(conditions.iter().map(|condition| &condition.place).chain(watched).copied());
+        let way = Way::of_transaction(&queue.plans, &checked);
+        // A command without keys has a place too, but does not count as crossing shards.
+        let places_of_keys = queue.plans.iter().flat_map(Plan::keys).map(|(place, _)| place);
+        if way != Way::OneShard && route::are_several(places_of_keys.chain(&checked)) {
+            context.counts.count_cross_shard("exec");
+        }
+        if queue.keyless().next().is_some() {
+            Box::pin(vet(&context.engine.shards, queue.keyless())).await.map_err(Refusal::Shard)?;
+        }
+        Ok((way, conditions))
+    }
+
+    /// Keeps the messages of the scripts in `queue` from overtaking an earlier PUBLISH.
+    async fn keep_message_order(&self, queue: &mut Queue, way: Way, executor: &mut Executor) {
+        // A read-only script cannot publish, and a transaction that only reads may run more than once.
+        let script = queue.plans.iter().flat_map(Plan::commands).find(|command| command.is_script() && command.writes());
+        match script.map(|script| script.place) {
+            // A single server publishes the messages of scripts at once, so it has to publish the others too.
+            Some(place) if way != Way::Copies && self.client.context.upstreams.map().is_one_server() => {
+                for message in queue.route_messages_to(place) {
+                    self.client.context.services.pubsub.wait_for_subscribers(&message).await;
+                }
+            }
+            _ => executor.deferred_notes = Some(Box::default()),
+        }
+    }
+
+    /// Writes EXEC's array. `replies` are those of the shards' commands, in the order of the plans.
+    async fn exec_replies(&mut self, queue: Queue, replies: Vec<Bytes>, executor: &Executor) {
+        let reply_count = replies.len();
+        let mut replies = replies.into_iter();
+        // Messages that arrive meanwhile go after the array.
+        let _messages = self.client.window.withhold();
+        self.client.reply(|reply| reply.array(queue.plans.len()));
+        for plan in queue.plans {
+            match plan {
+                Plan::Reply(reply) => self.client.window.reply_with([reply]),
+                Plan::Parts(_, parts) => {
+                    let own = Vec::from_iter(replies.by_ref().take(parts.commands().len()));
+                    self.client.window.reply_in_pieces(parts.merge(&own, self.client.proto()));
+                }
+                Plan::Proxy(_) | Plan::AnyShard(_) | Plan::AllShards(_) => _ = Box::pin(self.run_plan(Ok(plan))).await,
+                Plan::Hello(_) => {
+                    // Drop the server's reply, which describes the server.
+                    let _ = replies.next();
+                    Box::pin(self.run_plan(Ok(plan))).await;
+                }
+                Plan::OneShard(message) if matches!(message.spec.name, "publish" | "spublish") => {
+                    let uncounted = Box::pin(executor.services.pubsub.uncounted_receivers(&message.request, message.place.shard)).await;
+                    self.client.window.reply_with(replies.next().map(|reply| add_receivers(&reply, uncounted)));
+                }
+                _ => self.client.window.reply_with(replies.next()),
+            }
+            if executor.deferred_notes.is_some() {
+                Box::pin(executor.pass_on_deferred(reply_count - replies.len())).await;
+            }
+        }
+    }
+}
+
+impl Refusal {
+    fn abort(reason: String) -> Self {
+        Self::Text(error_reply::exec_abort(&reason))
+    }
+}

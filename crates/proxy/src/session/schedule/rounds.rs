@@ -1,0 +1,381 @@
+//! Keeps a client's unfinished jobs, and begins the next retry or round whenever one can.
+
+use std::mem::replace;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use futures::StreamExt as _;
+use futures::future::LocalBoxFuture;
+use futures::stream::FuturesUnordered;
+use tokio::sync::oneshot;
+use weft_routing::order::profile::UnitKind;
+use weft_routing::order::retry::{Retry, RetrySteps};
+use weft_routing::order::round::{Round, RoundPolicy, Waiting};
+use weft_routing::order::{Class, Jobs};
+use weft_settings::ways::Optimization;
+use weft_shards::upstream::overload::on_behalf_of;
+use weft_txn::with_lock_time;
+
+use super::contention::Contention;
+use super::held::{self, EarlierReads};
+use super::job::{Job, Stage};
+use super::retry;
+use super::unit::Unit;
+use crate::barrier::Running;
+use crate::clients::budget::Claim;
+use crate::execute::cross_shard::script_group;
+use crate::execute::{Executor, Services};
+use crate::session::client::Client;
+use crate::session::pace::{self, Pace};
+use crate::window::Window;
+
+/// The unfinished jobs and retries of a client.
+#[derive(Default)]
+pub(super) struct Schedule {
+    /// In their order.
+    jobs: Vec<Entry>,
+    /// The classes of these jobs, and the memory that they need.
+    classes: Class,
+    weight: usize,
+    /// The units of each round. Each ends by itself, with its number.
+    rounds: Vec<FuturesUnordered<LocalBoxFuture<'static, u64>>>,
+    units_begun: u64,
+    /// A job has come or a unit has ended since the last round was chosen.
+    has_changed: bool,
+    head_start: HeadStart,
+    retry_steps: RetrySteps,
+}
+
+/// The first group may take its locks while the direct reads before it are still in flight, which saves it a round trip.
+#[derive(Default)]
+enum HeadStart {
+    #[default]
+    Possible,
+    /// The group runs no job until this tells it that the reads are answered.
+    Taken(oneshot::Sender<()>),
+    Over,
+}
+
+struct Entry {
+    job: Rc<Job>,
+    /// The number of the unit or group that has it. The job stays until that has released its locks.
+    unit: Option<u64>,
+}
+
+/// How the jobs of a unit run.
+enum Manner {
+    /// They keep their order by being sent together.
+    Free,
+    /// They lock their keys first, perhaps while earlier reads are in flight.
+    Held(Option<EarlierReads>),
+    /// They were direct requests, and get one try that waits for nothing.
+    Retry,
+}
+
+impl Schedule {
+    pub(super) fn push(&mut self, job: Job) {
+        self.weight += job.weight;
+        self.classes |= job.profile.class;
+        self.has_changed = true;
+        self.jobs.push(Entry { job: Rc::new(job), unit: None });
+    }
+
+    /// See [`Scheduler::poll`](super::Scheduler::poll).
+    pub(super) fn poll(&mut self, client: &Client, cx: &mut Context<'_>) -> Poll<()> {
+        let window = &client.window;
+        client.register(cx);
+        loop {
+            let job_count = self.jobs.len();
+            self.poll_rounds(window, cx);
+            if client.state.is_killed() {
+                self.remove(|entry| entry.unit.is_none());
+                return Poll::Pending;
+            }
+            // The session may be able to start further requests now.
+            if self.end_retries(window) || self.jobs.len() < job_count {
+                cx.waker().wake_by_ref();
+            }
+            if !self.may_begin(window) || !window.writer().has_room() {
+                return Poll::Pending;
+            }
+            let running = ready!(client.context.barrier.poll_enter(cx));
+            match self.next_retry(client) {
+                None => self.begin_round(client, &Runner::new(client, running)),
+                Some(Retry::Exclusive) => return Poll::Ready(()),
+                Some(Retry::Together(count_max)) => {
+                    let runner = Runner::new(client, running);
+                    let Some(jobs) = retry::jobs(client, &runner.executor, count_max) else { return Poll::Ready(()) };
+                    let unit = self.begin_unit(jobs, &runner, Manner::Retry);
+                    self.rounds.push(FuturesUnordered::from_iter([unit]));
+                }
+            }
+        }
+    }
+
+    /// Whether a retry or a round might begin now.
+    fn may_begin(&self, window: &Window) -> bool {
+        if window.has_retries() {
+            return window.is_settled() && self.rounds.is_empty();
+        }
+        let may_start_early = matches!(self.head_start, HeadStart::Possible) && !window.has_writes();
+        self.has_changed && !self.jobs.is_empty() && self.rounds.len() < ROUNDS_MAX && (window.is_settled() || may_start_early)
+    }
+
+    /// How the head of the window goes again, if that has to come before the next round.
+    fn next_retry(&mut self, client: &Client) -> Option<Retry> {
+        if client.window.has_retries() {
+            return Some(self.retry_steps.next(client.window.head()));
+        }
+        let is_at_head = client.window.is_settled() && self.rounds.is_empty() && self.due_messages().next().is_none();
+        let must_be_alone = self.jobs[0].job.is_exclusive(client.context.barrier.placement());
+        (is_at_head && must_be_alone).then_some(Retry::Exclusive)
+    }
+
+    /// Lets the session start new requests if the last retry is answered. Returns whether that is new.
+    pub(super) fn end_retries(&mut self, window: &Window) -> bool {
+        let have_ended = window.end_retries();
+        if have_ended {
+            self.retry_steps = RetrySteps::default();
+        }
+        have_ended
+    }
+
+    pub(super) fn remove_job(&mut self, ticket: u64) {
+        self.remove(|entry| entry.job.ticket == ticket);
+    }
+
+    fn remove(&mut self, is_over: impl FnMut(&mut Entry) -> bool) {
+        for entry in self.jobs.extract_if(.., is_over) {
+            self.weight -= entry.job.weight;
+        }
+        self.classes = self.jobs.iter().map(|entry| entry.job.profile.class).collect();
+    }
+
+    /// How many jobs are unfinished.
+    pub(super) fn len(&self) -> usize {
+        self.jobs.len()
+    }
+
+    /// The memory that they need.
+    pub(super) fn weight(&self) -> usize {
+        self.weight
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        !self.rounds.is_empty()
+    }
+
+    pub(super) fn jobs(&self) -> Jobs {
+        if self.is_running() { Jobs::Running(self.classes) } else { Jobs::Waiting }
+    }
+
+    /// Drops a group that waits for earlier reads, and with it its locks. The retry of such a read may need those keys.
+    pub(super) fn cancel_head_start(&mut self) {
+        if let HeadStart::Taken(_) = replace(&mut self.head_start, HeadStart::Over) {
+            self.rounds.clear();
+            self.end_units(&[self.units_begun]);
+        }
+    }
+
+    /// Lets the rounds go on.
+    fn poll_rounds(&mut self, window: &Window, cx: &mut Context<'_>) {
+        if window.has_retries() {
+            self.cancel_head_start();
+        } else if window.is_settled()
+            && let HeadStart::Taken(group) = replace(&mut self.head_start, HeadStart::Over)
+        {
+            // The group may have given up.
+            let _ = group.send(());
+        }
+        let mut ended = Vec::new();
+        for round in &mut self.rounds {
+            while let Poll::Ready(Some(unit)) = round.poll_next_unpin(cx) {
+                ended.push(unit);
+            }
+        }
+        if !ended.is_empty() {
+            ended.sort_unstable();
+            self.end_units(&ended);
+        }
+        if self.due_messages().next().is_some() {
+            self.has_changed = true;
+        }
+    }
+
+    fn end_units(&mut self, ended: &[u64]) {
+        for Entry { job, unit } in &mut self.jobs {
+            if unit.take_if(|unit| ended.binary_search(unit).is_ok()).is_some() && job.stage.get() == Stage::Running {
+                job.stage.set(Stage::Waiting);
+            }
+        }
+        self.remove(|entry| entry.unit.is_none() && entry.job.is_answered());
+        self.rounds.retain(|round| !round.is_empty());
+        self.has_changed = true;
+    }
+
+    /// Begins the next round, if there is one.
+    fn begin_round(&mut self, client: &Client, runner: &Rc<Runner>) {
+        let is_early = !client.window.is_settled();
+        let round = FuturesUnordered::new();
+        match self.next_round(client) {
+            Round::Held(group) if is_early && self.jobs[0].job.profile.writes => {
+                let (sender, earlier) = oneshot::channel();
+                self.head_start = HeadStart::Taken(sender);
+                round.push(self.begin_jobs(&group, runner, Manner::Held(Some(earlier))));
+            }
+            _ if is_early => self.head_start = HeadStart::Over,
+            Round::Held(group) => round.push(self.begin_jobs(&group, runner, Manner::Held(None))),
+            Round::Free(units) if units.is_empty() => self.has_changed = false,
+            Round::Free(units) => {
+                for unit in &units {
+                    round.push(self.begin_jobs(unit, runner, Manner::Free));
+                }
+            }
+        }
+        if !round.is_empty() {
+            self.rounds.push(round);
+        }
+    }
+
+    fn next_round(&self, client: &Client) -> Round {
+        let messages = Vec::from_iter(self.due_messages());
+        if !messages.is_empty() {
+            return Round::Free(vec![messages]);
+        }
+        let context = &client.context;
+        let now = Instant::now();
+        let policy = RoundPolicy {
+            order: context.config.pipeline_order,
+            is_strict: context.is_strict(),
+            group_max: context.contention.group_max(now),
+            script_group_max: script_group::CALLS_MAX,
+        };
+        policy.next(&self.candidates(client), |number| may_lock(&context.services, &context.contention, &self.jobs[number].job, now))
+    }
+
+    /// The messages before which all jobs are answered. They do not wait for the end of a group, whose later replies wait for theirs.
+    fn due_messages(&self) -> impl Iterator<Item = usize> {
+        let is_ready = |job: &Job| job.profile.is_message() && job.stage.get() == Stage::Waiting;
+        let unanswered = self.jobs.iter().enumerate().filter(|(_, entry)| !entry.job.is_answered());
+        unanswered.map_while(move |(number, entry)| is_ready(&entry.job).then_some(number)).take(JOBS_MAX)
+    }
+
+    /// The first jobs, as many as may be in flight together.
+    fn candidates(&self, client: &Client) -> Vec<Waiting<'_>> {
+        let placement = client.context.barrier.placement();
+        let order = client.context.config.pipeline_order;
+        // Replies pile up behind a first job that waits.
+        let count_max = if client.window.buffered() > pace::REPLY_BYTES_MAX { 1 } else { JOBS_MAX };
+        let mut candidates = Vec::with_capacity(self.jobs.len().min(count_max));
+        let mut keys = 0;
+        let mut load = 0;
+        let mut only_reads = true;
+        for (number, Entry { job, unit }) in self.jobs.iter().take(count_max).enumerate() {
+            keys += job.profile.keys.len();
+            // Reads that travel without a write can be dropped and repeated.
+            only_reads &= job.is_plain_read();
+            if !only_reads && let Some(kind) = job.pace_key {
+                load += client.pace().load(kind);
+            }
+            if keys > KEYS_MAX || load > pace::CAPACITY || job.is_exclusive(placement) {
+                break;
+            }
+            let is_running = unit.is_some();
+            candidates.push(Waiting { number, profile: &job.profile, is_running, unit_max: job.unit_max() });
+            // No job can begin behind a running one that all have to follow.
+            if is_running && job.profile.class.followers(order).is_all() {
+                break;
+            }
+        }
+        candidates
+    }
+
+    /// Begins a unit of the jobs with these `numbers`.
+    fn begin_jobs(&mut self, numbers: &[usize], runner: &Rc<Runner>, manner: Manner) -> LocalBoxFuture<'static, u64> {
+        let jobs = numbers.iter().map(|number| Rc::clone(&self.jobs[*number].job)).collect();
+        let unit = self.begin_unit(jobs, runner, manner);
+        for number in numbers {
+            self.jobs[*number].unit = Some(self.units_begun);
+        }
+        unit
+    }
+
+    /// The future that runs `jobs`, and resolves to the number of their unit.
+    fn begin_unit(&mut self, jobs: Vec<Rc<Job>>, runner: &Rc<Runner>, manner: Manner) -> LocalBoxFuture<'static, u64> {
+        self.units_begun += 1;
+        let number = self.units_begun;
+        for job in &jobs {
+            job.stage.set(Stage::Running);
+        }
+        let window = Rc::clone(&jobs[0].window);
+        let runner = Rc::clone(runner);
+        let work = async move {
+            runner.run(&jobs, manner).await;
+            number
+        };
+        Box::pin(on_behalf_of(window, with_lock_time(work)))
+    }
+}
+
+/// What the units of a round have in common.
+struct Runner {
+    executor: Executor,
+    claim: Rc<Claim>,
+    pace: Rc<Pace>,
+    contention: Rc<Contention>,
+    /// Keeps keys on their shards until the round has ended.
+    _running: Running,
+}
+
+impl Runner {
+    fn new(client: &Client, running: Running) -> Rc<Self> {
+        Rc::new(Self {
+            executor: client.executor(),
+            claim: Rc::clone(&client.claim),
+            pace: Rc::clone(client.pace()),
+            contention: Rc::clone(&client.context.contention),
+            _running: running,
+        })
+    }
+
+    async fn run(&self, jobs: &[Rc<Job>], manner: Manner) {
+        let begun = Instant::now();
+        match manner {
+            Manner::Retry => return Box::pin(retry::run(&Unit::new(&self.executor, jobs, &self.claim))).await,
+            Manner::Held(earlier) => Box::pin(held::run(&self.executor, jobs, &self.claim, &self.contention, earlier)).await,
+            Manner::Free => {
+                let unit = Unit::new(&self.executor, jobs, &self.claim);
+                unit.supervise(unit.run()).await;
+                if unit.has_unmet.get() {
+                    Box::pin(held::run_met_conditions(&unit, &self.contention)).await;
+                }
+            }
+        }
+        let samples = jobs.iter().filter_map(|job| job.sample()).collect();
+        self.pace.note(samples, begun.elapsed(), self.executor.services.config.upstream.reply_timeout);
+    }
+}
+
+/// Whether `job` may join a group: no other job should wait for its shards, or other clients for its keys.
+fn may_lock(services: &Services, contention: &Contention, job: &Job, now: Instant) -> bool {
+    if !Optimization::HeldPipelines.is_allowed() {
+        return false;
+    }
+    let shards = &services.engine.shards;
+    let locks_anyway = matches!(job.profile.unit_kind, UnitKind::TwoPhase(_));
+    let are_well = match job.profile.unit_kind.place() {
+        Some(place) => shards.is_well(place.shard),
+        None => job.places().all(|place| shards.is_well(place.shard)),
+    };
+    are_well
+        && (!shards.abilities().evicts || job.is_plain_read() || shards.may_lock(job.places()))
+        && (locks_anyway || !job.profile.keys.iter().any(|key| contention.is_popular(*key, now)))
+}
+
+/// How many jobs a round is chosen from. That also limits the locks of a connection, and the time for which it keeps the worker and the shards.
+const JOBS_MAX: usize = 192;
+const KEYS_MAX: usize = 1024;
+
+/// With more rounds, jobs that come one by one wait for each other, and share their costs.
+const ROUNDS_MAX: usize = 8;
