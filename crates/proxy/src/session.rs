@@ -336,6 +336,9 @@ impl Session {
         // The rest of an unfinished request counts only as far as it was granted, because it is not read before that.
         let wanted = buffered + self.socket.buffered();
         claim.set(wanted.min(claim.bytes()).max(held));
+        if !claim.is_holder() {
+            return;
+        }
         self.note_wait_for_client();
         let awaits_shards = !self.scheduler.is_idle() || held > FREE_BYTES && !window.is_settled();
         if awaits_shards && window.writer().out.is_empty() {
@@ -358,7 +361,6 @@ impl Session {
     }
 
     /// Tells the budget that weft waits for the client to send or read. One that does neither may lose its memory to others.
-    #[inline(always)]
     fn note_wait_for_client(&self) {
         let writer = self.client.window.writer();
         let actions = self.socket.reads().wrapping_add(writer.flow.taken());

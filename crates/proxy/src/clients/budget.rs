@@ -7,7 +7,7 @@
 //! (`writer/flow.rs`). On a connection that only this client uses, the reply waits at the shard instead. See
 //! [`reply_room`](weft_shards::upstream::reply_room).
 //!
-//! Keys, arguments and queued commands take far more memory than their bytes, so a request also claims its weight (`session::weight`). What
+//! Keys, arguments and queued commands take far more memory than their bytes, so a request also claims its weight (`weight`). What
 //! outlasts a request, such as a subscription, is [`Kept`].
 //!
 //! No client waits for ever:
@@ -295,7 +295,7 @@ impl Claim {
         counted(bytes) <= self.budget.room_beyond()
     }
 
-    fn is_holder(&self) -> bool {
+    pub(crate) fn is_holder(&self) -> bool {
         self.bytes.get() | self.pinned.get() != 0
     }
 
