@@ -1,4 +1,4 @@
-//! A model check of the order on each key, while scripts and plain commands of one client are in flight on the fast path (protocol §7).
+//! A model check of the order on each key, while scripts and plain commands of one client are in flight on the direct route (protocol §7).
 //!
 //! The client sends any sequence of reads, writes and scripts on two keys of one participant. [`KeyOrder`] and [`Pipelined`] are weft's
 //! own. Scripts have one connection and plain commands another, and any request may meet a lock. A request that is not admitted waits, as

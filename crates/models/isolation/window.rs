@@ -200,7 +200,7 @@ impl World {
         if told + 1 == ops.len() { self.next(scenario, client) } else { self.settle(scenario, client) }
     }
 
-    /// As `Window::take_again` and `Session::again`.
+    /// As `Exclusive::retry`.
     fn carry_out_again(&mut self, scenario: &Scenario, client: usize) {
         let window = &mut self.clients[client].window;
         if window.has(|_, entry| matches!(entry, Entry::Sent(_))) {

@@ -1,6 +1,6 @@
 //! A model check of the reads that keep their order with a held group although they take no lock.
 //!
-//! A connection sends five requests, each with its own key and shard. The first is a read on the fast path. The others form a group: a
+//! A connection sends five requests, each with its own key and shard. The first is a read on the direct route. The others form a group: a
 //! write, a read, a write and a read. Another client uses two of the keys in the opposite order, with or without holding them first. It
 //! writes what the connection reads, and reads what that writes.
 //!
@@ -19,7 +19,7 @@ enum Mutant {
     ValidatesBeforeLocks,
     /// It begins before all shards have answered the group's reads.
     ValidatesBeforeReads,
-    /// It begins before the fast path has answered the earlier read.
+    /// It begins before the direct route has answered the earlier read.
     ValidatesBeforeFastPath,
     /// The writes do not wait for it.
     WritesBeforeValidation,

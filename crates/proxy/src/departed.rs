@@ -192,10 +192,10 @@ fn shed_newest(sessions: &[Entry], mut excess: usize, now: Instant) {
     }
 }
 
-/// The resident memory of a session whose requests are all on the fast path.
+/// The resident memory of a session whose requests are all on the direct route.
 const SESSION_BYTES: usize = 5 * 1024;
 
-/// What a request adds that runs outside the fast path. A script's future is the largest.
+/// What a request adds that runs outside the direct route. A script's future is the largest.
 const FUTURE_BYTES: usize = 14 * 1024;
 
 /// How many sessions are checked for each one that begins.

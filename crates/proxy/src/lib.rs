@@ -1,7 +1,7 @@
 //! weft's client side. It accepts Redis clients, runs their requests on the shards, and writes the replies in order.
 //!
 //! [`server`] starts the worker threads. A worker serves each of its clients in one task, called a session.
-//! `docs/internals/architecture.md` follows three requests through the code.
+//! `docs/internals/architecture.md` follows requests through the code.
 //!
 //! A module imports only those below it in this table, which `tests/tidy.rs` checks.
 //!

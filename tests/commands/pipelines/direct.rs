@@ -1,11 +1,11 @@
-//! Proven scripts and MULTIs of one participant on the fast path.
+//! Proven scripts and MULTIs of one participant on the direct route.
 
 use super::{COUNT, OWNER, counts, keys, pipeline, random_request, send, setup, statistic};
 use crate::support::{Administered, Client, Flavor, Mode, PATIENCE, Reply, Shards, eventually, reserved_port};
 
 const DIRECT_CALLS: &str = "weft_ways_total{way=\"direct_call\"}";
 
-/// A weft without an order between keys, which takes the fast path whenever it can.
+/// A weft without an order between keys, which takes the direct route whenever it can.
 fn unordered(shards: &Shards) -> Administered {
     Administered::with(setup(shards, "none").env("WEFT_WAYS", "direct_calls=on"))
 }
@@ -14,7 +14,7 @@ fn unordered(shards: &Shards) -> Administered {
 fn warm_client(shards: &Shards, weft: &Administered) -> Client {
     let mut client = weft.weft.client();
     let keys = keys(shards, "warm", 30);
-    eventually(PATIENCE, "a whole pipeline takes the fast path", || {
+    eventually(PATIENCE, "a whole pipeline takes the direct route", || {
         let before = weft.metric(DIRECT_CALLS);
         pipeline(&mut client, counts(&keys));
         weft.metric(DIRECT_CALLS) == before + 30.0
@@ -44,7 +44,7 @@ fn pipelined_transactions_get_their_own_replies_whatever_their_size() {
         let mut client = weft.weft.client();
         let keys = keys(&shards, "k", 12);
         let value = |number: usize| number.to_string().repeat(if number % 4 == 1 { 100_000 } else { 1 });
-        eventually(PATIENCE, "all transactions take the fast path", || {
+        eventually(PATIENCE, "all transactions take the direct route", || {
             for (number, key) in keys.iter().enumerate() {
                 client.must_ok(&["SET", key, &value(number)]);
             }
@@ -139,7 +139,7 @@ fn a_replica_runs_no_script_even_if_that_would_only_read() {
     let weft = Administered::with(setup(&shards, "transactions").set("transactions.lock_wait_timeout_ms", 500));
     let mut client = weft.weft.client();
     let call = format!("EVAL return(redis.call('STRLEN',KEYS[1])) 1 {}", shards.key_on(1, "k"));
-    eventually(PATIENCE, "the script takes the fast path", || {
+    eventually(PATIENCE, "the script takes the direct route", || {
         client.must_int(&call, 0);
         weft.metric(DIRECT_CALLS) > 0.0
     });

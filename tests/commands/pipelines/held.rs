@@ -108,7 +108,7 @@ fn no_script_passes_a_read_that_meets_a_lock() {
             let values = keys(&shards, "value", 6);
             let locked = shards.key_on(1, "locked");
             let mut requests = scripts_and_reads(&counters, &values);
-            // At the front, these reads take the fast path while the group takes its locks.
+            // At the front, these reads take the direct route while the group takes its locks.
             requests.insert(usize::from(!is_first), format!("GET {locked}; GET {}", counters[1]));
             pipeline(&mut client, requests.clone());
             shards.lock(&locked, OWNER, u64::MAX / 2);

@@ -51,7 +51,7 @@ fn a_message_on_its_way_comes_before_the_end_of_the_subscription() {
 fn who_is_counted_for_a_message_that_has_not_reached_its_shard_waits_for_it() {
     let (_shards, proxy, weft) = start();
     let mut publisher = weft.client();
-    // The first PUBLISH asks for the subscribers of other wefts. One that follows soon takes the fast path.
+    // The first PUBLISH asks for the subscribers of other wefts. One that follows soon takes the direct route.
     for name in ["first", "second"] {
         let mut listeners = [(); 2].map(|()| listener(&weft, "psubscribe", name));
         proxy.set(Way::Requests, "last words", Fault::Hold);

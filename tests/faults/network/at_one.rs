@@ -32,7 +32,7 @@ fn begins(mode: Mode) -> String {
     if mode == Mode::Static { "$4\r\nMSET\r\n".to_owned() } else { call_of(Script::Runs) }
 }
 
-/// `MULTI`, `commands`, `EXEC` and the command `behind`, in one write. Only without that does EXEC take the fast path.
+/// `MULTI`, `commands`, `EXEC` and the command `behind`, in one write. Only without that does EXEC take the direct route.
 fn pipeline(commands: &[String], behind: &str) -> Vec<u8> {
     let all = std::iter::once("MULTI").chain(commands.iter().map(String::as_str)).chain(["EXEC", behind]);
     all.filter(|command| !command.is_empty()).flat_map(encode).collect()

@@ -356,7 +356,7 @@ const SCRIPT: &str = "local at, replies = 1, {} \
     end \
     return replies";
 
-/// An EVAL of `commands` with one key each. Its text shows all keys, so weft needs no sandbox, and can send it on the fast path.
+/// An EVAL of `commands` with one key each. Its text shows all keys, so weft needs no sandbox, and can send it on the direct route.
 fn proven_call(commands: &[Vec<String>]) -> Vec<String> {
     let mut keys = Vec::new();
     let mut arguments = Vec::new();

@@ -1,6 +1,6 @@
 //! Orders the writes of this process with the attempts of the clients that wait for their keys.
 //!
-//! Every write outside the fast path runs inside [`Blocking::writing`]. A write stays on the fast path only if [`Blocking::lets_pass`]
+//! Every write outside the direct route runs inside [`Blocking::writing`]. A write stays on the direct route only if [`Blocking::lets_pass`]
 //! finds that it has to wait for no client.
 
 use bytes::Bytes;

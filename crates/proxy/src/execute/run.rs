@@ -1,4 +1,4 @@
-//! Runs plans. A request with keys comes here, alone or in a batch of the scheduler, unless the fast path or a pipeline has completed it.
+//! Runs plans. A request with keys comes here, alone or in a batch of the scheduler, unless the direct route or a pipeline has completed it.
 //! Those two only make quick attempts, and give back a request that they cannot finish.
 //!
 //! What only some plans need is boxed, so that the futures of the others do not reserve room for it.

@@ -1,4 +1,4 @@
-//! Keeps the [`Excess`] of a PUBLISH on the fast path until its shard has answered.
+//! Keeps the [`Excess`] of a PUBLISH on the direct route until its shard has answered.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -68,7 +68,7 @@ impl Writes {
 
     /// Notes the shards that `pending` may write in database `db`. Inside MULTI, `queue` has the queued commands.
     ///
-    /// The fast path calls [`note`](Self::note) instead, so that it need not locate the keys twice.
+    /// The direct route calls [`note`](Self::note) instead, so that it need not locate the keys twice.
     #[inline(never)]
     pub(crate) fn note_request(&mut self, pending: &Pending, queue: Option<&Queue>, db: u32, upstreams: &Upstreams) {
         let Pending { spec, request } = pending;
