@@ -83,6 +83,46 @@ fn a_pop_takes_nothing_that_was_pushed_after_its_client_had_left() {
 }
 
 #[test]
+fn a_pop_takes_nothing_if_its_client_has_left_while_reads_were_retried_together() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[0].address());
+    let weft = patient(&shards).through(&wire, &shards.servers()[0]).start();
+    let [locked, jobs] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let mut watcher = weft.client();
+    let mut leaver = weft.client();
+    leaver.must_ok("CLIENT SETNAME leaver");
+    shards.lock(&locked, OWNER, FOR_EVER);
+    leaver.send_raw(format!("GET {locked}\r\nGET {locked}\r\nBITCOUNT {locked}\r\n"));
+    eventually(PATIENCE, "all have met the lock", || shards.servers()[0].calls("bitcount") > 0);
+    wire.set(Way::Requests, "BITCOUNT", Fault::Hold);
+    shards.unlock(&locked, OWNER);
+    wire.must_spring();
+    leaver.send(&format!("BLPOP {jobs} 0"));
+    leaver.finish_sending();
+    eventually(PATIENCE, "it has waited", || leavers(&mut watcher).iter().any(|line| !line.contains(" idle=0 ")));
+    watcher.must_int(&format!("RPUSH {jobs} one"), 1);
+    wire.release();
+    until_left(&mut watcher);
+    watcher.must_int(&format!("LLEN {jobs}"), 1);
+}
+
+#[test]
+fn a_write_before_quit_is_retried_although_its_client_does_not_read() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = patient(&shards).start();
+    let [large, locked] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let mut watcher = weft.client();
+    // More than the buffers of a connection hold.
+    watcher.must_int(&format!("SETRANGE {large} 15999999 x"), 16_000_000);
+    shards.lock(&locked, OWNER, FOR_EVER);
+    let mut quitter = weft.client();
+    quitter.send_raw(format!("GET {large}\r\nINCR {locked}\r\nQUIT\r\n"));
+    quitter.must_receive("$16000000\r\n");
+    shards.unlock(&locked, OWNER);
+    eventually(PATIENCE, "the write is applied", || watcher.call(&["EXISTS", &locked]) == 1.into());
+}
+
+#[test]
 fn the_requests_of_a_killed_client_are_counted() {
     let shards = Shards::fixed(Flavor::main(), 1);
     let admin = Administered::with(patient(&shards));

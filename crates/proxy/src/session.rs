@@ -50,7 +50,7 @@ use self::exclusive::{Exclusive, Outcome};
 use self::intake::{Intake, Next, Wait};
 pub(crate) use self::placement::{ActiveClients, MigratingClient, Placement};
 use self::placement::{Migration, SessionState};
-use self::schedule::Scheduler;
+use self::schedule::{ExclusiveRetry, Scheduler};
 use self::socket::Socket;
 use self::transaction::Transaction;
 use crate::clients::budget::FREE_BYTES;
@@ -91,6 +91,8 @@ enum Event {
 enum Stop {
     /// All complete requests have started.
     NoInput,
+    /// No request will follow: the input has ended, or QUIT or an error has made the rest void.
+    Closing,
     /// Enough is in flight, or waits to be tried again or to be written.
     Full,
     /// The next request waits in the intake.
@@ -175,7 +177,6 @@ impl Session {
     }
 
     async fn retry_exclusively(&mut self) {
-        self.scheduler.begin_exclusive(&self.client);
         // The earlier replies are written first, because this request may have to wait for a lock.
         if poll_fn(|cx| self.poll_room_for_retry(cx)).await {
             let _running = self.client.context.barrier.enter().await;
@@ -188,18 +189,20 @@ impl Session {
         Exclusive { client: &mut self.client, transaction: &mut self.transaction }
     }
 
-    /// Does all that needs no waiting: first for the client's socket, then for its jobs.
+    /// Does all that needs no waiting: first for the client's socket, then for its retries and jobs.
     fn poll(&mut self, cx: &mut TaskContext<'_>) -> Poll<Event> {
-        let event = match self.poll_requests(cx) {
-            Poll::Ready(event) => event,
-            Poll::Pending if self.scheduler.poll(&self.client, cx).is_ready() => Event::Retry,
-            Poll::Pending => {
-                self.prepare_to_sleep();
-                return Poll::Pending;
-            }
-        };
-        self.prepare_to_await(&event);
-        Poll::Ready(event)
+        let mut polled = self.poll_requests(cx);
+        if polled.is_pending()
+            && let Poll::Ready(ExclusiveRetry) = self.scheduler.poll(&mut self.client, cx)
+        {
+            self.scheduler.begin_exclusive(&self.client);
+            polled = Poll::Ready(Event::Retry);
+        }
+        match &polled {
+            Poll::Ready(event) => self.prepare_to_await(event),
+            Poll::Pending => self.prepare_to_sleep(),
+        }
+        polled
     }
 
     /// Starts requests, writes replies and reads more input, until none of that can go on.
@@ -219,7 +222,7 @@ impl Session {
             }
             let is_tracker_waiting = self.client.tell_tracker();
             match stop {
-                Stop::NoInput if self.client.is_closing || self.socket.has_ended() => {
+                Stop::Closing => {
                     ready!(self.poll_last_replies(cx));
                     return Poll::Ready(Event::End);
                 }
@@ -269,10 +272,11 @@ impl Session {
                 },
                 Next::Refused => {}
                 Next::Waits(wait) => return Stop::Wait(wait),
-                Next::Incomplete => break,
+                Next::Incomplete if self.socket.has_ended() => break,
+                Next::Incomplete => return Stop::NoInput,
             }
         }
-        Stop::NoInput
+        Stop::Closing
     }
 
     /// Whether the session may start one more request. If not, its task is woken when that may have changed.

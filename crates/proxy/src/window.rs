@@ -355,11 +355,11 @@ impl Window {
         self.inner.borrow().scripts > 0
     }
 
-    /// Whether the client has more to read than it may, or requests must be sent again or are held up.
+    /// Whether the client has more to read than it may, or its direct reads are held up.
     #[inline]
     pub(crate) fn is_interrupted(&self) -> bool {
         let inner = self.inner.borrow();
-        inner.writer.is_overrun() || inner.has_retries || inner.delayed
+        inner.writer.is_overrun() || inner.delayed
     }
 
     /// Whether all requests are answered.

@@ -25,11 +25,11 @@ impl Session {
     /// Starts or queues `pending`. The intake may have found an `obstacle` already.
     pub(super) fn dispatch(&mut self, pending: Pending, obstacle: Option<Obstacle>) -> Dispatched {
         if let Some(obstacle) = obstacle {
-            return self.defer(pending, obstacle);
+            return self.exclusive_or_wait(pending, obstacle);
         }
         // A command without a name is unknown, so a shard is asked about it.
         if pending.spec.name.is_empty() {
-            return self.defer(pending, Obstacle::NeedsSession);
+            return self.exclusive_or_wait(pending, Obstacle::NeedsSession);
         }
         let dispatched = if self.transaction.queues(pending.spec) {
             self.enqueue(pending)
@@ -47,7 +47,7 @@ impl Session {
     fn enqueue(&mut self, pending: Pending) -> Dispatched {
         // While a script runs for long, only a shard can tell whether the command gets BUSY.
         if self.client.context.services.scripts.cache.running.is_long() {
-            return self.defer(pending, Obstacle::NeedsSession);
+            return self.exclusive_or_wait(pending, Obstacle::NeedsSession);
         }
         self.transaction.enqueue(&mut self.client, pending);
         Dispatched::Started
@@ -59,10 +59,10 @@ impl Session {
         let tracking = self.client.tracking(self.transaction.queue());
         let touched = tracking.touched(&pending);
         if options.noloop && tracking.has_echo(&touched, options) {
-            return self.defer(pending, Obstacle::NeedsSession);
+            return self.exclusive_or_wait(pending, Obstacle::NeedsSession);
         }
         if options.noloop && tracking.reads_own_write(&touched, options) {
-            return self.defer(pending, Obstacle::InFlight);
+            return self.exclusive_or_wait(pending, Obstacle::InFlight);
         }
         let spec = pending.spec;
         let dispatched = self.plan_and_start(pending);
@@ -79,10 +79,11 @@ impl Session {
             if self.transaction.answer(&mut self.client, pending.spec) {
                 return Dispatched::Started;
             }
-            // WATCH leases connections, and only the session counts the errors inside the reply to an EXEC.
-            let is_watch = pending.spec.name == "watch";
-            if is_watch || !self.client.state.is_unrestricted && self.transaction.deny_queued(&self.client) {
-                return self.defer(pending, Obstacle::NeedsSession);
+            // The client's rights may have changed since it queued its commands, which then become errors. Only the exclusive route counts
+            // errors inside the reply to an EXEC. WATCH takes that route because it leases connections.
+            let has_denials = !self.client.state.is_unrestricted && self.transaction.deny_queued(&self.client);
+            if has_denials || pending.spec.name == "watch" {
+                return self.exclusive_or_wait(pending, Obstacle::NeedsSession);
             }
         }
         let map = self.client.context.upstreams.map();
@@ -110,7 +111,7 @@ impl Session {
                 let pending = plan.into();
                 match local::try_answer(&mut self.client, &mut self.transaction, &pending) {
                     Ok(()) => Dispatched::Started,
-                    Err(obstacle) => self.defer(pending, obstacle),
+                    Err(obstacle) => self.exclusive_or_wait(pending, obstacle),
                 }
             }
             Route::Direct => match self.sender().send(plan, map) {
@@ -122,7 +123,7 @@ impl Session {
                     self.direct.note_job(ticket, situation.pipeline.jobs);
                     Dispatched::Started
                 }
-                Err((pending, obstacle)) => self.defer(pending, obstacle),
+                Err((pending, obstacle)) => self.exclusive_or_wait(pending, obstacle),
             },
             Route::Exclusive => Dispatched::Exclusive(plan.into()),
             Route::Wait => self.wait(plan.into()),
@@ -131,7 +132,7 @@ impl Session {
 
     /// Routes a request whose `obstacle` leaves only the routes that need no plan yet.
     #[inline(never)]
-    fn defer(&mut self, pending: Pending, obstacle: Obstacle) -> Dispatched {
+    fn exclusive_or_wait(&mut self, pending: Pending, obstacle: Obstacle) -> Dispatched {
         match self.situation(Kind::Other, Some(obstacle)).route() {
             Route::Exclusive => Dispatched::Exclusive(pending),
             Route::Wait => self.wait(pending),
@@ -150,7 +151,7 @@ impl Session {
         let spec = refusal.pending.spec;
         // NOSCRIPT takes precedence, and finding the script may need a shard.
         if spec.handling == Handling::Script {
-            return self.defer(refusal.pending, Obstacle::NeedsSession);
+            return self.exclusive_or_wait(refusal.pending, Obstacle::NeedsSession);
         }
         // The planner does not know that reads may go to replicas, which gives these two a meaning.
         if self.client.replica_reads.is_some() && matches!(spec.name, "readonly" | "readwrite") {

@@ -47,7 +47,7 @@ impl Session {
     fn poll_last_rounds(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.client.window.writer_mut().shut_down();
         // Either all jobs are answered, or the client was killed. So the scheduler begins nothing new.
-        let _ = self.scheduler.poll(&self.client, cx);
+        let _ = self.scheduler.poll(&mut self.client, cx);
         if self.scheduler.is_running() { Poll::Pending } else { Poll::Ready(()) }
     }
 
@@ -56,10 +56,17 @@ impl Session {
         self.socket
     }
 
-    /// For a session that takes no more input: ready when all its replies are written.
+    /// For a session that takes no more input: ready when all its replies are written, or its client has been disconnected.
     pub(super) fn poll_last_replies(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.socket.answer_oversize(&mut self.client, cx);
         self.note_undispatched(0);
+        // A retry waits for room in the output. If the client does not read, only the periodic check makes that room.
+        if self.client.window.has_retries() {
+            if self.disconnect_if_stuck() {
+                return Poll::Ready(());
+            }
+            self.client.window.list(&self.client.context.sockets.idle_buffers);
+        }
         if self.client.window.is_flushed() { Poll::Ready(()) } else { Poll::Pending }
     }
 

@@ -39,6 +39,7 @@ use weft_routing::plan::{Pending, Plan};
 
 use self::job::Job;
 pub(super) use self::planned::key_id;
+pub(super) use self::rounds::ExclusiveRetry;
 use self::rounds::Schedule;
 use super::client::Client;
 use super::transaction::Transaction;
@@ -89,12 +90,13 @@ impl Scheduler {
 
     /// Lets the rounds go on, and begins the retries and jobs whose turn has come. The session calls this when it has started all that it
     /// can, so that jobs begin together.
-    ///
-    /// Ready when the head of the window has to run exclusively. The session then runs it, and calls [`end_exclusive`](Self::end_exclusive).
     #[inline(always)]
-    pub(super) fn poll(&mut self, client: &Client, cx: &mut Context<'_>) -> Poll<()> {
+    pub(super) fn poll(&mut self, client: &mut Client, cx: &mut Context<'_>) -> Poll<ExclusiveRetry> {
         if self.schedule.is_none() && !client.window.has_retries() {
             return Poll::Pending;
+        }
+        if client.window.has_retries() {
+            client.note_if_left_during_wait();
         }
         let polled = self.schedule.get_or_insert_default().poll(client, cx);
         self.drop_finished_schedule(client);

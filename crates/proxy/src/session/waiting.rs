@@ -75,7 +75,7 @@ impl Session {
     /// Ready when the client has been killed, or `leaves` says that its request is to be given up. This reads its input, to notice a close.
     fn poll_gone(&mut self, leaves: fn(&Self) -> bool, cx: &mut Context<'_>) -> Poll<()> {
         // Earlier jobs go on. If one has to run exclusively, the scheduler says so again after the wait.
-        let _ = self.scheduler.poll(&self.client, cx);
+        let _ = self.scheduler.poll(&mut self.client, cx);
         if !self.serve_output(cx) {
             return Poll::Ready(());
         }

@@ -18,7 +18,7 @@ pub(super) struct Entry {
     pub(super) place: Option<Place>,
     /// The client does not get the reply.
     pub(super) is_muted: bool,
-    /// The request, for a retry and for the slow log. An exclusive request needs neither of the window.
+    /// The request, for a retry and for the slow log. `None` for an exclusive request, which the session holds.
     pub(super) sent: Option<Sent>,
 }
 

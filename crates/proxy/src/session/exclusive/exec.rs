@@ -20,7 +20,7 @@ use crate::session::transaction;
 use crate::window::add_receivers;
 
 /// Why an EXEC is refused before any of its commands is sent.
-enum Refusal {
+enum ExecRefusal {
     /// weft's own error.
     Text(String),
     Shard(ExecError),
@@ -46,8 +46,8 @@ impl Exclusive<'_> {
             Ok(checked) => checked,
             Err(refusal) => {
                 self.client.reply(|reply| match refusal {
-                    Refusal::Text(text) => reply.error(&text),
-                    Refusal::Shard(error) => errors::transaction(reply, &error, &context.upstreams),
+                    ExecRefusal::Text(text) => reply.error(&text),
+                    ExecRefusal::Shard(error) => errors::transaction(reply, &error, &context.upstreams),
                 });
                 return false;
             }
@@ -99,18 +99,18 @@ impl Exclusive<'_> {
     }
 
     /// Checks that `queue` can run. Returns its way, and the conditions of its EXEC.
-    async fn check(&self, queue: &mut Queue, watch: Option<&Watch>) -> Result<(Way, Vec<Condition>), Refusal> {
+    async fn check(&self, queue: &mut Queue, watch: Option<&Watch>) -> Result<(Way, Vec<Condition>), ExecRefusal> {
         let context = &self.client.context;
-        transaction::replan(self.client, queue).map_err(Refusal::abort)?;
+        transaction::replan(self.client, queue).map_err(ExecRefusal::abort)?;
         let shards = queue.plans.iter().flat_map(Plan::places).map(|place| place.shard);
         if let Some(busy) = context.services.scripts.busy(shards).await {
-            return Err(Refusal::Shard(ExecError::Refused(busy)));
+            return Err(ExecRefusal::Shard(ExecError::Refused(busy)));
         }
         if queue.is_aborted {
-            return Err(Refusal::Text(error_reply::EXECABORT.to_owned()));
+            return Err(ExecRefusal::Text(error_reply::EXECABORT.to_owned()));
         }
         let conditions =
-            queue.conditions(self.client.db(), &context.upstreams.map(), &context.config.transactions).map_err(Refusal::abort)?;
+            queue.conditions(self.client.db(), &context.upstreams.map(), &context.config.transactions).map_err(ExecRefusal::abort)?;
         let watched = watch.into_iter().flat_map(Watch::places).map(|(place, _)| place);
         let checked = SmallVec::<[_; 8]>::from_iter(conditions.iter().map(|condition| &condition.place).chain(watched).copied());
         let way = Way::of_transaction(&queue.plans, &checked);
@@ -120,7 +120,7 @@ impl Exclusive<'_> {
             context.counts.count_cross_shard("exec");
         }
         if queue.keyless().next().is_some() {
-            Box::pin(vet(&context.engine.shards, queue.keyless())).await.map_err(Refusal::Shard)?;
+            Box::pin(vet(&context.engine.shards, queue.keyless())).await.map_err(ExecRefusal::Shard)?;
         }
         Ok((way, conditions))
     }
@@ -173,7 +173,7 @@ impl Exclusive<'_> {
     }
 }
 
-impl Refusal {
+impl ExecRefusal {
     fn abort(reason: String) -> Self {
         Self::Text(error_reply::exec_abort(&reason))
     }

@@ -47,6 +47,10 @@ pub(super) struct Schedule {
     retry_steps: RetrySteps,
 }
 
+/// The head of the window has to be tried again exclusively, which only the session can do. It tells the scheduler when it
+/// [begins](super::Scheduler::begin_exclusive) and [ends](super::Scheduler::end_exclusive) that.
+pub(in crate::session) struct ExclusiveRetry;
+
 /// The first group may take its locks while the direct reads before it are still in flight, which saves it a round trip.
 #[derive(Default)]
 enum HeadStart {
@@ -82,7 +86,7 @@ impl Schedule {
     }
 
     /// See [`Scheduler::poll`](super::Scheduler::poll).
-    pub(super) fn poll(&mut self, client: &Client, cx: &mut Context<'_>) -> Poll<()> {
+    pub(super) fn poll(&mut self, client: &Client, cx: &mut Context<'_>) -> Poll<ExclusiveRetry> {
         let window = &client.window;
         client.register(cx);
         loop {
@@ -102,10 +106,11 @@ impl Schedule {
             let running = ready!(client.context.barrier.poll_enter(cx));
             match self.next_retry(client) {
                 None => self.begin_round(client, &Runner::new(client, running)),
-                Some(Retry::Exclusive) => return Poll::Ready(()),
+                Some(Retry::Exclusive) => return Poll::Ready(ExclusiveRetry),
                 Some(Retry::Together(count_max)) => {
                     let runner = Runner::new(client, running);
-                    let Some(jobs) = retry::jobs(client, &runner.executor, count_max) else { return Poll::Ready(()) };
+                    // With no request to take along, the head may as well wait for its lock.
+                    let Some(jobs) = retry::jobs(client, &runner.executor, count_max) else { return Poll::Ready(ExclusiveRetry) };
                     let unit = self.begin_unit(jobs, &runner, Manner::Retry);
                     self.rounds.push(FuturesUnordered::from_iter([unit]));
                 }
