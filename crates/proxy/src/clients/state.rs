@@ -272,8 +272,6 @@ pub(crate) struct Profile {
     pub(crate) monitors: bool,
     /// Whether the client waits in a blocking command.
     pub(crate) blocked: bool,
-    /// How many keys the client watches.
-    pub(crate) watched_keys: u32,
     /// Commands queued and their bytes, inside MULTI.
     pub(crate) queued: Option<Queued>,
     /// Bytes that were read and not decoded yet.
@@ -306,7 +304,6 @@ impl Profile {
             monitors: false,
             blocked: false,
             queued: None,
-            watched_keys: 0,
             subscriptions: Subscriptions::default(),
             tracking: None,
             buffered_input: 0,

@@ -365,13 +365,11 @@ fn reset_leaves_a_connection_as_if_it_were_new() {
     for command in ["HELLO 3 SETNAME me", "SELECT 3", "CLIENT NO-EVICT on", "CLIENT SETINFO lib-name l"] {
         connection.ask(command);
     }
-    connection.client.profile.watched_keys = 2;
     assert_eq!(connection.run(&[b"RESET"]), (LocalOutcome::Reset, "+RESET\r\n".to_owned()));
     let line = connection.ask("CLIENT INFO");
     for field in [" name= ", " db=0 ", " flags=N ", " resp=2 ", " lib-name=l "] {
         assert!(line.contains(field), "{field} in {line}");
     }
-    assert_eq!(connection.client.profile.watched_keys, 0);
 }
 
 #[test]
