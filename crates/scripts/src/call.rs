@@ -7,11 +7,11 @@ use weft_redis::command::{self, Flags, Keys, Part, Touch, Writes, is_harmless_wr
 use weft_redis::resp::{Proto, Request, Value, is_option};
 use weft_shards::upstream::give_way;
 use weft_txn::ExecError;
+use weft_txn::protocol::packed::Packed;
 
 use crate::CrossShardCommand;
 use crate::copy::image::{Name, Words};
 use crate::partial_copy::Run;
-use crate::sandbox::packed::Packed;
 
 /// The index of a command, and for a call of its script the name that `partial_copies.lua` gives it.
 pub(super) type CallId = (usize, Bytes);

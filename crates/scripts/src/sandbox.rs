@@ -40,7 +40,6 @@ pub(super) mod budget;
 mod link;
 pub(super) mod meter;
 pub mod notes;
-pub(super) mod packed;
 mod proof;
 mod runner;
 pub(super) mod sent;

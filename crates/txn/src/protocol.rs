@@ -43,6 +43,7 @@ pub mod lock_set;
 pub mod lua_text;
 pub mod memory;
 pub(super) mod migration_guard;
+pub mod packed;
 pub mod part;
 pub mod path;
 pub(super) mod pop;

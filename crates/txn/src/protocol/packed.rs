@@ -1,23 +1,27 @@
-//! Reads the Lua values that the sandbox has packed by `cmsgpack.pack`, which costs a server much less than writing RESP in Lua.
+//! Reads msgpack: records, and the values that scripts pack because that costs a server much less than writing RESP in Lua.
 
 use bytes::{Buf, Bytes};
 use weft_redis::resp::write_head;
 
 /// A Lua value.
-pub(crate) enum Packed {
+pub enum Packed {
     /// Nil or false.
     Null,
+    /// True.
     True,
     /// Without its fraction.
     Number(i64),
+    /// A string.
     Text(Bytes),
+    /// A table with the keys 1 to n.
     List(Vec<Packed>),
+    /// Any other table.
     Table(Vec<(Packed, Packed)>),
 }
 
 impl Packed {
-    /// Takes the next value from `input`. Strings lose the `prefix` of the copies' names.
-    pub(crate) fn read(input: &mut Bytes, prefix: &[u8]) -> Option<Self> {
+    /// Takes the next value from `input`. Strings that begin with `prefix` lose it.
+    pub fn read(input: &mut Bytes, prefix: &[u8]) -> Option<Self> {
         Self::read_within(input, prefix, DEPTH_MAX)
     }
 
@@ -46,12 +50,13 @@ impl Packed {
         }
     }
 
-    pub(crate) fn text(&self) -> Option<Bytes> {
+    /// The string, if it is one.
+    pub fn text(&self) -> Option<Bytes> {
         if let Self::Text(text) = self { Some(text.clone()) } else { None }
     }
 
     /// The strings of a list. Nil has none.
-    pub(crate) fn texts(&self) -> Option<Vec<Bytes>> {
+    pub fn texts(&self) -> Option<Vec<Bytes>> {
         match self {
             Self::Null => Some(Vec::new()),
             Self::List(items) => items.iter().map(Self::text).collect(),
@@ -61,7 +66,7 @@ impl Packed {
 
     /// The reply that a script has got as this value, as far as weft reads it: an error keeps only its code, and a status or a double
     /// nothing. Sets and maps become arrays.
-    pub(crate) fn reply(&self) -> Bytes {
+    pub fn reply(&self) -> Bytes {
         let mut out = Vec::new();
         self.write(&mut out);
         out.into()
