@@ -10,6 +10,7 @@ use weft_redis::resp::{Pieces, Request, Value, elements};
 use super::answer::{self, Said};
 use super::bundle::SLOT_BYTES;
 use super::fields::{Fields, VALUES_MAX};
+use super::packed::Packed;
 use super::script::Locks;
 use super::{Batch, Command, KeyLock, LockMode, Participant, Refusal, Script, State, Terms, TxnId, batch, internal_keys};
 
@@ -103,21 +104,12 @@ fn lone_reply(frame: &Bytes) -> Option<Bytes> {
     match &frame[..] {
         b"$9\r\ncommitted\r\n" => Some(Bytes::from_static(b"+OK\r\n")),
         [b'$', _, _, text @ ..] => {
-            let number = unpack_integer(text.strip_prefix(b"\r\ncommitted\r\n")?.strip_suffix(b"\r\n")?)?;
+            let packed = text.strip_prefix(b"\r\ncommitted\r\n")?.strip_suffix(b"\r\n")?;
+            let Packed::Number(number) = Packed::read(&mut frame.slice_ref(packed), b"")? else { return None };
             Some([b":", itoa::Buffer::new().format(number).as_bytes(), b"\r\n"].concat().into())
         }
         _ => None,
     }
-}
-
-fn unpack_integer(packed: &[u8]) -> Option<i64> {
-    let (start, rest) = match packed {
-        // Unsigned, signed, and within one byte.
-        [0xcc..=0xcf, rest @ ..] => (0, rest),
-        [0xd0..=0xd3, first, rest @ ..] | [first @ (..0x80 | 0xe0..), rest @ ..] => (first.cast_signed().into(), rest),
-        _ => return None,
-    };
-    Some(rest.iter().fold(start, |number, byte| number << 8 | i64::from(*byte)))
 }
 
 /// The beginning of the answer for other replies: `Committed`. The replies follow.

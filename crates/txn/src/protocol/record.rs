@@ -4,6 +4,7 @@ use bytes::Bytes;
 use weft_redis::resp::FrameWriter;
 
 use super::batch::{self, array, string};
+use super::packed::Packed;
 use super::{Batch, KeyLock, Participant, State, Terms, parse_participants};
 
 /// The part of a record between its time and its batch: what a resolver has to know of the transaction at the participant of `batch`.
@@ -71,34 +72,22 @@ pub struct Prepared {
 impl Prepared {
     /// Reads the whole `text` of a record. `None` unless it is prepared, and of this format.
     pub fn read(text: &[u8]) -> Option<Self> {
-        let mut packed = Packed(text.strip_prefix(b"2p")?.get(TIME_BYTES + HEAD_BYTES..)?);
-        let (_fields, _lease, _run_id) = (packed.len(0x90, 0xdd)?, packed.string()?, packed.string()?);
-        let (participants, _modes, keys) = (packed.string()?, packed.string()?, packed.array(Packed::string)?);
-        let commands = packed.array(|packed| Some(packed.array(Packed::string)?.get(1..).filter(|words| !words.is_empty())?.to_vec()))?;
-        Some(Self { participants: parse_participants(str::from_utf8(&participants).ok()?).ok()?, keys, commands })
+        let after_head = text.strip_prefix(b"2p")?.get(TIME_BYTES + HEAD_BYTES..)?;
+        let mut input = Bytes::copy_from_slice(after_head);
+        let Packed::List(description) = Packed::read(&mut input, b"")? else { return None };
+        let Packed::List(batch) = Packed::read(&mut input, b"")? else { return None };
+        let [_lease, _run_id, participants, _modes, keys] = &description[..] else { return None };
+        let participants = parse_participants(str::from_utf8(&participants.text()?).ok()?).ok()?;
+        let commands = batch.iter().map(words).collect::<Option<_>>()?;
+        Some(Self { participants, keys: keys.texts()?, commands })
     }
 }
 
-/// The rest of a text in msgpack, in the forms that weft writes.
-struct Packed<'a>(&'a [u8]);
-
-impl Packed<'_> {
-    /// A length that is within a first byte from `short` on, or behind the byte `long`.
-    fn len(&mut self, short: u8, long: u8) -> Option<usize> {
-        match *self.0.split_off_first()? {
-            first if first == long => Some(u32::from_be_bytes(self.0.split_off(..4)?.try_into().ok()?) as usize),
-            first => first.checked_sub(short).filter(|len| *len < 32).map(usize::from),
-        }
-    }
-
-    fn string(&mut self) -> Option<Bytes> {
-        let len = self.len(0xa0, 0xdb)?;
-        self.0.split_off(..len).map(Bytes::copy_from_slice)
-    }
-
-    fn array<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
-        (0..self.len(0x90, 0xdd)?).map(|_| item(self)).collect()
-    }
+/// The words of a staged `command`, which follow its kind.
+fn words(command: &Packed) -> Option<Vec<Bytes>> {
+    let texts = command.texts()?;
+    let (_kind, words) = texts.split_first()?;
+    (!words.is_empty()).then(|| words.to_vec())
 }
 
 /// A number in the eight digits that the head has for it.
