@@ -1,4 +1,4 @@
--- Carries out FLUSHDB or FLUSHALL, which also opens the doors. Answers nothing, and does nothing, unless tid has closed the doors and its
+-- Carries out FLUSHDB or FLUSHALL, which releases the flush locks. Answers nothing, and does nothing, unless tid has them and its
 -- lease lasts. ARGV: as in `lib/participants.lua`, then tid, 1 to answer 0 instead while a transaction has locks here, and the command.
 local participants, record = require('participants'), require('record')
 

@@ -1,4 +1,4 @@
--- Names the keys of this server that list transactions, each after its database: gates, lists of holds, record indexes, and sets of the
+-- Names the keys of this server that list transactions, each after its database: lock sets, lists of holds, record indexes, and sets of the
 -- resolved.
 -- ARGV: as in `lib/participants.lua`.
 local participants = require('participants')

@@ -1,10 +1,10 @@
--- Opens the doors that tid has closed.
+-- Releases the flush locks of tid.
 -- ARGV: as in `lib/participants.lua`, then tid.
 local participants = require('participants')
 
 participants.each(function(prefix)
-  local door = prefix .. 'x:' .. prefix
-  local owner = redis.pcall('GET', door)
-  if type(owner) == 'string' and string.match(owner, '^%S+') == ARGV[3] then redis.call('DEL', door) end
+  local flush_lock = prefix .. 'x:' .. prefix
+  local owner = redis.pcall('GET', flush_lock)
+  if type(owner) == 'string' and string.match(owner, '^%S+') == ARGV[3] then redis.call('DEL', flush_lock) end
 end)
 return { 'opened' }

@@ -2,7 +2,7 @@
 -- would refuse one of its commands, none of them runs, and their replies are the status WEFTAGAIN. It declares no keys. If a slot is
 -- elsewhere, or moves key by key, the server refuses the EXISTS of its locks, which has the same result.
 -- ARGV: the RESP version, then the runs, each in one of three forms:
--- - a SET without options and group: the gate of its participant, the key, the value. Its reply is 1, which is faster than OK.
+-- - a SET without options and group: the lock set of its participant, the key, the value. Its reply is 1, which is faster than OK.
 -- - one plain command with two locks: minus the number of its words, the locks, the words.
 -- - any run: the number of its locks, the locks, the number of its commands, and the commands as for guarded.
 local commands, rights = require('commands'), require('rights')
@@ -10,7 +10,7 @@ local args, try, rest = ARGV, redis.pcall, 2
 
 -- The usual runs are SETs of free keys. All checks come first, which costs a server less than taking turns.
 for at = 2, #args, 3 do
-  -- A gate's name is longer than any of the numbers.
+  -- A lock set's name is longer than any of the numbers.
   if #args[at] < 8 then break end
   if try('EXISTS', args[at]) ~= 0 then
     local prefix, key = string.sub(args[at], 1, -2), args[at + 1]
@@ -32,8 +32,8 @@ local function run_from(at, proto, replies)
   while args[at] do
     local head = #args[at] < 8 and args[at] + 0
     if not head then
-      local gate, key = args[at], args[at + 1]
-      local prefix = try('EXISTS', gate) ~= 0 and string.sub(gate, 1, -2)
+      local lock_set, key = args[at], args[at + 1]
+      local prefix = try('EXISTS', lock_set) ~= 0 and string.sub(lock_set, 1, -2)
       local is_free = not prefix or try('EXISTS', prefix .. 'x:' .. key, prefix .. 's:' .. key) == 0
       -- Only a refusal makes a SET fail.
       replies[#replies + 1], at = is_free and not try('SET', key, args[at + 2]).err or again, at + 3

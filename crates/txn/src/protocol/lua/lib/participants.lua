@@ -34,33 +34,33 @@ end
 -- Adds to `found` the transactions that are prepared at a participant and, if `holds`, those that hold keys. If another node has the
 -- participant, or may have it, adds the participant alone.
 function participants.look(found, prefix, db, holds)
-  local gate = prefix .. 'g'
-  local count = redis.pcall('SCARD', gate)
+  local lock_set = prefix .. 'g'
+  local count = redis.pcall('SCARD', lock_set)
   if type(count) == 'table' then
     found[#found + 1] = string.format('%d %s', db, prefix)
   elseif count > 0 then
-    for _, tid in ipairs(redis.call('SMEMBERS', gate)) do
+    for _, tid in ipairs(redis.call('SMEMBERS', lock_set)) do
       if holds or record.state_at(prefix .. 't:' .. tid) == 'prepared' then found[#found + 1] = string.format('%d %s %s', db, prefix, tid) end
     end
   end
 end
 
--- The number of weft's internal keys at a participant. The gate names the prepared transactions. Each has a record, an x-lock for each key
+-- The number of weft's internal keys at a participant. The lock set names the prepared transactions. Each has a record, an x-lock for each key
 -- that it will write, and a part in the s-locks of the others. The record index names the other records. One participant stores the texts
 -- of clients' scripts. Adds to `found` what `look` does.
 --
--- The list of holds names the locks of transactions without a record. The second result is true if the gate names such a transaction. The
+-- The list of holds names the locks of transactions without a record. The second result is true if the lock set names such a transaction. The
 -- third is true if the list lacks it: its record may be lost, and the number lacks its locks.
 function participants.count_own(found, prefix, db)
-  local gate, index = prefix .. 'g', prefix .. 'r'
-  local count = redis.pcall('EXISTS', gate, index, prefix .. 'h', prefix .. 'k', prefix .. 'm', prefix .. 'o', prefix .. 'u',
+  local lock_set, index = prefix .. 'g', prefix .. 'r'
+  local count = redis.pcall('EXISTS', lock_set, index, prefix .. 'h', prefix .. 'k', prefix .. 'm', prefix .. 'o', prefix .. 'u',
     prefix .. 'x:' .. prefix, prefix .. 'l:loaded', prefix .. 'l:run')
   if type(count) == 'table' then found[#found + 1] = string.format('%d %s', db, prefix) end
   if count == 0 or type(count) == 'table' then return 0 end
   -- The turns are counted above. A cache may have evicted either them or the record index.
   count = count + redis.call('SCARD', index) - redis.call('SISMEMBER', index, 'u')
   local counted, is_held, is_unknown = {}, false, false
-  for _, tid in ipairs(redis.call('SMEMBERS', gate)) do
+  for _, tid in ipairs(redis.call('SMEMBERS', lock_set)) do
     local key = prefix .. 't:' .. tid
     if record.state_at(key) == 'prepared' then
       found[#found + 1] = string.format('%d %s %s', db, prefix, tid)
@@ -112,15 +112,15 @@ function participants.add_absent(absent, prefix, holds)
   end
 end
 
--- Whether tid has closed the doors, and its lease lasts. One participant stands for all of its server.
+-- Whether tid has the flush locks, and its lease lasts. One participant stands for all of its server.
 function participants.are_closed(tid)
   local is_closed = false
   participants.each(function(prefix)
-    local door = redis.pcall('GET', prefix .. 'x:' .. prefix)
-    local owner, deadline = string.match(type(door) == 'string' and door or '', '^(%S+) (%d+)$')
+    local flush_lock = redis.pcall('GET', prefix .. 'x:' .. prefix)
+    local owner, deadline = string.match(type(flush_lock) == 'string' and flush_lock or '', '^(%S+) (%d+)$')
     is_closed = owner == tid and clock.now() < tonumber(deadline)
     -- A slot that is at another node says nothing: try the next.
-    return type(door) ~= 'table'
+    return type(flush_lock) ~= 'table'
   end, true)
   return is_closed
 end
