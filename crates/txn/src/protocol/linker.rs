@@ -3,23 +3,28 @@
 //! A server runs a script's whole text at each call, and Lua makes a function anew whenever it passes its definition. So the linker defines
 //! `library.name` as the local function `library_name` right before the line that uses it, in that line's block. A branch that is not taken
 //! then costs nothing. The linker tells blocks by their indentation, so such a line must begin a statement. `make lint` checks the result.
+//!
+//! A constant `library.NAME` is replaced by the text of its value, so its name costs nothing either.
 
 use std::sync::LazyLock;
 
 use foldhash::HashMap;
 
-/// The definition of each function of some libraries, by its name.
-pub struct Linker(HashMap<&'static str, &'static str>);
+/// The functions and the constants of some libraries, by their names.
+pub struct Linker {
+    functions: HashMap<&'static str, &'static str>,
+    constants: HashMap<&'static str, &'static str>,
+}
 
 impl Linker {
-    /// A linker for the functions that begin in the first column of `libraries`.
+    /// A linker for the definitions that begin in the first column of `libraries`.
     pub fn new(libraries: impl IntoIterator<Item = &'static str>) -> Self {
-        let definitions = libraries.into_iter().flat_map(|library| library.split_inclusive("\nend\n"));
-        let named = |text: &'static str| {
-            let definition = &text[text.find("\nfunction ")? + 1..];
-            Some((definition.split([' ', '(']).nth(1)?, definition))
-        };
-        Self(definitions.filter_map(named).collect())
+        let mut linker = Self { functions: HashMap::default(), constants: HashMap::default() };
+        for library in libraries {
+            linker.functions.extend(library.split_inclusive("\nend\n").filter_map(function));
+            linker.constants.extend(library.lines().filter_map(constant));
+        }
+        linker
     }
 
     /// `source` with the functions that it uses, and without comments.
@@ -38,19 +43,48 @@ impl Linker {
             }
             let indentation = margin + line.len() - code.len();
             in_scope.retain(|(_, defined_at)| *defined_at <= indentation);
-            let mut linked =
-                [" ".repeat(indentation).as_str(), if line.starts_with("function ") { "local " } else { "" }, code, "\n"].concat();
-            let words = code.split(|letter: char| !letter.is_ascii_alphanumeric() && !matches!(letter, '_' | '.'));
-            for (name, definition) in words.filter(|word| word.contains('.')).filter_map(|word| self.0.get_key_value(&word)) {
-                if in_scope.iter().all(|(defined, _)| defined != name) {
-                    in_scope.push((name, indentation));
-                    self.write(definition, indentation, in_scope, text);
+            let mut linked = "\t".repeat(indentation / 2);
+            if line.starts_with("function ") {
+                linked.push_str("local ");
+            }
+            for piece in code.split_inclusive(ends_name) {
+                let name = piece.trim_end_matches(ends_name);
+                if !name.contains('.') {
+                    linked.push_str(name);
+                } else if let Some(definition) = self.functions.get(name) {
+                    if in_scope.iter().all(|(defined, _)| *defined != name) {
+                        in_scope.push((name, indentation));
+                        self.write(definition, indentation, in_scope, text);
+                    }
+                    linked.push_str(&name.replace('.', "_"));
+                } else {
+                    linked.push_str(self.constants.get(name).unwrap_or(&name));
                 }
-                linked = linked.replace(name, &name.replace('.', "_"));
+                linked.push_str(&piece[name.len()..]);
             }
             text.push_str(&linked);
+            text.push('\n');
         }
     }
+}
+
+/// The name and the definition of the function with which `text` ends.
+fn function(text: &str) -> Option<(&str, &str)> {
+    let definition = &text[text.find("\nfunction ")? + 1..];
+    let name = definition.split([' ', '(']).nth(1)?;
+    Some((name, definition))
+}
+
+/// The name and the value of the constant that `line` defines.
+fn constant(line: &str) -> Option<(&str, &str)> {
+    let (name, value) = line.split_once(" = ")?;
+    let (_library, field) = name.split_once('.')?;
+    let is_constant = !name.contains(ends_name) && field.bytes().all(|letter| letter.is_ascii_uppercase() || letter == b'_');
+    is_constant.then_some((name, value))
+}
+
+fn ends_name(letter: char) -> bool {
+    !letter.is_ascii_alphanumeric() && !matches!(letter, '_' | '.')
 }
 
 /// Links a script of the protocol.
@@ -102,7 +136,13 @@ mod tests {
     fn a_function_is_defined_where_it_is_used_and_not_in_scope() {
         let text = link("local clock = require('clock')\nif rare then\n  clock.now()\nend\n-- Why.\nclock.now()\nreturn clock.now()\n");
         let outline = Vec::from_iter(text.lines().filter(|line| line.contains("clock") || line.contains("rare") || line.contains("--")));
-        let expected = "if rare then|  local function clock_now()|  clock_now()|local function clock_now()|clock_now()|return clock_now()";
+        let expected = "if rare then|\tlocal function clock_now()|\tclock_now()|local function clock_now()|clock_now()|return clock_now()";
         assert_eq!(outline.join("|"), expected);
+    }
+
+    #[test]
+    fn a_constant_is_replaced_by_its_value() {
+        let linker = Linker::new(["limits.KEY = 1\nlimits.KEYS = 'two'\n"]);
+        assert_eq!(linker.link("return list[limits.KEY], limits.KEYS, other.KEY"), "return list[1], 'two', other.KEY\n");
     }
 }
