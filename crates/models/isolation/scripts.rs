@@ -71,8 +71,10 @@ impl Server {
 
     /// `crates/txn/src/protocol/lua/hold.lua`.
     fn hold(&mut self, keys: &[Bytes], fields: &[Bytes]) -> Bytes {
-        let [tid, _start, _lease, is_held, _is_frequent, _lock_set, last_pair, ..] = fields else { panic!("{fields:?}") };
-        let modes = Vec::from_iter((0..keys.len()).map(|at| if 2 + 2 * at < parse(last_pair) { b'x' } else { b's' }));
+        let [tid, _start, _lease, is_held, _is_frequent, part @ ..] = fields else { panic!("{fields:?}") };
+        let [_positions, _mset_args, _conditions, last_pair, ..] = part else { panic!("{part:?}") };
+        // The pairs of the written keys follow eight other fields.
+        let modes = Vec::from_iter((0..keys.len()).map(|at| if 8 + 2 * at < parse(last_pair) { b'x' } else { b's' }));
         let (tid, locks) = (owner(tid).parse().unwrap(), KeyLock::zip(keys.to_vec(), &modes).unwrap());
         if is_held == "1" && !self.is_held(tid, &locks) {
             return array(vec![bulk(b"gone")]);

@@ -14,7 +14,8 @@
 //! | how commands reach a participant | [`path`]; `snapshot` for reads of several, `watch`, [`protect`] and `renewal` for WATCH |
 //! | a step for many slots in one request | `bundle` |
 //! | answers | [`State`], [`Locked`], [`Refusal`] |
-//! | the scripts | [`Script`] lists the files in `lua/`; `linker` adds their libraries, and `fields` packs their arguments |
+//! | the scripts | [`Script`] lists the files in `lua/`; `linker` adds their libraries |
+//! | msgpack | `fields` and `lock_fields` pack the scripts' arguments; [`packed`] reads |
 
 pub(super) mod answer;
 mod batch;
@@ -23,6 +24,7 @@ pub mod denial;
 pub(super) mod fields;
 mod id;
 pub mod linker;
+mod lock_fields;
 mod native_reply;
 mod participant;
 pub mod record;

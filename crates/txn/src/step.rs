@@ -307,7 +307,7 @@ impl ParticipantDriver {
         });
         let requires = if self.role.is_held() { Requires::Held } else { Requires::Free };
         let prepare::Call { script, request, batch_offsets } =
-            prepare::request(&[(terms, &self.batch)], false, &self.run_id(shards), requires, self.needs(shards));
+            prepare::request(terms, &self.batch, &self.run_id(shards), requires, self.needs(shards));
         self.batch_offset.set(Some(batch_offsets[0]));
         if let Role::Watched(lent) | Role::HeldWatched(lent) = &self.role {
             self.reached.replace(lent.node());
@@ -321,7 +321,7 @@ impl ParticipantDriver {
 
     fn needs(&self, shards: &Shards) -> Needs {
         let is_watched = matches!(self.role, Role::Watched(_) | Role::HeldWatched(_));
-        Needs { is_watched, is_native: self.is_native, doubts_get: shards.lacks(&self.batch.participant, "get") }
+        Needs { is_watched, is_native: self.is_native, is_get_missing: shards.lacks(&self.batch.participant, "get") }
     }
 
     async fn commit(&self, shards: &Shards, terms: &Terms) -> Result<State, Failure> {
@@ -367,7 +367,7 @@ impl ParticipantDriver {
 
     fn commit_request(&self, terms: &Terms, all: bool) -> Pieces {
         match self.batch_offset.take().filter(|_| !self.is_native) {
-            Some(offset) => commit::request(terms, &[(&self.batch, offset)], false),
+            Some(offset) => commit::request(terms, &self.batch, offset),
             None => commit::from_record(terms.tid, &self.batch.participant, &self.batch.keys, terms.kept_reply_bytes_max, all),
         }
     }

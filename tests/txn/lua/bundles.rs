@@ -13,20 +13,18 @@ use super::participant::{Shard, batch};
 /// The call of `step` for one participant, and in a bundle.
 fn calls(step: &str, terms: &Terms, batch: &Batch) -> [Pieces; 2] {
     let (tid, at, keys) = (terms.tid, &batch.participant, &batch.keys);
-    let prepares = |requires| prepare::request(&[(terms, batch)], true, "run", requires, prepare::Needs::default());
+    let prepares = |requires| prepare::bundle(&[(terms, batch)], "run", requires, prepare::Needs::default());
     match step {
         "hold" => [hold::request(terms, batch, false), bundle::holds(terms, &[batch])],
-        "prepare" => [
-            prepare::request(&[(terms, batch)], false, "run", Requires::Free, prepare::Needs::default()).request,
-            prepares(Requires::Free).request,
-        ],
-        "prepare-held" => [
-            prepare::request(&[(terms, batch)], false, "run", Requires::Held, prepare::Needs::default()).request,
-            prepares(Requires::Held).request,
-        ],
+        "prepare" => {
+            [prepare::request(terms, batch, "run", Requires::Free, prepare::Needs::default()).request, prepares(Requires::Free).request]
+        }
+        "prepare-held" => {
+            [prepare::request(terms, batch, "run", Requires::Held, prepare::Needs::default()).request, prepares(Requires::Held).request]
+        }
         "commit" => [
             commit::from_record(tid, at, keys, terms.kept_reply_bytes_max, false),
-            commit::request(terms, &[(batch, prepares(Requires::Free).batch_offsets[0])], true),
+            commit::bundle(terms, &[(batch, prepares(Requires::Free).batch_offsets[0])]),
         ],
         "abort" => [abort::request(tid, at, keys), abort::bundle(tid, &[batch])],
         _ => [unlock::request(tid, at, keys), bundle::unlocks(tid, &[batch], step == "unlock-intact")],
@@ -190,9 +188,9 @@ fn the_coordinators_commit_answers_and_leaves_the_same_as_a_resolvers() {
         for (line, kept_max) in lines.iter().flat_map(|line| [0, 7, 8, 1024].map(|kept_max| (line, kept_max))) {
             let terms = Terms { kept_reply_bytes_max: kept_max, ..shard.terms(tid) };
             let batch = batch("x:a s:b x:c", &Vec::from_iter(line.split_terminator(';')));
-            let prepare = prepare::request(&[(&terms, &batch)], false, "run", Requires::Free, prepare::Needs::default());
+            let prepare = prepare::request(&terms, &batch, "run", Requires::Free, prepare::Needs::default());
             // With a wrong offset, the record has another length than the coordinator expects.
-            let own = |offset| commit::request(&terms, &[(&batch, offset)], false);
+            let own = |offset| commit::request(&terms, &batch, offset);
             let resolvers = commit::from_record(tid, &batch.participant, &batch.keys, kept_max, false);
             let [expected, results @ ..] = [resolvers, own(prepare.batch_offsets[0]), own(40)].map(|request| {
                 shard.run("FLUSHALL");

@@ -64,7 +64,7 @@ fn a_step_that_uses_up_a_watch_in_vain_leaves_shared_locks_on_the_watched_keys()
             let step = if after == After::Guarded {
                 guarded::watching(&own, terms.proto, false)
             } else {
-                prepare::request(&[(&terms, &own)], false, "run-1", prepare::Requires::Free, prepare::Needs::default()).request
+                prepare::request(&terms, &own, "run-1", prepare::Requires::Free, prepare::Needs::default()).request
             };
             let protect = protect::request(&terms, &own.participant, after, &[b"job", b"both"]);
             assert!(shard.call(&step).starts_with(format!("-WEFTLOCKED {other} ").as_bytes()));

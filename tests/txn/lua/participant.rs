@@ -99,17 +99,15 @@ impl Shard {
     }
 
     pub(crate) fn prepare(&mut self, tid: TxnId, batch: &Batch) -> Result<prepare::Answer, Refusal> {
-        let frame = self.call(
-            &prepare::request(&[(&self.terms(tid), batch)], false, "run-1", prepare::Requires::Free, prepare::Needs::default()).request,
-        );
+        let frame =
+            self.call(&prepare::request(&self.terms(tid), batch, "run-1", prepare::Requires::Free, prepare::Needs::default()).request);
         prepare::answer(&frame)
     }
 
     /// Prepares a batch whose locks `tid` is believed to hold.
     pub(crate) fn prepare_held(&mut self, tid: TxnId, batch: &Batch) -> Result<prepare::Answer, Refusal> {
-        let frame = self.call(
-            &prepare::request(&[(&self.terms(tid), batch)], false, "run-1", prepare::Requires::Held, prepare::Needs::default()).request,
-        );
+        let frame =
+            self.call(&prepare::request(&self.terms(tid), batch, "run-1", prepare::Requires::Held, prepare::Needs::default()).request);
         prepare::answer(&frame)
     }
 

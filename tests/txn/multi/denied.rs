@@ -1,6 +1,8 @@
 //! A queued command that a shard lacks, has renamed or forbids aborts its whole transaction, on every way that EXEC takes.
 
-use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Server, Shards, Weft, eventually};
+use weft_txn::Script;
+
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Server, Shards, Way, Weft, eventually};
 
 /// All shards have renamed two commands. Each other command is forbidden at one shard alone.
 fn start(mode: Mode, flavor: Flavor) -> (Shards, Weft) {
@@ -150,15 +152,22 @@ fn a_key_that_a_shard_forbids_aborts_sets() {
 #[test]
 fn a_commit_that_a_missing_right_stops_runs_its_commands_once() {
     let shards = Shards::fixed(Flavor::main(), 2);
-    let (weft, mut shard) = (Weft::start(&shards), shards.servers()[1].client());
-    let mut client = weft.client();
-    // Commit needs one of these behind the commands.
-    shard.must_ok("ACL SETUSER default -smove -srem");
+    let mut shard = shards.servers()[1].client();
     for (name, replies) in [("lone", &[1, 1][..]), ("several", &[1, 1, 2, 2][..])] {
+        shard.must_ok("ACL SETUSER default +@all");
+        let proxy = FaultProxy::start(shards.servers()[1].address());
+        let weft = Weft::setup(&shards).through(&proxy, &shards.servers()[1]).start();
+        let mut client = weft.client();
         let keys = [0, 1].map(|index| shards.key_on(index, name));
         client.must_ok("MULTI");
         keys.iter().cycle().take(replies.len()).for_each(|key| client.must_queue(&["INCR", key]));
-        client.must_reply("EXEC", Reply::array(replies.to_vec()));
+        proxy.set(Way::Requests, Script::Commit.sha1(), Fault::Hold);
+        client.send("EXEC");
+        proxy.must_spring();
+        // Prepare has asked for these. Commit needs one of them behind the commands.
+        shard.must_ok("ACL SETUSER default -smove -srem");
+        proxy.release();
+        assert_eq!(client.receive(), Reply::array(replies.to_vec()));
         shard.must_bulk(&["GET", &keys[1]], &(replies.len() / 2).to_string());
     }
 }

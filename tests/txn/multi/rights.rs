@@ -208,6 +208,24 @@ fn withdrawn_while_weft_runs_in_a_cluster() {
     withdraw_each_while_weft_runs(Mode::Cluster);
 }
 
+/// Either right of such a pair can release locks, so only the lack of both refuses a transaction.
+#[test]
+fn both_ways_to_release_locks_are_withdrawn() {
+    for mode in [Mode::Static, Mode::Cluster] {
+        let mut bench = Bench::start(mode);
+        let weft = bench.weft(20_000);
+        let mut client = weft.client();
+        for rights in ["srem -smove", "get -getrange"] {
+            bench.withdraw(rights);
+            for kind in &KINDS {
+                let what = format!("{} with -{rights}", kind.name);
+                bench.run(&mut client, kind, &what);
+                bench.must_be_unlocked(&what);
+            }
+        }
+    }
+}
+
 #[test]
 fn withdrawn_before_weft_starts() {
     let mut bench = Bench::start(Mode::Static);

@@ -252,14 +252,17 @@ impl Batch {
         Command::staged(&self.commands).for_each(|staged| staged.write(out));
     }
 
-    /// For each staged command the number of its words and their offset, if the batch begins at `offset`. With these, a script passes the
-    /// words straight from the record to the server.
-    pub(super) fn positions(&self, mut offset: usize) -> impl Iterator<Item = [u32; 2]> {
-        Command::staged(&self.commands).map(move |staged| {
-            let first = offset + 2 * ARRAY_BYTES + KIND_BYTES;
-            offset += staged.packed_len();
-            [staged.argc().min(SCRIPT_ARGS_MAX) as u32, first as u32]
-        })
+    /// The positions of the staged commands in a text where the batch begins at `batch_at`.
+    pub(super) fn positions(&self, batch_at: usize) -> Positions {
+        let mut positions = Positions::new();
+        let mut command_at = batch_at + ARRAY_BYTES;
+        for staged in Command::staged(&self.commands) {
+            let word_count = staged.argc().min(SCRIPT_ARGS_MAX) as u32;
+            let offset = (command_at + ARRAY_BYTES + KIND_BYTES) as u32;
+            positions.push(Position { word_count, offset });
+            command_at += staged.packed_len();
+        }
+        positions
     }
 
     /// Whether it is staged as one SET without options, or as one MSET.
@@ -272,6 +275,15 @@ impl Batch {
         ARRAY_BYTES + Command::staged(&self.commands).map(|staged| staged.packed_len()).sum::<usize>()
     }
 }
+
+/// Where the words of a staged command are. With it, a script passes them straight from the record to the server.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Position {
+    pub(super) word_count: u32,
+    pub(super) offset: u32,
+}
+
+pub(super) type Positions = SmallVec<[Position; 4]>;
 
 /// One command, or neighbours that are staged as one.
 #[derive(Clone, Copy, Debug)]

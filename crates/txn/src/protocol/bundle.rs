@@ -24,16 +24,15 @@ pub(crate) fn fits(batch: &Batch) -> bool {
 pub fn holds(terms: &Terms, batches: &[&Batch]) -> Pieces {
     let tid = terms.tid.name();
     let mut call = Script::Holds.begin(0, 1 + batches.len(), size_of_locks(batches));
-    call.arg(
-        of(terms.tid).number(terms.tid.start_ms).number(terms.lease_ms.into()).probe(batches.iter().flat_map(|batch| &batch.keys)).bytes(),
-    );
+    let all_keys = batches.iter().flat_map(|batch| &batch.keys);
+    call.arg(of(terms.tid).number(terms.tid.start_ms).number(terms.lease_ms.into()).mset_args(all_keys).bytes());
     for Batch { participant: at, keys, .. } in batches {
         let mut listed = Fields::for_names(1 + keys.len());
         write_own_locks(listed.list(keys.len()), at, keys);
         let exclusive = keys.iter().filter(|lock| lock.is_exclusive()).count();
         let mut fields = Fields::for_names(6 + 3 * keys.len());
         fields.name(at, LOCK_SET, b"").name(at, HOLDS, b"").number(keys.len() as u64).number(exclusive as u64).packed(&listed);
-        // These are the names that `locks.obstacle` checks in `lua/lib/locks.lua`.
+        // These are the names that `locks.check` checks in `lua/lib/locks.lua`.
         for lock in KeyLock::exclusive_first(keys) {
             fields.name(at, EXCLUSIVE, &lock.key);
         }

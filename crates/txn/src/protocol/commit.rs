@@ -5,55 +5,148 @@
 //! If a full memory refuses that, the script is told to run it.
 
 use bytes::Bytes;
-use weft_redis::resp::{Pieces, Request, Value, elements};
+use weft_redis::resp::{FrameWriter, Pieces, Proto, Request, Value, elements};
 
 use super::answer::{self, Said};
+use super::batch::{Position, Positions};
 use super::bundle::SLOT_BYTES;
 use super::fields::{Fields, VALUES_MAX};
+use super::lock_fields::Release;
 use super::packed::Packed;
 use super::script::Locks;
 use super::{Batch, Command, KeyLock, LockMode, Participant, Refusal, Script, State, Terms, TxnId, batch, internal_keys};
 
-/// The coordinator's commit of one participant, or of a bundle of slots at one shard. Each batch comes with its offset in the record, so
-/// `lua/commit.lua` need not parse that. No command may be native. The script refuses while a slot moves key by key.
-pub fn request(terms: &Terms, parts: &[(&Batch, usize)], is_bundle: bool) -> Pieces {
-    let (first, _) = parts[0];
-    // The rights may have changed since prepare. An MSET needs only those that a probe checks, which costs less than declared keys.
-    let is_probed = !is_bundle && first.is_one_set() && first.keys.len() <= VALUES_MAX / 2;
-    let (declared, probed) = first.keys.split_at(if is_probed { 1 } else { first.keys.len() });
-    let size = SLOT_BYTES * parts.len();
-    let mut call = if is_bundle {
-        Script::Commits.begin(0, parts.len(), size)
-    } else {
-        Script::Commit.declaring(declared, declared.is_empty().then_some(&first.participant), 1, size)
-    };
-    let mut fields = Fields::default();
-    for (number, &(batch, offset)) in parts.iter().enumerate() {
-        fields.number((offset + batch.packed_len()) as u64).number(offset as u64).text(batch::proto(terms.proto));
-        match batch.positions(offset).next() {
-            Some([count, _]) if Command::staged_len(&batch.commands) == 1 => fields.number(count.into()).nil(),
-            _ => fields.nil().positions(batch.positions(offset)),
-        };
-        let is_set = batch.has_only_sets() && terms.kept_reply_bytes_max >= PACKED_OK_BYTES;
-        fields.flag(is_set).flag(false).number(terms.kept_reply_bytes_max.into());
-        match number {
-            0 => fields.probe(probed),
-            _ => fields.nil(),
-        };
-        fields.release(terms.tid, &batch.participant, &batch.keys, false).write(&mut call);
+/// The coordinator's commit of one participant, whose record has `batch` at the offset `batch_at`. No command may be native. The script
+/// refuses while a slot moves key by key.
+pub fn request(terms: &Terms, batch: &Batch, batch_at: usize) -> Pieces {
+    // The rights may have changed since prepare. An MSET needs only those that `mset_args` checks, which costs less than declared keys.
+    let is_checked_as_mset = batch.is_one_set() && batch.keys.len() <= VALUES_MAX / 2;
+    let declared_count = if is_checked_as_mset { 1 } else { batch.keys.len() };
+    let (declared, undeclared) = batch.keys.split_at(declared_count);
+    let lock_set_at = declared.is_empty().then_some(&batch.participant);
+
+    let mut call = Script::Commit.declaring(declared, lock_set_at, 1, SLOT_BYTES);
+    Parameters::of_coordinator(terms, batch, batch_at, undeclared).write(&mut call);
+    call.finish()
+}
+
+/// The same for a bundle of slots at one shard, each with the offset of its batch.
+pub fn bundle(terms: &Terms, slots: &[(&Batch, usize)]) -> Pieces {
+    let mut call = Script::Commits.begin(0, slots.len(), SLOT_BYTES * slots.len());
+    for &(batch, batch_at) in slots {
+        Parameters::of_coordinator(terms, batch, batch_at, &[]).write(&mut call);
     }
     call.finish()
 }
 
 /// The commit at `participant` that knows only the `keys` of the record, and declares all that it uses. Resolvers send it, and so does a
 /// coordinator after a refusal. With `all`, the script also runs a batch that should run natively, if it can run all of its commands.
-pub fn from_record(tid: TxnId, participant: &Participant, keys: &[KeyLock], kept_reply_bytes_max: u32, all: bool) -> Pieces {
+pub fn from_record(tid: TxnId, participant: &Participant, keys: &[KeyLock], kept_max: u32, all: bool) -> Pieces {
+    let way = if all { Way::Force } else { Way::Decode };
+    let parameters = Parameters {
+        plan: Plan { way, kept_max, layout: None },
+        mset_args: &[],
+        release: Release { tid, participant, keys, are_declared: true },
+    };
     let mut call = Script::Commit.declaring_all(tid, participant, keys, Locks::Own, 1);
-    let mut fields = Fields::default();
-    // The script finds the first five in the record.
-    fields.nil().nil().nil().nil().nil().flag(false).flag(all).number(kept_reply_bytes_max.into()).probe([]);
-    fields.release(tid, participant, keys, true).write(&mut call);
+    parameters.write(&mut call);
     call.finish()
+}
+
+/// The parameters of the function `commit` in `lua/commit.lua`.
+struct Parameters<'a> {
+    plan: Plan,
+    /// Undeclared keys for which the script checks the right to MSET.
+    mset_args: &'a [KeyLock],
+    release: Release<'a>,
+}
+
+impl<'a> Parameters<'a> {
+    fn of_coordinator(terms: &Terms, batch: &'a Batch, batch_at: usize, mset_args: &'a [KeyLock]) -> Self {
+        let kept_max = terms.kept_reply_bytes_max;
+        let positions = batch.positions(batch_at);
+        let way = match positions.len() {
+            1 if batch.has_only_sets() && kept_max >= PACKED_OK_BYTES => Way::Set,
+            1 => Way::One,
+            _ => Way::Each,
+        };
+        let layout = Layout { length: batch_at + batch.packed_len(), batch_at, proto: terms.proto, positions };
+        let release = Release { tid: terms.tid, participant: &batch.participant, keys: &batch.keys, are_declared: false };
+        Self { plan: Plan { way, kept_max, layout: Some(layout) }, mset_args, release }
+    }
+
+    fn write(&self, call: &mut FrameWriter) {
+        let mut fields = Fields::default();
+        fields.packed(&self.plan.fields());
+        fields.mset_args(self.mset_args);
+        self.release.pack(&mut fields);
+        fields.write(call);
+    }
+}
+
+/// How the script finds and runs the commands.
+struct Plan {
+    way: Way,
+    /// The most bytes of replies that the record keeps.
+    kept_max: u32,
+    layout: Option<Layout>,
+}
+
+impl Plan {
+    fn fields(&self) -> Fields {
+        let mut fields = Fields::default();
+        fields.text(self.way.name());
+        fields.number(self.kept_max.into());
+        if let Some(Layout { length, batch_at, proto, positions }) = &self.layout {
+            fields.number(*length as u64);
+            fields.number(*batch_at as u64);
+            fields.text(batch::proto(*proto));
+            // The script gets either `word_count` or `positions`.
+            match positions[..] {
+                [Position { word_count, .. }] => fields.number(word_count.into()),
+                _ => fields.nil().positions(Some(positions)),
+            };
+        }
+        fields
+    }
+}
+
+/// Chooses the function of `lua/lib/staged.lua` that runs the commands.
+#[derive(Clone, Copy)]
+enum Way {
+    /// A lone SET without options, or a lone MSET.
+    Set,
+    /// Any other lone command.
+    One,
+    /// Several commands, or none.
+    Each,
+    /// The script decodes the record. It returns a batch that should run natively.
+    Decode,
+    /// It decodes the record, and runs such a batch too.
+    Force,
+}
+
+impl Way {
+    fn name(self) -> &'static [u8] {
+        match self {
+            Self::Set => b"set",
+            Self::One => b"one",
+            Self::Each => b"each",
+            Self::Decode => b"decode",
+            Self::Force => b"force",
+        }
+    }
+}
+
+/// What the coordinator knows of a record, so that the script need not decode it.
+struct Layout {
+    /// The length of the record. If it differs, prepare has added revivals, and the script decodes the record after all.
+    length: usize,
+    /// The offset of the batch.
+    batch_at: usize,
+    /// The RESP version of the replies.
+    proto: Proto,
+    positions: Positions,
 }
 
 /// What a record needs to keep a lone OK.

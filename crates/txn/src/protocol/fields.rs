@@ -4,7 +4,7 @@
 
 use weft_redis::resp::FrameWriter;
 
-use super::batch::{array, string_head};
+use super::batch::{Position, array, string_head};
 use super::{KeyLock, Participant, internal_keys};
 
 /// Values that a script gets from one `cmsgpack.unpack`, in their order.
@@ -70,18 +70,30 @@ impl Fields {
         self
     }
 
-    /// The arguments of an MSET of `keys`, packed as one text. With them a script checks the right to write keys that it has not declared.
-    pub(super) fn probe<'a>(&mut self, keys: impl IntoIterator<Item = &'a KeyLock>) -> &mut Self {
+    /// The common prefix of weft's names at a participant.
+    pub(super) fn prefix(&mut self, at: &Participant) -> &mut Self {
+        self.name(at, b"", b"")
+    }
+
+    /// The arguments of an MSET of `keys`, packed as one text, or false without keys. With them a script checks the right to write keys
+    /// that it has not declared.
+    pub(super) fn mset_args<'a>(&mut self, keys: impl IntoIterator<Item = &'a KeyLock>) -> &mut Self {
         let mut words = Self(Vec::new());
         for lock in keys {
             words.text(&lock.key).text(b"");
         }
-        self.text(words.bytes())
+        self.packed(&words)
     }
 
-    /// The `positions` of commands as one text, with four bytes for each number.
-    pub(super) fn positions(&mut self, positions: impl Iterator<Item = [u32; 2]>) -> &mut Self {
-        self.text(&Vec::from_iter(positions.flatten().flat_map(u32::to_be_bytes)))
+    /// The `positions` of commands as one text with four bytes for each number, or false.
+    pub(super) fn positions(&mut self, positions: Option<&[Position]>) -> &mut Self {
+        let Some(positions) = positions else { return self.flag(false) };
+        string_head(2 * size_of::<u32>() * positions.len(), |head| self.0.extend_from_slice(head));
+        for position in positions {
+            self.put(&position.word_count.to_be_bytes());
+            self.put(&position.offset.to_be_bytes());
+        }
+        self
     }
 
     /// Writes the fields as the next argument of `call`, and begins anew.

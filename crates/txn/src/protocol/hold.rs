@@ -7,6 +7,7 @@ use weft_redis::resp::{Pieces, Request, Value};
 
 use super::answer::{self, Said};
 use super::bundle::SLOT_BYTES;
+use super::lock_fields::{self, Part};
 use super::{Batch, KeyLock, LockMode, Locked, Participant, Refusal, Script, State, Terms, TxnId, internal_keys, lock_set};
 
 /// A participant's answer to hold.
@@ -74,8 +75,11 @@ impl Taking {
 
 /// The request to hold the keys of `batch`, whose commands do not matter yet. `again` renews the lease, if no lock was taken away.
 pub fn request(terms: &Terms, batch: &Batch, again: bool) -> Pieces {
-    let mut call = Script::Hold.declaring(&batch.keys, Some(&batch.participant), 3, SLOT_BYTES * (1 + batch.keys.len()));
-    terms.to_lock(again).write(&mut call).lock_bounds(batch).write(&mut call).lock_names(terms.tid, batch).write(&mut call);
+    let mut call = Script::Hold.declaring(&batch.keys, Some(&batch.participant), 2, SLOT_BYTES * (1 + batch.keys.len()));
+    let mut fields = lock_fields::attempt(terms, again);
+    fields.write(&mut call);
+    Part::locks_only(terms.tid, batch).pack(&mut fields);
+    fields.write(&mut call);
     call.finish()
 }
 

@@ -114,7 +114,7 @@ pub(super) fn squeezed(code: &str) -> String {
 /// The library for members of a set that expire, which the sandbox links too.
 pub const MEMBERS: &str = include_str!("lua/lib/members.lua");
 
-const LIBRARIES: [&str; 11] = [
+const LIBRARIES: [&str; 13] = [
     include_str!("lua/lib/clock.lua"),
     include_str!("lua/lib/commands.lua"),
     include_str!("lua/lib/conditions.lua"),
@@ -122,8 +122,10 @@ const LIBRARIES: [&str; 11] = [
     include_str!("lua/lib/locks.lua"),
     MEMBERS,
     include_str!("lua/lib/participants.lua"),
+    include_str!("lua/lib/parts.lua"),
     include_str!("lua/lib/record.lua"),
     include_str!("lua/lib/rights.lua"),
+    include_str!("lua/lib/staged.lua"),
     include_str!("lua/lib/turns.lua"),
     include_str!("lua/lib/values.lua"),
 ];

@@ -1,13 +1,14 @@
 //! prepare: *absent → prepared*. The participant takes the locks and stores the batch, or refuses and stores nothing.
 
 use bytes::Bytes;
-use smallvec::SmallVec;
-use weft_redis::resp::{Pieces, Request};
+use smallvec::{SmallVec, smallvec};
+use weft_redis::resp::{FrameWriter, Pieces, Request};
 
 use super::answer::{self, Said};
+use super::batch::Positions;
 use super::bundle::SLOT_BYTES;
 use super::fields::{Fields, VALUES_MAX};
-use super::internal_keys::{self, EXCLUSIVE, LOCK_SET, RECORD, SHARED};
+use super::lock_fields::{self, Part};
 use super::{Batch, Locked, Refusal, Refused, Script, State, Terms, TxnId, Unmet, denial, memory, record};
 
 /// A participant's answer to prepare.
@@ -43,7 +44,8 @@ pub enum Requires {
     Held,
 }
 
-/// Further rights that prepare asks for. Each question costs a server some 2,000 instructions, so the usual prepare asks only for DEL.
+/// Further rights that prepare asks for. Each question costs a server some 2,000 instructions, so the usual prepare asks only for those
+/// that release locks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Needs {
     /// The call follows a MULTI on a watching connection.
@@ -51,10 +53,10 @@ pub struct Needs {
     /// A batch will be committed by plain commands.
     pub is_native: bool,
     /// The probe has found the server without GET, which a request needs to wait for a lock.
-    pub doubts_get: bool,
+    pub is_get_missing: bool,
 }
 
-/// A call of `lua/prepare.lua`.
+/// A call of `lua/prepare.lua`, or of `lua/prepares.lua`.
 pub struct Call {
     /// The variant of that script. If the commands need no memory, it also runs at a server that is full.
     pub script: Script,
@@ -64,35 +66,34 @@ pub struct Call {
     pub batch_offsets: SmallVec<[usize; 2]>,
 }
 
-/// The prepare of one participant, or of a bundle of slots at one shard. Their terms differ only in the participants that they name.
-/// `run_id` is that of the shard, as far as the proxy knows it.
-pub fn request(parts: &[(&Terms, &Batch)], is_bundle: bool, run_id: &str, requires: Requires, needs: Needs) -> Call {
-    let script = match (is_bundle, parts.iter().all(|(_, batch)| memory::needs_no_memory(batch))) {
-        (false, false) => Script::Prepare,
-        (false, true) => Script::PrepareFull,
-        (true, false) => Script::Prepares,
-        (true, true) => Script::PreparesFull,
-    };
-    let (terms, first) = parts[0];
-    let size = |(terms, batch): &(&Terms, &Batch)| {
-        terms.participants.len() + (SLOT_BYTES * (1 + batch.keys.len()) + batch.packed_len()).min(COPIED_BYTES_MAX)
-    };
-    let (args, size) = (1 + 3 * parts.len(), parts.iter().map(size).sum());
-    let mut call =
-        if is_bundle { script.begin(0, args, size) } else { script.declaring(&first.keys, Some(&first.participant), args, size) };
-    let mut fields = terms.to_lock(requires == Requires::Held);
-    fields.flag(requires == Requires::Order).deadline(terms.deadline);
-    if needs != Needs::default() {
-        fields.flag(needs.is_watched).flag(needs.is_native).flag(needs.doubts_get);
-    }
+/// The prepare of one participant. `run_id` is that of its shard, as far as the proxy knows it.
+pub fn request(terms: &Terms, batch: &Batch, run_id: &str, requires: Requires, needs: Needs) -> Call {
+    let script = if memory::needs_no_memory(batch) { Script::PrepareFull } else { Script::Prepare };
+    let mut call = script.declaring(&batch.keys, Some(&batch.participant), 3, approximate_size(terms, batch));
+    let mut fields = attempt(terms, requires, needs);
+    fields.flag(needs.is_watched);
     fields.write(&mut call);
+    let batch_at = write_participant(&mut call, terms, batch, run_id, Keys::Declared);
+    Call { script, request: call.finish(), batch_offsets: smallvec![batch_at] }
+}
+
+/// The prepare of a bundle of slots at one shard. Their terms differ only in the participants that they name.
+pub fn bundle(slots: &[(&Terms, &Batch)], run_id: &str, requires: Requires, needs: Needs) -> Call {
+    let needs_no_memory = slots.iter().all(|(_, batch)| memory::needs_no_memory(batch));
+    let script = if needs_no_memory { Script::PreparesFull } else { Script::Prepares };
+    let size = slots.iter().map(|(terms, batch)| approximate_size(terms, batch)).sum();
+    let mut call = script.begin(0, 1 + 2 * slots.len(), size);
+
+    let (common_terms, _) = slots[0];
+    let is_ordered = requires == Requires::Order;
+    let mut fields = attempt(common_terms, requires, needs);
+    fields.flag(is_ordered);
+    fields.write(&mut call);
+
     let mut batch_offsets = SmallVec::new();
-    for (terms, batch) in parts {
-        let about = record::about(terms, batch, run_id);
-        fields.lock_bounds(batch).rights(batch, about.len(), is_bundle).conditions(&batch.conditions).write(&mut call);
-        fields.lock_names(terms.tid, batch).write(&mut call);
-        record::write_body(&mut call, &about, batch);
-        batch_offsets.push(record::batch_offset(&about));
+    for (terms, batch) in slots {
+        let batch_at = write_participant(&mut call, terms, batch, run_id, Keys::Undeclared);
+        batch_offsets.push(batch_at);
     }
     Call { script, request: call.finish(), batch_offsets }
 }
@@ -117,68 +118,63 @@ pub fn answer(frame: &Bytes) -> Result<Answer, Refusal> {
     }
 }
 
-impl Terms {
-    /// The first fields of each script that takes locks.
-    pub(super) fn to_lock(&self, is_held: bool) -> Fields {
-        let mut fields = Fields::default();
-        fields.text(self.tid.name().as_bytes()).number(self.tid.start_ms).number(self.lease_ms.into()).flag(is_held).flag(self.is_frequent);
-        fields
-    }
+/// Whether a call declares the client's keys. A server checks the rights only to declared keys by itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Keys {
+    Declared,
+    Undeclared,
 }
 
-impl Fields {
-    /// Adds the lock set, and `last_pair` and `last_blocker` of the [`lock_names`](Self::lock_names).
-    pub(super) fn lock_bounds(&mut self, batch: &Batch) -> &mut Self {
-        let written = batch.keys.iter().filter(|lock| lock.is_exclusive()).count();
-        self.name(&batch.participant, LOCK_SET, b"").number(2 + 2 * written as u64).number(last_blocker(batch) as u64)
-    }
-
-    /// Adds the names that a script checks and writes to lock the keys of `batch`. `lua/lib/locks.lua` describes their order.
-    pub(super) fn lock_names(&mut self, tid: TxnId, batch: &Batch) -> &mut Self {
-        let at = &batch.participant;
-        let written = batch.keys.iter().filter(|lock| lock.is_exclusive());
-        let read = batch.keys.iter().filter(|lock| !lock.is_exclusive());
-        if last_blocker(batch) > VALUES_MAX {
-            self.list(last_blocker(batch) + read.clone().count());
-        }
-        self.name(at, RECORD, tid.name().as_bytes()).name(at, EXCLUSIVE, &internal_keys::beginning(at));
-        for lock in written {
-            self.name(at, EXCLUSIVE, &lock.key).name(at, SHARED, &lock.key);
-        }
-        self.name(at, SHARED, &internal_keys::waiters(at));
-        for lock in read.clone() {
-            self.name(at, EXCLUSIVE, &lock.key).name(at, EXCLUSIVE, &internal_keys::shared_lock(at, &lock.key));
-        }
-        for lock in read {
-            self.name(at, SHARED, &lock.key);
-        }
-        self
-    }
-
-    /// Adds what the script must be allowed to run: the first command and the later ones of a batch at `offset`, and an MSET of the keys.
-    /// Without any of these, or if the server forbids one, the script examines each command.
-    fn rights(&mut self, batch: &Batch, offset: usize, is_bundle: bool) -> &mut Self {
-        // Redis 7.0 lacks WITHSCORE, and only that examination finds it.
-        let is_rank = |request: &Request| [&b"ZRANK"[..], b"ZREVRANK"].iter().any(|name| name.eq_ignore_ascii_case(request.arg(0)));
-        if batch.keys.is_empty() || batch.commands.iter().any(|command| command.request.argc() > 3 && is_rank(&command.request)) {
-            return self.nil().nil().nil().nil();
-        }
-        // The probe stands for a staged MSET too, so the script need not decode the values.
-        let is_mset = batch.is_one_set() && (is_bundle || batch.commands.len() > 1 || batch.commands[0].request.argc() > 3);
-        if is_mset && batch.keys.len() <= VALUES_MAX / 2 {
-            return self.number(0).nil().nil().probe(&batch.keys);
-        }
-        let mut positions = batch.positions(offset);
-        match positions.next() {
-            Some([count, first]) => self.number(count.into()).number(first.into()).positions(positions),
-            None => self.number(0).nil().nil(),
-        };
-        if is_bundle { self.probe(&batch.keys) } else { self.nil() }
-    }
+/// The fields of the attempt that both scripts get.
+fn attempt(terms: &Terms, requires: Requires, needs: Needs) -> Fields {
+    let is_held = requires == Requires::Held;
+    let mut fields = lock_fields::attempt(terms, is_held);
+    fields.deadline(terms.deadline);
+    fields.flag(needs.is_native);
+    fields.flag(needs.is_get_missing);
+    fields
 }
 
-fn last_blocker(batch: &Batch) -> usize {
-    3 + 2 * batch.keys.len()
+/// Writes a participant's two arguments: its part, and the body of its record. Returns the offset of the batch in the record.
+fn write_participant(call: &mut FrameWriter, terms: &Terms, batch: &Batch, run_id: &str, keys: Keys) -> usize {
+    let about = record::about(terms, batch, run_id);
+    let mut fields = Fields::default();
+    part(terms.tid, batch, about.len(), keys).pack(&mut fields);
+    fields.write(call);
+    record::write_body(call, &about, batch);
+    record::batch_offset(&about)
+}
+
+/// The part for `batch`, with the cheapest check that covers its rights. The batch begins at `offset_in_body`.
+fn part(tid: TxnId, batch: &Batch, offset_in_body: usize, keys: Keys) -> Part<'_> {
+    let mut part = Part { tid, batch, positions: None, mset_args: &[], conditions: &batch.conditions };
+    if batch.keys.is_empty() || batch.commands.iter().any(|command| is_rank_with_score(&command.request)) {
+        return part;
+    }
+    let has_several_pairs = batch.commands.len() > 1 || batch.commands.iter().any(|command| command.request.argc() > 3);
+    let is_checked_as_mset = batch.is_one_set() && (has_several_pairs || keys == Keys::Undeclared);
+    if is_checked_as_mset && batch.keys.len() <= VALUES_MAX / 2 {
+        // The script need not unpack the values.
+        part.positions = Some(Positions::new());
+        part.mset_args = &batch.keys;
+    } else {
+        part.positions = Some(batch.positions(offset_in_body));
+        if keys == Keys::Undeclared {
+            part.mset_args = &batch.keys;
+        }
+    }
+    part
+}
+
+/// Redis 7.0 lacks WITHSCORE, which prepare finds only in decoded commands.
+fn is_rank_with_score(request: &Request) -> bool {
+    let name = request.arg(0);
+    request.argc() > 3 && (name.eq_ignore_ascii_case(b"ZRANK") || name.eq_ignore_ascii_case(b"ZREVRANK"))
+}
+
+fn approximate_size(terms: &Terms, batch: &Batch) -> usize {
+    let copied = SLOT_BYTES * (1 + batch.keys.len()) + batch.packed_len();
+    terms.participants.len() + copied.min(COPIED_BYTES_MAX)
 }
 
 /// Beyond this size, commands share their arguments instead of copying them.

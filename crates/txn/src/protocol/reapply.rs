@@ -7,7 +7,7 @@ use bytes::Bytes;
 use weft_redis::resp::Pieces;
 
 use super::answer::{self, Said};
-use super::fields::Fields;
+use super::lock_fields::{self, Part};
 use super::script::Locks;
 use super::{Batch, Command, Locked, Refusal, Script, State, Terms, record};
 
@@ -24,9 +24,13 @@ pub enum Answer {
 
 /// The reapply of `batch`. If it was `computed` from values that it replaces, it is refused where a key has a value and has lost its lock.
 pub fn request(terms: &Terms, batch: &Batch, run_id: &str, computed: bool) -> Pieces {
-    let mut call = Script::Reapply.declaring_all(terms.tid, &batch.participant, &batch.keys, Locks::All, 4);
-    terms.to_lock(false).number(terms.kept_reply_bytes_max.into()).flag(computed).write(&mut call);
-    Fields::default().lock_bounds(batch).write(&mut call).lock_names(terms.tid, batch).write(&mut call);
+    let mut call = Script::Reapply.declaring_all(terms.tid, &batch.participant, &batch.keys, Locks::All, 3);
+    let mut fields = lock_fields::attempt(terms, false);
+    fields.number(terms.kept_reply_bytes_max.into());
+    fields.flag(computed);
+    fields.write(&mut call);
+    Part::locks_only(terms.tid, batch).pack(&mut fields);
+    fields.write(&mut call);
     record::write_body(&mut call, &record::about(terms, batch, run_id), batch);
     call.finish()
 }

@@ -77,9 +77,9 @@ scripts! {
     /// Prepare, also when memory is full.
     PrepareFull = "prepare", "allow-oom";
     /// Prepare for many participants.
-    Prepares = "prepare", "allow-cross-slot-keys";
+    Prepares = "prepares", "allow-cross-slot-keys";
     /// Prepares, also when memory is full.
-    PreparesFull = "prepare", "allow-oom,allow-cross-slot-keys";
+    PreparesFull = "prepares", "allow-oom,allow-cross-slot-keys";
     /// Commit for many participants.
     Commits = "commit", "allow-oom,allow-cross-slot-keys";
     /// Abort for many participants.

@@ -128,14 +128,14 @@ async fn call(shards: &Shards, target: &Target, step: Step, in_order: bool, memb
             let parts = Vec::from_iter(members.iter().map(|(_, member, terms)| (&**terms, &member.batch)));
             let requires = if first.role.is_held() { Requires::Held } else { free };
             let needs = Needs { is_native: drivers.clone().any(|member| member.is_native), ..first.needs(shards) };
-            let call = prepare::request(&parts, true, &first.run_id(shards), requires, needs);
+            let call = prepare::bundle(&parts, &first.run_id(shards), requires, needs);
             drivers.zip(call.batch_offsets).for_each(|(member, offset)| member.batch_offset.set(Some(offset)));
             (call.script, call.request)
         }
         Step::Abort => (Script::Aborts, abort::bundle(terms.tid, &Vec::from_iter(drivers.map(|member| &member.batch)))),
         _ => {
             let parts = Vec::from_iter(drivers.map(|member| (&member.batch, member.batch_offset.take().unwrap_or_default())));
-            (Script::Commits, commit::request(terms, &parts, true))
+            (Script::Commits, commit::bundle(terms, &parts))
         }
     };
     let reply = match target.eval(terms.proto, script, &request).await {

@@ -1,16 +1,20 @@
 -- prepared -> gone: releases the locks, and deletes the record. Leaves every other state as it is. `abort.rs` builds the call.
 -- KEYS: all keys of the step; none for a bundle of slots, which gets a list of answers.
--- ARGV: for each participant the packed parameters of `abort`.
+-- ARGV: a packed `Release` for each participant (`lock_fields.rs`).
 local locks, record = require('locks'), require('record')
 
-local function abort(tid, prefix, rest, ...)
+-- The remaining parameters are the exclusive locks.
+local function abort(tid, prefix, other_locks, ...)
   local key = prefix .. 't:' .. tid
   local state, reply = record.state_at(key)
-  if state ~= 'prepared' then return reply.err and reply or { state or 'gone' } end
+  if reply.err then return reply end
+  if state ~= 'prepared' then return { state or 'gone' } end
   if KEYS[1] and #KEYS ~= 2 + 2 * record.count_at(key) then return { err = 'ERR weft abort: these are not the keys of the record' } end
   local deleted = redis.pcall('DEL', key, ...)
   if type(deleted) == 'table' then return deleted end
-  if rest then locks.release_rest(tid, rest) end
+  if other_locks then
+    locks.release_others(tid, other_locks)
+  end
   locks.leave(prefix, tid)
   return { 'gone' }
 end

@@ -7,10 +7,8 @@ local lock_count, command_count, proto, receipt, checks = cmsgpack.unpack(ARGV[1
 
 -- If the server has refused the MULTI before this call, the watch has not been checked.
 if receipt then
-  local _, is_allowed = pcall(redis.acl_check_cmd, 'MULTI')
-  if is_allowed ~= true then
-    return rights.lack('MULTI')
-  end
+  local denial = rights.check('MULTI')
+  if denial then return denial end
 end
 
 local replies, conflict = {}, locks.conflict(KEYS, 1, lock_count)

@@ -1,14 +1,16 @@
 -- hold for a bundle of participants. Answers 1 for each participant whose locks it has taken. It stops where any key exists that could be
 -- an obstacle, and leaves it to `hold.lua` to look closer.
 -- ARGV: the packed fields below, then the packed parameters of `hold` for each participant.
--- `probe` has the packed arguments of an MSET of all the client's keys: a server checks the rights only to declared keys by itself.
-local clock = require('clock')
+-- `mset_args` has the packed arguments of an MSET of all the client's keys: a server checks the rights only to declared keys by itself.
+local clock, rights = require('clock'), require('rights')
 local call, try, decode = redis.call, redis.pcall, cmsgpack.unpack
-local tid, start, lease, probe = decode(ARGV[1])
+local tid, start, lease, mset_args = decode(ARGV[1])
 
-local now, is_in_time = clock.stamped(start)
-local may = redis.acl_check_cmd
-if not (is_in_time and may('MSET', decode(probe)) and may('DEL', '__weft:') and may('HDEL', '__weft:', tid)) then return {} end
+local now, _, clock_refusal = clock.read(start)
+if not now or clock_refusal then return {} end
+local may, key = redis.acl_check_cmd, rights.ANY_KEY
+local may_release = may('DEL', key) and may('HDEL', key, tid) and may('GET', key) and may('SREM', key, tid)
+if not may_release or not may('MSET', decode(mset_args)) then return {} end
 local lease_end = string.format('%d', now + lease)
 local owner = tid .. ' ' .. lease_end
 

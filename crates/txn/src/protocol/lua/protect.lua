@@ -6,9 +6,10 @@ local call = redis.pcall
 if call(ARGV[1], KEYS[1]) == 1 then return end
 local tid, prefix, lease, keys = cmsgpack.unpack(ARGV[2])
 local time, found = call('TIME'), {}
--- The server may refuse the HDEL that would release these locks, or any command while the slot moves key by key. Then the client finds no
--- lock, and its watch is lost.
-if call('HDEL', prefix, tid) ~= 0 then return found end
+-- The server may refuse a command that would release these locks, or any command while the slot moves key by key. Then the client finds no
+-- lock, and its watch is lost. No key has the name `prefix`, so these calls change nothing.
+local cannot_leave = call('SREM', prefix, tid) ~= 0 and call('SMOVE', prefix, prefix, tid) ~= 0
+if cannot_leave or call('HDEL', prefix, tid) ~= 0 or call('GET', prefix) then return found end
 for i, key in ipairs(keys) do
   found[i], keys[i] = call('GET', prefix .. 'x:' .. key), prefix .. 's:' .. key
   call('HSET', keys[i], tid, ('%d'):format(time[1] * 1e3 + time[2] / 1e3 + lease))

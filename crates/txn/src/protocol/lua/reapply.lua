@@ -1,37 +1,43 @@
 -- gone or aborted -> committed, for a transaction that is committed elsewhere and whose record was lost here. A batch that must run
 -- natively is prepared again instead, and commit follows.
--- KEYS: all keys of the step. ARGV: as for prepare. If the batch `is_computed` from values, it must not replace one that others may have
--- written.
-local clock, commands, locks, record = require('clock'), require('commands'), require('locks'), require('record')
+-- KEYS: all keys of the step. ARGV: the packed fields below, the packed part, and the body of the record.
+local clock, locks, parts, record, staged = require('clock'), require('locks'), require('parts'), require('record'), require('staged')
 local tid, start, lease, _, is_frequent, kept_max, is_computed = cmsgpack.unpack(ARGV[1])
-local lock_set, last_pair, last_blocker = cmsgpack.unpack(ARGV[2])
-local names = last_blocker > 4000 and cmsgpack.unpack(ARGV[3]) or { cmsgpack.unpack(ARGV[3]) }
-local call, key, prefix = redis.call, names[1], locks.prefix(lock_set)
+local part = { cmsgpack.unpack(ARGV[2]) }
+-- A part that is too long for Lua's stack comes as one list.
+if #part == 1 then part = part[1] end
+local key = part[parts.RECORD]
+local AGE_MAX = 10 * 60 * 1000
 
-local found = record.outcome(call('GET', key) or '')
+local found = record.outcome(redis.call('GET', key) or '')
 if found[1] == 'committed' or found[1] == 'prepared' then return found end
 local now = clock.now()
-if now > start + 600000 then return { 'clock' } end
-local refusal = locks.rival(names, last_pair, last_blocker, tid, false)
+if now > start + AGE_MAX then return { 'clock' } end
+local refusal = locks.check_keys(part, tid, false)
 if refusal then return refusal end
-for i = 3, is_computed and last_pair or 0, 2 do
-  local written = string.match(names[i], '^x:(.*)', #prefix + 1)
-  if call('EXISTS', names[i]) == 0 and call('EXISTS', written) == 1 then return { 'exists' } end
+-- A batch that was computed from values must not replace one that others may have written.
+if is_computed then
+  local prefix = parts.prefix(part)
+  for i = parts.FIRST_PAIR, part[parts.LAST_PAIR], 2 do
+    local written = string.match(part[i], '^x:(.*)', #prefix + 1)
+    if redis.call('EXISTS', part[i]) == 0 and redis.call('EXISTS', written) == 1 then return { 'exists' } end
+  end
 end
 
-local text = string.format('2p%d', now) .. ARGV[4]
-local batch, proto, _, batch_at = record.open(text)
-if commands.native_refusal(batch) then
-  local failure = locks.take(lock_set, names, last_pair, last_blocker, tid, string.format('%s %d', tid, now + lease), false, text)
+local text = record.PREPARED .. string.format('%d', now) .. ARGV[3]
+local decoded = record.decode(text)
+if staged.is_native(decoded.batch) then
+  local owner = string.format('%s %d', tid, now + lease)
+  local failure = locks.take(part, tid, owner, false, text)
   if failure then return failure end
-  if is_frequent then locks.make_all_frequent(lock_set, names, last_pair, last_blocker) end
+  if is_frequent then locks.make_all_frequent(part) end
   return { 'prepared' }
 end
 
-local replies = commands.apply(key, '2c' .. string.sub(text, 3, batch_at), proto, kept_max, batch)
+local answer = staged.run_decoded(key, decoded, kept_max)
 -- Locks may have outlived the lost record.
-for i = 3, last_pair, 2 do call('DEL', names[i]) end
-for i = last_blocker + 1, #names do call('HDEL', names[i], tid) end
-call('SREM', lock_set, tid)
+for i = parts.FIRST_PAIR, part[parts.LAST_PAIR], 2 do redis.call('DEL', part[i]) end
+for i = part[parts.LAST_BLOCKER] + 1, #part do redis.call('HDEL', part[i], tid) end
+redis.call('SREM', part[parts.LOCK_SET], tid)
 record.enlist(key)
-return { 'committed', replies }
+return answer

@@ -3,5 +3,8 @@ local record = require('record')
 local key = KEYS[1]
 
 local found, names = record.describe(key), {}
-for i, command in ipairs(found[1] == 'prepared' and record.open(redis.call('GET', key)) or {}) do names[i] = command[2] end
+if found[1] == 'prepared' then
+  local decoded = record.decode(redis.call('GET', key))
+  for i, command in ipairs(decoded.batch) do names[i] = command[2] end
+end
 return { names, found }

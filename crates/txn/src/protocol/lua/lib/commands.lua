@@ -2,61 +2,28 @@
 local rights = require('rights')
 local commands = {}
 
+commands.NATIVE = 'n'
+
+-- Lua's numbers are doubles, so integers of this size may have lost digits.
+commands.INEXACT = 2 ^ 53
+
 -- Runs the command args[first..last], and returns its reply. An error is a reply like any other.
 function commands.run(kind, args, first, last, proto)
   -- nil, which is a null in RESP3, would end the array of replies.
-  if kind == 'n' then
+  if kind == commands.NATIVE then
     return commands.run_native(args, first, last, proto) or false
   end
   local reply = redis.pcall(unpack(args, first, last)) or false
-  if kind == '.' or type(reply) ~= 'number' or reply < 2 ^ 53 and reply > -2 ^ 53 then return reply end
-  return commands.exact(reply, kind, unpack(args, first, first + 2))
+  if kind == '.' or type(reply) ~= 'number' then return reply end
+  if reply < commands.INEXACT and reply > -commands.INEXACT then return reply end
+  return commands.exact(reply, kind, args[first + 1], args[first + 2])
 end
 
--- The exact form of a command's `reply` beyond 2^53. Lua's numbers are doubles, so the digits go as a string.
-function commands.exact(reply, kind, _, key, field)
-  return kind == 's' and redis.pcall('GET', key) or kind == 'h' and redis.pcall('HGET', key, field) or reply
-end
-
--- The same for the command of `count` words from the offset `first` of a record's `text`. Its kind takes the two bytes before them.
-function commands.exact_at(reply, text, count, first)
-  return commands.exact(reply, select(2, cmsgpack.unpack_limit(text, count + 1, first - 2)))
-end
-
--- Runs the commands of the record at `key`, and sets that to `closed` with their replies. Returns the replies and their packed size.
--- The commands are a decoded `batch`, or else lie at `positions` of the record's `text` (`batch.rs`).
-function commands.apply(key, closed, proto, kept_max, batch, text, positions)
-  local replies, decode = {}, cmsgpack.unpack_limit
-  -- If the script failed between two commands, another commit would run the first one again. So the record is closed before them.
-  redis.call('MSET', key, closed)
-  if proto == '3' then redis.setresp(3) end
-  for i = 1, batch and #batch or #positions / 8 do
-    if batch then
-      replies[i] = commands.run(batch[i][1], batch[i], 2, #batch[i], proto)
-    else
-      local count, first = struct.unpack('>I4I4', positions, 8 * i - 7)
-      local reply = redis.pcall(select(2, decode(text, count, first))) or false
-      if type(reply) == 'number' and (reply >= 2 ^ 53 or reply <= -2 ^ 53) then
-        reply = commands.exact_at(reply, text, count, first)
-      end
-      replies[i] = reply
-    end
-  end
-  -- Only in RESP2 does false become a null for a client of either version.
-  if proto == '3' then redis.setresp(2) end
-  local kept = cmsgpack.pack(replies)
-  if #kept <= kept_max then redis.call('MSET', key, closed .. kept) end
-  return replies, #kept
-end
-
--- Commit's answer if `batch` has native commands, unless the script `runs_all` of them. `about` is that of its record.
-function commands.native_refusal(batch, runs_all, about)
-  for _, command in ipairs(batch) do
-    if command[1] == 'n' then
-      local refusal = not runs_all and { 'native', batch, about } or rights.stand_in_denial(command, 2)
-      if refusal then return refusal end
-    end
-  end
+-- Reads the digits of an inexact integer `reply` again, as a string.
+function commands.exact(reply, kind, key, field)
+  if kind == 's' then return redis.pcall('GET', key) or reply end
+  if kind == 'h' then return redis.pcall('HGET', key, field) or reply end
+  return reply
 end
 
 -- Runs `count` commands that begin at args[at], each as the number of its words, its kind, and its words. Appends their replies to
@@ -67,7 +34,7 @@ function commands.run_all(args, at, count, proto, replies)
     local first = behind + 2
     behind = first + args[behind]
     local refusal = denial(args, first, behind - 1)
-    if not refusal and args[first - 1] == 'n' then
+    if not refusal and args[first - 1] == commands.NATIVE then
       refusal = rights.stand_in_denial(args, first)
     end
     if refusal then return nil, refusal end

@@ -29,10 +29,13 @@ end
 function conditions.check(list, body, now, deadline)
   local unmet = conditions.first_unmet(list)
   if unmet then return unmet end
-  if deadline and not expiry.all_outlive(list, now + deadline.life) then return { 'late' } end
-  body = expiry.with_revivals(body, list, now)
-  -- Without a body, the transaction starts again until the key has expired.
-  return not body and { 'gone' }, body
+  if deadline then
+    if not expiry.all_outlive(list, now + deadline.life) then return { 'late' } end
+  end
+  local new_body = expiry.with_revivals(body, list, now)
+  -- The transaction starts again until the key has expired.
+  if not new_body then return { 'gone' } end
+  return nil, new_body
 end
 
 return conditions

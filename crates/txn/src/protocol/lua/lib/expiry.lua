@@ -1,5 +1,5 @@
 -- Keys that may expire while a transaction relies on them. Times are in milliseconds. `conditions.lua` describes a `list` of conditions.
-local rights = require('rights')
+local record, rights = require('record'), require('rights')
 local expiry = {}
 
 -- Whether `key` may be a hash with fields that expire. Such a hash ends with its last field, and no command tells when.
@@ -35,7 +35,7 @@ function expiry.copy(key, left, limits, room)
   if left >= limits.soon then return nil end
   local size = tonumber(redis.pcall('MEMORY', 'USAGE', key)) or 0
   if size > 65536 and left >= limits.very_soon then return nil end
-  if size > room or rights.denial({ 'RESTORE', key, '0', '' }, 1, 4) then return false end
+  if size > room or rights.check('RESTORE', key, '0', '') then return false end
   local copy = redis.pcall('DUMP', key)
   return type(copy) == 'string' and #copy <= room and copy
 end
@@ -43,7 +43,7 @@ end
 -- The `body` of a record, its text behind the time, with `words` as its first command. It uses the forms of msgpack that `batch.rs` writes.
 function expiry.prepend(words, body)
   local ARRAY_32, STR_32 = 0xdd, 0xdb
-  local batch_at = 17 + string.sub(body, 10, 17)
+  local batch_at = record.batch_offset_in_body(body)
   local count = struct.unpack('>I4', body, batch_at + 2)
   local head = struct.pack('>BI4BI4', ARRAY_32, count + 1, ARRAY_32, #words)
   for _, word in ipairs(words) do head = head .. struct.pack('>BI4', STR_32, #word) .. word end

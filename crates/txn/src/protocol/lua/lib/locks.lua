@@ -1,16 +1,65 @@
 -- Locks. An x-lock is the string 'tid deadline', an s-lock a hash from tid to deadline.
 --
--- A step that takes locks gets a list of `names` from `prepare.rs`:
--- - 1 and 2: the record, and the flush lock
--- - up to `last_pair`: the x-lock and the s-lock of each key that the transaction writes
--- - one name whose s-locks list the turnstiles that stop writers (`txn/wait/turnstile.rs`)
--- - up to `last_blocker`: the x-lock and the turnstile of each key that it only reads
--- - the rest: the s-locks of these keys
---
--- So nothing is in its way if none of the names up to `last_blocker` exists.
--- Lua passes on some 8,000 values at once. So a long list is packed as one array, and goes to the server in slices of 4,000.
-local clock, record, rights = require('clock'), require('record'), require('rights')
+-- `parts.lua` describes a `part`. If a transaction `is_held`, its hold has the locks already. Each `check` returns a refusal or nil.
+local clock, parts, record, rights = require('clock'), require('parts'), require('record'), require('rights')
 local locks = {}
+
+-- Lua passes on some 8,000 values at once, so longer lists go to the server in slices. `fields.rs` has the same number.
+locks.VALUES_MAX = 4000
+
+-- Checks that tid has no record, and that it may take its locks or still has those of its hold.
+function locks.check(part, tid, is_held)
+  local last_blocker = part[parts.LAST_BLOCKER]
+  if not is_held then
+    local has_shared_locks = #part > last_blocker
+    if has_shared_locks then
+      local denial = rights.check('HDEL', part[parts.LOCK_SET], tid)
+      if denial then return denial end
+    end
+    -- Usually nothing exists that could be in the way.
+    if last_blocker <= locks.VALUES_MAX and redis.pcall('EXISTS', unpack(part, parts.RECORD, last_blocker)) == 0 then return end
+  end
+
+  -- Find out what it is: a moving slot, a lost hold, a record, a flush, or another transaction.
+  local found = redis.pcall('EXISTS', part[parts.RECORD], part[parts.FLUSH_LOCK])
+  if type(found) == 'table' then
+    -- A server that allows this command refuses it only if the slot is elsewhere, or moves key by key.
+    return rights.check('EXISTS', part[parts.RECORD]) or { err = 'TRYAGAIN the slot moves' }
+  end
+  if is_held then
+    if not locks.has_all(part, tid) then return { 'gone' } end
+  end
+  if found > 0 and redis.call('EXISTS', part[parts.RECORD]) == 1 then
+    return record.existing(part[parts.RECORD]) or { err = 'WEFTFORMAT ?' }
+  end
+  if is_held then return end
+  if found > 0 then
+    local refusal = locks.check_flush_lock(part[parts.FLUSH_LOCK])
+    if refusal then return refusal end
+  end
+  return locks.check_keys(part, tid, true) or locks.check_turnstiles(part, tid)
+end
+
+-- Whether no lock of tid's hold has been taken away.
+function locks.has_all(part, tid)
+  local call = redis.call
+  for i = parts.FIRST_PAIR, part[parts.LAST_PAIR], 2 do
+    local owner = call('GET', part[i]) or ''
+    if string.find(owner, tid .. ' ', 1, true) ~= 1 then return false end
+  end
+  for i = part[parts.LAST_BLOCKER] + 1, #part do
+    if call('HEXISTS', part[i], tid) == 0 then return false end
+  end
+  return call('SISMEMBER', part[parts.LOCK_SET], tid) == 1
+end
+
+-- At a flush lock a transaction starts again: it must not wait with locks that the flush waits for. An expired one is deleted.
+function locks.check_flush_lock(flush_lock)
+  local deadline = string.match(redis.call('GET', flush_lock), ' (%d+)$')
+  if not deadline then return end
+  if clock.now() < tonumber(deadline) then return { 'gone' } end
+  redis.call('DEL', flush_lock)
+end
 
 -- The error that names a holder of `lock` other than `own`, and the milliseconds left of its lease; nil if there is none.
 -- Of shared locks it names the lease that ends first: readers that come and go must not hide a dead one.
@@ -35,8 +84,9 @@ end
 
 -- The error for the first of list[first..last] that a transaction other than `own` holds; nil if all are free.
 function locks.conflict(list, first, last, own)
-  for from = first, last, 4000 do
-    local to = last < from + 3999 and last or from + 3999
+  for from = first, last, locks.VALUES_MAX do
+    local to = from + (locks.VALUES_MAX - 1)
+    if to > last then to = last end
     if redis.call('EXISTS', unpack(list, from, to)) > 0 then
       for i = from, to do
         local refusal = locks.holder(list[i], own)
@@ -46,34 +96,34 @@ function locks.conflict(list, first, last, own)
   end
 end
 
--- The same for the locks of the keys among `names`, x-locks first, and if wanted for the `turnstiles` of the keys that tid only reads.
-function locks.rival(names, last_pair, last_blocker, tid, turnstiles)
+-- Checks the locks of a part's keys, x-locks first. `with_turnstiles` adds the turnstiles of the keys that tid only reads.
+function locks.check_keys(part, tid, with_turnstiles)
+  local first_read = part[parts.LAST_PAIR] + 2
   local list = {}
-  for i = 3, last_pair, 2 do list[#list + 1] = names[i] end
-  for i = last_pair + 2, last_blocker, 2 do list[#list + 1] = names[i] end
-  for i = 4, last_pair, 2 do list[#list + 1] = names[i] end
-  for i = last_pair + 3, turnstiles and last_blocker or 0, 2 do list[#list + 1] = names[i] end
+  for i = parts.FIRST_PAIR, part[parts.LAST_PAIR], 2 do list[#list + 1] = part[i] end
+  for i = first_read, part[parts.LAST_BLOCKER], 2 do list[#list + 1] = part[i] end
+  for i = parts.FIRST_PAIR, part[parts.LAST_PAIR], 2 do list[#list + 1] = part[i + 1] end
+  if with_turnstiles then
+    for i = first_read, part[parts.LAST_BLOCKER], 2 do list[#list + 1] = part[i + 1] end
+  end
   return locks.conflict(list, 1, #list, tid)
 end
 
--- The prefix of weft's names at the participant of `lock_set`. No key has it as its name.
-function locks.prefix(lock_set)
-  return string.sub(lock_set, 1, -2)
-end
-
--- The error for a turnstile that keeps tid from a new exclusive lock, or nil.
-function locks.turnstile(lock_set, names, last_pair, tid)
-  local waiters = names[last_pair + 1]
+-- Checks that no turnstile keeps tid from a new exclusive lock.
+function locks.check_turnstiles(part, tid)
+  local waiters = part[part[parts.LAST_PAIR] + 1]
   local owners = redis.call('HGETALL', waiters)
   -- A hold that grows passes, because the owner of the turnstile may be waiting for it to finish.
-  if #owners == 0 or redis.call('SISMEMBER', lock_set, tid) == 1 then return end
-  local prefix, exemptions = locks.prefix(lock_set), waiters .. string.match(tid, '^%x*')
+  if #owners == 0 or redis.call('SISMEMBER', part[parts.LOCK_SET], tid) == 1 then return end
+  local prefix = parts.prefix(part)
+  local exemptions = waiters .. string.match(tid, '^%x*')
   for at = 1, #owners, 2 do
     local owner, deadline = owners[at], owners[at + 1]
     if redis.call('HEXISTS', exemptions, owner) == 0 then
-      for i = 4, last_pair, 2 do
-        local writes = redis.call('GET', prefix .. 'x:' .. names[i]) == owner .. ' ' .. deadline
-        if writes or redis.call('HEXISTS', prefix .. 's:' .. names[i], owner) == 1 then
+      for i = parts.FIRST_PAIR, part[parts.LAST_PAIR], 2 do
+        local turnstile = part[i + 1]
+        local writes = redis.call('GET', prefix .. 'x:' .. turnstile) == owner .. ' ' .. deadline
+        if writes or redis.call('HEXISTS', prefix .. 's:' .. turnstile, owner) == 1 then
           return { err = string.format('WEFTLOCKED %s %d', owner, (tonumber(deadline) or 0) - clock.now()) }
         end
       end
@@ -81,61 +131,66 @@ function locks.turnstile(lock_set, names, last_pair, tid)
   end
 end
 
--- The answer that keeps tid from its locks, or nil. If `is_held`, tid must have them already.
-function locks.obstacle(lock_set, names, last_pair, last_blocker, tid, is_held)
-  local call, key, flush_lock = redis.call, names[1], names[2]
-  local found = redis.pcall('EXISTS', key, flush_lock)
-  if type(found) == 'table' then
-    -- A server that allows this command refuses it only if the slot is elsewhere, or moves key by key.
-    return rights.denial({ 'EXISTS', key }, 1, 2) or { err = 'TRYAGAIN the slot moves' }
-  end
-  if is_held then
-    for i = 3, last_pair, 2 do
-      if string.find(call('GET', names[i]) or '', tid .. ' ', 1, true) ~= 1 then return { 'gone' } end
-    end
-    for i = last_blocker + 1, #names do
-      if call('HEXISTS', names[i], tid) == 0 then return { 'gone' } end
-    end
-    if call('SISMEMBER', lock_set, tid) == 0 then return { 'gone' } end
-  end
-  if found > 0 and call('EXISTS', key) == 1 then
-    local state = record.state_at(key)
-    return state and { state } or { err = 'WEFTFORMAT ?' }
-  end
-  if is_held then return end
-
-  -- At a flush lock a transaction starts again: it must not wait with locks that the flush waits for.
-  local deadline = found > 0 and string.match(call('GET', flush_lock), ' (%d+)$')
-  if deadline then
-    if clock.now() < tonumber(deadline) then return { 'gone' } end
-    call('DEL', flush_lock)
-  end
-  return locks.rival(names, last_pair, last_blocker, tid, true) or locks.turnstile(lock_set, names, last_pair, tid)
-end
-
--- Takes the locks of tid, or renews them if `is_held`. `owner` is the value of an x-lock. With a `text`, it writes the record too.
--- Returns the error of a write that has failed. A record is a vote, so it is the last write: it exists only if all locks do.
-function locks.take(lock_set, names, last_pair, last_blocker, tid, owner, is_held, text)
+-- Takes the locks of tid, or renews those of its hold. `owner` is the value of an x-lock. The last write also stores `record_text`, if there
+-- is one. Returns the error of a write that has failed. The part cannot be checked again afterwards.
+function locks.take(part, tid, owner, is_held, record_text)
   local try = redis.pcall
-  local reply = is_held and 1 or try('SADD', lock_set, tid)
-  -- Watches of the lock set must notice new locks, even if tid has been left in it.
-  if reply == 0 then
-    reply = try('SREM', lock_set, tid)
-    if reply == 1 then reply = try('SADD', lock_set, tid) end
+  local last_pair = part[parts.LAST_PAIR]
+
+  if not is_held then
+    local reply = try('SADD', part[parts.LOCK_SET], tid)
+    -- Watches of the lock set must notice new locks, even if tid has been left in it.
+    if reply == 0 then
+      reply = try('SREM', part[parts.LOCK_SET], tid)
+      if reply == 1 then reply = try('SADD', part[parts.LOCK_SET], tid) end
+    end
+    if reply ~= 1 then return reply end
   end
-  if reply ~= 1 then return reply end
-  for i = last_blocker + 1, #names do
-    reply = try('HSET', names[i], tid, string.sub(owner, #tid + 2))
-    if type(reply) == 'table' then return reply end
+
+  local first_shared = part[parts.LAST_BLOCKER] + 1
+  if part[first_shared] then
+    local lease_end = string.sub(owner, #tid + 2)
+    for i = first_shared, #part do
+      local reply = try('HSET', part[i], tid, lease_end)
+      if type(reply) == 'table' then return reply end
+    end
   end
-  -- The second name of each pair has been checked. With a value in its place, the pairs are the arguments of MSET.
-  names[2] = text or false
-  for i = 4, last_pair, 2 do names[i] = owner end
-  local first = text and 1 or 3
-  for from = last_pair - (last_pair - first) % 4000, first, -4000 do
-    reply = try('MSET', unpack(names, from, last_pair < from + 3999 and last_pair or from + 3999))
+
+  -- With a value in place of every second name, the record and the pairs are the arguments of MSET.
+  for i = parts.FIRST_PAIR, last_pair, 2 do part[i + 1] = owner end
+  local first = parts.FIRST_PAIR
+  if record_text then
+    first = parts.RECORD
+    part[first + 1] = record_text
+  end
+  -- The slices go backwards, so that the last one has the record.
+  for to = last_pair, first, -locks.VALUES_MAX do
+    local from = to - (locks.VALUES_MAX - 1)
+    if from < first then from = first end
+    local reply = try('MSET', unpack(part, from, to))
     if reply.err then return reply end
   end
+end
+
+-- Undoes a `locks.take` that has ended in `failure`, and returns the refusal. If that names a missing right, weft needs no fence.
+function locks.roll_back(part, tid, is_held, failure)
+  local lock_set = part[parts.LOCK_SET]
+  -- A hold releases its locks itself.
+  if not is_held then
+    local taken = parts.own_locks(part)
+    locks.unlock(taken, 1, #taken, parts.prefix(part), tid)
+  end
+  return rights.check('SADD', lock_set, tid) or rights.check('MSET', lock_set, tid) or rights.check('HSET', lock_set, tid, '') or failure
+end
+
+-- Enters the locks of tid in the list of holds, so that they can be counted while no record names them.
+function locks.add_to_holds(part, tid)
+  redis.pcall('HSET', parts.prefix(part) .. 'h', tid, cmsgpack.pack(parts.own_locks(part)))
+end
+
+-- Removes them from that list, once a record names them.
+function locks.remove_from_holds(part, tid)
+  redis.pcall('HDEL', parts.prefix(part) .. 'h', tid)
 end
 
 -- Removes tid from the lock set. Without the right to SREM it moves tid to the record index, where a name without a record locks nothing.
@@ -143,19 +198,14 @@ function locks.leave(prefix, tid)
   if type(redis.pcall('SREM', prefix .. 'g', tid)) == 'table' then redis.call('SMOVE', prefix .. 'g', prefix .. 'r', tid) end
 end
 
--- The locks among `names` that their transaction takes.
-function locks.taken(names, last_pair, last_blocker)
-  local taken = {}
-  for i = 3, last_pair, 2 do taken[#taken + 1] = names[i] end
-  for i = last_blocker + 1, #names do taken[#taken + 1] = names[i] end
-  return taken
-end
-
--- Releases the locks of tid that one DEL could not. The first element of `rest` is the number of x-locks, and s-locks follow these.
-function locks.release_rest(tid, rest)
-  local last = 1 + rest[1]
-  for from = 2, last, 4000 do redis.call('DEL', unpack(rest, from, math.min(last, from + 3999))) end
-  for i = last + 1, #rest do redis.call('HDEL', rest[i], tid) end
+-- Releases the locks of tid that one DEL could not. `other_locks` has the number of its x-locks, then these, then the s-locks.
+function locks.release_others(tid, other_locks)
+  local last_exclusive = 1 + other_locks[1]
+  for from = 2, last_exclusive, locks.VALUES_MAX do
+    local to = math.min(from + locks.VALUES_MAX - 1, last_exclusive)
+    redis.call('DEL', unpack(other_locks, from, to))
+  end
+  for i = last_exclusive + 1, #other_locks do redis.call('HDEL', other_locks[i], tid) end
 end
 
 -- Gives `key` the highest frequency, which later writes keep. A server that evicts by frequency takes fresh keys first. Others ignore FREQ.
@@ -165,10 +215,10 @@ function locks.make_frequent(key)
 end
 
 -- Gives the record, the locks and the lock set the highest frequency.
-function locks.make_all_frequent(lock_set, names, last_pair, last_blocker)
-  locks.make_frequent(names[1])
-  for _, lock in ipairs(locks.taken(names, last_pair, last_blocker)) do locks.make_frequent(lock) end
-  locks.make_frequent(lock_set)
+function locks.make_all_frequent(part)
+  locks.make_frequent(part[parts.RECORD])
+  for _, lock in ipairs(parts.own_locks(part)) do locks.make_frequent(lock) end
+  locks.make_frequent(part[parts.LOCK_SET])
 end
 
 -- Deletes the locks of tid, which has no prepared record: those that the list of holds names, or else those among list[first..last].

@@ -7,16 +7,35 @@
 -- - 25 to 32: the length of the description
 --
 -- The description follows, packed: lease, run ID, participants, modes, keys. Then comes the batch, packed, or its replies. `about` is the
--- text between the time and the batch. A tombstone ends after the time, or after `about` if it notes a loss (`tear.lua`).
--- A proxy leaves a record of another format to the proxies that know it.
+-- text between the time and the batch, and the `body` is all that follows the time. A tombstone ends after the time, or after `about` if it
+-- notes a loss (`tear.lua`). A proxy leaves a record of another format to the proxies that know it.
 local clock, rights = require('clock'), require('rights')
 local record = {}
 
--- The state of the record at `key`. For another format, or if the server refuses to read it, returns nil and the server's reply.
+-- The first two bytes.
+record.PREPARED = '2p'
+record.COMMITTED = '2c'
+record.ABORTED = '2a'
+
+record.TIME_AT = 3
+record.ABOUT_AT = 16
+record.HEAD_BYTES = 32
+
+-- The state of the record at `key`. It is nil for another format, or if the server refuses to read it. Also returns the server's reply.
 function record.state_at(key)
   -- The offsets are texts, because a server converts numbers by printf.
   local mark = rights.read(key, '0', '1')
-  return mark == '2c' and 'committed' or mark == '2p' and 'prepared' or mark == '2a' and 'aborted' or mark == '' and 'gone' or nil, mark
+  if mark == record.COMMITTED then return 'committed', mark end
+  if mark == record.PREPARED then return 'prepared', mark end
+  if mark == record.ABORTED then return 'aborted', mark end
+  if mark == '' then return 'gone', mark end
+  return nil, mark
+end
+
+-- The answer that names the state of the record at `key`, or nil if there is none. A record says more than any other refusal.
+function record.existing(key)
+  local state = record.state_at(key)
+  if state and state ~= 'gone' then return { state } end
 end
 
 -- When the record at `key` was written, as a text.
@@ -38,23 +57,29 @@ function record.describe(key)
   return { state, string.format('%d', clock.now() - record.time_at(key)), unpack(record.description_at(key) or {}) }
 end
 
--- Takes the text of a prepared record apart. Returns the batch, the RESP version, the number of keys, and the offset of the batch.
-function record.open(text)
-  local proto, count, length = struct.unpack('c1c8c8', text, 16)
-  local _, batch = cmsgpack.unpack_one(text, 32 + length)
-  return batch, proto, count, 32 + length
+-- Takes the text of a prepared record apart. Each command of its batch is a list of its kind and its words.
+function record.decode(text)
+  local time, proto, key_count, description_bytes = struct.unpack('c13c1c8c8', text, record.TIME_AT)
+  local batch_at = record.HEAD_BYTES + description_bytes
+  local _, batch = cmsgpack.unpack_one(text, batch_at)
+  return { time = time, proto = proto, key_count = key_count, about = string.sub(text, record.ABOUT_AT, batch_at), batch = batch }
 end
 
--- `about` in the text of a record.
-function record.about(text, batch_at)
-  return string.sub(text, 16, batch_at)
+-- The offset of the batch in a `body`, which has the last 17 bytes of the head.
+function record.batch_offset_in_body(body)
+  local description_bytes = string.sub(body, 10, 17)
+  return 17 + description_bytes
 end
 
 -- The state in the text of a record, and the replies if it has kept them.
 function record.outcome(text)
   local mark = string.sub(text, 1, 2)
-  if mark ~= '2c' then return { mark == '2p' and 'prepared' or mark == '2a' and 'aborted' or 'gone' } end
-  return { 'committed', cmsgpack.unpack(string.sub(text, 33 + string.sub(text, 25, 32))) }
+  if mark == record.PREPARED then return { 'prepared' } end
+  if mark == record.ABORTED then return { 'aborted' } end
+  if mark ~= record.COMMITTED then return { 'gone' } end
+  local description_bytes = string.sub(text, 25, 32)
+  local packed_replies = string.sub(text, record.HEAD_BYTES + description_bytes + 1)
+  return { 'committed', cmsgpack.unpack(packed_replies) }
 end
 
 -- The number of keys of the prepared record at `key`.

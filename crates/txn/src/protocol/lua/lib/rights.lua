@@ -1,6 +1,14 @@
 -- What a server would refuse. After MULTI, a refused command aborts its transaction. In a script it only fails, beside others that have run.
 local rights = {}
 
+-- In a question about rights, this stands for all of weft's keys.
+rights.ANY_KEY = '__weft:'
+
+-- The server's error for a command that weft's user may not run.
+function rights.forbidden(name)
+  return { err = "NOPERM this user has no permissions to run the '" .. string.lower(name) .. "' command" }
+end
+
 -- The error with which this server would refuse to queue the command args[first..last], or nil. weft has checked the number of arguments.
 -- That depends on the server's version only for ZRANK and ZREVRANK, and only Redis 8 checks it here.
 function rights.denial(args, first, last)
@@ -9,28 +17,68 @@ function rights.denial(args, first, last)
     if last - first < 3 or redis.REDIS_VERSION_NUM >= 0x070200 or not string.find(string.lower(args[first]), '^zre?v?r?ank$') then return end
     return { err = "ERR wrong number of arguments for '" .. string.lower(args[first]) .. "' command" }
   end
-  if is_known then return { err = "NOPERM this user has no permissions to run the '" .. string.lower(args[first]) .. "' command" } end
+  if is_known then return rights.forbidden(args[first]) end
   return { err = "ERR unknown command '" .. args[first] .. "'" }
 end
 
 -- The same for one of weft's own commands.
-function rights.lack(name, ...)
-  local _, is_allowed = pcall(redis.acl_check_cmd, name, ...)
-  if is_allowed ~= true then
-    return rights.denial({ name, ... }, 1, 1 + select('#', ...))
-  end
+function rights.check(name, ...)
+  local is_known, is_allowed = pcall(redis.acl_check_cmd, name, ...)
+  if not is_known then return { err = "ERR unknown command '" .. name .. "'" } end
+  if is_allowed then return end
+  return rights.forbidden(name)
 end
 
--- The error for a command that a native commit needs (`txn/step/native.rs`), if this server would refuse one.
-function rights.lack_for_native()
-  local may, key = redis.acl_check_cmd, '__weft:'
-  -- One pcall for all questions costs a third less. The server raises an error for a renamed command.
-  local _, is_allowed = pcall(function()
-    return may('WATCH', key) and may('GETRANGE', key, '0', '0') and may('MULTI') and may('SREM', key, '') and may('EXEC')
-  end)
-  if is_allowed == true then return end
-  local lack = rights.lack
-  return lack('WATCH', key) or lack('GETRANGE', key, '0', '0') or lack('MULTI') or lack('SREM', key, '') or lack('EXEC')
+-- Checks the rights that an attempt needs besides those that its step uses. `Needs` in `prepare.rs` explains the last three parameters.
+function rights.check_attempt(is_held, is_native, is_get_missing, is_watched)
+  -- If the server has refused the MULTI before this call, the client's watch has not been checked.
+  if is_watched then
+    local denial = rights.check('MULTI')
+    if denial then return denial end
+  end
+  if is_get_missing then
+    local denial = rights.check('GET', rights.ANY_KEY)
+    if denial then return denial end
+  end
+  -- A question about a renamed command raises an error. One pcall for all questions costs a third less than one for each.
+  if is_native then
+    local _, has_all = pcall(rights.may_commit_natively)
+    if has_all == true then return end
+    return rights.native_commit_denial()
+  end
+  -- A hold has asked the remaining questions already.
+  if is_held then return end
+  local _, has_all = pcall(rights.may_release)
+  if has_all == true then return end
+  return rights.release_denial()
+end
+
+-- Whether commit and abort may delete the locks, read the record, and leave the lock set.
+function rights.may_release()
+  local may, key = redis.acl_check_cmd, rights.ANY_KEY
+  return may('DEL', key) and may('GET', key) and may('SREM', key, '')
+end
+
+-- The error for the first of these that is impossible, or nil. The last two have a second way.
+function rights.release_denial()
+  local check, key = rights.check, rights.ANY_KEY
+  local cannot_read = check('GETRANGE', key, '0', '0') and check('GET', key)
+  local cannot_leave = check('SMOVE', key, key, '') and check('SREM', key, '')
+  return check('DEL', key) or cannot_read or cannot_leave
+end
+
+-- Whether the server allows the commands of a native commit (`txn/step/native.rs`). They also suffice for an abort.
+function rights.may_commit_natively()
+  local may, key = redis.acl_check_cmd, rights.ANY_KEY
+  return may('DEL', key) and may('WATCH', key) and may('GETRANGE', key, '0', '0') and may('MULTI') and may('SREM', key, '')
+    and may('EXEC')
+end
+
+-- The error for the first of these that it refuses.
+function rights.native_commit_denial()
+  local check, key = rights.check, rights.ANY_KEY
+  return check('DEL', key) or check('WATCH', key) or check('GETRANGE', key, '0', '0') or check('MULTI') or check('SREM', key, '')
+    or check('EXEC')
 end
 
 -- The bytes from offset `first` to offset `last` of the string at `key`, or the server's error. Either GETRANGE or GET will do, so that
@@ -39,16 +87,8 @@ function rights.read(key, first, last)
   local text = redis.pcall('GETRANGE', key, first, last)
   if not text.err then return text end
   text = redis.pcall('GET', key) or ''
-  return text.err and text or string.sub(text, first + 1, last + 1)
-end
-
--- The error for the first command of a record's `batch` that this server would refuse, or nil.
-function rights.batch_denial(batch)
-  local denial = rights.denial
-  for i = 1, #batch do
-    local refusal = denial(batch[i], 2, #batch[i])
-    if refusal then return refusal end
-  end
+  if text.err then return text end
+  return string.sub(text, first + 1, last + 1)
 end
 
 -- The error for the command that begins at args[first], if `run_native` would call another one in its place that this user may not run.
