@@ -270,3 +270,30 @@ fn a_user_with_all_keys_cannot_write_a_record_at_a_single_server() {
     }
     shards.servers()[0].client().must_int("EXISTS __weft:t:1", 0);
 }
+
+#[test]
+fn a_restricted_script_gets_no_environment_at_a_server_that_has_them() {
+    let ways = [
+        "local redis = getfenv(0).redis",
+        "local redis = _G['getf' .. 'env'](type).redis",
+        "rawset(_G, 'getfenv', nil) local redis = _G.getfenv().redis",
+        "local redis = loadstring('return getfenv(1)')().redis",
+        "setfenv(redis.pcall, {})",
+        "newproxy(true)",
+    ];
+    for count in [1, 2] {
+        let shards = Shards::fixed_with(Flavor::main(), count, &["--lua-enable-deprecated-api", "yes"]);
+        let weft = Weft::start(&shards);
+        weft.client().must_ok(&["SET", PRIVATE, SECRET]);
+        let Tenant { mut client, key_lists } = Tenant::log_in(&weft, &shards);
+        for way in ways {
+            for keys in &key_lists {
+                let words = [&["EVAL".to_owned(), format!("{way} {TRESPASS}"), keys.len().to_string()], &keys[..]].concat();
+                let reply = client.call(words.as_slice());
+                assert!(matches!(&reply, Reply::Error(text) if text.contains("nonexistent global")), "{way}: {reply:?}");
+            }
+        }
+        must_be_untouched(&weft, "environments");
+        weft.client().must_int(&["EVAL", "return setfenv(function() return x end, { x = 7 })()", "1", OWN], 7);
+    }
+}

@@ -335,7 +335,7 @@ impl<'a> Flow<'_, 'a> {
 fn global(name: &[u8]) -> Option<Value<'static>> {
     Some(match name {
         b"load" | b"loadstring" | b"loadfile" | b"dofile" | b"require" | b"module" | b"package" => return None,
-        b"getfenv" | b"setfenv" | b"debug" => return None,
+        b"getfenv" | b"setfenv" | b"newproxy" | b"debug" => return None,
         b"KEYS" => Value::List(List::Keys),
         b"ARGV" => Value::List(List::Arguments),
         b"redis" | b"server" => Value::Api,

@@ -30,6 +30,7 @@ impl<'a> Mentions<'a> {
             };
             match node {
                 Node::Global(b"_G" | b"load" | b"loadstring" | b"coroutine" | b"setmetatable") => mentions.globals = true,
+                Node::Global(b"getfenv" | b"setfenv" | b"newproxy") => mentions.globals = true,
                 Node::Global(b"redis" | b"server") => mentions.whole_api |= field.is_none(),
                 Node::Global(b"math") => mentions.random |= field.is_none_or(|field| field == b"random"),
                 Node::String(text) if mentions.commands.len() < COMMANDS_MAX => mentions.note_string(text),

@@ -1,4 +1,4 @@
--- The other ways to the server's own functions, for a script that names one: `_G`, coroutines, and code that it compiles.
+-- The other ways to the server's own functions, for a script that names one: `_G`, coroutines, environments, and code that it compiles.
 local globals = {}
 
 -- Does to `code`, which compiles, what `scripts/sandbox/meter.rs` does to loops and functions.
@@ -17,22 +17,33 @@ function globals.metered(code)
 end
 
 -- Returns the same list as the shim. `own` has the globals that the shim has replaced already, and `through` lets a refusal pass.
-function globals.replace(own, through, step, repeated, finish)
+function globals.replace(own, is_restricted, through, step, repeated, finish)
   local find = string.find
   local coroutines, seen = {}, {}
   for name, item in pairs(coroutine) do coroutines[name] = item end
   coroutines.resume = function(...) return through(coroutine.resume(...)) end
   setmetatable(coroutines, { __newindex = coroutine, __metatable = false })
 
+  -- Only some servers have these. They would let a restricted user reach the server's `redis`, change the globals of the checks, or run code
+  -- during another script. So that user gets the error of a server without them.
+  local deprecated = {}
+  for _, name in ipairs({ 'getfenv', 'setfenv', 'newproxy' }) do
+    local function absent() error("Script attempted to access nonexistent global variable '" .. name .. "'", 2) end
+    local original = rawget(_G, name)
+    deprecated[name] = not is_restricted and original or absent
+    if original then own[name] = deprecated[name] end
+  end
+
   local function all()
     return own.redis, own.server, seen, seen.loadstring, seen.load, own.pcall, own.xpcall, coroutines, seen.setmetatable, own.math,
-      step, repeated, finish
+      step, repeated, finish, deprecated.getfenv, deprecated.setfenv, deprecated.newproxy
   end
 
   local function compile_text(text, name)
     local chunk, problem = loadstring(text, name)
     if not chunk then return nil, problem end
-    local head = 'local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatable, math, _weft_step = ... '
+    local head = 'local redis, server, _G, loadstring, load, pcall, xpcall, coroutine, setmetatable, math, _weft_step, '
+      .. '_weft_rep, _weft_end, getfenv, setfenv, newproxy = ... '
     local code = 'return function(...) ' .. text .. '\nend'
     chunk, problem = loadstring(head .. (step and not find(text, '^\27') and globals.metered(code) or code), name or text)
     if not chunk then return nil, problem end
