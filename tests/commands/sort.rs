@@ -291,3 +291,26 @@ fn agree(stage: &Stage<'_>, lines: &str) {
     let commands: Vec<Vec<Vec<u8>>> = lines.split(';').map(|line| line.split_whitespace().map(word).collect()).collect();
     stage.must_agree_on(&commands);
 }
+
+#[test]
+fn a_single_server_sorts_by_a_bare_star_itself_unless_that_names_an_internal_key() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let server = &shards.servers()[0];
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    client.must_ok("MSET a 2 b 1");
+    client.must_int("RPUSH names a b", 2);
+    client.must_reply("SORT names BY * GET *", Reply::array(["1", "2"]));
+    client.must_int("SORT names BY * STORE sorted", 2);
+    client.must_reply("LRANGE sorted 0 -1", Reply::array(["b", "a"]));
+    assert_eq!(server.calls("sort"), 2);
+
+    server.client().must_ok("SET __weft:probe secret");
+    for (element, pattern) in [("__weft:probe", "*"), ("weft:probe", "__*"), ("__we", "*ft:probe"), ("probe", "__weft:*")] {
+        client.must_int("DEL names", 1);
+        client.must_int(&["SADD", "names", element], 1);
+        client.must_reply(&format!("SORT names BY {pattern} GET {pattern}"), Reply::Array(vec![Reply::Nil]));
+        client.must_int(&format!("SORT names ALPHA GET {pattern} STORE sorted"), 1);
+        client.must_bulk("LINDEX sorted 0", "");
+    }
+}

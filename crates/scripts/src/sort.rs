@@ -9,14 +9,15 @@
 //!
 //! A static shard that is known to have all the keys sorts by itself. That is so if it is the only shard, or if all patterns have hash
 //! tags. The names of the keys are not known yet, so their locks cannot be checked. The [lock set](weft_txn::protocol::lock_set) stands for
-//! all of them. While the lock set is not empty, the sort takes the longer way.
+//! all of them. While the lock set is not empty, the sort takes the longer way. So it does if an element makes a pattern such as `*` name
+//! one of weft's own keys.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_metrics::Counter;
-use weft_redis::command::{self, Arranged, Known, Lookup, Sort};
+use weft_redis::command::{self, Arranged, KeyRef, Known, Lookup, Sort};
 use weft_redis::resp::{Proto, ReplyWriter, Request, ServerError, Value, error_reply};
 use weft_routing::plan::{Placed, Way};
 use weft_routing::route::{self, Place, Route, RouteError, Routed};
@@ -48,7 +49,7 @@ impl Computations {
         let sort = Sort::parse(spec, request).map_err(|text| ExecError::Rejected(text.to_owned()))?;
         if let (Way::OneShard, Some((_, place))) = (way, keys.first()) {
             let routed = Routed::new(spec, request.clone(), *place, keys.iter().map(|(key, _)| *key).collect());
-            if let Some(reply) = single::if_unlocked(&self.engine.waits, routed, proto).await? {
+            if let Some(reply) = self.sort_at_shard(&sort, routed, proto).await? {
                 return Ok(reply);
             }
         }
@@ -78,6 +79,30 @@ impl Computations {
         }
         self.shards.counts.count(Counter::LockTimeouts);
         Err(ExecError::LockWait)
+    }
+
+    /// Lets the shard of `command` sort. `None` if it has a lock, or if the sort may look up an internal key.
+    async fn sort_at_shard(&self, sort: &Sort, command: Routed, proto: Proto) -> Result<Option<Bytes>, ExecError> {
+        let waits = &self.engine.waits;
+        let rests = Vec::from_iter(sort.patterns().filter_map(|pattern| pattern.rest_of(route::INTERNAL_PREFIX)));
+        if rests.is_empty() {
+            let replies = single::if_unlocked(waits, &[command], proto).await?;
+            return Ok(replies.and_then(|mut replies| replies.pop()));
+        }
+        if sort.destination().is_some() {
+            let replies = single::if_unlocked(waits, &[checked_store(&command, &rests)], proto).await?;
+            // After any other reply nothing is stored, and the longer way reports an error in the words of SORT.
+            return Ok(replies.and_then(|mut replies| replies.pop()).filter(|reply| integer(reply).is_some()));
+        }
+        // A script would get the members of a set in another order. So the elements come with the reply, which weft may then drop.
+        let listing = self.routed(sort.source_requests().swap_remove(0), command.place.db)?;
+        let replies = single::if_unlocked(waits, &[listing, command], proto).await?;
+        let Some([elements, reply]) = replies.as_deref() else { return Ok(None) };
+        room::afford(room::of_elements(std::slice::from_ref(elements))).await?;
+        let Ok(Value::Array(elements)) = Value::parse(elements) else { return Ok(None) };
+        let may_be_internal = |element: &Bytes| rests.iter().any(|rest| element.starts_with(rest) || rest.starts_with(element));
+        let is_safe = !elements.iter().filter_map(Value::text).any(may_be_internal);
+        Ok(is_safe.then(|| reply.clone()))
     }
 
     async fn sort_reading(&self, sort: &Sort, mut reads: Reads, wanted: &mut Lookups, proto: Proto) -> Round<Bytes> {
@@ -169,6 +194,17 @@ impl Computations {
             Ok(Route::Several(_)) | Err(RouteError::Keys(_) | RouteError::Internal) => Err(ExecError::Unreachable),
         }
     }
+}
+
+/// `command`, a SORT with STORE, inside a script that first compares its elements with `rests`.
+fn checked_store(command: &Routed, rests: &[&[u8]]) -> Routed {
+    let count = rests.len().to_string();
+    let mut words: Vec<&[u8]> = vec![b"EVAL", include_bytes!("sort/checked_store.lua"), b"0", count.as_bytes()];
+    words.extend(rests);
+    let shift = words.len() as u32;
+    words.extend(command.request.args_from(0));
+    let keys = command.keys.iter().map(|key| KeyRef { index: key.index + shift, ..*key }).collect();
+    Routed::new(command.spec, Request::new(&words), command.place, keys)
 }
 
 fn unowned() -> ExecError {

@@ -47,16 +47,17 @@ pub async fn command(waits: &Waits, command: Routed, proto: Proto, strict: bool)
     waits.persist(&batch, async |target| one_phase::unguarded(&target, proto, &command.request, write).await).await
 }
 
-/// Runs `command` only if its static shard has no lock at all, so the command may read keys that it does not name. Returns `None` if the
-/// caller has to run it in another way.
-pub async fn if_unlocked(waits: &Waits, command: Routed, proto: Proto) -> Result<Option<Bytes>, ExecError> {
-    let batch = waits.shards.batch_of(command.place, std::iter::once(&command), &[], proto)?;
+/// Runs `commands` in one atomic step, only if their static shard has no lock at all. So they may read keys that they do not name. Returns
+/// `None` if the caller has to run them in another way.
+pub async fn if_unlocked(waits: &Waits, commands: &[Routed], proto: Proto) -> Result<Option<Vec<Bytes>>, ExecError> {
+    let batch = waits.shards.batch_of(commands[0].place, commands.iter(), &[], proto)?;
+    let only_reads = commands.iter().all(|command| command.written().next().is_none());
     waits
         .persist(&batch, async |target| match one_phase::batched(&target, proto, &batch).await {
             None => Attempt::Done(None),
             // A read can be repeated.
-            Some(Attempt::Failed(ExecError::OutcomeUnknown)) if command.written().next().is_none() => Attempt::Done(None),
-            Some(attempt) => attempt.map(|mut replies| replies.pop()),
+            Some(Attempt::Failed(ExecError::OutcomeUnknown)) if only_reads => Attempt::Done(None),
+            Some(attempt) => attempt.map(Some),
         })
         .await
 }

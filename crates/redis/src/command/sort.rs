@@ -278,9 +278,9 @@ impl Pattern {
         (slot::hash_tag(&self.before).len() < self.before.len()).then(|| Slot::of(&self.before))
     }
 
-    /// Whether some element makes the pattern name a key that begins with `prefix`.
-    pub fn may_begin_with(&self, prefix: &[u8]) -> bool {
-        prefix.starts_with(&self.before) || self.before.starts_with(prefix)
+    /// What has to stand from the star on for a key to begin with `prefix`. `None` if no key of the pattern does.
+    pub fn rest_of<'a>(&self, prefix: &'a [u8]) -> Option<&'a [u8]> {
+        if self.before.starts_with(prefix) { Some(&[]) } else { prefix.strip_prefix(&self.before[..]) }
     }
 
     fn lookup(&self, element: &[u8]) -> Lookup {

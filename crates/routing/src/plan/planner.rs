@@ -191,10 +191,6 @@ impl Planner<'_> {
     /// Whether one static shard has every key that the patterns of `sort` can name.
     fn is_sort_at_one_shard(self, sort: &Sort, command: &Placed) -> bool {
         let Some((_, place)) = command.keys.first().filter(|_| self.map.mode() == Mode::Static) else { return false };
-        // A server would show weft's own keys to such a pattern.
-        if sort.patterns().any(|pattern| pattern.may_begin_with(route::INTERNAL_PREFIX)) {
-            return false;
-        }
         if self.map.ids().count() == 1 {
             return true;
         }
