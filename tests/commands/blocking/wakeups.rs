@@ -63,6 +63,10 @@ fn a_push_just_before_a_key_is_tracked_serves_a_client_of_any_database() {
     let (mut worker, mut direct) = (weft.client(), servers[0].client());
     worker.must_ok("SELECT 5");
     direct.must_ok("SELECT 5");
+    let tracks = |count| servers[0].client().call("INFO stats").text().unwrap().contains(&format!("tracking_total_keys:{count}\r"));
+    let (mut witness, signal) = (weft.client(), shards.key_on(0, "signal"));
+    witness.send(&format!("BLPOP {signal} 0"));
+    eventually(PATIENCE, "the key of the witness is tracked", || tracks(1));
     near.set(Way::Requests, format!("*2\r\n$6\r\nEXISTS\r\n${}\r\n{jobs}", jobs.len()), Fault::Hold);
     worker.send(&format!("BLPOP {jobs} {other} 0"));
     near.must_spring();
@@ -73,7 +77,10 @@ fn a_push_just_before_a_key_is_tracked_serves_a_client_of_any_database() {
     worker.must_stay_silent(QUIET);
     direct.must_int(&format!("RPUSH {jobs} job"), 1);
     near.release();
-    std::thread::sleep(QUIET);
+    eventually(PATIENCE, "the key of the jobs is tracked too", || tracks(2));
+    // weft hears of this push on the same connection, and so after it has heard that the jobs are tracked.
+    servers[0].client().must_int(&format!("RPUSH {signal} job"), 1);
+    must_get_soon(&mut witness, &signal);
     far.release();
     must_get_soon(&mut worker, &jobs);
 }
