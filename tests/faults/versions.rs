@@ -5,6 +5,7 @@
 
 mod stored;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -334,4 +335,32 @@ fn the_earlier_version_follows_a_change_of_rules() {
     must_be_filled(&mut client);
     let placed = shards.client_keys();
     assert!(placed.iter().all(|(shard, _)| *shard == placed[0].0));
+}
+
+#[test]
+#[ignore = "make versions runs it: it needs the earlier program"]
+fn a_scan_in_scripts_that_alternates_between_the_versions_finds_all_keys() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 3);
+        let all = BTreeSet::from_iter((0..200).map(|number| format!("page:{number}")));
+        for versions in either_first(&shards) {
+            let wefts = versions.map(Setup::start);
+            let mut clients = wefts.each_ref().map(Weft::client);
+            for (at, name) in all.iter().enumerate() {
+                clients[at % 2].must_ok(&["SET", name, "1"]);
+            }
+            let mut cursor = "0".to_owned();
+            let mut found = BTreeSet::new();
+            for call in 0..20 {
+                let reply = clients[call % 2].call(&["EVAL", "return redis.call('SCAN', ARGV[1], 'COUNT', 20)", "0", &cursor]);
+                let [next, page] = reply.items().unwrap() else { panic!("{reply:?}") };
+                found.extend(page.items().unwrap().iter().filter_map(Reply::text));
+                cursor = next.text().unwrap();
+                if cursor == "0" {
+                    break;
+                }
+            }
+            assert_eq!((&cursor[..], &found), ("0", &all));
+        }
+    }
 }

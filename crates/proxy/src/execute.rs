@@ -12,6 +12,7 @@ pub(crate) mod cross_shard;
 mod exec;
 mod noloop;
 mod notes;
+mod older_proxies;
 mod run;
 pub(crate) mod script;
 
@@ -36,6 +37,7 @@ use weft_txn::{Engine, ExecError};
 use self::cross_shard::script_group::Calls;
 use self::cross_shard::transfer::TransferQueues;
 pub(crate) use self::exec::Exec;
+pub(crate) use self::older_proxies::OlderProxies;
 pub(crate) use self::run::Work;
 use crate::blocking::{Blocking, CrossShardRunner};
 use crate::clients::Users;
@@ -77,6 +79,8 @@ pub(crate) struct Services {
     pub(crate) transfers: TransferQueues,
     /// The scripts on copies that wait for their keys.
     pub(crate) script_groups: Rc<HoldGroups<Calls>>,
+    /// Decides which cursors the SCAN of a script gets.
+    pub(crate) older_proxies: OlderProxies,
     /// Reads from shards that have paused their writes.
     pub(crate) detours: Rc<Detours>,
     /// The texts of scripts and functions.

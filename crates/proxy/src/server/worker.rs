@@ -46,8 +46,8 @@ use crate::commands::learnt::LearntCommands;
 use crate::commands::local::{Databases, LocalSettings};
 use crate::commands::operator::OperatorCommands;
 use crate::commands::operator::console::{Question, answer_questions};
-use crate::execute::Services;
 use crate::execute::cross_shard::transfer::TransferQueues;
+use crate::execute::{OlderProxies, Services};
 use crate::monitor::Monitor;
 use crate::paused::Detours;
 use crate::pubsub::PubSub;
@@ -140,6 +140,7 @@ fn services(index: usize, shared: &Shared, engine: &Rc<Engine>) -> Rc<Services> 
         engine: Rc::clone(engine),
         computations: Computations::new(Rc::clone(engine)),
         transfers: TransferQueues::default(),
+        older_proxies: OlderProxies::default(),
         script_groups: HoldGroups::new(Rc::clone(&engine.waits)),
         detours,
         scripts,

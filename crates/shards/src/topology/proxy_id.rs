@@ -10,10 +10,18 @@ use std::fmt;
 pub struct ProxyId(pub u64);
 
 impl ProxyId {
+    /// Versions before 0.7.0 always set this bit, and later ones never do.
+    const BEFORE_0_7: u64 = 1 << 48;
+
     /// A new one. It has 13 digits without a leading zero, which the ID of a transaction would omit.
     pub fn random() -> Self {
         let bits = getrandom::u64().unwrap_or_else(|_| fastrand::u64(..));
-        Self((bits >> 12) | (1 << 48))
+        Self(((bits >> 12) | (1 << 49)) & !Self::BEFORE_0_7)
+    }
+
+    /// Whether the proxy is of version 0.6.0 or earlier.
+    pub fn is_before_0_7(self) -> bool {
+        self.0 & Self::BEFORE_0_7 != 0
     }
 
     /// The name of the connections of a proxy that follows no layout, as in front of a cluster.

@@ -7,6 +7,10 @@
 //!
 //! It is [`FIRST_CURSOR`] plus `position * shards + shard`, with a checksum of the shards in ten more bits. Scripts turn cursors into
 //! numbers, which Lua prints with 14 digits, so the wider cursor of a plain SCAN would not do. If the checksum differs, a scan restarts.
+//!
+//! Version 0.6.0 lists all names for each page, and its cursor is the digest of the next name. It would take a cursor of this module for the
+//! end of the scan. So while such a proxy may exist, the sandbox gets all names and answers as 0.6.0 does. A scan that has a digest as its
+//! cursor stays with that order until it ends.
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -60,15 +64,13 @@ impl Services {
             let rest = Budget { names: budget.names - found, ..budget };
             of_shards.extend(try_join_all(order.shards[first + 1..].iter().map(|shard| self.pages(*shard, scan, 0, rest))).await?);
         }
-        let mut view = Vec::new();
-        let mut cursor = Bytes::copy_from_slice(cursor);
+        let mut view = vec![Bytes::copy_from_slice(cursor)];
         for (shard, pages) in (first..).zip(of_shards) {
             let is_last = !has_ended(&pages);
             for Page { names, next } in pages {
                 let next = order.encode(if next == 0 { shard + 1 } else { shard }, next);
-                view.extend([cursor, next.clone(), names.len().to_string().into()]);
+                view.extend([next, names.len().to_string().into()]);
                 view.extend(names);
-                cursor = next;
             }
             if is_last {
                 break;
@@ -168,6 +170,10 @@ impl Order {
     }
 }
 
+pub(super) fn is_digest_cursor(cursor: &[u8]) -> bool {
+    number::<u128>(cursor).is_some_and(|cursor| cursor < FIRST_CURSOR)
+}
+
 fn has_ended(pages: &[Page]) -> bool {
     pages.last().is_some_and(|page| page.next == 0)
 }
@@ -176,7 +182,7 @@ pub(super) fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// Lower cursors are the sandbox's own, or come from version 0.6.0. Both continue at the first shard.
+/// Lower cursors are digests, or the sandbox's own, which it does not pass on.
 const FIRST_CURSOR: u128 = 1 << 29;
 
 const CHECKSUMS: u128 = 1 << 10;
@@ -189,14 +195,17 @@ const VISITS_MIN: usize = 1000;
 /// Other clients of the shard wait for one request.
 const VISITS_AT_ONCE_MAX: usize = 50_000;
 
-/// Scans a shard, and fills each page. ARGV: the cursor, the names in a page, the budget of names and of visits, and SCAN's options.
+/// Scans a shard, and fills each page. The fewer keys have matched so far, the more it visits in one step.
+/// ARGV: the cursor, the names in a page, the budget of names and of visits, and SCAN's options.
 const PAGES: &str = "#!lua flags=no-writes\n\
     local cursor, count, wanted, visits = ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])\n\
-    local pages, names = {}, {}\n\
+    local pages, names, visited, found = {}, {}, 1, 1\n\
     repeat\n\
-        local step = math.ceil(math.max(math.min(count - #names, wanted), count / 8))\n\
+        local missing = math.max(math.min(count - #names, wanted), count / 8)\n\
+        local step = math.ceil(math.min(missing * math.max(visited / found, 1), visits))\n\
         local page = redis.call('sCAN', cursor, 'COUNT', step, unpack(ARGV, 5))\n\
         cursor, visits = page[1], visits - step\n\
+        visited, found = visited + step, found + #page[2]\n\
         for _, name in ipairs(page[2]) do\n\
             if string.sub(name, 1, 7) ~= '__weft:' then names[#names + 1], wanted = name, wanted - 1 end\n\
         end\n\

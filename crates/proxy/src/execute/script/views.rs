@@ -4,13 +4,13 @@
 //! again with it. As outside scripts, the shards do not answer at the same instant, and weft's own keys are hidden.
 
 use bytes::Bytes;
-use weft_redis::resp::{Info, Proto, Request, Value, is_error};
+use weft_redis::resp::{Info, Proto, Request, Value};
 use weft_routing::route;
 use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_scripts::room;
 use weft_txn::ExecError;
 
-use super::scan::{Scan, number};
+use super::scan::{Scan, is_digest_cursor, number};
 use crate::execute::Services;
 
 impl Services {
@@ -23,37 +23,54 @@ impl Services {
         for shard in self.upstreams.map().shards() {
             self.counts.add_shard_requests(&shard.name, 1);
         }
-        let request = match command {
+        match command {
             b"dbsize" => {
                 let keyspaces = self.engine.keyspace.keyspaces(Some(db)).await?;
                 let counts = keyspaces.iter().flat_map(|keyspace| Info::new(keyspace).databases()).filter(|(other, _)| *other == db);
-                return Ok(vec![counts.map(|(_, count)| count).sum::<i64>().to_string().into()]);
+                Ok(vec![counts.map(|(_, count)| count).sum::<i64>().to_string().into()])
             }
-            b"randomkey" => Request::new(&["EVAL", SAMPLE, "0"]),
-            b"keys" => Request::new(&[&b"KEYS"[..], pattern]),
+            b"randomkey" => {
+                let mut names = self.names_of_all_shards(db, &Request::new(&["EVAL", SAMPLE, "0"])).await?;
+                fastrand::shuffle(&mut names);
+                Ok(names)
+            }
+            b"keys" => self.all_names(db, kind, pattern).await,
             _ => {
                 let words = Vec::from_iter(command.split(|byte| *byte == b':'));
                 let [_, cursor, count, round] = words[..] else { return Err(ExecError::Unreachable) };
+                if is_digest_cursor(cursor) || self.older_proxies.may_exist(&self.engine.shards).await? {
+                    let mut view = vec![Bytes::from("all")];
+                    view.extend(self.all_names(db, kind, pattern).await?);
+                    return Ok(view);
+                }
                 let (count, round) = number(count).zip(number(round)).ok_or(ExecError::Unreachable)?;
                 let scan = Scan { db, kind, pattern, count };
-                return self.engine.keyspace.between_handovers(|| self.scan_view(scan, cursor, round)).await;
+                self.engine.keyspace.between_handovers(|| self.scan_view(scan, cursor, round)).await
             }
-        };
-        let replies = self.engine.keyspace.between_handovers(|| self.engine.shards.every_shard(&request, db, Proto::Resp2)).await?;
-        // KEYS may be renamed.
-        if command == b"keys" && replies.iter().any(|reply| is_error(reply)) {
-            return self.scan_all(Scan { db, kind, pattern, count: 1000 }).await;
         }
+    }
+
+    /// The names that match `pattern`, of values of this `kind` unless that is empty.
+    async fn all_names(&self, db: u32, kind: &[u8], pattern: &[u8]) -> Result<Vec<Bytes>, ExecError> {
+        if kind.is_empty() {
+            let names = self.names_of_all_shards(db, &Request::new(&[&b"KEYS"[..], pattern])).await;
+            // KEYS may be renamed.
+            if !matches!(names, Err(ExecError::Refused(_))) {
+                return names;
+            }
+        }
+        self.scan_all(Scan { db, kind, pattern, count: 1000 }).await
+    }
+
+    /// The names with which the shards answer `request`.
+    async fn names_of_all_shards(&self, db: u32, request: &Request) -> Result<Vec<Bytes>, ExecError> {
+        let replies = self.engine.keyspace.between_handovers(|| self.engine.shards.every_shard(request, db, Proto::Resp2)).await?;
         room::afford(room::of_elements(&replies)).await?;
         let told = |reply: &Bytes| Value::parse(reply).ok().filter(|value| value.error().is_none());
         let replies = replies.iter().map(|reply| told(reply).ok_or_else(|| ExecError::Refused(reply.clone())));
         let replies = replies.collect::<Result<Vec<Value>, ExecError>>()?;
         let map = self.upstreams.map();
-        let mut names: Vec<Bytes> = map.ids().zip(&replies).flat_map(|(shard, names)| users_own(&map, shard, names)).collect();
-        if command == b"randomkey" {
-            fastrand::shuffle(&mut names);
-        }
-        Ok(names)
+        Ok(map.ids().zip(&replies).flat_map(|(shard, names)| users_own(&map, shard, names)).collect())
     }
 }
 
