@@ -219,10 +219,10 @@ fn a_page_of_scan_costs_a_page_and_a_loop_takes_few_runs() {
         let cheapest = (0..3).map(|_| setup.cost(["EVAL", page], &[], 1).bytes).min().unwrap();
         assert!(cheapest < 40_000, "{cheapest} bytes");
         let cost = setup.cost(["EVAL", WALK], &[], 6000);
-        assert!(cost.runs <= 6, "{cost:?}");
+        assert!(cost.runs <= 4 && cost.commands < 1100, "{cost:?}");
 
         // A cursor that means nothing begins the scan again.
-        let mut cursor = "123456789".to_owned();
+        let mut cursor = "345678901".to_owned();
         let mut found = BTreeSet::new();
         while cursor != "0" {
             let reply = setup.client.call(&["EVAL", "return redis.call('SCAN', ARGV[1], 'COUNT', 700)", "0", &cursor]);
@@ -244,4 +244,15 @@ fn a_scan_has_the_keys_that_its_script_has_made_in_pages() {
     setup.send_all(names("old:", 50).iter().map(|name| format!("SET {name} 1")));
     setup.cost(["EVAL", SCRIPT], &[], 150);
     setup.client.must_int("DBSIZE", 0);
+}
+
+#[test]
+fn a_script_that_only_reads_its_undeclared_keys_takes_one_dump_for_each_fetch() {
+    const SUM: &str = "local sum = 0 for id = 0, 199 do sum = sum + (redis.call('GET', 'row:' .. id) or 0) end return sum";
+    let mut setup = Setup::start(Mode::Static);
+    setup.send_all(names("row:", 200).iter().map(|row| format!("SET {row} 1")));
+    setup.cost(["EVAL", SUM], &[], 200);
+    let calls = |command| setup.shards.servers().iter().map(|server| server.calls(command)).sum::<usize>();
+    assert_eq!(calls("dump"), calls("restore"));
+    assert!(calls("unlink") < 50, "{} calls of UNLINK", calls("unlink"));
 }

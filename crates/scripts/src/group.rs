@@ -10,16 +10,20 @@
 //! | an unknown outcome of the commit | it only reads |
 //! | the memory of the group | it is large |
 //! | the time of the run | it may call a [costly](COSTLY) command, or takes more than [`STEPS_MAX`] steps; the group then runs again without it |
+//! | the time of the shards | it may call a linear command, and reads [much of a large value](refuse_heavy) |
 
 use std::fmt;
 
 use weft_redis::command::script::Analysis;
+use weft_redis::command::{self, CommandSpec, Flags};
 use weft_redis::resp::Request;
 use weft_settings::ways::Optimization;
 use weft_txn::ExecError;
 use weft_txn::protocol::lua_text::ARGUMENTS;
 
 use crate::copy::compute_shard::Worked;
+use crate::copy::image::Item;
+use crate::partial_copy::{Question, Wanted};
 use crate::{CrossShardCommand, Search};
 
 /// Why a call of a script joins no group, as WEFT SCRIPTS shows it.
@@ -100,6 +104,41 @@ fn is_costly(command: &str) -> bool {
 /// Ends the computation of a group if the meter has stopped some of its scripts in the run `worked`. `search` then names them.
 pub(crate) fn refuse_slow(search: &mut Search, worked: &Worked) -> Result<(), ExecError> {
     search.slow = worked.notes.iter().filter(|(_, notes)| notes.was_stopped).map(|(index, _)| *index).collect();
+    end_if_any_is_slow(search)
+}
+
+/// Ends the computation of a group before its `commands` read much of large `items`. `search` then names those that may do so.
+///
+/// The meter cannot interrupt one command, and does not count what the shard of a large value does for it.
+pub(crate) fn refuse_heavy(search: &mut Search, commands: &[CrossShardCommand], items: &[Item]) -> Result<(), ExecError> {
+    let passes = |item: &Item| linear_passes(item, search.wants.of(item));
+    let count: usize = items.iter().map(passes).sum();
+    let bytes: usize = items.iter().map(|item| passes(item) * item.memory()).sum();
+    // Calls that make the same read share one pass, which each would also make alone.
+    let is_fetch_long = count > 1 && bytes > PASSED_BYTES_MAX;
+    let is_heavy = |item: &&Item| item.bytes() > FETCHED_BYTES_MAX || is_fetch_long && passes(item) > 0;
+    let heavy = Vec::from_iter(items.iter().filter(is_heavy).map(|item| &item.key[..]));
+    let is_slow = |command: &CrossShardCommand| command.has_linear_command && command.key_names().any(|key| heavy.contains(&key));
+    search.slow = (0..commands.len()).filter(|index| is_slow(&commands[*index])).collect();
+    end_if_any_is_slow(search)
+}
+
+/// How often the shard of a large `item` may go through its whole value for what is `wanted`.
+fn linear_passes(item: &Item, wanted: &Wanted) -> usize {
+    if item.partial_copy.is_none() {
+        return 0;
+    }
+    let is_pass = |question: &&Question| command::named(&question.words[0]).is_none_or(is_linear);
+    usize::from(wanted.is_whole) + wanted.questions.iter().filter(is_pass).count()
+}
+
+/// Whether the command may go through a whole value and leave it for the next call, as SMEMBERS does.
+pub(crate) fn is_linear(spec: &CommandSpec) -> bool {
+    let is_slow_read = spec.flags.contains(Flags::READONLY) && !spec.flags.contains(Flags::FAST);
+    is_slow_read || matches!(spec.name, "lrem" | "linsert")
+}
+
+fn end_if_any_is_slow(search: &Search) -> Result<(), ExecError> {
     if search.slow.is_empty() {
         return Ok(());
     }
@@ -127,6 +166,12 @@ const COSTLY: [&str; 14] = [
     "zrangestore",
     "zunion",
 ];
+
+/// What a group may fetch of a key that gets linear commands. Each of its calls may go through that.
+const FETCHED_BYTES_MAX: usize = 16 * 1024;
+
+/// The memory that the shards may go through for one fetch of a group.
+const PASSED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 const KEYS_MAX: usize = 32;
 

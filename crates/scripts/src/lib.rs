@@ -99,6 +99,10 @@ pub struct CrossShardCommand {
     pub profile: Rc<RefCell<Profile>>,
     /// The keys whose content the script may use. `None` if it may be any key.
     opened: Option<Rc<KeySet>>,
+    /// The keys that the script may write. `None` if it may be any key.
+    writable: Option<Rc<KeySet>>,
+    /// The script may call a command whose time grows with the size of a value.
+    has_linear_command: bool,
     /// The script calls nothing but SET and the like, so no value decides what it writes.
     only_sets: bool,
     /// See [`Analysis::is_straight_line`].
@@ -126,6 +130,8 @@ impl CrossShardCommand {
             foreign: None,
             profile: Rc::default(),
             opened: None,
+            writable: None,
+            has_linear_command: false,
             only_sets: false,
             is_straight_line: false,
             draws: Rc::default(),
@@ -154,6 +160,7 @@ impl CrossShardCommand {
     pub fn narrow_by(&mut self, analysis: &Analysis) {
         let sets = |spec: &&CommandSpec| matches!(spec.name, "set" | "setex" | "psetex" | "mset");
         self.only_sets = analysis.commands().is_some_and(|commands| commands.iter().all(sets));
+        self.has_linear_command = analysis.commands().is_none_or(|commands| commands.iter().copied().any(group::is_linear));
         self.is_straight_line = analysis.is_straight_line();
         if !Optimization::Proofs.is_allowed() {
             return;
@@ -165,8 +172,14 @@ impl CrossShardCommand {
             for ((key, _), _) in self.keys.iter_mut().zip(keys).filter(|(_, name)| !written.contains(name)) {
                 key.access = Access::Read;
             }
+            self.writable = Some(Rc::new(written));
         }
         self.opened = analysis.opened(declared, args).map(Rc::new);
+    }
+
+    /// Whether it may change the copy of `key`.
+    fn may_write(&self, key: &[u8]) -> bool {
+        self.writes() && self.writable.as_ref().is_none_or(|writable| writable.contains(key))
     }
 
     /// Whether it is a user's script.
@@ -422,6 +435,7 @@ fn items(commands: &[CrossShardCommand], watch: Option<&Watch>, search: &mut Sea
     for command in commands {
         for (position, (place, key, write)) in command.locked_keys().enumerate() {
             let need = search.needs.of(command, position, (place.db, key.clone()));
+            let write = write && command.may_write(&key);
             let known = uses.entry((place, key)).or_default();
             *known = (known.0 || write, known.1.max(need));
         }

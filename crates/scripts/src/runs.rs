@@ -53,6 +53,9 @@ impl Computations {
             let run =
                 Run { commands: job.commands, proto: job.proto, worked: last.as_ref(), looks, is_current, misses: search.misses, soon_ms };
             let review = partial_copy::review(run, items, &mut search.wants).await?;
+            if search.is_group {
+                group::refuse_heavy(search, job.commands, items)?;
+            }
             let is_stale = items.iter().any(|item| search.wants.is_stale(item));
             // A script that was stopped after a guess may have looped on it. It needs the keys, and no more steps.
             let is_over = |last: &Worked| !last.was_stopped() || last.has_guessed();

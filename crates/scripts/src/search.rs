@@ -218,7 +218,7 @@ fn changes(commands: &[CrossShardCommand], items: &[Item], worked: &Worked) -> O
         let command = commands.get(*at).filter(|_| notes.views.is_empty() && !notes.overdrew)?;
         for lack in notes.lacks.iter().filter(|lack| lack.guess != Guess::Earlier) {
             let Guess::Absent(after) = &lack.guess else { return None };
-            let left = command.writes().then(|| after.clone());
+            let left = command.may_write(&lack.key).then(|| after.clone());
             if values.insert((command.db, lack.key.clone()), (None, None, left)).is_some() {
                 return None;
             }

@@ -216,3 +216,19 @@ fn calls_with_a_costly_command_join_no_group() {
     assert_eq!(sale.groups(), 0.0);
     sale.client().must_bulk(&["GET", &sale.stock], "94");
 }
+
+#[test]
+fn calls_that_read_a_large_value_whole_leave_their_group() {
+    const COUNT: &str = "redis.call('DECR', KEYS[1]) return #redis.call('SMEMBERS', KEYS[2])";
+    const ADD_AND_COUNT: &str = "redis.call('DECR', KEYS[1]) redis.call('SADD', KEYS[2], 'new') return #redis.call('SMEMBERS', KEYS[2])";
+    const TEST: &str = "redis.call('DECR', KEYS[1]) return redis.call('SISMEMBER', KEYS[2], 'new')";
+    let sale = Sale::start(Mode::Static, 100);
+    let members = Vec::from_iter((0..3000).map(|number| format!("member:{number}")));
+    sale.client().must_int(&format!("SADD {} {}", sale.buyer(0), members.join(" ")), 3000);
+    for (script, reply, groups) in [(COUNT, 3000, 0.0), (ADD_AND_COUNT, 3001, 0.0), (TEST, 1, 1.0)] {
+        let mut requests = Vec::from_iter((0..6).map(|_| (sale.client(), sale.call(script, 0, &[]))));
+        assert_eq!(sale.all_at_once(&mut requests), vec![Reply::Integer(reply); 6]);
+        assert_eq!(sale.groups(), groups, "{script}");
+    }
+    sale.client().must_bulk(&["GET", &sale.stock], "82");
+}
