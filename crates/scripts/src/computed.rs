@@ -3,6 +3,7 @@
 //! If one participant has these and the declared keys, the call [declares](declared) them, and is then like any other proven call. On
 //! copies they are [hidden keys](CrossShardCommand::add_computed_keys) from the first run on. The analysis also names the keys of branches
 //! that a call does not take. So such a run notes whether it has used them, which decides where the next call begins.
+//! A key that few calls use is *deferred*: it gets its lock only after a run has asked for it. Otherwise all calls would queue for it.
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -24,19 +25,52 @@ use crate::CrossShardCommand;
 use crate::sandbox::notes::Notes;
 use crate::sandbox::{proven_reach, with_hidden};
 
-/// The computed keys of a call on copies that lie outside the groups of its declared keys. Without them, it could run in place.
+/// The computed keys of a call on copies.
 #[derive(Debug)]
-pub(crate) struct ForeignKeys {
+pub(crate) struct ComputedKeys {
     pub(crate) names: Vec<Bytes>,
-    /// The last run has used one of them.
-    is_used: Cell<bool>,
+    deferred: Vec<Bytes>,
+    /// No earlier run has found one of the keys, so `names` has the same positions as in other calls.
+    is_complete: bool,
+    /// A bit for each of `names` that the last run has used. `None` if that is unknown.
+    used: Cell<Option<usize>>,
 }
 
-impl ForeignKeys {
+impl ComputedKeys {
     /// Takes over what a run with these `notes` and this `reply` has shown. A script that raises an error does not get to write its note.
     pub(crate) fn note_run(&self, notes: &Notes, reply: &[u8]) {
         let has_raised = is_error(reply) && memmem::find(reply, b" script: ").is_some();
-        self.is_used.set(notes.has_used_foreign || has_raised);
+        self.used.set((!has_raised).then_some(notes.used_computed));
+    }
+
+    fn is_unused(&self, name: &[u8]) -> bool {
+        let Some(position) = self.names.iter().position(|other| other == name) else { return false };
+        self.used.get().is_some_and(|used| used & (1 << position) == 0)
+    }
+}
+
+/// A score for each position among the computed keys of a script. It rises with each call that skips the key, and falls with each other.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Skips([u8; COMPUTED_MAX]);
+
+impl Skips {
+    /// A use undoes so many skips. So a key stays deferred if less than about a quarter of the calls use it.
+    const PER_USE: u8 = 3;
+    const DEFERRED_MIN: u8 = 2;
+    const MAX: u8 = 6;
+
+    /// Adds a call that has ended with these `keys`.
+    pub(crate) fn note(&mut self, keys: &ComputedKeys) {
+        if !keys.is_complete || keys.used.get().is_none() {
+            return;
+        }
+        for (score, name) in self.0.iter_mut().zip(&keys.names) {
+            *score = if keys.is_unused(name) { Self::MAX.min(*score + 1) } else { score.saturating_sub(Self::PER_USE) };
+        }
+    }
+
+    fn deferred(&self, names: &[Bytes]) -> Vec<Bytes> {
+        names.iter().zip(self.0).filter(|(_, score)| *score >= Self::DEFERRED_MIN).map(|(name, _)| name.clone()).collect()
     }
 }
 
@@ -76,18 +110,26 @@ impl CrossShardCommand {
         if !more.iter().all(is_in_reach) || !self.may_declare(&more) || self.add_hidden_keys(&more, map).is_err() {
             return Vec::new();
         }
-        let groups = self.declared_groups(map.affinity());
-        let is_foreign = |name: &&Bytes| map.affinity().group(name).is_none_or(|group| !groups.contains(group));
-        let names = more.iter().filter(is_foreign).cloned().collect();
-        self.foreign = Some(Rc::new(ForeignKeys { names, is_used: Cell::new(false) }));
+        let is_complete = self.hidden == more.len();
+        let mut deferred = self.profile.borrow().skips.deferred(&more);
+        // A hold needs at least one key.
+        if !is_complete || deferred.len() == self.keys.len() {
+            deferred.clear();
+        }
+        self.computed = Some(Rc::new(ComputedKeys { names: more.clone(), deferred, is_complete, used: Cell::new(None) }));
         more
+    }
+
+    /// Whether its `key` is locked and fetched only after a run has asked for it.
+    pub fn defers(&self, key: &Bytes) -> bool {
+        self.computed.as_ref().is_some_and(|computed| computed.deferred.contains(key))
     }
 
     /// Drops its hidden keys if they are computed, and only one of their shards has failed. The script may not need that key in this call.
     /// Returns whether it has.
     pub fn drop_unreachable_keys(&mut self, shards: &Shards) -> bool {
         let is_well = |place: &Place| shards.is_well(place.shard);
-        if self.foreign.is_none() || self.places().all(is_well) || !self.declared_places().all(is_well) {
+        if self.computed.is_none() || self.places().all(is_well) || !self.declared_places().all(is_well) {
             return false;
         }
         let (declared, count) = (self.declared(), self.declared().to_string());
@@ -97,7 +139,7 @@ impl CrossShardCommand {
         self.request = Request::new(&words);
         self.keys.truncate(declared);
         self.hidden = 0;
-        self.foreign = None;
+        self.computed = None;
         true
     }
 
@@ -128,9 +170,7 @@ impl CrossShardCommand {
     pub fn has_left_its_groups(&self, affinity: &Affinity) -> bool {
         let groups = self.declared_groups(affinity);
         let is_outside = |name: &[u8]| affinity.group(name).is_none_or(|group| !groups.contains(group));
-        let is_unused = |name: &[u8]| {
-            self.foreign.as_ref().is_some_and(|foreign| !foreign.is_used.get() && foreign.names.iter().any(|other| other == name))
-        };
+        let is_unused = |name: &[u8]| self.computed.as_ref().is_some_and(|computed| computed.is_unused(name));
         !self.views.is_empty() || self.hidden_key_names().any(|name| is_outside(name) && !is_unused(name))
     }
 

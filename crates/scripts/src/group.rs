@@ -22,7 +22,7 @@ use weft_txn::ExecError;
 use weft_txn::protocol::lua_text::ARGUMENTS;
 
 use crate::copy::compute_shard::Worked;
-use crate::copy::image::Item;
+use crate::copy::image::{Image, Item};
 use crate::partial_copy::{Question, Wanted};
 use crate::{CrossShardCommand, Search};
 
@@ -116,11 +116,16 @@ pub(crate) fn refuse_heavy(search: &mut Search, commands: &[CrossShardCommand], 
     let bytes: usize = items.iter().map(|item| passes(item) * item.memory()).sum();
     // Calls that make the same read share one pass, which each would also make alone.
     let is_fetch_long = count > 1 && bytes > PASSED_BYTES_MAX;
-    let is_heavy = |item: &&Item| item.bytes() > FETCHED_BYTES_MAX || is_fetch_long && passes(item) > 0;
+    let is_heavy = |item: &&Item| is_much_fetched(item) || is_fetch_long && passes(item) > 0;
     let heavy = Vec::from_iter(items.iter().filter(is_heavy).map(|item| &item.key[..]));
     let is_slow = |command: &CrossShardCommand| command.has_linear_command && command.key_names().any(|key| heavy.contains(&key));
     search.slow = (0..commands.len()).filter(|index| is_slow(&commands[*index])).collect();
     end_if_any_is_slow(search)
+}
+
+fn is_much_fetched(item: &Item) -> bool {
+    // A DUMP may be compressed.
+    item.bytes().max(item.copy.as_ref().map_or(0, Image::memory)) > FETCHED_BYTES_MAX
 }
 
 /// How often the shard of a large `item` may go through its whole value for what is `wanted`.

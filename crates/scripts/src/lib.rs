@@ -65,7 +65,7 @@ use weft_txn::protocol::lua_text::ARGUMENTS;
 use weft_txn::watch::Watch;
 use weft_txn::{Engine, ExecError, ExecStart, Executed, Shards};
 
-use self::computed::ForeignKeys;
+use self::computed::ComputedKeys;
 use self::copy::image::{Image, Item, Name};
 use self::copy::written::{self, Staged};
 pub use self::group::Ungrouped;
@@ -93,8 +93,8 @@ pub struct CrossShardCommand {
     pub source: Option<Source>,
     /// How many of its keys, the last ones, the script has not declared.
     pub hidden: usize,
-    /// Those of its hidden keys that weft has [computed] beforehand, and that lie outside the groups of the declared ones.
-    foreign: Option<Rc<ForeignKeys>>,
+    /// Those of its hidden keys that weft has [computed] beforehand.
+    computed: Option<Rc<ComputedKeys>>,
     /// What earlier calls of the script and the runs of this one have needed of their keys. Its clones share that.
     pub profile: Rc<RefCell<Profile>>,
     /// The keys whose content the script may use. `None` if it may be any key.
@@ -127,7 +127,7 @@ impl CrossShardCommand {
             keys,
             source: None,
             hidden: 0,
-            foreign: None,
+            computed: None,
             profile: Rc::default(),
             opened: None,
             writable: None,
@@ -354,9 +354,14 @@ impl Computations {
     ) -> Round<Executed> {
         let exec_start = watch.as_ref().map(ExecStart::of);
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
-        let keys = job.commands.iter().flat_map(CrossShardCommand::locked_keys);
+        let is_fetched = |place: &Place, key: &Bytes| items.binary_search_by(|item| (&item.place, &item.key).cmp(&(place, key))).is_ok();
+        let mut keys = Vec::new();
+        for command in job.commands {
+            keys.extend(command.locked_keys().filter(|(place, key, _)| !command.defers(key) || is_fetched(place, key)));
+        }
         let checked = steps.search.conditions.iter().map(|condition| (condition.place, condition.key.clone(), false));
-        let mut hold = Hold::of_more_keys(&self.engine.waits, steps.search.hold.take(), keys.chain(watched).chain(checked)).await?;
+        keys.extend(watched.chain(checked));
+        let mut hold = Hold::of_more_keys(&self.engine.waits, steps.search.hold.take(), keys).await?;
         hold.conditions.clone_from(&steps.search.conditions);
         let (staged, replies) = match self.compute_under(&mut hold, steps, job, &mut items).await {
             Ok(computed) => computed,

@@ -223,8 +223,8 @@ impl Search {
             let command = &commands[*index];
             command.draws.borrow_mut().extend_from_slice(&notes.draws);
             self.needs.profile(command, notes);
-            if let Some(foreign) = &command.foreign {
-                foreign.note_run(notes, &worked.replies[*index]);
+            if let Some(computed) = &command.computed {
+                computed.note_run(notes, &worked.replies[*index]);
             }
             if let Some([key, scan]) = &notes.scan
                 && let Some(item) = items.iter().find(|item| item.place.db == command.db && item.key == key)

@@ -72,6 +72,8 @@ pub struct Hold {
     bundling: Bundling,
     /// See [`Release::is_intact`].
     is_intact: bool,
+    /// See [`Waiting::is_shared`].
+    is_shared: bool,
     latched: Option<LatchGuard>,
     /// The task that renews the lease.
     renewal: Option<AbortHandle>,
@@ -160,6 +162,7 @@ impl Hold {
                 batches: Rc::clone(&batches),
                 bundling,
                 is_intact: false,
+                is_shared,
                 latched: None,
                 renewal: None,
                 renewed: Rc::new(Instant::now().into()),
@@ -170,7 +173,7 @@ impl Hold {
                 has_probed: false,
             };
             let taken = {
-                let mut taking = pin!(hold.take_all(deadline, is_shared));
+                let mut taking = pin!(hold.take_all(deadline));
                 tokio::select! {
                     biased;
                     taken = &mut taking => taken,
@@ -215,13 +218,15 @@ impl Hold {
     ) -> Result<Self, ExecError> {
         let locks = locks_by_place(&waits.shards, keys).await;
         let setbacks = earlier.as_ref().map_or(0, |hold| hold.setbacks + 1);
+        let is_shared = earlier.as_ref().is_some_and(|hold| hold.is_shared);
         if let Some(mut hold) = earlier {
             if Box::pin(hold.grow(batches(&waits.shards, locks.clone())?)).await? {
                 return Ok(hold);
             }
             hold.release().await;
         }
-        let mut hold = Self::of_locks(waits, locks, Instant::now() + waits.shards.config.lock_wait_timeout).await?;
+        let waiting = Waiting { is_shared, ..Waiting::until(Instant::now() + waits.shards.config.lock_wait_timeout) };
+        let mut hold = Self::acquire(waits, batches(&waits.shards, locks)?, Bundling::ManySlots, waiting).await?;
         hold.setbacks = setbacks;
         Ok(hold)
     }
@@ -269,7 +274,7 @@ impl Hold {
     }
 
     /// Takes the keys in the steps of [`Taking`], until `deadline`. If it does not get all of them, it may still have some.
-    async fn take_all(&mut self, deadline: Instant, is_shared: bool) -> Result<Taken, ExecError> {
+    async fn take_all(&mut self, deadline: Instant) -> Result<Taken, ExecError> {
         let owner_patience = self.waits.shards.config.lock_wait_timeout / OWNER_PATIENCE_DIVISOR;
         // When it first met the present owner.
         let mut met_since = Instant::now();
@@ -325,7 +330,7 @@ impl Hold {
                 Err(Obstacle::Locked(at, locked)) => {
                     if met.map(|met| met.owner) != locked.map(|locked| locked.owner) {
                         met_since = Instant::now();
-                    } else if is_shared && met_since.elapsed() > owner_patience {
+                    } else if self.is_shared && met_since.elapsed() > owner_patience {
                         return Err(ExecError::LockWait);
                     }
                     met = locked;

@@ -124,3 +124,30 @@ fn a_call_that_skips_a_computed_key_does_not_need_its_shard() {
     client.must_err(&["EVAL", &script, "2", &first, &second, "audit"], "UNAVAILABLE");
     client.must_bulk(&["GET", &first], "4");
 }
+
+#[test]
+fn a_computed_key_that_few_calls_use_is_locked_only_by_those() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 3);
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        let [first, second, audit] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+        let script = format!(
+            "redis.call('INCR', KEYS[1]) if ARGV[1] == 'audit' then redis.call('INCR', '{audit}') end return redis.call('INCR', ARGV[2])"
+        );
+        client.must_ok(&["SET", &audit, "10"]);
+        for count in 1..=6 {
+            assert_eq!(eval(&mut client, &script, &[&first], &["plain", &second]), Reply::Integer(count));
+        }
+        shards.lock(&audit, "1-1-1-1", 99_999_999_999_999);
+        assert_eq!(eval(&mut client, &script, &[&first], &["plain", &second]), Reply::Integer(7));
+
+        // In a group, the call that needs the key waits for it, and holds up none before it.
+        client.send_raw(["plain", "audit", "audit"].map(|way| encode(&["EVAL", &script, "1", &first, way, &second])).concat());
+        assert_eq!(client.receive(), Reply::Integer(8));
+        weft.client().must_bulk(&["GET", &first], "8");
+        shards.unlock(&audit, "1-1-1-1");
+        assert_eq!([client.receive(), client.receive()], [9, 10].map(Reply::Integer));
+        client.must_reply(&["MGET", &first, &audit], Reply::array(["10", "12"]));
+    }
+}

@@ -92,7 +92,7 @@ impl Usages {
             usage.calls += 1;
             usage.runs += search.runs;
             usage.time += time;
-            usage.profile.get_or_insert_default().merge(&command.profile.borrow());
+            usage.profile.get_or_insert_default().add_call(command);
             if apart.is_some() {
                 usage.cross_shard_calls += 1;
                 usage.apart = apart;

@@ -36,7 +36,7 @@ impl HeldWork for Calls {
     type Output = Answers;
 
     fn keys(&self) -> impl Iterator<Item = (Place, Bytes, bool)> {
-        self.commands.iter().flat_map(CrossShardCommand::locked_keys)
+        self.commands.iter().flat_map(|command| command.locked_keys().filter(|(_, key, _)| !command.defers(key)))
     }
 
     fn is_several(&self) -> bool {

@@ -21,15 +21,19 @@ function scope.read_lists()
   return lists, shift
 end
 
--- Lets a run note whether its script uses one of the keys in `names`. Returns the function that runs the script. That writes the note only
+-- Lets a run note which of the keys in `names` its script uses. Returns the function that runs the script. That writes the note only
 -- at the end, because no server kills a script that has written.
-function scope.watch_foreign(run, state, names)
-  state.foreign = {}
-  for _, name in ipairs(names) do state.foreign[name] = true end
+function scope.watch_computed(run, state, names)
+  state.unused = {}
+  for _, name in ipairs(names) do state.unused[name] = true end
   return function(script)
     local reply = script()
     if run.refused then error({ err = run.refused }) end
-    if state.has_used_foreign then redis.pcall('RPUSH', run.notes, 'foreign', '', '') end
+    local bits = 0
+    for index, name in ipairs(names) do
+      if not state.unused[name] then bits = bits + 2 ^ (index - 1) end
+    end
+    if bits > 0 then redis.pcall('RPUSH', run.notes, 'computed', bits, '') end
     return reply
   end
 end
@@ -64,8 +68,8 @@ function scope.open(run, described)
   }
 
   local finish
-  if lists and lists.foreign then
-    finish = scope.watch_foreign(run, state, lists.foreign)
+  if lists and lists.computed then
+    finish = scope.watch_computed(run, state, lists.computed)
   end
 
   local checks
@@ -88,7 +92,7 @@ function scope.open(run, described)
     end
     local args, n = { ... }, select('#', ...)
     args[2] = copy_of[key]
-    if finish and state.foreign[key] then state.has_used_foreign = true end
+    if finish then state.unused[key] = nil end
     if write then
       calls.spell(args, n)
     end
