@@ -179,6 +179,14 @@ fn a_script_that_stops_early_does_not_pay_for_the_other_keys() {
         let cost = setup.cost(["EVAL", FIND], &[], open);
         assert!(cost.commands < commands_max && cost.runs <= 6, "row {open}: {cost:?}");
     }
+    for script in [
+        "local found for id = 0, 1499 do if OPEN then found = id break end end return found",
+        "local found for id = 0, 1499 do if not found and OPEN then found = id end end return found",
+        "local id = 0 while id < 1500 and not (OPEN) do id = id + 1 end return id",
+    ] {
+        let cost = setup.cost(["EVAL", &script.replace("OPEN", "redis.call('HGET', 'row:' .. id, 'state') == 'open'")], &[], 1);
+        assert!(cost.commands < 3_000, "{script}: {cost:?}");
+    }
 }
 
 #[test]
@@ -247,11 +255,11 @@ fn a_scan_has_the_keys_that_its_script_has_made_in_pages() {
 }
 
 #[test]
-fn a_script_that_only_reads_its_undeclared_keys_takes_one_dump_for_each_fetch() {
+fn a_script_that_reads_all_of_its_undeclared_keys_finds_them_in_one_run_and_dumps_no_copy() {
     const SUM: &str = "local sum = 0 for id = 0, 199 do sum = sum + (redis.call('GET', 'row:' .. id) or 0) end return sum";
     let mut setup = Setup::start(Mode::Static);
     setup.send_all(names("row:", 200).iter().map(|row| format!("SET {row} 1")));
-    setup.cost(["EVAL", SUM], &[], 200);
+    assert_eq!(setup.cost(["EVAL", SUM], &[], 200).runs, 3);
     let calls = |command| setup.shards.servers().iter().map(|server| server.calls(command)).sum::<usize>();
     assert_eq!(calls("dump"), calls("restore"));
     assert!(calls("unlink") < 50, "{} calls of UNLINK", calls("unlink"));

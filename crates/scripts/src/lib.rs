@@ -107,6 +107,8 @@ pub struct CrossShardCommand {
     only_sets: bool,
     /// See [`Analysis::is_straight_line`].
     is_straight_line: bool,
+    /// See [`Analysis::may_stop_early`].
+    may_stop_early: bool,
     /// What its runs have drawn by chance and from the clock, for the next one to repeat. Its clones share that.
     draws: Rc<RefCell<Vec<u8>>>,
     /// Whether a client monitors what the script calls.
@@ -134,6 +136,7 @@ impl CrossShardCommand {
             has_linear_command: false,
             only_sets: false,
             is_straight_line: false,
+            may_stop_early: false,
             draws: Rc::default(),
             is_monitored: false,
             views: Vec::new(),
@@ -161,6 +164,7 @@ impl CrossShardCommand {
         let sets = |spec: &&CommandSpec| matches!(spec.name, "set" | "setex" | "psetex" | "mset");
         self.only_sets = analysis.commands().is_some_and(|commands| commands.iter().all(sets));
         self.has_linear_command = analysis.commands().is_none_or(|commands| commands.iter().copied().any(group::is_linear));
+        self.may_stop_early = analysis.may_stop_early();
         self.is_straight_line = analysis.is_straight_line();
         if !Optimization::Proofs.is_allowed() {
             return;

@@ -133,11 +133,12 @@ impl Search {
         // Stand-ins may lead a script to keys that it does not need. So they grow with the others, and leave half of the setting to those.
         let stand_ins = (STAND_INS_PER_KEY * hidden).min((self.undeclared_max / 2).saturating_sub(hidden));
         let reads_kept = READS_KEPT_MIN.max(GROWTH * items.len());
+        let may_stop_early = commands.iter().any(|command| command.may_stop_early);
         Limits {
             // One more than the setting allows shows that there are too many.
             undeclared: if self.undeclared_max == 0 { 0 } else { (self.undeclared_max + 1).saturating_sub(hidden) },
             stand_ins: if has_stand_ins { stand_ins } else { 0 },
-            reads: READS_PER_KEPT * reads_kept,
+            reads: if may_stop_early { READS_PER_KEPT * reads_kept } else { usize::MAX },
             reads_kept,
         }
     }

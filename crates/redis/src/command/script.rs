@@ -51,6 +51,7 @@ pub struct Analysis {
     /// The greatest index at which it uses KEYS. `None` if it uses KEYS in any other way than with a constant index.
     last_key_index: Option<u32>,
     is_straight_line: bool,
+    may_stop_early: bool,
 }
 
 /// A key that the script may use, unless one of the `required_args` is an empty string.
@@ -97,8 +98,10 @@ impl Analysis {
             only_call: None,
             last_key_index: None,
             is_straight_line: is_straight_line(code),
+            may_stop_early: true,
         };
         let Some(tree) = Tree::parse(code) else { return analysis };
+        analysis.may_stop_early = tree.may_stop_early;
         analysis.unknown = unknown_commands(&tree);
         let Some(calls) = flow::calls(&tree) else { return Self { names: Err(Unproven::Flow), ..analysis } };
         analysis.computes_commands = false;
@@ -156,6 +159,11 @@ impl Analysis {
     /// Whether it has no loop, no function and no `string.rep`, so that the length of its text bounds the steps of a call.
     pub fn is_straight_line(&self) -> bool {
         self.is_straight_line
+    }
+
+    /// Whether a loop seems to end, or to skip its reads, once it has found something. This is an estimate, and no proof.
+    pub fn may_stop_early(&self) -> bool {
+        self.may_stop_early
     }
 
     /// All commands that it may call. `None` unless its text names each of them.

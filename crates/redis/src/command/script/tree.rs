@@ -26,6 +26,8 @@ pub(super) struct Tree<'a> {
     pub(super) parameters: Vec<Range<VariableId>>,
     /// The condition of each `if` and `elseif`, with the nodes of its block.
     pub(super) branches: Vec<(NodeId, Range<NodeId>)>,
+    /// It has a loop other than `for`, or one with `break`, `return`, or a condition on a variable from before the loop.
+    pub(super) may_stop_early: bool,
 }
 
 /// An expression or a statement.
@@ -78,7 +80,7 @@ impl<'a> Tree<'a> {
             return None;
         }
         let tokens = tokens(code).filter(|token| !token.is_blank()).peekable();
-        let mut parser = Parser { tokens, tree: Self::default(), scope: Vec::new(), function: None, depth: 0 };
+        let mut parser = Parser { tokens, tree: Self::default(), scope: Vec::new(), function: None, first_in_loop: None, depth: 0 };
         parser.statements()?;
         parser.tokens.next().is_none().then_some(parser.tree)
     }
@@ -90,6 +92,8 @@ struct Parser<'a, T: Iterator> {
     /// The visible variables, the innermost last.
     scope: Vec<(&'a [u8], VariableId)>,
     function: Option<FunctionId>,
+    /// The first variable of the innermost `for` loop.
+    first_in_loop: Option<VariableId>,
     depth: usize,
 }
 
@@ -114,6 +118,8 @@ impl<'a, T: Iterator<Item = Token<'a>>> Parser<'a, T> {
 
     fn statement(&mut self) -> Option<()> {
         let Some(keyword) = self.tokens.next_if(|token| token.kind == Kind::Keyword) else { return self.call_or_assignment() };
+        let leaves_loop = self.first_in_loop.is_some() && matches!(keyword.text, b"break" | b"return");
+        self.tree.may_stop_early |= leaves_loop || matches!(keyword.text, b"while" | b"repeat");
         match keyword.text {
             b"break" => Some(()),
             b"do" => {
@@ -161,12 +167,18 @@ impl<'a, T: Iterator<Item = Token<'a>>> Parser<'a, T> {
     }
 
     fn condition(&mut self) -> Option<NodeId> {
+        let start = self.tree.nodes.len();
         let test = self.expression(0)?;
+        if let Some(first) = self.first_in_loop {
+            let is_from_before = |node: &Node<'_>| matches!(node, Node::Local(variable) if *variable < first);
+            self.tree.may_stop_early |= self.tree.nodes[start..].iter().any(is_from_before);
+        }
         self.add(Node::Condition(test))
     }
 
     fn for_loop(&mut self) -> Option<()> {
         let outer = self.scope.len();
+        let first = self.tree.variables;
         let names = self.list(Self::name)?;
         if self.accept(b"=") {
             self.list(Self::condition)?;
@@ -177,7 +189,9 @@ impl<'a, T: Iterator<Item = Token<'a>>> Parser<'a, T> {
             let variables = self.declare(&names)?;
             self.add(Node::ForIn(variables, values))?;
         }
+        let enclosing = self.first_in_loop.replace(first);
         self.loop_body()?;
+        self.first_in_loop = enclosing;
         self.scope.truncate(outer);
         Some(())
     }
