@@ -300,10 +300,15 @@ fn a_single_server_sorts_by_a_bare_star_itself_unless_that_names_an_internal_key
     let mut client = weft.client();
     client.must_ok("MSET a 2 b 1");
     client.must_int("RPUSH names a b", 2);
-    client.must_reply("SORT names BY * GET *", Reply::array(["1", "2"]));
-    client.must_int("SORT names BY * STORE sorted", 2);
+    // The longer way calls only SORT_RO. weft takes it until its connection watches the lock set.
+    for (command, reply) in [("SORT names BY * GET *", Reply::array(["1", "2"])), ("SORT names BY * STORE sorted", Reply::Integer(2))] {
+        let before = server.calls("sort");
+        eventually(PATIENCE, "the server sorts", || {
+            assert_eq!(client.call(command), reply);
+            server.calls("sort") > before
+        });
+    }
     client.must_reply("LRANGE sorted 0 -1", Reply::array(["b", "a"]));
-    assert_eq!(server.calls("sort"), 2);
 
     server.client().must_ok("SET __weft:probe secret");
     for (element, pattern) in [("__weft:probe", "*"), ("weft:probe", "__*"), ("__we", "*ft:probe"), ("probe", "__weft:*")] {
