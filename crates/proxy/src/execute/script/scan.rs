@@ -9,8 +9,7 @@
 //! numbers, which Lua prints with 14 digits, so the wider cursor of a plain SCAN would not do. If the checksum differs, a scan restarts.
 //!
 //! Version 0.6.0 lists all names for each page, and its cursor is the digest of the next name. It would take a cursor of this module for the
-//! end of the scan. So while such a proxy may exist, the sandbox gets all names and answers as 0.6.0 does. A scan that has a digest as its
-//! cursor stays with that order until it ends.
+//! end of the scan. So if such a proxy may exist when a scan begins, the sandbox gets all names for each page, and answers as 0.6.0 does.
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -77,6 +76,14 @@ impl Services {
             }
         }
         Ok(view)
+    }
+
+    /// Whether the scan at `cursor` goes in the order of digests. Its first page decides that.
+    pub(super) async fn scans_by_digest(&self, cursor: &[u8]) -> Result<bool, ExecError> {
+        match number::<u128>(cursor) {
+            Some(FIRST_CURSOR) => self.older_proxies.may_exist(&self.engine.shards).await,
+            other => Ok(other.is_some_and(|cursor| cursor < FIRST_CURSOR)),
+        }
     }
 
     /// All names that `scan` finds.
@@ -168,10 +175,6 @@ impl Order {
         let offset = u128::from(position) * self.shards.len() as u128 + shard as u128;
         (FIRST_CURSOR + offset * CHECKSUMS + self.checksum).to_string().into()
     }
-}
-
-pub(super) fn is_digest_cursor(cursor: &[u8]) -> bool {
-    number::<u128>(cursor).is_some_and(|cursor| cursor < FIRST_CURSOR)
 }
 
 fn has_ended(pages: &[Page]) -> bool {

@@ -10,7 +10,7 @@ use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_scripts::room;
 use weft_txn::ExecError;
 
-use super::scan::{Scan, is_digest_cursor, number};
+use super::scan::{Scan, number};
 use crate::execute::Services;
 
 impl Services {
@@ -38,7 +38,7 @@ impl Services {
             _ => {
                 let words = Vec::from_iter(command.split(|byte| *byte == b':'));
                 let [_, cursor, count, round] = words[..] else { return Err(ExecError::Unreachable) };
-                if is_digest_cursor(cursor) || self.older_proxies.may_exist(&self.engine.shards).await? {
+                if self.scans_by_digest(cursor).await? {
                     let mut view = vec![Bytes::from("all")];
                     view.extend(self.all_names(db, kind, pattern).await?);
                     return Ok(view);
