@@ -104,7 +104,7 @@ impl Server {
 
 /// Locks, whichever script takes them.
 impl Server {
-    /// `locks.obstacle`: the owner of a lock that keeps `tid` from holding `keys`.
+    /// `locks.check`: the owner of a lock that keeps `tid` from holding `keys`.
     pub(super) fn in_the_way(&self, tid: TxnId, keys: &[KeyLock]) -> Option<TxnId> {
         let locks = weft_txn::protocol::guarded::locks(&any(), keys);
         let owners = locks.iter().filter_map(|lock| self.keys.get(lock)).flat_map(words);
@@ -134,7 +134,7 @@ impl Server {
         owners.into_iter().any(|owner| self.state(owner, &any()) == State::Prepared)
     }
 
-    /// `locks.obstacle` under a hold: whether `tid` still has all of its locks.
+    /// `locks.has_all`: whether `tid` still has all of its locks.
     pub(super) fn is_held(&self, tid: TxnId, keys: &[KeyLock]) -> bool {
         let own = |lock: Bytes| self.keys.get(&lock).into_iter().flat_map(words).any(|owner| owner == tid.to_string());
         let lock = |KeyLock { key, mode }: &KeyLock| match mode {

@@ -6,7 +6,7 @@
 local locks, record, rights, staged = require('locks'), require('record'), require('rights'), require('staged')
 
 -- Commits one participant, and returns its answer. If the commands have run, it also returns the size of their replies.
--- The remaining parameters are the exclusive locks.
+-- `prefix` begins the names of weft's keys here. `...` are the exclusive locks, and `other_locks` those that one DEL cannot release.
 local function commit(may_mset, plan, mset_args, tid, prefix, other_locks, ...)
   local way, kept_max, length, batch_at, proto, word_count, positions = cmsgpack.unpack(plan)
   local key = prefix .. 't:' .. tid
@@ -14,7 +14,7 @@ local function commit(may_mset, plan, mset_args, tid, prefix, other_locks, ...)
   -- 1. Only a prepared record commits. A repeated commit answers the kept replies, and runs nothing.
   local text = redis.pcall('GET', key) or ''
   if text.err then
-    -- Either right will do.
+    -- The server may forbid GET and allow GETRANGE.
     text = redis.pcall('GETRANGE', key, '0', '-1')
     if text.err then return text end
   end
@@ -22,14 +22,15 @@ local function commit(may_mset, plan, mset_args, tid, prefix, other_locks, ...)
     return record.outcome(text)
   end
 
-  -- 2. Check that the commands can run. The coordinator knows where they are, unless prepare has added revivals. A resolver does not.
+  -- 2. Check that the commands can run. The plan says where they are if the record has the expected length. A resolver sends no length,
+  -- and prepare may have added a RESTORE (`lib/expiry.lua`).
   local decoded
   if #text ~= length then
     decoded = record.decode(text)
     local refusal = staged.check_decoded(decoded, way, key, prefix)
     if refusal then return refusal end
   end
-  -- The rights may have changed since prepare. Commands must not run unless the record can be closed.
+  -- The rights may have changed since prepare. Commands must not run unless an MSET can close the record: mark it as committed.
   if may_mset and mset_args then
     may_mset = redis.acl_check_cmd('MSET', cmsgpack.unpack(mset_args))
   end
@@ -38,6 +39,7 @@ local function commit(may_mset, plan, mset_args, tid, prefix, other_locks, ...)
   end
 
   -- 3. Release the exclusive locks. This first write is also the last check: the server refuses it if the slot is elsewhere, or is moving.
+  -- The script is atomic, so no client sees the keys before the commands have run.
   if ... then
     local reply = redis.pcall('DEL', ...)
     if type(reply) == 'table' then return reply end
@@ -62,6 +64,7 @@ local function commit(may_mset, plan, mset_args, tid, prefix, other_locks, ...)
   local lock_set, record_index = prefix .. 'g', prefix .. 'r'
   local moved = redis.pcall('SMOVE', lock_set, record_index, tid)
   if moved == 0 then
+    -- The lock set has lost tid, for example by eviction.
     redis.pcall('SADD', record_index, tid)
   elseif moved ~= 1 then
     -- While a slot moves key by key, the record index may be at another node, and the server refuses SMOVE. The index then misses this

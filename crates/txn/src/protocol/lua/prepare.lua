@@ -3,6 +3,7 @@
 --
 -- KEYS: the client's keys, and the lock set.
 -- ARGV: the packed fields of the attempt, the packed part (`lib/parts.lua`), and the body of the record (`lib/record.lua`).
+-- `Terms` in `protocol.rs` and `Needs` in `prepare.rs` explain the fields. Times are in milliseconds.
 local clock, conditions, locks, parts = require('clock'), require('conditions'), require('locks'), require('parts')
 local record, rights, staged = require('record'), require('rights'), require('staged')
 

@@ -132,7 +132,7 @@ function locks.check_turnstiles(part, tid)
 end
 
 -- Takes the locks of tid, or renews those of its hold. `owner` is the value of an x-lock. The last write also stores `record_text`, if there
--- is one. Returns the error of a write that has failed. The part cannot be checked again afterwards.
+-- is one. Returns the error of a write that has failed. It overwrites names in `part` that `locks.check` needs.
 function locks.take(part, tid, owner, is_held, record_text)
   local try = redis.pcall
   local last_pair = part[parts.LAST_PAIR]

@@ -22,7 +22,8 @@ parts.FLUSH_LOCK = 8
 -- - up to the last blocker: the x-lock and the turnstile of each key that it only reads
 -- - up to the end: the s-locks of these keys
 --
--- So nothing is in the transaction's way if none of the keys from the record to the last blocker exists.
+-- A turnstile is a lock by which a waiting transaction keeps later ones from overtaking it.
+-- Nothing is in the transaction's way if none of the keys from the record to the last blocker exists.
 parts.FIRST_PAIR = 9
 
 -- The prefix of weft's names at the participant. No key has it as its name.

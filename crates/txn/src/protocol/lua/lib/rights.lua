@@ -29,7 +29,7 @@ function rights.check(name, ...)
   return rights.forbidden(name)
 end
 
--- Checks the rights that an attempt needs besides those that its step uses. `Needs` in `prepare.rs` explains the last three parameters.
+-- Checks the rights that an attempt needs outside this script. `Needs` in `prepare.rs` explains the last three parameters.
 function rights.check_attempt(is_held, is_native, is_get_missing, is_watched)
   -- If the server has refused the MULTI before this call, the client's watch has not been checked.
   if is_watched then
@@ -59,7 +59,7 @@ function rights.may_release()
   return may('DEL', key) and may('GET', key) and may('SREM', key, '')
 end
 
--- The error for the first of these that is impossible, or nil. The last two have a second way.
+-- The error for the first of these that is impossible, or nil. GETRANGE can replace GET, and SMOVE can replace SREM.
 function rights.release_denial()
   local check, key = rights.check, rights.ANY_KEY
   local cannot_read = check('GETRANGE', key, '0', '0') and check('GET', key)

@@ -45,7 +45,7 @@ function staged.find_denial(body)
     local denial = rights.denial(command, 2, #command)
     if denial then return denial end
   end
-  -- A key that no command uses may be forbidden. The server checks that if the call declares it.
+  -- A key that no command uses may be forbidden. A bundle declares no keys, so weft must send this slot alone for the server to check it.
   if not KEYS[1] then return { err = 'TRYAGAIN with declared keys' } end
 end
 
