@@ -18,8 +18,6 @@ pub struct ScanOrder {
     pub digest: u64,
     /// The shards.
     pub shards: Box<[ShardId]>,
-    /// Version 0.4 visits the shards in the order of the map. This is its hash of the IDs in that order.
-    pub legacy_hash: u32,
 }
 
 /// The numbers of the shards of `map`, which follows `before`.
@@ -33,14 +31,11 @@ pub(super) fn numbers(map: &SlotMap, before: &SlotMap) -> Vec<ShardId> {
     numbers.into_iter().filter_map(|number| number.or_else(|| free.next())).collect()
 }
 
-/// The scan order of `map`. Its hashes are part of cursors, so they must be the same in every build.
+/// The scan order of `map`. Its digest is part of cursors, so it must be the same in every build.
 pub(super) fn scan_order(map: &SlotMap) -> ScanOrder {
     let by_name: BTreeMap<&str, ShardId> = map.shards().iter().map(|shard| shard.name.as_str()).zip(map.ids()).collect();
     let names: Vec<&str> = by_name.keys().copied().collect();
-    // FNV-1a.
-    let bytes = map.shards().iter().flat_map(|shard| shard.name.bytes());
-    let legacy_hash = bytes.fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-    ScanOrder { digest: digest(&names.join(" ")), shards: by_name.into_values().collect(), legacy_hash }
+    ScanOrder { digest: digest(&names.join(" ")), shards: by_name.into_values().collect() }
 }
 
 #[cfg(test)]

@@ -16,16 +16,10 @@
 //! | bits | contents |
 //! |---|---|
 //! | 0 to 11, 14 to 48 | the *offset*, which is `position * shards + shard`, and above it the checksum |
-//! | 12, 13 | 1 and 0, which no cursor of version 0.4 has in a cluster |
+//! | 12, 13 | 1 and 0, which mark the format |
 //! | 49 to 51 | the size of the offset: 1 to 7 for 16 to 40 bits, which leaves 31 to 7 for the checksum |
-//! | 52 | differs from this bit of version 0.4's mark, so that such a weft begins the scan again |
+//! | 52 | ignored; version 0.6 may set it |
 //! | 53 to 63 | the rest of a larger offset |
-//!
-//! # Beside version 0.4
-//!
-//! That version visits a cluster's shards in the order of their slots. Its cursor has the shard in the low 14 bits, the position above
-//! them, and a mark of that order. A scan that such a weft has begun stays in its format. Otherwise a client that alternates between the
-//! two versions would begin again for ever.
 
 use weft_routing::slot_map::{ScanOrder, ShardId, SlotMap};
 
@@ -41,18 +35,8 @@ pub(super) struct Cursor {
 /// How the cursors of a scan are written. `switches` is the map's count of them.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Format<'a> {
-    Static {
-        switches: u64,
-    },
-    Cluster {
-        order: &'a ScanOrder,
-        switches: u64,
-    },
-    /// That of version 0.4 in a cluster.
-    Legacy {
-        order: &'a ScanOrder,
-        switches: u64,
-    },
+    Static { switches: u64 },
+    Cluster { order: &'a ScanOrder, switches: u64 },
 }
 
 impl Cursor {
@@ -78,22 +62,18 @@ impl Cursor {
 }
 
 impl<'a> Format<'a> {
-    /// The format of a scan under `map` whose client has sent `number`.
-    pub(super) fn of(map: &'a SlotMap, number: u64) -> Self {
+    /// The format of a scan under `map`.
+    pub(super) fn of(map: &'a SlotMap) -> Self {
         let order = map.scan_order();
         let switches = map.moves().switches;
-        if order.shards.is_empty() {
-            return Self::Static { switches };
-        }
-        let legacy = Self::Legacy { order, switches };
-        if number != 0 && legacy.decode(number).is_some() { legacy } else { Self::Cluster { order, switches } }
+        if order.shards.is_empty() { Self::Static { switches } } else { Self::Cluster { order, switches } }
     }
 
     /// The shards of `map`, in the order of the scan.
     pub(super) fn shards(self, map: &SlotMap) -> Vec<ShardId> {
         match self {
             Self::Cluster { order, .. } => order.shards.to_vec(),
-            Self::Static { .. } | Self::Legacy { .. } => map.ids().collect(),
+            Self::Static { .. } => map.ids().collect(),
         }
     }
 
@@ -106,15 +86,13 @@ impl<'a> Format<'a> {
             Self::Cluster { order, switches } => {
                 let cursor = decode_cluster(number, order)?;
                 let expected = encode_cluster(cursor, order, switches)?;
-                // That bit changes when slots move.
-                (expected | GUARD == number | GUARD).then_some(cursor)
+                (expected == number & !IGNORED_BIT).then_some(cursor)
             }
             _ if offset_size(number).is_some() => None,
             Self::Static { switches } => {
                 let shard = given.shard ^ static_mark(switches);
                 (shard >> STATIC_BITS == 0).then_some(Cursor { shard, ..given })
             }
-            Self::Legacy { order, switches } => decode_legacy(given, order, switches),
         }
     }
 
@@ -125,10 +103,6 @@ impl<'a> Format<'a> {
             _ if cursor == Cursor::default() => Some(0),
             Self::Static { switches } => Cursor { shard: shard | static_mark(switches), position }.join(),
             Self::Cluster { order, switches } => encode_cluster(cursor, order, switches),
-            Self::Legacy { order, .. } if position >> NARROW_BITS == 0 => {
-                Cursor { shard, position: narrow_mark(order) << NARROW_BITS | position }.join()
-            }
-            Self::Legacy { order, .. } => Cursor { shard: WIDE + wide_mark(order) + shard, position }.join(),
         }
     }
 }
@@ -145,9 +119,8 @@ fn encode_cluster(cursor: Cursor, order: &ScanOrder, switches: u64) -> Option<u6
     let checksum = low_bits(order.digest.wrapping_add(switches), PAYLOAD_BITS - width);
     let payload = checksum << width | low_bits(offset, width);
     let tagged = (payload >> TAG_SHIFT) << SHARD_BITS | 1 << TAG_SHIFT | low_bits(payload, TAG_SHIFT);
-    let guard = !(narrow_mark(order) << (NARROW_BITS + SHARD_BITS)) & GUARD;
     let rest = (offset >> width).checked_mul(1 << REST_SHIFT)?;
-    Some(rest | guard | size << SIZE_SHIFT | tagged)
+    Some(rest | size << SIZE_SHIFT | tagged)
 }
 
 /// Reads the offset, without a look at the checksum.
@@ -170,30 +143,6 @@ fn offset_bits(size: u64) -> u32 {
     12 + 4 * size as u32
 }
 
-fn decode_legacy(given: Cursor, order: &ScanOrder, switches: u64) -> Option<Cursor> {
-    let mark = given.position >> NARROW_BITS;
-    if mark == 0 {
-        // After a switch, a cursor without a mark is from the static shards that the keys have migrated from.
-        return (switches == 0).then_some(given);
-    }
-    if given.shard < WIDE {
-        return (mark == narrow_mark(order)).then_some(Cursor { position: low_bits(given.position, NARROW_BITS), ..given });
-    }
-    let shard = given.shard.checked_sub(WIDE + wide_mark(order))?;
-    (shard < order.shards.len()).then_some(Cursor { shard, ..given })
-}
-
-/// The mark that version 0.4 puts above a position of up to [`NARROW_BITS`]. It has 10 bits, and is never 0.
-fn narrow_mark(order: &ScanOrder) -> u64 {
-    u64::from(order.legacy_hash) % 1023 + 1
-}
-
-/// The mark that version 0.4 adds to the shard's number, together with [`WIDE`], if the position is larger.
-fn wide_mark(order: &ScanOrder) -> usize {
-    let shards = order.shards.len().clamp(1, WIDE);
-    order.legacy_hash as usize % (WIDE / shards) * shards
-}
-
 fn low_bits(number: u64, count: u32) -> u64 {
     number & ((1 << count) - 1)
 }
@@ -205,19 +154,16 @@ const TAG_SHIFT: u32 = 12;
 const PAYLOAD_BITS: u32 = 47;
 const SIZE_SHIFT: u32 = 49;
 const SIZE_MAX: u64 = 7;
-const GUARD: u64 = 1 << 52;
+const IGNORED_BIT: u64 = 1 << 52;
 const REST_SHIFT: u32 = 53;
-
-const NARROW_BITS: u32 = 29;
-const WIDE: usize = 1 << 13;
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use super::*;
 
-    fn order(digest: u64, legacy_hash: u32) -> ScanOrder {
-        ScanOrder { digest, legacy_hash, shards: (0..3).map(ShardId::new).collect() }
+    fn order(digest: u64) -> ScanOrder {
+        ScanOrder { digest, shards: (0..3).map(ShardId::new).collect() }
     }
 
     fn cluster(order: &ScanOrder) -> Format<'_> {
@@ -231,10 +177,8 @@ mod tests {
 
     #[test]
     fn a_cursor_survives_each_format_or_is_refused() {
-        let order = &order(u64::MAX, 7);
-        for format in
-            [Format::Static { switches: 0 }, Format::Static { switches: 3 }, cluster(order), Format::Legacy { order, switches: 0 }]
-        {
+        let order = &order(u64::MAX);
+        for format in [Format::Static { switches: 0 }, Format::Static { switches: 3 }, cluster(order)] {
             for cursor in cursors(49) {
                 assert_eq!(format.decode(format.encode(cursor).unwrap()), Some(cursor), "{format:?}");
             }
@@ -259,22 +203,12 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_goes_on_when_slots_move_and_begins_again_with_other_primaries() {
+    fn a_scan_goes_on_only_with_the_same_primaries() {
         for cursor in cursors(49) {
-            let number = cluster(&order(1, 7)).encode(cursor).unwrap();
-            assert_eq!(cluster(&order(1, 700)).decode(number), Some(cursor));
-            assert_eq!(cluster(&order(2, 7)).decode(number), None);
+            let number = cluster(&order(1)).encode(cursor).unwrap();
+            assert_eq!(cluster(&order(1)).decode(number | IGNORED_BIT), Some(cursor));
+            assert_eq!(cluster(&order(2)).decode(number), None);
             assert!((1..=16).all(|switches| Format::Static { switches }.decode(number).is_none()));
-        }
-    }
-
-    #[test]
-    fn version_0_4_does_not_take_a_new_cursor_for_its_own() {
-        for order in (0..1023).map(|hash| order(u64::MAX, hash)) {
-            for cursor in cursors(49) {
-                let number = cluster(&order).encode(cursor).unwrap();
-                assert_eq!(decode_legacy(Cursor::split(number), &order, 0), None);
-            }
         }
     }
 }

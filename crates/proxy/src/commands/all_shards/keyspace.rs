@@ -111,7 +111,7 @@ impl KeyspaceCommands<'_> {
         let given = str::from_utf8(request.arg(1)).ok().and_then(|text| text.parse::<u64>().ok());
         let Some(given) = given else { return error(error_reply::INVALID_CURSOR) };
         let map = self.engine.shards.upstreams.map();
-        let format = Format::of(&map, given);
+        let format = Format::of(&map);
         let cursor = format.decode(given);
         if cursor.is_none() && matches!(format, Format::Cluster { .. }) {
             // The weft that made the cursor may have a newer map. A client that alternates between the two begins again until they agree.
