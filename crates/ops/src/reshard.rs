@@ -151,7 +151,6 @@ async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result
     for shard in &change.add {
         admit(fleet, shard, &mut runs).await.with_context(|| format!("cannot add `{}` at {}", shard.name, shard.address))?;
     }
-    proxies::ensure_follow_rules(fleet, &planned).await?;
     fleet.decide(&layout, &Pace { hold_ms: pace.hold_ms.or(Some(HOLD_MS)), ..pace }.of(planned.for_mover(mover))).await?;
     // A proxy with clients reads the layout once a second, and only one that has connections can be waited for.
     presence::during(fleet, sleep(Duration::from_millis(1200))).await;

@@ -188,5 +188,5 @@ fn no_reshard_begins_while_a_weft_that_knows_no_layout_is_connected() {
     let shards = Shards::fixed(Flavor::main(), 2);
     let mut first_release = shards.servers()[0].client();
     first_release.must_ok("CLIENT SETNAME weft");
-    Operator::of(&shards).must_fail("reshard --remove s1", "knows no layout; upgrade it first");
+    Operator::of(&shards).must_fail("reshard --remove s1", "cannot follow keys that move; upgrade it first");
 }

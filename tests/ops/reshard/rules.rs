@@ -3,7 +3,7 @@
 use super::layout::{listing, must_refuse};
 use super::*;
 use crate::ops::migrate::{BACK, FOLLOWS, SWITCH, to};
-use crate::support::{Fault, FaultProxy, Way, earlier};
+use crate::support::{Fault, FaultProxy, Way};
 
 /// The rule that puts all keys of [`fill`] on one shard, as an order and for a file.
 const GROUP: &str = "--affinity k:* --hold-ms 5000";
@@ -410,42 +410,4 @@ fn a_stalled_weft_never_writes_by_the_old_rules() {
     eventually(PATIENCE, "it has the new layout", || stalled.process().log().contains("a new layout"));
     client.must_bulk(&format!("GETDEL {key}"), if reply == Reply::Integer(2) { "2" } else { "1" });
     must_be_grouped(&shards, &stalled);
-}
-
-#[test]
-#[ignore = "make versions runs it: it needs the earlier program"]
-fn the_fourth_release_ignores_stored_rules_and_refuses_changed_ones() {
-    let shards = Shards::fixed(Flavor::main(), 3);
-    let ours = Weft::setup(&shards).set("affinity", "[bullmq]");
-    let theirs = ours.clone().of(earlier());
-    let mut release = theirs.clone().start();
-    fill(&mut release.client());
-    must_not_start(Weft::setup(&shards).set("affinity", "[bullmq, 'k:*']").begin(), "`affinity` rule");
-    must_not_start(Weft::setup(&shards).begin(), "uses it with other `affinity` rules");
-    let weft = ours.start();
-    must_not_start(Weft::setup(&shards).begin(), "placed by `affinity: [\"bullmq\"]`");
-    must_be_filled(&mut theirs.clone().start().client());
-
-    // The release's reshard drops the stored rules.
-    weft.client().must_ok("MSET bull:q:a 1 bull:q:b 2 bull:q:c 3");
-    let args = ["reshard", "--weights", "s0=5,s1=5,s2=6", "--hold-ms", "5000"];
-    let resharded = Command::new(earlier()).current_dir(release.folder()).args(args).output().unwrap();
-    assert!(resharded.status.success(), "{resharded:?}");
-    for weft in [&weft, &release] {
-        weft.client().must_int("EXISTS bull:q:a bull:q:b bull:q:c", 3);
-    }
-    must_refuse(&weft, GROUP, "cannot follow a change of `affinity`");
-
-    // The command cannot know of a release that has no connection.
-    release.process().pause();
-    for server in shards.servers() {
-        server.client().call("CLIENT KILL TYPE normal");
-        server.client().call("CLIENT KILL TYPE pubsub");
-    }
-    must_reshard(&weft, GROUP);
-    release.process().resume();
-    let reply = release.client().call("GET k:1");
-    assert!(matches!(reply, Reply::Error(_)), "{reply:?}");
-    must_not_start(theirs.begin(), "unknown format");
-    must_be_grouped(&shards, &weft);
 }

@@ -29,9 +29,10 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Fails if it is of a proxy that cannot follow a migration.
+    /// Fails if it is of a proxy that does not know all formats of the layout. That one would write keys where they no longer belong.
     pub(crate) fn ensure_recent(&self) -> Result<()> {
-        let refusal = || Lasting(format!("the weft at {} is of a version that cannot follow a migration; upgrade it first", self.address));
+        let refusal =
+            || Lasting(format!("the weft at {} is of a version that cannot follow keys that move; upgrade it first", self.address));
         ensure!(self.process.as_ref().is_none_or(|process| process.starts_with(Register::NAME_PREFIX)), refusal());
         Ok(())
     }
@@ -72,47 +73,27 @@ async fn others(fleet: &Fleet, shard: &str) -> Result<Vec<(String, Connection)>>
     let (own, mut others) = (fleet.register.name(), Vec::new());
     for connection in connections(&mut fleet.control(shard).await?).await? {
         let Some(process) = connection.process.clone().filter(|process| process != own) else { continue };
-        let unfit = |why| Lasting(format!("the weft at {} {why}", connection.address));
-        ensure!(process.split('-').count() == 3, unfit("is of a version that knows no layout; upgrade it first"));
+        connection.ensure_recent()?;
         let has_same_file = process.rsplit('-').next() == own.rsplit('-').next();
         ensure!(
             has_same_file || fleet.layout().rules_epoch.is_some(),
-            unfit("has other `affinity` rules than this file; use its rules there, and change them with --affinity")
+            Lasting(format!(
+                "the weft at {} has other `affinity` rules than this file; use its rules there, and change them with --affinity",
+                connection.address
+            ))
         );
         others.push((process, connection));
     }
     Ok(others)
 }
 
-/// The proxies that have a connection to any shard.
+/// The proxies that have a connection to any shard. Fails if one of them could not follow keys that move.
 pub(crate) async fn all(fleet: &Fleet) -> Result<Proxies> {
     let mut all = Proxies::new();
     for shard in fleet.shards() {
         all.extend(others(fleet, &shard).await?.into_iter().map(|(process, _)| process));
     }
     Ok(all)
-}
-
-/// Fails if a proxy is of a version that cannot follow a migration.
-pub(crate) async fn ensure_recent(fleet: &Fleet) -> Result<()> {
-    for shard in fleet.shards() {
-        others(fleet, &shard).await?.iter().try_for_each(|(_, connection)| connection.ensure_recent())?;
-    }
-    Ok(())
-}
-
-/// Fails if `next` brings the first change of the affinity rules, and a proxy is of a version that would stop serving then.
-pub(crate) async fn ensure_follow_rules(fleet: &Fleet, next: &Layout) -> Result<()> {
-    if next.rules_epoch != Some(next.epoch) {
-        return Ok(());
-    }
-    for shard in fleet.shards() {
-        for (process, Connection { address, .. }) in others(fleet, &shard).await? {
-            let refusal = format!("the weft at {address} is of a version that cannot follow a change of `affinity`; upgrade it first");
-            ensure!(process.starts_with(Register::RULES_PREFIX), Lasting(refusal));
-        }
-    }
-    Ok(())
 }
 
 /// The proxies that follow `layout` in time. Clients do not wait for the others.

@@ -53,14 +53,13 @@ pub(super) async fn begin(fleet: &Fleet, terms: &Terms) -> Result<()> {
         layout.ensure_static().map_err(anyhow::Error::msg)?;
         ensure!(layout.reshard.is_none(), "a reshard is under way; see `weft reshard --status`");
         ensure!(!layout.is_shared(), "several pools share these servers, and a migration cannot tell their keys apart");
-        proxies::ensure_recent(fleet).await?;
+        proxies::all(fleet).await?;
         fleet.register.ensure_originals().await?;
         let side = check(fleet, &layout, terms).await?;
         let runs = fleet.connect(&layout.serving(), NAME).await?.all.iter().map(run_of).collect();
         let with_rules = fleet.register.with_accepted_rules(&layout, terms.accepts("strays")).await?;
         let next = with_rules.migrating(side, fleet.register.rules, runs);
-        proxies::ensure_follow_rules(fleet, &next).await?;
-        proxies::ensure_recent(fleet).await.map(|()| next)
+        proxies::all(fleet).await.map(|_| next)
     };
     let next = checked.await.context("the migration has not begun")?;
     fleet.decide(&layout, &next).await?;
@@ -69,7 +68,7 @@ pub(super) async fn begin(fleet: &Fleet, terms: &Terms) -> Result<()> {
 
 /// Fails if the standby must not take over now.
 pub(super) async fn before_switch(fleet: &Fleet, terms: &Terms) -> Result<()> {
-    proxies::ensure_recent(fleet).await?;
+    proxies::all(fleet).await?;
     let layout = fleet.layout();
     // Before a cluster, such a weft reads no layout.
     proxies::at(&mut fleet.connect(&migration(&layout)?.standby, NAME).await?)

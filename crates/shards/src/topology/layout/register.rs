@@ -61,11 +61,8 @@ pub struct Register {
 }
 
 impl Register {
-    /// How the names of proxies begin that know format 2 of the layout. Earlier versions have hexadecimal digits there.
-    pub const NAME_PREFIX: &str = "weft-v2";
-
-    /// How the names of those begin that also know formats 3 and 4.
-    pub const RULES_PREFIX: &str = "weft-v2r";
+    /// How the names of proxies begin that know all formats of the layout.
+    pub const NAME_PREFIX: &str = "weft-v2r";
 
     /// Ends the name with which a proxy reports, while it does not reach the standby of a migration.
     pub const UNREADY: &str = "-unready";
@@ -88,7 +85,7 @@ impl Register {
             looks_asked: watch::Sender::default(),
             looks: watch::Sender::default(),
             rules,
-            name: format!("{}{proxy_id}-{rules:x}", Self::RULES_PREFIX),
+            name: format!("{}{proxy_id}-{rules:x}", Self::NAME_PREFIX),
             proxy_id,
         })
     }

@@ -2,8 +2,8 @@
 //!
 //! | the layout's rules are | a weft whose file has others |
 //! |---|---|
-//! | from the file of the first weft | is refused: wefts of version 0.3 may serve beside it, and each goes by its own file |
-//! | from `--affinity` ([`Layout::rules_epoch`]) | follows the layout, whose format keeps version 0.3 away |
+//! | from the file of the first weft | is refused |
+//! | from `--affinity` ([`Layout::rules_epoch`]) | follows the layout |
 //! | absent, because version 0.3 has written it | is judged by the running wefts, and by a sample of the keys |
 //!
 //! Wrong rules at the shards would hide keys, and lock out the wefts with the right file. So [`Register::judge_rules`] alone decides
@@ -65,8 +65,6 @@ struct Peer {
     address: String,
     /// The digest of its file's rules.
     rules: u64,
-    /// Whether it stops serving when the shards store other rules. Version 0.3 ignores them.
-    obeys_stored_rules: bool,
 }
 
 impl Peer {
@@ -75,11 +73,7 @@ impl Peer {
         let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name));
         let name = field("name=").filter(|name| !name.starts_with(own))?;
         let digest = name.strip_prefix("weft-")?.split_once('-').filter(|(process, _)| process.len() == 16)?.1.split('-').next()?;
-        Some(Self {
-            address: field("addr=")?.to_owned(),
-            rules: u64::from_str_radix(digest, 16).ok()?,
-            obeys_stored_rules: name.starts_with(Register::RULES_PREFIX),
-        })
+        Some(Self { address: field("addr=")?.to_owned(), rules: u64::from_str_radix(digest, 16).ok()? })
     }
 }
 
@@ -150,16 +144,14 @@ impl Register {
             return Ok(RulesVerdict::Accepted);
         }
 
-        // A weft of version 0.3 shows which rules were in use before the upgrade. A newer one may itself serve by doubtful rules.
-        let is_unchanged = all.iter().flat_map(|shard| &shard.peers).any(|peer| peer.rules == self.rules && !peer.obeys_stored_rules);
-        if !accepts_strays && !is_unchanged {
+        if !accepts_strays {
             let used_rules: BTreeSet<usize> = all.iter().flat_map(|shard| &shard.used_rules).copied().collect();
             if let Some(refusal) = all.iter().find_map(|shard| shard.hidden_keys(&used_rules)) {
                 return Ok(RulesVerdict::Refused(refusal));
             }
             // A weft whose file has lost a rule must not keep its corrected successor from starting.
             let incomplete = digests_without(&self.file.affinity, &used_rules);
-            let may_be_right = |peer: &Peer| !peer.obeys_stored_rules || !incomplete.contains(&peer.rules);
+            let may_be_right = |peer: &Peer| !incomplete.contains(&peer.rules);
             if let Some(refusal) = self.dissent(&all, may_be_right) {
                 return Ok(RulesVerdict::Refused(refusal));
             }
@@ -170,7 +162,7 @@ impl Register {
             }
         }
         // Storing the rules would lock such a weft out while it has clients.
-        Ok(self.dissent(&all, |peer| peer.obeys_stored_rules).map_or(RulesVerdict::Accepted, RulesVerdict::Doubtful))
+        Ok(self.dissent(&all, |_| true).map_or(RulesVerdict::Accepted, RulesVerdict::Doubtful))
     }
 
     /// Names a running weft that `counts` and has other rules than the file.
