@@ -31,7 +31,7 @@ impl<'a> Log<'a> {
             locked_slots: BTreeSet::new(),
             homes: source.homes(),
             servers: source.all.len(),
-            written: Filter::new(),
+            written: Filter::fixed(),
             large: HashSet::new(),
         }
     }

@@ -17,7 +17,6 @@ mod proxy;
 mod replay;
 mod scratch;
 mod seal;
-mod seen;
 mod shift;
 mod target;
 

@@ -52,7 +52,7 @@ impl Standby {
         Self {
             servers,
             is_guarded,
-            expiring: Filter::new(),
+            expiring: Filter::fixed(),
             has_expiring_fields: false,
             grouped: HashSet::new(),
             derived: HashSet::new(),

@@ -17,9 +17,8 @@ use super::Selection;
 use super::input::{Input, Records};
 use super::log::{Log, Name, Step, Write};
 use super::replay::Replay;
-use super::seen::Seen;
 use crate::backup::file::Record;
-use crate::copier::{Code, Entry};
+use crate::copier::{Code, Entry, Filter};
 use crate::job::Progress;
 
 /// What a backup has, apart from the values.
@@ -68,13 +67,17 @@ impl Plan {
     /// Reads `input` through, at most `rate` steps in a second, for a target that is `lacking` these commands.
     pub(super) async fn read(input: &Input, lacking: BTreeSet<Bytes>, rate: Option<u64>) -> Result<Self> {
         let (mut this, progress) = (Self::default(), Progress::new("bytes of the backup checked", input.len, rate));
-        let (mut log, mut seen, mut reported) = (Log::new(input, &lacking)?, Seen::default(), 0);
+        let (mut log, mut seen, mut reported) = (Log::new(input, &lacking)?, Filter::growing(), 0);
         let time = loop {
             match log.next().await? {
                 Step::State(space, entry) => {
                     let name = (space, entry.key);
                     this.states += 1;
-                    if seen.insert(&name) || this.numbers.contains_key(&name) {
+                    let is_repeated = seen.may_contain(&name);
+                    if !is_repeated {
+                        seen.insert(&name);
+                    }
+                    if is_repeated || this.numbers.contains_key(&name) {
                         let number = this.number(name);
                         (this.histories[number].last_state, this.histories[number].ends_with_write) = (log.position, false);
                     }
