@@ -290,6 +290,14 @@ impl Snapshot {
     pub fn errors(&self) -> impl Iterator<Item = (&'static str, u64)> {
         Counter::ALL.iter().filter_map(|&counter| counter.error_code().map(|code| (code, self[counter]))).filter(|&(_, count)| count > 0)
     }
+
+    /// The metric, labels and value of each counter, including the retired ones. Rows of one metric are adjacent.
+    pub fn rows(&self) -> Vec<(&'static str, &'static str, u64)> {
+        let mut rows = Vec::from_iter(Counter::ALL.iter().map(|&counter| (counter.metric(), counter.labels(), self[counter])));
+        rows.extend(RETIRED.iter().map(|&(metric, labels)| (metric, labels, 0)));
+        rows.sort_by_key(|&(metric, ..)| metric);
+        rows
+    }
 }
 
 impl Index<Counter> for Snapshot {
@@ -303,7 +311,7 @@ impl Index<Counter> for Snapshot {
 /// Declares the counters: variant, metric, label.
 macro_rules! counters {
     ($($(#[$doc:meta])* $variant:ident = $metric:literal $($label:literal)?;)*) => {
-        /// All counters: a metric and, where it has labels, their values. Rows of one metric are adjacent.
+        /// All counters: a metric and, where it has labels, their values.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Counter {
             $($(#[$doc])* $variant,)*
@@ -413,8 +421,6 @@ counters! {
     WatchAborts = "weft_watch_aborts_total";
     /// One of these happened because the watch was lost with its connection, server or slot.
     WatchesLost = "weft_watches_lost_total";
-    /// Stays zero: earlier versions let WATCH loops share a connection, and dashboards may still ask.
-    WatchesTracked = "weft_watches_tracked_total";
     /// A command met a lock and waited.
     LockWaits = "weft_lock_waits_total";
     /// A transaction waited to run together with others over the same shards.
@@ -433,12 +439,8 @@ counters! {
     WayBatchedWrite = "weft_ways_total" r#"way="batched_write""#;
     /// Writes went as one script call.
     WayRun = "weft_ways_total" r#"way="run""#;
-    /// Always 0. Dashboards for weft 0.4.0 may ask for it.
-    WayTrackedRead = "weft_ways_total" r#"way="tracked_read""#;
     /// Reads overtook large replies.
     WayOvertaking = "weft_ways_total" r#"way="overtaking""#;
-    /// Always 0. Dashboards for weft 0.3.0 may ask for it.
-    WayCorking = "weft_ways_total" r#"way="corking""#;
     /// The reads of several clients were one snapshot.
     WaySharedSnapshot = "weft_ways_total" r#"way="shared_snapshot""#;
     /// Several transactions ran as one.
@@ -451,26 +453,16 @@ counters! {
     WayHeldPipeline = "weft_ways_total" r#"way="held_pipeline""#;
     /// Reads of such groups that have needed no lock.
     WayUnlockedRead = "weft_ways_total" r#"way="unlocked_read""#;
-    /// Always 0. Dashboards for weft 0.3.0 may ask for it.
-    WayComputedPipeline = "weft_ways_total" r#"way="computed_pipeline""#;
     /// Plain commands that had met a lock or a redirect went again in one step.
     WayRepeatedTogether = "weft_ways_total" r#"way="repeated_together""#;
     /// A plain command has followed a write through a latch.
     WayConvoy = "weft_ways_total" r#"way="convoy""#;
     /// A writer has stopped new shared locks on its keys.
     WayTurnstile = "weft_ways_total" r#"way="turnstile""#;
-    /// Always 0. Dashboards for weft 0.5.0 may ask for it.
-    WayEarlyRelease = "weft_ways_total" r#"way="early_release""#;
     /// The undeclared keys of a script's call were provably in the groups of its keys.
     WayProvenCall = "weft_ways_total" r#"way="proven_call""#;
     /// A script, or a pipelined MULTI, was sent like a plain write.
     WayDirectCall = "weft_ways_total" r#"way="direct_call""#;
-    /// Always 0. Dashboards for weft 0.3.0 may ask for it.
-    WayShortLife = "weft_ways_total" r#"way="short_life""#;
-    /// Always 0. Dashboards for weft 0.4.0 may ask for it.
-    WayOrderedFirst = "weft_ways_total" r#"way="ordered_first""#;
-    /// Always 0. Dashboards for weft 0.3.0 may ask for it.
-    WayEarlyReply = "weft_ways_total" r#"way="early_reply""#;
     /// An attempt had anchors.
     WayAnchors = "weft_ways_total" r#"way="anchors""#;
     /// A client got a turn at WATCH.
@@ -479,8 +471,6 @@ counters! {
     WayParkedWatch = "weft_ways_total" r#"way="parked_watch""#;
     /// A participant was prepared by the script.
     PrepareScript = "weft_ways_total" r#"way="prepare_script""#;
-    /// Always 0. Dashboards for weft 0.3.0 may ask for it.
-    PreparePlain = "weft_ways_total" r#"way="prepare_plain""#;
     /// It was prepared in a bundle.
     PrepareBundled = "weft_ways_total" r#"way="prepare_bundled""#;
     /// It was prepared under its client's watch.
@@ -489,20 +479,12 @@ counters! {
     PrepareHeld = "weft_ways_total" r#"way="prepare_held""#;
     /// It was prepared under both.
     PrepareHeldWatched = "weft_ways_total" r#"way="prepare_held_watched""#;
-    /// Always 0. Dashboards for weft 0.2.0 may ask for it.
-    PrepareLastAgent = "weft_ways_total" r#"way="prepare_last_agent""#;
     /// A participant was committed by the script.
     CommitScript = "weft_ways_total" r#"way="commit_script""#;
-    /// Always 0. Dashboards for weft 0.3.0 may ask for it.
-    CommitPlain = "weft_ways_total" r#"way="commit_plain""#;
-    /// Always 0. Dashboards for weft 0.2.0 may ask for it.
-    CommitAdopted = "weft_ways_total" r#"way="commit_adopted""#;
     /// It was committed in a bundle.
     CommitBundled = "weft_ways_total" r#"way="commit_bundled""#;
     /// Its commands ran as they are, in a MULTI.
     CommitNative = "weft_ways_total" r#"way="commit_native""#;
-    /// Always 0. Dashboards for weft 0.2.0 may ask for it.
-    CommitWithPrepare = "weft_ways_total" r#"way="commit_with_prepare""#;
     /// An EXEC after WATCH began as one step at its only participant.
     ExecAtOne = "weft_ways_total" r#"way="watch_at_one""#;
     /// It began by preparing under its watches.
@@ -569,6 +551,23 @@ counters! {
     ErrorOther = "weft_errors_total" r#"code="OTHER""#;
 }
 
+/// The metrics and labels that only earlier versions count. They still show as 0, because dashboards may ask for them.
+const RETIRED: &[(&str, &str)] = &[
+    ("weft_watches_tracked_total", ""),
+    ("weft_ways_total", r#"way="tracked_read""#),
+    ("weft_ways_total", r#"way="corking""#),
+    ("weft_ways_total", r#"way="computed_pipeline""#),
+    ("weft_ways_total", r#"way="early_release""#),
+    ("weft_ways_total", r#"way="short_life""#),
+    ("weft_ways_total", r#"way="ordered_first""#),
+    ("weft_ways_total", r#"way="early_reply""#),
+    ("weft_ways_total", r#"way="prepare_plain""#),
+    ("weft_ways_total", r#"way="prepare_last_agent""#),
+    ("weft_ways_total", r#"way="commit_plain""#),
+    ("weft_ways_total", r#"way="commit_adopted""#),
+    ("weft_ways_total", r#"way="commit_with_prepare""#),
+];
+
 impl Counter {
     /// The counter of error replies that begin with the code in `text`.
     fn of_error(text: &[u8]) -> Self {
@@ -623,11 +622,8 @@ mod tests {
     }
 
     #[test]
-    fn every_counter_has_a_name_of_its_own_and_rows_of_a_metric_stand_together() {
-        let unique: HashSet<_> = Counter::ALL.iter().map(|counter| (counter.metric(), counter.labels())).collect();
-        assert_eq!(unique.len(), Counter::ALL.len());
-        let metrics: HashSet<_> = Counter::ALL.iter().map(|counter| counter.metric()).collect();
-        let runs = Counter::ALL.chunk_by(|one, other| one.metric() == other.metric()).count();
-        assert_eq!(runs, metrics.len());
+    fn every_counter_has_a_name_of_its_own() {
+        let rows = Metrics::default().snapshot().rows();
+        assert_eq!(rows.iter().collect::<HashSet<_>>().len(), rows.len());
     }
 }

@@ -20,7 +20,7 @@ use serde_json::{Map, Value as Json, json};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use weft_doctor::problems::STRAYS;
-use weft_metrics::{Counter, ONE_IN, Timed};
+use weft_metrics::{ONE_IN, Timed};
 use weft_redis::resp::{Proto, ReplyWriter, Value};
 use weft_routing::slot_map::{Mode, ShardId};
 use weft_settings::threshold::Threshold;
@@ -101,7 +101,7 @@ impl Console {
         self.status.checks.note_view();
         let ((), shards, hot_keys) = tokio::join!(self.look_for_transactions(shared), shards(shared), hot_keys(shared, sight));
         let (identity, snapshot, readiness) = (&shared.identity, shared.metrics.snapshot(), readiness(shared));
-        let counters = Counter::ALL.iter().map(|counter| (exposition::name(counter.metric(), counter.labels()), json!(snapshot[*counter])));
+        let counters = snapshot.rows().into_iter().map(|(metric, labels, value)| (exposition::name(metric, labels), json!(value)));
         let gauges = exposition::process_gauges(shared, &snapshot).map(|(name, _, value)| (name.to_owned(), json!(value)));
         let latencies = shared.metrics.latencies(Timed::Command).into_iter().map(|(command, latency)| {
             let buckets: Vec<_> = latency.buckets().map(|(bound, count)| json!([bound.as_secs_f64(), count])).collect();

@@ -1,12 +1,12 @@
 //! The text of `/metrics`, in Prometheus's text format 0.0.4.
 //!
-//! Counters are the rows of [`Counter`]. Gauges are read when they are asked for.
+//! Counters are the [rows](Snapshot::rows) of a snapshot. Gauges are read when they are asked for.
 
 use std::fmt::{Display, Write as _};
 use std::sync::atomic::Ordering;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use weft_metrics::{Counter, FAILED_ASSERTIONS, Failure, Health, Latency, Snapshot, Timed};
+use weft_metrics::{FAILED_ASSERTIONS, Failure, Health, Latency, Snapshot, Timed};
 use weft_routing::slot_map::Shard;
 use weft_settings::config::Config;
 use weft_settings::platform::{self, ProcessUsage};
@@ -24,12 +24,12 @@ pub(super) fn text(shared: &Shared, status: &Status) -> String {
     let mut out = String::new();
     let snapshot = shared.metrics.snapshot();
     let mut last = "";
-    for &counter in Counter::ALL {
-        if counter.metric() != last {
-            last = counter.metric();
+    for (metric, labels, value) in snapshot.rows() {
+        if metric != last {
+            last = metric;
             head(&mut out, last, "counter", help(last));
         }
-        sample(&mut out, last, counter.labels(), snapshot[counter]);
+        sample(&mut out, metric, labels, value);
     }
     head(&mut out, "weft_assertions_failed_total", "counter", "Bugs in weft that have ended a transaction or a connection.");
     sample(&mut out, "weft_assertions_failed_total", "", FAILED_ASSERTIONS.load(Ordering::Relaxed));
@@ -288,7 +288,13 @@ mod tests {
 
     #[test]
     fn every_counter_says_what_it_counts() {
-        let silent: Vec<&str> = Counter::ALL.iter().map(|counter| counter.metric()).filter(|metric| help(metric).is_empty()).collect();
+        let silent: Vec<&str> = weft_metrics::Metrics::default()
+            .snapshot()
+            .rows()
+            .into_iter()
+            .map(|(metric, ..)| metric)
+            .filter(|metric| help(metric).is_empty())
+            .collect();
         assert_eq!(silent, [""; 0]);
     }
 
