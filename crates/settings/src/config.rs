@@ -4,7 +4,7 @@
 //! range, every address is well-formed, every slot has exactly one shard. An error names the file, line, key and remedy. Each layer gets
 //! its own small struct and never looks anything up.
 //!
-//! The `Default` impls below are the only place for defaults. `proxy.yaml` at the top of the repository documents them, and a test keeps it
+//! This file is the only place for defaults. `proxy.yaml` at the top of the repository documents them, and a test keeps it
 //! equal.
 
 mod endpoint;
@@ -20,6 +20,7 @@ mod renewal;
 mod replicas;
 mod running;
 mod secret;
+mod section;
 mod shards;
 mod show;
 mod sidecar;
@@ -49,6 +50,9 @@ use serde::Deserialize;
 pub use shards::{SentinelConfig, StaticConfig, StaticShard};
 pub use sidecar::{Sidecar, UPSTREAM_VARIABLE};
 
+use self::raw::{RawMultiKey, RawOverride};
+use self::section::section;
+use self::value::{CountOrAuto, Loose, Text};
 use crate::encoding;
 use crate::node_addr::NodeAddr;
 use crate::tls::{ClientTls, ServerTls};
@@ -298,125 +302,112 @@ impl ClusterConfig {
     pub const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 }
 
-/// Connections to the shards.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UpstreamConfig {
-    /// What weft authenticates with. Without a password it sends no `AUTH`.
-    pub credentials: Credentials,
-    /// How to speak TLS to the shards; `None` if weft does not.
-    pub tls: Option<ClientTls>,
-    /// The servers for which these two differ. [`at`](Self::at) applies them.
-    pub overrides: Overrides,
-    /// How long a connection may take to be established, including its handshake.
-    pub connect_timeout: Duration,
-    /// How long the addresses of a name are used without a new lookup, unless a connection fails or clients use a static shard there.
-    pub dns_refresh: Duration,
-    /// How long a reply may take before the connection is given up. Blocking commands never wait at a shard, so none is exempt.
-    pub reply_timeout: Duration,
-    /// How long a connection may go unused before it is closed.
-    pub idle_timeout: Duration,
-    /// Leased connections (native batches, users' scripts) of one worker to one shard. Those of clients that watch keys do not count.
-    pub leased_connections_max: usize,
-    /// Has no effect. Files of earlier versions set it.
-    pub track_locks_from: usize,
-    /// Bytes of requests that wait to be sent on one connection. Above it, sessions wait.
-    pub pending_bytes_max: usize,
-    /// Whether to use shards whose restore is not complete. Only `weft restore` does; no file says so.
-    pub passes_seal: bool,
-}
-
-impl Default for UpstreamConfig {
-    fn default() -> Self {
-        Self {
-            credentials: Credentials::default(),
-            tls: None,
-            overrides: Overrides::default(),
-            // A server in the same network answers within milliseconds. A lost SYN is sent again after a second.
-            connect_timeout: Duration::from_secs(1),
-            // A third of the TTL that Kubernetes gives.
-            dns_refresh: Duration::from_secs(10),
-            // Redis's own busy-reply-threshold. A server on which a script runs longer answers BUSY.
-            reply_timeout: Duration::from_secs(5),
-            // Long enough that clients which pause seldom pay for a handshake.
-            idle_timeout: Duration::from_secs(30),
-            // Far above what transactions hold at once, far below a server's maxclients of 10000 with many workers.
-            leased_connections_max: 64,
-            track_locks_from: 64,
-            // Enough for one batch of large values. A shard that falls further behind must slow its clients down.
-            pending_bytes_max: 64 * MIB,
-            passes_seal: false,
-        }
+section! {
+    /// Connections to the shards.
+    pub struct UpstreamConfig, from RawUpstream at "upstream";
+    other_fields {
+        /// What weft authenticates with. Without a password it sends no `AUTH`.
+        credentials: Credentials = Credentials::default();
+        /// How to speak TLS to the shards; `None` if weft does not.
+        tls: Option<ClientTls> = None;
+        /// The servers for which these two differ. [`at`](Self::at) applies them.
+        overrides: Overrides = Overrides::default();
+        /// Whether to use shards whose restore is not complete. Only `weft restore` does; no file says so.
+        passes_seal: bool = false;
+    }
+    keys_before {
+        username: Text;
+        password: Secret;
+        password_file: Text;
+        tls: Loose<bool>;
+        tls_ca_cert_file: Text;
+        tls_cert_file: Text;
+        tls_key_file: Text;
+        tls_server_name: Text;
+        overrides: Vec<RawOverride>;
+    }
+    plain {
+        /// How long a connection may take to be established, including its handshake.
+        // A server in the same network answers within milliseconds. A lost SYN is sent again after a second.
+        connect_timeout: Duration = Duration::from_secs(1), from connect_timeout_ms in 10..=60_000;
+        /// How long the addresses of a name are used without a new lookup, unless a connection fails or clients use a static shard there.
+        // A third of the TTL that Kubernetes gives.
+        dns_refresh: Duration = Duration::from_secs(10), from dns_refresh_ms in 0..=3_600_000;
+        /// How long a reply may take before the connection is given up. Blocking commands never wait at a shard, so none is exempt.
+        // Redis's own busy-reply-threshold. A server on which a script runs longer answers BUSY.
+        reply_timeout: Duration = Duration::from_secs(5), from reply_timeout_ms in 10..=600_000;
+        /// How long a connection may go unused before it is closed.
+        // Long enough that clients which pause seldom pay for a handshake.
+        idle_timeout: Duration = Duration::from_secs(30), from idle_timeout_ms in 100..=86_400_000;
+        /// Leased connections (native batches, users' scripts) of one worker to one shard. Those of clients that watch keys do not count.
+        // Far above what transactions hold at once, far below a server's maxclients of 10000 with many workers.
+        leased_connections_max: usize = 64, from leased_connections_max in 1..=10_000;
+        /// Has no effect. Files of earlier versions set it.
+        track_locks_from: usize = 64, from track_locks_from in 0..=1_000_000;
+        /// Bytes of requests that wait to be sent on one connection. Above it, sessions wait.
+        // Enough for one batch of large values. A shard that falls further behind must slow its clients down.
+        pending_bytes_max: usize = 64 * MIB, from pending_bytes_max in 64 * KIB..=4096 * MIB;
     }
 }
 
-/// Transactions: lease, waits and limits.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TransactionConfig {
-    /// The age at which others resolve a transaction instead of waiting for it. Safety never depends on it.
-    pub lease: Duration,
-    /// How long a command waits for a lock before it fails with nothing applied.
-    pub lock_wait_timeout: Duration,
-    /// How long a client waits for an outcome that is undecided or undelivered.
-    pub patience: Duration,
-    /// Commands queued after one MULTI.
-    pub queue_commands_max: usize,
-    /// Bytes queued after one MULTI.
-    pub queue_bytes_max: usize,
-    /// Keys watched by one session.
-    pub watch_keys_max: usize,
-    /// How long a client that watches a key goes first before others that contend for it; zero switches that off.
-    pub watch_turn: Duration,
-    /// Has no effect. Files of earlier versions set it.
-    pub track_watches_from: usize,
-    /// Run cross-shard transactions although a shard's `allkeys-*` policy may evict their records and locks.
-    pub allow_eviction: bool,
-    /// Bytes of replies kept with a committed record, for a coordinator that missed them. Larger replies are not kept.
-    pub kept_reply_bytes_max: usize,
-    /// Bytes of values that a command over several participants may move to the shard that computes it.
-    pub compute_bytes_max: usize,
-    /// How many undeclared keys of a script weft finds by running it again. With more, the script fails.
-    pub undeclared_keys_max: usize,
-    /// What happens to a command whose keys are on several participants.
-    pub multi_key: MultiKeys,
-    /// What a transaction waits for before its client gets the committed result.
-    pub wait: WaitConfig,
+section! {
+    /// Transactions: lease, waits and limits.
+    pub struct TransactionConfig, from RawTransactions at "transactions";
+    other_fields {
+        /// What happens to a command whose keys are on several participants.
+        multi_key: MultiKeys = MultiKeys::all(MultiKey::Atomic);
+        /// What a transaction waits for before its client gets the committed result.
+        wait: WaitConfig = WaitConfig::default();
+    }
+    plain {
+        /// The age at which others resolve a transaction instead of waiting for it. Safety never depends on it.
+        // Two round trips take milliseconds. Two seconds without an end mean that the coordinator died.
+        lease: Duration = Duration::from_secs(2), from lease_ms in 100..=60_000;
+        /// How long a command waits for a lock before it fails with nothing applied.
+        // Longer than the lease, so that a waiting command outlives a dead owner's lease and resolves it.
+        lock_wait_timeout: Duration = Duration::from_secs(5), from lock_wait_timeout_ms in 10..=600_000;
+        /// How long a client waits for an outcome that is undecided or undelivered.
+        // A failover takes a few seconds. Clients themselves give up at about this time.
+        patience: Duration = Duration::from_secs(10), from patience_ms in 100..=600_000;
+        /// Commands queued after one MULTI.
+        // Redis has no limit but memory. Clients' pipelines stay far below.
+        queue_commands_max: usize = 32 * MIB, from queue_commands_max in 1..=32 * MIB;
+        /// Bytes queued after one MULTI.
+        // Half of the largest value that Redis accepts, because a batch is sent as one script call.
+        queue_bytes_max: usize = 256 * MIB, from queue_bytes_max in KIB..=512 * MIB;
+        /// Keys watched by one session.
+        watch_keys_max: usize = 65536, from watch_keys_max in 1..=1024 * KIB;
+        /// How long a client that watches a key goes first before others that contend for it; zero switches that off.
+        // A loop of WATCH, reads and EXEC takes a few milliseconds. A client that pauses in between delays others by no more than this.
+        watch_turn: Duration = Duration::from_millis(50), from watch_turn_ms in 0..=60_000;
+        /// Has no effect. Files of earlier versions set it.
+        track_watches_from: usize = 8, from track_watches_from in 0..=1_000_000;
+        /// Run cross-shard transactions although a shard's `allkeys-*` policy may evict their records and locks.
+        // If the server evicts a record or lock, a committed transaction may be undone in part. So this needs an explicit setting.
+        allow_eviction: bool = false, from allow_eviction in ..;
+        /// Bytes of replies kept with a committed record, for a coordinator that missed them. Larger replies are not kept.
+        // Replies of writes are short. Keeping larger ones would cost memory for a rare case.
+        kept_reply_bytes_max: usize = 64 * KIB, from kept_reply_bytes_max in 0..=64 * MIB;
+        /// Bytes of values that a command over several participants may move to the shard that computes it.
+        // Meanwhile the values are in memory at both shards and in weft. This many keep a shard busy for a second.
+        compute_bytes_max: usize = 64 * MIB, from compute_bytes_max in KIB..=512 * MIB;
+        /// How many undeclared keys of a script weft finds by running it again. With more, the script fails.
+        // A run finds many undeclared keys at once, which the next run has. compute_bytes_max bounds their bytes.
+        undeclared_keys_max: usize = 100_000, from undeclared_keys_max in 0..=MIB;
+    }
+    keys_after {
+        multi_key: RawMultiKey;
+        wait_replicas: Loose<CountOrAuto>;
+        wait_lag_ms: Loose<u64>;
+        wait_fsync: Loose<WaitFsync>;
+        wait_timeout_ms: Loose<u64>;
+    }
 }
 
 impl TransactionConfig {
     /// How late a commit can come while its client still waits. A key with less time to live may expire under the transaction's lock.
     pub fn latest_commit(&self) -> Duration {
         self.lock_wait_timeout + self.patience
-    }
-}
-
-impl Default for TransactionConfig {
-    fn default() -> Self {
-        Self {
-            // Two round trips take milliseconds. Two seconds without an end mean that the coordinator died.
-            lease: Duration::from_secs(2),
-            // Longer than the lease, so that a waiting command outlives a dead owner's lease and resolves it.
-            lock_wait_timeout: Duration::from_secs(5),
-            // A failover takes a few seconds. Clients themselves give up at about this time.
-            patience: Duration::from_secs(10),
-            // Redis has no limit but memory. Clients' pipelines stay far below.
-            queue_commands_max: 32 * MIB,
-            // Half of the largest value that Redis accepts, because a batch is sent as one script call.
-            queue_bytes_max: 256 * MIB,
-            watch_keys_max: 65536,
-            // A loop of WATCH, reads and EXEC takes a few milliseconds. A client that pauses in between delays others by no more than this.
-            watch_turn: Duration::from_millis(50),
-            track_watches_from: 8,
-            // If the server evicts a record or lock, a committed transaction may be undone in part. So this needs an explicit setting.
-            allow_eviction: false,
-            // Replies of writes are short. Keeping larger ones would cost memory for a rare case.
-            kept_reply_bytes_max: 64 * KIB,
-            // Meanwhile the values are in memory at both shards and in weft. This many keep a shard busy for a second.
-            compute_bytes_max: 64 * MIB,
-            // A run finds many undeclared keys at once, which the next run has. compute_bytes_max bounds their bytes.
-            undeclared_keys_max: 100_000,
-            multi_key: MultiKeys::all(MultiKey::Atomic),
-            wait: WaitConfig::default(),
-        }
     }
 }
 
@@ -501,88 +492,63 @@ pub enum WaitFsync {
     All,
 }
 
-/// The search for abandoned transactions, and the ages at which their records are resolved and deleted.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SweepConfig {
-    /// The mean pause between two rounds over the shards.
-    pub interval: Duration,
-    /// The age at which a prepared record is resolved although no command has met its locks.
-    pub prepared_age: Duration,
-    /// The age at which a committed record is deleted that its coordinator has not deleted.
-    pub committed_age: Duration,
-    /// The age at which the tombstone of an aborted transaction is deleted.
-    pub aborted_age: Duration,
-}
-
-impl Default for SweepConfig {
-    fn default() -> Self {
-        Self {
-            // The sweeper's findings are rare and not urgent.
-            interval: Duration::from_secs(60),
-            // Many leases. A command that needs the keys has resolved the transaction long before.
-            prepared_age: Duration::from_secs(60),
-            // Both are well above ten minutes, after which a coordinator no longer trusts a missing record. Committed records are few. They
-            // remain only if their coordinator died within seconds of the commit, or if they were applied again.
-            committed_age: Duration::from_secs(3600),
-            aborted_age: Duration::from_secs(1800),
-        }
+section! {
+    /// The search for abandoned transactions, and the ages at which their records are resolved and deleted.
+    pub struct SweepConfig, from RawSweep at "sweep";
+    plain {
+        /// The mean pause between two rounds over the shards.
+        // The sweeper's findings are rare and not urgent.
+        interval: Duration = Duration::from_secs(60), from interval_ms in 100..=86_400_000;
+        /// The age at which a prepared record is resolved although no command has met its locks.
+        // Many leases. A command that needs the keys has resolved the transaction long before.
+        prepared_age: Duration = Duration::from_secs(60), from prepared_age_ms in 100..=86_400_000;
+        /// The age at which a committed record is deleted that its coordinator has not deleted.
+        // Both are well above ten minutes, after which a coordinator no longer trusts a missing record. Committed records are few. They
+        // remain only if their coordinator died within seconds of the commit, or if they were applied again.
+        committed_age: Duration = Duration::from_secs(3600), from committed_age_ms in 100..=86_400_000;
+        /// The age at which the tombstone of an aborted transaction is deleted.
+        aborted_age: Duration = Duration::from_secs(1800), from aborted_age_ms in 100..=86_400_000;
     }
 }
 
-/// The limits for clients.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LimitsConfig {
-    /// Clients connected at once, to all workers together.
-    pub clients_max: usize,
-    /// One argument of a request.
-    pub bulk_bytes_max: usize,
-    /// One inline request, or one line of a request's frame.
-    pub inline_bytes_max: usize,
-    /// Bytes of one request, complete or not. Above it the client is disconnected.
-    pub client_query_bytes_max: usize,
-    /// Bytes of replies that a client has not read yet. Above it the client is disconnected.
-    pub client_output_bytes_max: usize,
-    /// Pipelined commands of one client in flight. Above it weft stops reading from the client.
-    pub client_pending_commands_max: usize,
-    /// Bytes of requests and replies of all clients together, plus a little for each client. Above it weft does not read large requests. 0
-    /// means the default. A quarter of the memory that the process may use caps either.
-    pub clients_bytes_max: usize,
-    /// How long a client may stay silent; `None` means for ever.
-    pub client_idle_timeout: Option<Duration>,
-    /// How long a client may be silent before the kernel checks whether it still exists; `None` means that it never does.
-    pub client_keepalive: Option<Duration>,
-    /// Keys whose changes are reported to clients that cache them. Above it some are reported as changed although they are not.
-    pub tracked_keys_max: usize,
-    /// Entries of ACL LOG.
-    pub acl_log_entries_max: usize,
-}
-
-impl Default for LimitsConfig {
-    fn default() -> Self {
-        Self {
-            // Redis's maxclients.
-            clients_max: 10_000,
-            // Redis's proto-max-bulk-len.
-            bulk_bytes_max: 512 * MIB,
-            // Redis's PROTO_INLINE_MAX_SIZE.
-            inline_bytes_max: 64 * KIB,
-            // Redis's client-query-buffer-limit.
-            client_query_bytes_max: 1024 * MIB,
-            // Redis has none for normal clients; this is its hard limit for replicas.
-            client_output_bytes_max: 256 * MIB,
-            // More commands in flight do not make a connection faster. The rest waits in the socket.
-            client_pending_commands_max: 1024,
-            // A container has less than the machine; see `crates/proxy/src/server/allowance.rs`.
-            clients_bytes_max: 0,
-            // Redis's timeout.
-            client_idle_timeout: None,
-            // Redis's tcp-keepalive is five minutes. For that time a vanished client would keep resources that others wait for.
-            client_keepalive: Some(Duration::from_secs(60)),
-            // Redis's tracking-table-max-keys.
-            tracked_keys_max: 1_000_000,
-            // Redis's acllog-max-len.
-            acl_log_entries_max: 128,
-        }
+section! {
+    /// The limits for clients.
+    pub struct LimitsConfig, from RawLimits at "limits";
+    plain {
+        /// Clients connected at once, to all workers together.
+        // Redis's maxclients.
+        clients_max: usize = 10_000, from clients_max in 1..=1024 * KIB;
+        /// One argument of a request.
+        // Redis's proto-max-bulk-len.
+        bulk_bytes_max: usize = 512 * MIB, from bulk_bytes_max in KIB..=512 * MIB;
+        /// One inline request, or one line of a request's frame.
+        // Redis's PROTO_INLINE_MAX_SIZE.
+        inline_bytes_max: usize = 64 * KIB, from inline_bytes_max in KIB..=MIB;
+        /// Bytes of one request, complete or not. Above it the client is disconnected.
+        // Redis's client-query-buffer-limit.
+        client_query_bytes_max: usize = 1024 * MIB, from client_query_bytes_max in MIB..=4096 * MIB;
+        /// Bytes of replies that a client has not read yet. Above it the client is disconnected.
+        // Redis has none for normal clients; this is its hard limit for replicas.
+        client_output_bytes_max: usize = 256 * MIB, from client_output_bytes_max in 64 * KIB..=65536 * MIB;
+        /// Pipelined commands of one client in flight. Above it weft stops reading from the client.
+        // More commands in flight do not make a connection faster. The rest waits in the socket.
+        client_pending_commands_max: usize = 1024, from client_pending_commands_max in 1..=1024 * KIB;
+        /// Bytes of requests and replies of all clients together, plus a little for each client. Above it weft does not read large
+        /// requests. 0 means the default. A quarter of the memory that the process may use caps either.
+        // A container has less than the machine; see `crates/proxy/src/server/allowance.rs`.
+        clients_bytes_max: usize = 0, from clients_bytes_max in MIB..=1024 * 1024 * MIB;
+        /// How long a client may stay silent; `None` means for ever.
+        // Redis's timeout.
+        client_idle_timeout: Option<Duration> = None, from client_idle_timeout_ms in 1000..=86_400_000;
+        /// How long a client may be silent before the kernel checks whether it still exists; `None` means that it never does.
+        // Redis's tcp-keepalive is five minutes. For that time a vanished client would keep resources that others wait for.
+        client_keepalive: Option<Duration> = Some(Duration::from_secs(60)), from client_keepalive_ms in 1000..=86_400_000;
+        /// Keys whose changes are reported to clients that cache them. Above it some are reported as changed although they are not.
+        // Redis's tracking-table-max-keys.
+        tracked_keys_max: usize = 1_000_000, from tracked_keys_max in 1..=1024 * MIB;
+        /// Entries of ACL LOG.
+        // Redis's acllog-max-len.
+        acl_log_entries_max: usize = 128, from acl_log_entries_max in 0..=100_000;
     }
 }
 

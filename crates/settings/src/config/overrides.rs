@@ -7,12 +7,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use weft_redis::glob;
 
-use super::raw::{RawOverride, RawUpstream};
+use super::raw::RawOverride;
 use super::read::Reader;
 use super::secret::Origin;
 use super::show::access;
 use super::value::Text;
-use super::{ConfigError, Credentials, UpstreamConfig};
+use super::{ConfigError, Credentials, RawUpstream, UpstreamConfig};
 use crate::node_addr::NodeAddr;
 use crate::tls::ClientTls;
 

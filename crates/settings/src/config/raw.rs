@@ -12,8 +12,11 @@ use serde::de::{self, DeserializeSeed, Deserializer, Error as _, IgnoredAny, Int
 use super::error::ConfigError;
 use super::text::misleading;
 use super::tls::YesNo;
-use super::value::{CountOrAuto, Loose, Text};
-use super::{Isolation, LogFormat, LogLevel, MultiKey, PipelineOrder, ReadFrom, Secret, Spread, SubscriberGap, WaitFsync};
+use super::value::{Loose, Text};
+use super::{
+    Isolation, LogFormat, LogLevel, MultiKey, PipelineOrder, RawLimits, RawSweep, RawTransactions, RawUpstream, ReadFrom, Secret, Spread,
+    SubscriberGap,
+};
 use crate::ring::{Distribution, Hash};
 
 #[derive(Debug, Default, Deserialize)]
@@ -126,49 +129,6 @@ pub(super) struct RawOverride {
     pub(super) tls_server_name: Option<Text>,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct RawUpstream {
-    pub(super) username: Option<Text>,
-    pub(super) password: Option<Secret>,
-    pub(super) password_file: Option<Text>,
-    pub(super) tls: Option<Loose<bool>>,
-    pub(super) tls_ca_cert_file: Option<Text>,
-    pub(super) tls_cert_file: Option<Text>,
-    pub(super) tls_key_file: Option<Text>,
-    pub(super) tls_server_name: Option<Text>,
-    pub(super) overrides: Option<Vec<RawOverride>>,
-    pub(super) connect_timeout_ms: Option<Loose<u64>>,
-    pub(super) dns_refresh_ms: Option<Loose<u64>>,
-    pub(super) reply_timeout_ms: Option<Loose<u64>>,
-    pub(super) idle_timeout_ms: Option<Loose<u64>>,
-    pub(super) leased_connections_max: Option<Loose<u64>>,
-    pub(super) track_locks_from: Option<Loose<u64>>,
-    pub(super) pending_bytes_max: Option<Loose<u64>>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct RawTransactions {
-    pub(super) lease_ms: Option<Loose<u64>>,
-    pub(super) lock_wait_timeout_ms: Option<Loose<u64>>,
-    pub(super) patience_ms: Option<Loose<u64>>,
-    pub(super) queue_commands_max: Option<Loose<u64>>,
-    pub(super) queue_bytes_max: Option<Loose<u64>>,
-    pub(super) watch_keys_max: Option<Loose<u64>>,
-    pub(super) watch_turn_ms: Option<Loose<u64>>,
-    pub(super) track_watches_from: Option<Loose<u64>>,
-    pub(super) allow_eviction: Option<Loose<bool>>,
-    pub(super) kept_reply_bytes_max: Option<Loose<u64>>,
-    pub(super) compute_bytes_max: Option<Loose<u64>>,
-    pub(super) undeclared_keys_max: Option<Loose<u64>>,
-    pub(super) multi_key: Option<RawMultiKey>,
-    pub(super) wait_replicas: Option<Loose<CountOrAuto>>,
-    pub(super) wait_lag_ms: Option<Loose<u64>>,
-    pub(super) wait_fsync: Option<Loose<WaitFsync>>,
-    pub(super) wait_timeout_ms: Option<Loose<u64>>,
-}
-
 /// One endpoint, or a list of them.
 #[derive(Debug)]
 pub(super) struct RawListen(pub(super) Vec<Text>);
@@ -237,31 +197,6 @@ impl<'de> Deserialize<'de> for RawMultiKey {
         }
         deserializer.deserialize_any(Either)
     }
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct RawSweep {
-    pub(super) interval_ms: Option<Loose<u64>>,
-    pub(super) prepared_age_ms: Option<Loose<u64>>,
-    pub(super) committed_age_ms: Option<Loose<u64>>,
-    pub(super) aborted_age_ms: Option<Loose<u64>>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct RawLimits {
-    pub(super) clients_max: Option<Loose<u64>>,
-    pub(super) bulk_bytes_max: Option<Loose<u64>>,
-    pub(super) inline_bytes_max: Option<Loose<u64>>,
-    pub(super) client_query_bytes_max: Option<Loose<u64>>,
-    pub(super) client_output_bytes_max: Option<Loose<u64>>,
-    pub(super) client_pending_commands_max: Option<Loose<u64>>,
-    pub(super) clients_bytes_max: Option<Loose<u64>>,
-    pub(super) client_idle_timeout_ms: Option<Loose<u64>>,
-    pub(super) client_keepalive_ms: Option<Loose<u64>>,
-    pub(super) tracked_keys_max: Option<Loose<u64>>,
-    pub(super) acl_log_entries_max: Option<Loose<u64>>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::error::ConfigError;
-use super::raw::{self, RawConfig, RawLimits, RawListen, RawLog, RawMultiKey, RawSweep, RawTransactions, RawUpstream};
+use super::raw::{self, RawConfig, RawListen, RawLog, RawMultiKey};
 use super::secret::{self, Origin};
 use super::value::{self, Loose};
 use super::*;
@@ -36,8 +36,8 @@ pub(super) fn config(text: &str, file: &str, options: &Options) -> Result<Config
         topology: read.topology(raw.topology.unwrap_or_default(), affinity, upstream.tls.is_some())?,
         transactions: read.transactions(raw.transactions.unwrap_or_default(), upstream.reply_timeout)?,
         upstream,
-        sweep: read.sweep(&raw.sweep.unwrap_or_default())?,
-        limits: read.limits(&raw.limits.unwrap_or_default())?,
+        sweep: SweepConfig::read_plain(&read, &raw.sweep.unwrap_or_default())?,
+        limits: LimitsConfig::read_plain(&read, &raw.limits.unwrap_or_default())?,
         log: log(&raw.log.unwrap_or_default()),
         has_temporary_shards: false,
         options: options.clone(),
@@ -81,7 +81,7 @@ impl Reader<'_> {
         let credentials = password.map(|password| Login { username: None, password }).into();
         let acl_file = match raw.acl_file.as_deref() {
             Some("") => return Err(self.fail("acl_file", "no file is named".into(), "name it, or remove the line".into())),
-            path => path.map(|path| self.beside(path)),
+            path => path.map(|path| self.path(path)),
         };
         let tls = self.server_tls(raw, endpoints.iter().any(Endpoint::is_tls))?;
         let cluster_announce = raw.cluster_announce.as_ref().map(|text| self.address("cluster_announce", text)).transpose()?;
@@ -116,52 +116,21 @@ impl Reader<'_> {
         Ok(password.map(|password| Login { username: raw.username.as_deref().map(str::to_owned), password }).into())
     }
 
-    fn upstream(&self, raw: RawUpstream) -> Result<UpstreamConfig, ConfigError> {
-        let default = UpstreamConfig::default();
+    fn upstream(&self, mut raw: RawUpstream) -> Result<UpstreamConfig, ConfigError> {
         Ok(UpstreamConfig {
-            passes_seal: false,
             credentials: self.login("upstream.", &raw)?,
             tls: self.client_tls("upstream.", &raw)?,
-            overrides: self.overrides(raw.overrides.unwrap_or_default())?,
-            connect_timeout: self.millis("upstream.connect_timeout_ms", raw.connect_timeout_ms, 10..=60_000, default.connect_timeout)?,
-            dns_refresh: self.millis("upstream.dns_refresh_ms", raw.dns_refresh_ms, 0..=3_600_000, default.dns_refresh)?,
-            reply_timeout: self.millis("upstream.reply_timeout_ms", raw.reply_timeout_ms, 10..=600_000, default.reply_timeout)?,
-            idle_timeout: self.millis("upstream.idle_timeout_ms", raw.idle_timeout_ms, 100..=86_400_000, default.idle_timeout)?,
-            track_locks_from: self.size("upstream.track_locks_from", raw.track_locks_from, 0..=1_000_000, default.track_locks_from)?,
-            leased_connections_max: self.size(
-                "upstream.leased_connections_max",
-                raw.leased_connections_max,
-                1..=10_000,
-                default.leased_connections_max,
-            )?,
-            pending_bytes_max: self.size(
-                "upstream.pending_bytes_max",
-                raw.pending_bytes_max,
-                64 * KIB..=4096 * MIB,
-                default.pending_bytes_max,
-            )?,
+            overrides: self.overrides(raw.overrides.take().unwrap_or_default())?,
+            ..UpstreamConfig::read_plain(self, &raw)?
         })
     }
 
     fn transactions(&self, raw: RawTransactions, reply_timeout: Duration) -> Result<TransactionConfig, ConfigError> {
-        let default = TransactionConfig::default();
-        let millis = |key: &str, value, bounds, default| self.millis(&format!("transactions.{key}"), value, bounds, default);
-        let size = |key: &str, value, bounds, default| self.size(&format!("transactions.{key}"), value, bounds, default);
+        let plain = TransactionConfig::read_plain(self, &raw)?;
         Ok(TransactionConfig {
-            lease: millis("lease_ms", raw.lease_ms, 100..=60_000, default.lease)?,
-            lock_wait_timeout: millis("lock_wait_timeout_ms", raw.lock_wait_timeout_ms, 10..=600_000, default.lock_wait_timeout)?,
-            patience: millis("patience_ms", raw.patience_ms, 100..=600_000, default.patience)?,
-            queue_commands_max: size("queue_commands_max", raw.queue_commands_max, 1..=32 * MIB, default.queue_commands_max)?,
-            queue_bytes_max: size("queue_bytes_max", raw.queue_bytes_max, KIB..=512 * MIB, default.queue_bytes_max)?,
-            watch_keys_max: size("watch_keys_max", raw.watch_keys_max, 1..=1024 * KIB, default.watch_keys_max)?,
-            watch_turn: millis("watch_turn_ms", raw.watch_turn_ms, 0..=60_000, default.watch_turn)?,
-            track_watches_from: size("track_watches_from", raw.track_watches_from, 0..=1_000_000, default.track_watches_from)?,
-            allow_eviction: given(raw.allow_eviction, default.allow_eviction),
-            kept_reply_bytes_max: size("kept_reply_bytes_max", raw.kept_reply_bytes_max, 0..=64 * MIB, default.kept_reply_bytes_max)?,
-            compute_bytes_max: size("compute_bytes_max", raw.compute_bytes_max, KIB..=512 * MIB, default.compute_bytes_max)?,
-            undeclared_keys_max: size("undeclared_keys_max", raw.undeclared_keys_max, 0..=MIB, default.undeclared_keys_max)?,
-            multi_key: raw.multi_key.as_ref().map_or(Ok(default.multi_key), |raw| self.multi_keys(raw))?,
+            multi_key: raw.multi_key.as_ref().map_or(Ok(plain.multi_key), |raw| self.multi_keys(raw))?,
             wait: self.wait(&raw, reply_timeout)?,
+            ..plain
         })
     }
 
@@ -213,60 +182,6 @@ impl Reader<'_> {
         Ok(wait)
     }
 
-    fn sweep(&self, raw: &RawSweep) -> Result<SweepConfig, ConfigError> {
-        let default = SweepConfig::default();
-        let millis = |key: &str, value, default| self.millis(&format!("sweep.{key}"), value, 100..=86_400_000, default);
-        Ok(SweepConfig {
-            interval: millis("interval_ms", raw.interval_ms, default.interval)?,
-            prepared_age: millis("prepared_age_ms", raw.prepared_age_ms, default.prepared_age)?,
-            committed_age: millis("committed_age_ms", raw.committed_age_ms, default.committed_age)?,
-            aborted_age: millis("aborted_age_ms", raw.aborted_age_ms, default.aborted_age)?,
-        })
-    }
-
-    fn limits(&self, raw: &RawLimits) -> Result<LimitsConfig, ConfigError> {
-        let default = LimitsConfig::default();
-        let size = |key: &str, value, bounds, default| self.size(&format!("limits.{key}"), value, bounds, default);
-        // 0 means never. The kernel and Redis count in seconds.
-        let seconds = |key: &str, value, default: Option<Duration>| match value {
-            Some(Loose(0)) => Ok(None),
-            _ => self
-                .millis(&format!("limits.{key}"), value, 1000..=86_400_000, default.unwrap_or_default())
-                .map(|time| Some(time).filter(|time| !time.is_zero())),
-        };
-        Ok(LimitsConfig {
-            clients_max: size("clients_max", raw.clients_max, 1..=1024 * KIB, default.clients_max)?,
-            bulk_bytes_max: size("bulk_bytes_max", raw.bulk_bytes_max, KIB..=512 * MIB, default.bulk_bytes_max)?,
-            inline_bytes_max: size("inline_bytes_max", raw.inline_bytes_max, KIB..=MIB, default.inline_bytes_max)?,
-            client_query_bytes_max: size(
-                "client_query_bytes_max",
-                raw.client_query_bytes_max,
-                MIB..=4096 * MIB,
-                default.client_query_bytes_max,
-            )?,
-            client_output_bytes_max: size(
-                "client_output_bytes_max",
-                raw.client_output_bytes_max,
-                64 * KIB..=65536 * MIB,
-                default.client_output_bytes_max,
-            )?,
-            client_pending_commands_max: size(
-                "client_pending_commands_max",
-                raw.client_pending_commands_max,
-                1..=1024 * KIB,
-                default.client_pending_commands_max,
-            )?,
-            clients_bytes_max: match raw.clients_bytes_max {
-                None | Some(Loose(0)) => default.clients_bytes_max,
-                value => size("clients_bytes_max", value, MIB..=1024 * 1024 * MIB, default.clients_bytes_max)?,
-            },
-            client_idle_timeout: seconds("client_idle_timeout_ms", raw.client_idle_timeout_ms, default.client_idle_timeout)?,
-            client_keepalive: seconds("client_keepalive_ms", raw.client_keepalive_ms, default.client_keepalive)?,
-            tracked_keys_max: size("tracked_keys_max", raw.tracked_keys_max, 1..=1024 * MIB, default.tracked_keys_max)?,
-            acl_log_entries_max: size("acl_log_entries_max", raw.acl_log_entries_max, 0..=100_000, default.acl_log_entries_max)?,
-        })
-    }
-
     /// A password given directly, by a variable or by a file. `section` is the prefix of both keys.
     fn password(&self, section: &str, text: Option<&Secret>, path: Option<&str>) -> Result<Option<Secret>, ConfigError> {
         let (here, from_file) = (format!("{section}password"), format!("{section}password_file"));
@@ -294,11 +209,6 @@ impl Reader<'_> {
         }
     }
 
-    /// The file at `path`. A relative path is relative to the configuration file, not to the working directory.
-    fn beside(&self, path: &str) -> PathBuf {
-        Path::new(self.file).parent().unwrap_or(Path::new("")).join(path)
-    }
-
     fn address(&self, key: &str, text: &str) -> Result<NodeAddr, ConfigError> {
         if text.contains('@') {
             let problem = "an address with a user or a password in it".into();
@@ -311,7 +221,7 @@ impl Reader<'_> {
         text.parse().map_err(|_| self.fail(key, "not an address".into(), "write it as host:port, for instance 127.0.0.1:7001".into()))
     }
 
-    fn millis(
+    pub(super) fn millis(
         &self,
         key: &str,
         value: Option<Loose<u64>>,
@@ -322,7 +232,13 @@ impl Reader<'_> {
         self.size(key, value, bounds, default).map(|millis| Duration::from_millis(millis as u64))
     }
 
-    fn size(&self, key: &str, value: Option<Loose<u64>>, bounds: RangeInclusive<usize>, default: usize) -> Result<usize, ConfigError> {
+    pub(super) fn size(
+        &self,
+        key: &str,
+        value: Option<Loose<u64>>,
+        bounds: RangeInclusive<usize>,
+        default: usize,
+    ) -> Result<usize, ConfigError> {
         let Some(Loose(value)) = value else { return Ok(default) };
         usize::try_from(value).ok().filter(|value| bounds.contains(value)).ok_or_else(|| {
             let problem = format!("{value} is not between {} and {}", bounds.start(), bounds.end());

@@ -45,8 +45,10 @@ impl Display for Config {
         }
         self.upstream.fmt(f)?;
         self.transactions.fmt(f)?;
-        self.sweep.fmt(f)?;
-        self.limits.fmt(f)?;
+        writeln!(f, "sweep:")?;
+        self.sweep.write_plain(f)?;
+        writeln!(f, "limits:")?;
+        self.limits.write_plain(f)?;
         writeln!(f, "log:\n  level: {}\n  format: {}", word(self.log.level), word(self.log.format))
     }
 }
@@ -104,31 +106,14 @@ impl Display for UpstreamConfig {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         writeln!(f, "upstream:")?;
         write!(f, "{}{}", access(&self.credentials, self.tls.as_ref()), self.overrides)?;
-        writeln!(f, "  connect_timeout_ms: {}", self.connect_timeout.as_millis())?;
-        writeln!(f, "  dns_refresh_ms: {}", self.dns_refresh.as_millis())?;
-        writeln!(f, "  reply_timeout_ms: {}", self.reply_timeout.as_millis())?;
-        writeln!(f, "  idle_timeout_ms: {}", self.idle_timeout.as_millis())?;
-        writeln!(f, "  leased_connections_max: {}", self.leased_connections_max)?;
-        writeln!(f, "  track_locks_from: {}", self.track_locks_from)?;
-        writeln!(f, "  pending_bytes_max: {}", self.pending_bytes_max)
+        self.write_plain(f)
     }
 }
 
 impl Display for TransactionConfig {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         writeln!(f, "transactions:")?;
-        writeln!(f, "  lease_ms: {}", self.lease.as_millis())?;
-        writeln!(f, "  lock_wait_timeout_ms: {}", self.lock_wait_timeout.as_millis())?;
-        writeln!(f, "  patience_ms: {}", self.patience.as_millis())?;
-        writeln!(f, "  queue_commands_max: {}", self.queue_commands_max)?;
-        writeln!(f, "  queue_bytes_max: {}", self.queue_bytes_max)?;
-        writeln!(f, "  watch_keys_max: {}", self.watch_keys_max)?;
-        writeln!(f, "  watch_turn_ms: {}", self.watch_turn.as_millis())?;
-        writeln!(f, "  track_watches_from: {}", self.track_watches_from)?;
-        writeln!(f, "  allow_eviction: {}", self.allow_eviction)?;
-        writeln!(f, "  kept_reply_bytes_max: {}", self.kept_reply_bytes_max)?;
-        writeln!(f, "  compute_bytes_max: {}", self.compute_bytes_max)?;
-        writeln!(f, "  undeclared_keys_max: {}", self.undeclared_keys_max)?;
+        self.write_plain(f)?;
         write!(f, "{}", self.multi_key)?;
         writeln!(f, "  wait_replicas: {}", self.wait.replicas.map_or("auto".to_owned(), |count| count.to_string()))?;
         writeln!(f, "  wait_lag_ms: {}", self.wait.lag.as_millis())?;
@@ -146,33 +131,6 @@ impl Display for MultiKeys {
         writeln!(f, "  multi_key:")?;
         let classes = [("reads", reads), ("writes", writes), ("deletes", deletes), ("computed", computed), ("scripts", scripts)];
         classes.into_iter().try_for_each(|(class, what)| writeln!(f, "    {class}: {}", word(what)))
-    }
-}
-
-impl Display for SweepConfig {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        writeln!(f, "sweep:")?;
-        writeln!(f, "  interval_ms: {}", self.interval.as_millis())?;
-        writeln!(f, "  prepared_age_ms: {}", self.prepared_age.as_millis())?;
-        writeln!(f, "  committed_age_ms: {}", self.committed_age.as_millis())?;
-        writeln!(f, "  aborted_age_ms: {}", self.aborted_age.as_millis())
-    }
-}
-
-impl Display for LimitsConfig {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        writeln!(f, "limits:")?;
-        writeln!(f, "  clients_max: {}", self.clients_max)?;
-        writeln!(f, "  bulk_bytes_max: {}", self.bulk_bytes_max)?;
-        writeln!(f, "  inline_bytes_max: {}", self.inline_bytes_max)?;
-        writeln!(f, "  client_query_bytes_max: {}", self.client_query_bytes_max)?;
-        writeln!(f, "  client_output_bytes_max: {}", self.client_output_bytes_max)?;
-        writeln!(f, "  client_pending_commands_max: {}", self.client_pending_commands_max)?;
-        writeln!(f, "  clients_bytes_max: {}", self.clients_bytes_max)?;
-        writeln!(f, "  client_idle_timeout_ms: {}", self.client_idle_timeout.unwrap_or_default().as_millis())?;
-        writeln!(f, "  client_keepalive_ms: {}", self.client_keepalive.unwrap_or_default().as_millis())?;
-        writeln!(f, "  tracked_keys_max: {}", self.tracked_keys_max)?;
-        writeln!(f, "  acl_log_entries_max: {}", self.acl_log_entries_max)
     }
 }
 

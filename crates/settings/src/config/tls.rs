@@ -10,10 +10,10 @@ use serde::Deserialize;
 use serde::de::{self, Deserializer, Visitor};
 
 use super::error::ConfigError;
-use super::raw::{RawConfig, RawUpstream};
+use super::raw::RawConfig;
 use super::read::Reader;
 use super::value::{Loose, Text};
-use super::{Config, ListenConfig};
+use super::{Config, ListenConfig, RawUpstream};
 use crate::tls::{AuthClients, ClientSettings, ClientTls, Flaw, Identity, Protocols, ServerSettings, ServerTls, ShardName};
 
 impl Reader<'_> {
