@@ -14,7 +14,7 @@ use weft_routing::slot_map::Mode;
 use weft_settings::affinity::{Affinity, PRESETS, Rule};
 
 use crate::forecast::{Forecast, distinct};
-use crate::pattern::{ID, ends_word};
+use crate::pattern::{ID, ends_word, printable, text_of};
 use crate::rules;
 use crate::workload::{Sampled, Workload};
 
@@ -61,10 +61,10 @@ impl Grouping {
     pub(super) fn tags(&self) -> Vec<String> {
         let rules = self.rules.iter().map(Rule::to_string);
         match &self.bond {
-            Bond::Id(stems) => stems.iter().map(|stem| stem.replacen(ID, "*", stem.matches(ID).count() - 1)).collect(),
+            Bond::Id(stems) => stems.iter().map(|stem| printable(stem).replacen(ID, "*", stem.matches(ID).count() - 1)).collect(),
             Bond::Prefix(prefix) => distinct(rules.map(|rule| {
                 let suffix = rule.split_once(ID).map_or("", |(_, suffix)| suffix);
-                format!("{{{prefix}}}{suffix}")
+                printable(&format!("{{{prefix}}}{suffix}"))
             })),
             Bond::Preset(_) => distinct(rules.map(|rule| match rule.find('}') {
                 Some(end) => rule[..=end].to_owned(),
@@ -192,7 +192,7 @@ fn common_prefix(workload: &Workload<'_>, keys: &[usize]) -> Option<String> {
         rests.all(|rest| rest.is_some_and(|rest| rest.first().is_none_or(|byte| ends_word(*byte))))
     };
     let prefix = (1..=literal_len).rev().map(|len| &name[..len]).find(is_common)?;
-    Some(prefix.escape_ascii().to_string())
+    Some(text_of(prefix))
 }
 
 /// Fewer calls do not show whether a name is fixed, as `stats:hits` is, or holds an ID, as `account:ada` does.

@@ -28,7 +28,7 @@ pub(super) fn list(report: &Report, source: &Source) -> Vec<NextStep> {
     if source.kind == SourceKind::ClusterNode && !report.cluster {
         return vec![NextStep::new("Your keys are in a cluster, but this forecast is for static shards. Ask again with --cluster.", &[])];
     }
-    let rules = String::from_iter(report.cures.iter().flat_map(|advice| &advice.affinity).map(|rule| format!(" --affinity '{rule}'")));
+    let rules = String::from_iter(report.cures.iter().flat_map(|advice| &advice.affinity).map(|rule| affinity_option(rule)));
     let prefers_cluster = report.verdict.choice == Choice::ClusterWithTags && !report.cluster;
     if prefers_cluster {
         steps.push(NextStep::new("For the way to a cluster, ask again with --cluster. This report is for static shards.", &[]));
@@ -58,6 +58,11 @@ pub(super) fn list(report: &Report, source: &Source) -> Vec<NextStep> {
         steps.push(NextStep::new(text, &[&format!("weft reshard{rules} --config proxy.yaml")]));
     }
     steps
+}
+
+/// The option for `rule`, quoted for a shell.
+fn affinity_option(rule: &str) -> String {
+    format!(" --affinity '{}'", rule.replace('\'', r"'\''"))
 }
 
 /// The way from one Redis. `rules` are options for the command line.

@@ -13,7 +13,7 @@ use weft_settings::affinity::PRESETS;
 
 #[derive(Clone, Default)]
 pub(super) struct Pattern {
-    /// Printable, with [`ID`] for each ID.
+    /// As [`text_of`] gives it, with [`ID`] for each ID.
     pub(super) text: String,
     pub(super) ids: Vec<Id>,
 }
@@ -33,7 +33,7 @@ impl Pattern {
     }
 
     fn push_text(&mut self, text: &[u8]) {
-        self.text.extend(text.escape_ascii().map(char::from));
+        self.text.push_str(&text_of(text));
     }
 }
 
@@ -50,6 +50,16 @@ impl Id {
             0
         }
     }
+}
+
+/// A part of a name with one character for each byte, so that rules can be written from it.
+pub(super) fn text_of(name: &[u8]) -> String {
+    name.iter().copied().map(char::from).collect()
+}
+
+/// Escapes a pattern's `text` for a report.
+pub(super) fn printable(text: &str) -> String {
+    text.chars().flat_map(|byte| (byte as u8).escape_ascii()).map(char::from).collect()
 }
 
 /// How far a name has been read.
@@ -207,7 +217,7 @@ pub(super) fn ends_field(byte: u8) -> bool {
 }
 
 pub(super) fn ends_word(byte: u8) -> bool {
-    ends_field(byte) || matches!(byte, b'.' | b'-' | b'_' | b'@' | b'=' | b',')
+    ends_field(byte) || matches!(byte, b'.' | b'-' | b'_' | b'@' | b'=' | b',' | b'\\')
 }
 
 /// Whether an ID is a number or a token, rather than a name that a person has chosen.

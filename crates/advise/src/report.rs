@@ -18,7 +18,7 @@ use crate::grouping::Bond;
 use crate::log::LogError;
 use crate::next_steps::{self, NextStep};
 use crate::page::percent;
-use crate::pattern::TOKEN_BYTES;
+use crate::pattern::{TOKEN_BYTES, printable};
 use crate::source::{Source, SourceKind};
 use crate::traffic::Traffic;
 use crate::verdict::{Choice, Findings};
@@ -215,7 +215,7 @@ fn price_of_groups(bond: &Bond, crowding: &Crowding) -> String {
         None => format!("{} of the keys seen", percent(crowding.seen_keys)),
     };
     match (&crowding.unspread, bond) {
-        (Some(kind), _) => format!("the keys {kind} would pile up on one shard, however many they are"),
+        (Some(kind), _) => format!("the keys {} would pile up on one shard, however many they are", printable(kind)),
         (None, Bond::Prefix(_)) => format!("one shard gets all such keys, however many: now {work} of the work and {keys}"),
         (None, _) => format!("a group cannot be spread; the largest has {work} of the work and {keys}"),
     }
@@ -245,7 +245,7 @@ fn busiest(workload: &Workload<'_>, forecast: &Forecast<'_>) -> Option<Busiest> 
     let key = workload.names[unit.first_key];
     let pattern = &workload.patterns[unit.first_key];
     let name = if pattern.ids.iter().any(|id| id.range.len() >= TOKEN_BYTES && unit.name.len() >= TOKEN_BYTES) {
-        pattern.text.clone()
+        printable(&pattern.text)
     } else if key.starts_with(unit.name) || unit.name.starts_with(b"{") {
         unit.name.escape_ascii().to_string()
     } else {
@@ -290,8 +290,8 @@ fn shapes(workload: &Workload<'_>, forecast: &Forecast<'_>) -> Vec<Shape> {
     }
     let shape = |alike: Alike<'_>| Shape {
         commands: alike.commands,
-        keys: alike.declared.into_iter().map(str::to_owned).collect(),
-        undeclared_keys: alike.undeclared.into_iter().map(str::to_owned).collect(),
+        keys: alike.declared.into_iter().map(printable).collect(),
+        undeclared_keys: alike.undeclared.into_iter().map(printable).collect(),
         request_share: alike.total.requests / forecast.total.requests,
         crossing: alike.total.crossing / alike.total.requests,
         cpu_share: alike.total.sharded.sidecars / forecast.total.sharded.sidecars.max(f64::MIN_POSITIVE),

@@ -18,7 +18,7 @@ use foldhash::HashSet;
 use weft_settings::affinity::{Entry, Rule};
 
 use crate::forecast::distinct;
-use crate::pattern::{ID, ends_field, ends_word, is_generated};
+use crate::pattern::{ID, ends_field, ends_word, is_generated, text_of};
 use crate::workload::Workload;
 
 /// The keys that calls use together.
@@ -64,7 +64,7 @@ fn stems_with_one_capture(members: &Members<'_>, workload: &Workload<'_>) -> Vec
     for key in members.keys {
         let Some([earlier @ .., captured]) = workload.patterns[*key].ids.get(..count) else { return Vec::new() };
         let literal = &workload.names[*key][..captured.range.start];
-        stems.insert(format!("{}{ID}", literal.escape_ascii()));
+        stems.insert(format!("{}{ID}", text_of(literal)));
         if stems.len() > SPELT_STEMS_MAX || earlier.iter().any(|id| id.range.len() > SPELT_ID_BYTES_MAX) {
             return Vec::new();
         }
@@ -101,7 +101,7 @@ fn wide_rules(stem: &str, suffixes: &[&str], members: &Members<'_>) -> Option<Ve
 fn common_fields<'a>(suffixes: &[&'a str]) -> Option<&'a str> {
     let literal = suffixes.first()?.split(ID).next()?;
     let separator = literal.chars().next()?;
-    let mut starts = literal.rmatch_indices(separator).map(|(at, _)| &literal[..=at]);
+    let mut starts = literal.rmatch_indices(separator).map(|(at, found)| &literal[..at + found.len()]);
     starts.find(|start| suffixes.iter().all(|suffix| suffix.starts_with(start)))
 }
 
@@ -137,7 +137,7 @@ fn rules_by_name(suffixes: &[&str], members: &Members<'_>, workload: &Workload<'
     }
     let mut rules = Vec::new();
     for name in names {
-        rules.extend(wide_rules(&name.escape_ascii().to_string(), suffixes, members)?);
+        rules.extend(wide_rules(&text_of(name), suffixes, members)?);
     }
     Some(rules)
 }
@@ -167,8 +167,7 @@ fn fits_other_kinds(rules: &[Rule], members: &Members<'_>, workload: &Workload<'
 
 /// `None` if one of `texts` is no rule, or has no literal word and so fits nearly every key.
 fn parse(texts: &[String]) -> Option<Vec<Rule>> {
-    // An escape in a pattern is not the byte that it stands for.
-    if texts.iter().any(|text| text.contains('\\') || !has_word(&text.replace(ID, ""))) {
+    if texts.iter().any(|text| !has_word(&text.replace(ID, ""))) {
         return None;
     }
     texts.iter().map(|text| text.parse().ok()).collect()

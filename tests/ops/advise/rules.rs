@@ -1,5 +1,7 @@
 //! The rules that `weft advise` finds, and those that it must not give.
 
+use std::process::Command;
+
 use serde_json::{Value, json};
 use weft_advise::{Log, Source, SourceKind};
 use weft_routing::slot_map::Mode;
@@ -200,4 +202,28 @@ fn new_rules_follow_those_in_force() {
 
     let report = advice_at(weft(), &for_users(&format!("{CART}; RENAME doc:$:draft doc:$:final")));
     assert_eq!(report["config"], json!([r#"affinity: ["cart:{user}:*", "doc:{id}:*"]"#]));
+}
+
+#[test]
+fn a_rule_has_backslashes_and_quotes_as_the_keys_have_them() {
+    for (keys, rule) in [
+        (r"App\\Models\\Cart:$:items App\\Models\\Cart:$:total", r"App\Models\Cart:{id}:*"),
+        (r"Cart\\$\\items Cart\\$\\total", r"Cart\{id}\*"),
+        (r"App\\Site:12:cart:$:items App\\Site:12:cart:$:total", r"App\Site:12:cart:{id}:*"),
+        ("joe's:$:items joe's:$:total", "joe's:{id}:*"),
+        (r#"\"cart\":$:items \"cart\":$:total"#, r#""cart":{id}:*"#),
+    ] {
+        let report = advice(&for_users(&format!("RENAME {keys}")));
+        assert_eq!(rules(&report), [rule]);
+        let reshard = report["next_steps"].as_array().unwrap().last().unwrap()["commands"][0].as_str().unwrap();
+        let words = Command::new("sh").args(["-c", &format!("printf '%s ' {reshard}")]).output().unwrap().stdout;
+        assert_eq!(String::from_utf8(words).unwrap(), format!("weft reshard --affinity {rule} --config proxy.yaml "));
+    }
+}
+
+#[test]
+fn a_name_that_no_rule_can_have_gets_a_tag_and_is_printed_with_escapes() {
+    let report = advice(&for_users(&CART.replace("cart", r"caf\xc3\xa9")));
+    assert_eq!(report["cures"][0]["hash_tags"], json!([r"caf\xc3\xa9:{id}"]));
+    assert!(report.to_string().is_ascii(), "{report}");
 }
