@@ -170,6 +170,7 @@ impl Cli {
                     accept_strays(&mut config);
                 }
                 let set_log_level = self.begin(&config, &path.display().to_string())?;
+                origin.warn_about_passwords(&config);
                 let running = Running::new(config, origin.file(), set_log_level);
                 let config = running.current();
                 weft_proxy::server::run(running, self.take_over).map_err(|error| origin.locate(config, error))
@@ -177,6 +178,7 @@ impl Cli {
             Origin::Variables(sidecar) => {
                 let assumed = sidecar.config(true).inspect_err(|_| self.begin_last_log())?;
                 let set_log_level = self.begin(&assumed, "").map_err(|error| origin.locate(&assumed, error))?;
+                origin.warn_about_passwords(&assumed);
                 let mut is_discovered = false;
                 let discovery = async {
                     let config = discover(sidecar, true).await?;

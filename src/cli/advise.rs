@@ -11,7 +11,7 @@ use weft_advise::{Log, Report};
 use weft_routing::slot_map::Mode;
 use weft_settings::config::{Options, Sidecar, UPSTREAM_VARIABLE, variables};
 
-use super::{paths, print, warn_all};
+use super::{paths, print, warn, warn_all};
 
 #[derive(Debug, Args)]
 pub(super) struct AdviseArgs {
@@ -57,7 +57,11 @@ impl AdviseArgs {
         warn_all(&variables::unused_without_file(&Options::default(), self.upstream.is_some()));
         let sidecar = Sidecar::read(self.upstream.as_slice(), &[], None)?;
         let [server] = &sidecar.servers[..] else { return Err(sidecar.error("several servers", "name one Redis, or one weft").into()) };
-        let upstream = sidecar.config(false)?.upstream;
+        let config = sidecar.config(false)?;
+        for warning in config.password_warnings() {
+            warn(&Sidecar::reword(&warning));
+        }
+        let upstream = config.upstream;
         // A closed output has no reader to warn.
         let _ = writeln!(
             std::io::stderr(),

@@ -201,7 +201,7 @@ impl DatabaseArgs {
         if let Some(file) = &self.database_password_file {
             address.set_password(password_in(file, "--database-password-file")?);
         } else if let Some(password) = variable("PGPASSWORD").filter(|_| !address.has_password()) {
-            address.set_password(Secret::new(&password));
+            address.set_password(checked(Secret::new(&password), "PGPASSWORD"));
         }
         Ok(address)
     }
@@ -225,14 +225,23 @@ impl RedisArgs {
         if let Some(file) = &self.redis_password_file {
             address.set_password(password_in(file, "--redis-password-file")?);
         } else if let Some(password) = variable("WEFT_OUTBOX_REDIS_PASSWORD").filter(|_| !address.has_password()) {
-            address.set_password(Secret::new(&password));
+            address.set_password(checked(Secret::new(&password), "WEFT_OUTBOX_REDIS_PASSWORD"));
         }
         Ok(Some(address))
     }
 }
 
 fn password_in(file: &Path, option: &str) -> Result<Secret, ConfigError> {
-    Secret::in_file(file).map_err(|error| invalid(option, error, "name a file that has only the password"))
+    let password = Secret::in_file(file).map_err(|error| invalid(option, error, "name a file that has only the password"))?;
+    Ok(checked(password, option))
+}
+
+/// Warns of invisible characters in the `password` from the option or variable `source`.
+fn checked(password: Secret, source: &str) -> Secret {
+    if let Some(warning) = password.warning() {
+        warn(&format!("{source}: {warning}"));
+    }
+    password
 }
 
 fn variable(name: &str) -> Option<String> {

@@ -95,8 +95,24 @@ impl Origin {
     /// The configuration. An error that is no [`ConfigError`] says that no server has told whether it is in a cluster.
     pub(super) fn load(&self) -> Result<Config> {
         match self {
-            Self::File(path, options) => Ok(Config::load_with(path, options)?),
-            Self::Variables(sidecar) => Builder::new_current_thread().enable_all().build()?.block_on(discover(sidecar, false)),
+            Self::File(path, options) => {
+                let config = Config::load_with(path, options)?;
+                self.warn_about_passwords(&config);
+                Ok(config)
+            }
+            Self::Variables(sidecar) => {
+                self.warn_about_passwords(&sidecar.config(true)?);
+                Builder::new_current_thread().enable_all().build()?.block_on(discover(sidecar, false))
+            }
+        }
+    }
+
+    pub(super) fn warn_about_passwords(&self, config: &Config) {
+        for warning in config.password_warnings() {
+            match self {
+                Self::File(..) => warn(&warning),
+                Self::Variables(_) => warn(&Sidecar::reword(&warning)),
+            }
         }
     }
 

@@ -6,7 +6,7 @@ use clap::{CommandFactory as _, Parser as _};
 use weft::cli::Cli;
 use weft_settings::calendar::date_time;
 
-use crate::support::{Authority, Client, Flavor, Operator, PATIENCE, Reply, Shards, Weft, eventually_some, reserved_port};
+use crate::support::{Authority, Client, Flavor, Operator, PATIENCE, Reply, Shards, Weft, eventually, eventually_some, reserved_port};
 
 const SHARDS: &str = "topology: {static: {shards: [{name: a, address: 'unix:/missing/redis.sock'}]}}";
 const CHECK: &str = "check --config proxy.yaml";
@@ -189,4 +189,57 @@ fn a_backup_tells_its_time_as_a_date() {
     assert!(printed.contains("it shows the data as of 20") && printed.contains(" UTC. "), "{printed}");
     assert_eq!(date_time(951_868_799).unwrap(), "2000-02-29 23:59:59 UTC");
     assert_eq!(date_time(u64::MAX), None);
+}
+
+#[test]
+fn an_invisible_character_in_any_password_is_named() {
+    let sentinel = "topology: {static: {shards: [{name: a, sentinel: {master: m, sentinels: ['127.0.0.1:1'], password_file: secret}}]}}";
+    for (file, key) in [
+        (format!("{SHARDS}\npassword_file: secret"), "`"),
+        (format!("{SHARDS}\nupstream: {{password_file: secret}}"), "upstream."),
+        (format!("{SHARDS}\nupstream: {{overrides: [{{addresses: ['new:*'], password_file: secret}}]}}"), "overrides[0]."),
+        (sentinel.to_owned(), "sentinel."),
+    ] {
+        let operator = Operator::with(&file);
+        for (text, told) in [
+            ("sesame \r\n", "ends with a space"),
+            (" sesame", "begins with a space"),
+            ("sesame\n  \n", "has a second line"),
+            ("sesame\t\n", "has a tab"),
+            ("sesame\u{200b}", "has an invisible character, U+200B"),
+        ] {
+            fs::write(operator.path("secret"), text).unwrap();
+            let log = operator.must_run(CHECK);
+            assert!(log.contains(&format!("{key}password_file`: the password {told}")) && !log.contains("sesame"), "{log}");
+        }
+        fs::write(operator.path("secret"), "open sesame\r\n\n").unwrap();
+        assert!(!operator.must_run(CHECK).contains("the password"));
+    }
+}
+
+#[test]
+fn a_password_keeps_its_invisible_character_and_the_log_says_so() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "sesame ").unwrap();
+    let mut weft = Weft::setup(&shards).set("password_file", file.path().display()).start();
+    weft.client().must_ok(&["AUTH", "sesame "]);
+    fs::write(&file, "sesame\t").unwrap();
+    for told in ["ends with a space", "has a tab"] {
+        weft.client().call("AUTH sesame");
+        eventually(PATIENCE, told, || weft.process().log().contains(told));
+    }
+}
+
+#[test]
+fn an_invisible_character_in_an_acl_file_is_named() {
+    let operator = Operator::with(&format!("{SHARDS}\nacl_file: users.acl"));
+    for line in ["user_a on", "_", "user a on_>sesame", "user a on_", "user a (+get)_"] {
+        fs::write(operator.path("users.acl"), line.replace('_', "\u{a0}")).unwrap();
+        must_refuse(&operator, CHECK, "(it has a no-break space, U+00A0)");
+    }
+    fs::write(operator.path("users.acl"), "# \u{a0}\nuser a\ton >sesame\u{a0}~*\r\n").unwrap();
+    let log = operator.must_run(CHECK);
+    assert!(log.contains("users.acl:2: a name, password or pattern has a no-break space"), "{log}");
+    assert!(!log.contains("users.acl:1") && !log.contains("sesame"), "{log}");
 }

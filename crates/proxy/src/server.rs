@@ -338,14 +338,18 @@ async fn end_workers(
 }
 
 /// Checks the file of users that `running` names, and the memory of this process. Returns warnings: the file needs shards which do not
-/// answer, or the memory is too small for the settings.
+/// answer, it has invisible characters, or the memory is too small for the settings.
 ///
 /// # Errors
 /// What is wrong with the file.
 pub fn check(running: &Running) -> Result<Vec<String>, ConfigError> {
     let config = running.current();
     let of_users = users::check(running, &Arc::new(Users::new(config, Arc::new(ClientRegistry::new(0)))))?;
-    Ok(of_users.into_iter().chain(allowance::clients_bytes_warning(config.limits.clients_bytes_max)).collect())
+    Ok(of_users
+        .into_iter()
+        .chain(users::invisible_characters(config))
+        .chain(allowance::clients_bytes_warning(config.limits.clients_bytes_max))
+        .collect())
 }
 
 /// The clients' budget, within the memory of the process.

@@ -17,7 +17,7 @@ mod selector;
 mod user;
 
 pub use commands::{categories, in_category};
-pub use file::{USERS_MAX, has_unknown_names, only_unknown_names, parse, write};
+pub use file::{USERS_MAX, has_unknown_names, only_unknown_names, parse, warnings, write};
 pub use log::{Context, Entry, Log, Reason};
 pub use rule::{RuleError, has_spaces, merged, names_unknown};
 pub use selector::{Denial, Selector};

@@ -7,10 +7,12 @@
 //! | [`acl`] | the rules of users, and what they allow |
 //! | [`dump`] | the formats of DUMP and of RDB files |
 //! | [`slot`], [`glob`] | hash slots, and the patterns of KEYS |
+//! | [`invisible`] | the characters that mislead in ACL files and passwords |
 
 pub mod acl;
 pub mod command;
 pub mod dump;
 pub mod glob;
+pub mod invisible;
 pub mod resp;
 pub mod slot;

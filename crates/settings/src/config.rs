@@ -151,6 +151,25 @@ impl Config {
         key.map_or(Ok(()), |key| Err(error_at(path, &key, problem.into(), remedy.into())))
     }
 
+    /// The [warning](Secret::warning) about each password that has one, with the name of its setting.
+    pub fn password_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let mut check = |section: &str, credentials: &Credentials| {
+            let Some(Login { password, .. }) = credentials.login() else { return };
+            let key = if password.is_from_file() { "password_file" } else { "password" };
+            warnings.extend(password.warning().map(|warning| format!("`{section}{key}`: {warning}")));
+        };
+        check("", &self.listen.credentials);
+        check("upstream.", &self.upstream.credentials);
+        for (at, entry) in self.upstream.overrides.all().iter().enumerate() {
+            check(&overrides::section(at), &entry.credentials);
+        }
+        for (shard, sentinel) in self.topology.sentinels() {
+            check(&format!("topology.static.shards[{shard}].sentinel."), &sentinel.credentials);
+        }
+        warnings
+    }
+
     /// Parses and checks `text`. Errors call the file `name`.
     pub fn parse(text: &str, name: &str) -> Result<Self, ConfigError> {
         read::config(text, name, &Options::default())

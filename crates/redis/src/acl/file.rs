@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::rule::{RuleError, has_spaces, merged};
 use super::user::User;
+use crate::invisible;
 
 /// The users in `text`, by name. Errors call the file `file`, and repeat no rule that may hold a password.
 ///
@@ -17,19 +18,19 @@ pub fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, User>, String> {
         let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
         let Some(first) = words.next().filter(|word| !word.starts_with(b"#")) else { continue };
         let Some(name) = words.next().filter(|_| first == b"user") else {
-            errors.push(format!("{file}:{number} should start with user keyword followed by the username."));
+            errors.push(format!("{file}:{number} should start with user keyword followed by the username{}.", remark(line)));
             continue;
         };
         let shown = String::from_utf8_lossy(name);
         if has_spaces(name) {
-            errors.push(format!("'{file}:{number}: username '{shown}' contains invalid characters."));
+            errors.push(format!("'{file}:{number}: username '{shown}' contains invalid characters{}.", remark(name)));
             continue;
         }
         if users.contains_key(name) {
             errors.push(format!("WARNING: Duplicate user '{shown}' found on line {number}."));
             continue;
         }
-        match user(name, words) {
+        match user(name, words, line) {
             Ok(user) => drop(users.insert(Bytes::copy_from_slice(name), user)),
             Err(problem) => errors.push(format!("{file}:{number}: {problem}.")),
         }
@@ -40,6 +41,23 @@ pub fn parse(text: &[u8], file: &str) -> Result<BTreeMap<Bytes, User>, String> {
     }
     errors.truncate(ERRORS_MAX);
     if errors.is_empty() { Ok(users) } else { Err(errors.join(" ")) }
+}
+
+/// The lines of a valid `text` in which an invisible character has become part of a name, a password or a pattern.
+pub fn warnings(text: &[u8], file: &str) -> Vec<String> {
+    let lines = text.split(|byte| *byte == b'\n').zip(1..).filter(|(line, _)| !line.trim_ascii_start().starts_with(b"#"));
+    let found =
+        lines.filter_map(|(line, number)| Some(format!("{file}:{number}: a name, password or pattern has {}", invisible_in(line)?)));
+    found.take(ERRORS_MAX).collect()
+}
+
+/// What an error about `words` says of an invisible character in them.
+fn remark(words: &[u8]) -> String {
+    invisible_in(words).map(|character| format!(" (it has {character})")).unwrap_or_default()
+}
+
+fn invisible_in(words: &[u8]) -> Option<String> {
+    words.split(u8::is_ascii_whitespace).find_map(|word| invisible::first_in(&String::from_utf8_lossy(word)))
 }
 
 /// Whether the `problems` that [`parse`] has found include a command or a category that weft does not know. The shards may know it.
@@ -63,14 +81,16 @@ pub const USERS_MAX: usize = 10_000;
 /// How many errors are told.
 const ERRORS_MAX: usize = 20;
 
-fn user<'a>(name: &[u8], rules: impl Iterator<Item = &'a [u8]>) -> Result<User, String> {
+fn user<'a>(name: &[u8], rules: impl Iterator<Item = &'a [u8]>, line: &[u8]) -> Result<User, String> {
     let mut user = User::new(Bytes::copy_from_slice(name));
-    let rules = merged(rules).map_err(|_| "Unmatched parenthesis in selector definition".to_owned())?;
+    let rules = merged(rules).map_err(|_| format!("Unmatched parenthesis in selector definition{}", remark(line)))?;
     for (index, rule) in rules.iter().enumerate() {
         user.apply(rule).map_err(|error| match String::from_utf8_lossy(rule) {
             // A full stop and a space would look like the end of this error.
-            text if may_be_quoted(&text) && !text.contains(". ") => format!("Error in applying operation '{text}': {error}"),
-            _ => format!("Error in rule {} after the user's name: {error}", index + 1),
+            text if may_be_quoted(&text) && !text.contains(". ") => {
+                format!("Error in applying operation '{text}'{}: {error}", remark(rule))
+            }
+            _ => format!("Error in rule {} after the user's name{}: {error}", index + 1, remark(rule)),
         })?;
     }
     Ok(user)

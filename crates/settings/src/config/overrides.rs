@@ -87,7 +87,7 @@ impl Overrides {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = entries.into();
     }
 
-    fn all(&self) -> Arc<[Override]> {
+    pub(super) fn all(&self) -> Arc<[Override]> {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -149,6 +149,6 @@ impl Reader<'_> {
     }
 }
 
-fn section(at: usize) -> String {
+pub(super) fn section(at: usize) -> String {
     format!("upstream.overrides[{at}].")
 }

@@ -123,6 +123,9 @@ impl Running {
         let wanted = Config::load_with(file, &self.current().options).inspect_err(|error| {
             tracing::error!(%error, "the configuration was not reloaded; nothing has changed");
         })?;
+        for warning in wanted.password_warnings() {
+            tracing::warn!("{warning}");
+        }
         let before = self.current();
         let after = before.with_changes_of(&wanted);
         let mut reloaded = Reloaded { changed: differences(before, &after), kept: Vec::new() };

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Deserializer};
+use weft_redis::invisible;
 
 use crate::encoding;
 
@@ -85,6 +86,9 @@ impl Secret {
                 is_refused.store(false, Ordering::Relaxed);
                 let now: Arc<str> = now.into();
                 *text.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&now);
+                if let Some(warning) = self.warning() {
+                    tracing::warn!(file = %path.display(), "{warning}");
+                }
                 now
             }
             Err(error) => {
@@ -119,6 +123,21 @@ impl Secret {
         let byte = |at: usize| password.get(at).copied().unwrap_or(0);
         let difference = candidate.iter().enumerate().fold(0, |difference, (at, b)| difference | (b ^ byte(at)));
         difference == 0 && candidate.len() == password.len()
+    }
+
+    /// Says that the password has a character which nobody sees. It is not removed, because a server may expect it.
+    pub fn warning(&self) -> Option<String> {
+        let text = self.last();
+        let found = if text.contains('\n') {
+            "has a second line".to_owned()
+        } else if text.ends_with(' ') {
+            "ends with a space".to_owned()
+        } else if text.starts_with(' ') {
+            "begins with a space".to_owned()
+        } else {
+            format!("has {}", invisible::first_in(&text)?)
+        };
+        Some(format!("the password {found}, which counts as part of it"))
     }
 
     /// The environment variable that it comes from.

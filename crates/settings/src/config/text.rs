@@ -2,6 +2,8 @@
 //!
 //! A no-break space, a tab or a Markdown fence is invisible or looks harmless, so an error near one of them names it.
 
+use weft_redis::invisible;
+
 use crate::encoding::Fault;
 
 /// The line, counted from one, and the fault if a character that misleads the eye explains an error on `line`. A line without a colon runs on,
@@ -26,12 +28,10 @@ fn fault_in(line: &str) -> Option<Fault> {
     }
     bare(line).find_map(|c| {
         let name = match c {
-            '\u{a0}' | '\u{202f}' => "a no-break space",
-            '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}' | '\u{feff}' => "an invisible character",
             '\u{201c}'..='\u{201f}' | '\u{2018}'..='\u{201b}' | '\u{ab}' | '\u{bb}' => "a typographic quotation mark",
             '\u{ff01}'..='\u{ff5e}' => "a full-width character",
-            _ if c.is_whitespace() && !c.is_ascii() => "an unusual space",
-            _ => return None,
+            _ if c.is_ascii() => return None,
+            _ => invisible::name(c)?,
         };
         Some((format!("{name}, U+{:04X}", u32::from(c)), "type an ordinary one in its place".into()))
     })
