@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread;
 
-use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Weft, eventually, reserved_port};
+use crate::support::{Client, Flavor, Mode, Operator, PATIENCE, Reply, Setup, Shards, Weft, eventually, reserved_port};
 
 /// A weft that others can replace, with its unix socket for clients and the one for its successor.
 fn replaceable(shards: &Shards, folder: &Path) -> Setup {
@@ -158,4 +158,19 @@ fn a_socket_of_systemd_keeps_clients_waiting_while_no_weft_runs() {
     assert_eq!(weft.process().must_exit().code(), Some(64));
     let expected = format!("listen: systemd listens on {address}, which is not here; name it there, or take it out of the socket unit");
     assert!(weft.process().log().contains(&expected), "{}", weft.process().log());
+}
+
+#[test]
+fn an_address_in_use_comes_with_the_reason_why_it_was_not_handed_over() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let folder = tempfile::tempdir().unwrap();
+    let operator = Operator::with(&format!("topology: {}\nhand_over: {}/next", shards.topology(), folder.path().display()));
+    let plain = Weft::start(&shards);
+    for option in ["--listen", "--admin"] {
+        operator.must_fail(&format!("--config proxy.yaml --take-over {option} {}", plain.address()), "started without this `hand_over`");
+    }
+    let ready = replaceable(&shards, folder.path()).start();
+    operator.must_fail(&format!("--config proxy.yaml --listen {}", ready.address()), "pass --take-over");
+    plain.client().must_ok("SET k v");
+    ready.client().must_bulk("GET k", "v");
 }

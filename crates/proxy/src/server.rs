@@ -149,11 +149,13 @@ impl Ports {
     /// # Errors
     /// As [`run`].
     pub fn run(self, running: Arc<Running>, takes_over: bool) -> Result<()> {
-        runtime()?.block_on(async {
+        let config = running.current();
+        let served = runtime()?.block_on(async {
             let mut signals = Signals::handle(Some(&running))?;
-            let startup = Startup::begin(running.current(), takes_over, self.0)?;
+            let startup = Startup::begin(config, takes_over, self.0)?;
             serve(running, startup, async || signals.stopped().await).await
-        })
+        });
+        served.map_err(|error| hand_over::explain(error, config.hand_over.as_deref(), takes_over))
     }
 }
 
@@ -163,7 +165,7 @@ impl Ports {
 /// As [`run`], and those of `discovery`.
 pub fn run_after(discovery: impl Future<Output = Result<Arc<Running>>>, provisional: &Config, takes_over: bool) -> Result<()> {
     let sockets = ListeningSockets::passed()?;
-    runtime()?.block_on(async {
+    let served = runtime()?.block_on(async {
         let mut signals = Signals::handle(None)?;
         let startup = Startup::begin(provisional, takes_over, sockets)?;
         let running = tokio::select! {
@@ -171,7 +173,8 @@ pub fn run_after(discovery: impl Future<Output = Result<Arc<Running>>>, provisio
             () = signals.stopped() => return Ok(()),
         };
         serve(running, startup, async || signals.stopped().await).await
-    })
+    });
+    served.map_err(|error| hand_over::explain(error, provisional.hand_over.as_deref(), takes_over))
 }
 
 /// Serves as `config` says within a command of the operator, which keeps the signals, until `stop` has a permit.

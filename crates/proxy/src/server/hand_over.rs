@@ -22,7 +22,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Error, Result, anyhow, bail};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
@@ -86,6 +86,20 @@ impl Predecessor {
 /// Whether connecting has failed because there is no socket, or only the file that a killed process has left.
 fn is_vacant(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
+}
+
+/// Adds the remedy to `error`, if an address is in use because no hand-over has taken place at `path`.
+pub(super) fn explain(error: Error, path: Option<&str>, takes_over: bool) -> Error {
+    let is_in_use = error.downcast_ref::<io::Error>().is_some_and(|cause| cause.kind() == ErrorKind::AddrInUse);
+    match path {
+        Some(path) if is_in_use && takes_over && !Predecessor::exists(path) => anyhow!(
+            "{error:#}; --take-over has found no weft at {path}. If the one that serves was started without this `hand_over`, stop it first"
+        ),
+        Some(path) if is_in_use && !takes_over && Predecessor::exists(path) => {
+            anyhow!("{error:#}; to replace the weft that serves, pass --take-over")
+        }
+        _ => error,
+    }
 }
 
 /// Listens for the next weft.
