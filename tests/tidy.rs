@@ -124,6 +124,7 @@ const MAY_CONNECT: &[&str] = &[
     "crates/shards/src/transport.rs",
     "crates/ops/src/diagnose.rs",
     "crates/outbox/src/target.rs",
+    "crates/proxy/src/server/sockets.rs",
     "src/dev.rs",
     "src/dev/",
     "tests/",

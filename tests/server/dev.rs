@@ -16,6 +16,8 @@ fn a_taken_port_stops_it_before_it_starts_or_writes_anything() {
         assert_eq!(output.status.code(), Some(1), "{error}");
         assert_eq!(String::from_utf8_lossy(&output.stdout), "");
         assert!(error.contains(&format!("cannot listen on {}", other.address())) && error.contains(remedy), "{error}");
+        // It must not rely on a refusal of the kernel, which macOS does not always give.
+        assert!(error.contains("a server that accepts connections"), "{error}");
         other.client().must_int("DBSIZE", 0);
     }
 }

@@ -12,11 +12,12 @@
 
 use std::cell::Cell;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use listenfd::ListenFd;
@@ -83,10 +84,14 @@ impl ListeningSockets {
     /// Binds `count` sockets to `address` now, for a later call of [`ip`](Self::ip). Returns the address with the port that they have got.
     ///
     /// # Errors
-    /// As [`ip`](Self::ip).
+    /// As [`ip`](Self::ip), or another server answers at `address`.
     pub(super) fn reserve(&mut self, address: SocketAddr, count: usize) -> io::Result<SocketAddr> {
         if self.inherited.iter().any(|listening| listening.is_lent && listening.address() == Some(address)) {
             return Ok(address);
+        }
+        // macOS would let this process bind one address beside a server that listens on all, and so take that server's clients.
+        if address.port() != 0 && TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok() {
+            return Err(io::Error::new(io::ErrorKind::AddrInUse, "Address already in use by a server that accepts connections"));
         }
         self.inherited.extend(bind_ip(address, count, false)?.into_iter().map(Listening::own));
         Ok(self.inherited.last().and_then(Listening::address).unwrap_or(address))
@@ -208,6 +213,9 @@ fn bind_unix(path: &str) -> io::Result<UnixListener> {
     listener.set_nonblocking(true)?;
     Ok(listener)
 }
+
+/// A port of this machine accepts or refuses at once, unless a firewall drops the packets.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The default of Redis's `tcp-backlog`.
 const BACKLOG: i32 = 511;
