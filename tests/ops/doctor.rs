@@ -1,5 +1,7 @@
 //! `weft doctor`, and what a weft that serves says of the same.
 
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Output};
 
 use serde_json::Value;
@@ -20,7 +22,8 @@ fn run_with(shards: &Shards, settings: &str, args: &[&str]) -> Output {
     Command::new(binary()).args(args).arg("--config").arg(file.path()).output().unwrap()
 }
 
-/// Each finding as `severity check: problem`. The servers of the tests have no replica and no file, which is left out.
+/// Each finding as `severity check: problem`. The servers of the tests have no replica and no file, and may be of any
+/// version. That is left out.
 fn findings(shards: &Shards) -> Vec<String> {
     findings_with(shards, "")
 }
@@ -31,7 +34,7 @@ fn findings_with(shards: &Shards, settings: &str) -> Vec<String> {
     let all =
         report["findings"].as_array().unwrap().iter().map(|one| ["severity", "check", "problem"].map(|key| one[key].as_str().unwrap()));
     assert_eq!(output.status.code(), Some(all.clone().any(|[severity, ..]| severity == "fatal").into()), "{report}");
-    let unusual = all.filter(|[_, check, _]| !["replicas", "persistence"].contains(check));
+    let unusual = all.filter(|[_, check, _]| !["replicas", "persistence", "untested"].contains(check));
     unusual.map(|[severity, check, problem]| format!("{severity} {check}: {problem}")).collect()
 }
 
@@ -281,4 +284,50 @@ fn a_server_that_withholds_the_pause_can_have_no_backup() {
     let shards = Shards::fixed(Flavor::main(), 2);
     shards.servers()[1].client().must_ok("ACL SETUSER default -client|pause");
     assert_eq!(findings(&shards), ["warning backup: it refuses CLIENT PAUSE"]);
+}
+
+/// An address that leads to `server`, but overwrites the start of a line of INFO by `line`.
+fn with_info_line(server: SocketAddr, line: &'static str) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let field = line.split(':').next().unwrap().as_bytes();
+    let relay = move |mut from: TcpStream, mut to: TcpStream| {
+        let mut bytes = vec![0; 1 << 20];
+        while let Ok(len @ 1..) = from.read(&mut bytes) {
+            if let Some(at) = bytes[..len].windows(line.len()).position(|window| window.starts_with(field)) {
+                bytes[at..at + line.len()].copy_from_slice(line.as_bytes());
+            }
+            let _ = to.write_all(&bytes[..len]);
+        }
+    };
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let server = TcpStream::connect(server).unwrap();
+            for (from, to) in [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)] {
+                std::thread::spawn(move || relay(from, to));
+            }
+        }
+    });
+    address
+}
+
+#[test]
+fn a_server_that_is_newer_than_all_tested_ones_is_a_warning() {
+    for (flavor, line, is_newer) in [
+        (Flavor::Redis7, "redis_version:8.8.9", false),
+        (Flavor::Redis7, "redis_version:8.9.0", true),
+        (Flavor::Redis7, "redis_version:9.0.0", true),
+        (Flavor::Valkey, "valkey_version:9.1.9", false),
+        (Flavor::Valkey, "valkey_version:9.2.0", true),
+    ] {
+        let shards = Shards::fixed(flavor, 1);
+        let address = with_info_line(shards.servers()[0].address(), line);
+        let topology = format!("{{static: {{shards: [{{name: a, address: '{address}'}}]}}}}");
+        let admin = Administered::with(Weft::setup(&shards).before(&topology));
+        if is_newer {
+            admin.must_report(&["untested_version"]);
+        } else {
+            admin.must_not_report(&["untested_version"]);
+        }
+    }
 }

@@ -22,6 +22,7 @@ mod functions;
 mod jobs;
 pub mod problems;
 mod transactions;
+mod untested;
 mod writers;
 
 use std::collections::BTreeSet;
@@ -194,6 +195,9 @@ fn of_all_shards(topology: &Topology) -> Vec<Finding> {
     }
     if versions(topology).len() > 1 {
         findings.push(problems::VERSIONS.found("the shards have different versions"));
+    }
+    for (address, facts) in &*topology.facts() {
+        findings.extend(untested::of(facts).map(|finding| finding.at(address)));
     }
     findings
 }

@@ -261,6 +261,10 @@ problems! {
         "The shards have different versions",
         "a newer command fails at the older ones, and values may move between them as commands, which is slower than DUMP",
         "finish the upgrade";
+    UNTESTED_VERSION = "untested_version", "untested", Warning, Setup,
+        "A shard is newer than the servers that this weft was tested with",
+        "its new commands and types may not work across shards, in a migration or in a backup",
+        "upgrade weft, or try your application and a restore with this version first";
     COMMANDS = "commands", "commands", Warning, Setup,
         "The shards have different commands or modules",
         "such a command fails for its keys alone, and is left out of a transaction whose slot moves there before the commit",
