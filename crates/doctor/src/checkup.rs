@@ -2,12 +2,13 @@
 
 use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
-use weft_routing::slot_map::Shard;
+use weft_redis::slot::Slot;
+use weft_routing::slot_map::{Mode, Shard};
 use weft_settings::config::Config;
 use weft_shards::topology::{AskError, Topology, introduce};
 
 use super::writers::other_writers;
-use super::{AccessError, Finding, problems};
+use super::{AccessError, Finding, jobs, problems};
 
 /// The findings at `shard`.
 pub(super) async fn of(config: &Config, topology: &Topology, shard: &Shard) -> Vec<Finding> {
@@ -28,6 +29,11 @@ async fn ask(config: &Config, topology: &Topology, shard: &Shard) -> Result<Vec<
     };
     note("other clients", other_writers(&mut server).await.map(Vec::from_iter));
     note("where keys lie", strays(&mut server, topology, shard).await.map(Vec::from_iter));
+    let map = topology.current();
+    if mode == Mode::Static || map.owner(Slot::FIRST) == map.shard_named(&shard.name) {
+        // A refusal comes from a moving slot, or has a cause that another check reports.
+        findings.extend(jobs::stopped_live_restore(&mut server).await.unwrap_or_default());
+    }
     Ok(findings)
 }
 

@@ -7,7 +7,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures::future::join_all;
+use redis::RedisResult;
+use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
+use weft_redis::slot::Slot;
 use weft_routing::slot_map::Mode;
 use weft_settings::config::Config;
 use weft_settings::node_addr::NodeAddr;
@@ -22,6 +25,11 @@ pub const RESHARD_NAME: &str = "weft-reshard";
 
 /// How the names of a restore's connections begin.
 pub const RESTORE_PREFIX: &str = "weft-restore-";
+
+/// The key that exists while `weft restore --live` may have temporary keys at any shard. It is named like these, and deleted with them.
+pub fn live_restore_key() -> String {
+    format!("__weft:{{{}}}v:live", Slot::FIRST.tag())
+}
 
 /// A job whose command can only be found by asking the shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,8 +125,23 @@ async fn stopped_restore(config: &Config, address: &NodeAddr) -> Result<Option<F
             return Ok(None);
         }
     }
-    let is_running = active(&list(&mut server).await?).any(|client| client.field("name").starts_with(RESTORE_PREFIX));
+    let is_running = has_restore(&mut server).await?;
     Ok((!is_running).then(|| problems::RESTORE_STOPPED.found("a restore is not complete, and no `weft restore` works at it")))
+}
+
+/// The finding that `server` has the [`live_restore_key`], and no restore.
+pub(super) async fn stopped_live_restore(server: &mut MultiplexedConnection) -> RedisResult<Option<Finding>> {
+    let exists = redis::Cmd::exists(live_restore_key());
+    if !exists.query_async::<bool>(server).await? || has_restore(server).await? {
+        return Ok(None);
+    }
+    // The restore may have ended between the two questions.
+    let is_left: bool = exists.query_async(server).await?;
+    Ok(is_left.then(|| problems::LIVE_RESTORE_STOPPED.found("a restore with --live is not complete, and no `weft restore` works at it")))
+}
+
+async fn has_restore(server: &mut MultiplexedConnection) -> RedisResult<bool> {
+    Ok(active(&list(server).await?).any(|client| client.field("name").starts_with(RESTORE_PREFIX)))
 }
 
 /// The clients in `list`, a reply to CLIENT LIST, that have sent a command of late or wait for a reply.

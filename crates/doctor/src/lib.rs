@@ -38,7 +38,7 @@ use weft_shards::topology::{ServerFacts, ServerKind, Topology, introduce};
 pub use self::access::AccessError;
 pub use self::finding::{Finding, Report, Severity, merged};
 pub use self::functions::{library_counts_differ, log_function_differences};
-pub use self::jobs::{Job, RESHARD_NAME, RESTORE_PREFIX};
+pub use self::jobs::{Job, RESHARD_NAME, RESTORE_PREFIX, live_restore_key};
 pub use self::transactions::of_transactions;
 pub use self::writers::{writers, writers_at};
 

@@ -177,6 +177,10 @@ problems! {
         "The clock of a shard is two seconds off",
         "a key that moves between shards may expire early or late",
         "set its clock and that of weft by NTP";
+    LIVE_RESTORE_STOPPED = "live_restore_stopped", "restore", Warning, Incident,
+        "A restore with --live has stopped",
+        "only some keys are replaced, and its temporary keys keep taking memory",
+        "run `weft restore --live` again";
     RESHARD_STOPPED = "reshard_stopped", "reshard", Warning, Incident,
         "The reshard has stopped",
         "no more keys move, their copies keep taking memory, and no other reshard, migration or restore can begin",

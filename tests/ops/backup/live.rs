@@ -2,6 +2,7 @@
 
 use super::refusals::backup_of;
 use super::*;
+use crate::support::Administered;
 
 #[test]
 fn selected_keys_replace_those_that_serve_and_wait_for_their_locks() {
@@ -69,4 +70,28 @@ fn a_missing_temporary_folder_is_found_before_anything_is_restored() {
     let printed = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(1) && printed.contains("nothing is restored") && printed.contains("set TMPDIR"), "{printed}");
     target.servers()[0].client().must_int("EXISTS key", 0);
+}
+
+#[test]
+fn a_killed_restore_that_needs_drafts_is_reported_until_it_is_repeated() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let far = shards.key_on(1 - shards.shard_of("k"), "far");
+    let others = Vec::from_iter((0..300).map(|number| format!("SET other:{number} 1")));
+    abandon(&shards, "before-commit", &others, &["INCR k".into(), format!("INCR {far}")]);
+    let backup = Operator::of(&shards);
+    backup.must_run(&format!("{BACKUP} b"));
+    for mode in Mode::ALL {
+        let target = Shards::start(mode, Flavor::main(), 2);
+        let operator = Operator::of(&target);
+        let is_reported = || operator.must_run("doctor --config proxy.yaml --json").contains("live_restore_stopped");
+        let restore = format!("restore --from {} --live", backup.path("b"));
+        let mut run = operator.until(&format!("{restore} --rate 1"), "restored `other:");
+        assert!(!is_reported());
+        run.kill();
+        let admin = Administered::start(&target);
+        admin.must_report(&["live_restore_stopped"]);
+        operator.must_run(&restore);
+        assert!(!is_reported());
+        admin.weft.client().must_int("DBSIZE", 302);
+    }
 }

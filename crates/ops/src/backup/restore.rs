@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use redis::aio::MultiplexedConnection;
-use weft_doctor::{RESTORE_PREFIX, find_shards};
+use weft_doctor::{RESTORE_PREFIX, find_shards, live_restore_key};
 use weft_redis::resp::Value;
 use weft_redis::slot::Slot;
 use weft_redis::{command, glob};
@@ -220,11 +220,24 @@ impl Restore<'_> {
     async fn replace(&self, target: &mut Target) -> Result<Counts> {
         let is_draft = |key: &Bytes| internal_keys::is_draft(key);
         target.clear(is_draft).await.context("nothing is restored")?;
-        let written = proxy::through(self.order.serve, self.config, async |proxy| self.write(target, Some(proxy)).await).await;
+        let written = proxy::through(self.order.serve, self.config, async |proxy| self.write_live(target, proxy).await).await;
         if written.is_err() {
             let _ = target.clear(is_draft).await;
         }
         written.context("the restore is not complete, and some keys may be replaced")
+    }
+
+    /// Writes through `proxy`. If that needs drafts, the doctor finds them by one key, should this process die.
+    async fn write_live(&self, target: &mut Target, proxy: &mut MultiplexedConnection) -> Result<Counts> {
+        let needs_drafts = self.plan.written().any(|(.., draft)| draft.is_some()) || self.plan.replay.keys().next().is_some();
+        if !needs_drafts {
+            return self.write(target, Some(proxy)).await;
+        }
+        let key = live_restore_key();
+        target.servers.call(0, &[b"SET", key.as_bytes(), b""]).await?;
+        let counts = self.write(target, Some(proxy)).await?;
+        target.servers.call(0, &[b"UNLINK", key.as_bytes()]).await?;
+        Ok(counts)
     }
 
     async fn write(&self, target: &mut Target, proxy: Option<&mut MultiplexedConnection>) -> Result<Counts> {
