@@ -208,3 +208,16 @@ fn the_way_back_discards_a_forgotten_consumer_and_a_key_of_another_database() {
     past.must_nil("GET ghost");
     scene.operator.must_run("migrate --verify");
 }
+
+#[test]
+fn the_progress_counts_only_the_keys_of_clients() {
+    let [source, target] = [2, 1].map(|count| Shards::fixed(Flavor::main(), count));
+    let weft = Weft::start(&source);
+    fill(&mut weft.client());
+    weft.client().call(&["SCRIPT", "LOAD", "return 1"]);
+    let operator = Operator::of(&source);
+    let counted = format!(" of {FILLED} keys copied");
+    let mover = operator.until(&format!("{} --rate 10", to(&target)), &counted);
+    assert!(mover.log().contains(&format!("copying {FILLED} keys")), "{}", mover.log());
+    eventually(PATIENCE, "the layout has the progress", || operator.must_run("migrate --status").contains(&counted));
+}

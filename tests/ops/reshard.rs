@@ -3,6 +3,7 @@
 mod interrupted;
 mod layout;
 mod lost;
+mod progress;
 mod rules;
 mod stopped;
 mod strays;

@@ -4,7 +4,7 @@ pub(crate) mod proxies;
 pub(crate) mod switch;
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -103,6 +103,15 @@ impl Fleet {
         let mut servers = Servers::connect(&self.config.upstream, self.topology.replication(), map, name).await?;
         servers.database_count = side.cluster.as_ref().map(|cluster| cluster.databases);
         Ok(servers)
+    }
+
+    /// How many keys clients have at the `serving` side, as DBSIZE counts them. If that fails, it includes weft's own.
+    pub(crate) async fn count_keys(&self, serving: &Servers) -> u64 {
+        let databases = BTreeSet::from_iter(serving.all.iter().flat_map(Server::sizes).map(|(db, _)| db));
+        match try_join_all(databases.iter().map(|db| self.engine.keyspace.sizes(*db))).await {
+            Ok(sizes) => sizes.into_iter().flatten().map(i64::unsigned_abs).fold(0, u64::saturating_add),
+            Err(_) => serving.sum(Server::size),
+        }
     }
 
     /// The layout that its decider has now.

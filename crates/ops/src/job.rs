@@ -10,7 +10,7 @@ use anyhow::{Error, Result};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::progress::Progress;
+pub(crate) use self::progress::{Progress, Share, key_cost};
 pub(crate) use self::terminal::{counted, leave_stdout, say};
 
 /// A failure that another attempt would meet too.

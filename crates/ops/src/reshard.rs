@@ -22,7 +22,7 @@ use weft_shards::topology::layout::{Change, Head, KEY, Layout};
 use weft_shards::topology::{Topology, connect_shard};
 
 use crate::fleet::{Fleet, proxies};
-use crate::job::{self, Lasting, Retries, counted, new_attempt, say};
+use crate::job::{self, Lasting, Retries, Share, counted, new_attempt, say};
 
 /// What to do.
 #[derive(Debug)]
@@ -174,6 +174,7 @@ async fn admit(fleet: &Fleet, shard: &StaticShard, runs: &mut Vec<String>) -> Re
 /// Carries out one step after the other, and begins a step again after a failure.
 async fn carry_out(fleet: &Fleet, mut mover: u64, pace: Pace) -> Result<()> {
     let (retries, mut has_failed, mut next) = (Retries::default(), false, mover);
+    let job = Share::whole();
     loop {
         let layout = fleet.layout();
         // A change whose reply was lost may have been made.
@@ -187,10 +188,11 @@ async fn carry_out(fleet: &Fleet, mut mover: u64, pace: Pace) -> Result<()> {
             if has_failed {
                 // Requests of the failed attempt may still arrive.
                 next = if next == mover { new_attempt() } else { next };
+                job.forget_speed();
                 fleet.reconnect();
                 fleet.decide(&layout, &layout.for_mover(next)).await?;
             }
-            step::carry_out(fleet, next, pace.deletes_strays).await
+            step::carry_out(fleet, next, pace.deletes_strays, &job).await
         };
         let outcome = attempt.await;
         has_failed = outcome.is_err();

@@ -27,7 +27,7 @@ use super::file::{Folder, Record};
 use super::log::{Log, lock_set_of};
 use super::pending;
 use crate::copier::{Code, Copier, Method, Server, Servers, busiest, clients_keys};
-use crate::job::{Lasting, Progress, counted, say, unix_ms};
+use crate::job::{Lasting, Share, counted, say, unix_ms};
 
 /// Why a cut does not count. The keys that it has copied stay good for the next one.
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +77,7 @@ impl<'a> Backup<'a> {
     /// Makes the file whole. Returns what to tell of it. After a failure of the shards, the folder keeps what was read.
     pub(super) async fn complete(mut self, rate: Option<u64>, hold: Duration) -> Result<String> {
         let read = async {
-            let progress = Progress::new("keys read", self.copier.source.sum(Server::size), rate);
+            let progress = Share::whole().pass("keys read", self.copier.source.sum(Server::size), rate);
             anyhow::Ok((self.copier.copy_all(&mut self.log, &progress).await?, self.find_cut(hold).await?))
         };
         let read = read.await;

@@ -48,7 +48,7 @@ use super::connect;
 use super::file::Record;
 use crate::copier::{Code, Entry, Servers, busiest};
 use crate::fleet::proxies;
-use crate::job::{self, Lasting, Progress, counted, new_attempt, say};
+use crate::job::{self, Lasting, Share, counted, new_attempt, say};
 
 /// What to restore, and how.
 #[derive(Debug)]
@@ -242,7 +242,7 @@ impl Restore<'_> {
 
     async fn write(&self, target: &mut Target, proxy: Option<&mut MultiplexedConnection>) -> Result<Counts> {
         let (plan, selection) = (&self.plan, &self.order.selection);
-        let mut output = Output::new(selection, proxy, Progress::new("records restored", self.keys, self.order.rate));
+        let mut output = Output::new(selection, proxy, Share::whole().pass("records restored", self.keys, self.order.rate));
         let mut locked = Vec::new();
         let left_out = self
             .rebuild(target, async |db, entry, target| {

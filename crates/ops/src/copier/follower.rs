@@ -95,8 +95,10 @@ impl Follower {
             let mut next = self.links[at].key().await?;
             while let Some((db, _)) = next {
                 let (mut entries, mut listed, mut bytes) = (Vec::new(), 0, 0);
+                let mut of_clients = 0;
                 while let Some((_, entry)) = next.take_if(|(its, _)| *its == db && listed < progress.page() && bytes < PAGE_BYTES) {
                     (listed, bytes, next) = (listed + 1, bytes + entry.dump.len(), self.links[at].key().await?);
+                    of_clients += usize::from(!is_internal(&entry.key));
                     match source.wants(at, &entry.key) {
                         true if self.is_home(at, &entry.key) => entries.push(entry),
                         true => self.stale.insert(db, &entry.key),
@@ -105,7 +107,7 @@ impl Follower {
                 }
                 count += entries.len() as u64;
                 note_progress(entries.len());
-                progress.advance(listed as usize, entries.len()).await;
+                progress.advance(of_clients, entries.len()).await;
                 sink.put(db, entries).await?;
             }
         }

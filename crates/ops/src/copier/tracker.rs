@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use weft_redis::slot::Slot;
+use weft_routing::route::is_internal;
 
 use super::streams::Streams;
 use super::{BURDEN_BYTES, CHANGES_MAX, Entry, Scan, Servers, Sink};
@@ -64,7 +65,7 @@ impl Tracker {
             for at in 0..source.all.len() {
                 let mut scan = Scan::new(&["SCAN"], options, &mut source.all[at]).await?.within(only);
                 while let Some((db, mut keys)) = scan.next(&mut source.all[at], progress).await? {
-                    let listed = keys.len();
+                    let listed = keys.iter().filter(|key| !is_internal(key)).count();
                     keys.retain(|key| is_due[Slot::of(key).index()] && source.wants(at, key));
                     count += keys.len() as u64;
                     note_progress(keys.len());

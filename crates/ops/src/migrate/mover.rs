@@ -3,6 +3,7 @@
 //! Each attempt has a new name in the layout, and ends the connections of earlier ones. So a stalled mover cannot overwrite a key later.
 
 use std::convert::Infallible;
+use std::fmt::Display;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -15,7 +16,7 @@ use super::{POLL, Terms, migration};
 use crate::copier::{Code, Lagging, Method, OUTAGE_MAX, Server, Servers, busiest};
 use crate::fleet::switch::{Spoilt, change_over};
 use crate::fleet::{Fleet, proxies};
-use crate::job::{Lasting, Progress, Retries, counted, new_attempt, say, unix_ms};
+use crate::job::{Lasting, Retries, Share, counted, new_attempt, say, unix_ms};
 
 /// Takes the migration over, and goes on until it is finished.
 pub(super) async fn run(fleet: &Fleet, terms: &Terms) -> Result<()> {
@@ -55,7 +56,7 @@ impl Attempt<'_> {
         let (fleet, start) = (self.fleet, Instant::now());
         let take_over = |layout: &Layout| {
             let mut next = layout.for_mover(self.mover);
-            let (process, progress) = (fleet.register.name().to_owned(), Some("it begins".to_owned()));
+            let (process, progress) = (fleet.register.name().to_owned(), Some(BEGINS.to_owned()));
             next.migration.as_mut().context("it is over")?.standing =
                 Standing { process, at_ms: unix_ms(), progress, ..Standing::default() };
             ensure_turn(fleet, layout, predecessor).map(|()| next)
@@ -83,26 +84,31 @@ impl Attempt<'_> {
         if let Some(server) = guarded.and_then(|(at_ms, runs)| serving.all.iter().find(|server| has_forgotten(server, *at_ms, runs))) {
             bail!(loss(format!("`{}` has restarted without an append-only file, and may have lost keys", server.name)));
         }
+        let counting = async { Ok(self.fleet.count_keys(&serving).await) };
+        let keys = self.reporting(Some(&BEGINS), counting).await?;
         if whole.is_none() {
             // After a crash, the layout in the source's snapshot has to lead proxies to the target.
-            self.reporting(&Progress::new("keys copied", count, None), serving.save()).await?;
+            self.reporting(Some(&BEGINS), serving.save()).await?;
         }
         let code = if whole.is_some() { Code::left_at(&mut other).await? } else { Code::default() };
         let gone_max = gone_max(count);
         other.track().await?;
         // The sizes include weft's own keys.
-        if guarded.is_some() && copies.saturating_sub(count) > gone_max {
-            let progress = Progress::new("earlier copies counted", copies, terms.rate);
-            let gone = self.reporting(&progress, prune(&mut serving, &mut other, &progress, true)).await?;
+        let may_have_lost = guarded.is_some() && copies.saturating_sub(count) > gone_max;
+        let costs = [if may_have_lost { copies } else { 0 }, copies, keys];
+        let [counting, checking, copying] = Share::whole().split(costs.map(|keys| keys as f64));
+        if may_have_lost {
+            let progress = counting.pass("earlier copies counted", copies, terms.rate);
+            let gone = self.reporting(Some(&progress), prune(&mut serving, &mut other, &progress, true)).await?;
             ensure!(gone <= gone_max, loss(format!("{} gone where clients work", counted(gone, "key is", "keys are"))));
         }
-        say(&format!("copying {} from {} to {}", counted(count, "key", "keys"), layout.serving().text(), standby.text()));
-        let progress = Progress::new("earlier copies checked", copies, terms.rate);
-        self.reporting(&progress, prune(&mut serving, &mut other, &progress, false)).await?;
-        let progress = Progress::new("keys copied", count, terms.rate);
+        say(&format!("copying {} from {} to {}", counted(keys, "key", "keys"), layout.serving().text(), standby.text()));
+        let progress = checking.pass("earlier copies checked", copies, terms.rate);
+        self.reporting(Some(&progress), prune(&mut serving, &mut other, &progress, false)).await?;
+        let progress = copying.pass("keys copied", keys, terms.rate);
         let mirror = Mirror::new(serving, Standby::new(other, guarded.is_some()), self.method, code, terms.accepts("room"));
-        let mut mirror = self.reporting(&progress, mirror).await?;
-        self.reporting(&progress, mirror.copy_all(&progress)).await?;
+        let mut mirror = self.reporting(Some(&progress), mirror).await?;
+        self.reporting(Some(&progress), mirror.copy_all(&progress)).await?;
         mirror.standby.is_guarded = !terms.accepts("deletions");
         Ok((mirror, runs))
     }
@@ -186,8 +192,7 @@ impl Attempt<'_> {
     }
 
     /// Does `work`, and reports meanwhile, with the `progress` of a first copy.
-    async fn reporting<T>(&self, progress: impl Into<Option<&Progress>>, work: impl Future<Output = Result<T>>) -> Result<T> {
-        let progress = progress.into();
+    async fn reporting<T>(&self, progress: Option<&dyn Display>, work: impl Future<Output = Result<T>>) -> Result<T> {
         let reports = async {
             loop {
                 sleep(Migration::REPORTS / 2).await;
@@ -229,6 +234,9 @@ fn has_forgotten(server: &Server, at_ms: u64, runs: &[String]) -> bool {
     let is_young = server.number("uptime_in_seconds") <= unix_ms().saturating_sub(at_ms) / 1000 + 2;
     is_young && !runs.contains(&run_of(server)) && server.number("aof_enabled") == 0
 }
+
+/// The progress before the first pass.
+const BEGINS: &str = "it begins";
 
 /// How the names of a mover's connections begin.
 pub(super) const NAME: &str = "weft-mover-";

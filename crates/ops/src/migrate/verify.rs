@@ -13,18 +13,20 @@ use weft_redis::dump::Content;
 use weft_shards::topology::layout::{Layout, key_text};
 
 use super::{POLL, following, migration};
-use crate::copier::{Entry, Scan, Server, Servers, busiest};
+use crate::copier::{Entry, Scan, Servers, busiest};
 use crate::fleet::Fleet;
-use crate::job::{Lasting, Progress, counted, say, unix_ms};
+use crate::job::{Lasting, Progress, Share, counted, say, unix_ms};
 
 /// Compares at most `rate` keys in a second. Fails for good if any differ.
 pub(super) async fn run(fleet: &Fleet, rate: Option<u64>) -> Result<()> {
     let (layout, start) = (following(fleet).await?, Instant::now());
     let mut sides = [fleet.connect(&layout.serving(), NAME).await?, fleet.connect(&migration(&layout)?.standby, NAME).await?];
+    let keys = fleet.count_keys(&sides[SERVING]).await;
+    let [originals, copies] = Share::whole().split([1.0, 1.0]);
     sides[SERVING].track().await?;
     let mut check = Check { fleet, layout: &layout, sides, suspects: HashMap::new(), busy: 0, opaque: 0, differing: 0 };
-    let compared = check.pass(SERVING, "keys compared", rate).await?;
-    check.pass(STANDBY, "copies checked for their originals", rate).await?;
+    let compared = check.pass(SERVING, originals.pass("keys compared", keys, rate)).await?;
+    check.pass(STANDBY, copies.pass("copies checked for their originals", keys, rate)).await?;
     check.judge().await?;
     let Check { busy, opaque, differing, .. } = check;
     say(&format!(
@@ -62,13 +64,14 @@ struct Suspect {
 
 impl Check<'_> {
     /// Compares the keys that `side` lists; of the standby's, only those that the other lacks. Returns their number.
-    async fn pass(&mut self, side: usize, what: &str, rate: Option<u64>) -> Result<usize> {
-        let (progress, mut count) = (Progress::new(what, self.sides[side].sum(Server::size), rate), 0);
+    async fn pass(&mut self, side: usize, progress: Progress) -> Result<usize> {
+        let mut count = 0;
         for at in 0..self.sides[side].all.len() {
             let mut scan = Scan::new(&["SCAN"], &[], &mut self.sides[side].all[at]).await?;
             while let Some((db, mut keys)) = scan.next(&mut self.sides[side].all[at], &progress).await? {
-                progress.advance(keys.len(), keys.len()).await;
+                let listed = keys.len();
                 keys.retain(|key| self.sides[side].wants(at, key));
+                progress.advance(keys.len(), listed).await;
                 let keys = if side == STANDBY { self.sides[SERVING].absent(db, keys).await? } else { keys };
                 count += keys.len();
                 self.compare(db, keys).await?;

@@ -9,13 +9,13 @@ use futures::future::try_join_all;
 use weft_redis::resp::Value;
 use weft_routing::route::is_internal;
 use weft_routing::slot_map::{ShardId, SlotMap};
-use weft_shards::topology::layout::{Layout, Step, key_text};
+use weft_shards::topology::layout::{Layout, Phase, Step, key_text};
 
 use super::inventory;
 use crate::copier::{BATCH, Code, Copier, Entry, Method, Reading, Scan, Server, Servers, Sink, Wanted, is_refusal_of_dump};
 use crate::fleet::Fleet;
 use crate::fleet::switch::Copies;
-use crate::job::{Lasting, Progress, counted, say};
+use crate::job::{Lasting, Progress, Share, counted, key_cost, say};
 
 /// One attempt at the keys of a step.
 pub(super) struct StepCopy {
@@ -52,8 +52,43 @@ impl StepCopy {
         })
     }
 
+    /// Estimates the passes that the step has yet to make: a purge, a search for strays, the copy, another purge, and another search.
+    pub(super) async fn costs(&mut self, layout: &Layout, deletes_strays: bool) -> Result<[f64; 5]> {
+        let purge = self.inventory_len().await? as f64 * key_cost(self.rate);
+        let last_search = if deletes_strays { self.servers.sum(Server::size) as f64 } else { 0.0 };
+        if self.step.phase == Phase::Cleaning {
+            return Ok([0.0, 0.0, 0.0, purge, last_search]);
+        }
+        let listing = self.size_of(&self.step.sources) as f64;
+        let moving = listing * layout.fraction_moved_by(&self.step) * key_cost(self.rate);
+        Ok([purge, self.size_of(&self.step.targets) as f64, listing + moving, moving, last_search])
+    }
+
+    /// How many entries the inventories of the targets have.
+    async fn inventory_len(&mut self) -> Result<u64> {
+        let mut len = 0;
+        for target in self.targets() {
+            let server = self.server(target)?;
+            server.look().await?;
+            for (db, size) in Vec::from_iter(server.sizes()) {
+                server.select(db).await?;
+                len += match server.call(&["SCARD", inventory::KEY]).await {
+                    // Only the estimate needs this right.
+                    Err(error) if error.is::<Lasting>() => size,
+                    reply => reply?.integer().map_or(0, i64::unsigned_abs),
+                };
+            }
+        }
+        Ok(len)
+    }
+
+    fn size_of(&self, shards: &[String]) -> u64 {
+        self.servers.all.iter().filter(|server| shards.contains(&server.name)).map(Server::size).sum()
+    }
+
     /// Of each key that was copied, deletes the one that `layout` does not use: the copy before the switch, and the original after it.
-    pub(super) async fn purge(&mut self, layout: &Layout) -> Result<()> {
+    pub(super) async fn purge(&mut self, layout: &Layout, share: Share) -> Result<()> {
+        let progress = share.pass("duplicates deleted", self.inventory_len().await?, self.rate);
         let map = self.map_of(layout);
         for target in self.targets() {
             let delete = async |this: &mut Self, db, entries: &[Bytes]| {
@@ -69,31 +104,33 @@ impl StepCopy {
                 }
                 Ok(())
             };
-            self.scan(target, &["SSCAN", inventory::KEY], |_, _| true, delete).await?;
+            self.scan(target, &["SSCAN", inventory::KEY], &progress, |_, _| true, delete).await?;
         }
         Ok(())
     }
 
     /// Deletes all keys of the step at `shards` that belong elsewhere in `layout`, whoever has put them there.
-    pub(super) async fn sweep(&mut self, layout: &Layout, shards: &[String]) -> Result<()> {
+    pub(super) async fn sweep(&mut self, layout: &Layout, shards: &[String], share: Share) -> Result<()> {
+        let progress = share.pass("keys searched for strays", self.size_of(shards), self.rate);
         let map = self.map_of(layout);
         for shard in shards.iter().filter_map(|name| map.shard_named(name)).collect::<BTreeSet<_>>() {
             let is_astray = |this: &Self, key: &[u8]| owner(&this.step, &map, key).is_some_and(|owner| owner != shard);
             let delete = async |this: &mut Self, db, keys: &[Bytes]| this.change(DELETE, shard, db, "", keys.to_vec()).await.map(drop);
-            self.scan(shard, &["SCAN"], is_astray, delete).await?;
+            self.scan(shard, &["SCAN"], &progress, is_astray, delete).await?;
         }
         Ok(())
     }
 
     /// Prints how many strays the switch brings to light. The targets must have no copies.
-    pub(super) async fn report_strays(&mut self) -> Result<()> {
+    pub(super) async fn report_strays(&mut self, share: Share) -> Result<()> {
+        let progress = share.pass("keys searched for strays", self.size_of(&self.step.targets), self.rate);
         for target in self.targets() {
             let appears = |this: &Self, key: &[u8]| {
                 !is_internal(key)
                     && owner(&this.step, &this.after, key) == Some(target)
                     && owner(&this.step, &this.servers.map, key) != Some(target)
             };
-            let count = self.scan(target, &["SCAN"], appears, async |_: &mut Self, _, _: &[Bytes]| Ok(())).await?;
+            let count = self.scan(target, &["SCAN"], &progress, appears, async |_: &mut Self, _, _: &[Bytes]| Ok(())).await?;
             if count > 0 {
                 let name = &self.server(target)?.name;
                 let strays = counted(count, "stray key", "stray keys");
@@ -104,7 +141,7 @@ impl StepCopy {
     }
 
     /// Copies every key once.
-    pub(super) async fn copy_all(&mut self, fleet: &Fleet) -> Result<Following<'_>> {
+    pub(super) async fn copy_all(&mut self, fleet: &Fleet, share: Share) -> Result<Following<'_>> {
         let (step, after) = (self.step.clone(), self.after.clone());
         let moves: Wanted =
             Box::new(move |before, shard, key| owner(&step, before, key) == Some(shard) && owner(&step, &after, key) != Some(shard));
@@ -112,7 +149,7 @@ impl StepCopy {
         let mut copier =
             Copier::new(Servers::new(self.servers.map.clone(), sources, moves), &Method::new(&fleet.config.upstream, Reading::Scan))
                 .await?;
-        let progress = Progress::new("keys copied or passed over", copier.source.sum(Server::size), self.rate);
+        let progress = share.pass("keys copied or passed over", copier.source.sum(Server::size), self.rate);
         let copied = copier.copy_all(self, &progress).await?;
         for target in self.targets() {
             copier.save(self.server(target)?).await?;
@@ -131,13 +168,13 @@ impl StepCopy {
         &mut self,
         shard: ShardId,
         command: &[&str],
+        progress: &Progress,
         wanted: impl Fn(&Self, &[u8]) -> bool,
         treat: impl AsyncFn(&mut Self, u32, &[Bytes]) -> Result<()>,
     ) -> Result<usize> {
-        let (rate, server) = (self.rate, self.server(shard)?);
-        let (mut scan, mut count) = (Scan::new(command, &[], server).await?, 0);
-        let progress = Progress::new(&format!("keys of `{}` tidied", server.name), server.size(), rate);
-        while let Some((db, listed)) = scan.next(self.server(shard)?, &progress).await? {
+        let mut scan = Scan::new(command, &[], self.server(shard)?).await?;
+        let mut count = 0;
+        while let Some((db, listed)) = scan.next(self.server(shard)?, progress).await? {
             let keys: Vec<Bytes> = listed.iter().filter(|key| wanted(self, key)).cloned().collect();
             for keys in keys.chunks(BATCH) {
                 treat(self, db, keys).await?;

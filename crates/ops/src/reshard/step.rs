@@ -10,10 +10,10 @@ use crate::copier::busiest;
 use crate::fleet::Fleet;
 use crate::fleet::proxies::attentive;
 use crate::fleet::switch::change_over;
-use crate::job::say;
+use crate::job::{Share, say};
 
 /// Carries out the present step. If there is none, decides what follows. Fails unless the layout names `mover`.
-pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool) -> Result<()> {
+pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool, job: &Share) -> Result<()> {
     let mut layout = fleet.own(mover)?;
     fleet.spread(&layout).await?;
     let Some(step) = layout.step().cloned() else { return go_on(fleet, &layout).await };
@@ -21,21 +21,24 @@ pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool) -
     // Proxies have to hide copies before there are any.
     attentive(fleet, &layout).await?;
     let mut has_inventory = inventory::exists(fleet, &layout, &step).await?;
+    let changes_rules = layout.next_rules().is_some();
+    let costs = copier.costs(&layout, deletes_strays).await?;
+    let [old_copies, strays, copying, cleaning, last_strays] = job.part(layout.reshard_progress()).split(costs);
     if step.phase != Phase::Cleaning {
         say(&match layout.next_rules() {
             Some(rules) => format!("moving the keys that `{}` places otherwise", affinity::yaml(rules)),
             None => format!("moving {} from {} to {}", ranges_text(&step.slots), step.sources.join(", "), step.targets.join(", ")),
         });
-        copier.purge(&layout).await?;
+        copier.purge(&layout, old_copies).await?;
         if deletes_strays || !has_inventory {
-            copier.sweep(&layout, &step.targets).await?;
+            copier.sweep(&layout, &step.targets, strays).await?;
         } else {
-            copier.report_strays().await?;
+            copier.report_strays(strays).await?;
         }
         if !std::mem::replace(&mut has_inventory, true) {
             inventory::renew(fleet, &layout, Some(&step)).await?;
         }
-        let (switched, paused_for) = change_over(fleet, mover, &mut copier.copy_all(fleet).await?).await?;
+        let (switched, paused_for) = change_over(fleet, mover, &mut copier.copy_all(fleet, copying).await?).await?;
         say(&format!("clients were held for {} ms; {}", paused_for.as_millis(), progress(&switched)));
         layout = switched;
         fleet.spread(&layout).await?;
@@ -43,9 +46,13 @@ pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool) -
     }
     // No failover may take the switch back once the old keys are deleted.
     copier.replicate().await?;
-    copier.purge(&layout).await?;
+    copier.purge(&layout, cleaning).await?;
     if deletes_strays || !has_inventory {
-        copier.sweep(&layout, &[step.sources, step.targets].concat()).await?;
+        copier.sweep(&layout, &[step.sources, step.targets].concat(), last_strays).await?;
+    }
+    // New rules may move few keys or all.
+    if changes_rules {
+        job.forget_speed();
     }
     say(&busiest());
     // Nor may it bring them back once the inventory is gone.

@@ -127,6 +127,7 @@ impl Console {
             "cross_shard_calls": shared.metrics.cross_shard_calls(),
             "shards": shards,
             "migration": migration(shared),
+            "reshard": reshard(shared),
             "transactions": transactions,
             "scripts": scripts(shared, caller),
             "clients": operator::console::clients(&shared.registry, CLIENTS_SHOWN).into_iter().map(|fields| {
@@ -185,6 +186,14 @@ async fn ask(shared: &Shared, inquiry: Inquiry, sight: Sight) -> Option<Json> {
     shared.questions.try_send(Question::Transactions(inquiry, sight, answer)).ok()?;
     let reply = timeout(ANSWER_TIME_MAX, answered).await.ok()?.ok()?;
     Value::parse(&reply).ok().map(|reply| of_reply(&reply))
+}
+
+/// How far the reshard is, if one is under way. The layout tells that only for each phase.
+fn reshard(shared: &Shared) -> Option<Json> {
+    let layout = shared.topology.register()?.layout();
+    let keys = layout.reshard.as_ref()?.keys;
+    let percent = (layout.reshard_progress().start * 100.0) as u64;
+    Some(json!({ "percent": percent, "keys": keys }))
 }
 
 /// Where the migration stands, if one is under way.

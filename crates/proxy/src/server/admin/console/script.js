@@ -206,6 +206,7 @@ function show(sample) {
   showProblems(sample);
   showRates(sample);
   showMigration(sample);
+  showReshard(sample);
   showShards(sample);
   showTransactions(sample, transactions);
   showCommands(sample);
@@ -310,6 +311,11 @@ const isFull = shard => shard.maxmemory > 0 && shard.used_memory > shard.maxmemo
 function showMigration({ migration }) {
   byId('migration').hidden = !migration;
   write(byId('migration-note'), migration ? migration.lines.map(line => `${plain(line)}.`).join(' ') : '');
+}
+
+function showReshard({ reshard }) {
+  byId('reshard').hidden = !reshard;
+  write(byId('reshard-note'), reshard ? `${reshard.percent}% done before the present phase. Keys moved: ${reshard.keys}.` : '');
 }
 
 function showShards(sample) {
