@@ -43,9 +43,10 @@ impl ComputedKeys {
         self.used.set((!has_raised).then_some(notes.used_computed));
     }
 
+    /// Whether `name` is a computed key that the last run is not known to have used.
     fn is_unused(&self, name: &[u8]) -> bool {
         let Some(position) = self.names.iter().position(|other| other == name) else { return false };
-        self.used.get().is_some_and(|used| used & (1 << position) == 0)
+        self.used.get().is_none_or(|used| used & (1 << position) == 0)
     }
 }
 

@@ -75,6 +75,21 @@ fn a_call_that_skips_its_foreign_key_stays_in_place() {
 }
 
 #[test]
+fn a_script_that_raises_errors_without_its_foreign_key_returns_to_its_shard() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let [own, alarms] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let script = format!("if ARGV[1] == 'rare' then return redis.call('INCR', '{alarms}') end return redis.call('LPOP', KEYS[1])");
+    client.must_ok(&["SET", &own, "no list"]);
+    assert_eq!(eval(&mut client, &script, &[&own], &["rare"]), Reply::Integer(1));
+    client.must_err(&["EVAL", &script, "1", &own, "usual"], "WRONGTYPE");
+    let runs = runs_on_copies(&shards);
+    client.must_err(&["EVAL", &script, "1", &own, "usual"], "WRONGTYPE");
+    assert_eq!(runs_on_copies(&shards), runs);
+}
+
+#[test]
 fn a_pipeline_of_calls_with_computed_keys_on_several_shards_shares_commits() {
     const MOVE: &str = "redis.call('DECR', ARGV[1]) return redis.call('INCR', ARGV[2])";
     for mode in Mode::ALL {
