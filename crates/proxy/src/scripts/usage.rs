@@ -33,8 +33,8 @@ pub(crate) struct Usage {
     unproven: Option<Unproven>,
     /// Why the latest call on copies that could not join a group could not. `None` if all could.
     ungrouped: Option<Ungrouped>,
-    /// Until then its calls join no group, because they were too slow for one.
-    slow_until: Option<Instant>,
+    /// Its calls were too slow for a group. They join none until then, and until `calls` has reached that number.
+    slow_until: Option<(Instant, u64)>,
     /// The latest cross-shard calls. A reader analyses them without the lock.
     latest: Arc<ScriptCalls>,
 }
@@ -62,7 +62,7 @@ impl Usages {
     /// Notes the `obstacle` that keeps the call `request` out of groups. Returns it, or else one that earlier calls have shown.
     pub(crate) fn note_obstacle(&self, request: &Request, mut obstacle: Option<Ungrouped>) -> Option<Ungrouped> {
         self.update(&name(request), |usage| {
-            obstacle = obstacle.or(usage.is_slow().then_some(Ungrouped::Slow));
+            obstacle = obstacle.or(usage.is_slow(Instant::now()).then_some(Ungrouped::Slow));
             usage.ungrouped = obstacle.or(usage.ungrouped);
         });
         obstacle
@@ -71,7 +71,7 @@ impl Usages {
     /// Notes that most calls of the script of `request` were too slow for their group.
     pub(crate) fn note_slow(&self, request: &Request) {
         self.update(&name(request), |usage| {
-            usage.slow_until = Some(Instant::now() + SLOW_TIME);
+            usage.slow_until = Some((Instant::now() + SLOW_TIME, usage.calls + SLOW_CALLS));
             usage.ungrouped = Some(Ungrouped::Slow);
         });
     }
@@ -79,7 +79,7 @@ impl Usages {
     /// Whether [`note_slow`](Self::note_slow) has lately been called for the script of `request`.
     pub(crate) fn is_slow(&self, request: &Request) -> bool {
         let name = name(request);
-        self.lock().get(&name[..]).is_some_and(Usage::is_slow)
+        self.lock().get(&name[..]).is_some_and(|usage| usage.is_slow(Instant::now()))
     }
 
     /// Notes a call that `search` has computed on copies.
@@ -173,8 +173,8 @@ impl Usages {
 }
 
 impl Usage {
-    fn is_slow(&self) -> bool {
-        self.slow_until.is_some_and(|until| Instant::now() < until)
+    fn is_slow(&self, now: Instant) -> bool {
+        self.slow_until.is_some_and(|(time, calls)| now < time || self.calls < calls)
     }
 }
 
@@ -201,8 +201,9 @@ fn name(request: &Request) -> SmallVec<[u8; 64]> {
     name
 }
 
-/// How long the calls of a slow script stay out of groups.
+/// How long the calls of a slow script stay out of groups. Without the count, each burst of a rarely called script would try one in vain.
 const SLOW_TIME: Duration = Duration::from_secs(1);
+const SLOW_CALLS: u64 = 256;
 
 const KEPT_MAX: usize = 1_000;
 
@@ -214,6 +215,17 @@ const NAME_BYTES_MAX: usize = 128;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pause_alone_does_not_bring_a_slow_script_back_into_groups() {
+        let usages = Usages::default();
+        let call = Request::new(&["EVALSHA", "slow", "0"]);
+        usages.note_slow(&call);
+        let later = Instant::now() + SLOW_TIME;
+        assert!(usages.costliest()[0].1.is_slow(later));
+        usages.note(&call, SLOW_CALLS, SLOW_CALLS, Duration::ZERO);
+        assert!(!usages.costliest()[0].1.is_slow(later));
+    }
 
     #[test]
     fn scripts_that_run_once_leave_room_for_the_costly_ones() {
