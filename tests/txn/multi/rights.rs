@@ -191,8 +191,11 @@ impl Bench {
 fn withdraw_each_while_weft_runs(mode: Mode) {
     let mut bench = Bench::start(mode);
     let weft = bench.weft(20_000);
-    // UNWATCH comes last: without it, connections keep watches that break later transactions.
-    for right in RIGHTS.split(' ').filter(|right| *right != "unwatch").chain(["unwatch"]) {
+    // If weft's periodic probe finds a needed right missing, it refuses transactions until its next one. So the rights that must refuse
+    // nothing come first. UNWATCH comes last: without it, connections keep watches that break later transactions.
+    let mut rights = Vec::from_iter(RIGHTS.split(' '));
+    rights.sort_by_key(|right| (is_needed(right), *right == "unwatch"));
+    for right in rights {
         bench.withdraw(right);
         bench.run_all(&weft, right);
     }
