@@ -42,9 +42,9 @@ pub fn bundle(terms: &Terms, slots: &[(&Batch, usize)]) -> Pieces {
 /// The commit at `participant` that knows only the `keys` of the record, and declares all that it uses. Resolvers send it, and so does a
 /// coordinator after a refusal. With `all`, the script also runs a batch that should run natively, if it can run all of its commands.
 pub fn from_record(tid: TxnId, participant: &Participant, keys: &[KeyLock], kept_max: u32, all: bool) -> Pieces {
-    let way = if all { Way::Force } else { Way::Decode };
+    let way = if all { CommitWay::Force } else { CommitWay::Decode };
     let parameters = Parameters {
-        plan: Plan { way, kept_max, layout: None },
+        plan: CommitPlan { way, kept_max, layout: None },
         mset_args: &[],
         release: Release { tid, participant, keys, are_declared: true },
     };
@@ -55,7 +55,7 @@ pub fn from_record(tid: TxnId, participant: &Participant, keys: &[KeyLock], kept
 
 /// The parameters of the function `commit` in `lua/commit.lua`.
 struct Parameters<'a> {
-    plan: Plan,
+    plan: CommitPlan,
     /// Undeclared keys for which the script checks the right to MSET.
     mset_args: &'a [KeyLock],
     release: Release<'a>,
@@ -66,13 +66,13 @@ impl<'a> Parameters<'a> {
         let kept_max = terms.kept_reply_bytes_max;
         let positions = batch.positions(batch_at);
         let way = match positions.len() {
-            1 if batch.has_only_sets() && kept_max >= PACKED_OK_BYTES => Way::Set,
-            1 => Way::One,
-            _ => Way::Each,
+            1 if batch.has_only_sets() && kept_max >= PACKED_OK_BYTES => CommitWay::Set,
+            1 => CommitWay::One,
+            _ => CommitWay::Each,
         };
         let layout = Layout { length: batch_at + batch.packed_len(), batch_at, proto: terms.proto, positions };
         let release = Release { tid: terms.tid, participant: &batch.participant, keys: &batch.keys, are_declared: false };
-        Self { plan: Plan { way, kept_max, layout: Some(layout) }, mset_args, release }
+        Self { plan: CommitPlan { way, kept_max, layout: Some(layout) }, mset_args, release }
     }
 
     fn write(&self, call: &mut FrameWriter) {
@@ -85,14 +85,14 @@ impl<'a> Parameters<'a> {
 }
 
 /// How the script finds and runs the commands.
-struct Plan {
-    way: Way,
+struct CommitPlan {
+    way: CommitWay,
     /// The most bytes of replies that the record keeps.
     kept_max: u32,
     layout: Option<Layout>,
 }
 
-impl Plan {
+impl CommitPlan {
     fn fields(&self) -> Fields {
         let mut fields = Fields::default();
         fields.text(self.way.name());
@@ -113,7 +113,7 @@ impl Plan {
 
 /// Chooses the function of `lua/lib/staged.lua` that runs the commands.
 #[derive(Clone, Copy)]
-enum Way {
+enum CommitWay {
     /// A lone SET without options, or a lone MSET.
     Set,
     /// Any other lone command.
@@ -126,7 +126,7 @@ enum Way {
     Force,
 }
 
-impl Way {
+impl CommitWay {
     fn name(self) -> &'static [u8] {
         match self {
             Self::Set => b"set",

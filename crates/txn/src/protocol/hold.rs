@@ -7,7 +7,7 @@ use weft_redis::resp::{Pieces, Request, Value};
 
 use super::answer::{self, Said};
 use super::bundle::SLOT_BYTES;
-use super::lock_fields::{self, Part};
+use super::lock_fields::{self, PartFields};
 use super::{Batch, KeyLock, LockMode, Locked, Participant, Refusal, Script, State, Terms, TxnId, internal_keys, lock_set};
 
 /// A participant's answer to hold.
@@ -78,7 +78,7 @@ pub fn request(terms: &Terms, batch: &Batch, again: bool) -> Pieces {
     let mut call = Script::Hold.declaring(&batch.keys, Some(&batch.participant), 2, SLOT_BYTES * (1 + batch.keys.len()));
     let mut fields = lock_fields::attempt(terms, again);
     fields.write(&mut call);
-    Part::locks_only(terms.tid, batch).pack(&mut fields);
+    PartFields::locks_only(terms.tid, batch).pack(&mut fields);
     fields.write(&mut call);
     call.finish()
 }

@@ -17,7 +17,7 @@ pub(super) fn attempt(terms: &Terms, is_held: bool) -> Fields {
 }
 
 /// What a step that takes locks checks and writes at one participant. `lua/lib/parts.lua` reads it.
-pub(super) struct Part<'a> {
+pub(super) struct PartFields<'a> {
     pub(super) tid: TxnId,
     pub(super) batch: &'a Batch,
     /// Where the commands whose rights need a check are in the record's body. With `None`, prepare decodes and examines all of them.
@@ -27,7 +27,7 @@ pub(super) struct Part<'a> {
     pub(super) conditions: &'a [Condition],
 }
 
-impl<'a> Part<'a> {
+impl<'a> PartFields<'a> {
     /// The part of a step that checks only locks.
     pub(super) fn locks_only(tid: TxnId, batch: &'a Batch) -> Self {
         Self { tid, batch, positions: None, mset_args: &[], conditions: &[] }

@@ -8,7 +8,7 @@ use super::answer::{self, Said};
 use super::batch::Positions;
 use super::bundle::SLOT_BYTES;
 use super::fields::{Fields, VALUES_MAX};
-use super::lock_fields::{self, Part};
+use super::lock_fields::{self, PartFields};
 use super::{Batch, Locked, Refusal, Refused, Script, State, Terms, TxnId, Unmet, denial, memory, record};
 
 /// A participant's answer to prepare.
@@ -146,8 +146,8 @@ fn write_participant(call: &mut FrameWriter, terms: &Terms, batch: &Batch, run_i
 }
 
 /// The part for `batch`, with the cheapest check that covers its rights. The batch begins at `offset_in_body`.
-fn part(tid: TxnId, batch: &Batch, offset_in_body: usize, keys: Keys) -> Part<'_> {
-    let mut part = Part { tid, batch, positions: None, mset_args: &[], conditions: &batch.conditions };
+fn part(tid: TxnId, batch: &Batch, offset_in_body: usize, keys: Keys) -> PartFields<'_> {
+    let mut part = PartFields { tid, batch, positions: None, mset_args: &[], conditions: &batch.conditions };
     if batch.keys.is_empty() || batch.commands.iter().any(|command| is_rank_with_score(&command.request)) {
         return part;
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use weft_redis::resp::Pieces;
 
 use super::answer::{self, Said};
-use super::lock_fields::{self, Part};
+use super::lock_fields::{self, PartFields};
 use super::script::Locks;
 use super::{Batch, Command, Locked, Refusal, Script, State, Terms, record};
 
@@ -29,7 +29,7 @@ pub fn request(terms: &Terms, batch: &Batch, run_id: &str, computed: bool) -> Pi
     fields.number(terms.kept_reply_bytes_max.into());
     fields.flag(computed);
     fields.write(&mut call);
-    Part::locks_only(terms.tid, batch).pack(&mut fields);
+    PartFields::locks_only(terms.tid, batch).pack(&mut fields);
     fields.write(&mut call);
     record::write_body(&mut call, &record::about(terms, batch, run_id), batch);
     call.finish()
