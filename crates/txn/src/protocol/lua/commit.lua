@@ -31,8 +31,11 @@ local function commit(may_mset, plan, mset_args, tid, prefix, other_locks, ...)
     if refusal then return refusal end
   end
   -- The rights may have changed since prepare. Commands must not run unless an MSET can close the record: mark it as committed.
-  if may_mset and mset_args then
-    may_mset = redis.acl_check_cmd('MSET', cmsgpack.unpack(mset_args))
+  -- `may_mset` is already true if a bundle has asked for all of its records at once.
+  if mset_args then
+    may_mset = redis.acl_check_cmd('MSET', key, '', cmsgpack.unpack(mset_args))
+  elseif not may_mset then
+    may_mset = redis.acl_check_cmd('MSET', key, '')
   end
   if not may_mset then
     return rights.forbidden('MSET')
@@ -74,16 +77,15 @@ local function commit(may_mset, plan, mset_args, tid, prefix, other_locks, ...)
   return answer, size
 end
 
-local may_mset = redis.acl_check_cmd('MSET', rights.ANY_KEY, '')
-
 -- One participant.
 if KEYS[1] then
-  local answer = commit(may_mset, cmsgpack.unpack(ARGV[1]))
+  local answer = commit(nil, cmsgpack.unpack(ARGV[1]))
   return answer
 end
 
 -- A bundle answers a list, or one 'committed' for all. weft commits a slot alone if its answer is false or missing.
 local REPLY_BYTES_MAX = 64 * 1024
+local may_mset = redis.acl_check_cmd('MSET', rights.ANY_KEY, '')
 local answers = {}
 local are_all_ok = true
 local reply_bytes = 0
