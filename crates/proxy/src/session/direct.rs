@@ -4,6 +4,8 @@
 //! The route takes plain commands, messages, proven scripts, and transactions of one participant. It never waits. If a request cannot be sent
 //! now, the route names the [`Obstacle`]. If the request meets a lock at its shard, the window leaves it to the scheduler to try again.
 
+#![expect(clippy::result_large_err, reason = "a declined plan moves on to another route, and a box would cost an allocation")]
+
 mod apart;
 mod atomic;
 mod backoff;
