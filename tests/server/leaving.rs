@@ -108,12 +108,13 @@ fn a_pop_takes_nothing_if_its_client_has_left_while_reads_were_retried_together(
 
 #[test]
 fn a_write_before_quit_is_retried_although_its_client_does_not_read() {
-    let shards = Shards::fixed(Flavor::main(), 2);
-    let weft = patient(&shards).start();
+    let shards = Shards::cluster(Flavor::main(), 2);
+    let weft = patient(&shards).set("workers", 1).start();
     let [large, locked] = [0, 1].map(|shard| shards.key_on(shard, "k"));
     let mut watcher = weft.client();
     // More than the buffers of a connection hold.
     watcher.must_int(&format!("SETRANGE {large} 15999999 x"), 16_000_000);
+    watcher.must_int(&format!("DEL {locked}"), 0);
     shards.lock(&locked, OWNER, FOR_EVER);
     let mut quitter = weft.client();
     quitter.send_raw(format!("GET {large}\r\nINCR {locked}\r\nQUIT\r\n"));
