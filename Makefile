@@ -105,7 +105,7 @@ versions: ## The same, and then on what each older release has stored
 	@$(MAKE) versions-previous
 	$(call with_release,62d93ec9,versions::stored,third_release)
 	$(call with_release,44af3390,versions::stored,third_release)
-	$(call with_release,c371515c,versions::stored fourth_release,third_release)
+	$(call with_release,c371515c,versions::stored,third_release)
 	$(call with_release,4ca4851,versions::stored,)
 	$(call with_release,b484f93,versions::stored early_releases,third_release recent_releases)
 	$(call with_release,f361f85,versions::stored early_releases,third_release recent_releases later_releases)
