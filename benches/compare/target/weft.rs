@@ -34,9 +34,9 @@ pub(crate) fn quiet(site: &Site<'_>, settings: &str) -> anyhow::Result<Command> 
     Ok(weft)
 }
 
-/// A strict weft that serves its metrics at `admin`.
-pub(crate) fn with_admin(site: &Site<'_>, admin: SocketAddr) -> anyhow::Result<Command> {
-    command(program(), site, "strict", &format!("admin: \"{admin}\"\n"))
+/// A strict weft that serves its metrics at `admin`, with this value of `pipeline_order`.
+pub(crate) fn with_admin(site: &Site<'_>, admin: SocketAddr, order: &str) -> anyhow::Result<Command> {
+    command(program(), site, "strict", &format!("admin: \"{admin}\"\npipeline_order: {order}\n"))
 }
 
 /// A strict weft with this value of `wait_replicas`.

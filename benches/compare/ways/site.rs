@@ -60,7 +60,7 @@ impl Shards {
         }
         let distant = addresses.iter().copied().map(relay::start).collect::<io::Result<_>>()?;
         let shards = Self { servers, distant, is_cluster, placement: Placement::default(), directory };
-        let weft = shards.start_weft(&addresses, None)?;
+        let weft = shards.start_weft(&addresses, "transactions", None)?;
         keyspace::fill(&mut Client::connect(weft.server.address())?, KEYS, VALUE_BYTES)?;
         Ok(Self { placement: Placement::learn(&mut shards.connect()?, KEYS)?, ..shards })
     }
@@ -73,7 +73,7 @@ impl Shards {
         }
         let is_distant = matches!(work.kind, Kind::Distant | Kind::LongestWait);
         let shards = if is_distant { self.distant.clone() } else { self.servers.iter().map(Server::address).collect() };
-        let wefts = (0..work.wefts).map(|_| self.start_weft(&shards, off)).collect::<Result<Vec<_>>>()?;
+        let wefts = (0..work.wefts).map(|_| self.start_weft(&shards, work.order, off)).collect::<Result<Vec<_>>>()?;
         let addresses: Vec<SocketAddr> = wefts.iter().map(|weft| weft.server.address()).collect();
         let steps = || work.operation.hops.iter().flatten();
         let has_scripts = steps().any(|step| matches!(step, Step::AddJob | Step::Eval | Step::EvalSha(_)));
@@ -116,10 +116,10 @@ impl Shards {
         self.servers.iter().map(|server| Client::connect(server.address())).collect()
     }
 
-    fn start_weft(&self, shards: &[SocketAddr], off: Option<&str>) -> Result<Weft> {
+    fn start_weft(&self, shards: &[SocketAddr], order: &str, off: Option<&str>) -> Result<Weft> {
         let site = Site { listen: free_address(), shards, is_cluster: self.is_cluster, workers: 2, directory: self.directory.path() };
         let (admin, ways) = (free_address(), format!("WEFT_WAYS={}", off.map(|name| format!("{name}=off")).unwrap_or_default()));
-        let command = run_by(Path::new("env"), &[&ways], &target::weft_with_admin(&site, admin)?);
+        let command = run_by(Path::new("env"), &[&ways], &target::weft_with_admin(&site, admin, order)?);
         Ok(Weft { server: Server::start("weft", Side::Measured.bind(command), site.listen, site.directory)?, admin })
     }
 }

@@ -7,6 +7,8 @@ use crate::operation::{A, B, Draw, Operation, Step, TRANSFER, WATCH_LOOP};
 pub(super) struct Work {
     pub(super) title: &'static str,
     pub(super) is_cluster: bool,
+    /// The value of `pipeline_order`.
+    pub(super) order: &'static str,
     pub(super) operation: Operation,
     /// Operations that take its place at random, each with its part in percent.
     pub(super) mixed: Vec<(usize, Operation)>,
@@ -80,6 +82,15 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
             let steps: Vec<Step> = [EvalSha(A)].into_iter().chain((1..10).map(Get)).collect();
             vec![work("60 requests in flight: nine GETs to one script", &[&steps], Draw::Apart(3)).pipelined(6).through(1, 1).in_cluster()]
         }
+        "merged_chains" => {
+            let scripts = work("64 scripts of a key each in flight", &[&[EvalSha(A)]], Draw::Apart(3));
+            let sets = work("64 SETs in flight, `pipeline_order: all`", &[&[Set(A)]], Draw::Apart(3));
+            vec![scripts.pipelined(64).through(1, 1), sets.pipelined(64).through(1, 1).ordered("all").in_cluster()]
+        }
+        "head_start" => {
+            let steps = [Get(0), EvalSha(1), EvalSha(2), EvalSha(3), EvalSha(4), EvalSha(5)];
+            vec![work("a pipeline of a GET and five scripts, 1 ms away", &[&steps], Draw::Apart(3)).through(1, 1).distant()]
+        }
         "repeats_together" => {
             let sets = work("pipelines of 64 SETs on 200 keys, beside transactions, 1 ms away", &[&[Set(A)]], Draw::FewKeys);
             vec![sets.pipelined(64).beside(80, TWO_SETS).through(2, 8).distant()]
@@ -96,7 +107,13 @@ pub(super) fn suiting(name: &str) -> Vec<Work> {
             vec![readers.beside(5, &[&[Set(A)]]).through(4, CLIENTS).longest_wait()]
         }
         "proofs" => vec![work("a queue's script under one hash tag", &[&[AddJob]], Draw::TwoShards)],
-        "direct_calls" => vec![work("a rate limiter's script", &[&[EvalSha(A)]], Draw::TwoShards)],
+        "direct_calls" => {
+            let limiter = |title| work(title, &[&[EvalSha(A)]], Draw::TwoShards);
+            vec![
+                limiter("a rate limiter's script"),
+                limiter("the same in pipelines of 16, `pipeline_order: none`").pipelined(16).ordered("none"),
+            ]
+        }
         _ => Vec::new(),
     }
 }
@@ -118,6 +135,8 @@ pub(super) fn counters(name: &str) -> &'static [&'static str] {
         "chains" => &["chain"],
         "held_pipelines" => &["held_pipeline"],
         "unlocked_reads" => &["unlocked_read"],
+        "merged_chains" => &["merged_chains"],
+        "head_start" => &["head_start"],
         "repeats_together" => &["repeated_together"],
         "convoys" => &["convoy"],
         "turnstiles" => &["turnstile"],
@@ -131,6 +150,7 @@ fn work(title: &'static str, hops: &[&[Step]], draw: Draw) -> Work {
     Work {
         title,
         is_cluster: false,
+        order: "transactions",
         operation: Operation::new(hops, draw),
         mixed: Vec::new(),
         wefts: 1,
@@ -142,6 +162,10 @@ fn work(title: &'static str, hops: &[&[Step]], draw: Draw) -> Work {
 impl Work {
     fn in_cluster(self) -> Self {
         Self { is_cluster: true, ..self }
+    }
+
+    fn ordered(self, order: &'static str) -> Self {
+        Self { order, ..self }
     }
 
     fn distant(self) -> Self {

@@ -56,6 +56,10 @@ optimizations! {
     HeldPipelines = "held_pipelines";
     /// The reads among these requests take a snapshot instead of locks.
     UnlockedReads = "unlocked_reads";
+    /// The chains that these requests have at one shard go as one request.
+    MergedChains = "merged_chains";
+    /// These requests take their locks while earlier reads are still in flight.
+    HeadStart = "head_start";
     /// The commands of a pipeline that has met a lock are sent again together.
     RepeatsTogether = "repeats_together";
     /// The commands that wait for a key follow the first write that gets through.

@@ -56,6 +56,7 @@ pub async fn run_commands(shards: &Shards, chains: &[Vec<&Link>], holder: TxnId,
     };
     let Ok(Some(replies)) = elements(&reply) else { return Err(ExecError::OutcomeUnknown) };
     shards.counts.add(Counter::WayChain, u64::from(replies.len() > sent[0].lengths[0]));
+    shards.counts.add(Counter::WayMergedChains, u64::from(sent.len() > 1));
     let commands = sent.iter().flat_map(|chain| &chain.batch.commands);
     Ok(commands.zip(replies).map(|(command, reply)| command.restore(reply)).collect())
 }
@@ -84,6 +85,7 @@ pub async fn run_scripts(shards: &Shards, links: &[&Link], holder: TxnId, proto:
         return Ok(Vec::new());
     }
 
+    shards.counts.add(Counter::WayMergedChains, u64::from(links.len() > 1));
     let conn = target.node().chains(target.place.db, proto);
     // The guard keeps line breaks out of the reply of a proven script, so it needs no delimiter.
     let sent = call_by(&conn, frames as u32, false, |sink| {

@@ -9,6 +9,7 @@ use futures::StreamExt as _;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
+use weft_metrics::Counter;
 use weft_routing::order::profile::UnitKind;
 use weft_routing::order::retry::{Retry, RetrySteps};
 use weft_routing::order::round::{Round, RoundPolicy, Waiting};
@@ -123,7 +124,8 @@ impl Schedule {
         if window.has_retries() {
             return window.is_settled() && self.rounds.is_empty();
         }
-        let may_start_early = matches!(self.head_start, HeadStart::Possible) && !window.has_writes();
+        let is_first_round = matches!(self.head_start, HeadStart::Possible);
+        let may_start_early = is_first_round && !window.has_writes() && Optimization::HeadStart.is_allowed();
         self.has_changed && !self.jobs.is_empty() && self.rounds.len() < ROUNDS_MAX && (window.is_settled() || may_start_early)
     }
 
@@ -227,6 +229,7 @@ impl Schedule {
             Round::Held(group) if is_early && self.jobs[0].job.profile.writes => {
                 let (sender, earlier) = oneshot::channel();
                 self.head_start = HeadStart::Taken(sender);
+                client.context.counts.count(Counter::WayHeadStart);
                 round.push(self.begin_jobs(&group, runner, Manner::Held(Some(earlier))));
             }
             _ if is_early => self.head_start = HeadStart::Over,

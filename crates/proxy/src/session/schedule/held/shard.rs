@@ -31,7 +31,7 @@ pub(super) struct HeldShard<'a> {
 
 impl HeldShard<'_> {
     pub(super) async fn run(&self, chains: &[Chain<'_>]) {
-        let may_share = Optimization::Chains.is_allowed();
+        let may_share = Optimization::Chains.is_allowed() && Optimization::MergedChains.is_allowed();
         let mut commands = Vec::new();
         let mut scripts: BTreeMap<Place, Vec<&Chain<'_>>> = BTreeMap::new();
         let mut others = Vec::new();
