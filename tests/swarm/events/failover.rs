@@ -9,7 +9,7 @@ use crate::support::{PATIENCE, Reply, Server, eventually};
 use crate::swarm::finding::{Finding, Kind, catching};
 use crate::swarm::rig::{ask, info, insist};
 use crate::swarm::world::Event::{Backup, WeftKilled};
-use crate::swarm::world::Feature::{Cluster, Earlier, Name, NoWait, Redis8, Sentinel, Valkey, With};
+use crate::swarm::world::Feature::{Cluster, Name, NoWait, Redis8, Sentinel, Valkey, With};
 
 impl Conductor<'_, '_> {
     /// Afterwards the former primary is the replica.
@@ -173,8 +173,8 @@ impl Conductor<'_, '_> {
 
     /// Promotes the replica of a dead node. Often the wefts then have to find it while the cluster still takes the dead node for healthy.
     fn force_failover(&mut self, shard: usize) -> Result<(), Finding> {
-        // Within another event, a weft may be paused or dead. Version 0.5.0 waits until the cluster has marked the node as failed.
-        let stays_dead = self.open.len() == 1 && !self.stage.world.has(Earlier) && self.rng.u8(..3) > 0;
+        // Within another event, a weft may be paused or dead.
+        let stays_dead = self.open.len() == 1 && self.rng.u8(..3) > 0;
         let servers = &mut self.rig.servers;
         insist(&servers.replicas[shard], "CLUSTER FAILOVER TAKEOVER");
         if !stays_dead {
