@@ -1,4 +1,4 @@
--- Goes before the text of a library, behind the shim. It turns the library into a script that calls one of its functions. Everything ends
+-- Goes before the text of a library, behind the sandbox. It turns the library into a script that calls one of its functions. Everything ends
 -- up on the first line of the library's text, so that its lines keep their numbers. A function does not have KEYS and ARGV as globals. As
 -- at a server, a library sees another table as `redis` and `server` while it loads than its functions see later. So a library that keeps
 -- the first table cannot register functions later.

@@ -1,6 +1,6 @@
 -- Reads values for a computation, and writes nothing. Answers the server's versions, and for each key an array. It begins with null if the
--- key does not exist, and else with a DUMP, or with commands. For an excerpt, these follow: the type, the length of the value, that of
--- the excerpt, the size of the value, the members that were drawn, and the nodes of a stream. Pages of scans may follow any other value.
+-- key does not exist, and else with a DUMP, or with commands. For a partial copy, these follow: the type, the length of the value, that of
+-- the partial copy, the size of the value, the members that were drawn, and the nodes of a stream. Pages of scans may follow any other value.
 -- KEYS: the keys. ARGV: a word that hides the script from clients' MONITOR, the size of a small value, and for each key what
 -- `txn/compute/copy/fetch.rs` wants of it. That is one empty word at first.
 local values = require('values')
@@ -25,7 +25,7 @@ local function fetch(key, size, wanted)
   part.ranges = list(function() return list(word) end)
   local scans = list(word)
 
-  local function excerpt(bytes)
+  local function partial_copy(bytes)
     local kind = redis.call('TYPE', key).ok
     local counter = ({ string = 'STRLEN', list = 'LLEN', hash = 'HLEN', set = 'SCARD', zset = 'ZCARD', stream = 'XLEN' })[kind]
     -- Only its own server can read the value of a module. A placeholder has its time to live.
@@ -40,7 +40,7 @@ local function fetch(key, size, wanted)
   end
   if size and not string.find(letters, 'w') and (type(size) ~= 'number' or size > small) then
     -- Without the right to some command, the whole value serves.
-    local is_made, made = pcall(excerpt, tonumber(size))
+    local is_made, made = pcall(partial_copy, tonumber(size))
     if is_made and made then return made end
   end
 

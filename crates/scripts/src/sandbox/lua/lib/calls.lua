@@ -2,7 +2,7 @@
 local argument, notes = require('argument'), require('notes')
 local calls = {}
 
--- Notes a call that may have written `keys`. Only a call on an excerpt has an `id` of its own, and a `look`.
+-- Notes a call that may have written `keys`. Only a call on a partial copy has an `id` of its own, and a `look`.
 function calls.note(run, state, id, args, keys, reply, look)
   notes.add(run, 'on', id, cmsgpack.pack(state.prefix, run.resp, args, state.touched, keys, reply, look))
 end

@@ -68,7 +68,7 @@ function chance.open(run, policy)
     local test, length = kind == 'h' and 'hGET' or kind == 'z' and 'zSCORE' or kind .. 'ISMEMBER', kind == 'h' and 'hLEN' or kind .. 'CARD'
     local chosen = elements(reply, n)
     local is_possible = n == 2 or #chosen == math.abs(args[3]) or #chosen == perform(lower(length), { length, args[2] }, 2)
-    -- It asks for every element, so that an excerpt gets them all at once.
+    -- It asks for every element, so that a partial copy gets them all at once.
     for _, element in ipairs(chosen) do
       local found = perform(lower(test), { test, args[2], element[1] }, 3)
       if not found or found == 0 or type(plain(found)) == 'table' or n == 4 and plain(found) ~= plain(element[2]) then is_possible = false end
@@ -83,16 +83,16 @@ function chance.open(run, policy)
     local like = name .. ' ' .. n .. option(args, 3) .. option(args, 4) .. ' ' .. tostring(key)
     numbers[like] = (numbers[like] or 0) + 1
     local call = like .. ' ' .. numbers[like]
-    local id, is_excerpt = call, policy.is_on_excerpt and policy.is_on_excerpt()
+    local id, is_partial = call, policy.is_on_partial_copy and policy.is_on_partial_copy()
     while earlier[id] do
-      -- While a set is an excerpt, weft itself keeps what it has drawn (`scripts/partial_copy/set.rs`).
-      if is_excerpt and earlier[id].is_kept then return (perform(name, args, n, writes, call)) end
+      -- While a set is a partial copy, weft itself keeps what it has drawn (`scripts/partial_copy/set.rs`).
+      if is_partial and earlier[id].is_kept then return (perform(name, args, n, writes, call)) end
       if repeats(name, args, n, earlier[id].reply) then return earlier[id].reply end
       id = id .. '+'
     end
     local reply, is_answered = perform(name, args, n, writes, call)
-    if reply and not reply.err and (is_answered or not is_excerpt) then
-      record(id, { reply = reply, is_kept = is_excerpt and sub(name, 1, 1) == 's' and (tonumber(args[3]) or 1) >= 0 })
+    if reply and not reply.err and (is_answered or not is_partial) then
+      record(id, { reply = reply, is_kept = is_partial and sub(name, 1, 1) == 's' and (tonumber(args[3]) or 1) >= 0 })
     end
     return reply
   end

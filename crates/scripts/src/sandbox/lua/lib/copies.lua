@@ -1,6 +1,6 @@
 -- The commands of a run on copies that need more than a renamed key. `state` is that of `scope/copies.lua`.
 local calls, constant = require('calls'), require('constant')
-local cursors, excerpts, listing = require('cursors'), require('partial_copies'), require('listing')
+local cursors, partial_copies, listing = require('cursors'), require('partial_copies'), require('listing')
 local meter, notes, search, shard = require('meter'), require('notes'), require('search'), require('shard')
 local copies = {}
 
@@ -44,13 +44,13 @@ function copies.policy(run, state)
   local known_as, admit = search.open(run, state, doubt, stop)
   policy.known_as = known_as
 
-  -- `state.touched` has the excerpts that the present command uses, and `state.written` the keys that it may write.
+  -- `state.touched` has the partial copies that the present command uses, and `state.written` the keys that it may write.
   -- `state.is_blind_read` says that it only reads, and lacks a key.
   function policy.admit(args, n)
     state.touched = nil
     return state.budget and (admit() or not state.budget.spend_words(args, n) and stop())
   end
-  function policy.is_on_excerpt() return state.touched and true end
+  function policy.is_on_partial_copy() return state.touched and true end
   function policy.note(_, _, n, keys)
     state.written, state.is_blind_read = keys, false
     return n
@@ -72,14 +72,14 @@ function copies.policy(run, state)
     return reply
   end
 
-  local on_excerpts, paged, survey
-  -- Returns the reply to a call, and whether the shard of an excerpt has given it.
+  local on_partial, paged, survey
+  -- Returns the reply to a call, and whether the shard of a partial copy has given it.
   function policy.perform(name, args, n, writes, id)
-    if state.touched and not on_excerpts then
-      on_excerpts = excerpts.open(run, state, carry_out)
+    if state.touched and not on_partial then
+      on_partial = partial_copies.open(run, state, carry_out)
     end
     if (state.touched or writes) and not spell(args, n) then return redis.pcall(unpack(args, 1, n)) end
-    local reply, is_answered = (state.touched and on_excerpts or on_whole)(name, args, n, writes, id)
+    local reply, is_answered = (state.touched and on_partial or on_whole)(name, args, n, writes, id)
     if is_answered or name ~= 'sscan' and name ~= 'hscan' and name ~= 'zscan' then return reply, is_answered end
     paged = paged or cursors.open(run, state, stop)
     return paged(name, args, n, reply)

@@ -17,7 +17,7 @@ local general = {}
 -- - `prefix` and `clients`: the beginning of the copies' names, and the client's name for each copy
 -- - `admit(args, n)`: is called before each command, and returns an error if the run has to end
 -- - `drew()`: is called after each new draw
--- - `is_on_excerpt()`: whether the present command uses an excerpt
+-- - `is_on_partial_copy()`: whether the present command uses a partial copy
 function general.open(run, policy)
   local find, sub, gsub, format, lower = string.find, string.sub, string.gsub, string.format, string.lower
   local byte = string.byte

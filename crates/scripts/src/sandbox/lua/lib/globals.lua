@@ -16,7 +16,7 @@ function globals.metered(code)
   return table.concat(pieces)
 end
 
--- Returns the same list as the shim. `own` has the globals that the shim has replaced already, and `through` lets a refusal pass.
+-- Returns the same list as the sandbox. `own` has the globals that the sandbox has replaced already, and `through` lets a refusal pass.
 function globals.replace(own, is_restricted, through, step, repeated, finish)
   local find = string.find
   local coroutines, seen = {}, {}

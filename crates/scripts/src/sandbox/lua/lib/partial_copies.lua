@@ -1,10 +1,10 @@
--- Carries out the calls on excerpts of large values, and notes each for weft to review (`scripts/partial_copy.rs`). A call's name among the
+-- Carries out the calls on partial copies of large values, and notes each for weft to review (`scripts/partial_copy.rs`). A call's name among the
 -- notes and hints is its command, its first such key, and how many calls had both before.
 local calls, constant = require('calls'), require('constant')
-local excerpts = {}
+local partial_copies = {}
 
 -- `state` is that of `scope/copies.lua`, and `carry_out` sends a command within the budget.
-function excerpts.open(run, state, carry_out)
+function partial_copies.open(run, state, carry_out)
   local find, sub, match = string.find, string.sub, string.match
   local lists, hints, numbers = state.lists, {}, {}
   for at = 1, lists.hints and #lists.hints or 0, 2 do hints[lists.hints[at]] = lists.hints[at + 1] end
@@ -62,7 +62,7 @@ function excerpts.open(run, state, carry_out)
       id = like .. ' ' .. numbers[like]
     end
     local hint = hints[id] and decoded(hints[id], 1)
-    -- Without a hint, a write at an offset would make the excerpt as long as the value.
+    -- Without a hint, a write at an offset would make the partial copy as long as the value.
     if hint or not find(constant.placed, ' ' .. name .. '=', 1, true) then reply, look = follow(hint or {}, name, args, n) end
     local more = hint and hint[5] or find(constant.counting, ' ' .. name .. '=', 1, true) and tonumber(state.marks[keys[1]])
     if more and type(reply) == 'number' and reply >= 0 then reply = reply + more end
@@ -71,4 +71,4 @@ function excerpts.open(run, state, carry_out)
   end
 end
 
-return excerpts
+return partial_copies

@@ -57,7 +57,7 @@ function scope.open(run, described)
     -- The beginning of the copies' names, and the copy for each name of the client's.
     prefix = prefix,
     copy_of = copy_of,
-    -- For an excerpt, how many elements it lacks. 'opaque' for a copy that has only the key's expiry, and 'unread' if there is none.
+    -- For a partial copy, how many elements it lacks. 'opaque' for a copy that has only the key's expiry, and 'unread' if there is none.
     marks = marks,
     lists = lists,
     terms = ARGV[2],

@@ -3,7 +3,7 @@ local clock, members = require('clock'), require('members')
 local values = {}
 
 -- Spells a value of one of Redis's own types: returns commands, without their key, that build it on a server of any version.
--- With `part` they build only an excerpt (`txn/compute/excerpt.rs`), and its length follows them. It fails if commands cannot do either.
+-- With `part` they build only a partial copy (`scripts/partial_copy.rs`), and its length follows them. It fails if commands cannot do either.
 function values.spell(key, kind, length, part)
   local commands, SPARE, PAGE = {}, '__weft:', 64
   local function ask(name, ...) return redis.call(name, key, ...) end
@@ -28,7 +28,7 @@ function values.spell(key, kind, length, part)
     for at = 1, #list, 2 do facts[list[at]] = list[at + 1] end
     return facts
   end
-  -- An element of an excerpt costs many times what it does in a DUMP.
+  -- An element of a partial copy costs many times what it does in a DUMP.
   local by_kind, room = {}, part and math.max(1000, math.floor(length / 16))
   local function spend(count)
     room = room - count
