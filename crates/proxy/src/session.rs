@@ -236,7 +236,7 @@ impl Session {
                 Stop::Full if self.client.window.writer_mut().widen(|| self.socket.is_filled()) => {}
                 Stop::Full if self.disconnect_if_stuck() => return Poll::Ready(Event::End),
                 Stop::Full => {
-                    self.client.window.list(&self.client.context.sockets.idle_buffers);
+                    self.client.window.note_wait_for_reader(&self.client.context.sockets.idle_buffers);
                     break;
                 }
             }

@@ -164,7 +164,7 @@ impl Tracking<'_> {
             self.invalidate_reads(touched);
         }
         if terms.noloop {
-            tracker.note_writes(*id, touched.changed(), self.window.next());
+            tracker.note_writes(*id, touched.changed(), self.window.next_ticket());
         } else if terms.redirect.is_none() {
             // With REDIRECT, the other client does not wait for this reply. Its invalidation comes from the shard's report.
             tracker.changed_by(*id, &touched.written);
@@ -178,11 +178,11 @@ impl Tracking<'_> {
         if !touched.reads() {
             return;
         }
-        tracker.note_read(*id, self.window.next());
+        tracker.note_read(*id, self.window.next_ticket());
         if remembers {
             tracker.remember(*id, &touched.read);
             if touched.reads_undeclared {
-                tracker.begin_script(*id, &touched.read, self.window.next());
+                tracker.begin_script(*id, &touched.read, self.window.next_ticket());
             }
         } else if touched.reads_undeclared {
             tracker.reads_any(*id);

@@ -72,12 +72,11 @@ struct Inner {
     turns: u32,
     turns_seen: u32,
     /// Direct requests that still expect a frame, and the scripts among them.
-    open: u32,
+    direct_count: u32,
     scripts: u32,
     waker: Option<Waker>,
     entries: VecDeque<Entry>,
-    /// The number of the entry at the head.
-    base: u64,
+    head_ticket: u64,
     /// Bytes of the requests that are kept until they are answered, in case they have to be sent again.
     sent: usize,
     /// Bytes of complete replies that wait for an earlier one.
@@ -105,10 +104,10 @@ impl Window {
                 resting: false,
                 buffered: 0,
                 // At any block, so that short sessions are sampled as often as long ones.
-                base: fastrand::u64(..1 << 16) * ONE_IN,
+                head_ticket: fastrand::u64(..1 << 16) * ONE_IN,
                 entries: VecDeque::new(),
                 scripts: 0,
-                open: 0,
+                direct_count: 0,
                 has_retries: false,
                 traffic: Traffic::default(),
                 timing: Timing::default(),
@@ -140,12 +139,12 @@ impl Window {
 
     /// Takes the credit for the next request, whose reply may be large. Returns false if earlier ones have to be answered first.
     pub(crate) fn take_credit(&self) -> bool {
-        let ticket = self.next();
+        let ticket = self.next_ticket();
         let head = self.head();
         self.writer_mut().flow.take_credit(ticket, head)
     }
 
-    /// Adds the entry of a direct request, whose frames have this `shape`. Returns its number.
+    /// Adds the entry of a direct request, whose frames have this `shape`. Returns its ticket.
     #[inline(always)]
     pub(crate) fn push_direct(&self, shape: Shape, place: Place, class: RequestClass, sent: Sent) -> u64 {
         let mut inner = self.inner.borrow_mut();
@@ -155,7 +154,7 @@ impl Window {
             Shape::Exec(commands) => State::Exec { commands, seen: 0, gathered: Vec::new() },
             Shape::Script(reader) => State::Script(reader),
         };
-        inner.open += 1;
+        inner.direct_count += 1;
         inner.sent += sent.size();
         inner.writes += usize::from(class.is_write());
         inner.traffic.count(place, class).add();
@@ -165,8 +164,8 @@ impl Window {
 
     /// Adds the entry of a job. Jobs stand behind all direct requests.
     pub(crate) fn push_scheduled(&self, sent: Sent) {
-        let number = self.inner.borrow_mut().push(State::Scheduled, RequestClass::Read, None, Some(sent));
-        self.time(number, Instant::now());
+        let ticket = self.inner.borrow_mut().push(State::Scheduled, RequestClass::Read, None, Some(sent));
+        self.time(ticket, Instant::now());
     }
 
     /// Adds the entry of an exclusive request. Until [`end_exclusive`](Self::end_exclusive), any [reply](Self::reply) is a piece of its own.
@@ -180,7 +179,7 @@ impl Window {
         let inner = &mut *self.inner.borrow_mut();
         let head = &mut inner.entries[0];
         assert!(
-            inner.open == 0 && matches!(head.state, State::Retry | State::Scheduled),
+            inner.direct_count == 0 && matches!(head.state, State::Retry | State::Scheduled),
             "nothing is in flight beside an exclusive request"
         );
         head.state = State::Exclusive;
@@ -196,9 +195,9 @@ impl Window {
     pub(crate) fn end_exclusive(&self) {
         let inner = &mut *self.inner.borrow_mut();
         assert!(matches!(inner.entries[0].state, State::Exclusive), "the exclusive entry stays at the head");
-        inner.ends(inner.base, 0);
+        inner.note_answered(inner.head_ticket, 0);
         inner.entries.pop_front();
-        inner.base += 1;
+        inner.head_ticket += 1;
         inner.advance();
     }
 
@@ -215,11 +214,11 @@ impl Window {
         } else {
             inner.writer.flow.expect(reply.len());
         }
-        inner.ends(ticket, reply.len());
+        inner.note_answered(ticket, reply.len());
         inner.buffered += reply.len();
         inner.entries[index].state = State::Done(reply.into());
         inner.advance();
-        inner.leaves();
+        inner.note_in_output();
         if index == 0 {
             inner.wake();
         }
@@ -235,9 +234,9 @@ impl Window {
         std::mem::replace(&mut self.inner.borrow_mut().mutes, mutes)
     }
 
-    /// The number of the first entry.
+    /// The ticket of the first entry.
     pub(crate) fn head(&self) -> u64 {
-        self.inner.borrow().base
+        self.inner.borrow().head_ticket
     }
 
     /// How many requests wait to be sent, for the first time or again.
@@ -245,11 +244,11 @@ impl Window {
         self.inner.borrow().entries.iter().filter(|entry| matches!(entry.state, State::Retry | State::Scheduled)).count()
     }
 
-    /// The number of the next entry.
+    /// The ticket that the next entry will get.
     #[inline(always)]
-    pub(crate) fn next(&self) -> u64 {
+    pub(crate) fn next_ticket(&self) -> u64 {
         let inner = self.inner.borrow();
-        inner.base + inner.entries.len() as u64
+        inner.head_ticket + inner.entries.len() as u64
     }
 
     /// Whether an EXEC is on its first try, and the unsent output has only the replies to MULTI and to the queued commands.
@@ -342,7 +341,7 @@ impl Window {
         if inner.has_retries || inner.entries.len() >= entries_max || inner.sent >= IN_FLIGHT_BYTES_HIGH {
             return Room::None;
         }
-        inner.writer.flow.room(inner.writer.out.len() + inner.buffered, inner.open)
+        inner.writer.flow.room(inner.writer.out.len() + inner.buffered, inner.direct_count)
     }
 
     /// Whether a write was sent that is not answered yet.
@@ -402,7 +401,7 @@ impl Window {
 
     /// Whether no direct request is in flight.
     pub(crate) fn is_settled(&self) -> bool {
-        self.inner.borrow().open == 0
+        self.inner.borrow().direct_count == 0
     }
 
     /// Whether direct requests have to be tried again. No later request may start until [`end_retries`](Self::end_retries).
@@ -414,7 +413,8 @@ impl Window {
     pub(crate) fn end_retries(&self) -> bool {
         let mut inner = self.inner.borrow_mut();
         // With nothing in flight, the first unanswered request is the head, and retries come before all jobs.
-        let have_ended = inner.has_retries && inner.open == 0 && !matches!(inner.entries.front(), Some(Entry { state: State::Retry, .. }));
+        let have_ended =
+            inner.has_retries && inner.direct_count == 0 && !matches!(inner.entries.front(), Some(Entry { state: State::Retry, .. }));
         if have_ended {
             inner.has_retries = false;
         }
@@ -422,18 +422,18 @@ impl Window {
     }
 
     /// The head, if it is a plain command that waits for its retry, and the next such commands of its participant: at most `count_max`, each
-    /// with its number. They were in flight beside the requests for other participants, so they may pass those.
+    /// with its ticket. They were in flight beside the requests for other participants, so they may pass those.
     pub(crate) fn retries_of_first_participant(&self, count_max: usize) -> Vec<(u64, Pending)> {
         let inner = self.inner.borrow();
         let mut retries = Vec::new();
         let Some(first) = inner.entries.front().and_then(Entry::place_of_retry) else { return retries };
-        for (number, entry) in (inner.base..).zip(&inner.entries) {
+        for (ticket, entry) in (inner.head_ticket..).zip(&inner.entries) {
             let Some(place) = entry.place_of_retry() else { continue };
             // A slot may have changed its shard between two requests.
             let is_same_participant = place == first || place.slot.is_some() && place.slot == first.slot;
             match &entry.sent {
                 _ if !is_same_participant => {}
-                Some(Sent::Command(pending)) if retries.len() < count_max => retries.push((number, pending.clone())),
+                Some(Sent::Command(pending)) if retries.len() < count_max => retries.push((ticket, pending.clone())),
                 _ => break,
             }
         }
@@ -442,17 +442,17 @@ impl Window {
 }
 
 impl Inner {
-    /// Appends an entry, and returns its number.
+    /// Appends an entry, and returns its ticket.
     #[inline(always)]
     fn push(&mut self, state: State, class: RequestClass, place: Option<Place>, sent: Option<Sent>) -> u64 {
-        let number = self.base + self.entries.len() as u64;
-        if is_sampled(number)
+        let ticket = self.head_ticket + self.entries.len() as u64;
+        if is_sampled(ticket)
             && let Some(sent) = &sent
         {
-            self.timing.begin(number, sent.name());
+            self.timing.begin(ticket, sent.name());
         }
         self.entries.push_back(Entry { state, class, place, is_muted: self.mutes, sent });
-        number
+        ticket
     }
 
     /// Whether a reply from the session has no earlier one to wait for.

@@ -36,8 +36,8 @@ impl ReplySink for Counted {
         self.window.failed(ticket, error);
     }
 
-    fn is_late(&self, ticket: u64, since: Instant) {
-        self.window.is_late(ticket, since);
+    fn note_late(&self, ticket: u64, since: Instant) {
+        self.window.note_late(ticket, since);
     }
 
     fn declined(&self, ticket: u64) {

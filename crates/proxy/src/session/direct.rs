@@ -146,7 +146,7 @@ impl Direct {
             return Ok(());
         }
         // Without an order between classes, a script still keeps its order with the requests on its keys.
-        let request = Use { ticket: client.window.next(), is_script: commands.clone().any(Routed::is_script) };
+        let request = Use { ticket: client.window.next_ticket(), is_script: commands.clone().any(Routed::is_script) };
         if request.is_script && self.keys.is_none() {
             self.keys = Some(Box::new(KeyOrder::new(request.ticket)));
         }
@@ -210,7 +210,7 @@ impl Sender<'_> {
         };
         let client = &*self.client;
         let place = command.place;
-        let ticket = client.window.next();
+        let ticket = client.window.next_ticket();
         let is_quick = client.context.clients.slow_log.is_quick([&command]);
         // The entry is added after the send, so that it can have the request itself instead of a copy. No reply can come in between.
         match carrier {

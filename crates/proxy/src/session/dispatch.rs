@@ -171,7 +171,7 @@ impl Session {
             pipeline: self.client.pipeline(self.scheduler.jobs(), self.socket.has_input()),
             is_tracked: self.client.state.profile.tracking.is_some(),
             reads_replicas: self.client.replica_reads.is_some(),
-            is_backing_off: self.direct.is_backing_off(self.client.window.next()),
+            is_backing_off: self.direct.is_backing_off(self.client.window.next_ticket()),
         }
     }
 

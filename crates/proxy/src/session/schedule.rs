@@ -54,7 +54,7 @@ pub(super) struct Scheduler {
 }
 
 impl Scheduler {
-    /// Makes a job of `plan`, or for an EXEC of the queued plans. Returns the number of its entry in the window.
+    /// Makes a job of `plan`, or for an EXEC of the queued plans. Returns its ticket.
     ///
     /// # Errors
     /// The request cannot be a job.
@@ -66,7 +66,7 @@ impl Scheduler {
         if !has_room_for_reply || self.weight() >= WEIGHT_MAX || pending.request.bytes().len() > REQUEST_BYTES_MAX {
             return Err((pending, Obstacle::Size));
         }
-        let ticket = client.window.next();
+        let ticket = client.window.next_ticket();
         let job = match plan {
             Plan::Exec(_) => job_of_exec(client, transaction, &pending, ticket),
             plan => Job::new(client, &client.executor(), ticket, [plan].into(), None),

@@ -39,7 +39,7 @@ impl Window {
     /// The entries leave the window, which therefore ignores their frames.
     pub(crate) fn answer_open_reads(&self, replies: &[Bytes]) -> bool {
         let mut inner = self.inner.borrow_mut();
-        if inner.has_retries || inner.open as usize != replies.len() {
+        if inner.has_retries || inner.direct_count as usize != replies.len() {
             return false;
         }
         assert_eq!(inner.writes, 0, "only reads overtake");

@@ -27,7 +27,7 @@ impl Inner {
     /// Writes the output to the client if the session rests. Wakes the session's task if anything is left for it to do.
     pub(super) fn deliver(&mut self) {
         let all_answered = self.entries.is_empty();
-        let awaits_shards = self.open > 0 && self.writer.out.len() + self.buffered <= UNCOUNTED_BYTES_MAX;
+        let awaits_shards = self.direct_count > 0 && self.writer.out.len() + self.buffered <= UNCOUNTED_BYTES_MAX;
         if !self.resting || self.has_retries || !(all_answered || awaits_shards) {
             return self.wake();
         }

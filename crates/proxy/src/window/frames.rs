@@ -37,7 +37,7 @@ impl Entry {
 
 impl Inner {
     pub(super) fn index(&self, ticket: u64) -> Option<usize> {
-        let index = usize::try_from(ticket.checked_sub(self.base)?).ok()?;
+        let index = usize::try_from(ticket.checked_sub(self.head_ticket)?).ok()?;
         (index < self.entries.len()).then_some(index)
     }
 
@@ -129,7 +129,7 @@ impl Inner {
     /// Gives the entry at `index` its `reply`.
     #[inline(always)]
     fn complete(&mut self, index: usize, reply: &[u8]) {
-        if !self.counts_for(index, reply) {
+        if !self.close_and_accept(index, reply) {
             return;
         }
         self.writer.flow.note_small();
@@ -138,7 +138,7 @@ impl Inner {
                 self.writer.out.end().extend_from_slice(reply);
             }
             self.entries.pop_front();
-            self.base += 1;
+            self.head_ticket += 1;
             self.advance();
         } else {
             let reply = self.early.keep(reply);
@@ -150,10 +150,10 @@ impl Inner {
         if self.is_too_much(index, reply.len()) {
             return self.mark_for_retry(index);
         }
-        if self.counts_for(index, &reply) {
+        if self.close_and_accept(index, &reply) {
             self.keep(index, reply.into());
             self.advance();
-            self.leaves();
+            self.note_in_output();
         }
     }
 
@@ -184,16 +184,16 @@ impl Inner {
         self.entries[index].sent.as_ref().is_some_and(Sent::only_reads)
     }
 
-    /// Whether the client gets `reply`, which is the last frame for the entry.
+    /// Closes the entry, whose last frame is `reply`. Returns whether the client gets that reply; otherwise the request is tried again.
     #[inline(always)]
-    fn counts_for(&mut self, index: usize, reply: &[u8]) -> bool {
+    fn close_and_accept(&mut self, index: usize, reply: &[u8]) -> bool {
         self.close(index);
         if self.has_retries && self.ran_ahead_of_retry(index) {
             self.entries[index].state = State::Retry;
             return false;
         }
         errors::count(&self.counts, reply);
-        self.ends(self.base + index as u64, reply.len());
+        self.note_answered(self.head_ticket + index as u64, reply.len());
         true
     }
 
@@ -227,7 +227,7 @@ impl Inner {
     #[inline(always)]
     fn close(&mut self, index: usize) {
         assert!(!matches!(self.entries[index].state, State::Done(_) | State::Retry), "an entry ends only once");
-        self.open -= 1;
+        self.direct_count -= 1;
         let Entry { place, class, ref sent, .. } = self.entries[index];
         self.sent -= sent.as_ref().map_or(0, Sent::size);
         self.writes -= usize::from(class.is_write());
@@ -254,7 +254,7 @@ impl Inner {
                 self.early.pass_on(reply, &mut self.writer);
             }
             self.entries.pop_front();
-            self.base += 1;
+            self.head_ticket += 1;
         }
     }
 }
@@ -294,7 +294,7 @@ impl ReplySink for Window {
     }
 
     fn is_early(&self, ticket: u64) -> bool {
-        self.inner.borrow().base < ticket
+        self.inner.borrow().head_ticket < ticket
     }
 
     fn dropped(&self, ticket: u64, len: usize) {
@@ -324,14 +324,14 @@ impl ReplySink for Window {
         self.inner.borrow_mut().deliver();
     }
 
-    fn is_late(&self, ticket: u64, since: Instant) {
+    fn note_late(&self, ticket: u64, since: Instant) {
         let is_waiting = self.inner.borrow().index(ticket).is_some();
         if is_waiting {
             self.time(ticket, since);
         }
     }
 
-    fn is_delayed(&self, ticket: u64, largest: usize) {
+    fn note_delayed(&self, ticket: u64, largest: usize) {
         let mut inner = self.inner.borrow_mut();
         if inner.index(ticket).is_some() {
             (inner.delayed, inner.resting) = (true, false);
@@ -340,10 +340,10 @@ impl ReplySink for Window {
         }
     }
 
-    fn is_stuck(&self, ticket: u64) {
+    fn note_stuck(&self, ticket: u64) {
         // Large replies are reported only once, so that report must not be overwritten.
         if !self.inner.borrow().delayed {
-            self.is_delayed(ticket, 0);
+            self.note_delayed(ticket, 0);
         }
     }
 

@@ -40,7 +40,7 @@ impl Window {
     }
 
     /// Notes that the session waits for its client to read. The periodic check then finds out whether the client does.
-    pub(crate) fn list(self: &Rc<Self>, resting: &IdleBuffers) {
+    pub(crate) fn note_wait_for_reader(self: &Rc<Self>, resting: &IdleBuffers) {
         let mut inner = self.inner.borrow_mut();
         inner.turns = inner.turns.wrapping_add(1);
         if !std::mem::replace(&mut inner.listed, true) {

@@ -17,9 +17,9 @@ use crate::writer::PIECE_BYTES_MIN;
 /// The requests that are timed.
 #[derive(Default)]
 pub(super) struct Timing {
-    /// For the histograms: the numbers of their entries, the commands' names, and when they began.
+    /// For the histograms: the tickets, the commands' names, and when they began.
     sampled: SmallVec<[(u64, &'static str, Instant); 1]>,
-    /// For the slow log alone: the numbers, which ascend, and when the requests began.
+    /// For the slow log alone: the tickets, which ascend, and when the requests began.
     watched: VecDeque<(u64, Instant)>,
     /// A request whose large reply is about to go to the output.
     answered: Option<Answered>,
@@ -28,20 +28,20 @@ pub(super) struct Timing {
 }
 
 impl Timing {
-    /// A request with the command `name` begins, at the entry `number`.
+    /// A request with the command `name` begins, with `ticket`.
     #[cold]
-    pub(super) fn begin(&mut self, number: u64, name: &'static str) {
-        self.sampled.push((number, name, Instant::now()));
+    pub(super) fn begin(&mut self, ticket: u64, name: &'static str) {
+        self.sampled.push((ticket, name, Instant::now()));
     }
 
-    /// When the request at the entry `number` began, if it is timed. It no longer is.
-    fn end(&mut self, number: u64, counts: &WorkerMetrics) -> Option<Instant> {
-        if let Some(index) = self.sampled.iter().position(|(other, ..)| *other == number) {
+    /// When the request with `ticket` began, if it is timed. It no longer is.
+    fn end(&mut self, ticket: u64, counts: &WorkerMetrics) -> Option<Instant> {
+        if let Some(index) = self.sampled.iter().position(|(other, ..)| *other == ticket) {
             let (_, name, begun) = self.sampled.swap_remove(index);
             counts.time(Timed::Command, name, begun.elapsed());
             return Some(begun);
         }
-        let index = self.watched.binary_search_by_key(&number, |(other, _)| *other).ok()?;
+        let index = self.watched.binary_search_by_key(&ticket, |(other, _)| *other).ok()?;
         self.watched.remove(index).map(|(_, begun)| begun)
     }
 }
@@ -52,35 +52,35 @@ impl Window {
         self.inner.borrow_mut().timing.log = Some((Arc::clone(log), Arc::clone(client)));
     }
 
-    /// Times the request at the entry `number` for the slow log. It began at `begun`.
+    /// Times the request with `ticket` for the slow log. It began at `begun`.
     #[cold]
-    pub(crate) fn time(&self, number: u64, begun: Instant) {
+    pub(crate) fn time(&self, ticket: u64, begun: Instant) {
         let timing = &mut self.inner.borrow_mut().timing;
-        if !is_sampled(number)
-            && let Err(index) = timing.watched.binary_search_by_key(&number, |(other, _)| *other)
+        if !is_sampled(ticket)
+            && let Err(index) = timing.watched.binary_search_by_key(&ticket, |(other, _)| *other)
         {
-            timing.watched.insert(index, (number, begun));
+            timing.watched.insert(index, (ticket, begun));
         }
     }
 }
 
 impl Inner {
-    /// The client gets the reply of the entry `number`, which has `len` bytes.
-    pub(super) fn ends(&mut self, number: u64, len: usize) {
-        if is_sampled(number) | !self.timing.watched.is_empty() {
-            self.note_time(number, len);
+    /// The client gets the reply for `ticket`, which has `len` bytes.
+    pub(super) fn note_answered(&mut self, ticket: u64, len: usize) {
+        if is_sampled(ticket) | !self.timing.watched.is_empty() {
+            self.note_time(ticket, len);
         }
     }
 
     #[cold]
-    fn note_time(&mut self, number: u64, len: usize) {
-        let Some(begun) = self.timing.end(number, &self.counts) else { return };
+    fn note_time(&mut self, ticket: u64, len: usize) {
+        let Some(begun) = self.timing.end(ticket, &self.counts) else { return };
         let Some((log, client)) = &self.timing.log else { return };
         let is_large = len >= PIECE_BYTES_MIN;
         if !is_large && !log.is_slow(begun.elapsed()) {
             return;
         }
-        let words = match self.index(number).and_then(|index| self.entries[index].sent.as_ref()) {
+        let words = match self.index(ticket).and_then(|index| self.entries[index].sent.as_ref()) {
             Some(Sent::Command(pending)) => Words::Command(pending.request.clone()),
             Some(Sent::Transaction(queue)) => queue.words(),
             // It ran exclusively, and the session has timed that.
@@ -92,7 +92,7 @@ impl Inner {
     }
 
     /// The last reply has gone to the output. If it is large, the client's time for reading it counts too.
-    pub(super) fn leaves(&mut self) {
+    pub(super) fn note_in_output(&mut self) {
         if let Some(answered) = self.timing.answered.take() {
             self.writer.out.note_written(answered);
         }

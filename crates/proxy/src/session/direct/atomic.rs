@@ -73,7 +73,7 @@ impl Sender<'_> {
         let reads_clock = proven.script.analysis().may_read_clock(&routed.request);
         let call = SingleCall::new(Arc::clone(proven.script.guarded()), reads_clock);
         let in_flight = Box::new(ScriptInFlight::new(&client.context.services, routed, proven, call.clone(), permit));
-        let conn = call.send(&node, client.proto(), self.sink(), client.window.next(), map.affinity(), routed);
+        let conn = call.send(&node, client.proto(), self.sink(), client.window.next_ticket(), map.affinity(), routed);
         self.direct.note_sent(client, &conn);
         self.note_write(routed.place);
         Ok(in_flight)
@@ -140,7 +140,7 @@ impl Sender<'_> {
 
     /// Gives the commands of `queue` to the `batcher`, or else sends them as a run.
     fn send_queue(&mut self, queue: Box<Queue>, place: Place, batcher: Option<Rc<WriteBatcher>>) {
-        let ticket = self.client.window.next();
+        let ticket = self.client.window.next_ticket();
         let count = queue.plans.len() as u32;
         let is_quick = self.client.context.clients.slow_log.is_quick(queue.singles());
         let Some(batcher) = batcher else {

@@ -409,8 +409,8 @@ impl SharedConn {
         let waker = if state.doubts(now) || state.stalled || has_renewed || has_nudged { state.waker.take() } else { None };
         drop(state);
         waker.into_iter().for_each(Waker::wake);
-        late.iter().for_each(|(sink, ticket)| sink.is_late(*ticket, since.unwrap_or(now)));
-        stuck.iter().for_each(|(sink, ticket)| sink.is_stuck(*ticket));
+        late.iter().for_each(|(sink, ticket)| sink.note_late(*ticket, since.unwrap_or(now)));
+        stuck.iter().for_each(|(sink, ticket)| sink.note_stuck(*ticket));
     }
 
     /// Fails all expected replies and empties the buffers.

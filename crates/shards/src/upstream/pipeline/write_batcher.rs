@@ -296,9 +296,9 @@ impl ReplySink for WriteBatcher {
         self.failed(ticket, UpstreamError::NotSent);
     }
 
-    fn is_late(&self, _ticket: u64, since: Instant) {
+    fn note_late(&self, _ticket: u64, since: Instant) {
         let senders = self.state.borrow().flying.first_senders();
-        senders.iter().for_each(|(sink, ticket)| sink.is_late(*ticket, since));
+        senders.iter().for_each(|(sink, ticket)| sink.note_late(*ticket, since));
     }
 }
 

@@ -47,7 +47,7 @@ impl SharedConn {
             let delayed: Vec<_> = delayed.collect();
             (congestion.told, congestion.waiting) = (congestion.waiting, state.end());
             drop(state);
-            delayed.iter().for_each(|(sink, ticket)| sink.is_delayed(*ticket, congestion.largest));
+            delayed.iter().for_each(|(sink, ticket)| sink.note_delayed(*ticket, congestion.largest));
             congestion.next_look.as_mut().reset(Instant::now() + LOOK);
         }
         true

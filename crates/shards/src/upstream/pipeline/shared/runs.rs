@@ -244,8 +244,8 @@ impl ReplySink for Call {
         senders(&self.commands).for_each(|sender| sender.sink.failed(sender.ticket, error));
     }
 
-    fn is_late(&self, _ticket: u64, since: Instant) {
-        senders(&self.commands).take(FIRST).for_each(|sender| sender.sink.is_late(sender.ticket, since));
+    fn note_late(&self, _ticket: u64, since: Instant) {
+        senders(&self.commands).take(FIRST).for_each(|sender| sender.sink.note_late(sender.ticket, since));
     }
 
     fn declined(&self, _ticket: u64) {

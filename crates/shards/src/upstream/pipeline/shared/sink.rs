@@ -42,11 +42,11 @@ pub trait ReplySink {
     /// No further frame will come for `ticket`.
     fn failed(&self, ticket: u64, error: UpstreamError);
     /// The reply to the request sent with `ticket` has been due since `since`, which is longer than usual. Called for a few requests only.
-    fn is_late(&self, _ticket: u64, _since: Instant) {}
+    fn note_late(&self, _ticket: u64, _since: Instant) {}
     /// The request sent with `ticket` waits behind replies of up to `largest` bytes. Called once at most.
-    fn is_delayed(&self, _ticket: u64, _largest: usize) {}
+    fn note_delayed(&self, _ticket: u64, _largest: usize) {}
     /// The connection of the request sent with `ticket` has heard nothing since the last time-out check. Called at each such check.
-    fn is_stuck(&self, _ticket: u64) {}
+    fn note_stuck(&self, _ticket: u64) {}
     /// The lock set was not empty, or the connection was closed. The request sent with `ticket` did not run, or its reply is void. No frame
     /// will come.
     fn declined(&self, ticket: u64);
