@@ -168,7 +168,8 @@ impl Window {
         self.time(ticket, Instant::now());
     }
 
-    /// Adds the entry of an exclusive request. Until [`end_exclusive`](Self::end_exclusive), any [reply](Self::reply) is a piece of its own.
+    /// Adds the entry of an exclusive request. Until [`end_exclusive`](Self::end_exclusive), whatever the session passes to
+    /// [`reply`](Self::reply) is part of the reply to this request.
     pub(crate) fn push_exclusive(&self) {
         assert!(self.is_empty(), "an exclusive request waits for all earlier ones");
         self.inner.borrow_mut().push(State::Exclusive, RequestClass::Read, None, None);
@@ -429,10 +430,8 @@ impl Window {
         let Some(first) = inner.entries.front().and_then(Entry::place_of_retry) else { return retries };
         for (ticket, entry) in (inner.head_ticket..).zip(&inner.entries) {
             let Some(place) = entry.place_of_retry() else { continue };
-            // A slot may have changed its shard between two requests.
-            let is_same_participant = place == first || place.slot.is_some() && place.slot == first.slot;
             match &entry.sent {
-                _ if !is_same_participant => {}
+                _ if place != first => {}
                 Some(Sent::Command(pending)) if retries.len() < count_max => retries.push((ticket, pending.clone())),
                 _ => break,
             }

@@ -285,16 +285,15 @@ impl Driver {
         let mut under_way = 0;
         let mut patience = pin!(tokio::time::sleep(self.waits.shards.config.patience).map(|()| Event::Impatient).fuse());
         loop {
-            let waiting = queue.len();
             // The client that hears of a loss finds it listed. Rare: boxed, so that not every attempt reserves room for it.
-            if actions.contains(&Action::Done) && (!self.torn.borrow().is_empty() || actions.iter().any(|it| matches!(it, Action::Torn(_))))
-            {
+            if actions.contains(&Action::Done) && self.has_losses(&actions) {
                 Box::pin(self.note_torn(&actions)).await;
             }
+            let queued_before = queue.len();
             if !self.act(actions, &mut tell, &mut queue) {
                 return;
             }
-            self.bundle(&mut queue, waiting);
+            self.bundle(&mut queue, queued_before);
             while under_way < STEPS_AT_ONCE
                 && let Some(pending) = queue.pop_front()
             {
@@ -378,6 +377,11 @@ impl Driver {
             }
         }
         true
+    }
+
+    /// Whether this attempt has lost a part, by now or by its `last` actions.
+    fn has_losses(&self, last: &Actions) -> bool {
+        !self.torn.borrow().is_empty() || last.iter().any(|action| matches!(action, Action::Torn(_)))
     }
 
     /// Notes the losses of this attempt, whose `last` actions may name some more.

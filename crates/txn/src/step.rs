@@ -181,7 +181,9 @@ impl ParticipantDriver {
         let map = shards.upstreams.map();
         let answer = self.ask_for(shards, terms, at, step).await;
         failpoint::hit(Moment::After(Deed::Step(step)));
-        begun.inspect(|begun| shards.counts.time(Timed::Phase, step.name(), begun.elapsed()));
+        if let Some(begun) = begun {
+            shards.counts.time(Timed::Phase, step.name(), begun.elapsed());
+        }
         let participant = &self.batch.participant;
         tracing::trace!(tid = %terms.tid, %participant, step = step.name(), answered = answer.is_ok(), "a step has ended");
         let event = answer.unwrap_or_else(|failure| failure.into_event(at, step));
@@ -289,7 +291,9 @@ impl ParticipantDriver {
 
     /// Tells the node's breaker, and remembers the node that ASK names.
     fn refused(&self, shards: &Shards, refusal: Refusal) -> Failure {
-        self.reached().inspect(|node| node.note_refusal(&refusal.text));
+        if let Some(node) = self.reached() {
+            node.note_refusal(&refusal.text);
+        }
         if refusal.kind == Refused::Ask {
             let address = refusal.text.split(|byte| *byte == b' ').nth(2).map(|address| String::from_utf8_lossy(address).into_owned());
             self.ask.set(address.and_then(|address| shards.upstreams.known(&address)));
@@ -359,16 +363,16 @@ impl ParticipantDriver {
         }
     }
 
-    /// Commit by the script. It carries out `all` commands, or leaves a batch that has to run natively.
-    async fn commit_by_script(&self, shards: &Shards, terms: &Terms, all: bool) -> Result<commit::Answer, Failure> {
-        let request = self.commit_request(terms, all);
+    /// Commit by the script. It leaves a batch that should run natively, unless it `runs_native` batches too.
+    async fn commit_by_script(&self, shards: &Shards, terms: &Terms, runs_native: bool) -> Result<commit::Answer, Failure> {
+        let request = self.commit_request(terms, runs_native);
         self.eval(shards, terms, Script::Commit, &request, |reply| commit::answer(reply, &self.batch.commands)).await
     }
 
-    fn commit_request(&self, terms: &Terms, all: bool) -> Pieces {
+    fn commit_request(&self, terms: &Terms, runs_native: bool) -> Pieces {
         match self.batch_offset.take().filter(|_| !self.is_native) {
             Some(offset) => commit::request(terms, &self.batch, offset),
-            None => commit::from_record(terms.tid, &self.batch.participant, &self.batch.keys, terms.kept_reply_bytes_max, all),
+            None => commit::from_record(terms.tid, &self.batch.participant, &self.batch.keys, terms.kept_reply_bytes_max, runs_native),
         }
     }
 

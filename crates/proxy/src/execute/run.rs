@@ -1,5 +1,5 @@
-//! Runs plans. A request with keys comes here, alone or in a batch of the scheduler, unless the direct route or a pipeline has completed it.
-//! Those two only make quick attempts, and give back a request that they cannot finish.
+//! Runs the plans of exclusive requests with keys, and of the scheduler's units that need more than one step.
+//! The direct route and the scheduler's own steps only make quick attempts, and give back a request that they cannot finish.
 //!
 //! What only some plans need is boxed, so that the futures of the others do not reserve room for it.
 

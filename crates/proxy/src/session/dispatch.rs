@@ -88,7 +88,7 @@ impl Session {
         }
         let map = self.client.context.upstreams.map();
         match self.client.planner(&map).plan(pending) {
-            // The table's first row needs no facts about the session, so a plain command does not gather them.
+            // By the table's first row, a plain command always tries the direct route. So it asks the table only if that declines it.
             Ok(Plan::OneShard(command)) if !command.is_script() => match self.sender().send_command(command, &map) {
                 Ok(()) => Dispatched::Started,
                 Err(Declined { plan, obstacle }) => self.start(plan, Some(obstacle), &map),

@@ -40,9 +40,9 @@ pub fn bundle(terms: &Terms, slots: &[(&Batch, usize)]) -> Pieces {
 }
 
 /// The commit at `participant` that knows only the `keys` of the record, and declares all that it uses. Resolvers send it, and so does a
-/// coordinator after a refusal. With `all`, the script also runs a batch that should run natively, if it can run all of its commands.
-pub fn from_record(tid: TxnId, participant: &Participant, keys: &[KeyLock], kept_max: u32, all: bool) -> Pieces {
-    let way = if all { CommitWay::Force } else { CommitWay::Decode };
+/// coordinator after a refusal. With `runs_native`, the script also runs a native batch, if it can run all of its commands.
+pub fn from_record(tid: TxnId, participant: &Participant, keys: &[KeyLock], kept_max: u32, runs_native: bool) -> Pieces {
+    let way = if runs_native { CommitWay::Force } else { CommitWay::Decode };
     let parameters = Parameters {
         plan: CommitPlan { way, kept_max, layout: None },
         mset_args: &[],

@@ -14,7 +14,8 @@ use super::{Batch, Locked, Refusal, Refused, Script, State, Terms, TxnId, Unmet,
 /// A participant's answer to prepare.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
-    /// `Prepared` is a yes. Any other state existed before.
+    /// `Prepared` is a yes. `Gone` is a no after which a new attempt may succeed: a hold was lost, a flush is under way, or the key of a
+    /// condition is about to expire. Any other state existed before.
     Found(State),
     /// No: another transaction holds a key.
     Locked(Locked),

@@ -136,7 +136,9 @@ impl Coordinator {
         } else if let Some(next) = self.members.iter().position(is_open).filter(|next| self.members[*next].status == Status::Idle) {
             let joins = |member: &&ParticipantState| member.sequence == Sequence::WithPrevious && member.status == Status::Idle;
             let run = next..next + 1 + self.members[next + 1..].iter().take(STEPS_MAX - 1).take_while(joins).count();
-            run.clone().for_each(|at| self.set_status(at, Status::Preparing));
+            for at in run.clone() {
+                self.set_status(at, Status::Preparing);
+            }
             actions.push(if run.len() == 1 { Action::Send(next, Step::Prepare) } else { Action::PrepareInOrder(run) });
         }
     }
@@ -148,7 +150,9 @@ impl Coordinator {
         if self.phase == Phase::Done {
             return (self, actions);
         }
-        let (phase, was_preparing, at) = (std::mem::discriminant(&self.phase), self.preparing > 0, event.participant());
+        let phase = std::mem::discriminant(&self.phase);
+        let was_preparing = self.preparing > 0;
+        let at = event.participant();
         match event {
             Event::Impatient => self.impatient(&mut actions),
             Event::FailedOver(at) => self.members[at].unanswered = false,

@@ -6,7 +6,11 @@
 local locks, record, rights, staged = require('locks'), require('record'), require('rights'), require('staged')
 
 -- Commits one participant, and returns its answer. If the commands have run, it also returns the size of their replies.
--- `prefix` begins the names of weft's keys here. `...` are the exclusive locks, and `other_locks` those that one DEL cannot release.
+-- - `plan` is the packed `CommitPlan` of `commit.rs`: how the commands run, and where they lie in the record.
+-- - `mset_args` are keys that the call does not declare, so that the server has not checked the rights to them.
+-- - `prefix` begins the names of weft's keys here.
+-- - `...` are the exclusive locks, and `other_locks` those that one DEL cannot release. In a cluster, `...` ends with a name that no key
+--   has, so that the DEL fails while the slot moves.
 local function commit(may_mset, plan, mset_args, tid, prefix, other_locks, ...)
   local way, kept_max, length, batch_at, proto, word_count, positions = cmsgpack.unpack(plan)
   local key = prefix .. 't:' .. tid

@@ -2,7 +2,7 @@
 -- key does not exist, and else with a DUMP, or with commands. For a partial copy, these follow: the type, the length of the value, that of
 -- the partial copy, the size of the value, the members that were drawn, and the nodes of a stream. Pages of scans may follow any other value.
 -- KEYS: the keys. ARGV: a word that hides the script from clients' MONITOR, the size of a small value, and for each key what
--- `txn/compute/copy/fetch.rs` wants of it. That is one empty word at first.
+-- `scripts/copy/fetch.rs` wants of it. That is one empty word at first.
 local values = require('values')
 
 local at, small = 2, tonumber(ARGV[2])
@@ -44,7 +44,7 @@ local function fetch(key, size, wanted)
     if is_made and made then return made end
   end
 
-  -- Each scan gets all pages from its cursor on, for `txn/compute/sandbox/lua/lib/cursors.lua`.
+  -- Each scan gets all pages from its cursor on, for `scripts/sandbox/lua/lib/cursors.lua`.
   for index, packed in ipairs(scans) do
     local pages, scan, cursor, count = {}, cmsgpack.unpack(packed)
     local name, _, pattern, options = cmsgpack.unpack(scan)

@@ -37,6 +37,7 @@ if refusal then
 end
 
 -- 4. Take the locks, and write the record. The record is the vote, so it comes last: it exists only if all locks do.
+-- `locks.take` does both, because one MSET writes the exclusive locks and the record.
 local owner = string.format('%s %d', tid, now + lease)
 local record_text = record.PREPARED .. now_text .. body
 local failure = locks.take(part, tid, owner, is_held, record_text)

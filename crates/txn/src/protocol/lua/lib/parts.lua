@@ -1,5 +1,5 @@
--- A part tells a step that takes locks what to check and to write at one participant. `lock_fields.rs` packs it.
--- It is a list, so that a range of it can be the arguments of a command. The constants below are its indexes.
+-- A part tells a step that takes locks what to check and to write at one participant. It is `PartFields` in `lock_fields.rs`, and has no
+-- commands. It is a list, so that a range of it can be the arguments of a command. The constants below are its indexes.
 local parts = {}
 
 -- What prepare checks besides the locks, or false (`staged.lua`, `conditions.lua`).
@@ -7,7 +7,8 @@ parts.POSITIONS = 1
 parts.MSET_ARGS = 2
 parts.CONDITIONS = 3
 
--- The indexes at which two of the ranges below end.
+-- The indexes at which two of the ranges below end. A pair is the x-lock and the s-lock of a written key. A blocker is a key whose
+-- existence may stop the transaction.
 parts.LAST_PAIR = 4
 parts.LAST_BLOCKER = 5
 

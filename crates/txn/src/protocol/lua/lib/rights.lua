@@ -91,8 +91,8 @@ function rights.read(key, first, last)
   return string.sub(text, first + 1, last + 1)
 end
 
--- The error for the command that begins at args[first], if `run_native` would call another one in its place that this user may not run.
--- The command then has to wait for memory, like any other that no script can run.
+-- The error for the command that begins at args[first], if `commands.run_native` would call another one in its place that this user may
+-- not run. The command then has to wait for memory, like any other that no script can run.
 function rights.stand_in_denial(args, first)
   if redis.REDIS_VERSION_NUM >= 0x070200 then return end
   local name, key, may = string.lower(args[first]), args[first + 1], redis.acl_check_cmd
