@@ -194,6 +194,26 @@ fn scripts_are_held_to_the_rights_of_their_caller_wherever_they_run() {
 }
 
 #[test]
+fn exec_checks_the_rights_again_however_its_client_tracks_keys() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let mut admin = weft.client();
+    for tracking in ["OFF", "ON", "ON NOLOOP", "ON BCAST NOLOOP"] {
+        admin.must_ok("ACL SETUSER app on nopass ~* &* +@all");
+        let mut app = weft.client();
+        app.call("HELLO 3 AUTH app x");
+        app.must_ok(&format!("CLIENT TRACKING {tracking}"));
+        app.must_ok("MULTI");
+        app.must_queue("GET k");
+        app.must_queue("SET k 1");
+        admin.must_ok("ACL SETUSER app -set");
+        let replies = app.call("EXEC").items().unwrap().to_vec();
+        assert!(replies[1].text().unwrap().starts_with("NOPERM"), "tracking {tracking}: {replies:?}");
+        admin.must_nil("GET k");
+    }
+}
+
+#[test]
 fn a_change_of_the_rules_counts_for_clients_that_are_connected() {
     let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);

@@ -24,8 +24,14 @@ pub(super) enum Dispatched {
 impl Session {
     /// Starts or queues `pending`. The intake may have found an `obstacle` already.
     pub(super) fn dispatch(&mut self, pending: Pending, obstacle: Option<Obstacle>) -> Dispatched {
+        // This comes before any choice of a route, so that no route can skip it.
+        let has_denials = !self.client.state.is_unrestricted && self.transaction.deny_queued(&self.client, &pending);
         if let Some(obstacle) = obstacle {
             return self.exclusive_or_wait(pending, obstacle);
+        }
+        // The exclusive route counts the errors inside the reply to an EXEC.
+        if has_denials {
+            return self.exclusive_or_wait(pending, Obstacle::NeedsSession);
         }
         // A command without a name is unknown, so a shard is asked about it.
         if pending.spec.name.is_empty() {
@@ -79,10 +85,8 @@ impl Session {
             if self.transaction.answer(&mut self.client, pending.spec) {
                 return Dispatched::Started;
             }
-            // The client's rights may have changed since it queued its commands, which then become errors. Only the exclusive route counts
-            // errors inside the reply to an EXEC. WATCH takes that route because it leases connections.
-            let has_denials = !self.client.state.is_unrestricted && self.transaction.deny_queued(&self.client);
-            if has_denials || pending.spec.name == "watch" {
+            // WATCH leases connections.
+            if pending.spec.name == "watch" {
                 return self.exclusive_or_wait(pending, Obstacle::NeedsSession);
             }
         }

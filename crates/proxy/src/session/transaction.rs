@@ -157,9 +157,13 @@ impl Transaction {
         }
     }
 
-    /// Replaces each queued command that the client may no longer run by the error that it gets. Returns whether there is any.
-    pub(super) fn deny_queued(&mut self, client: &Client) -> bool {
+    /// If `pending` is the EXEC, replaces each queued command that the client may no longer run by the error that it gets. Returns whether
+    /// there is any.
+    pub(super) fn deny_queued(&mut self, client: &Client, pending: &Pending) -> bool {
         let Some(queue) = &mut self.queue else { return false };
+        if pending.spec.name != "exec" {
+            return false;
+        }
         let mut db = client.db();
         let mut has_denial = false;
         for plan in &mut queue.plans {
