@@ -253,7 +253,10 @@ fn sample_keys() -> BTreeSet<String> {
 
 /// Whether `name` is a key, and not a word with a colon in a comment.
 fn known(name: &str) -> bool {
-    read("crates/settings/src/config/raw.rs").contains(&format!(" {name}:")) || ["static"].contains(&name)
+    let source = read("crates/settings/src/config/raw.rs") + &read("crates/settings/src/config.rs");
+    let is_field = source.contains(&format!(" {name}:"));
+    let is_plain_setting = source.contains(&format!(" from {name} in "));
+    is_field || is_plain_setting || name == "static"
 }
 
 /// The table of commands, in Markdown.
