@@ -74,6 +74,22 @@ fn a_late_pop_is_repeated_only_for_a_client_that_still_waits() {
 }
 
 #[test]
+fn a_late_pop_is_repeated_although_the_timeout_of_its_client_has_passed() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let weft = Weft::setup(&shards).set("workers", 1).through(&wire, &shards.servers()[1]).start();
+    let (mut worker, jobs) = (weft.client(), shards.key_on(1, "jobs"));
+    worker.must_int(&format!("RPUSH {jobs} job"), 1);
+    wire.set(Way::Requests, "RPOP", Fault::Hold);
+    worker.send(&format!("BRPOP {jobs} 1"));
+    wire.must_spring();
+    // Only the passing of time makes a pop late, and its shard stalled.
+    std::thread::sleep(Duration::from_millis(2200));
+    wire.release();
+    assert_eq!(worker.receive(), Reply::array([jobs.as_str(), "job"]));
+}
+
+#[test]
 fn a_shard_that_cannot_check_a_deadline_serves_pops_all_the_same() {
     let shards = Shards::fixed(Flavor::main(), 2);
     // A lock check may need a script too.

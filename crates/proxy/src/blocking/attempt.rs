@@ -82,6 +82,7 @@ impl<'a> Attempt<'a> {
         let is_late = matches!(result, Err(ExecError::Late));
         if is_late {
             self.client.pop_timeout = 2 * self.pop_timeout();
+            self.client.note_late_pop();
         }
         let ignores_error = is_late || is_retryable && self.client.has_waited();
         self.client.attempts = self.client.attempts.saturating_add(1);
