@@ -99,6 +99,18 @@ fn a_script_that_computes_with_each_value_finds_many_keys_in_few_runs() {
     });
 }
 
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
+#[test]
+fn a_script_that_computes_with_each_listed_key_takes_few_runs() {
+    on_all_shards(|client, _| {
+        fill(client, "price:", 100);
+        let sum = "local sum = 0 for _, key in ipairs(redis.call('KEYS', 'price:*')) do sum = sum + redis.call('GET', key) end return sum";
+        assert_eq!(eval(client, sum, &[], &[]), Reply::Integer(5050));
+        let usage = client.call("WEFT SCRIPTS");
+        assert!(matches!(usage.items().unwrap()[0].items().unwrap()[7], Reply::Integer(..20)), "too many runs: {usage:?}");
+    });
+}
+
 #[test]
 fn a_search_that_takes_too_long_ends_with_nothing_applied() {
     let shards = Shards::fixed(Flavor::main(), 2);

@@ -18,14 +18,15 @@ function listing.copies_like(prefix, pattern)
   return names
 end
 
--- The names that match `pattern` now. Where a key has a copy, that counts instead of the `view`.
+-- The names that match `pattern` now, in two lists: those with a copy, and the others. Where a key has a copy, that counts instead of
+-- the `view`.
 function listing.names(state, view, pattern)
-  local found = {}
+  local copied, others = {}, {}
+  for at, copy in ipairs(listing.copies_like(state.prefix, pattern)) do copied[at] = string.sub(copy, #state.prefix + 1) end
   for _, name in ipairs(view) do
-    if not state.fetched[name] and not state.guessed[name] then found[#found + 1] = name end
+    if not state.fetched[name] and not state.guessed[name] then others[#others + 1] = name end
   end
-  for _, copy in ipairs(listing.copies_like(state.prefix, pattern)) do found[#found + 1] = string.sub(copy, #state.prefix + 1) end
-  return found
+  return copied, others
 end
 
 -- Returns a function that gives a page of `names` in the order of their digests, as version 0.6.0 does. It skips those that fail `is_kept`.
@@ -210,10 +211,15 @@ function listing.open(run, state, doubt)
     if command == 'dbsize' then
       return (view[1] or 0) - existed + #listing.copies_like(state.prefix, pattern)
     end
-    local found = listing.names(state, view, pattern)
-    if command == 'keys' then return found end
-    picked = picked % math.max(#found, 1) + 1
-    return found[picked] or false
+    local copied, others = listing.names(state, view, pattern)
+    if command == 'keys' then
+      -- The copies come first. A script that computes with each value then meets them before a key that the run lacks, so that key
+      -- can get a stand-in (`search.lua`).
+      for _, other in ipairs(others) do copied[#copied + 1] = other end
+      return copied
+    end
+    picked = picked % math.max(#others + #copied, 1) + 1
+    return others[picked] or copied[picked - #others] or false
   end
 end
 
