@@ -3,7 +3,8 @@
 //! If one participant has these and the declared keys, the call [declares](declared) them, and is then like any other proven call. On
 //! copies they are [hidden keys](CrossShardCommand::add_computed_keys) from the first run on. The analysis also names the keys of branches
 //! that a call does not take. So such a run notes whether it has used them, which decides where the next call begins.
-//! A key that few calls use is *deferred*: it gets its lock only after a run has asked for it. Otherwise all calls would queue for it.
+//! A key is *deferred* unless many calls use it: it gets its lock only after a run has asked for it. Otherwise all calls would queue for it,
+//! and depend on its shard.
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -15,7 +16,7 @@ use weft_redis::command::script::{Analysis, Unproven};
 use weft_redis::command::{self, Keys};
 use weft_redis::resp::{Request, is_error};
 use weft_routing::route::{self, Located, Place, Routed};
-use weft_routing::slot_map::SlotMap;
+use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_settings::affinity::Affinity;
 use weft_settings::ways::Optimization;
 use weft_txn::protocol::lua_text::{ARGUMENTS, keys_of};
@@ -51,8 +52,15 @@ impl ComputedKeys {
 }
 
 /// A score for each position among the computed keys of a script. It rises with each call that skips the key, and falls with each other.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Skips([u8; COMPUTED_MAX]);
+
+impl Default for Skips {
+    /// Each key is deferred until a call has used it.
+    fn default() -> Self {
+        Self([Self::DEFERRED_MIN; COMPUTED_MAX])
+    }
+}
 
 impl Skips {
     /// A use undoes so many skips. So a key stays deferred if less than about a quarter of the calls use it.
@@ -96,6 +104,12 @@ pub fn declared(analysis: &Analysis, call: &Routed, map: &SlotMap, count_max: us
     let Ok(Located::One(place, keys)) = route::locate(map, call.place.db, call.spec, &request) else { return None };
     proven_reach(analysis, &request, map.affinity()).ok()?;
     Some(Routed::new(call.spec, request, place, keys))
+}
+
+/// Whether `commands` have computed keys, and declare no key at `shard`.
+pub(crate) fn may_do_without(commands: &[CrossShardCommand], shard: ShardId) -> bool {
+    let is_declared = commands.iter().flat_map(CrossShardCommand::declared_places).any(|place| place.shard == shard);
+    !is_declared && commands.iter().any(|command| command.computed.is_some())
 }
 
 impl CrossShardCommand {

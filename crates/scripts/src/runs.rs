@@ -19,7 +19,7 @@ use crate::copy::image::Item;
 use crate::copy::trial;
 use crate::partial_copy::{self, Hints, Review, Run};
 use crate::steps::Steps;
-use crate::{Computations, CrossShardCommand, Round, Search, Setback, group};
+use crate::{Computations, CrossShardCommand, Round, Search, Setback, computed, group};
 
 /// What all runs of a round share.
 #[derive(Clone, Copy)]
@@ -177,9 +177,10 @@ impl Computations {
             Err(_) => return Err(Setback::Again),
         };
         // A shard that takes no writes cannot have the copies, but another one can.
-        if tries + 1 < places.len()
-            && replies.iter().any(|reply| ServerError::Misconf.matches(reply) || ServerError::NoReplicas.matches(reply))
-        {
+        let takes_no_writes = replies.iter().any(|reply| ServerError::Misconf.matches(reply) || ServerError::NoReplicas.matches(reply));
+        // A full shard must not fail a call that may not even use its key there.
+        let is_full = replies.iter().any(|reply| ServerError::Oom.matches(reply));
+        if tries + 1 < places.len() && (takes_no_writes || is_full && computed::may_do_without(commands, place.shard)) {
             return Err(Setback::Again);
         }
         let worked = if let Some(requests) = script.apart(&replies) {

@@ -1,7 +1,7 @@
 //! A key whose name weft can compute from a call counts as declared.
 
 use super::eval;
-use crate::support::{Administered, Flavor, Mode, Reply, Shards, Weft, encode};
+use crate::support::{Administered, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
 
 const CREDIT: &str = "return redis.call('HINCRBY', 'accounts:' .. ARGV[1], 'balance', 1)";
 
@@ -141,6 +141,39 @@ fn a_call_that_skips_a_computed_key_does_not_need_its_shard() {
 }
 
 #[test]
+fn a_call_that_skips_a_computed_key_is_not_refused_by_its_full_shard() {
+    let shards = Shards::fixed(Flavor::main(), 3);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let [first, second, audit] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+    let script = format!(
+        "redis.call('INCR', KEYS[1]) if ARGV[1] == 'audit' then redis.call('APPEND', '{audit}', 'x') end return redis.call('INCR', KEYS[2])"
+    );
+    // The largest value makes its shard the first choice for the run.
+    client.must_ok(&["SET", &audit, "the longest value of all three keys"]);
+    assert_eq!(eval(&mut client, &script, &[&first, &second], &["audit"]), Reply::Integer(1));
+    shards.servers()[2].client().must_ok("CONFIG SET maxmemory 1");
+    for count in 2..=4 {
+        assert_eq!(eval(&mut client, &script, &[&first, &second], &["plain"]), Reply::Integer(count));
+    }
+    client.must_err(&["EVAL", &script, "2", &first, &second, "audit"], "OOM");
+    client.must_bulk(&["GET", &first], "4");
+}
+
+#[test]
+fn a_call_without_keys_does_not_need_the_failed_shard_of_a_key_that_it_skips() {
+    let mut shards = Shards::fixed(Flavor::main(), 3);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let alarms = shards.key_on(2, "k");
+    let script = format!("if ARGV[1] == 'rare' then redis.call('INCR', '{alarms}') end return 7");
+    assert_eq!(eval(&mut client, &script, &[], &["usual"]), Reply::Integer(7));
+    shards.server(2).process().kill();
+    eventually(PATIENCE, "weft has noticed the failure", || eval(&mut client, &script, &[], &["usual"]) == Reply::Integer(7));
+    client.must_err(&["EVAL", &script, "0", "rare"], "UNAVAILABLE");
+}
+
+#[test]
 fn a_computed_key_that_few_calls_use_is_locked_only_by_those() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
@@ -151,11 +184,10 @@ fn a_computed_key_that_few_calls_use_is_locked_only_by_those() {
             "redis.call('INCR', KEYS[1]) if ARGV[1] == 'audit' then redis.call('INCR', '{audit}') end return redis.call('INCR', ARGV[2])"
         );
         client.must_ok(&["SET", &audit, "10"]);
-        for count in 1..=6 {
+        shards.lock(&audit, "1-1-1-1", 99_999_999_999_999);
+        for count in 1..=7 {
             assert_eq!(eval(&mut client, &script, &[&first], &["plain", &second]), Reply::Integer(count));
         }
-        shards.lock(&audit, "1-1-1-1", 99_999_999_999_999);
-        assert_eq!(eval(&mut client, &script, &[&first], &["plain", &second]), Reply::Integer(7));
 
         // In a group, the call that needs the key waits for it, and holds up none before it.
         client.send_raw(["plain", "audit", "audit"].map(|way| encode(&["EVAL", &script, "1", &first, way, &second])).concat());

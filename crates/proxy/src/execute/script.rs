@@ -239,6 +239,10 @@ impl Services {
             return None;
         }
         let declared = computed::declared(&analysis, call, &self.upstreams.map(), self.undeclared_keys_max())?;
+        // The call may not take the branch with these keys, and can then do without their shard.
+        if call.keys.is_empty() && !self.engine.shards.is_well(declared.place.shard) {
+            return None;
+        }
         let is_allowed = restricted.is_none_or(|user| user.check(declared.spec, &declared.request, declared.place.db).is_ok());
         is_allowed.then_some(declared)
     }
