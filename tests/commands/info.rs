@@ -44,7 +44,7 @@ fn the_eviction_policy_is_the_least_safe_of_the_shards() {
 }
 
 #[test]
-fn lock_checks_of_plain_commands_are_no_misses() {
+fn lock_checks_of_reads_are_no_misses() {
     const ROUNDS: u64 = 100;
     // weft's background work may miss a few keys of its own.
     const NOISE: u64 = 30;
@@ -57,7 +57,7 @@ fn lock_checks_of_plain_commands_are_no_misses() {
             client.must_ok(&["SET", key, "1"]);
         }
         let across = format!("MGET {{t}}a {{t}}b {far}");
-        let commands = [("GET {t}a", 0), ("GET {t}none", 1), ("MGET {t}a {t}none {t}b", 1), (&across[..], 0), ("SETEX {t}a 1000 1", 0)];
+        let commands = [("GET {t}a", 0), ("GET {t}none", 1), ("MGET {t}a {t}none {t}b", 1), (&across[..], 0)];
         for (command, misses) in commands {
             client.must_ok("CONFIG RESETSTAT");
             for _ in 0..ROUNDS {
@@ -74,5 +74,24 @@ fn lock_checks_of_plain_commands_are_no_misses() {
         (0..ROUNDS).for_each(|_| client.must_nil("GET {t}none"));
         let counted = figure(&mut client, "stats", "keyspace_misses") - before;
         assert!(counted.abs_diff(ROUNDS) < NOISE, "{mode:?}: {counted} misses");
+    }
+}
+
+#[test]
+fn refused_writes_hide_no_misses() {
+    const MISSES: u64 = 200;
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 3);
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        for server in shards.servers() {
+            server.client().must_ok("CONFIG SET maxmemory 1");
+        }
+        for _ in 0..MISSES {
+            client.must_nil("GET none");
+            client.must_err("SET {t}a 1", "OOM");
+        }
+        let counted = figure(&mut client, "stats", "keyspace_misses");
+        assert!(counted >= MISSES, "{mode:?}: {counted} misses");
     }
 }

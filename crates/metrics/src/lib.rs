@@ -191,7 +191,8 @@ impl WorkerMetrics {
         self.cells[counter as usize].load(Ordering::Relaxed)
     }
 
-    /// Counts an EXISTS that checks so many `locks`. A shard counts a miss for each free one, but its statistics show only one call.
+    /// Counts an EXISTS that checks so many `locks` for a read. A shard counts a miss for each free one, but its statistics show only one
+    /// call. Writes do not count, because a shard may refuse one before its check, which would then hide a client's miss.
     #[inline]
     pub fn count_lock_check(&self, locks: usize) {
         if locks > 1 {

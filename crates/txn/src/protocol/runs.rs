@@ -38,22 +38,13 @@ pub fn coding(command: &Routed, proto: Proto) -> Coding {
     }
 }
 
-/// What [`write()`] has appended.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Written {
-    /// The number of arguments.
-    pub args: usize,
-    /// How many of them name a lock or a lock set.
-    pub locks: usize,
-}
-
-/// Appends the arguments for the run of `commands`.
-pub fn write(out: &mut Vec<u8>, affinity: &Affinity, commands: &[Routed], proto: Proto) -> Written {
-    let Some(first) = commands.first() else { return Written::default() };
+/// Appends the arguments for the run of `commands`, and returns their number.
+pub fn write(out: &mut Vec<u8>, affinity: &Affinity, commands: &[Routed], proto: Proto) -> usize {
+    let Some(first) = commands.first() else { return 0 };
     if commands.len() == 1 && is_one_set(first) && affinity.group(first.request.arg(1)).is_none() {
         write_name(out, first.place.slot, LOCK_SET, b"");
         out.extend_from_slice(first.request.behind_name());
-        return Written { args: 3, locks: 1 };
+        return 3;
     }
     let mut count = 0;
     locks(affinity, commands, |_, _| count += 1);
@@ -62,7 +53,7 @@ pub fn write(out: &mut Vec<u8>, affinity: &Affinity, commands: &[Routed], proto:
     locks(affinity, commands, |kind, key| write_name(out, first.place.slot, kind, key));
     if is_short {
         out.extend_from_slice(first.request.behind_count());
-        return Written { args: 3 + first.request.argc(), locks: count };
+        return 3 + first.request.argc();
     }
     number(out, commands.len() as i64);
     for command in commands {
@@ -71,7 +62,7 @@ pub fn write(out: &mut Vec<u8>, affinity: &Affinity, commands: &[Routed], proto:
         out.extend_from_slice(command.request.behind_count());
     }
     let words: usize = commands.iter().map(|command| 2 + command.request.argc()).sum();
-    Written { args: 2 + count + words, locks: count }
+    2 + count + words
 }
 
 /// Whether `command` is a SET without options, or the same as an MSET. Most parts of a split MSET are, in a cluster.
@@ -132,7 +123,7 @@ mod tests {
                     routed
                 };
                 let (commands, mut out) = (run.split(';').map(routed).collect::<Vec<_>>(), Vec::new());
-                let count = write(&mut out, map.affinity(), &commands, Proto::Resp2).args;
+                let count = write(&mut out, map.affinity(), &commands, Proto::Resp2);
                 let words = Value::parse(&[format!("*{count}\r\n").as_bytes(), &out].concat().into()).unwrap();
                 let named = words.items().unwrap().iter().filter_map(Value::text).filter(|word| internal_keys::is_internal(word));
                 let at = part::participant(&map, commands[0].place).unwrap();

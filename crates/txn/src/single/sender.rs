@@ -47,10 +47,11 @@ impl<'a> Sender<'a> {
             self.may_batch = false;
             path = self.choose(commands, Duty::Atomic);
         }
-        // A writer checks the shared lock of each key too.
-        shards.counts.count_lock_check(batch.keys.len() + batch.keys.iter().filter(|lock| lock.is_exclusive()).count());
         match path {
-            Path::Atomic => one_phase::read(target, proto, batch, shards.config.lock_wait_timeout).await,
+            Path::Atomic => {
+                shards.counts.count_lock_check(batch.keys.len());
+                one_phase::read(target, proto, batch, shards.config.lock_wait_timeout).await
+            }
             Path::Scripted => match (one_phase::scripted(target, proto, batch).await, commands) {
                 // A second command could find its key on another node after the first has run.
                 (Attempt::Redirected(Redirect::TryAgain | Redirect::Ask(_)), [write]) if may_migrate => {
@@ -82,11 +83,7 @@ impl<'a> Sender<'a> {
                 call_by(batcher.conn(), 1, false, |sink| batcher.send_one(sink, 0, command.spec, &command.request))
             }
             Path::Scripted => call_by(&conn, 1, false, |sink| {
-                let write = |out: &mut Vec<u8>| {
-                    let run = runs::write(out, map.affinity(), commands, proto);
-                    shards.counts.count_lock_check(run.locks);
-                    run.args
-                };
+                let write = |out: &mut Vec<u8>| runs::write(out, map.affinity(), commands, proto);
                 conn.send_run(runs::script(proto), &sink, [(0, runs::coding(command, proto))].into_iter(), write);
             }),
             Path::Plain | Path::BehindLockSet | Path::Checked | Path::Atomic => {

@@ -95,11 +95,7 @@ impl Direct {
         let map = context.upstreams.map();
         let sink: Rc<dyn ReplySink> = Rc::<Window>::clone(window);
         let codings = tickets.iter().cycle().zip(commands).map(|(ticket, command)| (*ticket, runs::coding(command, proto)));
-        conn.send_run(runs::script(proto), &sink, codings, |out| {
-            let run = runs::write(out, map.affinity(), commands, proto);
-            context.counts.count_lock_check(run.locks);
-            run.args
-        });
+        conn.send_run(runs::script(proto), &sink, codings, |out| runs::write(out, map.affinity(), commands, proto));
         self.note_sent(client, &conn);
     }
 }

@@ -14,8 +14,8 @@
 //!
 //! **Misses** on keys tell how good a cache is. With strict isolation, weft checks for locks with EXISTS before clients' commands, and
 //! normally finds none. So it subtracts as many misses as there were calls of EXISTS. One call may check several locks, as for a key with
-//! a hash tag. Each process counts these further locks for its plain commands and snapshots, and subtracts them too. Those of other
-//! processes, of scripts and of the commit protocol remain in the sum.
+//! a hash tag. Each process counts these further locks for its reads, and subtracts them too. Those of other processes,
+//! of writes and of scripts remain in the sum.
 
 use std::collections::BTreeMap;
 
