@@ -174,6 +174,20 @@ fn the_calls_of_one_pipeline_share_commits_and_keep_their_order() {
 }
 
 #[test]
+fn another_script_of_one_participant_stays_in_place_between_the_calls_of_a_group() {
+    const WHERE: &str = "redis.call('DECR', KEYS[1]) return type(redis.call)";
+    let sale = Sale::start(Mode::Static, 100);
+    let mut client = sale.client();
+    let in_place = encode(&["EVAL", WHERE, "1", &sale.stock]);
+    // The first round teaches weft both texts.
+    for _ in 0..3 {
+        client.send_raw([sale.call(BUY, 0, &[]), sale.call(BUY, 1, &[]), in_place.clone(), sale.call(BUY, 2, &[])].concat());
+        let replies = [(); 4].map(|()| client.receive());
+        assert_eq!(replies[2], "function".into(), "{replies:?}");
+    }
+}
+
+#[test]
 fn calls_through_two_proxies_lose_no_write() {
     const CLIENTS: usize = 24;
     const CALLS: usize = 10;

@@ -23,8 +23,8 @@ pub struct Profile {
     pub is_script: bool,
     /// It is such a script, and may read its server's clock. So it cannot follow another request in a chain.
     pub reads_clock: bool,
-    /// It is such a script, and could as well run in a unit of [copies](UnitKind::Copies).
-    pub may_run_on_copies: bool,
+    /// A hash of its script, if that runs in a unit of [copies](UnitKind::Copies), or could as well.
+    pub script_on_copies: Option<u64>,
     /// It is a message, or a script that may publish one.
     pub publishes: bool,
     /// The locks of its keys and their groups certainly hide all that it does.
@@ -77,7 +77,7 @@ impl Profile {
             writes: true,
             is_script: false,
             reads_clock: false,
-            may_run_on_copies: false,
+            script_on_copies: None,
             publishes: true,
             is_confined: true,
         }

@@ -198,9 +198,11 @@ fn can_run_held(profile: &Profile, contents: Contents) -> bool {
 }
 
 /// Whether a script of one participant may join a `unit` of scripts on copies. It then shares their commit, so a common key must connect it.
+/// A script can tell that it runs on copies, so only further calls of the unit's first script join.
 fn may_join_copies(profile: &Profile, unit: &[Waiting<'_>]) -> bool {
-    let is_candidate = profile.may_run_on_copies && matches!(profile.unit_kind, UnitKind::Chained(_));
-    if !is_candidate || unit[0].profile.unit_kind != UnitKind::Copies {
+    let first = unit[0].profile;
+    let is_same_script = profile.script_on_copies.is_some() && profile.script_on_copies == first.script_on_copies;
+    if !is_same_script || first.unit_kind != UnitKind::Copies || !matches!(profile.unit_kind, UnitKind::Chained(_)) {
         return false;
     }
     let shares_key = |other: &Waiting<'_>| other.profile.keys.iter().any(|key| profile.keys.contains(key));
@@ -241,7 +243,7 @@ mod tests {
                 b'R' => (Class::READ, chained),
                 b'W' => (Class::WRITE, chained),
                 b'P' => (Class::PUSH, chained),
-                b'S' | b'C' | b'N' => (Class::ATOMIC, chained),
+                b'S' | b'C' | b'N' | b'O' => (Class::ATOMIC, chained),
                 b'T' => (Class::ATOMIC, UnitKind::TwoPhase(shard.into())),
                 b'X' => (Class::ATOMIC, UnitKind::Copies),
                 _ => (Class::MESSAGE, UnitKind::Message),
@@ -253,9 +255,9 @@ mod tests {
                 used: smallvec::SmallVec::new(),
                 checked: Vec::new(),
                 writes: kind != b'R',
-                is_script: matches!(kind, b'S' | b'C' | b'N'),
+                is_script: matches!(kind, b'S' | b'C' | b'N' | b'O'),
                 reads_clock: kind == b'C',
-                may_run_on_copies: kind == b'S',
+                script_on_copies: matches!(kind, b'S' | b'X' | b'O').then_some(u64::from(kind == b'O')),
                 publishes: matches!(kind, b'M' | b'N'),
                 is_confined: true,
             }
@@ -319,6 +321,7 @@ mod tests {
             ("X0a S0a X1b S0a S0a", free(&[&[0, 1, 2]])),
             ("X0a S0b X1a", free(&[&[0]])),
             ("X0a C0a X1a", free(&[&[0]])),
+            ("X0a O0a X1a", free(&[&[0]])),
             ("S0a X0a X0a", free(&[&[0]])),
         ] {
             assert_eq!(plan(PipelineOrder::Transactions, words, |_| true), expected, "{words}");

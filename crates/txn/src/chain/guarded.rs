@@ -19,6 +19,8 @@ pub struct Guarded {
     pub(super) digest: String,
     /// The digest of the script without the guard.
     inner: String,
+    /// The script may call `redis.set_repl`.
+    sets_replication: bool,
     /// When it was last sent to all shards.
     spread: Mutex<Option<Instant>>,
 }
@@ -49,14 +51,20 @@ impl Guarded {
         let script = if is_balanced(own_code) { script } else { UNBALANCED };
         // A function with `...` has one more local, and the script may need all that Lua allows.
         let open = if memmem::find(script, b"...").is_some() { "(function(...) " } else { "(function() " };
-        let head = if may_set_replication(own_code) { HEAD.clone() } else { HEAD.replacen(RESET_REPLICATION, "", 1) };
+        let sets_replication = may_set_replication(own_code);
+        let head = if sets_replication { HEAD.clone() } else { HEAD.replacen(RESET_REPLICATION, "", 1) };
         let text = Bytes::from([&wrapped(script, (head + open).as_bytes())[..], b"\nend)"].concat());
-        Self { digest: digest(&text), text, inner: digest(script), spread: Mutex::default() }
+        Self { digest: digest(&text), text, inner: digest(script), sets_replication, spread: Mutex::default() }
     }
 
     /// The text that a server runs.
     pub fn text(&self) -> &Bytes {
         &self.text
+    }
+
+    /// Whether the script may call `redis.set_repl`.
+    pub fn may_set_replication(&self) -> bool {
+        self.sets_replication
     }
 
     /// The script that runs the plain commands of `batch`.

@@ -230,7 +230,7 @@ impl ScriptCall {
         Ok(Self { script, routed, hidden, token, link, is_confined, declares_computed_keys, publishes })
     }
 
-    /// Whether it could as well run on copies, in a group of its pipeline.
+    /// Whether it could as well run on copies, in a group of its pipeline. `redis.set_repl` would have no effect there.
     pub(crate) fn may_join_group(&self) -> bool {
         let writes = self.script.analysis.commands().is_some_and(|commands| commands.iter().any(|spec| spec.is_write()));
         let has_only_its_keys = self.is_confined && self.script.reach == Reach::Keys;
@@ -238,6 +238,7 @@ impl ScriptCall {
             && has_only_its_keys
             && self.link.writes()
             && !self.link.reads_clock()
+            && !self.script.guarded.may_set_replication()
             && Ungrouped::of_request(&self.routed.request, self.routed.keys.len()).is_none()
     }
 

@@ -67,6 +67,8 @@ impl Planned<'_> {
             [Plan::OneShard(command)] if !command.is_script() && !self.is_exec => Class::of(command.spec, writes),
             _ => Class::ATOMIC,
         };
+        let may_run_on_copies = on_copies.is_some() || self.call.is_some_and(ScriptCall::may_join_group);
+        let script_on_copies = if may_run_on_copies { self.plans[0].request().map(|(_, call)| name_id(call.arg(1))) } else { None };
         Some(Profile {
             class,
             unit_kind,
@@ -76,7 +78,7 @@ impl Planned<'_> {
             writes,
             is_script: self.call.is_some(),
             reads_clock: self.call.is_some_and(|call| call.link.reads_clock()),
-            may_run_on_copies: self.call.is_some_and(ScriptCall::may_join_group),
+            script_on_copies,
             publishes,
             is_confined: self.call.is_none_or(|call| call.is_confined),
         })
