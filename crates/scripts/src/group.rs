@@ -41,7 +41,7 @@ pub enum Ungrouped {
     Large,
     /// It may call a command whose time the meter cannot bound.
     CostlyCommand,
-    /// Most of its calls in a recent group took too long.
+    /// Many of its calls in a recent group took too long.
     Slow,
 }
 

@@ -48,6 +48,8 @@ pub struct Search {
     pub is_exec: bool,
     /// The commands are the scripts of a group (`group.rs`).
     pub is_group: bool,
+    /// Several calls of that group come from one pipeline.
+    pub has_pipeline: bool,
     /// Its scripts go on without their computed keys, because the shard of one has failed.
     pub has_met_outage: bool,
     /// After an error of a group: the indexes of the scripts that were too slow for it.

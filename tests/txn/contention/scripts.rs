@@ -143,6 +143,25 @@ fn a_slow_or_large_call_leaves_its_group_and_fails_no_other() {
 }
 
 #[test]
+fn a_pipeline_with_some_slow_calls_stops_trying_groups() {
+    const SPIN: &str = "for _ = 1, tonumber(ARGV[1]) do end redis.call('INCR', KEYS[2]) return redis.call('DECR', KEYS[1])";
+    let sale = Sale::start(Mode::Static, 100);
+    let mut client = sale.client();
+    client.call(&["SCRIPT", "LOAD", SPIN]);
+    let steps = |at: usize| if at % 5 == 4 { "1000000" } else { "10" };
+    let pipeline = Vec::from_iter((0..20).flat_map(|at| sale.call(SPIN, at, &[steps(at)])));
+    let mut groups = Vec::new();
+    for first in [99, 79] {
+        client.send_raw(&pipeline);
+        for at in 0..20 {
+            assert_eq!(client.receive(), Reply::Integer(first - at));
+        }
+        groups.push(sale.groups());
+    }
+    assert_eq!(groups[0], groups[1]);
+}
+
+#[test]
 fn a_lock_on_the_key_of_one_call_holds_up_none_before_it() {
     let sale = Sale::start(Mode::Static, 100);
     let stuck = sale.buyer(0);

@@ -68,7 +68,7 @@ impl Usages {
         obstacle
     }
 
-    /// Notes that most calls of the script of `request` were too slow for their group.
+    /// Notes that many calls of the script of `request` were too slow for their group.
     pub(crate) fn note_slow(&self, request: &Request) {
         self.update(&name(request), |usage| {
             usage.slow_until = Some((Instant::now() + SLOW_TIME, usage.calls + SLOW_CALLS));

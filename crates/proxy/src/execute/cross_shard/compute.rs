@@ -124,6 +124,7 @@ impl Services {
         search.watched = watch.iter().flat_map(Watch::places).map(|(place, _)| *place).collect();
         if may_group {
             search.is_group = commands.len() > 1;
+            search.has_pipeline = search.is_group;
             let calls = Rc::new(Calls { services: Rc::clone(&executor.services), commands: commands.to_vec(), proto });
             match self.script_groups.admit(&calls, proto).await {
                 Ok(Turn::Alone(hold)) => search.begin_with(*hold),

@@ -59,6 +59,7 @@ impl HeldWork for Calls {
         let mut commands = Vec::from_iter(members.iter().flat_map(|calls| &calls.commands).cloned());
         let mut search = Search::default();
         search.is_group = true;
+        search.has_pipeline = members.iter().any(|calls| calls.is_several());
         search.begin_with(hold);
         let mut watch = None;
         let computing = services.compute_finding_keys(&mut search, &mut commands, &mut watch, *proto);
@@ -104,14 +105,16 @@ impl Executor {
 }
 
 impl Services {
-    /// Records how a group of `commands` has fared. If most calls of a script were too slow for it, its next calls run alone for a while.
+    /// Records how a group of `commands` has fared. If many calls of a script were too slow for it, its next calls run alone for a while.
     pub(super) fn note_group(&self, commands: &[CrossShardCommand], search: &Search, has_succeeded: bool) {
         self.counts.add(Counter::WayScriptGroup, u64::from(has_succeeded));
         let Some(first) = search.slow.first() else { return };
         let is_same_script = |index: &usize| commands[*index].source == commands[*first].source;
         let slow = search.slow.iter().copied().filter(is_same_script).count();
         let all = (0..commands.len()).filter(is_same_script).count();
-        if 2 * slow > all {
+        // A slow client just leaves its group. A pipeline is split until its slow calls are alone, and runs them in vain at each split.
+        let is_many = if search.has_pipeline { 16 * slow > all } else { 2 * slow > all };
+        if is_many {
             self.scripts.cache.usages.note_slow(&commands[*first].request);
         }
     }
