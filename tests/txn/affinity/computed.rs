@@ -108,6 +108,25 @@ fn a_pipeline_of_calls_with_computed_keys_on_several_shards_shares_commits() {
 }
 
 #[test]
+fn a_blocked_client_is_served_before_the_next_script_of_a_pipeline() {
+    const PUSH: &str = "return redis.call('RPUSH', 'jobs:' .. ARGV[1], 'job')";
+    const POP: &str = "return redis.call('LPOP', 'jobs:' .. ARGV[1])";
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let (mut client, mut worker) = (weft.client(), weft.client());
+    for script in [PUSH, POP] {
+        client.call(&["SCRIPT", "LOAD", script]);
+    }
+    for _ in 0..3 {
+        worker.send("BLPOP jobs:1 0");
+        eventually(PATIENCE, "the worker is blocked", || client.call("INFO clients").text().unwrap().contains("blocked_clients:1"));
+        client.send_raw([encode(&["EVAL", PUSH, "0", "1"]), encode(&["EVAL", POP, "0", "1"])].concat());
+        assert_eq!([client.receive(), client.receive()], [Reply::Integer(1), Reply::Nil]);
+        assert_eq!(worker.receive(), Reply::array(["jobs:1", "job"]));
+    }
+}
+
+#[test]
 fn a_computed_key_gives_a_user_no_right_and_no_lock() {
     let shards = Shards::fixed(Flavor::main(), 2);
     let weft = Weft::start(&shards);

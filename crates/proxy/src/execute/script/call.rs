@@ -50,7 +50,7 @@ pub(crate) struct ScriptCall {
     /// It will keep to its keys and their groups, and leaves its messages to weft.
     pub(crate) is_confined: bool,
     /// Its script builds the names of keys, and all of these are among its KEYS.
-    pub(super) declares_computed_keys: bool,
+    pub(crate) declares_computed_keys: bool,
     pub(crate) publishes: bool,
 }
 

@@ -110,7 +110,8 @@ impl Planned<'_> {
         let place = commands().next()?.place;
         // As in Redis, blocked clients are served before the next command runs.
         if commands().any(|command| services.blocking.serves(command)) {
-            return self.call.map(|_| UnitKind::Waking(place));
+            // Scripts in one chain could take what an earlier one has added. One with computed keys therefore runs exclusively.
+            return self.call.filter(|call| !call.declares_computed_keys).map(|_| UnitKind::Waking(place));
         }
         match self.way {
             Way::OneShard if self.call.is_some() => Some(UnitKind::Chained(place)),
