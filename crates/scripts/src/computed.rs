@@ -126,9 +126,10 @@ impl CrossShardCommand {
             return Vec::new();
         }
         let is_complete = self.hidden == more.len();
-        let mut deferred = self.profile.borrow().skips.deferred(&more);
+        // The scores go by position. Without them, the call asks for each further key, as it has for those that it has found.
+        let mut deferred = if is_complete { self.profile.borrow().skips.deferred(&more) } else { more.clone() };
         // A hold needs at least one key.
-        if !is_complete || deferred.len() == self.keys.len() {
+        if deferred.len() == self.keys.len() {
             deferred.clear();
         }
         self.computed = Some(Rc::new(ComputedKeys { names: more.clone(), deferred, is_complete, used: Cell::new(None) }));

@@ -68,7 +68,9 @@ fn a_call_that_skips_its_foreign_key_stays_in_place() {
         runs_on_copies(&shards) - before
     };
     assert_eq!(runs_of(&["usual"; 3]), 0);
-    assert_eq!(runs_of(&["rare"; 5]), 5);
+    // The first call that begins on copies has to ask for the key.
+    assert_eq!(runs_of(&["rare"; 2]), 3);
+    assert_eq!(runs_of(&["rare"; 3]), 3);
     // Only a run on copies can show that the calls have changed.
     assert_eq!(runs_of(&["usual"; 5]), 1);
     weft.client().must_bulk(&["GET", &alarms], "5");
