@@ -201,6 +201,10 @@ impl Rig {
         records::wait_until_deleted(&mut self.stage.direct)?;
         let work = self.recorder.take_work();
         self.player.play(&set_up)?;
+        // Otherwise a row would pay for collecting the Lua garbage of the row before it.
+        for server in &mut self.counted {
+            server.call(&["EVAL", "collectgarbage()", "0"])?;
+        }
         spent(&mut self.counted, self.dumps.path())?;
         let bytes = self.player.play(&work)? / times;
         let instructions = spent(&mut self.counted, self.dumps.path())? / times;
