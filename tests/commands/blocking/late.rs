@@ -77,14 +77,14 @@ fn a_late_pop_is_repeated_only_for_a_client_that_still_waits() {
 fn a_late_pop_is_repeated_although_the_timeout_of_its_client_has_passed() {
     let shards = Shards::fixed(Flavor::main(), 2);
     let wire = FaultProxy::start(shards.servers()[1].address());
-    let weft = Weft::setup(&shards).set("workers", 1).through(&wire, &shards.servers()[1]).start();
+    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 20_000).through(&wire, &shards.servers()[1]).start();
     let (mut worker, jobs) = (weft.client(), shards.key_on(1, "jobs"));
     worker.must_int(&format!("RPUSH {jobs} job"), 1);
     wire.set(Way::Requests, "RPOP", Fault::Hold);
     worker.send(&format!("BRPOP {jobs} 1"));
     wire.must_spring();
-    // Only the passing of time makes a pop late, and its shard stalled.
-    std::thread::sleep(Duration::from_millis(2200));
+    // Only the passing of time makes a pop late, and after half a lease its shard stalled.
+    std::thread::sleep(Duration::from_millis(3500));
     wire.release();
     assert_eq!(worker.receive(), Reply::array([jobs.as_str(), "job"]));
 }
