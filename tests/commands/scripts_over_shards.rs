@@ -329,6 +329,26 @@ fn the_keys_that_a_script_is_held_to_are_those_that_weft_finds() {
 }
 
 #[test]
+fn a_full_single_server_runs_the_functions_whose_flags_allow_it() {
+    let library = "#!lua name=lib\n\
+        local function get(keys) return redis.call('GET', keys[1]) end\n\
+        local function delete(keys) return redis.call('DEL', keys[1]) end\n\
+        redis.register_function('plain', delete)\n\
+        redis.register_function{function_name='read', callback=get, flags={'no-writes'}}\n\
+        redis.register_function{function_name='free', callback=delete, flags={'allow-oom'}}";
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    client.must_bulk(&["FUNCTION", "LOAD", library], "lib");
+    client.must_ok("SET k v");
+    shards.servers()[0].client().must_ok("CONFIG SET maxmemory 1");
+    client.must_err("FCALL plain 1 k", "OOM");
+    client.must_bulk("FCALL read 1 k", "v");
+    client.must_int("FCALL free 1 k", 1);
+    client.must_nil("GET k");
+}
+
+#[test]
 fn functions_work_over_shards() {
     let library = "#!lua name=lib\n\
         local function get(key) return redis.call('GET', key) end\n\

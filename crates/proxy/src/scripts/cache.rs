@@ -152,7 +152,7 @@ impl ScriptCache {
         let analysis = script.analysis();
         let sandbox = self.sharded_sandbox();
         let direct = match &*sandbox {
-            None if source.is_function() && !checks_acl => Some(Reach::Groups),
+            // The script that weft makes of a function uses names that only the sandbox defines.
             _ if source.is_function() => None,
             _ if caller.is_some_and(|caller| needs_acl_check(&caller.user, analysis, call)) => None,
             // The sandbox collects the messages, so that weft can publish them where the subscribers are.
