@@ -124,8 +124,8 @@ fn a_failover_of_the_cursors_shard_changes_nothing() {
     let lists = Lists::on(&shards);
     let replica = shards.replica_of(shards.shard_of(&outbox.cursor_key()), Flavor::main());
     let count = during(&outbox, &lists, || {
+        replica.begin_failover();
         let mut client = replica.client();
-        client.must_ok("CLUSTER FAILOVER");
         eventually(PATIENCE, "the replica takes over", || client.call("INFO replication").text().unwrap().contains("role:master"));
     });
     lists.must_hold(&mut weft.client(), 1..=count);

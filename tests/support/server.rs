@@ -95,6 +95,18 @@ impl Server {
         stats.lines().find_map(|line| line.strip_prefix(&start)?.split(',').next()?.parse().ok()).unwrap_or(0)
     }
 
+    /// Lets this replica of a cluster begin a planned failover. A replica refuses that while it has no cluster bus link to its primary, and
+    /// it opens that link anew after a late pong.
+    #[track_caller]
+    pub(crate) fn begin_failover(&self) {
+        let mut client = self.client();
+        let is_unlinked = |reply: &Reply| matches!(reply, Reply::Error(text) if text.contains("is down or failed"));
+        let reply = eventually_some(PATIENCE, "the replica has a link to its primary", || {
+            Some(client.call("CLUSTER FAILOVER")).filter(|reply| !is_unlinked(reply))
+        });
+        assert_eq!(reply, Reply::ok(), "reply to CLUSTER FAILOVER");
+    }
+
     /// Writes a snapshot. A server refuses that during one in the background, such as weft's commands ask for.
     #[track_caller]
     pub(crate) fn save(&self) {

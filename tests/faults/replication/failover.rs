@@ -39,7 +39,7 @@ fn must_be_committed(survivor: &Weft, replica: &Server, keys: &[String], left: &
 #[test]
 fn a_prepared_transaction_survives_a_failover() {
     let (_shards, replica, survivor, keys) = left_prepared();
-    replica.client().must_ok("CLUSTER FAILOVER");
+    replica.begin_failover();
     must_be_committed(&survivor, &replica, &keys, &['k', 'r', 't']);
 }
 
@@ -138,7 +138,7 @@ fn commands_without_keys_follow_a_failover() {
     let shards = Shards::start(Mode::Cluster, Flavor::main(), 3);
     let replica = shards.replica_of(0, Flavor::main());
     let [scripting, loading] = [(); 2].map(|()| Weft::setup(&shards).believing_its_map().start());
-    replica.client().must_ok("CLUSTER FAILOVER");
+    replica.begin_failover();
     let is_demoted = || shards.servers()[0].client().call("INFO replication").text().unwrap().contains("master_link_status:up");
     eventually(PATIENCE, "the primary follows its replica", is_demoted);
     scripting.client().must_int(&["EVAL", "#!lua\nreturn 7", "0"], 7);

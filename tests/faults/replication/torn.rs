@@ -315,7 +315,7 @@ fn replication(server: &Server, field: &str) -> String {
 /// Makes the node `new` the primary in place of `old`, without a loss.
 fn hand_over(old: &Server, new: &Server) {
     eventually(PATIENCE, "the replica follows", || replication(new, "master_link_status") == "up");
-    new.client().must_ok("CLUSTER FAILOVER");
+    new.begin_failover();
     eventually(PATIENCE, "the former primary follows", || replication(old, "master_link_status") == "up");
 }
 

@@ -166,7 +166,7 @@ fn a_failover_hides_no_key_from_a_scan_and_ends_only_the_watches_of_its_shard() 
     let (there, elsewhere) = (keys(&shards, 1, 2), shards.key_on(2, "k"));
     lost.must_ok(&["WATCH", &there[0]]);
     kept.must_ok(&["WATCH", &elsewhere]);
-    replica.client().must_ok("CLUSTER FAILOVER");
+    replica.begin_failover();
     eventually(PATIENCE, "the replica takes over", || !is_primary(&shards.servers()[1]));
     // Both workers learn it from a redirect.
     [&mut lost, &mut kept].into_iter().for_each(|client| client.must_int(&["DEL", &there[1]], 0));
