@@ -353,6 +353,8 @@ impl Computations {
 pub struct Setting {
     /// The token in its refusals.
     pub token: Token,
+    /// Its position among the commands that share this token.
+    pub position: usize,
     /// How many of its keys, the last ones, the client has not declared.
     pub hidden: usize,
     /// The database that it runs in.
@@ -370,7 +372,8 @@ pub struct Setting {
 impl Setting {
     /// The parameters of a script that runs at `participant`, in database `db`.
     pub fn new(token: Token, hidden: usize, db: u32, participant: &Participant) -> Self {
-        Self { token, hidden, db, own: internal_keys::beginning(participant), caller: None, may_start_again: false, draws: Bytes::new() }
+        let own = internal_keys::beginning(participant);
+        Self { token, position: 0, hidden, db, own, caller: None, may_start_again: false, draws: Bytes::new() }
     }
 
     /// The same for a script of `caller`.
@@ -380,10 +383,10 @@ impl Setting {
 
     /// The argument that the script does not see, with its `rights` and the `limit` on its undeclared keys.
     fn argument(&self, rights: &str, limit: usize) -> Vec<u8> {
-        let Self { token, hidden, db, own, draws, .. } = self;
+        let Self { token, position, hidden, db, own, draws, .. } = self;
         // weft hides script calls that name an internal key from MONITOR, so the argument leaves out the common prefix.
         let own = own.strip_prefix(internal_keys::PREFIX).unwrap_or_default();
-        [format!("{hidden} {:016x} {db} {rights} {limit} ", token.0).as_bytes(), draws, b" ", own].concat()
+        [format!("{hidden} {:016x} {position} {db} {rights} {limit} ", token.0).as_bytes(), draws, b" ", own].concat()
     }
 
     /// The key of its notes, if it runs where its keys are.

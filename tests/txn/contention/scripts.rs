@@ -122,6 +122,21 @@ fn each_call_of_a_group_has_its_own_error_rights_messages_and_random_numbers() {
 }
 
 #[test]
+fn a_call_that_seeds_the_generator_does_not_fix_the_random_numbers_of_its_group() {
+    const SEED: &str = "redis.call('INCRBY', KEYS[1], 0) math.randomseed(7) return math.random(1000000000)";
+    const DRAW: &str = "redis.call('INCRBY', KEYS[1], 0) return math.random(1000000000)";
+    let sale = Sale::start(Mode::Static, 10);
+    let mut client = sale.client();
+    for script in [SEED, DRAW] {
+        client.call(&["SCRIPT", "LOAD", script]);
+    }
+    client.send_raw([sale.call(SEED, 0, &[]), sale.call(DRAW, 0, &[])].concat().repeat(8));
+    let (seeded, drawn): (BTreeSet<_>, BTreeSet<_>) = (0..8).map(|_| (number(&client.receive()), number(&client.receive()))).unzip();
+    assert!(sale.groups() >= 1.0);
+    assert_eq!((seeded.len(), drawn.len()), (1, 8));
+}
+
+#[test]
 fn a_slow_or_large_call_leaves_its_group_and_fails_no_other() {
     const SPIN: &str = "for _ = 1, tonumber(ARGV[1]) do end redis.call('INCR', KEYS[2]) return redis.call('DECR', KEYS[1])";
     const LARGE: &str = "redis.call('DECR', KEYS[1]) return redis.call('SETRANGE', KEYS[2], 0, 'x') .. redis.call('GET', KEYS[2])";

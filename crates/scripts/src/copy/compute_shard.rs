@@ -415,8 +415,10 @@ impl<'a> Script<'a> {
         [&self.copies[..], key].concat().into()
     }
 
-    fn setting(&self, command: &CrossShardCommand) -> Setting {
-        Setting { draws: command.draws.borrow().clone().into(), ..Setting::new(self.token, command.hidden, command.db, self.participant) }
+    fn setting(&self, index: usize) -> Setting {
+        let command = &self.commands[index];
+        let draws = command.draws.borrow().clone().into();
+        Setting { position: index, draws, ..Setting::new(self.token, command.hidden, command.db, self.participant) }
     }
 
     fn select(&mut self, db: u32) {
@@ -440,7 +442,7 @@ impl<'a> Script<'a> {
         let command = &self.commands[index];
         match (command.spec.handling, &command.source) {
             (Handling::Script, Some(source)) => {
-                sandbox::request(command, source, &self.setting(command), self.terms(index), self.recipient())
+                sandbox::request(command, source, &self.setting(index), self.terms(index), self.recipient())
             }
             (Handling::Script, None) => sandbox::unknown(command, |key| self.name(key)),
             _ => {

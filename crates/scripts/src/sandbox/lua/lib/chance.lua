@@ -29,11 +29,18 @@ function chance.open(run, policy)
     return table.concat(entries)
   end
 
+  -- An earlier script may have seeded the server's generator. So the token and the position make each call's seed its own.
+  local function new_seed()
+    local digest = redis.sha1hex(run.token .. run.position)
+    local first = math.random(2 ^ 30) + tonumber(sub(digest, 1, 7), 16)
+    local second = math.random(2 ^ 30) + tonumber(sub(digest, 8, 14), 16)
+    return { first, second }
+  end
+
   -- A number in [0, 1), by L'Ecuyer's combined generator. The server's own has seeds of only 31 bits, and other scripts share it.
   local state
   function source.random()
-    state = state or earlier.seed or record('seed', {
-      math.random(2 ^ 30) + tonumber(sub(run.token, 1, 7), 16), math.random(2 ^ 30) + tonumber(sub(run.token, 8, 14), 16) })
+    state = state or earlier.seed or record('seed', new_seed())
     state[1], state[2] = state[1] * 40014 % 2147483563, state[2] * 40692 % 2147483399
     return (state[1] - state[2]) % 2147483562 / 2147483562
   end
