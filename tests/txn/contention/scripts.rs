@@ -222,6 +222,26 @@ fn another_script_of_one_participant_stays_in_place_between_the_calls_of_a_group
 }
 
 #[test]
+fn a_call_of_one_participant_keeps_its_keyspace_events_between_the_calls_of_a_group() {
+    const MARK: &str = "redis.call('INCR', KEYS[1]) return redis.call('SET', KEYS[2], 'paid')";
+    let shards = Shards::fixed_with(Flavor::main(), 3, &["--notify-keyspace-events", "KA"]);
+    let weft = Weft::start(&shards);
+    let [count, near, far] = [(0, "count"), (0, "order"), (1, "order")].map(|(shard, name)| shards.key_on(shard, name));
+    let channel = format!("__keyspace@0__:{near}");
+    let mut subscriber = shards.servers()[0].client();
+    subscriber.call(&["SUBSCRIBE", &channel]);
+    let mut client = weft.client();
+    client.call(&["SCRIPT", "LOAD", MARK]);
+    let orders = [&far, &far, &near, &far];
+    // Later pipelines are past the connection's slow start.
+    for _ in 0..3 {
+        client.send_raw(orders.map(|order| encode(&["EVAL", MARK, "2", &count, order])).concat());
+        assert_eq!(orders.map(|_| client.receive()), orders.map(|_| Reply::ok()));
+        assert_eq!(subscriber.receive(), Reply::array(["message", &channel, "set"]));
+    }
+}
+
+#[test]
 fn calls_through_two_proxies_lose_no_write() {
     const CLIENTS: usize = 24;
     const CALLS: usize = 10;

@@ -25,6 +25,8 @@ pub struct Abilities {
     pub evicts_fresh_keys: bool,
     /// Some server can let single fields of a hash expire.
     pub expire_fields: bool,
+    /// Some server sends keyspace notifications, or does not tell.
+    pub may_notify: bool,
 }
 
 impl Abilities {
@@ -39,6 +41,7 @@ impl Abilities {
             evicts: false,
             evicts_fresh_keys: false,
             expire_fields: true,
+            may_notify: true,
         }
     }
 
@@ -55,6 +58,7 @@ impl Abilities {
             evicts: facts.values().any(|facts| facts.may_evict_records()),
             evicts_fresh_keys: facts.values().any(|facts| facts.maxmemory_policy == "allkeys-lfu"),
             expire_fields: facts.is_empty() || facts.values().any(|facts| facts.expires_fields()),
+            may_notify: facts.is_empty() || facts.values().any(|facts| !facts.probed.lacks_notifications),
         }
     }
 

@@ -230,8 +230,9 @@ impl ScriptCall {
         Ok(Self { script, routed, hidden, token, link, is_confined, declares_computed_keys, publishes })
     }
 
-    /// Whether it could as well run on copies, in a group of its pipeline. `redis.set_repl` would have no effect there.
-    pub(crate) fn may_join_group(&self) -> bool {
+    /// Whether it could as well run on copies, in a group of its pipeline. `redis.set_repl` would have no effect there, and a SET
+    /// would notify subscribers of a `restore`.
+    pub(crate) fn may_join_group(&self, services: &Services) -> bool {
         let writes = self.script.analysis.commands().is_some_and(|commands| commands.iter().any(|spec| spec.is_write()));
         let has_only_its_keys = self.is_confined && self.script.reach == Reach::Keys;
         writes
@@ -239,6 +240,7 @@ impl ScriptCall {
             && self.link.writes()
             && !self.link.reads_clock()
             && !self.script.guarded.may_set_replication()
+            && !services.engine.shards.abilities().may_notify
             && Ungrouped::of_request(&self.routed.request, self.routed.keys.len()).is_none()
     }
 

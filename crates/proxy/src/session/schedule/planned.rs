@@ -67,7 +67,7 @@ impl Planned<'_> {
             [Plan::OneShard(command)] if !command.is_script() && !self.is_exec => Class::of(command.spec, writes),
             _ => Class::ATOMIC,
         };
-        let may_run_on_copies = on_copies.is_some() || self.call.is_some_and(ScriptCall::may_join_group);
+        let may_run_on_copies = on_copies.is_some() || self.call.is_some_and(|call| call.may_join_group(&executor.services));
         let script_on_copies = if may_run_on_copies { self.plans[0].request().map(|(_, call)| name_id(call.arg(1))) } else { None };
         Some(Profile {
             class,

@@ -38,6 +38,8 @@ pub struct Probed {
     pub lacks_aof: bool,
     /// How much it lets a connection leave unread.
     pub output_limit: OutputLimit,
+    /// Whether it says that it sends no keyspace notifications.
+    pub lacks_notifications: bool,
 }
 
 /// What answers at a shard's address. Of several, the greatest allows the least.
@@ -175,14 +177,20 @@ async fn ask(connection: &MultiplexedConnection, facts: &ServerFacts, before: Op
         Err(_) => return None,
     }
     // A refused question would fill ACL LOG.
-    found.output_limit = if found.missing.contains(&"config|get") { OutputLimit::Possible } else { output_limit(connection).await };
+    let settings = if found.missing.contains(&"config|get") { Vec::new() } else { settings(connection).await };
+    found.lacks_notifications = settings.iter().any(|(name, value)| name == NOTIFICATIONS && value.is_empty());
+    found.output_limit = OutputLimit::read(&Vec::from_iter(settings.into_iter().flat_map(<[String; 2]>::from)));
     Some(found)
 }
 
-async fn output_limit(connection: &MultiplexedConnection) -> OutputLimit {
-    let answer = redis::Cmd::new().arg(&OutputLimit::QUESTION).query_async::<Vec<(String, String)>>(&mut connection.clone()).await;
-    OutputLimit::read(&Vec::from_iter(answer.into_iter().flatten().flat_map(<[String; 2]>::from)))
+/// The names and values of the settings that the probe reads. Empty if the server does not tell.
+async fn settings(connection: &MultiplexedConnection) -> Vec<(String, String)> {
+    let mut question = redis::Cmd::new();
+    question.arg(&OutputLimit::QUESTION).arg(NOTIFICATIONS);
+    question.query_async(&mut connection.clone()).await.unwrap_or_default()
 }
+
+const NOTIFICATIONS: &str = "notify-keyspace-events";
 
 /// The answer of the script, with these `keys`, for `commands` and the rights of these `names`.
 async fn run(
