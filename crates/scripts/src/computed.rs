@@ -8,10 +8,13 @@
 
 use std::cell::Cell;
 use std::collections::HashSet;
+use std::future::pending;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use memchr::memmem;
+use tokio::time::sleep;
 use weft_redis::command::script::{Analysis, Unproven};
 use weft_redis::command::{self, Keys};
 use weft_redis::resp::{Request, is_error};
@@ -112,6 +115,32 @@ pub(crate) fn may_do_without(commands: &[CrossShardCommand], shard: ShardId) -> 
     !is_declared && commands.iter().any(|command| command.computed.is_some())
 }
 
+/// Returns when one of `commands` has [unreachable keys](CrossShardCommand::drop_unreachable_keys) that it may do without.
+pub async fn until_unreachable(commands: &[CrossShardCommand], shards: &Shards) {
+    if commands.iter().all(|command| command.computed.is_none()) {
+        return pending().await;
+    }
+    while !commands.iter().any(|command| command.has_unreachable_keys(shards)) {
+        sleep(HEALTH_CHECK_INTERVAL).await;
+    }
+}
+
+/// The result of `step`, which applies nothing, unless `commands` have unreachable keys first.
+///
+/// # Errors
+/// [`ExecError::Undeclared`] in that case. The caller then drops those keys, and tries again.
+pub(crate) async fn unless_unreachable<T>(
+    commands: &[CrossShardCommand],
+    shards: &Shards,
+    step: impl Future<Output = T>,
+) -> Result<T, ExecError> {
+    tokio::select! {
+        biased;
+        result = step => Ok(result),
+        () = until_unreachable(commands, shards) => Err(ExecError::Undeclared),
+    }
+}
+
 impl CrossShardCommand {
     /// Adds the computed keys of its script to its hidden ones, as long as these stay within `hidden_max`. Returns their names.
     pub fn add_computed_keys(&mut self, analysis: &Analysis, shards: &Shards, hidden_max: usize) -> Vec<Bytes> {
@@ -144,8 +173,7 @@ impl CrossShardCommand {
     /// Drops its hidden keys if they are computed, and only one of their shards has failed. The script may not need that key in this call.
     /// Returns whether it has.
     pub fn drop_unreachable_keys(&mut self, shards: &Shards) -> bool {
-        let is_well = |place: &Place| shards.is_well(place.shard);
-        if self.computed.is_none() || self.places().all(is_well) || !self.declared_places().all(is_well) {
+        if !self.has_unreachable_keys(shards) {
             return false;
         }
         let (declared, count) = (self.declared(), self.declared().to_string());
@@ -190,6 +218,11 @@ impl CrossShardCommand {
         !self.views.is_empty() || self.hidden_key_names().any(|name| is_outside(name) && !is_unused(name))
     }
 
+    fn has_unreachable_keys(&self, shards: &Shards) -> bool {
+        let is_well = |place: &Place| shards.is_well(place.shard);
+        self.computed.is_some() && !self.places().all(is_well) && self.declared_places().all(is_well)
+    }
+
     /// Whether its caller could have declared `names`. No user may lock the keys of others.
     fn may_declare(&self, names: &[Bytes]) -> bool {
         let Some(caller) = &self.caller else { return true };
@@ -225,3 +258,5 @@ fn names_beside(analysis: &Analysis, call: &Request, hidden: usize, count_max: u
 
 /// A loop over ARGV may name many more keys than a call uses. The search finds those that it does.
 const COMPUTED_MAX: usize = 16;
+
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -345,7 +345,8 @@ impl Computations {
     }
 
     async fn compute_reading(&self, steps: &mut Steps<'_>, job: Job<'_>, mut items: Vec<Item>) -> Round<Executed> {
-        let (worked, _) = self.run(None, steps, job, &mut items).await?;
+        let running = self.run(None, steps, job, &mut items);
+        let (worked, _) = computed::unless_unreachable(job.commands, &self.shards, running).await??;
         steps.replies(self, &worked, job.proto).map(Executed::Replies)
     }
 
@@ -365,7 +366,8 @@ impl Computations {
         }
         let checked = steps.search.conditions.iter().map(|condition| (condition.place, condition.key.clone(), false));
         keys.extend(watched.chain(checked));
-        let mut hold = Hold::of_more_keys(&self.engine.waits, steps.search.hold.take(), keys).await?;
+        let holding = Hold::of_more_keys(&self.engine.waits, steps.search.hold.take(), keys);
+        let mut hold = computed::unless_unreachable(job.commands, &self.shards, holding).await??;
         hold.conditions.clone_from(&steps.search.conditions);
         let (staged, replies) = match self.compute_under(&mut hold, steps, job, &mut items).await {
             Ok(computed) => computed,

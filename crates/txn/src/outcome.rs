@@ -50,8 +50,8 @@ pub enum ExecError {
     /// A shard refused before anything was applied. This is the shard's error reply, a whole frame.
     #[error("refused by a shard")]
     Refused(Bytes),
-    /// Computed scripts used keys or views that they did not have, which their search has noted. Nothing was
-    /// applied; the commands can be tried again with these.
+    /// Scripts on copies need other keys: they used keys or views that they did not have, which their search has noted, or they have a key at
+    /// a failed shard that they may do without. Nothing was applied; the commands can be tried again with the right keys.
     #[error("undeclared keys")]
     Undeclared,
     /// A condition of the transaction does not hold. Nothing was applied.

@@ -162,6 +162,29 @@ fn a_call_that_skips_a_computed_key_does_not_need_its_shard() {
 }
 
 #[test]
+fn a_call_that_skips_a_computed_key_does_not_wait_for_its_frozen_shard() {
+    for (command, step) in [("INCR", 1), ("STRLEN", 0)] {
+        let mut shards = Shards::fixed(Flavor::main(), 3);
+        // The client would give up long before weft does.
+        let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 600_000).start();
+        let mut client = weft.client();
+        let [first, second, audit] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+        let script = format!(
+            "redis.call('{command}', KEYS[1]) if ARGV[1] == 'audit' then redis.call('{command}', '{audit}') end \
+            return redis.call('{command}', KEYS[2])"
+        );
+        assert_eq!(eval(&mut client, &script, &[&first, &second], &["audit"]), Reply::Integer(step));
+        shards.server(2).process().pause();
+        assert_eq!(eval(&mut client, &script, &[&first, &second], &["plain"]), Reply::Integer(2 * step));
+
+        // A call that needs the key still waits for its shard.
+        client.send_raw(encode(&["EVAL", &script, "2", &first, &second, "audit"]));
+        shards.server(2).process().resume();
+        assert_eq!(client.receive(), Reply::Integer(3 * step));
+    }
+}
+
+#[test]
 fn a_call_that_skips_a_computed_key_is_not_refused_by_its_full_shard() {
     let shards = Shards::fixed(Flavor::main(), 3);
     let weft = Weft::start(&shards);

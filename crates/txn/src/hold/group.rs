@@ -17,6 +17,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use futures::future::select_all;
 use tokio::time::{Instant, timeout_at};
 use weft_redis::resp::Proto;
 use weft_routing::route::Place;
@@ -25,6 +26,7 @@ use super::bundles::Bundling;
 use super::{Hold, Waiting, batches, locks_by_place};
 use crate::group::queue::{Awaited, Candidate, Group, GroupKey, Member, OpenGroups, Work, add_latches, databases};
 use crate::outcome::ExecError;
+use crate::protocol::Batch;
 use crate::shards::health::Need;
 use crate::wait::Waits;
 use crate::wait::latch::{LatchGuard, LatchRequest};
@@ -36,6 +38,9 @@ pub trait HeldWork: 'static {
 
     /// Its keys at their places, each with whether it may be written.
     fn keys(&self) -> impl Iterator<Item = (Place, Bytes, bool)>;
+
+    /// Returns when it should stop waiting for these keys, and try with fewer.
+    fn until_keys_change(&self) -> impl Future<Output = ()>;
 
     /// Whether it consists of several requests, none of which should wait long for the keys of another.
     fn is_several(&self) -> bool;
@@ -146,7 +151,7 @@ impl<W: HeldWork> HoldGroups<W> {
             }
         }
         let waiting = Waiting { deadline, latched, is_shared: work.is_several() };
-        let hold = Hold::acquire(waits, batches, Bundling::ManySlots, waiting).await?;
+        let hold = self.acquire(&[work], batches, waiting).await?;
         Ok(Turn::Alone(Box::new(hold)))
     }
 
@@ -209,8 +214,18 @@ impl<W: HeldWork> HoldGroups<W> {
         let locks = locks_by_place(shards, works.iter().flat_map(|work| work.keys())).await;
         let batches = batches(shards, locks).map_err(GroupFailure::Error)?;
         let waiting = Waiting { deadline: earliest_deadline(members), latched: Some(latched), is_shared: true };
-        let hold = Hold::acquire(&self.waits, batches, Bundling::ManySlots, waiting).await.map_err(GroupFailure::Error)?;
+        let hold = self.acquire(&works, batches, waiting).await.map_err(GroupFailure::Error)?;
         W::run_together(&works, hold).await
+    }
+
+    /// Holds the keys of `works`, which are in `batches`. Fails with [`ExecError::Undeclared`] if one of them changes its keys first.
+    async fn acquire(&self, works: &[&W], batches: Rc<[(Place, Batch)]>, waiting: Waiting) -> Result<Hold, ExecError> {
+        let change = select_all(works.iter().map(|work| Box::pin(work.until_keys_change())));
+        tokio::select! {
+            biased;
+            hold = Hold::acquire(&self.waits, batches, Bundling::ManySlots, waiting) => hold,
+            _ = change => Err(ExecError::Undeclared),
+        }
     }
 }
 

@@ -131,7 +131,8 @@ impl Services {
                 Ok(Turn::InGroup(answers)) => return Ok((Executed::Replies(answers.replies), answers.notes)),
                 // Their group has counted them.
                 Err(error) if error.may_be_applied() => return Err(error),
-                Err(ExecError::Unreachable) if self.drop_unreachable_keys(commands, &mut search) => {}
+                Err(ExecError::Undeclared) => _ = self.drop_unreachable_keys(commands),
+                Err(ExecError::Unreachable) if self.can_avoid_outage(commands, &mut search) => {}
                 Err(error) => {
                     let failed = Err(error);
                     self.note_computed(commands, &search, &failed, begun);
@@ -163,6 +164,7 @@ impl Services {
                     Limit::UndeclaredTime.log();
                     break Err(ExecError::Rejected(error_reply::undeclared_time_limit(patience)));
                 }
+                Err(ExecError::Undeclared) if search.lacking.is_empty() => _ = self.drop_unreachable_keys(commands),
                 Err(ExecError::Undeclared) => {
                     for (at, lacking) in std::mem::take(&mut search.lacking) {
                         let command = commands.get_mut(at).ok_or(ExecError::Unreachable)?;
@@ -178,7 +180,7 @@ impl Services {
                         }
                     }
                 }
-                Err(ExecError::Unreachable) if !is_watching && self.drop_unreachable_keys(commands, search) => search.release().await,
+                Err(ExecError::Unreachable) if !is_watching && self.can_avoid_outage(commands, search) => search.release().await,
                 computed => break computed,
             }
         };
@@ -187,11 +189,17 @@ impl Services {
     }
 
     /// Lets `commands` try without their computed keys at a shard that has failed. Returns whether any of them had one.
-    fn drop_unreachable_keys(&self, commands: &mut [CrossShardCommand], search: &mut Search) -> bool {
+    fn drop_unreachable_keys(&self, commands: &mut [CrossShardCommand]) -> bool {
         let mut has_dropped = false;
-        for command in commands.iter_mut() {
+        for command in commands {
             has_dropped |= command.drop_unreachable_keys(&self.engine.shards);
         }
+        has_dropped
+    }
+
+    /// Drops those keys after `commands` have waited for a shard in vain. Returns whether the other keys are in reach.
+    fn can_avoid_outage(&self, commands: &mut [CrossShardCommand], search: &mut Search) -> bool {
+        let has_dropped = self.drop_unreachable_keys(commands);
         search.has_met_outage |= has_dropped;
         has_dropped && commands.iter().flat_map(CrossShardCommand::places).all(|place| self.engine.shards.is_well(place.shard))
     }

@@ -11,7 +11,7 @@ use weft_metrics::Counter;
 use weft_redis::resp::Proto;
 use weft_routing::plan::Plan;
 use weft_routing::route::Place;
-use weft_scripts::{CrossShardCommand, Search};
+use weft_scripts::{CrossShardCommand, Search, computed};
 use weft_shards::upstream::reply_room;
 use weft_txn::hold::{GroupFailure, HeldWork, Hold};
 use weft_txn::{ExecError, Executed};
@@ -37,6 +37,10 @@ impl HeldWork for Calls {
 
     fn keys(&self) -> impl Iterator<Item = (Place, Bytes, bool)> {
         self.commands.iter().flat_map(|command| command.locked_keys().filter(|(_, key, _)| !command.defers(key)))
+    }
+
+    async fn until_keys_change(&self) {
+        computed::until_unreachable(&self.commands, &self.services.engine.shards).await;
     }
 
     fn is_several(&self) -> bool {
