@@ -47,11 +47,13 @@ class Client:
 
     async def call(self, *commands: Words) -> bytes:
         """Sends `commands` at once, and returns the last line of the last reply."""
+        pieces = []
         for words in commands:
-            self.writer.write(b"*%d\r\n" % len(words))
+            pieces.append(b"*%d\r\n" % len(words))
             for word in words:
                 text = str(word).encode()
-                self.writer.write(b"$%d\r\n%s\r\n" % (len(text), text))
+                pieces.append(b"$%d\r\n%s\r\n" % (len(text), text))
+        self.writer.write(b"".join(pieces))
         line = b""
         due = len(commands)
         while due > 0:
