@@ -47,7 +47,8 @@ const ACCEPTED: &[Accepted] = &[
 /// How many requests a sample has, and how many of its keys share a hash tag.
 const SIZES: [(usize, usize); 2] = [(1, 0), (8, 2)];
 
-/// The first runs load scripts and open connections, and weft's chores can fall into any. These only add, so the lowest figures count.
+/// The first runs load scripts and open connections, and weft's chores can fall into any. These add to the figures, except that the meter
+/// subtracts too much for a chore's INFO. So the lower quartile counts.
 const RUNS_MIN: usize = 3;
 /// A kind that seems worse gets up to so many runs.
 const RUNS_MAX: usize = 12;
@@ -86,18 +87,27 @@ fn compare(mode: Mode, features: &str) {
 
 /// What `sample` costs with each build.
 fn measure(meters: &mut [Meter; 2], sample: &Sample, tagged: usize) -> [Cost; 2] {
-    let mut lowest = [[usize::MAX; FIGURES.len()]; 2];
-    for run in 1..=RUNS_MAX {
-        for (meter, lowest) in meters.iter_mut().zip(&mut lowest) {
-            let cost = meter.run(sample, tagged);
-            *lowest = std::array::from_fn(|at| lowest[at].min(cost[at]));
+    let mut runs = [Vec::new(), Vec::new()];
+    loop {
+        for (meter, runs) in meters.iter_mut().zip(&mut runs) {
+            runs.push(meter.run(sample, tagged));
         }
-        let seems_worse = lowest[0].into_iter().zip(lowest[1]).any(|(before, now)| is_worse(before, now));
-        if run >= RUNS_MIN && !seems_worse {
-            break;
+        let costs = runs.each_ref().map(|runs| lower_quartile(runs));
+        let seems_worse = costs[0].into_iter().zip(costs[1]).any(|(before, now)| is_worse(before, now));
+        let runs_wanted = if seems_worse { RUNS_MAX } else { RUNS_MIN };
+        if runs[0].len() >= runs_wanted {
+            return costs;
         }
     }
-    lowest
+}
+
+/// The lower quartile of each figure in these `runs`.
+fn lower_quartile(runs: &[Cost]) -> Cost {
+    std::array::from_fn(|at| {
+        let mut values = Vec::from_iter(runs.iter().map(|run| run[at]));
+        values.sort_unstable();
+        values[(values.len() - 1) / 4]
+    })
 }
 
 fn is_worse(before: usize, now: usize) -> bool {
