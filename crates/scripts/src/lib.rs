@@ -369,7 +369,8 @@ impl Computations {
         let holding = Hold::of_more_keys(&self.engine.waits, steps.search.hold.take(), keys);
         let mut hold = computed::unless_unreachable(job.commands, &self.shards, holding).await??;
         hold.conditions.clone_from(&steps.search.conditions);
-        let (staged, replies) = match self.compute_under(&mut hold, steps, job, &mut items).await {
+        let computing = self.compute_under(&mut hold, steps, job, &mut items);
+        let (staged, replies) = match computed::unless_unreachable(job.commands, &self.shards, computing).await? {
             Ok(computed) => computed,
             Err(setback) => {
                 match setback {

@@ -1,7 +1,9 @@
 //! A key whose name weft can compute from a call counts as declared.
 
+use weft_txn::Script;
+
 use super::eval;
-use crate::support::{Administered, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
+use crate::support::{Administered, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, encode, eventually};
 
 const CREDIT: &str = "return redis.call('HINCRBY', 'accounts:' .. ARGV[1], 'balance', 1)";
 
@@ -182,6 +184,28 @@ fn a_call_that_skips_a_computed_key_does_not_wait_for_its_frozen_shard() {
         shards.server(2).process().resume();
         assert_eq!(client.receive(), Reply::Integer(3 * step));
     }
+}
+
+#[test]
+fn a_call_that_has_locked_a_computed_key_does_not_wait_for_its_value() {
+    let shards = Shards::fixed(Flavor::main(), 3);
+    let wire = FaultProxy::start(shards.servers()[2].address());
+    let setup = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 600_000);
+    let weft = setup.through(&wire, &shards.servers()[2]).start();
+    let mut client = weft.client();
+    let [first, second, audit] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+    let script = format!(
+        "redis.call('INCR', KEYS[1]) if ARGV[1] == 'audit' then redis.call('INCR', '{audit}') end return redis.call('INCR', KEYS[2])"
+    );
+    assert_eq!(eval(&mut client, &script, &[&first, &second], &["audit"]), Reply::Integer(1));
+
+    let [_, fetch] = Script::Fetch.head();
+    wire.set(Way::Requests, fetch, Fault::Hold);
+    assert_eq!(eval(&mut client, &script, &[&first, &second], &["plain"]), Reply::Integer(2));
+    assert!(wire.has_sprung());
+    client.must_int(&["INCR", &first], 3);
+    wire.release();
+    client.must_int(&["INCR", &audit], 2);
 }
 
 #[test]
