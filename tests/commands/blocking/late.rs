@@ -90,6 +90,28 @@ fn a_late_pop_is_repeated_although_the_timeout_of_its_client_has_passed() {
 }
 
 #[test]
+fn a_late_pop_of_the_last_attempt_is_repeated() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 20_000).through(&wire, &shards.servers()[1]).start();
+    let (mut worker, jobs) = (weft.client(), shards.key_on(1, "jobs"));
+    worker.must_int(&format!("DEL {jobs}"), 0);
+    // The first attempt finds the list empty, and outlasts the timeout. The last one begins with TYPE.
+    wire.set_latency(Duration::from_millis(5));
+    wire.set(Way::Requests, "TYPE", Fault::Hold);
+    worker.send(&format!("BRPOP {jobs} 0.001"));
+    wire.must_spring();
+    shards.servers()[1].client().must_int(&format!("RPUSH {jobs} job"), 1);
+    wire.set(Way::Requests, "RPOP", Fault::Hold);
+    wire.release();
+    wire.must_spring();
+    // Only the passing of time makes a pop late.
+    std::thread::sleep(Duration::from_millis(3500));
+    wire.release();
+    assert_eq!(worker.receive(), Reply::array([jobs.as_str(), "job"]));
+}
+
+#[test]
 fn a_shard_that_cannot_check_a_deadline_serves_pops_all_the_same() {
     let shards = Shards::fixed(Flavor::main(), 2);
     // A lock check may need a script too.

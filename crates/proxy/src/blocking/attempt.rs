@@ -49,7 +49,8 @@ impl<'a> Attempt<'a> {
             None if let Some(text) = denied => Err(ExecError::Rejected(text)),
             None => match self.try_command().await {
                 Some(result) => result,
-                None if is_last => {
+                // A late pop may have extended the timeout meanwhile.
+                None if is_last && self.client.is_timed_out() => {
                     moving = None;
                     // The keys are empty for the next clients too, so the writers need not wait for those.
                     if !self.client.is_inconclusive {
