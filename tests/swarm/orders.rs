@@ -125,6 +125,7 @@ impl<'a> Programs<'a> {
             refusable: &self.menu.refusable,
             has_lost_watches,
             moved,
+            holds: stage.holds.lock().unwrap().clone(),
         };
         let mut is_certain = true;
         for (program, requests) in &mut record.plays {

@@ -4,8 +4,9 @@
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,8 @@ pub(crate) struct Stage<'a> {
     pub(crate) wants_flush: AtomicBool,
     /// The slots that have moved in this round. A move and a flush each hold this lock, as `docs/reference/differences.md` asks.
     pub(crate) moved: Mutex<Vec<Slot>>,
+    /// The periods in which a wire has held bytes back.
+    pub(crate) holds: Arc<Mutex<Vec<Range<Duration>>>>,
     /// When the last pause of a weft ends. Its time-outs do not run before that.
     pub(crate) paused_until: Mutex<Duration>,
     /// The longest time that a request has taken, in milliseconds.
@@ -54,6 +57,7 @@ impl<'a> Stage<'a> {
             interlude: Interlude::default(),
             wants_flush: AtomicBool::new(false),
             moved: Mutex::default(),
+            holds: Arc::default(),
             paused_until: Mutex::default(),
             longest_ms: AtomicU64::new(0),
             marked: AtomicU64::new(0),

@@ -1,6 +1,7 @@
 //! Where `docs/reference/differences.md` and the pages that it links let weft differ from one server. The search allows nothing else.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use weft_redis::slot::Slot;
@@ -25,6 +26,8 @@ pub(super) struct Circumstances<'a> {
     /// For each weft, whether its `watches_lost` has grown.
     pub(super) has_lost_watches: Vec<bool>,
     pub(super) moved: Vec<Slot>,
+    /// The periods in which a wire has held bytes back.
+    pub(super) holds: Vec<Range<Duration>>,
 }
 
 impl Circumstances<'_> {
@@ -70,7 +73,13 @@ impl Circumstances<'_> {
 
     /// "Blocking commands": whether the nil of `request`, which waits for `time`, may come from a last try that has failed.
     pub(super) fn may_have_failed_to_look(&self, request: &Request, time: Duration) -> bool {
-        self.world.breaks_connections() || request.completed >= request.invoked + time + LAST_TRY
+        self.world.breaks_connections() || request.completed >= request.invoked + time + LAST_TRY || self.may_be_silent(request.completed)
+    }
+
+    /// Whether a shard may count as unhealthy at `time`, because its wire has held bytes back for so long.
+    pub(super) fn may_be_silent(&self, time: Duration) -> bool {
+        let mut long_holds = self.holds.iter().filter(|hold| hold.end - hold.start >= SILENCE);
+        long_holds.any(|hold| hold.start + SILENCE <= time && time <= hold.end + RECOVERY)
     }
 
     /// "Blocking commands": whether `request` may have stood behind another client from its start.
@@ -189,6 +198,10 @@ impl Circumstances<'_> {
 }
 
 const LAST_TRY: Duration = Duration::from_secs(1);
+
+/// A shard counts as unhealthy after it has been silent for so long, and still does for two ticks after its next reply.
+const SILENCE: Duration = Duration::from_secs(1);
+const RECOVERY: Duration = Duration::from_millis(200);
 
 /// These write a stream, and break no watch on a single server.
 const GROUP_WRITES: [&str; 6] = ["XREADGROUP", "XACK", "XCLAIM", "XAUTOCLAIM", "XGROUP", "XSETID"];

@@ -147,7 +147,7 @@ impl<'a> Case<'a> {
         let Some(wait) = command.wait().filter(|_| !is_error) else { return self.add(step) };
         if is_nil {
             // The command found nothing at its start, and nothing that it could take at its time-out.
-            if !Circumstances::may_have_queued(own, command, requests) {
+            if !Circumstances::may_have_queued(own, command, requests) && !self.known.may_be_silent(own.completed) {
                 self.add(step.clone());
             }
             step.invoked += Duration::from_millis(wait) - TIMER_STEP;

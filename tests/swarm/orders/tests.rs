@@ -1,6 +1,7 @@
 //! The search on small records whose verdict is known: what it must find, and what it must let pass.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use super::commands::{Command, Word};
@@ -76,6 +77,19 @@ fn during_a_flush_a_transaction_may_use_only_shards_that_are_done() {
     };
     assert!(beside(&[one((20, 30), "DEL _0 _1", 0.into()), one((40, 50), "GET _2", "1".into())]));
     assert!(!beside(&[one((20, 30), "DEL _0 _2", 1.into())]));
+}
+
+#[test]
+fn a_pop_may_miss_an_element_only_while_its_shard_is_silent() {
+    let mut pop = Command::of("BLPOP _0");
+    pop.words.push(Word::Wait(400, true));
+    let missed = Request { what: What::One(pop), ..one((1000, 1700), "PING", Reply::NilArray) };
+    let requests = [one((0, 5), "RPUSH _0 a", 1.into()), missed];
+    let mut plain = Plain::start(Flavor::main());
+    for (start, end, is_allowed) in [(500, 1700, true), (800, 1700, false), (100, 1300, false)] {
+        let hold = Duration::from_millis(start)..Duration::from_millis(end);
+        assert_eq!(is_explained_beside(vec![hold], "none", &requests, &mut plain), is_allowed, "a hold from {start} to {end} ms");
+    }
 }
 
 #[test]
@@ -166,6 +180,12 @@ fn is_explained(requests: &[Request]) -> bool {
 
 #[track_caller]
 fn is_explained_in(features: &str, requests: &[Request], plain: &mut Plain) -> bool {
+    is_explained_beside(Vec::new(), features, requests, plain)
+}
+
+/// The same if a wire has held bytes back during `holds`.
+#[track_caller]
+fn is_explained_beside(holds: Vec<Range<Duration>>, features: &str, requests: &[Request], plain: &mut Plain) -> bool {
     // Only the first and the last key share a shard.
     let program = Program { keys: ["a", "b", "c", "d"].map(Vec::from).into(), ..Program::default() };
     let world = World::named(0, features);
@@ -175,6 +195,7 @@ fn is_explained_in(features: &str, requests: &[Request], plain: &mut Plain) -> b
         refusable: &BTreeSet::new(),
         has_lost_watches: vec![false],
         moved: Vec::new(),
+        holds,
     };
     plain.begin(false);
     match explain(&Case::of(&program, requests, &known), plain) {
