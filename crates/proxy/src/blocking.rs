@@ -146,15 +146,16 @@ impl Blocking {
 
     /// Tries the command once. Returns its reply, or `None` if the client keeps waiting.
     ///
-    /// `denied` is the error for a client that has lost its right to the command. The caller must not drop the future, because the
-    /// element that it fetches would be lost.
+    /// `denied` is the error for a client that has lost its right to the command. `is_connected` tells whether the client can still take
+    /// a reply. The caller must not drop the future, because the element that it fetches would be lost.
     pub(crate) async fn attempt(
         &self,
         blocked: &mut Blocked,
         denied: Option<String>,
         runner: &dyn CrossShardRunner,
+        is_connected: &dyn Fn() -> bool,
     ) -> Option<Result<Bytes, ExecError>> {
-        Attempt::new(self, blocked, runner).run(denied).await
+        Attempt::new(self, blocked, runner, is_connected).run(denied).await
     }
 
     /// When the client makes its next attempt if nothing wakes it. `None` if other clients are ahead of it at all of its keys.

@@ -112,6 +112,45 @@ fn a_late_pop_of_the_last_attempt_is_repeated() {
 }
 
 #[test]
+fn a_shard_that_stays_slow_serves_the_repeated_pop() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 20_000).set("transactions.patience_ms", 20_000);
+    let weft = setup.set("workers", 1).through(&wire, &shards.servers()[1]).start();
+    let (mut worker, jobs) = (weft.client(), shards.key_on(1, "jobs"));
+    worker.must_int(&format!("RPUSH {jobs} job"), 1);
+    wire.set(Way::Requests, "RPOP", Fault::Hold);
+    worker.send(&format!("BRPOP {jobs} 0"));
+    for delay_ms in [3500, 6500] {
+        wire.must_spring();
+        // Only the passing of time makes a pop late.
+        std::thread::sleep(Duration::from_millis(delay_ms));
+        // The wire holds the next pop too, so a third one would never arrive.
+        wire.set(Way::Requests, "RPOP", Fault::Hold);
+        wire.release();
+    }
+    assert_eq!(worker.receive(), Reply::array([jobs.as_str(), "job"]));
+}
+
+#[test]
+fn a_late_pop_is_not_repeated_for_a_client_that_was_killed() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 20_000).through(&wire, &shards.servers()[1]).start();
+    let (mut worker, mut operator, jobs) = (weft.client(), weft.client(), shards.key_on(1, "jobs"));
+    worker.must_int(&format!("RPUSH {jobs} job"), 1);
+    wire.set(Way::Requests, "RPOP", Fault::Hold);
+    worker.send(&format!("BRPOP {jobs} 0"));
+    wire.must_spring();
+    operator.must_int("CLIENT KILL TYPE normal", 1);
+    // Only the passing of time makes a pop late.
+    std::thread::sleep(Duration::from_millis(3500));
+    wire.release();
+    worker.must_be_closed();
+    shards.servers()[1].client().must_int(&format!("LLEN {jobs}"), 1);
+}
+
+#[test]
 fn a_shard_that_cannot_check_a_deadline_serves_pops_all_the_same() {
     let shards = Shards::fixed(Flavor::main(), 2);
     // A lock check may need a script too.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use weft_redis::resp::{Proto, Request, ServerError, error_reply, is_error};
+use weft_settings::threshold::Threshold;
 use weft_txn::ExecError;
 
 use super::form::Operation;
@@ -25,10 +26,17 @@ pub(super) struct Attempt<'a> {
     /// For each key, whether it takes part. It does not if its shard is unhealthy.
     pub(super) is_usable: Vec<bool>,
     runner: &'a dyn CrossShardRunner,
+    /// Tells whether the client's connection can still take a reply.
+    is_connected: &'a dyn Fn() -> bool,
 }
 
 impl<'a> Attempt<'a> {
-    pub(super) fn new(blocking: &'a Blocking, client: &'a mut Blocked, runner: &'a dyn CrossShardRunner) -> Self {
+    pub(super) fn new(
+        blocking: &'a Blocking,
+        client: &'a mut Blocked,
+        runner: &'a dyn CrossShardRunner,
+        is_connected: &'a dyn Fn() -> bool,
+    ) -> Self {
         Self {
             blocking,
             store: Store::new(blocking, client.db),
@@ -36,6 +44,7 @@ impl<'a> Attempt<'a> {
             is_usable: vec![true; client.form.keys.len()],
             client,
             runner,
+            is_connected,
         }
     }
 
@@ -49,8 +58,7 @@ impl<'a> Attempt<'a> {
             None if let Some(text) = denied => Err(ExecError::Rejected(text)),
             None => match self.try_command().await {
                 Some(result) => result,
-                // A late pop may have extended the timeout meanwhile.
-                None if is_last && self.client.is_timed_out() => {
+                None if is_last => {
                     moving = None;
                     // The keys are empty for the next clients too, so the writers need not wait for those.
                     if !self.client.is_inconclusive {
@@ -79,12 +87,7 @@ impl<'a> Attempt<'a> {
             Err(ExecError::Unreachable | ExecError::LockWait) => true,
             _ => false,
         };
-        // The client may have left while its pop was late. The session checks that before the next attempt.
         let is_late = matches!(result, Err(ExecError::Late));
-        if is_late {
-            self.client.pop_timeout = 2 * self.pop_timeout();
-            self.client.note_late_pop();
-        }
         let ignores_error = is_late || is_retryable && self.client.has_waited();
         self.client.attempts = self.client.attempts.saturating_add(1);
         if ignores_error {
@@ -158,14 +161,29 @@ impl<'a> Attempt<'a> {
         (0..self.is_usable.len()).filter(|index| self.is_usable[*index]).collect()
     }
 
-    /// How long a pop may take to run at its shard. That time ends well before weft gives up on the reply.
-    pub(super) fn pop_timeout(&self) -> Duration {
-        self.client.pop_timeout.min(self.blocking.config.upstream.reply_timeout / 2)
+    /// Runs `pop`, which gets the time within which its shard must run it.
+    ///
+    /// That time is short at first, because the client may leave while the shard is frozen. If the pop is late and the client still waits,
+    /// weft repeats it at once: the shard has just answered, but a later attempt would find it unhealthy and skip its keys. The second pop
+    /// may take most of the time for which weft awaits a reply, so that a shard that stays slow serves the client too.
+    pub(super) async fn repeat_if_late<T>(&self, pop: impl AsyncFn(Duration) -> Result<T, ExecError>) -> Result<T, ExecError> {
+        let reply_timeout = self.blocking.config.upstream.reply_timeout;
+        let result = pop(FIRST_POP_TIMEOUT.duration().min(reply_timeout / 2)).await;
+        if matches!(result, Err(ExecError::Late)) && self.is_awaited() {
+            let longest_wait = reply_timeout.min(self.blocking.config.transactions.patience);
+            return pop(longest_wait * 4 / 5).await;
+        }
+        result
+    }
+
+    /// Whether the client still waits for an element.
+    fn is_awaited(&self) -> bool {
+        (self.is_connected)() && self.client.ticket.released().is_none()
     }
 
     /// Sends `request`, a non-blocking form of the client's pop or move.
     pub(super) async fn send_pop(&self, request: &Request) -> Result<Bytes, ExecError> {
-        self.store.pop(request, self.client.proto, self.pop_timeout(), self.runner).await
+        self.repeat_if_late(async |timeout| self.store.pop(request, self.client.proto, timeout, self.runner).await).await
     }
 
     /// Sends `request`, a non-blocking form of the client's XREAD or XREADGROUP.
@@ -195,3 +213,6 @@ fn timeout_reply(proto: Proto) -> Bytes {
         Proto::Resp3 => b"_\r\n",
     })
 }
+
+/// How long a pop may take to reach its shard and to run there, unless it is repeated.
+const FIRST_POP_TIMEOUT: Threshold = Threshold::from_millis(1000);

@@ -36,10 +36,6 @@ pub(crate) struct Blocked {
     pub(super) streams_digest: Option<u64>,
     /// How long a woken consumer waits for the shards of its streams. It then reads the streams of those that have answered.
     pub(super) shard_timeout: Duration,
-    /// How long its next pop may take to run at the shard.
-    pub(super) pop_timeout: Duration,
-    /// A pop of the client has reached its shard too late.
-    was_late: bool,
     deadline: Option<Instant>,
     poll_interval: Duration,
     /// The client's share of the memory budget while it waits.
@@ -64,8 +60,6 @@ impl Blocked {
             is_inconclusive: false,
             streams_digest: None,
             shard_timeout: SHARD_TIMEOUT_MIN.duration(),
-            pop_timeout: POP_TIMEOUT_MIN.duration(),
-            was_late: false,
             poll_interval: POLL_INTERVAL_MIN,
             memory: None,
         }
@@ -133,16 +127,6 @@ impl Blocked {
         if self.ticket.is_draining() && !self.has_waited() { !self.ticket.is_behind_starved(index) } else { self.ticket.is_next_at(index) }
     }
 
-    /// Leaves time to repeat a pop that was late. Its shard has just answered, but counts as stalled until the worker's next ticks, and
-    /// its keys would count as empty. Only the first late pop extends the client's timeout.
-    pub(super) fn note_late_pop(&mut self) {
-        if !self.was_late {
-            let earliest = Instant::now() + LATE_POP_GRACE.duration();
-            self.deadline = self.deadline.map(|deadline| deadline.max(earliest));
-        }
-        self.was_late = true;
-    }
-
     pub(super) fn is_timed_out(&self) -> bool {
         self.has_waited() && self.deadline.is_some_and(|deadline| deadline <= Instant::now())
     }
@@ -180,9 +164,3 @@ const KEYS_PER_INTERVAL: u32 = 1000;
 
 /// The first [`Blocked::shard_timeout`]. It doubles each time that a shard misses it, so that a distant shard is read too.
 const SHARD_TIMEOUT_MIN: Threshold = Threshold::from_millis(100);
-
-/// The first [`Blocked::pop_timeout`]. It doubles each time that a pop misses it, so that a slow shard serves the client too.
-const POP_TIMEOUT_MIN: Threshold = Threshold::from_millis(1000);
-
-/// How long a client still waits after its first late pop, even if its timeout has passed.
-const LATE_POP_GRACE: Threshold = Threshold::from_millis(500);

@@ -221,7 +221,8 @@ impl Attempt<'_> {
             Operation::Pop(pop) if self.count_leading(&indexes) < indexes.len() => {
                 let (absent, last) = keys.split_at(keys.len() - 1);
                 let command = pop.from(last);
-                let reply = self.store.pop_if_absent(&command.request, absent, self.client.proto, self.pop_timeout()).await?;
+                let pop = async |timeout| self.store.pop_if_absent(&command.request, absent, self.client.proto, timeout).await;
+                let reply = self.repeat_if_late(pop).await?;
                 let reply = reply.and_then(|reply| command.reply(reply, self.client.proto));
                 self.store.note_pop(last, reply.as_ref());
                 Ok(reply)

@@ -252,7 +252,9 @@ impl Exclusive<'_> {
         // Since 7.2, a server checks the client's rights at each try.
         let checks = !self.client.state.is_unrestricted && self.client.context.blocking.is_since_7_2();
         let denied = checks.then(|| self.client.denied(blocked.sent.spec, &blocked.sent.request, self.client.db())).flatten();
-        let Some(result) = self.client.context.blocking.attempt(blocked, denied, &self.client.executor()).await else { return false };
+        let client = &*self.client;
+        let is_connected = || !client.window.writer().is_closed_by_client() && !client.state.is_killed() && !client.is_leaving();
+        let Some(result) = client.context.blocking.attempt(blocked, denied, &client.executor(), &is_connected).await else { return false };
         self.client.deliver(if blocked.sent.spec.is_write() { result } else { result.map_err(ExecError::of_read) });
         true
     }
