@@ -115,7 +115,8 @@ fn a_late_pop_of_the_last_attempt_is_repeated() {
 fn a_shard_that_stays_slow_serves_the_repeated_pop() {
     let shards = Shards::fixed(Flavor::main(), 2);
     let wire = FaultProxy::start(shards.servers()[1].address());
-    let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 20_000).set("transactions.patience_ms", 20_000);
+    // The patience for transactions does not shorten the deadline of a pop at one shard.
+    let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 20_000).set("transactions.patience_ms", 2000);
     let weft = setup.set("workers", 1).through(&wire, &shards.servers()[1]).start();
     let (mut worker, jobs) = (weft.client(), shards.key_on(1, "jobs"));
     worker.must_int(&format!("RPUSH {jobs} job"), 1);
@@ -130,6 +131,23 @@ fn a_shard_that_stays_slow_serves_the_repeated_pop() {
         wire.release();
     }
     assert_eq!(worker.receive(), Reply::array([jobs.as_str(), "job"]));
+}
+
+#[test]
+fn a_pop_across_shards_takes_nothing_after_the_patience_for_transactions() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 20_000).set("transactions.patience_ms", 1000);
+    let weft = setup.set("workers", 1).set("transactions.lease_ms", 20_000).through(&wire, &shards.servers()[1]).start();
+    let [urgent, usual] = [0, 1].map(|shard| shards.key_on(shard, "jobs"));
+    let mut worker = weft.client();
+    worker.must_int(&format!("RPUSH {usual} job"), 1);
+    wire.set(Way::Requests, "RPOP", Fault::Hold);
+    worker.must_err(&format!("BRPOP {urgent} {usual} 0"), "TXNUNKNOWN");
+    wire.release();
+    // This write waits for the transaction's lock, and so for its outcome.
+    worker.must_int(&format!("RPUSH {urgent} job"), 1);
+    worker.must_int(&format!("LLEN {usual}"), 1);
 }
 
 #[test]

@@ -170,8 +170,7 @@ impl<'a> Attempt<'a> {
         let reply_timeout = self.blocking.config.upstream.reply_timeout;
         let result = pop(FIRST_POP_TIMEOUT.duration().min(reply_timeout / 2)).await;
         if matches!(result, Err(ExecError::Late)) && self.is_awaited() {
-            let longest_wait = reply_timeout.min(self.blocking.config.transactions.patience);
-            return pop(longest_wait * 4 / 5).await;
+            return pop(reply_timeout * 4 / 5).await;
         }
         result
     }
