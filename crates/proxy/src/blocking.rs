@@ -19,12 +19,14 @@
 //! | `attempt` | runs one attempt, by `take` for lists and sorted sets, or by `streams` |
 //! | `store` | sends the requests of an attempt, and knows which shards are healthy |
 //! | `deliveries` | the keys that have just delivered, and so need no probe |
+//! | `deadlines` | how long a pop may take at each shard |
 //! | `wake` | orders the writes of this process with the attempts that they affect |
 //! | `alarm` | wakes clients after the writes of other processes |
 
 mod alarm;
 mod attempt;
 mod blocked;
+mod deadlines;
 mod deliveries;
 mod form;
 mod store;
@@ -52,6 +54,7 @@ use weft_txn::{Engine, ExecError};
 use self::alarm::Alarm;
 use self::attempt::Attempt;
 pub(crate) use self::blocked::Blocked;
+use self::deadlines::SlowShards;
 use self::deliveries::Deliveries;
 use self::store::Store;
 use self::waiters::WaitingRoom;
@@ -61,6 +64,7 @@ pub(crate) struct Blocking {
     waiting: Arc<WaitingRoom>,
     alarm: Alarm,
     deliveries: Deliveries,
+    slow_shards: SlowShards,
     config: Current<Config>,
     engine: Rc<Engine>,
     upstreams: Rc<Upstreams>,
@@ -95,6 +99,7 @@ impl Blocking {
             waiting,
             alarm,
             deliveries: Deliveries::default(),
+            slow_shards: SlowShards::default(),
             config: Current::new(config),
             engine,
             upstreams,

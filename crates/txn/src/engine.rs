@@ -137,7 +137,7 @@ impl Engine {
         }
         let Pop { command, conditions, timeout, proto } = pop;
         // The client gets `TXNUNKNOWN` when the coordinator's patience ends. A prepare that runs after that must take nothing.
-        let timeout = timeout.min(self.shards.config.patience * 4 / 5);
+        let timeout = timeout.min(Pop::timeout_within(self.shards.config.patience));
         let due_ms = self.shards.unix_ms().saturating_add(timeout.as_millis() as u64);
         let mut parts = divide_if(vec![command.clone()], conditions.clone());
         for part in parts.values_mut() {

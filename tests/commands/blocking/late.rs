@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Fault, FaultProxy, Flavor, Mode, Reply, Shards, Way, Weft};
+use crate::support::{Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
 /// A write that fills the key `@` with two jobs, a blocking command that takes one, and the command that counts them.
 const FORMS: [(&str, &str, &str); 6] = [
@@ -13,6 +13,15 @@ const FORMS: [(&str, &str, &str); 6] = [
     ("ZADD @ 1 a 2 b", "BZPOPMIN @ 1", "ZCARD @"),
     ("ZADD @ 1 a 2 b", "BZMPOP 1 1 @ MAX", "ZCARD @"),
 ];
+
+/// Lets the pop that `wire` holds arrive after `delay`. The wire holds the next pop too, so an unexpected one would never arrive.
+fn delay_pop(wire: &FaultProxy, delay: Duration) {
+    wire.must_spring();
+    // Only the passing of time makes a pop late.
+    std::thread::sleep(delay);
+    wire.set(Way::Requests, "RPOP", Fault::Hold);
+    wire.release();
+}
 
 #[test]
 fn a_shard_that_wakes_runs_no_pop_that_weft_has_given_up() {
@@ -123,14 +132,91 @@ fn a_shard_that_stays_slow_serves_the_repeated_pop() {
     wire.set(Way::Requests, "RPOP", Fault::Hold);
     worker.send(&format!("BRPOP {jobs} 0"));
     for delay_ms in [3500, 6500] {
-        wire.must_spring();
-        // Only the passing of time makes a pop late.
-        std::thread::sleep(Duration::from_millis(delay_ms));
-        // The wire holds the next pop too, so a third one would never arrive.
-        wire.set(Way::Requests, "RPOP", Fault::Hold);
-        wire.release();
+        delay_pop(&wire, Duration::from_millis(delay_ms));
     }
     assert_eq!(worker.receive(), Reply::array([jobs.as_str(), "job"]));
+}
+
+#[test]
+fn a_shard_that_stays_slow_serves_pops_for_as_long_as_weft_waits_for_a_write() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 5000).through(&wire, &shards.servers()[1]).start();
+    let [urgent, usual] = [0, 1].map(|shard| shards.key_on(shard, "jobs"));
+    let mut worker = weft.client();
+    worker.must_int(&format!("RPUSH {usual} a b c"), 3);
+    // Only the first pop is repeated. The last one is a transaction.
+    for (keys, pops, job) in [(usual.clone(), 2, "c"), (usual.clone(), 1, "b"), (format!("{urgent} {usual}"), 1, "a")] {
+        wire.set(Way::Requests, "RPOP", Fault::Hold);
+        worker.send(&format!("BRPOP {keys} 0"));
+        for _ in 0..pops {
+            delay_pop(&wire, Duration::from_millis(4100));
+        }
+        assert_eq!(worker.receive(), Reply::array([usual.as_str(), job]));
+        wire.disarm();
+    }
+}
+
+#[test]
+fn a_pop_with_a_long_deadline_is_not_given_up_before_it() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 4000).through(&wire, &shards.servers()[1]).start();
+    let (mut worker, jobs) = (weft.client(), shards.key_on(1, "jobs"));
+    worker.must_int(&format!("RPUSH {jobs} a b"), 2);
+    wire.set(Way::Requests, "RPOP", Fault::Hold);
+    worker.send(&format!("BRPOP {jobs} 0"));
+    delay_pop(&wire, Duration::from_millis(3300));
+    // The server answers on other connections, so weft would give up any other request after the reply timeout.
+    delay_pop(&wire, Duration::from_millis(6000));
+    assert_eq!(worker.receive(), Reply::array([jobs.as_str(), "b"]));
+
+    worker.must_err(&format!("BRPOP {jobs} 0"), "UNKNOWN");
+    let mut direct = shards.servers()[1].client();
+    let scripts = shards.servers()[1].calls("evalsha");
+    wire.release();
+    eventually(PATIENCE, "the pop has arrived", || shards.servers()[1].calls("evalsha") > scripts);
+    direct.must_int(&format!("LLEN {jobs}"), 1);
+}
+
+#[test]
+fn a_single_delay_leaves_the_deadline_short() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 20_000).through(&wire, &shards.servers()[1]).start();
+    let (mut worker, jobs) = (weft.client(), shards.key_on(1, "jobs"));
+    worker.must_int(&format!("RPUSH {jobs} a b"), 2);
+    wire.set(Way::Requests, "RPOP", Fault::Hold);
+    worker.send(&format!("BRPOP {jobs} 0"));
+    delay_pop(&wire, Duration::from_millis(2100));
+    wire.must_spring();
+    wire.release();
+    assert_eq!(worker.receive(), Reply::array([jobs.as_str(), "b"]));
+
+    wire.set(Way::Requests, "RPOP", Fault::Hold);
+    worker.send(&format!("BRPOP {jobs} 0"));
+    wire.must_spring();
+    worker.finish_sending();
+    delay_pop(&wire, Duration::from_millis(2100));
+    worker.must_be_closed();
+    shards.servers()[1].client().must_int(&format!("LLEN {jobs}"), 1);
+}
+
+#[test]
+fn a_late_pop_across_shards_is_repeated_although_its_connection_was_given_up() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 2000).set("transactions.patience_ms", 20_000);
+    let setup = setup.set("transactions.lease_ms", 1000).set("transactions.lock_wait_timeout_ms", 1500);
+    let weft = setup.set("workers", 1).through(&wire, &shards.servers()[1]).start();
+    let [urgent, usual] = [0, 1].map(|shard| shards.key_on(shard, "jobs"));
+    let mut worker = weft.client();
+    worker.must_int(&format!("RPUSH {usual} a b"), 2);
+    wire.set(Way::Requests, "RPOP", Fault::Hold);
+    worker.must_reply(&format!("BRPOP {urgent} {usual} 0"), Reply::array([usual.as_str(), "b"]));
+    assert!(wire.has_sprung());
+    wire.release();
+    worker.must_int(&format!("LLEN {usual}"), 1);
 }
 
 #[test]

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use weft_redis::resp::{Proto, Request, ServerError, error_reply, is_error};
-use weft_settings::threshold::Threshold;
 use weft_txn::ExecError;
 
+use super::deadlines::PopTimeout;
 use super::form::Operation;
 use super::store::{Store, is_transient};
 use super::waiters::{Release, Tokens, WakeToken};
@@ -161,18 +161,30 @@ impl<'a> Attempt<'a> {
         (0..self.is_usable.len()).filter(|index| self.is_usable[*index]).collect()
     }
 
-    /// Runs `pop`, which gets the time within which its shard must run it.
+    /// Runs `pop` from the shard of `key`. It gets [the time](super::deadlines) within which that shard must run it.
     ///
-    /// That time is short at first, because the client may leave while the shard is frozen. If the pop is late and the client still waits,
-    /// weft repeats it at once: the shard has just answered, but a later attempt would find it unhealthy and skip its keys. The second pop
-    /// may take most of the time for which weft awaits a reply, so that a shard that stays slow serves the client too.
-    pub(super) async fn repeat_if_late<T>(&self, pop: impl AsyncFn(Duration) -> Result<T, ExecError>) -> Result<T, ExecError> {
+    /// If the pop is late and the client still waits, weft repeats it at once with more time. The shard has just answered, but a later
+    /// attempt would find it unhealthy and skip its keys.
+    pub(super) async fn repeat_if_late<T>(&self, key: &[u8], pop: impl AsyncFn(Duration) -> Result<T, ExecError>) -> Result<T, ExecError> {
+        let shard = self.store.place(key).ok_or(ExecError::Unreachable)?.shard;
         let reply_timeout = self.blocking.config.upstream.reply_timeout;
-        let result = pop(FIRST_POP_TIMEOUT.duration().min(reply_timeout / 2)).await;
-        if matches!(result, Err(ExecError::Late)) && self.is_awaited() {
-            return pop(reply_timeout * 4 / 5).await;
+        let mut sent = Instant::now();
+        let mut timeout = self.blocking.slow_shards.first_timeout(shard, sent);
+        loop {
+            let result = pop(timeout.duration(reply_timeout)).await;
+            let answered = Instant::now();
+            let needed = PopTimeout::for_delay(answered - sent, reply_timeout);
+            match result {
+                Ok(_) => self.blocking.slow_shards.note(shard, needed.min(timeout), answered),
+                Err(ExecError::Late) if self.is_awaited() => {
+                    timeout = timeout.longer().ok_or(ExecError::Unreachable)?.max(needed);
+                    sent = answered;
+                    continue;
+                }
+                Err(_) => {}
+            }
+            return result;
         }
-        result
     }
 
     /// Whether the client still waits for an element.
@@ -180,9 +192,9 @@ impl<'a> Attempt<'a> {
         (self.is_connected)() && self.client.ticket.released().is_none()
     }
 
-    /// Sends `request`, a non-blocking form of the client's pop or move.
-    pub(super) async fn send_pop(&self, request: &Request) -> Result<Bytes, ExecError> {
-        self.repeat_if_late(async |timeout| self.store.pop(request, self.client.proto, timeout, self.runner).await).await
+    /// Sends `request`, a non-blocking form of the client's pop or move from the participant of `key`.
+    pub(super) async fn send_pop(&self, key: &[u8], request: &Request) -> Result<Bytes, ExecError> {
+        self.repeat_if_late(key, async |timeout| self.store.pop(request, self.client.proto, timeout, self.runner).await).await
     }
 
     /// Sends `request`, a non-blocking form of the client's XREAD or XREADGROUP.
@@ -212,6 +224,3 @@ fn timeout_reply(proto: Proto) -> Bytes {
         Proto::Resp3 => b"_\r\n",
     })
 }
-
-/// How long a pop may take to reach its shard and to run there, unless it is repeated.
-const FIRST_POP_TIMEOUT: Threshold = Threshold::from_millis(1000);

@@ -222,7 +222,7 @@ impl Attempt<'_> {
                 let (absent, last) = keys.split_at(keys.len() - 1);
                 let command = pop.from(last);
                 let pop = async |timeout| self.store.pop_if_absent(&command.request, absent, self.client.proto, timeout).await;
-                let reply = self.repeat_if_late(pop).await?;
+                let reply = self.repeat_if_late(&last[0], pop).await?;
                 let reply = reply.and_then(|reply| command.reply(reply, self.client.proto));
                 self.store.note_pop(last, reply.as_ref());
                 Ok(reply)
@@ -236,7 +236,7 @@ impl Attempt<'_> {
         match &self.client.form.operation {
             Operation::Pop(pop) => {
                 let command = pop.from(keys);
-                let reply = self.send_pop(&command.request).await?;
+                let reply = self.send_pop(&keys[0], &command.request).await?;
                 let reply = command.reply(reply, self.client.proto);
                 self.store.note_pop(keys, reply.as_ref());
                 Ok(reply)
@@ -251,7 +251,7 @@ impl Attempt<'_> {
                 {
                     self.store.probe(destination.as_slice()).await?;
                 }
-                let reply = Some(self.send_pop(request).await?).filter(|reply| !is_nothing(reply));
+                let reply = Some(self.send_pop(&keys[0], request).await?).filter(|reply| !is_nothing(reply));
                 self.store.note_pop(keys.iter().chain(&destination), reply.as_ref());
                 Ok(reply)
             }

@@ -2,6 +2,8 @@
 //!
 //! Closing a connection does not cancel the requests that a frozen server has received. Without a deadline, the server would run a pop
 //! when it wakes, and the element would go to a client that has left or has been given an error.
+//!
+//! So weft must not give a pop up before its deadline. If that is beyond the reply timeout, the pop's node keeps its connection until then.
 
 use std::time::Duration;
 
@@ -25,13 +27,23 @@ pub struct Pop {
     pub command: Routed,
     /// What must hold for it to run.
     pub conditions: Vec<Condition>,
-    /// How long a request may take to reach its shard and to run there.
+    /// How long a request may take to reach its shard and to run there. It gets no more than weft waits for any other write.
     pub timeout: Duration,
     /// The protocol of the reply.
     pub proto: Proto,
 }
 
 impl Pop {
+    /// The longest timeout that surely ends before weft gives up a connection, which it may after `reply_timeout`.
+    pub fn plain_timeout_max(reply_timeout: Duration) -> Duration {
+        reply_timeout * 4 / 5
+    }
+
+    /// The longest timeout that has ended on the shard's clock too when weft has waited for `patience`.
+    pub(crate) fn timeout_within(patience: Duration) -> Duration {
+        patience.saturating_sub(CLOCK_ERROR).max(patience * 4 / 5)
+    }
+
     /// Whether the shard of `place` is known to run the script that checks a deadline.
     pub fn is_supported(shards: &Shards, place: Place) -> bool {
         let participant = part::participant(&shards.upstreams.map(), place);
@@ -63,20 +75,24 @@ impl Pop {
     }
 
     async fn attempt(&self, shards: &Shards, target: &Target, batch: &Batch, strict: bool) -> Attempt<Vec<Bytes>> {
+        let node = target.node();
+        let timeout = self.timeout.min(node.silence_max());
+        let outlasts_reply_timeout = timeout > Self::plain_timeout_max(node.reply_timeout());
         let ahead_ms = shards.fact_at(&batch.participant, |facts| facts.probed.clock_ahead_ms).unwrap_or(0);
         let mut shard_ms = shards.unix_ms().saturating_add_signed(ahead_ms);
         // A refusal that arrives in time shows that a clock has been set. The second try uses the time that the shard has answered.
         for _ in 0..2 {
             let sent = Instant::now();
-            let due_ms = shard_ms.saturating_add(self.timeout.as_millis() as u64);
+            let due_ms = shard_ms.saturating_add(timeout.as_millis() as u64);
             let (script, request) = pop::request(batch, due_ms, strict, self.proto);
+            let _kept = outlasts_reply_timeout.then(|| node.keep_connection(timeout + CLOCK_ERROR));
             let answer = match self.send(target, script, request).await {
                 Ok(answer) => answer,
                 Err(error) => return one_phase::lost(error, true),
             };
             match pop::late_at(&answer) {
                 None => return one_phase::guarded_answer(&answer, batch),
-                Some(time_ms) if sent.elapsed() < self.timeout => shard_ms = time_ms,
+                Some(time_ms) if sent.elapsed() < timeout => shard_ms = time_ms,
                 Some(_) => break,
             }
         }
@@ -92,3 +108,6 @@ impl Pop {
         Ok(replies.pop().unwrap_or_default())
     }
 }
+
+/// By how much weft may misjudge the clock of a shard.
+const CLOCK_ERROR: Duration = Duration::from_millis(100);
