@@ -1,8 +1,10 @@
 //! The figures of INFO on which clients and operators base decisions.
 
+use std::time::Instant;
+
 use weft_redis::resp::Info;
 
-use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
 fn figure(client: &mut Client, section: &str, name: &str) -> u64 {
     let info = client.call(&["INFO", section]).text().unwrap();
@@ -17,6 +19,7 @@ fn the_replicas_are_those_of_the_shard_with_the_fewest_and_have_no_address() {
     let mut replicas = vec![shards.follower_of(0), shards.follower_of(0)];
     assert_eq!(figure(&mut client, "replication", "connected_slaves"), 0);
     replicas.push(shards.follower_of(1));
+    eventually(PATIENCE, "the last report is no longer recent", || figure(&mut client, "replication", "connected_slaves") == 1);
     for section in ["replication", "default", "everything"] {
         assert_eq!(figure(&mut client, section, "connected_slaves"), 1);
         let info = client.call(&["INFO", section]).text().unwrap();
@@ -29,6 +32,36 @@ fn the_replicas_are_those_of_the_shard_with_the_fewest_and_have_no_address() {
     let later = Weft::start(&shards);
     shards.server(1).process().kill();
     assert_eq!(figure(&mut later.client(), "replication", "connected_slaves"), 1);
+}
+
+#[test]
+fn clients_that_ask_for_the_replicas_share_the_reports_of_the_shards() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let (mut client, server) = (weft.client(), &shards.servers()[0]);
+    let (start, before) = (Instant::now(), server.calls("info"));
+    for _ in 0..500 {
+        assert_eq!(figure(&mut client, "replication", "connected_slaves"), 0);
+    }
+    let asked = server.calls("info") - before;
+    // Fifty reports a second, and a few INFOs of this test and of weft's background work.
+    let allowed = 10 + start.elapsed().as_millis() as usize / 15;
+    assert!(asked <= allowed, "{asked} INFOs at the shard, more than {allowed}");
+}
+
+#[test]
+fn a_shard_that_withholds_its_report_hides_no_replica_of_another() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let mut replicas = vec![shards.follower_of(1)];
+    let weft = Weft::setup(&shards).set("upstream.reply_timeout_ms", 600_000).through(&wire, &shards.servers()[1]).start();
+    let mut client = weft.client();
+    wire.set(Way::Requests, "replication", Fault::Hold);
+    eventually(PATIENCE, "weft has asked for a report", || {
+        figure(&mut client, "replication", "connected_slaves") == 0 && wire.has_sprung()
+    });
+    replicas.push(shards.follower_of(0));
+    eventually(PATIENCE, "weft counts the new replica", || figure(&mut client, "replication", "connected_slaves") == 1);
 }
 
 #[test]

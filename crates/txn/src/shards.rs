@@ -6,6 +6,7 @@ pub(super) mod durable;
 pub(super) mod ground;
 pub(super) mod health;
 pub(super) mod questions;
+mod replica_count;
 mod semi_sync;
 pub(super) mod target;
 

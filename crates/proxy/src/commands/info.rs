@@ -8,14 +8,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::time::timeout;
 use weft_metrics::{Counter, Metrics};
 use weft_redis::command::{self, CommandSpec, Flags, Handling};
 use weft_routing::slot_map::Mode;
 use weft_settings::config::Isolation;
 use weft_settings::platform::ProcessUsage;
-use weft_settings::threshold::Threshold;
-use weft_shards::topology::Report;
 use weft_txn::Engine;
 
 pub(crate) use self::keyspace_cache::KeyspaceCache;
@@ -55,14 +52,18 @@ impl InfoCommand {
         let told = async |flag, name| if sections.contains(flag) { self.engine.shards.infos(name).await } else { Rc::default() };
         let statistics =
             async { if sections.intersects(Sections::ASKED_FOR_STATISTICS) { self.statistics().await } else { Statistics::default() } };
-        let replicas = async { if sections.contains(Sections::REPLICATION) { self.fewest_replicas().await } else { 0 } };
-        let (keyspace, memory, persistence, modules, statistics, replicas) = tokio::join!(
+        let replication = async {
+            if sections.contains(Sections::REPLICATION) {
+                self.engine.shards.renew_replica_counts().await;
+            }
+        };
+        let (keyspace, memory, persistence, modules, statistics, ()) = tokio::join!(
             keyspace,
             told(Sections::MEMORY, "memory"),
             told(Sections::PERSISTENCE, "persistence"),
             told(Sections::MODULES, "modules"),
             statistics,
-            replicas
+            replication
         );
         let (memory, persistence, modules) =
             (Memory::of_shards(&memory), Persistence::of_shards(&persistence), info::common_modules(&modules));
@@ -80,7 +81,7 @@ impl InfoCommand {
             usage: ProcessUsage::read(),
             memory: &memory,
             persistence: &persistence,
-            replicas,
+            replicas: if sections.contains(Sections::REPLICATION) { self.engine.shards.fewest_replicas() } else { 0 },
             keyspace: &keyspace,
             modules: &modules,
             statistics: &statistics,
@@ -106,32 +107,6 @@ impl InfoCommand {
             topology: if map.mode() == Mode::Cluster { "cluster" } else { "static" },
             affinity: map.affinity().clone(),
         }
-    }
-
-    /// The number of replicas that every shard has, and so the most that a client can ask of WAIT.
-    ///
-    /// Clients ask for it while they connect, so an unhealthy shard must not hold them up. Nor may it make the number 0, because they would
-    /// stop sending WAIT. So the shards' last reports count if one of them does not answer at once.
-    async fn fewest_replicas(&self) -> usize {
-        let shards = &self.engine.shards;
-        let map = shards.upstreams.map();
-        let mut infos: Rc<[String]> = Rc::default();
-        if map.ids().all(|shard| shards.is_well(shard)) {
-            infos = timeout(REPLICATION_WAIT.duration(), shards.infos("replication")).await.unwrap_or_default();
-        }
-        let mut counts = Vec::new();
-        for (index, (id, shard)) in map.ids().zip(map.shards()).enumerate() {
-            // As for WAIT, a node without slots has no writes.
-            if map.mode() == Mode::Cluster && map.first_slot(id).is_none() {
-                continue;
-            }
-            let info = infos.get(index).filter(|_| infos.len() == map.shards().len());
-            counts.extend(match info.and_then(|info| Report::read(info, Instant::now())) {
-                Some(report) => Some(report.connected),
-                None => shards.topology.replication().with(&shard.address, |server| server.connected).flatten(),
-            });
-        }
-        counts.into_iter().min().unwrap_or(0)
     }
 
     /// The `# Keyspace` section for all shards together. Empty if a shard does not answer.
@@ -169,6 +144,3 @@ pub(crate) fn is_counted(spec: &CommandSpec) -> bool {
 pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
-
-/// How long INFO waits for the shards to count their replicas.
-const REPLICATION_WAIT: Threshold = Threshold::from_millis(250);

@@ -39,6 +39,8 @@ pub struct Replication {
     /// Whether any server has an [`Absence`], so that the usual transaction takes no lock to find out.
     has_absence: AtomicBool,
     evidence_wanted: Notify,
+    /// Signalled when a request for a report has ended.
+    reported: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -68,6 +70,8 @@ pub struct Server {
     pub heard: Option<Instant>,
     /// When a worker has last asked for one.
     asked: Option<Instant>,
+    /// When a worker has last asked for one in vain.
+    missed: Option<Instant>,
     /// How many replicas were [connected](Report::connected) at its last report.
     pub connected: Option<usize>,
     /// Its replicas.
@@ -195,6 +199,27 @@ impl Replication {
             known.lineage.truncate(BREAKS_MAX);
         }
         self.note_breaks(&mut known, broken.flatten());
+        self.reported.notify_waiters();
+    }
+
+    /// Notes that the primary at `address` has refused or lost a request for a report that was made at `asked`.
+    pub fn note_missing_report(&self, address: &NodeAddr, asked: Instant) {
+        self.with(address, |server| server.missed = server.missed.max(Some(asked)));
+        self.reported.notify_waiters();
+    }
+
+    /// Waits for a report of the primary at `address` that was asked for `since` then, and returns its number of connected replicas. `None`
+    /// if such a request has failed, or if no shard has that primary.
+    pub async fn connected_since(&self, address: &NodeAddr, since: Instant) -> Option<usize> {
+        loop {
+            let reported = self.reported.notified();
+            match self.lock().servers.get(address)? {
+                server if server.heard >= Some(since) => return server.connected,
+                server if server.missed >= Some(since) => return None,
+                _ => {}
+            }
+            reported.await;
+        }
     }
 
     /// Each history that a server has a part of, and up to which offset, if it has `replication_id` up to `reach`. The newest comes first.
@@ -224,6 +249,7 @@ impl Replication {
                 met: now,
                 heard: None,
                 asked: None,
+                missed: None,
                 replicas: Replicas::default(),
                 roll: None,
                 absence: None,
@@ -310,6 +336,18 @@ mod tests {
         replication.observe(&address(name), &Report::read(&before, asked).unwrap());
         replication.observe(&address(name), &Report::read("role:master\r\nmaster_replid:y", Instant::now()).unwrap());
         replication.with(&address(name), |server| server.since).unwrap()
+    }
+
+    #[test]
+    fn a_wait_for_the_count_of_replicas_ends_with_a_new_report_or_a_refusal() {
+        let shard = (Shard { name: "a".to_owned(), address: address("a"), replicas: vec![] }, vec![]);
+        let (replication, start) = (Replication::of(&SlotMap::new(Mode::Static, vec![shard])), Instant::now());
+        let (primary, later) = (address("a"), start + Duration::from_secs(1));
+        let count = |since| futures::FutureExt::now_or_never(replication.connected_since(&primary, since));
+        replication.observe(&primary, &Report::read("role:master\r\nconnected_slaves:2", start).unwrap());
+        assert_eq!([count(start), count(later)], [Some(Some(2)), None]);
+        replication.note_missing_report(&primary, later);
+        assert_eq!([count(start), count(later)], [Some(Some(2)), Some(None)]);
     }
 
     #[test]

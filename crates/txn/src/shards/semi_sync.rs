@@ -263,18 +263,25 @@ impl Shards {
 
     /// Asks the primary of `participant` for its replicas, unless that was done just now. The answer comes before that of a later step.
     pub(crate) fn look_beside(&self, participant: &Participant) {
-        let Some(node) = self.node_of(participant) else {
-            return;
-        };
+        if let Some(node) = self.node_of(participant) {
+            self.look_unless_asked(&node, LOOK_AGE);
+        }
+    }
+
+    /// Asks `node` for its replicas in the background, unless that was done within `age`.
+    pub(super) fn look_unless_asked(&self, node: &Node, age: Duration) {
         let asked = Instant::now();
-        if self.topology.replication().with(node.address(), |server| server.claim_look(asked, LOOK_AGE)) == Some(true) {
+        if self.topology.replication().with(node.address(), |server| server.claim_look(asked, age)) == Some(true) {
             let write = |out: &mut Vec<u8>| info().pieces().iter().for_each(|piece| out.extend_from_slice(piece));
-            let (primary, conn) = (self.primary_at(&node), node.shared(0, Proto::Resp2));
+            let (primary, conn) = (self.primary_at(node), node.shared(0, Proto::Resp2));
             // The report names the server's role.
             let sent = call_by(&conn, 1, true, |sink| _ = conn.send_unchecked(sink, 1, write));
-            self.spawn(
-                async move { sent.replies().await.iter().flatten().flatten().for_each(|reply| drop(primary.observe(reply, asked))) },
-            );
+            self.spawn(async move {
+                let reply = sent.replies().await.into_iter().flatten().flatten().next();
+                if reply.and_then(|reply| primary.observe(&reply, asked)).is_none() {
+                    primary.topology.replication().note_missing_report(&primary.address, asked);
+                }
+            });
         }
     }
 
