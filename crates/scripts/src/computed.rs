@@ -4,7 +4,7 @@
 //! copies they are [hidden keys](CrossShardCommand::add_computed_keys) from the first run on. The analysis also names the keys of branches
 //! that a call does not take. So such a run notes whether it has used them, which decides where the next call begins.
 //! A key is *deferred* unless many calls use it: it gets its lock only after a run has asked for it. Otherwise all calls would queue for it,
-//! and depend on its shard.
+//! and depend on its shard. For the same reason, a key is deferred while its shard is late.
 
 use std::cell::Cell;
 use std::collections::HashSet;
@@ -115,7 +115,7 @@ pub(crate) fn may_do_without(commands: &[CrossShardCommand], shard: ShardId) -> 
     !is_declared && commands.iter().any(|command| command.computed.is_some())
 }
 
-/// Returns when one of `commands` has [unreachable keys](CrossShardCommand::drop_unreachable_keys) that it may do without.
+/// Returns when one of `commands` has [unreachable keys](CrossShardCommand::has_unreachable_keys) that it may do without.
 pub async fn until_unreachable(commands: &[CrossShardCommand], shards: &Shards) {
     if commands.iter().all(|command| command.computed.is_none()) {
         return pending().await;
@@ -157,6 +157,11 @@ impl CrossShardCommand {
         let is_complete = self.hidden == more.len();
         // The scores go by position. Without them, the call asks for each further key, as it has for those that it has found.
         let mut deferred = if is_complete { self.profile.borrow().skips.deferred(&more) } else { more.clone() };
+        for name in self.late_keys(&more, shards) {
+            if !deferred.contains(&name) && deferred.len() + 1 < self.keys.len() {
+                deferred.push(name);
+            }
+        }
         // A hold needs at least one key.
         if deferred.len() == self.keys.len() {
             deferred.clear();
@@ -170,12 +175,8 @@ impl CrossShardCommand {
         self.computed.as_ref().is_some_and(|computed| computed.deferred.contains(key))
     }
 
-    /// Drops its hidden keys if they are computed, and only one of their shards has failed. The script may not need that key in this call.
-    /// Returns whether it has.
-    pub fn drop_unreachable_keys(&mut self, shards: &Shards) -> bool {
-        if !self.has_unreachable_keys(shards) {
-            return false;
-        }
+    /// Drops its hidden keys, so that the search finds those that the call does use.
+    pub fn drop_computed_keys(&mut self) {
         let (declared, count) = (self.declared(), self.declared().to_string());
         let mut words = vec![self.request.arg(0), self.request.arg(1), count.as_bytes()];
         words.extend(self.key_names().take(declared));
@@ -184,7 +185,6 @@ impl CrossShardCommand {
         self.keys.truncate(declared);
         self.hidden = 0;
         self.computed = None;
-        true
     }
 
     /// Adds `names` to its hidden keys.
@@ -218,9 +218,22 @@ impl CrossShardCommand {
         !self.views.is_empty() || self.hidden_key_names().any(|name| is_outside(name) && !is_unused(name))
     }
 
-    fn has_unreachable_keys(&self, shards: &Shards) -> bool {
-        let is_well = |place: &Place| shards.is_well(place.shard);
-        self.computed.is_some() && !self.places().all(is_well) && self.declared_places().all(is_well)
+    /// Whether only the shard of a computed key is known to have failed. The script may not need that key in this call.
+    pub fn has_unreachable_keys(&self, shards: &Shards) -> bool {
+        self.may_avoid_outage(shards) && !self.places().all(|place| shards.is_well(place.shard))
+    }
+
+    /// Whether it has computed keys, and nothing is known against the shards of its declared ones.
+    pub fn may_avoid_outage(&self, shards: &Shards) -> bool {
+        self.computed.is_some() && self.declared_places().all(|place| shards.is_well(place.shard))
+    }
+
+    /// Those of `names` that are at a late shard where it declares no key.
+    fn late_keys(&self, names: &[Bytes], shards: &Shards) -> Vec<Bytes> {
+        let map = shards.upstreams.map();
+        let is_avoidable = |shard| shards.is_late(shard) && self.declared_places().all(|place| place.shard != shard);
+        let is_late = |name: &&Bytes| Place::of(&map, self.db, name).is_some_and(|place| is_avoidable(place.shard));
+        names.iter().filter(is_late).cloned().collect()
     }
 
     /// Whether its caller could have declared `names`. No user may lock the keys of others.

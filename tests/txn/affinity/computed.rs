@@ -3,13 +3,31 @@
 use weft_txn::Script;
 
 use super::eval;
-use crate::support::{Administered, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, encode, eventually};
+use crate::support::{Administered, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, encode, eventually};
 
 const CREDIT: &str = "return redis.call('HINCRBY', 'accounts:' .. ARGV[1], 'balance', 1)";
 
 /// How often a shard has run a script on copies. Each such run ends with a script that reads its notes by LRANGE.
 fn runs_on_copies(shards: &Shards) -> usize {
     shards.servers().iter().map(|server| server.calls("lrange")).sum()
+}
+
+/// A script that increments its two keys, and also the key `audit` if its argument is "audit".
+fn auditing(audit: &str) -> String {
+    format!("redis.call('INCR', KEYS[1]) if ARGV[1] == 'audit' then redis.call('INCR', '{audit}') end return redis.call('INCR', KEYS[2])")
+}
+
+/// A script that adds the lengths of its two keys, and also that of the key `extra` if its argument is "all".
+fn measuring(extra: &str) -> String {
+    format!(
+        "local size = redis.call('STRLEN', KEYS[1]) + redis.call('STRLEN', KEYS[2]) \
+        if ARGV[1] == 'all' then size = size + redis.call('STRLEN', '{extra}') end return size"
+    )
+}
+
+/// A weft that waits for a reply for longer than any client does.
+fn patient(shards: &Shards) -> Setup {
+    Weft::setup(shards).set("workers", 1).set("upstream.reply_timeout_ms", 600_000)
 }
 
 #[test]
@@ -151,9 +169,7 @@ fn a_call_that_skips_a_computed_key_does_not_need_its_shard() {
     let weft = Weft::start(&shards);
     let mut client = weft.client();
     let [first, second, audit] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
-    let script = format!(
-        "redis.call('INCR', KEYS[1]) if ARGV[1] == 'audit' then redis.call('INCR', '{audit}') end return redis.call('INCR', KEYS[2])"
-    );
+    let script = auditing(&audit);
     assert_eq!(eval(&mut client, &script, &[&first, &second], &["audit"]), Reply::Integer(1));
     shards.server(2).process().kill();
     for count in 2..=4 {
@@ -164,11 +180,33 @@ fn a_call_that_skips_a_computed_key_does_not_need_its_shard() {
 }
 
 #[test]
+fn the_first_call_that_meets_the_dead_shard_of_a_key_that_it_skips_succeeds() {
+    for is_watching in [false, true] {
+        let mut shards = Shards::fixed(Flavor::main(), 3);
+        let weft = patient(&shards).start();
+        let mut client = weft.client();
+        let [first, second, extra] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+        let script = measuring(&extra);
+        client.must_ok(&["MSET", &first, "a", &second, "bb", &extra, "cccc"]);
+        client.must_int(&["EVAL_RO", &script, "2", &first, &second, "all"], 7);
+        shards.server(2).process().kill();
+        let call = ["EVAL_RO", &script, "2", &first, &second, "some"];
+        if !is_watching {
+            client.must_int(&call, 3);
+            continue;
+        }
+        client.must_ok(&["WATCH", &first]);
+        client.must_ok("MULTI");
+        client.call(&call);
+        client.must_reply("EXEC", Reply::Array(vec![Reply::Integer(3)]));
+    }
+}
+
+#[test]
 fn a_call_that_skips_a_computed_key_does_not_wait_for_its_frozen_shard() {
     for (command, step) in [("INCR", 1), ("STRLEN", 0)] {
         let mut shards = Shards::fixed(Flavor::main(), 3);
-        // The client would give up long before weft does.
-        let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 600_000).start();
+        let weft = patient(&shards).start();
         let mut client = weft.client();
         let [first, second, audit] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
         let script = format!(
@@ -187,16 +225,66 @@ fn a_call_that_skips_a_computed_key_does_not_wait_for_its_frozen_shard() {
 }
 
 #[test]
+fn a_call_does_not_lock_a_computed_key_at_a_shard_that_is_known_to_be_late() {
+    let shards = Shards::fixed(Flavor::main(), 3);
+    let wire = FaultProxy::start(shards.servers()[2].address());
+    // With this lease, the shard counts as healthy for half a minute.
+    let setup = patient(&shards).set("transactions.lease_ms", 60_000).set("transactions.lock_wait_timeout_ms", 600_000);
+    let weft = setup.through(&wire, &shards.servers()[2]).start();
+    let (mut client, mut reader) = (weft.client(), weft.client());
+    let [first, second, audit] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+    let script = auditing(&audit);
+    assert_eq!(eval(&mut client, &script, &[&first, &second], &["audit"]), Reply::Integer(1));
+    let locks = shards.servers()[2].calls("sadd");
+
+    // The probe waits behind this read. When it is late, weft sends another PING on a second connection.
+    wire.set(Way::Requests, "STRLEN", Fault::Hold);
+    reader.send(&format!("STRLEN {audit}"));
+    wire.must_spring();
+    wire.set(Way::Requests, "PING", Fault::Hold);
+    wire.must_spring();
+    assert_eq!(eval(&mut client, &script, &[&first, &second], &["plain"]), Reply::Integer(2));
+    wire.release();
+    assert_eq!(reader.receive(), Reply::Integer(1));
+    reader.must_bulk(&["GET", &audit], "1");
+    assert_eq!(shards.servers()[2].calls("sadd"), locks);
+}
+
+#[test]
+fn a_pipelined_call_does_not_share_the_failure_of_one_that_needs_a_computed_key() {
+    for is_frozen in [false, true] {
+        let mut shards = Shards::fixed(Flavor::main(), 3);
+        let weft = patient(&shards).start();
+        let mut client = weft.client();
+        let [first, second, audit] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+        let script = auditing(&audit);
+        assert_eq!(eval(&mut client, &script, &[&first, &second], &["audit"]), Reply::Integer(1));
+        if is_frozen {
+            shards.server(2).process().pause();
+        } else {
+            shards.server(2).process().kill();
+        }
+        client.send_raw(["plain", "audit", "plain"].map(|way| encode(&["EVAL", &script, "2", &first, &second, way])).concat());
+        assert_eq!(client.receive(), Reply::Integer(2));
+        if is_frozen {
+            shards.server(2).process().resume();
+            assert_eq!([client.receive(), client.receive()], [3, 4].map(Reply::Integer));
+        } else {
+            let reply = client.receive();
+            assert!(matches!(&reply, Reply::Error(text) if text.starts_with("UNAVAILABLE")), "{reply:?}");
+            assert_eq!(client.receive(), Reply::Integer(3));
+        }
+    }
+}
+
+#[test]
 fn a_call_that_has_locked_a_computed_key_does_not_wait_for_its_value() {
     let shards = Shards::fixed(Flavor::main(), 3);
     let wire = FaultProxy::start(shards.servers()[2].address());
-    let setup = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 600_000);
-    let weft = setup.through(&wire, &shards.servers()[2]).start();
+    let weft = patient(&shards).through(&wire, &shards.servers()[2]).start();
     let mut client = weft.client();
     let [first, second, audit] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
-    let script = format!(
-        "redis.call('INCR', KEYS[1]) if ARGV[1] == 'audit' then redis.call('INCR', '{audit}') end return redis.call('INCR', KEYS[2])"
-    );
+    let script = auditing(&audit);
     assert_eq!(eval(&mut client, &script, &[&first, &second], &["audit"]), Reply::Integer(1));
 
     let [_, fetch] = Script::Fetch.head();

@@ -132,6 +132,11 @@ impl Shards {
         self.health(shard) == Health::Healthy
     }
 
+    /// Whether `shard` [is late with a probe](Node::is_probe_late). That is known long before it counts as unhealthy.
+    pub fn is_late(&self, shard: ShardId) -> bool {
+        self.upstreams.with_primary(shard, Node::is_probe_late) == Some(true)
+    }
+
     /// The result of `asking` the `shard` for something that its client can do without.
     ///
     /// # Errors

@@ -131,7 +131,8 @@ impl Services {
                 Ok(Turn::InGroup(answers)) => return Ok((Executed::Replies(answers.replies), answers.notes)),
                 // Their group has counted them.
                 Err(error) if error.may_be_applied() => return Err(error),
-                Err(ExecError::Undeclared) => _ = self.drop_unreachable_keys(commands),
+                Err(error) if self.must_split(commands, &search, &error) => return Err(ExecError::LockWait),
+                Err(ExecError::Undeclared) => self.drop_unreachable_keys(commands),
                 Err(ExecError::Unreachable) if self.can_avoid_outage(commands, &mut search) => {}
                 Err(error) => {
                     let failed = Err(error);
@@ -160,11 +161,12 @@ impl Services {
         let computed = loop {
             runs += 1;
             match self.computations.compute(commands.to_vec(), search, watch, proto).await {
+                Err(error) if self.must_split(commands, search, &error) => break Err(ExecError::LockWait),
                 Err(ExecError::Undeclared) if runs > RUNS_OWED && begun.elapsed() >= patience => {
                     Limit::UndeclaredTime.log();
                     break Err(ExecError::Rejected(error_reply::undeclared_time_limit(patience)));
                 }
-                Err(ExecError::Undeclared) if search.lacking.is_empty() => _ = self.drop_unreachable_keys(commands),
+                Err(ExecError::Undeclared) if search.lacking.is_empty() => self.drop_unreachable_keys(commands),
                 Err(ExecError::Undeclared) => {
                     for (at, lacking) in std::mem::take(&mut search.lacking) {
                         let command = commands.get_mut(at).ok_or(ExecError::Unreachable)?;
@@ -180,7 +182,10 @@ impl Services {
                         }
                     }
                 }
-                Err(ExecError::Unreachable) if !is_watching && self.can_avoid_outage(commands, search) => search.release().await,
+                // An attempt that has come to its commit has used up the watch.
+                Err(ExecError::Unreachable) if watch.is_some() == is_watching && self.can_avoid_outage(commands, search) => {
+                    search.release().await;
+                }
                 computed => break computed,
             }
         };
@@ -188,18 +193,32 @@ impl Services {
         computed
     }
 
-    /// Lets `commands` try without their computed keys at a shard that has failed. Returns whether any of them had one.
-    fn drop_unreachable_keys(&self, commands: &mut [CrossShardCommand]) -> bool {
-        let mut has_dropped = false;
-        for command in commands {
-            has_dropped |= command.drop_unreachable_keys(&self.engine.shards);
-        }
-        has_dropped
+    /// Whether `commands` are a group, and the shard of a computed key may have caused their `error`. The calls then run again apart, so
+    /// that only those that use such a key wait for the shard, or fail.
+    fn must_split(&self, commands: &[CrossShardCommand], search: &Search, error: &ExecError) -> bool {
+        let is_concerned = |command: &CrossShardCommand| match error {
+            ExecError::Undeclared => command.has_unreachable_keys(&self.engine.shards),
+            ExecError::Unreachable => command.may_avoid_outage(&self.engine.shards),
+            _ => false,
+        };
+        search.is_group && commands.iter().any(is_concerned)
     }
 
-    /// Drops those keys after `commands` have waited for a shard in vain. Returns whether the other keys are in reach.
+    /// Lets `commands` try without their computed keys at a shard that is known to have failed.
+    fn drop_unreachable_keys(&self, commands: &mut [CrossShardCommand]) {
+        for command in commands.iter_mut().filter(|command| command.has_unreachable_keys(&self.engine.shards)) {
+            command.drop_computed_keys();
+        }
+    }
+
+    /// Drops the computed keys of `commands`, which have not reached a shard. Its health may not show yet which shard that was. Returns
+    /// whether they may succeed without these keys.
     fn can_avoid_outage(&self, commands: &mut [CrossShardCommand], search: &mut Search) -> bool {
-        let has_dropped = self.drop_unreachable_keys(commands);
+        let mut has_dropped = false;
+        for command in commands.iter_mut().filter(|command| command.may_avoid_outage(&self.engine.shards)) {
+            command.drop_computed_keys();
+            has_dropped = true;
+        }
         search.has_met_outage |= has_dropped;
         has_dropped && commands.iter().flat_map(CrossShardCommand::places).all(|place| self.engine.shards.is_well(place.shard))
     }
