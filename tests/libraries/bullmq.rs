@@ -61,6 +61,8 @@ fn must_work(tagged: &str, groups: [&str; 3], affinity: &str) {
     }
     drive("check", &proxies[1]);
     for worker in &mut workers {
+        // The other worker may have run all jobs before this one could handle the signal.
+        eventually(PATIENCE, "the worker has started", || worker.log().contains("working"));
         worker.signal(Signal::TERM);
         worker.must_succeed(PATIENCE);
     }

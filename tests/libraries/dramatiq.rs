@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::support::{Flavor, Process, Shards, Weft, in_tests, venv};
+use crate::support::{Flavor, Process, Shards, Weft, eventually, in_tests, venv};
 
 /// Workers are Python processes that start slowly, on a machine that runs many tests at once.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -26,6 +26,8 @@ fn every_job_runs_with_the_preset() {
     let mut workers = [0, 1].map(|number: usize| start("work", &format!("worker-{number}"), &proxies[number]));
     start("check", "check", &proxies[1]).must_succeed(PATIENCE);
     for worker in &mut workers {
+        // The other worker may have run all jobs before this one could handle the signal.
+        eventually(PATIENCE, "the worker has started", || worker.log().contains("working"));
         worker.signal(Signal::TERM);
         worker.must_succeed(PATIENCE);
     }

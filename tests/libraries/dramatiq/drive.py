@@ -22,6 +22,7 @@ def work():
     worker.start()
     over = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: over.set())
+    print("working", flush=True)
     over.wait()
     worker.stop()
 

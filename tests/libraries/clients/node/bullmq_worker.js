@@ -28,3 +28,4 @@ process.on("SIGTERM", async () => {
   await Promise.all(workers.map((worker) => worker.close()));
   process.exit(0);
 });
+console.log("working");
