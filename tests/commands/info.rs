@@ -1,6 +1,6 @@
 //! The figures of INFO on which clients and operators base decisions.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use weft_redis::resp::Info;
 
@@ -19,7 +19,8 @@ fn the_replicas_are_those_of_the_shard_with_the_fewest_and_have_no_address() {
     let mut replicas = vec![shards.follower_of(0), shards.follower_of(0)];
     assert_eq!(figure(&mut client, "replication", "connected_slaves"), 0);
     replicas.push(shards.follower_of(1));
-    eventually(PATIENCE, "the last report is no longer recent", || figure(&mut client, "replication", "connected_slaves") == 1);
+    // Clients share a report for 20 ms. After that, the very next INFO must be right.
+    std::thread::sleep(Duration::from_millis(20));
     for section in ["replication", "default", "everything"] {
         assert_eq!(figure(&mut client, section, "connected_slaves"), 1);
         let info = client.call(&["INFO", section]).text().unwrap();
