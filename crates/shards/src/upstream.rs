@@ -40,7 +40,6 @@ mod set;
 pub use catalogue::learn_catalogue;
 pub use conn::handshake::Handshake;
 pub use conn::link::Link;
-pub use conn::pulse::KeptConnection;
 pub use conn::script_set::{ScriptSet, by_text};
 pub use conn::server_run::ServerRun;
 pub use conn::usage::ConnectionUsage;

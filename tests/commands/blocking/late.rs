@@ -1,6 +1,6 @@
 //! A pop that reaches its shard after its deadline takes nothing.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::support::{Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
@@ -158,8 +158,29 @@ fn a_shard_that_stays_slow_serves_pops_for_as_long_as_weft_waits_for_a_write() {
 }
 
 #[test]
-fn a_pop_with_a_long_deadline_is_not_given_up_before_it() {
+fn a_pop_with_a_long_deadline_does_not_keep_other_clients_on_a_dead_connection() {
     let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 4000).through(&wire, &shards.servers()[1]).start();
+    let (mut worker, mut reader, jobs) = (weft.client(), weft.client(), shards.key_on(1, "jobs"));
+    worker.must_int(&format!("RPUSH {jobs} a b"), 2);
+    wire.set(Way::Requests, "RPOP", Fault::Hold);
+    worker.send(&format!("BRPOP {jobs} 0"));
+    delay_pop(&wire, Duration::from_millis(3300));
+    wire.must_spring();
+
+    // The server answers on other connections, so weft gives this one up after the reply timeout. The pop has three times as long.
+    let sent = Instant::now();
+    reader.send(&format!("LLEN {jobs}"));
+    let reply = worker.receive();
+    assert!(matches!(&reply, Reply::Error(text) if text.starts_with("UNKNOWN")), "{reply:?}");
+    assert_eq!(reader.receive(), Reply::Integer(2));
+    assert!(sent.elapsed() < Duration::from_secs(11));
+}
+
+#[test]
+fn a_shard_that_wakes_runs_no_pop_that_was_given_up_after_a_long_deadline() {
+    let mut shards = Shards::fixed(Flavor::main(), 2);
     let wire = FaultProxy::start(shards.servers()[1].address());
     let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 4000).through(&wire, &shards.servers()[1]).start();
     let (mut worker, jobs) = (weft.client(), shards.key_on(1, "jobs"));
@@ -167,16 +188,16 @@ fn a_pop_with_a_long_deadline_is_not_given_up_before_it() {
     wire.set(Way::Requests, "RPOP", Fault::Hold);
     worker.send(&format!("BRPOP {jobs} 0"));
     delay_pop(&wire, Duration::from_millis(3300));
-    // The server answers on other connections, so weft would give up any other request after the reply timeout.
-    delay_pop(&wire, Duration::from_millis(6000));
-    assert_eq!(worker.receive(), Reply::array([jobs.as_str(), "b"]));
-
-    worker.must_err(&format!("BRPOP {jobs} 0"), "UNKNOWN");
-    let mut direct = shards.servers()[1].client();
+    wire.must_spring();
     let scripts = shards.servers()[1].calls("evalsha");
+    shards.server(1).process().pause();
     wire.release();
+    let reply = worker.receive();
+    assert!(matches!(&reply, Reply::Error(text) if text.starts_with("UNKNOWN")), "{reply:?}");
+
+    shards.server(1).process().resume();
     eventually(PATIENCE, "the pop has arrived", || shards.servers()[1].calls("evalsha") > scripts);
-    direct.must_int(&format!("LLEN {jobs}"), 1);
+    shards.servers()[1].client().must_int(&format!("LLEN {jobs}"), 2);
 }
 
 #[test]

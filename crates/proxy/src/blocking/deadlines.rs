@@ -72,7 +72,7 @@ impl SlowShards {
 const USUAL: Threshold = Threshold::from_millis(1000);
 
 /// A shard that stutters serves some pops quickly, so one quick pop does not show that the trouble is over. The time is short all the same,
-/// because a long deadline protects less, and keeps other clients' requests on a dead connection too.
+/// because a long deadline protects less.
 const REMEMBERED: Duration = Duration::from_secs(5);
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ use super::conn::backoff::{Backoff, Scope, is_full};
 use super::conn::handshake::Handshake;
 use super::conn::link::{Link, is_passing};
 use super::conn::meter::Meter;
-use super::conn::pulse::{KeptConnection, MUTE_FACTOR, Pulse};
+use super::conn::pulse::{MUTE_FACTOR, Pulse};
 use super::error::UpstreamError;
 use super::feed::invalidation_conn::{InvalidationConn, InvalidationSink};
 use super::feed::key_tracking_conn::{KeySink, KeyTrackingConn};
@@ -203,7 +203,7 @@ impl Node {
     }
 
     /// The limit on the time that a reply takes.
-    pub fn reply_timeout(&self) -> Duration {
+    pub(super) fn reply_timeout(&self) -> Duration {
         self.config.reply_timeout
     }
 
@@ -489,11 +489,6 @@ impl Node {
     /// How long a connection is kept if the server answers on none.
     pub fn silence_max(&self) -> Duration {
         self.config.reply_timeout * MUTE_FACTOR
-    }
-
-    /// Keeps the connection of the request that the caller sends next for `duration`, however silent it is, unless the result is dropped.
-    pub fn keep_connection(&self, duration: Duration) -> KeptConnection {
-        self.pulse.keep(Instant::now(), duration)
     }
 
     /// Whether to give up a connection on which nothing was heard since `since`, although a reply was due.

@@ -3,7 +3,8 @@
 //! Closing a connection does not cancel the requests that a frozen server has received. Without a deadline, the server would run a pop
 //! when it wakes, and the element would go to a client that has left or has been given an error.
 //!
-//! So weft must not give a pop up before its deadline. If that is beyond the reply timeout, the pop's node keeps its connection until then.
+//! So the deadline ends before weft gives up a silent server. But if the server answers on other connections, weft closes a silent one
+//! after the reply timeout, because other clients wait on it too. A pop with a later deadline then has an unknown outcome, like any write.
 
 use std::time::Duration;
 
@@ -75,9 +76,7 @@ impl Pop {
     }
 
     async fn attempt(&self, shards: &Shards, target: &Target, batch: &Batch, strict: bool) -> Attempt<Vec<Bytes>> {
-        let node = target.node();
-        let timeout = self.timeout.min(node.silence_max());
-        let outlasts_reply_timeout = timeout > Self::plain_timeout_max(node.reply_timeout());
+        let timeout = self.timeout.min(Self::timeout_within(target.node().silence_max()));
         let ahead_ms = shards.fact_at(&batch.participant, |facts| facts.probed.clock_ahead_ms).unwrap_or(0);
         let mut shard_ms = shards.unix_ms().saturating_add_signed(ahead_ms);
         // A refusal that arrives in time shows that a clock has been set. The second try uses the time that the shard has answered.
@@ -85,7 +84,6 @@ impl Pop {
             let sent = Instant::now();
             let due_ms = shard_ms.saturating_add(timeout.as_millis() as u64);
             let (script, request) = pop::request(batch, due_ms, strict, self.proto);
-            let _kept = outlasts_reply_timeout.then(|| node.keep_connection(timeout + CLOCK_ERROR));
             let answer = match self.send(target, script, request).await {
                 Ok(answer) => answer,
                 Err(error) => return one_phase::lost(error, true),

@@ -11,12 +11,10 @@
 //! | it connects but does not answer | is kept [`MUTE_FACTOR`] times as long |
 //! | it answers | is lost, if it is still silent after [`GRACE`]: the server has time, but no reply for it |
 //!
-//! A new connection waits as long for its handshake as a silent one is kept. A request may also [ask](Pulse::keep) that its connection
-//! is kept for longer.
+//! A new connection waits as long for its handshake as a silent one is kept.
 
 use std::cell::{Cell, RefCell};
 use std::io;
-use std::ops::Range;
 use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
@@ -38,13 +36,6 @@ pub(in crate::upstream) struct Pulse {
     /// When the handshakes began that are under way, and until when the last slow or failed one counts.
     handshakes: RefCell<Vec<Weak<Instant>>>,
     crowded_until: Cell<Option<Instant>>,
-    /// The requests that must not be given up yet: when each was sent, and until when that holds.
-    kept: RefCell<Vec<Weak<Range<Instant>>>>,
-}
-
-/// While this exists, the connection of its request is not given up before a certain time.
-pub struct KeptConnection {
-    _period: Rc<Range<Instant>>,
 }
 
 /// The result of the last probe.
@@ -87,24 +78,8 @@ impl Pulse {
             });
         }
         let is_lost = silence >= limit && sign.map_or(silence >= limit * MUTE_FACTOR, |sign| sign.gives_up(silence, now, limit));
-        let is_lost = is_lost && !self.is_kept(since + limit, now);
         self.is_given_up.set(self.is_given_up.get() || is_lost);
         is_lost
-    }
-
-    /// Keeps the connection of a request that is sent `now` for `duration`, unless the result is dropped first.
-    pub(in crate::upstream) fn keep(&self, now: Instant, duration: Duration) -> KeptConnection {
-        let period = Rc::new(now..now + duration);
-        let mut kept = self.kept.borrow_mut();
-        kept.retain(|other| other.strong_count() > 0);
-        kept.push(Rc::downgrade(&period));
-        KeptConnection { _period: period }
-    }
-
-    /// Whether a kept request may be on a connection whose time has run out at `timed_out`. Requests that were sent later do not count,
-    /// because they could keep a dead connection for ever.
-    fn is_kept(&self, timed_out: Instant, now: Instant) -> bool {
-        self.kept.borrow().iter().filter_map(Weak::upgrade).any(|period| period.start < timed_out && now < period.end)
     }
 
     /// Waits for the `handshake` of a new connection. A server that was given up already gets only `limit`, so that its clients hear sooner.
@@ -182,16 +157,6 @@ const GRACE: Duration = Duration::from_secs(1);
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_request_keeps_only_a_connection_that_it_may_be_on_and_only_while_it_waits() {
-        let (pulse, start) = (Pulse::default(), Instant::now());
-        let at = |seconds| start + Duration::from_secs(seconds);
-        let kept = pulse.keep(at(2), Duration::from_secs(15));
-        assert_eq!([(5, 6), (5, 17), (1, 6)].map(|(timed_out, now)| pulse.is_kept(at(timed_out), at(now))), [true, false, false]);
-        drop(kept);
-        assert!(!pulse.is_kept(at(5), at(6)));
-    }
 
     #[test]
     fn only_a_server_that_has_time_or_is_gone_is_given_up_soon() {
