@@ -10,6 +10,7 @@
 //! | an unknown outcome of the commit | it only reads |
 //! | the memory of the group | it is large |
 //! | the time of the run | it may call a [costly](COSTLY) command, or takes more than [`STEPS_MAX`] steps; the group then runs again without it |
+//! | the wait for a shard | one of its shards is unhealthy; a group that is under way [gives up](unless_outage) |
 //! | the time of the shards | it may call a linear command, and reads [much of a large value](refuse_heavy) |
 
 use std::fmt;
@@ -18,8 +19,8 @@ use weft_redis::command::script::Analysis;
 use weft_redis::command::{self, CommandSpec, Flags};
 use weft_redis::resp::Request;
 use weft_settings::ways::Optimization;
-use weft_txn::ExecError;
 use weft_txn::protocol::lua_text::ARGUMENTS;
+use weft_txn::{ExecError, Shards};
 
 use crate::copy::compute_shard::Worked;
 use crate::copy::image::{Image, Item};
@@ -73,7 +74,7 @@ impl fmt::Display for Ungrouped {
 impl CrossShardCommand {
     /// Why this call cannot join a group, by the `analysis` of its script. It must be [narrowed](Self::narrow_by) already.
     pub fn group_obstacle(&self, analysis: &Analysis) -> Option<Ungrouped> {
-        if let Some(obstacle) = Ungrouped::of_request(&self.request, self.keys.len()) {
+        if let Some(obstacle) = Ungrouped::of_request(&self.request, self.keys.len() + self.conditional_keys().count()) {
             return Some(obstacle);
         }
         if !self.has_all_keys(analysis) {
@@ -85,16 +86,31 @@ impl CrossShardCommand {
         if analysis.may_read_clock(&self.request) {
             return Some(Ungrouped::ReadsClock);
         }
-        self.written().next().is_none().then_some(Ungrouped::OnlyReads)
+        let may_write = self.written().next().is_some() || self.conditional_keys().any(|name| self.may_write(name));
+        (!may_write).then_some(Ungrouped::OnlyReads)
     }
 
-    /// Whether its declared and hidden keys are all that its script may use.
+    /// Whether its declared, hidden and computed keys are all that its script may use.
     fn has_all_keys(&self, analysis: &Analysis) -> bool {
         let words = Vec::from_iter(self.request.args_from(ARGUMENTS));
         let Some((keys, args)) = words.split_at_checked(self.keys.len()) else { return false };
         let Ok(names) = analysis.names(&keys[..self.declared()], args) else { return false };
-        names.iter().all(|name| !name.is_prefix && keys.contains(&&name.text[..]))
+        let is_known = |text: &[u8]| keys.contains(&text) || self.conditional_keys().any(|name| name == text);
+        names.iter().all(|name| !name.is_prefix && is_known(&name.text))
     }
+}
+
+/// The result of `step`, which applies nothing. If it is for a `group` of commands, it ends when one of their shards becomes unhealthy.
+///
+/// # Errors
+/// [`ExecError::LockWait`] in that case. The calls then run again apart, so that only those that need the shard wait for it.
+pub(crate) async fn unless_outage<T>(
+    group: Option<&[CrossShardCommand]>,
+    shards: &Shards,
+    step: impl Future<Output = T>,
+) -> Result<T, ExecError> {
+    let Some(commands) = group else { return Ok(step.await) };
+    shards.unless_unhealthy(commands.iter().flat_map(CrossShardCommand::places), step).await.ok_or(ExecError::LockWait)
 }
 
 fn is_costly(command: &str) -> bool {

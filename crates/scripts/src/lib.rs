@@ -52,7 +52,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_metrics::{Counter, Limit};
-use weft_redis::command::script::{Analysis, KeySet};
+use weft_redis::command::script::{Analysis, KeyName, KeySet};
 use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
 use weft_redis::resp::{Proto, Request, Value, error_reply, is_error};
 use weft_routing::plan::Placed;
@@ -65,7 +65,6 @@ use weft_txn::protocol::lua_text::ARGUMENTS;
 use weft_txn::watch::Watch;
 use weft_txn::{Engine, ExecError, ExecStart, Executed, Shards};
 
-use self::computed::ComputedKeys;
 use self::copy::image::{Image, Item, Name};
 use self::copy::written::{self, Staged};
 pub use self::group::Ungrouped;
@@ -93,8 +92,8 @@ pub struct CrossShardCommand {
     pub source: Option<Source>,
     /// How many of its keys, the last ones, the script has not declared.
     pub hidden: usize,
-    /// Those of its hidden keys that weft has [computed] beforehand.
-    computed: Option<Rc<ComputedKeys>>,
+    /// The further keys that its script may use, if weft has [computed] them. Those that it is known to need are among its hidden keys.
+    computed: Rc<[KeyName]>,
     /// What earlier calls of the script and the runs of this one have needed of their keys. Its clones share that.
     pub profile: Rc<RefCell<Profile>>,
     /// The keys whose content the script may use. `None` if it may be any key.
@@ -129,7 +128,7 @@ impl CrossShardCommand {
             keys,
             source: None,
             hidden: 0,
-            computed: None,
+            computed: Rc::default(),
             profile: Rc::default(),
             opened: None,
             writable: None,
@@ -212,7 +211,7 @@ impl CrossShardCommand {
     }
 
     /// The places of its keys.
-    pub fn places(&self) -> impl Iterator<Item = &Place> {
+    pub fn places(&self) -> impl Iterator<Item = &Place> + Clone {
         self.keys.iter().map(|(_, place)| place)
     }
 
@@ -345,8 +344,7 @@ impl Computations {
     }
 
     async fn compute_reading(&self, steps: &mut Steps<'_>, job: Job<'_>, mut items: Vec<Item>) -> Round<Executed> {
-        let running = self.run(None, steps, job, &mut items);
-        let (worked, _) = computed::unless_unreachable(job.commands, &self.shards, running).await??;
+        let (worked, _) = self.run(None, steps, job, &mut items).await?;
         steps.replies(self, &worked, job.proto).map(Executed::Replies)
     }
 
@@ -359,18 +357,15 @@ impl Computations {
     ) -> Round<Executed> {
         let exec_start = watch.as_ref().map(ExecStart::of);
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
-        let is_fetched = |place: &Place, key: &Bytes| items.binary_search_by(|item| (&item.place, &item.key).cmp(&(place, key))).is_ok();
-        let mut keys = Vec::new();
-        for command in job.commands {
-            keys.extend(command.locked_keys().filter(|(place, key, _)| !command.defers(key) || is_fetched(place, key)));
-        }
+        let mut keys = Vec::from_iter(job.commands.iter().flat_map(CrossShardCommand::locked_keys));
         let checked = steps.search.conditions.iter().map(|condition| (condition.place, condition.key.clone(), false));
         keys.extend(watched.chain(checked));
+        let group = steps.search.is_group.then_some(job.commands);
         let holding = Hold::of_more_keys(&self.engine.waits, steps.search.hold.take(), keys);
-        let mut hold = computed::unless_unreachable(job.commands, &self.shards, holding).await??;
+        let mut hold = group::unless_outage(group, &self.shards, holding).await??;
         hold.conditions.clone_from(&steps.search.conditions);
         let computing = self.compute_under(&mut hold, steps, job, &mut items);
-        let (staged, replies) = match computed::unless_unreachable(job.commands, &self.shards, computing).await? {
+        let (staged, replies) = match group::unless_outage(group, &self.shards, computing).await? {
             Ok(computed) => computed,
             Err(setback) => {
                 match setback {

@@ -19,7 +19,7 @@ use crate::copy::image::Item;
 use crate::copy::trial;
 use crate::partial_copy::{self, Hints, Review, Run};
 use crate::steps::Steps;
-use crate::{Computations, CrossShardCommand, Round, Search, Setback, computed, group};
+use crate::{Computations, CrossShardCommand, Round, Search, Setback, group};
 
 /// What all runs of a round share.
 #[derive(Clone, Copy)]
@@ -149,8 +149,10 @@ impl Computations {
         let (Job { commands, proto, tries }, map) = (job, self.shards.upstreams.map());
         // The commands may consist of a script that uses no key.
         let (places, declared) = (compute_shard::places(items), commands.iter().find_map(|command| Some(command.keys.first()?.1)));
-        let place = places.get(tries % places.len().max(1)).copied().or(declared);
-        let place = place.or_else(|| Place::of(&map, 0, b"")).ok_or(ExecError::Unreachable)?;
+        let place = match places.get(tries % places.len().max(1)).copied().or(declared) {
+            Some(place) => place,
+            None => Box::pin(self.shards.place_without_keys(Place::of(&map, 0, b"").ok_or(ExecError::Unreachable)?)).await,
+        };
         let participant = part::participant(&map, place).ok_or(ExecError::Unreachable)?;
         let node = self.shards.upstreams.primary(place.shard).ok_or(ExecError::Unreachable)?;
         let script = compute_shard::Script::new(&participant, place, job, items, given).await;
@@ -178,9 +180,7 @@ impl Computations {
         };
         // A shard that takes no writes cannot have the copies, but another one can.
         let takes_no_writes = replies.iter().any(|reply| ServerError::Misconf.matches(reply) || ServerError::NoReplicas.matches(reply));
-        // A full shard must not fail a call that may not even use its key there.
-        let is_full = replies.iter().any(|reply| ServerError::Oom.matches(reply));
-        if tries + 1 < places.len() && (takes_no_writes || is_full && computed::may_do_without(commands, place.shard)) {
+        if tries + 1 < places.len() && takes_no_writes {
             return Err(Setback::Again);
         }
         let worked = if let Some(requests) = script.apart(&replies) {
@@ -224,9 +224,6 @@ impl Search {
             let command = &commands[*index];
             command.draws.borrow_mut().extend_from_slice(&notes.draws);
             self.needs.profile(command, notes);
-            if let Some(computed) = &command.computed {
-                computed.note_run(notes, &worked.replies[*index]);
-            }
             if let Some([key, scan]) = &notes.scan
                 && let Some(item) = items.iter().find(|item| item.place.db == command.db && item.key == key)
             {

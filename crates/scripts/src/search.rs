@@ -50,8 +50,8 @@ pub struct Search {
     pub is_group: bool,
     /// Several calls of that group come from one pipeline.
     pub has_pipeline: bool,
-    /// Its scripts go on without their computed keys, because the shard of one has failed.
-    pub has_met_outage: bool,
+    /// The commands may [join a group](crate::Ungrouped), or another one, if they find a key that others wait for.
+    pub may_group: bool,
     /// After an error of a group: the indexes of the scripts that were too slow for it.
     pub slow: Vec<usize>,
     /// How many scripts have written in the last run.
@@ -115,6 +115,13 @@ impl Search {
         self.hold = Some(hold);
     }
 
+    /// Whether the next round can lock the keys of `commands` without waiting for other requests of this process. If so, it has their
+    /// latches now.
+    pub async fn try_latch(&mut self, commands: &[CrossShardCommand]) -> bool {
+        let Some(hold) = &mut self.hold else { return false };
+        hold.try_latch(commands.iter().flat_map(CrossShardCommand::locked_keys)).await
+    }
+
     /// Releases the locks of the last round.
     pub async fn release(&mut self) {
         if let Some(hold) = self.hold.take() {
@@ -136,9 +143,11 @@ impl Search {
         let stand_ins = (STAND_INS_PER_KEY * hidden).min((self.undeclared_max / 2).saturating_sub(hidden));
         let reads_kept = READS_KEPT_MIN.max(GROWTH * items.len());
         let may_stop_early = commands.iter().any(|command| command.may_stop_early);
+        // The calls of a group do not share the setting. Each is known to stay within it.
+        let spent = if self.is_group { 0 } else { hidden };
         Limits {
             // One more than the setting allows shows that there are too many.
-            undeclared: if self.undeclared_max == 0 { 0 } else { (self.undeclared_max + 1).saturating_sub(hidden) },
+            undeclared: if self.undeclared_max == 0 { 0 } else { (self.undeclared_max + 1).saturating_sub(spent) },
             stand_ins: if has_stand_ins { stand_ins } else { 0 },
             reads: if may_stop_early { READS_PER_KEPT * reads_kept } else { usize::MAX },
             reads_kept,

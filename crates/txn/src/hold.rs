@@ -22,7 +22,7 @@
 //! # Holds that grow
 //!
 //! A script finds further keys in the values that it holds, and so needs them out of order. It keeps its locks, but waits only for a few
-//! polls, and takes no further latch. After that it releases everything, and takes all keys in the usual way. So no cycle of waits lasts.
+//! polls, and waits for no further latch. After that it releases everything, and takes all keys in the usual way. So no cycle of waits lasts.
 //! Each such setback doubles its polls, so it outlasts its rivals in the end.
 
 mod bundles;
@@ -229,6 +229,13 @@ impl Hold {
         let mut hold = Self::acquire(waits, batches(&waits.shards, locks)?, Bundling::ManySlots, waiting).await?;
         hold.setbacks = setbacks;
         Ok(hold)
+    }
+
+    /// Takes the latches of `keys` if all of them are free, so that other requests of this process queue behind it when it grows.
+    pub async fn try_latch(&mut self, keys: impl IntoIterator<Item = (Place, Bytes, bool)>) -> bool {
+        let locks = locks_by_place(&self.waits.shards, keys).await;
+        let wanted = self.waits.latches.wanted_by(locks.iter().map(|(place, keys)| (place, &keys[..])));
+        self.latched.as_mut().is_some_and(|latched| latched.try_add(&wanted).is_ok())
     }
 
     /// Takes the locks of `wanted` that it lacks. After `false` it has some of them, and must be released.

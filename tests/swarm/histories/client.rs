@@ -254,7 +254,7 @@ impl Actor<'_> {
     fn together(&mut self, commands: &[Vec<String>], keys: Option<Vec<String>>) -> Option<Reply> {
         let Some(keys) = keys else { return self.exec(commands) };
         if self.number.is_multiple_of(2) {
-            return self.call(&[proven_call(commands)]).pop();
+            return self.call(&[legible_call(commands, self.number.is_multiple_of(4))]).pop();
         }
         let words = commands.iter().flat_map(|command| std::iter::once(command.len().to_string()).chain(command.iter().cloned()));
         let head = ["EVAL".to_owned(), SCRIPT.to_owned(), keys.len().to_string()];
@@ -356,21 +356,24 @@ const SCRIPT: &str = "local at, replies = 1, {} \
     end \
     return replies";
 
-/// An EVAL of `commands` with one key each. Its text shows all keys, so weft needs no sandbox, and can send it on the direct route.
-fn proven_call(commands: &[Vec<String>]) -> Vec<String> {
+/// An EVAL of `commands` with one key each, whose text shows all keys. If it `declares_all`, weft needs no sandbox, and can send it on the
+/// direct route. Otherwise it declares only the first key, and reaches the others after a check.
+fn legible_call(commands: &[Vec<String>], declares_all: bool) -> Vec<String> {
     let mut keys = Vec::new();
     let mut arguments = Vec::new();
     let mut calls = Vec::new();
     for command in commands {
         let mut words = Vec::new();
         for (position, word) in command.iter().enumerate() {
-            let (table, name) = if position == 1 { (&mut keys, "KEYS") } else { (&mut arguments, "ARGV") };
+            let is_declared = position == 1 && (declares_all || keys.is_empty());
+            let (table, name) = if is_declared { (&mut keys, "KEYS") } else { (&mut arguments, "ARGV") };
             table.push(word.clone());
             words.push(format!("{name}[{}]", table.len()));
         }
         calls.push(format!("redis.call({})", words.join(", ")));
     }
-    let head = vec!["EVAL".to_owned(), format!("return {{{}}}", calls.join(", ")), keys.len().to_string()];
+    let check = if declares_all { "" } else { "if not KEYS[1] then return end " };
+    let head = vec!["EVAL".to_owned(), format!("{check}return {{{}}}", calls.join(", ")), keys.len().to_string()];
     [head, keys, arguments].concat()
 }
 

@@ -175,7 +175,10 @@ fn literal(inner: &[Command], keys: &[usize], arguments: &mut Vec<Word>) -> Stri
     };
     let call =
         |command: &Command| format!("redis.call('{}'{})", command.name(), command.words[1..].iter().map(&mut word).collect::<String>());
-    format!("return {{{}}}", inner.iter().map(call).collect::<Vec<_>>().join(", "))
+    let calls = inner.iter().map(call).collect::<Vec<_>>().join(", ");
+    // Behind a check that may end the script, weft locks a computed key only when a run has reached it.
+    let check = if arguments.len().is_multiple_of(2) { "if not ARGV then return end " } else { "" };
+    format!("{check}return {{{calls}}}")
 }
 
 /// The templates that a world may use.

@@ -1,9 +1,7 @@
-//! A key whose name weft can compute from a call counts as declared.
-
-use weft_txn::Script;
+//! A key whose name weft can compute from a call counts as declared, but a call does not depend on one that it skips.
 
 use super::eval;
-use crate::support::{Administered, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Way, Weft, encode, eventually};
+use crate::support::{Administered, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Weft, encode, eventually};
 
 const CREDIT: &str = "return redis.call('HINCRBY', 'accounts:' .. ARGV[1], 'balance', 1)";
 
@@ -88,12 +86,12 @@ fn a_call_that_skips_its_foreign_key_stays_in_place() {
         runs_on_copies(&shards) - before
     };
     assert_eq!(runs_of(&["usual"; 3]), 0);
-    // The first call that begins on copies has to ask for the key.
-    assert_eq!(runs_of(&["rare"; 2]), 3);
-    assert_eq!(runs_of(&["rare"; 3]), 3);
+    assert_eq!(runs_of(&["rare"]), 1);
+    // A call that begins on copies has to ask for the key.
+    assert_eq!(runs_of(&["rare"; 3]), 6);
     // Only a run on copies can show that the calls have changed.
     assert_eq!(runs_of(&["usual"; 5]), 1);
-    weft.client().must_bulk(&["GET", &alarms], "5");
+    weft.client().must_bulk(&["GET", &alarms], "4");
 }
 
 #[test]
@@ -225,29 +223,68 @@ fn a_call_that_skips_a_computed_key_does_not_wait_for_its_frozen_shard() {
 }
 
 #[test]
-fn a_call_does_not_lock_a_computed_key_at_a_shard_that_is_known_to_be_late() {
-    let shards = Shards::fixed(Flavor::main(), 3);
-    let wire = FaultProxy::start(shards.servers()[2].address());
-    // With this lease, the shard counts as healthy for half a minute.
-    let setup = patient(&shards).set("transactions.lease_ms", 60_000).set("transactions.lock_wait_timeout_ms", 600_000);
-    let weft = setup.through(&wire, &shards.servers()[2]).start();
-    let (mut client, mut reader) = (weft.client(), weft.client());
-    let [first, second, audit] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
-    let script = auditing(&audit);
-    assert_eq!(eval(&mut client, &script, &[&first, &second], &["audit"]), Reply::Integer(1));
-    let locks = shards.servers()[2].calls("sadd");
+fn a_call_does_not_lock_a_computed_key_that_it_skips_although_all_earlier_calls_have_used_it() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 3);
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        let [first, second, audit] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+        let script = auditing(&audit);
+        for count in 1..=5 {
+            assert_eq!(eval(&mut client, &script, &[&first, &second], &["audit"]), Reply::Integer(count));
+        }
+        // This read waits for the last commit.
+        client.must_bulk(&["GET", &audit], "5");
+        shards.lock(&audit, "1-1-1-1", 99_999_999_999_999);
+        assert_eq!(eval(&mut client, &script, &[&first, &second], &["plain"]), Reply::Integer(6));
+    }
+}
 
-    // The probe waits behind this read. When it is late, weft sends another PING on a second connection.
-    wire.set(Way::Requests, "STRLEN", Fault::Hold);
-    reader.send(&format!("STRLEN {audit}"));
-    wire.must_spring();
-    wire.set(Way::Requests, "PING", Fault::Hold);
-    wire.must_spring();
-    assert_eq!(eval(&mut client, &script, &[&first, &second], &["plain"]), Reply::Integer(2));
-    wire.release();
-    assert_eq!(reader.receive(), Reply::Integer(1));
-    reader.must_bulk(&["GET", &audit], "1");
-    assert_eq!(shards.servers()[2].calls("sadd"), locks);
+#[test]
+fn a_call_on_copies_has_the_keys_of_every_path_in_its_first_run() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let [from, to] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    client.must_ok(&["MSET", &from, "100", &to, "100"]);
+    for (check, runs) in [("", 1), ("if left < 0 then return 'empty' end", 2)] {
+        let script = format!("local left = redis.call('DECR', ARGV[1]) {check} return left + redis.call('INCR', ARGV[2])");
+        assert_eq!(eval(&mut client, &script, &[], &[&from, &to]), Reply::Integer(200));
+        let before = runs_on_copies(&shards);
+        assert_eq!(eval(&mut client, &script, &[], &[&from, &to]), Reply::Integer(200));
+        assert_eq!(runs_on_copies(&shards) - before, runs, "{script}");
+    }
+}
+
+#[test]
+fn a_call_without_keys_that_begins_on_copies_needs_no_particular_shard() {
+    const SCRIPT: &str = "if ARGV[1] == 'skip' then return 0 end redis.call('INCR', ARGV[2]) return redis.call('INCR', ARGV[3])";
+    let mut shards = Shards::fixed(Flavor::main(), 3);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let [own, first, second] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+    assert_eq!(eval(&mut client, SCRIPT, &[], &["go", &first, &second]), Reply::Integer(1));
+    shards.server(0).process().kill();
+    client.must_err(&["GET", &own], "UNAVAILABLE");
+    for count in 2..=4 {
+        assert_eq!(eval(&mut client, SCRIPT, &[], &["go", &first, &second]), Reply::Integer(count));
+    }
+    assert_eq!(eval(&mut client, SCRIPT, &[], &["skip", &first, &second]), Reply::Integer(0));
+}
+
+#[test]
+fn the_calls_of_a_group_do_not_share_the_limit_on_undeclared_keys() {
+    let shards = Shards::fixed(Flavor::main(), 3);
+    let admin = Administered::with(Weft::setup(&shards).set("transactions.undeclared_keys_max", 2));
+    let mut client = admin.weft.client();
+    let script = "if redis.call('INCR', ARGV[1]) < 0 then return 0 end return redis.call('INCR', ARGV[2])";
+    let [first, second] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    assert_eq!(eval(&mut client, script, &[], &[&first, &second]), Reply::Integer(1));
+    client.send_raw(encode(&["EVAL", script, "0", &first, &second]).repeat(20));
+    for count in 2..=21 {
+        assert_eq!(client.receive(), Reply::Integer(count));
+    }
+    assert!(admin.metric("weft_ways_total{way=\"script_group\"}") >= 1.0);
 }
 
 #[test]
@@ -275,25 +312,6 @@ fn a_pipelined_call_does_not_share_the_failure_of_one_that_needs_a_computed_key(
             assert_eq!(client.receive(), Reply::Integer(3));
         }
     }
-}
-
-#[test]
-fn a_call_that_has_locked_a_computed_key_does_not_wait_for_its_value() {
-    let shards = Shards::fixed(Flavor::main(), 3);
-    let wire = FaultProxy::start(shards.servers()[2].address());
-    let weft = patient(&shards).through(&wire, &shards.servers()[2]).start();
-    let mut client = weft.client();
-    let [first, second, audit] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
-    let script = auditing(&audit);
-    assert_eq!(eval(&mut client, &script, &[&first, &second], &["audit"]), Reply::Integer(1));
-
-    let [_, fetch] = Script::Fetch.head();
-    wire.set(Way::Requests, fetch, Fault::Hold);
-    assert_eq!(eval(&mut client, &script, &[&first, &second], &["plain"]), Reply::Integer(2));
-    assert!(wire.has_sprung());
-    client.must_int(&["INCR", &first], 3);
-    wire.release();
-    client.must_int(&["INCR", &audit], 2);
 }
 
 #[test]
@@ -330,7 +348,7 @@ fn a_call_without_keys_does_not_need_the_failed_shard_of_a_key_that_it_skips() {
 }
 
 #[test]
-fn a_computed_key_that_few_calls_use_is_locked_only_by_those() {
+fn a_conditional_key_is_locked_only_by_the_calls_that_reach_it() {
     for mode in Mode::ALL {
         let shards = Shards::start(mode, Flavor::main(), 3);
         let weft = Weft::start(&shards);

@@ -87,6 +87,68 @@ fn a_crowd_of_buyers_shares_a_few_commits() {
 }
 
 #[test]
+fn calls_that_reach_a_common_key_only_after_a_check_share_a_few_commits() {
+    const BUYERS: usize = 100;
+    const ORDER: &str = "if redis.call('INCR', KEYS[1]) > 1 then return 'again' end return redis.call('DECR', ARGV[1])";
+    for mode in Mode::ALL {
+        let sale = Sale::start(mode, BUYERS as i64);
+        sale.client().call(&["SCRIPT", "LOAD", ORDER]);
+        let order = |buyer| encode(&["EVAL", ORDER, "1", &sale.buyer(buyer), &sale.stock]);
+        // The next calls begin on copies, where they find the stock only by running.
+        let mut client = sale.client();
+        client.send_raw(order(BUYERS));
+        assert_eq!(client.receive(), Reply::Integer(BUYERS as i64 - 1));
+        client.must_int(&["INCR", &sale.stock], BUYERS as i64);
+
+        let mut requests = Vec::from_iter((0..BUYERS).map(|buyer| (sale.client(), order(buyer))));
+        let replies = sale.all_at_once(&mut requests);
+        assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (0..BUYERS as i64).collect());
+        assert!(sale.groups() >= 1.0);
+        for buyer in 0..BUYERS {
+            client.must_bulk(&["GET", &sale.buyer(buyer)], "1");
+        }
+        must_have_no_locks(&sale.shards);
+    }
+}
+
+#[test]
+fn a_group_wakes_the_client_that_waits_for_a_key_which_it_reaches_after_a_check() {
+    const SHIP: &str = "if redis.call('DECR', KEYS[1]) < 0 then return 0 end redis.call('INCR', KEYS[2]) \
+        return redis.call('RPUSH', ARGV[1], 'parcel')";
+    let sale = Sale::start(Mode::Static, 10);
+    let lists = [0, 1, 2].map(|number| sale.shards.key_on(2, &format!("parcels{number}:")));
+    let mut workers = lists.each_ref().map(|_| sale.client());
+    for (worker, list) in workers.iter_mut().zip(&lists) {
+        worker.send(&format!("BLPOP {list} 0"));
+    }
+    let mut client = sale.client();
+    eventually(PATIENCE, "the workers are blocked", || client.call("INFO clients").text().unwrap().contains("blocked_clients:3"));
+    let mut requests = Vec::from_iter(lists.iter().enumerate().map(|(buyer, list)| (sale.client(), sale.call(SHIP, buyer, &[list]))));
+    assert_eq!(sale.all_at_once(&mut requests), [1; 3].map(Reply::Integer));
+    assert_eq!(sale.groups(), 1.0);
+    for (worker, list) in workers.iter_mut().zip(&lists) {
+        client.must_int(&["LLEN", list], 0);
+        assert_eq!(worker.receive(), Reply::array([list.as_str(), "parcel"]));
+    }
+}
+
+#[test]
+fn a_pipelined_call_does_not_wait_for_the_frozen_shard_of_a_later_one() {
+    let mut shards = Shards::fixed(Flavor::main(), 3);
+    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 600_000).start();
+    let [stock, near, far] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+    let mut client = weft.client();
+    client.must_ok(&["SET", &stock, "10"]);
+    client.must_int(&["EVAL", BUY, "2", &stock, &far], 9);
+    client.must_bulk(&["GET", &far], "1");
+    shards.server(2).process().pause();
+    client.send_raw([&near, &far].map(|buyer| encode(&["EVAL", BUY, "2", &stock, buyer])).concat());
+    assert_eq!(client.receive(), Reply::Integer(8));
+    shards.server(2).process().resume();
+    assert_eq!(client.receive(), Reply::Integer(7));
+}
+
+#[test]
 fn each_call_of_a_group_has_its_own_error_rights_messages_and_random_numbers() {
     let sale = Sale::start(Mode::Static, 10);
     let mut operator = sale.client();

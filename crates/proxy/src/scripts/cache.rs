@@ -194,10 +194,11 @@ impl ScriptCache {
         self.guarded_sandboxes.get(digest).unwrap_or_else(|| self.guarded_sandboxes.insert(digest, text.len(), Guarded::new(text)))
     }
 
-    /// Records whether `command`, which ran on copies, needed more than the groups of its keys. That decides where its next call starts.
-    pub(crate) fn note_run_on_copies(&self, command: &CrossShardCommand, affinity: &Affinity) {
+    /// Records whether `command`, which got `reply` on copies, needed more than the groups of its keys. That decides where its next call
+    /// starts.
+    pub(crate) fn note_run_on_copies(&self, command: &CrossShardCommand, reply: &[u8], affinity: &Affinity) {
         let Some(sandboxed) = self.sandboxed_script_of(command) else { return };
-        sandboxed.note(if command.has_left_its_groups(affinity) { Conduct::Roamed } else { Conduct::Kept });
+        sandboxed.note(if command.has_left_its_groups(reply, affinity) { Conduct::Roamed } else { Conduct::Kept });
     }
 
     /// Records that `command` failed on copies. It may work on the keys themselves, so its next call starts there.

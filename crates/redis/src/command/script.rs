@@ -59,6 +59,8 @@ pub struct Analysis {
 struct UsedKey {
     name: Name,
     required_args: Vec<u32>,
+    /// See [`KeyName::is_certain`].
+    is_certain: bool,
 }
 
 /// A call like `redis.call(ARGV[1], KEYS[1])`.
@@ -76,6 +78,8 @@ pub struct KeyName {
     pub text: Vec<u8>,
     /// The script may append anything.
     pub is_prefix: bool,
+    /// The call uses the key on every path through the script, unless it fails before.
+    pub is_certain: bool,
 }
 
 /// The first line of the script `source` if it begins with `#!`, and the code.
@@ -137,15 +141,15 @@ impl Analysis {
     pub fn names(&self, keys: &[&[u8]], args: &[&[u8]]) -> Result<Vec<KeyName>, Unproven> {
         let mut names = Vec::new();
         let is_empty = |index: &u32| word(&Piece::Element(List::Arguments, *index), keys, args).is_some_and(<[u8]>::is_empty);
-        for UsedKey { name, required_args } in self.names.as_ref().map_err(|reason| *reason)? {
+        for UsedKey { name, required_args, is_certain } in self.names.as_ref().map_err(|reason| *reason)? {
             if !required_args.iter().any(is_empty) {
-                fill_in(name, keys, args, &mut names)?;
+                fill_in(name, *is_certain, keys, args, &mut names)?;
             }
         }
         for call in &self.dynamic_calls {
             let Some(spec) = call.resolve(keys, args)? else { continue };
             for name in call.words.keys(spec)?.into_iter().filter(|name| !is_declared(name)) {
-                fill_in(name, keys, args, &mut names)?;
+                fill_in(name, false, keys, args, &mut names)?;
             }
         }
         Ok(names)
@@ -243,7 +247,8 @@ impl Analysis {
     }
 
     /// Adds a call of `command`.
-    fn add_call(&mut self, command: &Value<'_>, Call { words, required_args }: &Call<'_>) -> Result<(), Unproven> {
+    fn add_call(&mut self, command: &Value<'_>, call: &Call<'_>) -> Result<(), Unproven> {
+        let Call { words, required_args, is_unconditional } = call;
         let Some(name) = command.constant() else {
             let added = self.add_dynamic_call(command, words);
             self.computes_commands |= added.is_err();
@@ -270,10 +275,15 @@ impl Analysis {
             }
         }
         let Ok(names) = &mut self.names else { return Ok(()) };
+        let certain = if *is_unconditional && call.words.at(0).all().len() == 1 { words.certain_keys(spec) } else { Vec::new() };
         for name in words.keys(spec)?.into_iter().filter(|name| !is_declared(name)) {
+            let is_certain = certain.iter().take(TEMPLATES_MAX).any(|other| *other == name);
             match names.iter_mut().find(|known| known.name == *name) {
-                Some(known) => known.required_args.retain(|index| required_args.contains(index)),
-                None => names.push(UsedKey { name: name.clone(), required_args: required_args.clone() }),
+                Some(known) => {
+                    known.required_args.retain(|index| required_args.contains(index));
+                    known.is_certain |= is_certain;
+                }
+                None => names.push(UsedKey { name: name.clone(), required_args: required_args.clone(), is_certain }),
             }
             if names.len() > TEMPLATES_MAX {
                 return Err(Unproven::Limit);
@@ -320,7 +330,7 @@ impl DynamicCall {
 }
 
 /// Adds the keys that `name` stands for, in a call with these KEYS and ARGV, to `names`.
-fn fill_in(name: &Name, keys: &[&[u8]], args: &[&[u8]], names: &mut Vec<KeyName>) -> Result<(), Unproven> {
+fn fill_in(name: &Name, is_certain: bool, keys: &[&[u8]], args: &[&[u8]], names: &mut Vec<KeyName>) -> Result<(), Unproven> {
     // Without one of the pieces, the script fails before it has that name.
     let Some(ends) = name.pieces[1..].iter().map(|piece| word(piece, keys, args)).collect::<Option<Vec<_>>>() else { return Ok(()) };
     let first = word(&name.pieces[0], keys, args);
@@ -333,7 +343,7 @@ fn fill_in(name: &Name, keys: &[&[u8]], args: &[&[u8]], names: &mut Vec<KeyName>
         if names.len() == NAMES_MAX || ends.iter().chain([start]).any(|piece| piece.len() > PIECE_BYTES_MAX) {
             return Err(Unproven::Limit);
         }
-        names.push(KeyName { text: [start, &ends.concat()[..]].concat(), is_prefix: name.is_prefix });
+        names.push(KeyName { text: [start, &ends.concat()[..]].concat(), is_prefix: name.is_prefix, is_certain });
     }
     Ok(())
 }

@@ -390,8 +390,7 @@ impl<'a> Script<'a> {
         // A listing must also show what the other commands have done to their copies.
         let listable = if command.views.is_empty() { &[] } else { self.items };
         let types = listable.iter().filter(|item| item.place.db == command.db).flat_map(|item| [item.key.clone(), item.type_name().into()]);
-        let lists: [(_, Words); 5] = [
-            ("computed", command.computed.as_ref().map(|computed| computed.names.clone()).unwrap_or_default()),
+        let lists: [(_, Words); 4] = [
             ("types", types.collect()),
             ("marks", marks.flatten().collect()),
             ("hints", hints.flat_map(|((_, id), hint)| [id.clone(), hint.encoded(&self.copies)]).collect()),

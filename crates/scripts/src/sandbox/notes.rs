@@ -32,8 +32,6 @@ pub struct Notes {
     pub(crate) was_stopped: bool,
     /// What it has needed at positions of KEYS: at all of them if weft has asked for that, and otherwise where it had less.
     pub(crate) used: Vec<(usize, Need)>,
-    /// A bit for each of its [computed keys](crate::computed::ComputedKeys) that it has used.
-    pub(crate) used_computed: usize,
     /// The script's questions about all keys, as the sandbox names them.
     pub views: Vec<Bytes>,
     /// What others are to hear of, in order. The messages that it published: PUBLISH or SPUBLISH, the channel and the text. Its calls,
@@ -104,7 +102,6 @@ impl Notes {
                     notes.lacks.truncate(number(&name)?);
                     notes.was_cut = true;
                 }
-                b"computed" => notes.used_computed = number(&name)?,
                 b"full" => notes.overdrew = true,
                 b"draws" => notes.draws.extend_from_slice(&name),
                 b"scan" => notes.scan = Some([name, text]),

@@ -25,7 +25,7 @@ pub fn proven_reach(analysis: &Analysis, call: &Request, affinity: &Affinity) ->
     let declared: HashSet<&[u8]> = keys.iter().copied().collect();
     let groups: HashSet<&[u8]> = keys.iter().filter_map(|key| affinity.group(key)).collect();
     let mut reach = Reach::Keys;
-    for KeyName { text, is_prefix } in &names {
+    for KeyName { text, is_prefix, .. } in &names {
         if !is_prefix && declared.contains(&text[..]) {
             continue;
         }

@@ -12,7 +12,6 @@ use std::collections::{HashMap, HashSet};
 use bytes::Bytes;
 
 use crate::CrossShardCommand;
-use crate::computed::Skips;
 use crate::copy::image::Name;
 use crate::sandbox::notes::{Guess, Notes};
 
@@ -47,15 +46,11 @@ pub struct Profile {
     declared: Vec<Need>,
     /// The script needs the values of undeclared keys of which it first asks only for the expiry.
     reads_tested_keys: bool,
-    pub(crate) skips: Skips,
 }
 
 impl Profile {
     /// Adds what the call `command` has needed.
     pub fn add_call(&mut self, command: &CrossShardCommand) {
-        if let Some(computed) = &command.computed {
-            self.skips.note(computed);
-        }
         let other = command.profile.borrow();
         for (position, need) in other.declared.iter().enumerate() {
             self.raise(position, *need);
@@ -107,8 +102,6 @@ impl Needs {
             let earlier = profile.at(position);
             self.is_profiling |= earlier.is_none();
             earlier.unwrap_or_else(|| expected(command.declared()))
-        } else if command.defers(&name.1) {
-            Need::Nothing
         } else {
             match self.keys.get(&name) {
                 Some(Need::Deletion) => Need::Deletion,

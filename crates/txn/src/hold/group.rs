@@ -17,7 +17,6 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use futures::future::select_all;
 use tokio::time::{Instant, timeout_at};
 use weft_redis::resp::Proto;
 use weft_routing::route::Place;
@@ -38,9 +37,6 @@ pub trait HeldWork: 'static {
 
     /// Its keys at their places, each with whether it may be written.
     fn keys(&self) -> impl Iterator<Item = (Place, Bytes, bool)>;
-
-    /// Returns when it should stop waiting for these keys, and try with fewer.
-    fn until_keys_change(&self) -> impl Future<Output = ()>;
 
     /// Whether it consists of several requests, none of which should wait long for the keys of another.
     fn is_several(&self) -> bool;
@@ -151,7 +147,7 @@ impl<W: HeldWork> HoldGroups<W> {
             }
         }
         let waiting = Waiting { deadline, latched, is_shared: work.is_several() };
-        let hold = self.acquire(&[work], batches, waiting).await?;
+        let hold = self.acquire(batches, waiting).await?;
         Ok(Turn::Alone(Box::new(hold)))
     }
 
@@ -214,18 +210,19 @@ impl<W: HeldWork> HoldGroups<W> {
         let locks = locks_by_place(shards, works.iter().flat_map(|work| work.keys())).await;
         let batches = batches(shards, locks).map_err(GroupFailure::Error)?;
         let waiting = Waiting { deadline: earliest_deadline(members), latched: Some(latched), is_shared: true };
-        let hold = self.acquire(&works, batches, waiting).await.map_err(GroupFailure::Error)?;
+        let hold = self.acquire(batches, waiting).await.map_err(GroupFailure::Error)?;
         W::run_together(&works, hold).await
     }
 
-    /// Holds the keys of `works`, which are in `batches`. Fails with [`ExecError::Undeclared`] if one of them changes its keys first.
-    async fn acquire(&self, works: &[&W], batches: Rc<[(Place, Batch)]>, waiting: Waiting) -> Result<Hold, ExecError> {
-        let change = select_all(works.iter().map(|work| Box::pin(work.until_keys_change())));
-        tokio::select! {
-            biased;
-            hold = Hold::acquire(&self.waits, batches, Bundling::ManySlots, waiting) => hold,
-            _ = change => Err(ExecError::Undeclared),
+    /// Holds the keys of `batches`. A hold for several requests gives up at an unhealthy shard, which may concern only one of them.
+    async fn acquire(&self, batches: Rc<[(Place, Batch)]>, waiting: Waiting) -> Result<Hold, ExecError> {
+        let is_shared = waiting.is_shared;
+        let acquiring = Hold::acquire(&self.waits, Rc::clone(&batches), Bundling::ManySlots, waiting);
+        if !is_shared {
+            return acquiring.await;
         }
+        let acquired = self.waits.shards.unless_unhealthy(batches.iter().map(|(place, _)| place), acquiring).await;
+        acquired.unwrap_or(Err(ExecError::LockWait))
     }
 }
 

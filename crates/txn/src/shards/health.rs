@@ -132,9 +132,17 @@ impl Shards {
         self.health(shard) == Health::Healthy
     }
 
-    /// Whether `shard` [is late with a probe](Node::is_probe_late). That is known long before it counts as unhealthy.
-    pub fn is_late(&self, shard: ShardId) -> bool {
-        self.upstreams.with_primary(shard, Node::is_probe_late) == Some(true)
+    /// The result of `step`. `None` if a shard of `places` becomes unhealthy first.
+    pub async fn unless_unhealthy<'a, T>(
+        &self,
+        places: impl Iterator<Item = &'a Place> + Clone,
+        step: impl Future<Output = T>,
+    ) -> Option<T> {
+        tokio::select! {
+            biased;
+            result = step => Some(result),
+            () = self.until_unhealthy(places, Need::Votes) => None,
+        }
     }
 
     /// The result of `asking` the `shard` for something that its client can do without.

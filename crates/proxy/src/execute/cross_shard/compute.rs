@@ -47,7 +47,7 @@ impl Services {
     /// `executor`.
     pub(crate) async fn compute(
         &self,
-        search: Search,
+        mut search: Search,
         mut commands: Vec<CrossShardCommand>,
         watch: &mut Option<Watch>,
         executor: &Executor,
@@ -60,11 +60,12 @@ impl Services {
             // A script has changed since the scheduler looked at it. Each call runs again.
             return Err(ExecError::LockWait);
         }
+        search.may_group = may_group;
         let running = self.running(&commands);
         let evals = commands.iter().filter(|command| is_by_text(command.spec));
         let evals = Vec::from_iter(evals.map(|command| (command.spec, command.request.clone())));
         let run = async |commands: &mut Vec<_>| {
-            let (executed, notes) = self.compute_in_turn(search, commands, watch, may_group, executor).await?;
+            let (executed, notes) = self.compute_in_turn(search, commands, watch, executor).await?;
             executor.pass_on_or_defer(notes).await;
             self.share_new_scripts(commands, &executed).await;
             Ok(executed)
@@ -103,124 +104,85 @@ impl Services {
         Ok(cache.usages.note_obstacle(&command.request, obstacle).is_none())
     }
 
-    /// Gives `command` the keys that the `analysis` of its script computes, and narrows its locks. Returns the names of these keys.
+    /// Gives `command` the keys that it is sure to use by the `analysis` of its script, and narrows its locks. Returns the names of these keys.
     pub(super) fn apply_analysis(&self, command: &mut CrossShardCommand, analysis: &Analysis) -> Vec<Bytes> {
         let computed = command.add_computed_keys(analysis, &self.engine.shards, self.undeclared_keys_max());
         command.narrow_by(analysis);
         computed
     }
 
-    /// Computes `commands` when they have their keys. If they `may_group`, other calls that wait for the same keys may go with them.
+    /// Computes `commands` when they have their keys. If `search` says that they may group, other calls that wait for the same keys may go
+    /// with them.
     async fn compute_in_turn(
         &self,
         mut search: Search,
-        commands: &mut [CrossShardCommand],
+        commands: &mut Vec<CrossShardCommand>,
         watch: &mut Option<Watch>,
-        may_group: bool,
         executor: &Executor,
     ) -> Computed {
         let begun = Instant::now();
         let proto = executor.proto;
         search.watched = watch.iter().flat_map(Watch::places).map(|(place, _)| *place).collect();
-        if may_group {
-            search.is_group = commands.len() > 1;
-            search.has_pipeline = search.is_group;
-            let calls = Rc::new(Calls { services: Rc::clone(&executor.services), commands: commands.to_vec(), proto });
-            match self.script_groups.admit(&calls, proto).await {
-                Ok(Turn::Alone(hold)) => search.begin_with(*hold),
-                Ok(Turn::InGroup(answers)) => return Ok((Executed::Replies(answers.replies), answers.notes)),
-                // Their group has counted them.
-                Err(error) if error.may_be_applied() => return Err(error),
-                Err(error) if self.must_split(commands, &search, &error) => return Err(ExecError::LockWait),
-                Err(ExecError::Undeclared) => self.drop_unreachable_keys(commands),
-                Err(ExecError::Unreachable) if self.can_avoid_outage(commands, &mut search) => {}
-                Err(error) => {
-                    let failed = Err(error);
-                    self.note_computed(commands, &search, &failed, begun);
-                    return failed;
+        search.is_group = search.may_group && commands.len() > 1;
+        search.has_pipeline = search.is_group;
+        // Each further pass has more of their computed keys, of which there are few.
+        let computed = loop {
+            if search.may_group && commands.iter().any(|command| !command.keys.is_empty()) {
+                let calls = Rc::new(Calls { services: Rc::clone(&executor.services), commands: commands.clone(), proto });
+                match self.script_groups.admit(&calls, proto).await {
+                    Ok(Turn::Alone(hold)) => search.begin_with(*hold),
+                    Ok(Turn::InGroup(outcome)) => {
+                        *commands = outcome.commands;
+                        let Some(answers) = outcome.answers else { continue };
+                        return Ok((Executed::Replies(answers.replies), answers.notes));
+                    }
+                    // Their group has counted them.
+                    Err(error) if error.may_be_applied() => return Err(error),
+                    Err(error) => break Err(error),
                 }
             }
-        }
-        let computed = self.compute_finding_keys(&mut search, commands, watch, proto).await;
+            if let Some(computed) = self.compute_finding_keys(&mut search, commands, watch, proto).await {
+                break computed;
+            }
+        };
         self.note_computed(commands, &search, &computed, begun);
         computed
     }
 
     /// Runs `commands` again and again, until their scripts have all keys that they use.
+    ///
+    /// Returns `None`, with nothing applied or locked, if they may group and have found a key that other calls of this process use. They
+    /// then have to queue for it, and can share a commit with those calls.
     pub(super) async fn compute_finding_keys(
         &self,
         search: &mut Search,
         commands: &mut [CrossShardCommand],
         watch: &mut Option<Watch>,
         proto: Proto,
-    ) -> Computed {
+    ) -> Option<Computed> {
         let (begun, patience) = (Instant::now(), self.config.transactions.patience);
         let mut runs = 0;
-        let is_watching = watch.is_some();
         search.undeclared_max = self.undeclared_keys_max();
         let computed = loop {
             runs += 1;
             match self.computations.compute(commands.to_vec(), search, watch, proto).await {
-                Err(error) if self.must_split(commands, search, &error) => break Err(ExecError::LockWait),
                 Err(ExecError::Undeclared) if runs > RUNS_OWED && begun.elapsed() >= patience => {
                     Limit::UndeclaredTime.log();
-                    break Err(ExecError::Rejected(error_reply::undeclared_time_limit(patience)));
+                    break Some(Err(ExecError::Rejected(error_reply::undeclared_time_limit(patience))));
                 }
-                Err(ExecError::Undeclared) if search.lacking.is_empty() => self.drop_unreachable_keys(commands),
-                Err(ExecError::Undeclared) => {
-                    for (at, lacking) in std::mem::take(&mut search.lacking) {
-                        let command = commands.get_mut(at).ok_or(ExecError::Unreachable)?;
-                        // A view takes long, and may wait for transactions. Only a script that goes on asking keeps its locks meanwhile.
-                        if command.views.is_empty() && !lacking.views.is_empty() {
-                            search.release().await;
-                        }
-                        self.give(command, lacking).await?;
-                        // The client has waited for the shard once already.
-                        if search.has_met_outage && !command.places().all(|place| self.engine.shards.is_well(place.shard)) {
-                            search.release().await;
-                            return Err(ExecError::Unreachable);
-                        }
-                    }
-                }
-                // An attempt that has come to its commit has used up the watch.
-                Err(ExecError::Unreachable) if watch.is_some() == is_watching && self.can_avoid_outage(commands, search) => {
-                    search.release().await;
-                }
-                computed => break computed,
+                Err(ExecError::Undeclared) => {}
+                computed => break Some(computed),
+            }
+            let has_found_keys = search.lacking.iter().any(|(_, lacking)| !lacking.keys.is_empty());
+            if let Err(error) = self.give_all(search, commands).await {
+                break Some(Err(error));
+            }
+            if search.may_group && has_found_keys && !search.try_latch(commands).await {
+                break None;
             }
         };
         search.release().await;
         computed
-    }
-
-    /// Whether `commands` are a group, and the shard of a computed key may have caused their `error`. The calls then run again apart, so
-    /// that only those that use such a key wait for the shard, or fail.
-    fn must_split(&self, commands: &[CrossShardCommand], search: &Search, error: &ExecError) -> bool {
-        let is_concerned = |command: &CrossShardCommand| match error {
-            ExecError::Undeclared => command.has_unreachable_keys(&self.engine.shards),
-            ExecError::Unreachable => command.may_avoid_outage(&self.engine.shards),
-            _ => false,
-        };
-        search.is_group && commands.iter().any(is_concerned)
-    }
-
-    /// Lets `commands` try without their computed keys at a shard that is known to have failed.
-    fn drop_unreachable_keys(&self, commands: &mut [CrossShardCommand]) {
-        for command in commands.iter_mut().filter(|command| command.has_unreachable_keys(&self.engine.shards)) {
-            command.drop_computed_keys();
-        }
-    }
-
-    /// Drops the computed keys of `commands`, which have not reached a shard. Its health may not show yet which shard that was. Returns
-    /// whether they may succeed without these keys.
-    fn can_avoid_outage(&self, commands: &mut [CrossShardCommand], search: &mut Search) -> bool {
-        let mut has_dropped = false;
-        for command in commands.iter_mut().filter(|command| command.may_avoid_outage(&self.engine.shards)) {
-            command.drop_computed_keys();
-            has_dropped = true;
-        }
-        search.has_met_outage |= has_dropped;
-        has_dropped && commands.iter().flat_map(CrossShardCommand::places).all(|place| self.engine.shards.is_well(place.shard))
     }
 
     /// Records how `commands` have fared: for the counters, for WAIT, and for the next calls of their scripts.
@@ -240,7 +202,7 @@ impl Services {
         for (index, command) in commands.iter().enumerate().filter(|(_, command)| command.source.is_some()) {
             match computed {
                 Ok((Executed::Replies(replies), _)) if is_loaded_by(&replies[index]) => {
-                    cache.note_run_on_copies(command, self.upstreams.map().affinity());
+                    cache.note_run_on_copies(command, &replies[index], self.upstreams.map().affinity());
                 }
                 Ok(_) => {}
                 Err(_) => cache.note_failure_on_copies(command),
@@ -287,6 +249,19 @@ impl Services {
             MultiKey::Reject => 0,
             MultiKey::Atomic | MultiKey::Split => self.config.transactions.undeclared_keys_max,
         }
+    }
+
+    /// Gives `commands` what the last run of `search` has lacked.
+    async fn give_all(&self, search: &mut Search, commands: &mut [CrossShardCommand]) -> Result<(), ExecError> {
+        for (at, lacking) in std::mem::take(&mut search.lacking) {
+            let command = commands.get_mut(at).ok_or(ExecError::Unreachable)?;
+            // A view takes long, and may wait for transactions. Only a script that goes on asking keeps its locks meanwhile.
+            if command.views.is_empty() && !lacking.views.is_empty() {
+                search.release().await;
+            }
+            self.give(command, lacking).await?;
+        }
+        Ok(())
     }
 
     /// Gives a script the keys and answers that it is `lacking`.

@@ -11,7 +11,7 @@ use weft_metrics::Counter;
 use weft_redis::resp::Proto;
 use weft_routing::plan::Plan;
 use weft_routing::route::Place;
-use weft_scripts::{CrossShardCommand, Search, computed};
+use weft_scripts::{CrossShardCommand, Search};
 use weft_shards::upstream::reply_room;
 use weft_txn::hold::{GroupFailure, HeldWork, Hold};
 use weft_txn::{ExecError, Executed};
@@ -27,20 +27,24 @@ pub(crate) struct Calls {
 }
 
 /// What a group has done for one client's calls.
+pub(crate) struct Outcome {
+    /// The calls, with the keys that they have reached.
+    pub(super) commands: Vec<CrossShardCommand>,
+    /// `None` if they have to queue again with these keys. Nothing was applied then.
+    pub(super) answers: Option<Answers>,
+}
+
+/// The results of one client's calls.
 pub(crate) struct Answers {
     pub(super) replies: Vec<Bytes>,
     pub(super) notes: Notes,
 }
 
 impl HeldWork for Calls {
-    type Output = Answers;
+    type Output = Outcome;
 
     fn keys(&self) -> impl Iterator<Item = (Place, Bytes, bool)> {
-        self.commands.iter().flat_map(|command| command.locked_keys().filter(|(_, key, _)| !command.defers(key)))
-    }
-
-    async fn until_keys_change(&self) {
-        computed::until_unreachable(&self.commands, &self.services.engine.shards).await;
+        self.commands.iter().flat_map(CrossShardCommand::locked_keys)
     }
 
     fn is_several(&self) -> bool {
@@ -57,26 +61,33 @@ impl HeldWork for Calls {
         count <= CALLS_MAX && bytes <= REQUEST_BYTES_MAX
     }
 
-    async fn run_together(members: &[&Self], hold: Hold) -> Result<Vec<Answers>, GroupFailure> {
+    async fn run_together(members: &[&Self], hold: Hold) -> Result<Vec<Outcome>, GroupFailure> {
         let Self { services, proto, .. } = members[0];
         let begun = Instant::now();
         let mut commands = Vec::from_iter(members.iter().flat_map(|calls| &calls.commands).cloned());
         let mut search = Search::default();
+        search.may_group = true;
         search.is_group = true;
         search.has_pipeline = members.iter().any(|calls| calls.is_several());
         search.begin_with(hold);
         let mut watch = None;
         let computing = services.compute_finding_keys(&mut search, &mut commands, &mut watch, *proto);
         let computed = Box::pin(reply_room::capped(MEMORY_BYTES_MAX, computing)).await;
-        services.note_computed(&commands, &search, &computed, begun);
-        let owners = Vec::from_iter(members.iter().enumerate().flat_map(|(member, calls)| calls.commands.iter().map(move |_| member)));
-        match computed {
-            Ok((Executed::Replies(replies), notes)) => Ok(share_out(&owners, replies, notes)),
-            // Nothing is watched.
-            Ok((Executed::WatchBroken, _)) => Err(GroupFailure::Error(ExecError::LockWait)),
-            Err(_) if !search.slow.is_empty() => Err(GroupFailure::Unfit(search.slow.iter().map(|index| owners[*index]).collect())),
-            Err(error) => Err(GroupFailure::Error(error)),
+        if let Some(computed) = &computed {
+            services.note_computed(&commands, &search, computed, begun);
         }
+        let owners = Vec::from_iter(members.iter().enumerate().flat_map(|(member, calls)| calls.commands.iter().map(move |_| member)));
+        let answers = match computed {
+            None => Vec::new(),
+            Some(Ok((Executed::Replies(replies), notes))) => share_out(&owners, replies, notes),
+            // Nothing is watched.
+            Some(Ok((Executed::WatchBroken, _))) => return Err(GroupFailure::Error(ExecError::LockWait)),
+            Some(Err(error)) if search.slow.is_empty() => return Err(GroupFailure::Error(error)),
+            Some(Err(_)) => return Err(GroupFailure::Unfit(search.slow.iter().map(|index| owners[*index]).collect())),
+        };
+        let (mut commands, mut answers) = (commands.into_iter(), answers.into_iter());
+        let outcome = |calls: &&Self| Outcome { commands: commands.by_ref().take(calls.commands.len()).collect(), answers: answers.next() };
+        Ok(members.iter().map(outcome).collect())
     }
 }
 
@@ -87,7 +98,7 @@ impl Calls {
 }
 
 impl Executor {
-    /// The call of `plan` as it would run on copies, if it could share that run with the next calls of its pipeline.
+    /// The call of `plan` with all keys that it may use on copies, if it could share that run with the next calls of its pipeline.
     pub(crate) fn groupable_call(&self, plan: &Plan) -> Option<CrossShardCommand> {
         let services = &self.services;
         let mut command = on_copies(plan).filter(CrossShardCommand::is_script)?;
@@ -96,6 +107,8 @@ impl Executor {
         command.caller.clone_from(&self.caller);
         services.apply_analysis(&mut command, &analysis);
         let may_join = command.group_obstacle(&analysis).is_none() && !services.scripts.cache.usages.is_slow(&command.request);
+        let conditional = Vec::from_iter(command.conditional_keys().map(Bytes::copy_from_slice));
+        command.add_hidden_keys(&conditional, &services.upstreams.map()).ok()?;
         let are_well = command.places().all(|place| services.engine.shards.is_well(place.shard));
         // As in Redis, blocked clients are served before the next command runs.
         (may_join && are_well && !services.blocking.serves(&command)).then_some(command)

@@ -182,7 +182,7 @@ impl<'a> Unit<'a> {
         let plans = Vec::from_iter(self.jobs.iter().flat_map(|job| &job.plans));
         match self.executor.compute_pipelined(&plans).await {
             Ok(Executed::Replies(replies)) => self.conclude(Ok(replies)),
-            Err(error) if error.may_be_applied() || error == ExecError::Unreachable => self.fail(self.jobs, &error),
+            Err(error) if error.may_be_applied() => self.fail(self.jobs, &error),
             Ok(Executed::WatchBroken) | Err(_) => {
                 self.jobs[0].retry(Retry::Together(1));
                 for job in &self.jobs[1..] {

@@ -31,6 +31,8 @@ pub(super) struct Call<'a> {
     pub(super) words: Tuple<'a>,
     /// The script does not make it if one of these elements of ARGV is an empty string.
     pub(super) required_args: Vec<u32>,
+    /// Each run makes it, unless the script fails before.
+    pub(super) is_unconditional: bool,
 }
 
 /// Each call of a command. `None` if the script may make others too.
@@ -59,7 +61,11 @@ pub(super) fn calls<'a>(tree: &Tree<'a>) -> Option<Vec<Call<'a>>> {
     // A script may have changed an ARGV that has escaped.
     let blocks = if flow.escaped_lists[List::Arguments as usize] { Vec::new() } else { optional::blocks(tree) };
     let required_args = |node| blocks.iter().filter(|block| block.nodes.contains(&node)).map(|block| block.argument).collect();
-    Some(flow.calls.into_iter().map(|(node, words)| Call { words, required_args: required_args(node) }).collect())
+    let call = |(node, words)| {
+        let is_unconditional = tree.unconditional_calls.binary_search(&node).is_ok();
+        Call { words, required_args: required_args(node), is_unconditional }
+    };
+    Some(flow.calls.into_iter().map(call).collect())
 }
 
 impl<'a> Tuple<'a> {

@@ -45,7 +45,7 @@ impl KeyTemplates {
     pub(super) fn fill_in(&self, keys: &[&[u8]], args: &[&[u8]]) -> Option<KeySet> {
         let mut names = Vec::new();
         for template in self.0.as_ref()? {
-            fill_in(template, keys, args, &mut names).ok()?;
+            fill_in(template, false, keys, args, &mut names).ok()?;
         }
         let mut set = KeySet::default();
         for name in names {

@@ -47,6 +47,13 @@ impl Words {
         Ok(keys)
     }
 
+    /// Those of its [keys](Self::keys) that the call is sure to name.
+    pub(super) fn certain_keys(&self, spec: &'static CommandSpec) -> Vec<&Name> {
+        // The other ranges may cover words that are no keys.
+        let exact = spec.keys.iter().filter(|range| matches!(range.find, FindKeys::Range { last_key: -1.., .. }));
+        exact.filter_map(|range| self.in_range(range)).flatten().filter_map(Word::only_name).collect()
+    }
+
     /// The words that `range` may cover. `None` if it has no fixed start.
     fn in_range(&self, range: &KeySpec) -> Option<Vec<&Word>> {
         let BeginSearch::Index(begin) = range.begin else { return None };
@@ -76,6 +83,13 @@ impl Word {
         let names = values.all().iter().map(name_of).collect();
         let integer = if let [Value::Integer(integer)] = values.all() { Some(*integer) } else { None };
         Self { names, integer }
+    }
+
+    /// Its value, if the words of a call determine that.
+    fn only_name(&self) -> Option<&Name> {
+        let [name] = self.names.as_deref()? else { return None };
+        let is_open = name.is_prefix || matches!(name.pieces[0], Piece::Any(_));
+        (!is_open).then_some(name)
     }
 }
 

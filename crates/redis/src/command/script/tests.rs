@@ -52,6 +52,29 @@ fn other_names_are_told_in_terms_of_the_call() {
 }
 
 #[test]
+fn a_key_is_certain_only_if_every_path_uses_it() {
+    for (source, expected) in [
+        ("redis.call('GET', 'a') local key = 'n:' .. ARGV[1] return redis.call('MSET', key, 1, ARGV[2], 2)", "a n:a1 a2"),
+        ("if redis.call('GET', 'a') then redis.call('DEL', 'b') elseif redis.call('GET', 'c') then end redis.call('DEL', 'd')", "a d"),
+        ("if ARGV[1] then redis.call('GET', 'a') else redis.call('DEL', 'b') end redis.call('DEL', 'a')", "a"),
+        ("if not redis.call('GET', 'a') then return 0 end redis.call('DEL', 'b')", "a"),
+        ("local old = redis.call('GET', 'a') assert(old) redis.call('DEL', 'b')", "a"),
+        ("local function check() error('no') end pcall(check) redis.call('DEL', 'a')", ""),
+        ("local function get() return redis.call('GET', 'a') end redis.call('DEL', 'b')", "b"),
+        ("return (redis.call('GET', 'a') or redis.call('GET', 'b')) .. redis.call('GET', 'c')", "a c"),
+        ("for _ = 1, redis.call('LLEN', 'a') do redis.call('LPOP', 'b') end while false do redis.call('DEL', 'c') end", "a"),
+        ("redis.call('GET', ARGV[1] == 'x' and 'a' or 'b') redis.call('GET', ARGV[#ARGV]) redis.call('DEL', unpack(ARGV, 2))", ""),
+        ("redis.call(ARGV[1] == 'x' and 'DEL' or 'SET', 'a', 'b')", ""),
+        ("redis.call('ZUNIONSTORE', 'a', ARGV[1], 'b', 'WEIGHTS', ARGV[2])", "a"),
+    ] {
+        let names = Analysis::of(source.as_bytes()).names(&[], &[b"a1", b"a2"]);
+        assert!(names.is_ok(), "{source}");
+        let certain = names.iter().flatten().filter(|name| name.is_certain).map(|name| name.text.escape_ascii().to_string());
+        assert_eq!(Vec::from_iter(certain).join(" "), expected, "{source}");
+    }
+}
+
+#[test]
 fn what_cannot_be_followed_is_unproven() {
     for source in [
         "redis.call('GET', redis.call('GET', KEYS[1]))",

@@ -28,6 +28,8 @@ pub(super) struct Tree<'a> {
     pub(super) branches: Vec<(NodeId, Range<NodeId>)>,
     /// It has a loop other than `for`, or one with `break`, `return`, or a condition on a variable from before the loop.
     pub(super) may_stop_early: bool,
+    /// The calls that each run makes unless it fails, in order. They are in no block, and no `return`, `error` or `assert` precedes them.
+    pub(super) unconditional_calls: Vec<NodeId>,
 }
 
 /// An expression or a statement.
@@ -80,7 +82,16 @@ impl<'a> Tree<'a> {
             return None;
         }
         let tokens = tokens(code).filter(|token| !token.is_blank()).peekable();
-        let mut parser = Parser { tokens, tree: Self::default(), scope: Vec::new(), function: None, first_in_loop: None, depth: 0 };
+        let mut parser = Parser {
+            tokens,
+            tree: Self::default(),
+            scope: Vec::new(),
+            function: None,
+            first_in_loop: None,
+            depth: 0,
+            nesting: 0,
+            may_have_ended: false,
+        };
         parser.statements()?;
         parser.tokens.next().is_none().then_some(parser.tree)
     }
@@ -95,6 +106,10 @@ struct Parser<'a, T: Iterator> {
     /// The first variable of the innermost `for` loop.
     first_in_loop: Option<VariableId>,
     depth: usize,
+    /// How many blocks, `if` statements and right operands of `and` or `or` enclose this point. The script itself is the first block.
+    nesting: usize,
+    /// The script may end on purpose before this point.
+    may_have_ended: bool,
 }
 
 impl<'a, T: Iterator<Item = Token<'a>>> Parser<'a, T> {
@@ -108,10 +123,12 @@ impl<'a, T: Iterator<Item = Token<'a>>> Parser<'a, T> {
     /// The statements up to the end of a block. Their variables stay visible.
     fn statements(&mut self) -> Option<()> {
         self.descend()?;
+        self.nesting += 1;
         while !self.is_at_block_end() {
             self.statement()?;
             self.accept(b";");
         }
+        self.nesting -= 1;
         self.depth -= 1;
         Some(())
     }
@@ -144,6 +161,7 @@ impl<'a, T: Iterator<Item = Token<'a>>> Parser<'a, T> {
             b"local" => self.declaration(),
             b"return" => {
                 let values = if self.is_at_block_end() || self.peek() == b";" { Vec::new() } else { self.expressions()? };
+                self.may_have_ended |= self.function.is_none();
                 self.add(Node::Return(self.function, values)).map(drop)
             }
             _ => None,
@@ -151,18 +169,21 @@ impl<'a, T: Iterator<Item = Token<'a>>> Parser<'a, T> {
     }
 
     fn branches(&mut self) -> Option<()> {
+        let mut condition = self.condition()?;
+        self.nesting += 1;
         loop {
-            let condition = self.condition()?;
             self.require(b"then")?;
             self.block()?;
             self.tree.branches.push((condition, condition + 1..self.tree.nodes.len()));
             if !self.accept(b"elseif") {
                 break;
             }
+            condition = self.condition()?;
         }
         if self.accept(b"else") {
             self.block()?;
         }
+        self.nesting -= 1;
         self.require(b"end")
     }
 
@@ -287,7 +308,10 @@ impl<'a, T: Iterator<Item = Token<'a>>> Parser<'a, T> {
                 break;
             }
             self.tokens.next();
+            let outer = self.nesting;
+            self.nesting += usize::from(matches!(operator, Operator::Or | Operator::And));
             let right = self.expression(right_priority)?;
+            self.nesting = outer;
             left = self.add(Node::Binary(operator, left, right))?;
         }
         self.depth -= 1;
@@ -371,7 +395,11 @@ impl<'a, T: Iterator<Item = Token<'a>>> Parser<'a, T> {
             arguments.extend(self.expressions()?);
             self.require(b")")?;
         }
-        self.add(Node::Call(function, arguments))
+        let call = self.add(Node::Call(function, arguments))?;
+        if self.nesting == 1 && !self.may_have_ended {
+            self.tree.unconditional_calls.push(call);
+        }
+        Some(call)
     }
 
     fn field(&mut self, table: NodeId) -> Option<NodeId> {
@@ -382,6 +410,7 @@ impl<'a, T: Iterator<Item = Token<'a>>> Parser<'a, T> {
 
     fn variable(&mut self) -> Option<NodeId> {
         let name = self.name()?;
+        self.may_have_ended |= matches!(name, b"error" | b"assert");
         let local = self.scope.iter().rfind(|(declared, _)| *declared == name);
         self.add(local.map_or(Node::Global(name), |(_, variable)| Node::Local(*variable)))
     }

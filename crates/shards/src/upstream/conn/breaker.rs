@@ -92,10 +92,6 @@ impl Breaker {
         self.delay.get() != Delay::None
     }
 
-    pub(in crate::upstream) fn is_probe_late(&self) -> bool {
-        self.probe.get() > Some(0)
-    }
-
     fn is_overdue(&self) -> bool {
         self.probe.get() >= Some(self.patience())
     }
@@ -236,17 +232,6 @@ mod tests {
         assert_eq!(wait(&Breaker::default(), 11, true, false), (Health::Silent, true, true));
         assert_eq!(wait(&Breaker::default(), 50, false, true), (Health::Healthy, true, false), "a client's WAIT");
         assert_eq!(wait(&Breaker::default(), 50, true, true), (Health::Unable, true, true), "a pause of writes");
-    }
-
-    #[test]
-    fn a_late_reply_does_not_make_the_probe_late() {
-        let breaker = Breaker::default();
-        wait(&breaker, 50, false, true);
-        assert!(!breaker.is_probe_late(), "a client's WAIT");
-        wait(&breaker, 2, true, false);
-        assert!(breaker.is_probe_late());
-        breaker.end_probe(PONG);
-        assert!(!breaker.is_probe_late());
     }
 
     #[test]

@@ -28,11 +28,6 @@ impl Node {
         self.meter.breaker.is_stalled()
     }
 
-    /// Whether the server has left a probe unanswered for a tick. Unlike a late reply, that is not caused by a client's WAIT.
-    pub fn is_probe_late(&self) -> bool {
-        self.meter.breaker.is_probe_late()
-    }
-
     /// Whether a reply of the server was overdue at the last tick.
     pub fn is_late(&self) -> bool {
         self.meter.breaker.is_late()

@@ -91,7 +91,6 @@ function search.open(run, state, doubt, stop)
   local function known_as(name, command)
     local mark, copy = marks[name], copy_of[name]
     if not copy and (found >= found_max or is_internal(name)) then return end
-    if state.unused then state.unused[name] = nil end
     local need = not ignores_content[command] and VALUE or (command == 'del' or command == 'unlink') and DELETION or EXPIRY
     local has = noted[name] or (not copy or mark == 'unread') and NOTHING or mark == 'opaque' and EXPIRY or VALUE
     if need > has then

@@ -21,23 +21,6 @@ function scope.read_lists()
   return lists, shift
 end
 
--- Lets a run note which of the keys in `names` its script uses. Returns the function that runs the script. That writes the note only
--- at the end, because no server kills a script that has written.
-function scope.watch_computed(run, state, names)
-  state.unused = {}
-  for _, name in ipairs(names) do state.unused[name] = true end
-  return function(script)
-    local reply = script()
-    if run.refused then error({ err = run.refused }) end
-    local bits = 0
-    for index, name in ipairs(names) do
-      if not state.unused[name] then bits = bits + 2 ^ (index - 1) end
-    end
-    if bits > 0 then redis.pcall('RPUSH', run.notes, 'computed', bits, '') end
-    return reply
-  end
-end
-
 function scope.open(run, described)
   run.notes = run.base .. 'c:' .. run.token
   local prefix, copy_of, marks, lists, shift = run.notes .. ':', {}, {}, nil, 3
@@ -67,11 +50,6 @@ function scope.open(run, described)
     room = 65536,
   }
 
-  local finish
-  if lists and lists.computed then
-    finish = scope.watch_computed(run, state, lists.computed)
-  end
-
   local checks
   local function checker()
     if checks then return checks end
@@ -92,7 +70,6 @@ function scope.open(run, described)
     end
     local args, n = { ... }, select('#', ...)
     args[2] = copy_of[key]
-    if finish then state.unused[key] = nil end
     if write then
       calls.spell(args, n)
     end
@@ -114,7 +91,7 @@ function scope.open(run, described)
     return ...
   end
 
-  return shift, checker, attempt, finish, step, repeated
+  return shift, checker, attempt, nil, step, repeated
 end
 
 return scope
