@@ -1,9 +1,10 @@
 //! Scripts that wait for the same key share a hold and a commit, and none of them can notice that.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::{counted, must_have_no_locks, number};
-use crate::support::{Administered, Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
+use crate::support::{Administered, Client, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
 
 /// Takes an item from the stock KEYS[1], and notes it at the buyer's own key.
 const BUY: &str = "if tonumber(redis.call('GET', KEYS[1])) < 1 then return 'sold out' end \
@@ -109,6 +110,28 @@ fn calls_that_reach_a_common_key_only_after_a_check_share_a_few_commits() {
         }
         must_have_no_locks(&sale.shards);
     }
+}
+
+#[test]
+fn calls_with_two_busy_keys_share_commits() {
+    const BUYERS: usize = 800;
+    const ORDER: &str = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])";
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let setup = Weft::setup(&shards).set("workers", 1).set("transactions.lock_wait_timeout_ms", 600_000);
+    let weft = setup.through(&wire, &shards.servers()[1]).start();
+    wire.set_latency(Duration::from_millis(5));
+    let orders = shards.key_on(1, "orders");
+    let stocks = [0, 1].map(|item| shards.key_on(0, &format!("stock{item}:")));
+    let mut buyers = Vec::from_iter((0..BUYERS).map(|_| weft.client()));
+    for (buyer, stock) in buyers.iter_mut().zip(stocks.iter().cycle()) {
+        buyer.send_raw(encode(&["EVAL", ORDER, "2", stock, &orders]));
+    }
+    let numbers = BTreeSet::from_iter(buyers.iter_mut().map(|buyer| number(&buyer.receive())));
+    assert_eq!(numbers, (1..=BUYERS as i64).collect());
+    // Each hold adds itself to the lock set.
+    let holds = shards.servers()[1].calls("sadd");
+    assert!(holds < BUYERS / 4, "{holds} holds");
 }
 
 #[test]

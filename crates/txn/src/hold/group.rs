@@ -7,7 +7,7 @@
 //!
 //! | The group finds | Then |
 //! |---|---|
-//! | that another latch of a member is taken | that member waits for it in another group, or alone |
+//! | that another latch of a member is taken | that member waits for it in another group; after several tries, such members queue together for all of their latches |
 //! | that members are unfit, such as slow scripts | they run alone, and the others try again |
 //! | that one owner keeps a lock for long, or any other error with nothing applied | it tries again in four parts, down to single members |
 //! | an unhealthy shard | each member goes on alone |
@@ -73,6 +73,8 @@ pub struct HoldGroups<W: HeldWork> {
 struct Queued<W> {
     work: Rc<W>,
     places: Vec<Place>,
+    /// It joins no further group if one of its latches is taken.
+    is_last_join: bool,
 }
 
 /// What a group tells a member.
@@ -115,7 +117,7 @@ impl<W: HeldWork> HoldGroups<W> {
         let wanted = waits.latches.wanted_by(batches.iter().map(|(place, batch)| (place, &batch.keys[..])));
         let places = batches.iter().map(|(place, _)| place);
         let mut latched = None;
-        for _ in 0..JOINS_MAX {
+        for join in 1..=JOINS_MAX {
             if waits.shards.is_unhealthy(places.clone(), Need::Votes) {
                 break;
             }
@@ -128,7 +130,7 @@ impl<W: HeldWork> HoldGroups<W> {
             };
             let key = GroupKey { awaited: Awaited::Latch(taken), places: databases(places.clone()), proto };
             let candidate = Candidate {
-                work: Queued { work: Rc::clone(work), places: places.clone().copied().collect() },
+                work: Queued { work: Rc::clone(work), places: places.clone().copied().collect(), is_last_join: join == JOINS_MAX },
                 wanted: wanted.clone(),
                 deadline,
                 timer: Some(waits.time_latch(&batches[..], taken)),
@@ -155,9 +157,15 @@ impl<W: HeldWork> HoldGroups<W> {
     async fn run_group(self: Rc<Self>, key: GroupKey, awaited: LatchRequest, group: Rc<Group<Queued<W>>>) {
         let mut latched = self.waits.latches.take(&awaited).await;
         let mut members = self.open.start(&key, &group).await;
+        // If calls have several busy keys, these are seldom free at once. Alone, each such member would take a commit of its own.
+        let is_blocked = |member: &mut Member<Queued<W>>| member.work.is_last_join && latched.try_add(&member.wanted).is_err();
+        let blocked = Vec::from_iter(members.extract_if(.., is_blocked));
         add_latches(&mut members, &mut latched);
-        // The part that goes next is the last.
         let mut parts = self.attempt(members, latched).await;
+        if !blocked.is_empty() {
+            parts.push(blocked);
+        }
+        // The part that goes next is the last.
         parts.reverse();
         while let Some(members) = parts.pop() {
             // These members have had their turn, so they do not queue again behind later groups.
@@ -254,7 +262,8 @@ fn earliest_deadline<W: HeldWork>(members: &Members<W>) -> Instant {
     members.iter().map(|member| member.deadline).min().unwrap_or_else(Instant::now)
 }
 
-/// A request that has found a further latch taken in so many groups queues for all of its latches in order.
+/// A request that has found a further latch taken in so many groups queues for all of its latches in order, with the others
+/// of its last group.
 const JOINS_MAX: usize = 4;
 
 /// With two parts, a failure that concerns all members would double their work. With four, it adds a third.
