@@ -3,8 +3,8 @@
 //! If one participant has these and the declared keys, the call [declares](declared) them, and is then like any other proven call.
 //!
 //! On copies, a key that every path through the script uses is a [hidden key](CrossShardCommand::add_computed_keys) from the first run on.
-//! The others are *conditional*: the [search](crate::Search) locks each when a run has reached it. So a call never waits for the lock or
-//! the shard of a key that it skips. Their names still let the call join a group, and keep its place in a pipeline.
+//! The others are *conditional*: the [search](crate::Search) locks each when a run has reached it. Otherwise a call would wait for the lock
+//! or the shard of a key that it skips. Their names still let the call join a group, and keep its place in a pipeline.
 
 use std::collections::HashSet;
 
@@ -56,7 +56,11 @@ impl CrossShardCommand {
         }
         let text = |name: &KeyName| Bytes::copy_from_slice(&name.text);
         let all = Vec::from_iter(computed.iter().map(text));
-        let certain = Vec::from_iter(computed.iter().filter(|name| name.is_certain).map(text));
+        let mut certain = Vec::from_iter(computed.iter().filter(|name| name.is_certain).map(text));
+        // With later keys but without its first one, the first run would follow a guess.
+        if self.keys.is_empty() && !computed[0].is_certain {
+            certain.clear();
+        }
         // The call may end before it needs a key that is out of reach. If it does not, the search reports that.
         let map = &shards.upstreams.map();
         let is_in_reach = |name: &Bytes| Place::of(map, self.db, name).is_some_and(|place| shards.is_well(place.shard));

@@ -5,11 +5,12 @@
 //! could have made under the new locks, and its result counts. That saves a run. For a script that names keys after a new stream ID, it is
 //! the only way to end: each further run would name other keys.
 //!
-//! The [limits](Limits) of a run serve two kinds of script that guesses mislead:
+//! The [limits](Limits) of a run serve three kinds of script that guesses mislead:
 //!
 //! | The script | would | so a run |
 //! |---|---|---|
 //! | reads keys until it finds what it looks for | show all keys that it might read | keeps only the first ones, more in each round |
+//! | has no key yet | choose its keys by guesses alone, such as a fallback for an absent first key | ends at the second key, like one in place |
 //! | fails at an absent key | show one key in each run | uses stand-ins: the values of similar keys |
 //!
 //! The search keeps its locks from one round to the next, so other clients cannot lead each run to other keys. That is only for progress:
@@ -145,13 +146,19 @@ impl Search {
         let may_stop_early = commands.iter().any(|command| command.may_stop_early);
         // The calls of a group do not share the setting. Each is known to stay within it.
         let spent = if self.is_group { 0 } else { hidden };
+        // One more than the setting allows shows that there are too many.
+        let undeclared = if self.undeclared_max == 0 { 0 } else { (self.undeclared_max + 1).saturating_sub(spent) };
         Limits {
-            // One more than the setting allows shows that there are too many.
-            undeclared: if self.undeclared_max == 0 { 0 } else { (self.undeclared_max + 1).saturating_sub(spent) },
+            undeclared: if self.seeks_first_key(commands) { undeclared.min(1) } else { undeclared },
             stand_ins: if has_stand_ins { stand_ins } else { 0 },
             reads: if may_stop_early { READS_PER_KEPT * reads_kept } else { usize::MAX },
             reads_kept,
         }
+    }
+
+    /// Whether the present run is the first one of a call that has no keys.
+    fn seeks_first_key(&self, commands: &[CrossShardCommand]) -> bool {
+        self.runs == 1 && !self.is_exec && commands.iter().any(|command| command.keys.is_empty())
     }
 
     /// The result of the last run, if it has seen just what `items` hold.
@@ -180,7 +187,7 @@ impl Search {
             let keys = self.needs.follow(&commands[*at], notes);
             self.lacking.push((*at, Lacking { keys, views: notes.views.clone() }));
         }
-        if worked.notes.values().any(|notes| notes.was_cut) {
+        if self.seeks_first_key(commands) || worked.notes.values().any(|notes| notes.was_cut) {
             self.cuts += 1;
         } else if self.lacking.iter().any(|(_, lacking)| !lacking.keys.is_empty()) {
             self.finds += 1;

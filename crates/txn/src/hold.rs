@@ -22,7 +22,7 @@
 //! # Holds that grow
 //!
 //! A script finds further keys in the values that it holds, and so needs them out of order. It keeps its locks, but waits only for a few
-//! polls, and waits for no further latch. After that it releases everything, and takes all keys in the usual way. So no cycle of waits lasts.
+//! polls, and for no further latch. After that it releases everything, and takes all keys in the usual way. So no cycle of waits lasts.
 //! Each such setback doubles its polls, so it outlasts its rivals in the end.
 
 mod bundles;

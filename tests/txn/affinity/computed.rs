@@ -1,7 +1,7 @@
 //! A key whose name weft can compute from a call counts as declared, but a call does not depend on one that it skips.
 
 use super::eval;
-use crate::support::{Administered, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Weft, encode, eventually};
+use crate::support::{Administered, Client, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Weft, encode, eventually};
 
 const CREDIT: &str = "return redis.call('HINCRBY', 'accounts:' .. ARGV[1], 'balance', 1)";
 
@@ -266,10 +266,43 @@ fn a_call_without_keys_that_begins_on_copies_needs_no_particular_shard() {
     assert_eq!(eval(&mut client, SCRIPT, &[], &["go", &first, &second]), Reply::Integer(1));
     shards.server(0).process().kill();
     client.must_err(&["GET", &own], "UNAVAILABLE");
-    for count in 2..=4 {
-        assert_eq!(eval(&mut client, SCRIPT, &[], &["go", &first, &second]), Reply::Integer(count));
-    }
-    assert_eq!(eval(&mut client, SCRIPT, &[], &["skip", &first, &second]), Reply::Integer(0));
+    client.send_raw(["go", "go", "skip", "go"].map(|way| encode(&["EVAL", SCRIPT, "0", way, &first, &second])).concat().repeat(2));
+    assert_eq!([(); 8].map(|()| client.receive()), [2, 3, 0, 4, 5, 6, 0, 7].map(Reply::Integer));
+}
+
+#[test]
+fn a_call_without_keys_does_not_take_its_first_key_for_absent() {
+    let mut shards = Shards::fixed(Flavor::main(), 3);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let [count, cached, fallback] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+    let scripts = [
+        "return redis.call('GET', ARGV[1]) or redis.call('GET', ARGV[2])",
+        "local function get(key) return redis.call('GET', key) end return get(ARGV[1]) or get(ARGV[2])",
+        "if #ARGV < 2 then return end if redis.call('SETNX', ARGV[1], 'new') == 0 then return 'hit' end return redis.call('INCR', ARGV[2])",
+        "if ARGV[1] and not redis.call('GET', ARGV[1]) then redis.call('INCR', ARGV[2]) end redis.call('INCR', ARGV[3]) return 'hit'",
+    ];
+    let must_hit = |client: &mut Client| {
+        for script in scripts {
+            let call = encode(&["EVAL", script, "0", &cached, &fallback, &count]);
+            for calls in [1, 1, 1, 8] {
+                client.send_raw(call.repeat(calls));
+                for _ in 0..calls {
+                    assert_eq!(client.receive(), "hit".into(), "{script}");
+                }
+            }
+        }
+    };
+    // A pipeline begins on copies. A run that has ended at its second key must not count there, although the first key is absent.
+    assert_eq!(eval(&mut client, scripts[2], &[], &[&format!("{{{cached}}}0"), &fallback]), Reply::Integer(1));
+    client.send_raw([1, 2, 3, 4].map(|new| encode(&["EVAL", scripts[2], "0", &format!("{{{cached}}}{new}"), &fallback])).concat());
+    assert_eq!([(); 4].map(|()| client.receive()), [2, 3, 4, 5].map(Reply::Integer));
+    client.must_ok(&["SET", &cached, "hit"]);
+    shards.lock(&fallback, "1-1-1-1", 99_999_999_999_999);
+    must_hit(&mut client);
+    shards.server(2).process().kill();
+    client.must_err(&["GET", &fallback], "UNAVAILABLE");
+    must_hit(&mut client);
 }
 
 #[test]

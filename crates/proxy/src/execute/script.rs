@@ -55,7 +55,9 @@ impl Executor {
             None => Box::pin(Script::find(self, &routed)).await?,
         };
         match script {
-            Some(script) if script.expects_copies(&self.services, &routed) => Box::pin(self.compute(routed.into())).await,
+            Some(script) if script.expects_copies(&self.services, &routed) && script.has_first_key(&self.services, &routed) => {
+                Box::pin(self.compute(routed.into())).await
+            }
             Some(script) => self.call(script, routed).await,
             None => Box::pin(self.call_without_text(routed)).await,
         }

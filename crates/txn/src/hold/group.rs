@@ -7,7 +7,7 @@
 //!
 //! | The group finds | Then |
 //! |---|---|
-//! | that another latch of a member is taken | that member waits for it in another group; after several tries, such members queue together for all of their latches |
+//! | that another latch of a member is taken | that member waits for it in another group, and in the end for all of its latches |
 //! | that members are unfit, such as slow scripts | they run alone, and the others try again |
 //! | that one owner keeps a lock for long, or any other error with nothing applied | it tries again in four parts, down to single members |
 //! | an unhealthy shard | each member goes on alone |

@@ -104,7 +104,7 @@ impl Services {
         Ok(cache.usages.note_obstacle(&command.request, obstacle).is_none())
     }
 
-    /// Gives `command` the keys that it is sure to use by the `analysis` of its script, and narrows its locks. Returns the names of these keys.
+    /// Gives `command` the keys that it is sure to use by the `analysis` of its script, and narrows its locks. Returns their names.
     pub(super) fn apply_analysis(&self, command: &mut CrossShardCommand, analysis: &Analysis) -> Vec<Bytes> {
         let computed = command.add_computed_keys(analysis, &self.engine.shards, self.undeclared_keys_max());
         command.narrow_by(analysis);

@@ -155,10 +155,19 @@ impl Script {
             return false;
         }
         if routed.keys.is_empty() {
-            // Without any key to begin with, a run on copies would find no more than a run in place.
+            // With computed keys it can join a group. Otherwise a run on copies would find no more than a run in place.
             return !computed::names(&self.analysis, &routed.request, services.undeclared_keys_max()).is_empty();
         }
         routed.key_names().all(|key| services.upstreams.map().affinity().group(key).is_none())
+    }
+
+    /// Whether the call `routed` has a key to begin with. If not, a run in place is the cheapest way for a lone call to find one.
+    pub(super) fn has_first_key(&self, services: &Services, routed: &Routed) -> bool {
+        if !routed.keys.is_empty() {
+            return true;
+        }
+        let names = computed::names(&self.analysis, &routed.request, services.undeclared_keys_max());
+        names.first().is_some_and(|first| first.is_certain)
     }
 }
 
