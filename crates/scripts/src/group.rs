@@ -13,11 +13,14 @@
 //! | the wait for a shard | one of its shards is unhealthy; a group that is under way [gives up](unless_outage) |
 //! | the time of the shards | it may call a linear command, and reads [much of a large value](refuse_heavy) |
 
+use std::collections::HashMap;
 use std::fmt;
 
+use bytes::Bytes;
 use weft_redis::command::script::Analysis;
 use weft_redis::command::{self, CommandSpec, Flags};
 use weft_redis::resp::Request;
+use weft_routing::slot_map::SlotMap;
 use weft_settings::ways::Optimization;
 use weft_txn::protocol::lua_text::ARGUMENTS;
 use weft_txn::{ExecError, Shards};
@@ -98,6 +101,33 @@ impl CrossShardCommand {
         let is_known = |text: &[u8]| keys.contains(&text) || self.conditional_keys().any(|name| name == text);
         names.iter().all(|name| !name.is_prefix && is_known(&name.text))
     }
+}
+
+/// Gives each of a group's `commands` those of its conditional keys that another one has already. That takes no further lock, and saves
+/// a run: a script that adds a key by itself deletes the copy at its end, so the later scripts would see no value. Returns the names.
+///
+/// # Errors
+/// No shard has such a key any more.
+pub fn share_keys(commands: &mut [CrossShardCommand], map: &SlotMap) -> Result<Vec<Bytes>, ExecError> {
+    let mut added = Vec::new();
+    if commands.iter().all(|command| command.conditional_keys().next().is_none()) {
+        return Ok(added);
+    }
+    let mut held = HashMap::new();
+    for (place, key, is_exclusive) in commands.iter().flat_map(CrossShardCommand::locked_keys) {
+        *held.entry((place.db, key)).or_default() |= is_exclusive;
+    }
+    for command in commands {
+        let is_held = |name: &Bytes| {
+            held.get(&(command.db, name.clone())).is_some_and(|is_exclusive: &bool| *is_exclusive || !command.may_write(name))
+        };
+        let shared = Vec::from_iter(command.conditional_keys().map(Bytes::copy_from_slice).filter(is_held));
+        if !shared.is_empty() {
+            command.add_hidden_keys(&shared, map)?;
+            added.extend(shared);
+        }
+    }
+    Ok(added)
 }
 
 /// The result of `step`, which applies nothing. If it is for a `group` of commands, it ends when one of their shards becomes unhealthy.

@@ -67,7 +67,7 @@ use weft_txn::{Engine, ExecError, ExecStart, Executed, Shards};
 
 use self::copy::image::{Image, Item, Name};
 use self::copy::written::{self, Staged};
-pub use self::group::Ungrouped;
+pub use self::group::{Ungrouped, share_keys};
 use self::runs::Job;
 use self::sandbox::Caller;
 use self::sandbox::budget::Loader;

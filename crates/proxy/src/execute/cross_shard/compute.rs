@@ -13,7 +13,7 @@ use weft_redis::command::script::Analysis;
 use weft_redis::resp::{Proto, error_reply};
 use weft_routing::route;
 use weft_routing::slot_map::ShardId;
-use weft_scripts::{CrossShardCommand, Lacking, Search, Ungrouped};
+use weft_scripts::{CrossShardCommand, Lacking, Search, Ungrouped, share_keys};
 use weft_settings::config::MultiKey;
 use weft_txn::hold::Turn;
 use weft_txn::watch::Watch;
@@ -165,6 +165,12 @@ impl Services {
         search.undeclared_max = self.undeclared_keys_max();
         let computed = loop {
             runs += 1;
+            if search.is_group {
+                match share_keys(commands, &self.upstreams.map()) {
+                    Ok(added) => self.tracker.remember_given(&added),
+                    Err(error) => break Some(Err(error)),
+                }
+            }
             match self.computations.compute(commands.to_vec(), search, watch, proto).await {
                 Err(ExecError::Undeclared) if runs > RUNS_OWED && begun.elapsed() >= patience => {
                     Limit::UndeclaredTime.log();
