@@ -323,7 +323,12 @@ impl Computations {
                 false => self.compute_reading(&mut steps, job, items).await,
             };
             match round {
-                Ok(executed) => return Ok((executed, steps.messages)),
+                Ok(executed) => {
+                    if let Executed::Replies(replies) = &executed {
+                        self.shards.counts.keep_run_errors(replies);
+                    }
+                    return Ok((executed, steps.messages));
+                }
                 Err(Setback::Failed(error)) => return Err(steps.own_error(error)),
                 Err(Setback::More) => {}
                 Err(Setback::UnderLocks) => holds = true,

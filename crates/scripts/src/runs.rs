@@ -104,6 +104,7 @@ impl Computations {
                 Err(Setback::More) => Box::pin(self.work(job, items, Given { needs_texts: true, ..given })).await,
                 round => round,
             }?;
+            self.shards.counts.count_run_errors(&worked.replies);
             if let Some((_, error)) = worked.refused.first() {
                 // The compute shard cannot read these values. They may come as commands, or another participant may be the compute shard.
                 let spelt = worked.refused.iter().filter(|(index, _)| !replace(&mut search.wants.of_mut(&items[*index]).as_commands, true));

@@ -113,6 +113,33 @@ fn calls_that_reach_a_common_key_only_after_a_check_share_a_few_commits() {
 }
 
 #[test]
+fn info_counts_no_error_of_a_run_that_is_repeated() {
+    const PAY: &str = "if tonumber(redis.call('GET', ARGV[1]) or 0) < 1 then return redis.error_reply('POOR account') end \
+        redis.call('DECR', ARGV[1]) return redis.call('INCR', ARGV[2])";
+    let sale = Sale::start(Mode::Static, 100);
+    let mut client = sale.client();
+    let pay = |from: &str, to: &str| encode(&["EVAL", PAY, "0", from, to]);
+    let (first, poor) = (sale.buyer(0), sale.buyer(99));
+    client.must_int(&["EVAL", PAY, "0", &sale.stock, &first], 1);
+
+    // Each call pays into an account that the next one pays from, so one run has all keys.
+    let runs = || sale.shards.servers().iter().map(|server| server.calls("lrange")).sum::<usize>();
+    let before = runs();
+    client.send_raw([pay(&sale.stock, &first), pay(&first, &sale.stock)].concat().repeat(4));
+    assert_eq!([(); 8].map(|()| client.receive()), [2, 99, 2, 99, 2, 99, 2, 99].map(Reply::Integer));
+    assert_eq!(runs() - before, 8);
+
+    // The group runs again for each new account, and so do its calls that fail.
+    client.send_raw(Vec::from_iter((1..=4).flat_map(|buyer| [pay(&sale.stock, &sale.buyer(buyer)), pay(&poor, &sale.stock)].concat())));
+    for _ in 0..4 {
+        assert_eq!([client.receive(), client.receive()], [Reply::Integer(1), Reply::Error("POOR account".to_owned())]);
+    }
+    assert!(sale.groups() >= 2.0);
+    let text = client.call("INFO errorstats").text().unwrap();
+    assert!(text.contains("errorstat_POOR:count=4\r\n"), "{text}");
+}
+
+#[test]
 fn calls_with_two_busy_keys_share_commits() {
     const BUYERS: usize = 800;
     const ORDER: &str = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])";

@@ -10,7 +10,8 @@
 //! - What another weft process has tried or joined is shown as the shard counted it.
 //!
 //! **Errors.** weft counts the errors that it answers, by the codes that it knows. Other codes come from scripts, and weft takes their
-//! counts from the shards. It leaves out the codes that are used only between weft and a shard.
+//! counts from the shards. It leaves out the codes that are used only between weft and a shard, and subtracts the errors of runs on copies
+//! that this process has discarded.
 //!
 //! **Misses** on keys tell how good a cache is. With strict isolation, weft checks for locks with EXISTS before clients' commands, and
 //! normally finds none. So it subtracts as many misses as there were calls of EXISTS. One call may check several locks, as for a key with
@@ -109,6 +110,16 @@ impl Statistics {
             }
         }
         self.commands.retain(|_, command| [command.calls, command.rejected, command.failed] != [0; 3]);
+        self
+    }
+
+    /// Replaces the shards' count of each error by what `without_discarded` makes of its code and that count.
+    #[must_use]
+    pub(crate) fn without_errors(mut self, without_discarded: impl Fn(&str, u64) -> u64) -> Self {
+        for (code, count) in &mut self.errors {
+            *count = without_discarded(code, *count);
+        }
+        self.errors.retain(|_, count| *count > 0);
         self
     }
 
