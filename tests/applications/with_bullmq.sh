@@ -17,4 +17,5 @@ wait "$other"
 # The check allows one more run of a job that has stalled, and the workers outlive errors. Here no proxy dies, so neither may happen.
 echo "$checked"
 [ "$checked" = 'stalled: 0' ]
-if grep . worker-0.log worker-1.log; then exit 1; fi
+# A worker prints one line when it has started.
+if grep --invert-match --line-regexp working worker-0.log worker-1.log; then exit 1; fi
