@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use weft_metrics::Counter;
 use weft_redis::resp::{Proto, ServerError};
 use weft_routing::route::Place;
@@ -66,6 +67,7 @@ impl Computations {
                 // Without a new run, it is the one that the search has confirmed.
                 let worked = if runs == 0 { worked } else { search.judge(job.commands, items, worked)? };
                 search.check_expiries(job.commands, items, &worked, soon_ms)?;
+                self.outlast_last_millisecond(items).await;
                 return Ok((worked, review));
             }
             if runs >= SNAPSHOT_RUNS_MAX && start.elapsed() > config.patience {
@@ -130,6 +132,16 @@ impl Computations {
             let first = worked.notes.iter().find(|(_, notes)| notes.was_stopped || notes.scan.is_some() || notes.lacks_any());
             sure = first.filter(|_| !has_partial_copies).map_or(sure, |(index, _)| index + 1);
             (last, is_current) = (Some(worked), true);
+        }
+    }
+
+    /// A key lives through the millisecond of its expiry time, but RESTORE makes no copy in that millisecond. So a run may have missed a key
+    /// that its client could still find afterwards. This waits until such a key has expired.
+    async fn outlast_last_millisecond(&self, items: &[Item]) {
+        let expires_now =
+            |item: &Item| item.expires_ms().is_some_and(|time| time.abs_diff(self.shards.unix_ms_at(item.place)) <= CLOCK_ERROR_MS);
+        if items.iter().any(expires_now) {
+            Box::pin(sleep(Duration::from_millis(1))).await;
         }
     }
 
@@ -239,6 +251,9 @@ impl Search {
         }
     }
 }
+
+/// By how much weft may misjudge the clock of a shard in the same network.
+const CLOCK_ERROR_MS: u64 = 3;
 
 /// A computation that only reads takes locks after so many runs.
 const SNAPSHOT_RUNS_MAX: u32 = 3;

@@ -148,6 +148,13 @@ impl Shards {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_millis() as u64
     }
 
+    /// That time on the clock of the shard of `place`, as far as weft has measured the difference.
+    pub fn unix_ms_at(&self, place: Place) -> i64 {
+        let participant = part::participant(&self.upstreams.map(), place);
+        let ahead_ms = participant.and_then(|participant| self.fact_at(&participant, |facts| facts.probed.clock_ahead_ms));
+        (self.unix_ms() as i64).saturating_add(ahead_ms.unwrap_or(0))
+    }
+
     /// The primary that has `participant` now.
     pub(super) fn primary_of(&self, participant: &Participant) -> Option<Rc<Node>> {
         self.upstreams.primary(part::place(&self.upstreams.map(), participant)?.shard)

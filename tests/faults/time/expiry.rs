@@ -5,7 +5,7 @@ mod prepares;
 
 use super::*;
 use crate::faults::wire::Wire;
-use crate::support::{Clock, Fault, PATIENCE, Way, encode, eventually};
+use crate::support::{Clock, Fault, Flavor, PATIENCE, Shards, Way, Weft, encode, eventually};
 
 /// Two shards, the first with a clock of its own. Its key lives for ten seconds.
 struct Scene {
@@ -72,6 +72,22 @@ fn commands_find_the_key_of_a_condition_that_has_expired_since_prepare() {
                 assert_eq!(scene.exec_between(first, &[command], exec), [Reply::Integer(999)], "{command}; {exec}");
                 eventually(PATIENCE, "the key expires again", || scene.time_to_live() == Reply::Integer(-2));
             }
+        }
+    }
+}
+
+#[test]
+fn a_key_that_a_command_on_copies_has_found_expired_stays_absent() {
+    let shards = Shards::fixed(Flavor::main(), 3);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    let [short, empty, union] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+    for call in [format!("ZUNIONSTORE {union} 2 {empty} {short}"), format!("ZUNION 2 {empty} {short}")] {
+        for _ in 0..100 {
+            client.must_int(&format!("ZADD {short} 1 member"), 1);
+            client.must_int(&format!("PEXPIRE {short} 6"), 1);
+            while ![Reply::Integer(0), Reply::Array(Vec::new())].contains(&client.call(&call)) {}
+            client.must_int(&format!("EXISTS {short}"), 0);
         }
     }
 }
