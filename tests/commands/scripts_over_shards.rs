@@ -191,10 +191,19 @@ fn errors_name_the_lines_of_the_script_and_leave_what_was_written_before() {
 }
 
 #[test]
-fn an_error_for_a_level_above_the_script_names_no_line_of_the_sandbox() {
+fn an_error_for_a_level_far_above_the_script_names_no_line_of_the_sandbox() {
     let script = "redis.call('INCR', KEYS[1])\nredis.call('INCR', KEYS[2])\nerror('enough', tonumber(ARGV[1]))";
-    let calls = Vec::from_iter((0..=10).map(|level| eval(script, "X Y", &level.to_string())));
+    // Level 2 is the function of the sandbox that calls the script, where a server has one without a position.
+    let levels = (0..=40).filter(|level| *level != 2);
+    let calls = Vec::from_iter(levels.map(|level| eval(script, "X Y", &level.to_string())));
     on_each(|stage| stage.must_agree_on(&calls));
+}
+
+#[test]
+fn protected_calls_nest_as_deeply_as_at_one_server() {
+    let script = "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) \
+        local depth = 0 local function descend() depth = depth + 1 pcall(descend) end descend() return depth";
+    on_each(|stage| stage.must_agree_on(&[eval(script, "X Y", "")]));
 }
 
 #[test]

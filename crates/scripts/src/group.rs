@@ -8,7 +8,7 @@
 //! | the rounds and the limits of a search | weft does not know all of its keys |
 //! | the compute shard's clock, which stands still in a MULTI | it may read the time |
 //! | an unknown outcome of the commit | it only reads |
-//! | a repeated run, in which the shard counts errors again | it may have errors that the sandbox cannot mute: those of [some commands](COUNTED_BY_SHARD), or those that it [marks itself](Analysis::may_mark_errors) |
+//! | a repeated run, in which the shard counts errors again | it may have errors that the sandbox cannot mute: those of [some commands](COUNTED_BY_SHARD), or [tables that it raises](Analysis::may_raise_table); if its reply has such an error, the group runs again without it |
 //! | the memory of the group | it is large |
 //! | the time of the run | it may call a [costly](COSTLY) command, or takes more than [`STEPS_MAX`] steps; the group then runs again without it |
 //! | the wait for a shard | one of its shards is unhealthy; a group that is under way [gives up](unless_outage) |
@@ -73,7 +73,7 @@ impl fmt::Display for Ungrouped {
             Self::Large => write!(f, "it has more than {KEYS_MAX} keys or {} KiB", BYTES_MAX / 1024),
             Self::CostlyCommand => f.write_str("it may call a command that can take long, such as SORT or SUNION"),
             Self::CountedErrors => {
-                f.write_str("INFO could count its errors twice, as with RESTORE, HyperLogLogs, consumer groups or metatables")
+                f.write_str("INFO could count its errors twice, as with error() of a table, RESTORE, HyperLogLogs or consumer groups")
             }
             Self::Slow => f.write_str("its calls take too long"),
         }
@@ -92,7 +92,7 @@ impl CrossShardCommand {
         if may_call(analysis, &COSTLY) {
             return Some(Ungrouped::CostlyCommand);
         }
-        if may_call(analysis, &COUNTED_BY_SHARD) || analysis.may_mark_errors() {
+        if may_call(analysis, &COUNTED_BY_SHARD) || analysis.may_raise_table() {
             return Some(Ungrouped::CountedErrors);
         }
         if analysis.may_read_clock(&self.request) {
@@ -158,7 +158,7 @@ fn may_call(analysis: &Analysis, prefixes: &[&str]) -> bool {
     commands.iter().any(|spec| prefixes.iter().any(|prefix| spec.name.starts_with(prefix)))
 }
 
-/// Ends the computation of a group if the meter has stopped some of its scripts in the run `worked`. `search` then names them.
+/// Ends the computation of a group if the sandbox has stopped some of its scripts in the run `worked`. `search` then names them.
 pub(crate) fn refuse_slow(search: &mut Search, worked: &Worked) -> Result<(), ExecError> {
     search.slow = worked.notes.iter().filter(|(_, notes)| notes.was_stopped).map(|(index, _)| *index).collect();
     end_if_any_is_slow(search)

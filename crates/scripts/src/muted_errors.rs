@@ -2,7 +2,8 @@
 //!
 //! `INFO errorstats` takes the counts of a script's own error codes from the shards. A script may fail only because its run has taken a
 //! key for absent. In a group, one call that needs a further key also makes the others repeat their errors. In these two cases the sandbox
-//! keeps the compute shard from counting them (`sandbox/lua/lib/muted_errors.lua`), and weft has it count those of the last run.
+//! keeps the compute shard from counting the errors that a script returns (`sandbox/lua/lib/muted_errors.lua`), and weft has it count
+//! those of the last run. The shard counts an error that is raised in each run, so a script that may raise its own codes joins no group.
 
 use weft_redis::resp::{Proto, Request};
 use weft_routing::route::INTERNAL_PREFIX;

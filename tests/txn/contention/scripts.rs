@@ -145,10 +145,9 @@ fn info_counts_no_error_of_a_run_that_is_repeated() {
 }
 
 #[test]
-fn info_counts_no_repeated_error_that_is_raised_or_nested_or_has_a_long_code() {
+fn info_counts_no_repeated_error_that_is_nested_or_has_a_long_code() {
     const LONG: &str = "THE_BALANCE_IS_TOO_LOW_FOR_PAY";
     let failures = [
-        ("RAISED", "\n\nerror({ err = 'RAISED' })".to_owned()),
         ("NESTED", "return { 0, { err = 'NESTED account' } }".to_owned()),
         ("MAPPED", "return { map = { reason = { err = 'MAPPED account' } } }".to_owned()),
         ("KEYED", "return { map = { [{ err = 'KEYED account' }] = 1 } }".to_owned()),
@@ -176,7 +175,7 @@ fn info_counts_no_repeated_error_that_is_raised_or_nested_or_has_a_long_code() {
             assert_eq!(sale.groups(), groups + 1.0);
             must_count_errors(&sale, code, 2);
 
-            // The errors are those of a lone call, with the script's line.
+            // The errors are those of a lone call.
             client.send_raw(pay(&poor, 2));
             let alone = client.receive();
             assert!(format!("{alone:?}").contains(code), "{alone:?}");
@@ -223,9 +222,28 @@ fn a_run_that_has_lacked_a_key_counts_only_the_errors_in_its_reply_and_leaves_th
 }
 
 #[test]
+fn info_counts_the_errors_of_a_reply_that_contains_itself_as_often_as_one_server() {
+    const SCRIPT: &str = "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2]) \
+        local cycle = { { err = 'ENDLESS reply' } } cycle[2] = { map = { rest = cycle } } return cycle";
+    let test = || {
+        let sale = Sale::start(Mode::Static, 0);
+        let mut calls = Vec::from_iter((0..2).map(|buyer| (sale.client(), sale.call(SCRIPT, buyer, &[]))));
+        let replies = sale.all_at_once(&mut calls);
+        let errors = replies.iter().map(|reply| format!("{reply:?}").matches("ENDLESS").count()).sum();
+        assert!(errors > 1000, "{errors}");
+        must_count_errors(&sale, "ENDLESS", errors);
+    };
+    // A server follows the reply for thousands of levels, and the tests' client parses it recursively.
+    std::thread::Builder::new().stack_size(256 << 20).spawn(test).unwrap().join().unwrap();
+}
+
+#[test]
 fn info_counts_an_error_that_cannot_be_muted_once_beside_calls_that_need_further_keys() {
     let failures = [
         ("NOGROUP", "redis.call('XCLAIM', KEYS[2], 'absent', 'worker', 0, '0-1')"),
+        ("RAISED", "error({ err = 'RAISED table' })"),
+        ("MADE", "error(redis.error_reply('MADE table'))"),
+        ("COMPUTED", "return { err = 'COMPUTED flag', ['ignore_error' .. '_stats_update'] = false }"),
         ("PROTECTED", "return setmetatable({ err = 'PROTECTED object' }, { __metatable = false })"),
         ("INHERITED", "error(setmetatable({}, { __index = { err = 'INHERITED object' } }))"),
         ("INSISTENT", "return { err = 'INSISTENT object', ignore_error_stats_update = false }"),

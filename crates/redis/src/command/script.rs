@@ -12,13 +12,12 @@ mod keys;
 mod lexer;
 mod mentions;
 mod optional;
+mod raises;
 #[cfg(test)]
 mod tests;
 mod tree;
 mod unproven;
 mod value;
-
-use memchr::memmem;
 
 use self::flow::{Call, Tuple};
 pub use self::key_set::KeySet;
@@ -54,7 +53,7 @@ pub struct Analysis {
     last_key_index: Option<u32>,
     is_straight_line: bool,
     may_stop_early: bool,
-    may_mark_errors: bool,
+    may_raise_table: bool,
 }
 
 /// A key that the script may use, unless one of the `required_args` is an empty string.
@@ -106,15 +105,14 @@ impl Analysis {
             last_key_index: None,
             is_straight_line: is_straight_line(code),
             may_stop_early: true,
-            may_mark_errors: true,
+            may_raise_table: true,
         };
         let Some(tree) = Tree::parse(code) else { return analysis };
         analysis.may_stop_early = tree.may_stop_early;
         analysis.unknown = unknown_commands(&tree);
         let Some(calls) = flow::calls(&tree) else { return Self { names: Err(Unproven::Flow), ..analysis } };
         analysis.computes_commands = false;
-        let sets_metatable = tree.nodes.iter().any(|node| matches!(node, Node::Global(b"setmetatable")));
-        analysis.may_mark_errors = sets_metatable || memmem::find(code, b"ignore_error_stats_update").is_some();
+        analysis.may_raise_table = raises::may_raise_table(&tree);
         let checks: usize = calls.iter().map(|Call { words, .. }| words.at(0).all().len() * words.size()).sum();
         analysis.names = if checks <= CHECKS_MAX { Ok(Vec::new()) } else { Err(Unproven::Limit) };
         if analysis.names.is_ok() {
@@ -171,9 +169,9 @@ impl Analysis {
         self.is_straight_line
     }
 
-    /// Whether it may give an error a metatable, or names the field that tells the server whether to count an error.
-    pub fn may_mark_errors(&self) -> bool {
-        self.may_mark_errors
+    /// Whether it may pass a table to `error`. Only such an error can have another code than `ERR`.
+    pub fn may_raise_table(&self) -> bool {
+        self.may_raise_table
     }
 
     /// Whether a loop seems to end, or to skip its reads, once it has found something. This is an estimate, and no proof.

@@ -28,7 +28,7 @@ pub struct Notes {
     pub(crate) scan: Option<[Bytes; 2]>,
     /// Its writes and its calls on partial copies, in order: the name of each, and what `calls.lua` notes of it.
     pub(crate) calls: Vec<[Bytes; 2]>,
-    /// It has used up the steps or the memory that this run allows.
+    /// It has used up the steps or the memory that this run allows, or it is in a group and its errors cannot be muted.
     pub(crate) was_stopped: bool,
     /// What it has needed at positions of KEYS: at all of them if weft has asked for that, and otherwise where it had less.
     pub(crate) used: Vec<(usize, Need)>,

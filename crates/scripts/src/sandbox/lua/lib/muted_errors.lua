@@ -1,4 +1,4 @@
--- Keeps the server from counting a script's own errors, and notes them instead (`scripts/muted_errors.rs`). A server does not count an
+-- Keeps the server from counting the errors in a reply, and notes them instead (`scripts/muted_errors.rs`). A server does not count an
 -- error that has the field `ignore_error_stats_update`. It sets that itself for the error of a command, which it has counted already.
 local notes = require('notes')
 local muted_errors = {}
@@ -11,12 +11,13 @@ function muted_errors.is_scalar(value)
   return type(verbatim) == 'table' and type(rawget(verbatim, 'format')) == 'string' and type(rawget(verbatim, 'string')) == 'string'
 end
 
--- Adds the errors that the server will find in `reply` to `found`. A table may contain itself, and the server follows it until its stack
--- is full.
-function muted_errors.collect(reply, found)
-  local DEPTH_MAX = 8000
+-- Returns the errors that the server will find in `reply`, or nothing if that is nested too deeply. A table may contain itself.
+function muted_errors.collect(reply)
+  local DEPTH_MAX = 100
+  local found, is_too_deep = {}, false
   local function visit(value, depth)
-    if type(value) ~= 'table' or depth > DEPTH_MAX then return end
+    is_too_deep = is_too_deep or depth > DEPTH_MAX
+    if type(value) ~= 'table' or is_too_deep then return end
     if type(rawget(value, 'err')) == 'string' then return table.insert(found, value) end
     if muted_errors.is_scalar(value) then return end
     local map, set = rawget(value, 'map'), rawget(value, 'set')
@@ -32,26 +33,29 @@ function muted_errors.collect(reply, found)
     end
   end
   visit(reply, 1)
+  return not is_too_deep and found
 end
 
--- Mutes the errors in the `result` of a script. If it `has_returned`, that is its reply, and otherwise what it has raised.
-function muted_errors.mute(run, result, has_returned)
+-- Mutes the errors in the `reply` of a script. If that is not possible for all of them, it mutes none and returns false.
+function muted_errors.mute(run, reply)
   local CODE_BYTES = 32
-  local found, muted = {}, {}
-  if has_returned then
-    muted_errors.collect(result, found)
-  elseif type(result) == 'table' and type(rawget(result, 'err')) == 'string' then
-    found[1] = result
-  end
+  local found, counted = muted_errors.collect(reply), {}
+  if not found then return false end
   for _, problem in ipairs(found) do
-    if getmetatable(problem) == nil and problem.ignore_error_stats_update == nil and string.sub(problem.err, 1, 4) ~= 'ERR ' then
-      -- The server adds a blank and the script's line to a raised error.
-      notes.add(run, 'muted', string.sub(problem.err, 1, CODE_BYTES) .. (has_returned and '' or ' '), '')
-      muted[problem] = true
+    local flag = rawget(problem, 'ignore_error_stats_update')
+    -- weft counts the code ERR itself.
+    if flag ~= true and string.sub(problem.err, 1, 4) ~= 'ERR ' then
+      if flag ~= nil or getmetatable(problem) ~= nil then return false end
+      table.insert(counted, problem)
     end
   end
-  -- A reply may have the same table several times, so this comes after all notes. It may also list the table's fields, so these stay.
-  for problem in pairs(muted) do setmetatable(problem, { __index = { ignore_error_stats_update = true } }) end
+  -- The reply may also list the fields of an error, so the flag is inherited.
+  local muted = { __index = { ignore_error_stats_update = true } }
+  for _, problem in ipairs(counted) do
+    notes.add(run, 'muted', string.sub(problem.err, 1, CODE_BYTES), '')
+    setmetatable(problem, muted)
+  end
+  return true
 end
 
 return muted_errors

@@ -7,8 +7,8 @@
 -- again (`o`), that weft wants to hear what it needs of its declared keys (`u`), that it may use stand-ins (`s`), and that it is in a
 -- group, whose errors are all muted (`q`).
 -- luacheck: globals KEYS
-local argument, calls, copies = require('argument'), require('calls'), require('copies')
-local general, muted_errors = require('general'), require('muted_errors')
+local calls, copies, general = require('calls'), require('copies'), require('general')
+local muted_errors, notes = require('muted_errors'), require('notes')
 local scope = {}
 
 -- Reads the lists in ARGV. Returns them by their names, and the position of their last word.
@@ -93,32 +93,16 @@ function scope.open(run, described)
     return ...
   end
 
-  -- Runs the script, and mutes its errors if weft may repeat it. An error is raised again as in `scope/declared.lua`.
+  -- Runs the script, and mutes the errors in its reply if weft may repeat it. An error that the script raises goes straight to the server,
+  -- because a script can notice a protected call around it.
   local function finish(script)
-    local handler = rawget(_G, '__redis__err__handler')
-    if not handler then return script() end
-    -- `error(text, level)` adds the position of the function at that level of the stack, and a server has none above the script. Each
-    -- tail call counts as a level without a position, so these move `finish` far above the levels that scripts pass.
-    local levels = 16
-    local function descend()
-      levels = levels - 1
-      if levels > 0 then return descend() end
-      return script()
-    end
-    local has_returned, result = xpcall(descend, handler)
-    -- SCRIPT KILL strikes again in the next function, which must not be the handler. An empty one at the same line keeps the error's text.
-    local line = not has_returned and type(result) == 'table' and rawget(result, 'line')
-    if type(line) == 'number' and string.find(tostring(rawget(result, 'err')), 'killed by user', 1, true) then
-      loadstring(string.rep('\n', line - 1) .. 'return', rawget(result, 'source'))()
-    end
-    argument.is_internal('')
-    if run.refused then
-      if has_returned then error({ err = run.refused }) end
-    elseif state.guessed and next(state.guessed) or string.find(run.letters, 'q', 1, true) then
-      muted_errors.mute(run, result, has_returned)
-    end
-    if has_returned then return result end
-    error(type(result) == 'table' and setmetatable({}, { __index = result, __newindex = {} }) or result, 0)
+    local reply = script()
+    if run.refused then error({ err = run.refused }) end
+    local is_in_group = string.find(run.letters, 'q', 1, true)
+    local may_be_repeated = is_in_group or state.guessed and next(state.guessed)
+    if not may_be_repeated or muted_errors.mute(run, reply) or not is_in_group then return reply end
+    -- The server must not see this reply, so the call leaves its group and runs again alone.
+    notes.add(run, 'stop', '', '')
   end
 
   return shift, checker, attempt, finish, step, repeated
