@@ -9,6 +9,7 @@
 //! |---|---|
 //! | that another latch of a member is taken | that member waits for it in another group, and in the end for all of its latches |
 //! | that members are unfit, such as slow scripts | they run alone, and the others try again |
+//! | the same in a later try | they run alone at their place in the order, between the others |
 //! | that one owner keeps a lock for long, or any other error with nothing applied | it tries again in four parts, down to single members |
 //! | an unhealthy shard | each member goes on alone |
 //!
@@ -161,7 +162,7 @@ impl<W: HeldWork> HoldGroups<W> {
         let is_blocked = |member: &mut Member<Queued<W>>| member.work.is_last_join && latched.try_add(&member.wanted).is_err();
         let blocked = Vec::from_iter(members.extract_if(.., is_blocked));
         add_latches(&mut members, &mut latched);
-        let mut parts = self.attempt(members, latched).await;
+        let mut parts = self.attempt(members, latched, false).await;
         if !blocked.is_empty() {
             parts.push(blocked);
         }
@@ -171,14 +172,14 @@ impl<W: HeldWork> HoldGroups<W> {
             // These members have had their turn, so they do not queue again behind later groups.
             let wanted = LatchRequest::union(members.iter().map(|member| &member.wanted));
             match timeout_at(earliest_deadline(&members), self.waits.latches.take_ahead(&wanted)).await {
-                Ok(latched) => parts.extend(self.attempt(members, latched).await.into_iter().rev()),
+                Ok(latched) => parts.extend(self.attempt(members, latched, true).await.into_iter().rev()),
                 Err(_) => tell_unfit(members),
             }
         }
     }
 
     /// Runs `members` under one hold. Returns the parts that have to try again.
-    async fn attempt(&self, mut members: Members<W>, latched: LatchGuard) -> Vec<Members<W>> {
+    async fn attempt(&self, mut members: Members<W>, latched: LatchGuard, is_retry: bool) -> Vec<Members<W>> {
         if members.len() <= 1 {
             if let Some(member) = members.pop() {
                 member.tell(Told::Latched(latched));
@@ -208,6 +209,8 @@ impl<W: HeldWork> HoldGroups<W> {
                 let expired = (0..members.len()).filter(|index| members[*index].deadline <= now).collect();
                 divide(members, expired)
             }
+            // The data may decide which call is slow, such as every tenth one. If these left again, others would take their places.
+            Err(GroupFailure::Unfit(unfit)) if is_retry => isolate(members, &unfit),
             Err(GroupFailure::Unfit(unfit)) => divide(members, unfit),
         }
     }
@@ -246,6 +249,18 @@ fn divide<W: HeldWork>(members: Members<W>, unfit: Vec<usize>) -> Vec<Members<W>
         }
         match parts.last_mut() {
             Some(part) if part.len() < size => part.push(member),
+            _ => parts.push(vec![member]),
+        }
+    }
+    parts
+}
+
+/// The parts in which `members` try again in the same order. Each of those with the indexes `unfit` is a part of its own.
+fn isolate<W: HeldWork>(members: Members<W>, unfit: &[usize]) -> Vec<Members<W>> {
+    let mut parts: Vec<Members<W>> = Vec::new();
+    for (index, member) in members.into_iter().enumerate() {
+        match parts.last_mut() {
+            Some(part) if !unfit.contains(&index) && !unfit.contains(&(index - 1)) => part.push(member),
             _ => parts.push(vec![member]),
         }
     }
