@@ -73,7 +73,7 @@ impl fmt::Display for Ungrouped {
             Self::Large => write!(f, "it has more than {KEYS_MAX} keys or {} KiB", BYTES_MAX / 1024),
             Self::CostlyCommand => f.write_str("it may call a command that can take long, such as SORT or SUNION"),
             Self::CountedErrors => {
-                f.write_str("INFO could count its errors twice, as with error() of a table, RESTORE, HyperLogLogs or consumer groups")
+                f.write_str("INFO could count its errors twice, as with error({}), metatables, RESTORE, PFADD or consumer groups")
             }
             Self::Slow => f.write_str("its calls take too long"),
         }
@@ -158,10 +158,17 @@ fn may_call(analysis: &Analysis, prefixes: &[&str]) -> bool {
     commands.iter().any(|spec| prefixes.iter().any(|prefix| spec.name.starts_with(prefix)))
 }
 
-/// Ends the computation of a group if the sandbox has stopped some of its scripts in the run `worked`. `search` then names them.
-pub(crate) fn refuse_slow(search: &mut Search, worked: &Worked) -> Result<(), ExecError> {
-    search.slow = worked.notes.iter().filter(|(_, notes)| notes.was_stopped).map(|(index, _)| *index).collect();
-    end_if_any_is_slow(search)
+/// Ends the computation of a group if the run `worked` lacks the replies of some of its scripts. `search` then names them.
+pub(crate) fn refuse_unfinished(search: &mut Search, worked: &Worked) -> Result<(), ExecError> {
+    search.unfit.clear();
+    for (index, notes) in &worked.notes {
+        if notes.was_stopped {
+            search.unfit.push((*index, Ungrouped::Slow));
+        } else if notes.has_withheld_reply {
+            search.unfit.push((*index, Ungrouped::CountedErrors));
+        }
+    }
+    end_if_any_is_unfit(search)
 }
 
 /// Ends the computation of a group before its `commands` read much of large `items`. `search` then names those that may do so.
@@ -176,8 +183,8 @@ pub(crate) fn refuse_heavy(search: &mut Search, commands: &[CrossShardCommand], 
     let is_heavy = |item: &&Item| is_much_fetched(item) || is_fetch_long && passes(item) > 0;
     let heavy = Vec::from_iter(items.iter().filter(is_heavy).map(|item| &item.key[..]));
     let is_slow = |command: &CrossShardCommand| command.has_linear_command && command.key_names().any(|key| heavy.contains(&key));
-    search.slow = (0..commands.len()).filter(|index| is_slow(&commands[*index])).collect();
-    end_if_any_is_slow(search)
+    search.unfit = (0..commands.len()).filter(|index| is_slow(&commands[*index])).map(|index| (index, Ungrouped::Slow)).collect();
+    end_if_any_is_unfit(search)
 }
 
 fn is_much_fetched(item: &Item) -> bool {
@@ -200,8 +207,8 @@ pub(crate) fn is_linear(spec: &CommandSpec) -> bool {
     is_slow_read || matches!(spec.name, "lrem" | "linsert")
 }
 
-fn end_if_any_is_slow(search: &Search) -> Result<(), ExecError> {
-    if search.slow.is_empty() {
+fn end_if_any_is_unfit(search: &Search) -> Result<(), ExecError> {
+    if search.unfit.is_empty() {
         return Ok(());
     }
     // No client gets this error: each call runs again.

@@ -125,7 +125,7 @@ impl Computations {
                 return Err(Setback::Again);
             }
             if search.is_group {
-                group::refuse_slow(search, &worked)?;
+                group::refuse_unfinished(search, &worked)?;
             }
             search.learn(job.commands, items, &worked);
             // If the first script that has ended early had real data, it is just long.

@@ -33,7 +33,7 @@ use crate::copy::compute_shard::Worked;
 use crate::copy::image::{self, Image, Item};
 use crate::partial_copy::Wants;
 use crate::sandbox::notes::Guess;
-use crate::{CrossShardCommand, Round, Setback};
+use crate::{CrossShardCommand, Round, Setback, Ungrouped};
 
 /// What the runs of one call have found so far.
 #[derive(Default)]
@@ -51,10 +51,10 @@ pub struct Search {
     pub is_group: bool,
     /// Several calls of that group come from one pipeline.
     pub has_pipeline: bool,
-    /// The commands may [join a group](crate::Ungrouped), or another one, if they find a key that others wait for.
+    /// The commands may [join a group](Ungrouped), or another one, if they find a key that others wait for.
     pub may_group: bool,
-    /// After an error of a group: the indexes of the scripts that were too slow for it.
-    pub slow: Vec<usize>,
+    /// After an error of a group: the index of each script that has to leave it, and why.
+    pub unfit: Vec<(usize, Ungrouped)>,
     /// How many scripts have written in the last run.
     pub(super) writers: usize,
     /// How many undeclared keys the scripts may use together.

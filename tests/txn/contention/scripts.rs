@@ -47,6 +47,14 @@ impl Sale {
         self.admin.metric("weft_ways_total{way=\"script_group\"}")
     }
 
+    /// The `field` of `script` in WEFT SCRIPTS.
+    fn usage(&self, script: &str, field: &str) -> Reply {
+        let digest = sha1_smol::Sha1::from(script).digest().to_string();
+        let scripts = self.client().call("WEFT SCRIPTS");
+        let row = scripts.items().unwrap().iter().filter_map(Reply::items).find(|row| row[1] == digest.as_str().into()).unwrap();
+        row.chunks(2).find(|pair| pair[0] == field.into()).unwrap()[1].clone()
+    }
+
     /// Lets each client send its request while the stock is locked, so that all of them wait together. Returns their replies.
     fn all_at_once(&self, requests: &mut [(Client, Vec<u8>)]) -> Vec<Reply> {
         self.while_locked(|| requests.iter_mut().for_each(|(client, request)| client.send_raw(request)));
@@ -445,6 +453,50 @@ fn a_slow_or_large_call_leaves_its_group_and_fails_no_other() {
     assert!(sale.groups() >= 1.0);
     sale.client().must_bulk(&["GET", &sale.stock], "84");
     must_have_no_locks(&sale.shards);
+}
+
+#[test]
+fn a_group_in_which_every_tenth_call_is_slow_runs_only_a_few_times() {
+    const BUYERS: usize = 60;
+    const COUNT: &str = "redis.call('GETBIT', KEYS[2], 0) redis.call('INCR', KEYS[2]) local count = redis.call('INCR', KEYS[1]) \
+        if count % 10 == 1 then for _ = 1, 1000000 do end end return count";
+    let sale = Sale::start(Mode::Static, 5);
+    let mut requests = Vec::from_iter((0..BUYERS).map(|buyer| (sale.client(), sale.call(COUNT, buyer, &[]))));
+    let replies = sale.all_at_once(&mut requests);
+    assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (6..6 + BUYERS as i64).collect());
+    let runs: usize = sale.shards.servers().iter().map(|server| server.calls("getbit")).sum();
+    // If the slow calls left at each try, the group would run about nine times.
+    assert!(runs <= 5 * BUYERS, "{runs} runs");
+    assert_eq!(sale.usage(COUNT, "runs"), Reply::Integer(runs as i64));
+    must_have_no_locks(&sale.shards);
+}
+
+#[test]
+fn a_client_whose_call_was_slow_wastes_no_run_of_the_next_group() {
+    const SPIN: &str = "for _ = 1, tonumber(ARGV[1]) do end redis.call('INCR', KEYS[2]) return redis.call('DECR', KEYS[1])";
+    let sale = Sale::start(Mode::Static, 100);
+    let steps = |buyer: usize| if buyer == 3 { "1000000" } else { "10" };
+    let mut requests = Vec::from_iter((0..10).map(|buyer| (sale.client(), sale.call(SPIN, buyer, &[steps(buyer)]))));
+    sale.all_at_once(&mut requests);
+    let (groups, runs) = (sale.groups(), number(&sale.usage(SPIN, "runs")));
+    let replies = sale.all_at_once(&mut requests);
+    assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (80..90).collect());
+    assert_eq!(sale.usage(SPIN, "runs"), Reply::Integer(runs + 10));
+    assert!(sale.groups() > groups);
+}
+
+#[test]
+fn a_script_whose_error_cannot_be_muted_stops_trying_groups() {
+    const COUNT: &str = "redis.call('INCR', KEYS[2]) local count = redis.call('INCR', KEYS[1]) \
+        if count % 10 == 5 then return setmetatable({ err = 'OWN object' }, {}) end return count";
+    let sale = Sale::start(Mode::Static, 0);
+    let mut requests = Vec::from_iter((0..10).map(|buyer| (sale.client(), sale.call(COUNT, buyer, &[]))));
+    sale.all_at_once(&mut requests);
+    let (groups, runs) = (sale.groups(), number(&sale.usage(COUNT, "runs")));
+    sale.all_at_once(&mut requests);
+    assert_eq!((sale.groups(), number(&sale.usage(COUNT, "runs"))), (groups, runs + 10));
+    assert!(sale.usage(COUNT, "ungrouped-reason").text().unwrap().contains("metatables"));
+    must_count_errors(&sale, "OWN", 2);
 }
 
 #[test]

@@ -33,10 +33,20 @@ pub(crate) struct Usage {
     unproven: Option<Unproven>,
     /// Why the latest call on copies that could not join a group could not. `None` if all could.
     ungrouped: Option<Ungrouped>,
-    /// Its calls were too slow for a group. They join none until then, and until `calls` has reached that number.
-    slow_until: Option<(Instant, u64)>,
+    /// Set when its calls had to leave a group.
+    bar: Option<Bar>,
+    /// For each client whose call had to leave a group, how many more of its calls run alone.
+    barred_clients: HashMap<u64, u32>,
     /// The latest cross-shard calls. A reader analyses them without the lock.
     latest: Arc<ScriptCalls>,
+}
+
+/// Keeps the calls of a script out of groups until a `time` has passed, and the script has had so many `calls`.
+#[derive(Clone, Copy, Debug)]
+struct Bar {
+    reason: Ungrouped,
+    time: Instant,
+    calls: u64,
 }
 
 impl Usages {
@@ -59,27 +69,40 @@ impl Usages {
         self.update(&name(request), |usage| usage.unproven = Some(reason));
     }
 
-    /// Notes the `obstacle` that keeps the call `request` out of groups. Returns it, or else one that earlier calls have shown.
-    pub(crate) fn note_obstacle(&self, request: &Request, mut obstacle: Option<Ungrouped>) -> Option<Ungrouped> {
+    /// Notes the `obstacle` that keeps the call `request` of `client` out of groups. Returns it, or else one that earlier calls have shown.
+    pub(crate) fn note_obstacle(&self, request: &Request, client: u64, mut obstacle: Option<Ungrouped>) -> Option<Ungrouped> {
         self.update(&name(request), |usage| {
-            obstacle = obstacle.or(usage.is_slow(Instant::now()).then_some(Ungrouped::Slow));
+            let is_client_barred = usage.count_barred_call(client);
+            obstacle = obstacle.or(usage.barred_for(Instant::now())).or(is_client_barred.then_some(Ungrouped::Slow));
             usage.ungrouped = obstacle.or(usage.ungrouped);
         });
         obstacle
     }
 
-    /// Notes that many calls of the script of `request` were too slow for their group.
-    pub(crate) fn note_slow(&self, request: &Request) {
+    /// Keeps the next calls of the script of `request` out of groups, which its calls had to leave for this `reason`.
+    pub(crate) fn bar(&self, request: &Request, reason: Ungrouped) {
         self.update(&name(request), |usage| {
-            usage.slow_until = Some((Instant::now() + SLOW_TIME, usage.calls + SLOW_CALLS));
-            usage.ungrouped = Some(Ungrouped::Slow);
+            usage.bar = Some(Bar { reason, time: Instant::now() + BAR_TIME, calls: usage.calls + BAR_CALLS });
+            usage.ungrouped = Some(reason);
         });
     }
 
-    /// Whether [`note_slow`](Self::note_slow) has lately been called for the script of `request`.
-    pub(crate) fn is_slow(&self, request: &Request) -> bool {
+    /// The same for the next calls of one `client`.
+    pub(crate) fn bar_client(&self, request: &Request, client: u64) {
+        self.update(&name(request), |usage| {
+            // Clients that have left keep their entries until then.
+            if usage.barred_clients.len() >= BARRED_CLIENTS_MAX {
+                usage.barred_clients.clear();
+            }
+            usage.barred_clients.insert(client, CLIENT_BAR_CALLS);
+        });
+    }
+
+    /// Whether earlier calls keep the call `request` of `client` out of groups.
+    pub(crate) fn is_barred(&self, request: &Request, client: u64) -> bool {
         let name = name(request);
-        self.lock().get(&name[..]).is_some_and(|usage| usage.is_slow(Instant::now()))
+        let is_barred = |usage: &Usage| usage.barred_for(Instant::now()).is_some() || usage.barred_clients.contains_key(&client);
+        self.lock().get(&name[..]).is_some_and(is_barred)
     }
 
     /// Notes a call that `search` has computed on copies.
@@ -173,8 +196,18 @@ impl Usages {
 }
 
 impl Usage {
-    fn is_slow(&self, now: Instant) -> bool {
-        self.slow_until.is_some_and(|(time, calls)| now < time || self.calls < calls)
+    fn barred_for(&self, now: Instant) -> Option<Ungrouped> {
+        self.bar.filter(|bar| now < bar.time || self.calls < bar.calls).map(|bar| bar.reason)
+    }
+
+    /// Counts a call of `client` against its bar. Returns whether it has one.
+    fn count_barred_call(&mut self, client: u64) -> bool {
+        let Some(left) = self.barred_clients.get_mut(&client) else { return false };
+        *left -= 1;
+        if *left == 0 {
+            self.barred_clients.remove(&client);
+        }
+        true
     }
 }
 
@@ -201,9 +234,13 @@ fn name(request: &Request) -> SmallVec<[u8; 64]> {
     name
 }
 
-/// How long the calls of a slow script stay out of groups. Without the count, each burst of a rarely called script would try one in vain.
-const SLOW_TIME: Duration = Duration::from_secs(1);
-const SLOW_CALLS: u64 = 256;
+/// How long the calls of a barred script stay out of groups. Without the count, each burst of a rarely called script would try one in vain.
+const BAR_TIME: Duration = Duration::from_secs(1);
+const BAR_CALLS: u64 = 256;
+
+/// After so many calls alone, one more wasted run of a group adds only a few percent to the shards' work.
+const CLIENT_BAR_CALLS: u32 = 64;
+const BARRED_CLIENTS_MAX: usize = 256;
 
 const KEPT_MAX: usize = 1_000;
 
@@ -220,11 +257,24 @@ mod tests {
     fn a_pause_alone_does_not_bring_a_slow_script_back_into_groups() {
         let usages = Usages::default();
         let call = Request::new(&["EVALSHA", "slow", "0"]);
-        usages.note_slow(&call);
-        let later = Instant::now() + SLOW_TIME;
-        assert!(usages.costliest()[0].1.is_slow(later));
-        usages.note(&call, SLOW_CALLS, SLOW_CALLS, Duration::ZERO);
-        assert!(!usages.costliest()[0].1.is_slow(later));
+        usages.bar(&call, Ungrouped::Slow);
+        let later = Instant::now() + BAR_TIME;
+        assert_eq!(usages.costliest()[0].1.barred_for(later), Some(Ungrouped::Slow));
+        usages.note(&call, BAR_CALLS, BAR_CALLS, Duration::ZERO);
+        assert_eq!(usages.costliest()[0].1.barred_for(later), None);
+    }
+
+    #[test]
+    fn a_barred_client_returns_to_groups_and_bars_no_other() {
+        let usages = Usages::default();
+        let call = Request::new(&["EVALSHA", "slow", "0"]);
+        usages.bar_client(&call, 1);
+        assert_eq!([1, 2].map(|client| usages.is_barred(&call, client)), [true, false]);
+        assert_eq!(usages.note_obstacle(&call, 2, None), None);
+        for _ in 0..CLIENT_BAR_CALLS {
+            assert_eq!(usages.note_obstacle(&call, 1, None), Some(Ungrouped::Slow));
+        }
+        assert_eq!(usages.note_obstacle(&call, 1, None), None);
     }
 
     #[test]

@@ -28,12 +28,14 @@ pub struct Notes {
     pub(crate) scan: Option<[Bytes; 2]>,
     /// Its writes and its calls on partial copies, in order: the name of each, and what `calls.lua` notes of it.
     pub(crate) calls: Vec<[Bytes; 2]>,
-    /// It has used up the steps or the memory that this run allows, or it is in a group and its errors cannot be muted.
+    /// It has used up the steps or the memory that this run allows.
     pub(crate) was_stopped: bool,
     /// What it has needed at positions of KEYS: at all of them if weft has asked for that, and otherwise where it had less.
     pub(crate) used: Vec<(usize, Need)>,
     /// The beginnings of its errors that the server [has not counted](crate::muted_errors).
     pub(crate) muted_errors: Vec<Bytes>,
+    /// It is in a group, and has withheld a reply whose errors cannot be muted.
+    pub(crate) has_withheld_reply: bool,
     /// The script's questions about all keys, as the sandbox names them.
     pub views: Vec<Bytes>,
     /// What others are to hear of, in order. The messages that it published: PUBLISH or SPUBLISH, the channel and the text. Its calls,
@@ -109,6 +111,7 @@ impl Notes {
                 b"scan" => notes.scan = Some([name, text]),
                 b"on" => notes.calls.push([name, text]),
                 b"muted" => notes.muted_errors.push(name),
+                b"unmuted" => notes.has_withheld_reply = true,
                 b"stop" => notes.was_stopped = true,
                 b"used" => notes.used.push((number(&name)?, Need::of(*text.first().ok_or(ExecError::Unreachable)?))),
                 b"view" => {

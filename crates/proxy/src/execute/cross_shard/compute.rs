@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use weft_metrics::Limit;
@@ -101,7 +101,7 @@ impl Services {
         let computed = self.apply_analysis(command, &analysis);
         self.tracker.remember_given(&computed);
         let obstacle = if source.is_function() { Some(Ungrouped::UnknownKeys) } else { command.group_obstacle(&analysis) };
-        Ok(cache.usages.note_obstacle(&command.request, obstacle).is_none())
+        Ok(cache.usages.note_obstacle(&command.request, executor.client_id, obstacle).is_none())
     }
 
     /// Gives `command` the keys that it is sure to use by the `analysis` of its script, and narrows its locks. Returns their names.
@@ -128,7 +128,8 @@ impl Services {
         // Each further pass has more of their computed keys, of which there are few.
         let computed = loop {
             if search.may_group && commands.iter().any(|command| !command.keys.is_empty()) {
-                let calls = Rc::new(Calls { services: Rc::clone(&executor.services), commands: commands.clone(), proto });
+                let services = Rc::clone(&executor.services);
+                let calls = Rc::new(Calls { services, client_id: executor.client_id, commands: commands.clone(), proto });
                 match self.script_groups.admit(&calls, proto).await {
                     Ok(Turn::Alone(hold)) => search.begin_with(*hold),
                     Ok(Turn::InGroup(outcome)) => {
@@ -201,8 +202,11 @@ impl Services {
         let cache = &self.scripts.cache;
         if search.is_group {
             self.note_group(commands, search, computed.is_ok());
-            // These calls run again, and count then.
+            // These calls run again, and count as calls then.
             if computed.as_ref().is_err_and(|error| !error.may_be_applied()) {
+                for command in commands {
+                    cache.usages.note(&command.request, 0, search.runs, Duration::ZERO);
+                }
                 return;
             }
         }

@@ -11,7 +11,7 @@ use weft_metrics::Counter;
 use weft_redis::resp::Proto;
 use weft_routing::plan::Plan;
 use weft_routing::route::Place;
-use weft_scripts::{CrossShardCommand, Search};
+use weft_scripts::{CrossShardCommand, Search, Ungrouped};
 use weft_shards::upstream::reply_room;
 use weft_txn::hold::{GroupFailure, HeldWork, Hold};
 use weft_txn::{ExecError, Executed};
@@ -22,6 +22,7 @@ use crate::execute::{Executor, Services};
 /// The calls of one client, in their order. There are several if they come from a pipeline.
 pub(crate) struct Calls {
     pub(super) services: Rc<Services>,
+    pub(super) client_id: u64,
     pub(super) commands: Vec<CrossShardCommand>,
     pub(super) proto: Proto,
 }
@@ -82,8 +83,12 @@ impl HeldWork for Calls {
             Some(Ok((Executed::Replies(replies), notes))) => share_out(&owners, replies, notes),
             // Nothing is watched.
             Some(Ok((Executed::WatchBroken, _))) => return Err(GroupFailure::Error(ExecError::LockWait)),
-            Some(Err(error)) if search.slow.is_empty() => return Err(GroupFailure::Error(error)),
-            Some(Err(_)) => return Err(GroupFailure::Unfit(search.slow.iter().map(|index| owners[*index]).collect())),
+            Some(Err(error)) if search.unfit.is_empty() => return Err(GroupFailure::Error(error)),
+            Some(Err(_)) => {
+                let unfit = Vec::from_iter(search.unfit.iter().map(|(index, _)| owners[*index]));
+                unfit.iter().for_each(|member| members[*member].bar_client());
+                return Err(GroupFailure::Unfit(unfit));
+            }
         };
         let (mut commands, mut answers) = (commands.into_iter(), answers.into_iter());
         let outcome = |calls: &&Self| Outcome { commands: commands.by_ref().take(calls.commands.len()).collect(), answers: answers.next() };
@@ -92,6 +97,14 @@ impl HeldWork for Calls {
 }
 
 impl Calls {
+    /// Keeps the client's next calls of the script out of groups, because each slow call wastes a run of its group. A pipeline is split
+    /// instead.
+    fn bar_client(&self) {
+        if let [command] = &self.commands[..] {
+            self.services.scripts.cache.usages.bar_client(&command.request, self.client_id);
+        }
+    }
+
     fn bytes(&self) -> usize {
         self.commands.iter().map(|command| command.request.bytes().len()).sum()
     }
@@ -106,7 +119,8 @@ impl Executor {
         let analysis = services.scripts.cache.analysis_of_known(command.spec, &command.request)?;
         command.caller.clone_from(&self.caller);
         services.apply_analysis(&mut command, &analysis);
-        let may_join = command.group_obstacle(&analysis).is_none() && !services.scripts.cache.usages.is_slow(&command.request);
+        let may_join =
+            command.group_obstacle(&analysis).is_none() && !services.scripts.cache.usages.is_barred(&command.request, self.client_id);
         let conditional = Vec::from_iter(command.conditional_keys().map(Bytes::copy_from_slice));
         command.add_hidden_keys(&conditional, &services.upstreams.map()).ok()?;
         let are_well = command.places().all(|place| services.engine.shards.is_well(place.shard));
@@ -122,17 +136,18 @@ impl Executor {
 }
 
 impl Services {
-    /// Records how a group of `commands` has fared. If many calls of a script were too slow for it, its next calls run alone for a while.
+    /// Records how a group of `commands` has fared. The next calls of a script run alone for a while if many of its calls were too slow
+    /// for the group, or if one had errors that cannot be muted.
     pub(super) fn note_group(&self, commands: &[CrossShardCommand], search: &Search, has_succeeded: bool) {
         self.counts.add(Counter::WayScriptGroup, u64::from(has_succeeded));
-        let Some(first) = search.slow.first() else { return };
-        let is_same_script = |index: &usize| commands[*index].source == commands[*first].source;
-        let slow = search.slow.iter().copied().filter(is_same_script).count();
+        let Some(&(first, reason)) = search.unfit.first() else { return };
+        let is_same_script = |index: &usize| commands[*index].source == commands[first].source;
+        let unfit = search.unfit.iter().filter(|(index, _)| is_same_script(index)).count();
         let all = (0..commands.len()).filter(is_same_script).count();
         // A slow client just leaves its group. A pipeline is split until its slow calls are alone, and runs them in vain at each split.
-        let is_many = if search.has_pipeline { 16 * slow > all } else { 2 * slow > all };
-        if is_many {
-            self.scripts.cache.usages.note_slow(&commands[*first].request);
+        let is_many = if search.has_pipeline { 16 * unfit > all } else { 2 * unfit > all };
+        if is_many || reason == Ungrouped::CountedErrors {
+            self.scripts.cache.usages.bar(&commands[first].request, reason);
         }
     }
 }

@@ -102,7 +102,7 @@ function scope.open(run, described)
     local may_be_repeated = is_in_group or state.guessed and next(state.guessed)
     if not may_be_repeated or muted_errors.mute(run, reply) or not is_in_group then return reply end
     -- The server must not see this reply, so the call leaves its group and runs again alone.
-    notes.add(run, 'stop', '', '')
+    notes.add(run, 'unmuted', '', '')
   end
 
   return shift, checker, attempt, finish, step, repeated
