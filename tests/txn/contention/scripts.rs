@@ -486,6 +486,22 @@ fn a_client_whose_call_was_slow_wastes_no_run_of_the_next_group() {
 }
 
 #[test]
+fn slow_calls_of_clients_that_connect_for_each_call_soon_stop_wasting_runs() {
+    const SPIN: &str = "for _ = 1, tonumber(ARGV[1]) do end redis.call('INCR', KEYS[2]) return redis.call('DECR', KEYS[1])";
+    let sale = Sale::start(Mode::Static, 1000);
+    let steps = |buyer: usize| if buyer % 3 == 1 { "100000" } else { "10" };
+    let mut runs = Vec::new();
+    for _ in 0..6 {
+        let mut requests = Vec::from_iter((0..30).map(|buyer| (sale.client(), sale.call(SPIN, buyer, &[steps(buyer)]))));
+        sale.all_at_once(&mut requests);
+        runs.push(number(&sale.usage(SPIN, "runs")));
+    }
+    assert_eq!(runs[5] - runs[4], 30, "{runs:?}");
+    assert_eq!(sale.usage(SPIN, "ungrouped-reason"), "its calls take too long".into());
+    sale.client().must_bulk(&["GET", &sale.stock], "820");
+}
+
+#[test]
 fn a_script_whose_error_cannot_be_muted_stops_trying_groups() {
     const COUNT: &str = "redis.call('INCR', KEYS[2]) local count = redis.call('INCR', KEYS[1]) \
         if count % 10 == 5 then return setmetatable({ err = 'OWN object' }, {}) end return count";

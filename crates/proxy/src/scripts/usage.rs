@@ -12,6 +12,8 @@ use weft_redis::resp::{ReplyWriter, Request};
 use weft_routing::slot_map::Mode;
 use weft_scripts::{CrossShardCommand, Profile, Search, Ungrouped};
 
+use super::group_backoff::GroupBackoff;
+
 /// The usage of scripts by their digest, and of functions by their name.
 #[derive(Debug, Default)]
 pub(crate) struct Usages(Mutex<HashMap<Vec<u8>, Usage>>);
@@ -33,20 +35,9 @@ pub(crate) struct Usage {
     unproven: Option<Unproven>,
     /// Why the latest call on copies that could not join a group could not. `None` if all could.
     ungrouped: Option<Ungrouped>,
-    /// Set when its calls had to leave a group.
-    bar: Option<Bar>,
-    /// For each client whose call had to leave a group, how many more of its calls run alone.
-    barred_clients: HashMap<u64, u32>,
+    backoff: GroupBackoff,
     /// The latest cross-shard calls. A reader analyses them without the lock.
     latest: Arc<ScriptCalls>,
-}
-
-/// Keeps the calls of a script out of groups until a `time` has passed, and the script has had so many `calls`.
-#[derive(Clone, Copy, Debug)]
-struct Bar {
-    reason: Ungrouped,
-    time: Instant,
-    calls: u64,
 }
 
 impl Usages {
@@ -72,8 +63,8 @@ impl Usages {
     /// Notes the `obstacle` that keeps the call `request` of `client` out of groups. Returns it, or else one that earlier calls have shown.
     pub(crate) fn note_obstacle(&self, request: &Request, client: u64, mut obstacle: Option<Ungrouped>) -> Option<Ungrouped> {
         self.update(&name(request), |usage| {
-            let is_client_barred = usage.count_barred_call(client);
-            obstacle = obstacle.or(usage.barred_for(Instant::now())).or(is_client_barred.then_some(Ungrouped::Slow));
+            obstacle = obstacle.or(usage.backoff.obstacle(client, Instant::now()));
+            usage.backoff.note_call(client);
             usage.ungrouped = obstacle.or(usage.ungrouped);
         });
         obstacle
@@ -82,27 +73,23 @@ impl Usages {
     /// Keeps the next calls of the script of `request` out of groups, which its calls had to leave for this `reason`.
     pub(crate) fn bar(&self, request: &Request, reason: Ungrouped) {
         self.update(&name(request), |usage| {
-            usage.bar = Some(Bar { reason, time: Instant::now() + BAR_TIME, calls: usage.calls + BAR_CALLS });
+            usage.backoff.bar(reason, Instant::now());
             usage.ungrouped = Some(reason);
         });
     }
 
-    /// The same for the next calls of one `client`.
-    pub(crate) fn bar_client(&self, request: &Request, client: u64) {
+    /// Notes that the call `request` was too slow for its group. The next calls of its `client` run alone.
+    pub(crate) fn note_slow(&self, request: &Request, client: Option<u64>) {
         self.update(&name(request), |usage| {
-            // Clients that have left keep their entries until then.
-            if usage.barred_clients.len() >= BARRED_CLIENTS_MAX {
-                usage.barred_clients.clear();
-            }
-            usage.barred_clients.insert(client, CLIENT_BAR_CALLS);
+            usage.backoff.note_slow(client);
+            usage.ungrouped = Some(Ungrouped::Slow);
         });
     }
 
     /// Whether earlier calls keep the call `request` of `client` out of groups.
     pub(crate) fn is_barred(&self, request: &Request, client: u64) -> bool {
         let name = name(request);
-        let is_barred = |usage: &Usage| usage.barred_for(Instant::now()).is_some() || usage.barred_clients.contains_key(&client);
-        self.lock().get(&name[..]).is_some_and(is_barred)
+        self.lock().get(&name[..]).is_some_and(|usage| usage.backoff.obstacle(client, Instant::now()).is_some())
     }
 
     /// Notes a call that `search` has computed on copies.
@@ -195,22 +182,6 @@ impl Usages {
     }
 }
 
-impl Usage {
-    fn barred_for(&self, now: Instant) -> Option<Ungrouped> {
-        self.bar.filter(|bar| now < bar.time || self.calls < bar.calls).map(|bar| bar.reason)
-    }
-
-    /// Counts a call of `client` against its bar. Returns whether it has one.
-    fn count_barred_call(&mut self, client: u64) -> bool {
-        let Some(left) = self.barred_clients.get_mut(&client) else { return false };
-        *left -= 1;
-        if *left == 0 {
-            self.barred_clients.remove(&client);
-        }
-        true
-    }
-}
-
 /// Writes the two fields of a map that say whether a script is proven, and if not, why.
 pub(crate) fn write_proof(reply: &mut ReplyWriter<'_>, unproven: Option<Unproven>) {
     reply.bulk(b"proven");
@@ -234,14 +205,6 @@ fn name(request: &Request) -> SmallVec<[u8; 64]> {
     name
 }
 
-/// How long the calls of a barred script stay out of groups. Without the count, each burst of a rarely called script would try one in vain.
-const BAR_TIME: Duration = Duration::from_secs(1);
-const BAR_CALLS: u64 = 256;
-
-/// After so many calls alone, one more wasted run of a group adds only a few percent to the shards' work.
-const CLIENT_BAR_CALLS: u32 = 64;
-const BARRED_CLIENTS_MAX: usize = 256;
-
 const KEPT_MAX: usize = 1_000;
 
 /// Each has four series in `/metrics`.
@@ -252,30 +215,6 @@ const NAME_BYTES_MAX: usize = 128;
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_pause_alone_does_not_bring_a_slow_script_back_into_groups() {
-        let usages = Usages::default();
-        let call = Request::new(&["EVALSHA", "slow", "0"]);
-        usages.bar(&call, Ungrouped::Slow);
-        let later = Instant::now() + BAR_TIME;
-        assert_eq!(usages.costliest()[0].1.barred_for(later), Some(Ungrouped::Slow));
-        usages.note(&call, BAR_CALLS, BAR_CALLS, Duration::ZERO);
-        assert_eq!(usages.costliest()[0].1.barred_for(later), None);
-    }
-
-    #[test]
-    fn a_barred_client_returns_to_groups_and_bars_no_other() {
-        let usages = Usages::default();
-        let call = Request::new(&["EVALSHA", "slow", "0"]);
-        usages.bar_client(&call, 1);
-        assert_eq!([1, 2].map(|client| usages.is_barred(&call, client)), [true, false]);
-        assert_eq!(usages.note_obstacle(&call, 2, None), None);
-        for _ in 0..CLIENT_BAR_CALLS {
-            assert_eq!(usages.note_obstacle(&call, 1, None), Some(Ungrouped::Slow));
-        }
-        assert_eq!(usages.note_obstacle(&call, 1, None), None);
-    }
 
     #[test]
     fn scripts_that_run_once_leave_room_for_the_costly_ones() {

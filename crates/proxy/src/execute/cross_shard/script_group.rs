@@ -85,9 +85,13 @@ impl HeldWork for Calls {
             Some(Ok((Executed::WatchBroken, _))) => return Err(GroupFailure::Error(ExecError::LockWait)),
             Some(Err(error)) if search.unfit.is_empty() => return Err(GroupFailure::Error(error)),
             Some(Err(_)) => {
-                let unfit = Vec::from_iter(search.unfit.iter().map(|(index, _)| owners[*index]));
-                unfit.iter().for_each(|member| members[*member].bar_client());
-                return Err(GroupFailure::Unfit(unfit));
+                for (index, _) in search.unfit.iter().filter(|(_, reason)| *reason == Ungrouped::Slow) {
+                    let member = members[owners[*index]];
+                    // A pipeline is split, so that its other calls can still share commits.
+                    let client = (!member.is_several()).then_some(member.client_id);
+                    services.scripts.cache.usages.note_slow(&commands[*index].request, client);
+                }
+                return Err(GroupFailure::Unfit(search.unfit.iter().map(|(index, _)| owners[*index]).collect()));
             }
         };
         let (mut commands, mut answers) = (commands.into_iter(), answers.into_iter());
@@ -97,14 +101,6 @@ impl HeldWork for Calls {
 }
 
 impl Calls {
-    /// Keeps the client's next calls of the script out of groups, because each slow call wastes a run of its group. A pipeline is split
-    /// instead.
-    fn bar_client(&self) {
-        if let [command] = &self.commands[..] {
-            self.services.scripts.cache.usages.bar_client(&command.request, self.client_id);
-        }
-    }
-
     fn bytes(&self) -> usize {
         self.commands.iter().map(|command| command.request.bytes().len()).sum()
     }
