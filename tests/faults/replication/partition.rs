@@ -118,18 +118,23 @@ impl Rig {
 }
 
 pub(crate) fn start_sentinel(port: u16, watched: &str, replicas: usize, environment: &[(String, String)]) -> (Process, u16, TempDir) {
-    let folder = tempfile::tempdir().unwrap();
-    let (file, mut command) = (folder.path().join("sentinel.conf"), Command::new(Flavor::main().program()));
-    let watch =
-        format!("sentinel monitor m 127.0.0.1 {watched} 1\nsentinel down-after-milliseconds m 600000\nsentinel failover-timeout m 3000");
-    std::fs::write(&file, format!("port {port}\nbind 127.0.0.1\n{watch}\n")).unwrap();
-    command.arg(&file).arg("--sentinel").envs(environment.iter().cloned());
-    let process = Process::start("the sentinel", command, folder.path().join("log"));
+    let (process, folder) = spawn_sentinel(port, watched, "", environment);
     eventually(PATIENCE, "the sentinel has heard from the replicas", || {
         let known = Client::try_connect(([127, 0, 0, 1], port).into()).map(|mut client| client.call("SENTINEL REPLICAS m"));
         known.is_ok_and(|known| known.items().unwrap().iter().filter(|one| one.items().unwrap().contains(&"ok".into())).count() == replicas)
     });
     (process, port, folder)
+}
+
+/// Starts a sentinel whose file ends with the lines `more`.
+fn spawn_sentinel(port: u16, watched: &str, more: &str, environment: &[(String, String)]) -> (Process, TempDir) {
+    let folder = tempfile::tempdir().unwrap();
+    let (file, mut command) = (folder.path().join("sentinel.conf"), Command::new(Flavor::main().program()));
+    let watch =
+        format!("sentinel monitor m 127.0.0.1 {watched} 1\nsentinel down-after-milliseconds m 600000\nsentinel failover-timeout m 3000");
+    std::fs::write(&file, format!("port {port}\nbind 127.0.0.1\n{watch}\n{more}")).unwrap();
+    command.arg(&file).arg("--sentinel").envs(environment.iter().cloned());
+    (Process::start("the sentinel", command, folder.path().join("log")), folder)
 }
 
 fn is_refusal(reply: &Reply) -> bool {
@@ -319,6 +324,39 @@ fn a_frozen_replica_fails_nothing_while_the_sentinels_hear_its_primary() {
 #[test]
 fn a_frozen_replica_fails_nothing_while_the_cluster_hears_its_primary() {
     must_serve_until_evidence_expires(Mode::Cluster);
+}
+
+/// The result of a transaction while the replica is frozen, two sentinels hear the primary in epoch 0, and a third takes it for a replica
+/// in `epoch`. That one tells neither the others nor the servers.
+fn transfer_beside_a_dissenting_sentinel(epoch: u64) -> Reply {
+    let shards = static_shards(2);
+    let (mut replica, other) = (shards.follower_of(0), Server::start(Flavor::main(), &[]));
+    let (primary, ports) = (shards.servers()[0].address().port().to_string(), [(); 3].map(|()| reserved_port()));
+    let _majority = [0, 1].map(|at| start_sentinel(ports[at].0, &primary, 1, &[]));
+    let silenced = ["PUBLISH", "SLAVEOF", "REPLICAOF"].map(|command| format!("sentinel rename-command m {command} NOTHING\n")).concat();
+    let view = format!("sentinel config-epoch m {epoch}\nsentinel known-replica m 127.0.0.1 {primary}\n{silenced}");
+    let _dissenter = spawn_sentinel(ports[2].0, &other.address().port().to_string(), &view, &[]);
+    eventually(PATIENCE, "the third sentinel listens", || Client::try_connect(([127, 0, 0, 1], ports[2].0).into()).is_ok());
+    let listed = ports.each_ref().map(|(port, _)| format!("127.0.0.1:{port}"));
+    let weft = Weft::setup(&shards).naming(&shards.servers()[0], &format!("sentinel: {{master: m, sentinels: {listed:?}}}")).start();
+    let mut client = weft.client();
+    replica.process().pause();
+    // The first transaction finds the replica absent, and waits for evidence.
+    send_transaction(&mut client, increments(&keys(&shards, 2, "first")));
+    client.receive();
+    send_transaction(&mut client, increments(&keys(&shards, 2, "second")));
+    client.receive()
+}
+
+#[test]
+fn sentinels_that_have_not_heard_of_a_finished_failover_give_no_evidence() {
+    let reply = transfer_beside_a_dissenting_sentinel(1);
+    assert!(is_refusal(&reply), "{reply:?}");
+}
+
+#[test]
+fn a_sentinel_without_a_higher_epoch_does_not_overrule_the_others() {
+    assert_eq!(transfer_beside_a_dissenting_sentinel(0), integers([1, 1]));
 }
 
 /// The old primary is an absent replica then, and the sentinels that have not led the failover know little of the new one.

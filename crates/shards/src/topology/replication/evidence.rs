@@ -3,7 +3,7 @@
 //! The *voters* of a shard are its sentinels, or the primaries of its cluster. A replica that falls silent may be on their side of a
 //! partition, and about to be promoted. So a vote counts without it only on one of two grounds:
 //!
-//! - A majority of the voters has heard from the primary since then, and none is replacing it.
+//! - A majority of the voters has heard from the primary since then, and none is replacing it or has replaced it.
 //! - The replica is dead: its primary has lost the connection, its port refuses new ones, and no voter has one.
 //!
 //! Either holds for a [`LEASE`].
@@ -61,6 +61,8 @@ pub(super) enum Stance {
     Misses,
     /// A failover is due, under way or over.
     Replaces,
+    /// It takes it for a replica, in a configuration of this `epoch`. So it has finished a failover, or has missed one.
+    Demotes { epoch: u64 },
 }
 
 impl Stance {
@@ -84,6 +86,8 @@ pub(super) struct Findings {
     pub(super) words: Vec<Option<Word>>,
     /// So many sentinels begin a failover when they miss the primary, whatever the others hear.
     pub(super) quorum: Option<usize>,
+    /// The highest epoch among the sentinels that name the primary.
+    pub(super) epoch: u64,
     /// When the ports of the absent replicas were tried, and which have refused.
     pub(super) closed: Option<(Instant, Vec<NodeAddr>)>,
     /// The cluster's nodes refuse beacons, so news of the primary takes seconds.
@@ -98,7 +102,9 @@ impl Findings {
     /// Until when a majority vouches for the primary that has heard from it `since` then.
     pub(super) fn vouched_until(&self, since: Option<Instant>) -> Option<Instant> {
         let count = |stance| self.testimonies().filter(|testimony| testimony.stance == stance).count();
-        if count(Stance::Replaces) > 0 || self.quorum.is_some_and(|quorum| count(Stance::Misses) >= quorum) {
+        // The other sentinels vouch for a primary that is back, until they hear of the higher epoch.
+        let is_replaced = self.testimonies().any(|testimony| matches!(testimony.stance, Stance::Demotes { epoch } if epoch > self.epoch));
+        if is_replaced || count(Stance::Replaces) > 0 || self.quorum.is_some_and(|quorum| count(Stance::Misses) >= quorum) {
             return None;
         }
         let mut ends = Vec::from_iter(self.testimonies().filter_map(|testimony| match testimony.stance {
@@ -125,7 +131,7 @@ pub(super) const LEASE: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
-    use super::Stance::{Abstains, Misses, Replaces};
+    use super::Stance::{Abstains, Demotes, Misses, Replaces};
     use super::*;
 
     #[test]
@@ -138,11 +144,13 @@ mod tests {
             (&[heard(5), heard(7), Misses], 2, Some(7)),
             (&[heard(5), heard(7), Misses], 1, None),
             (&[heard(5), heard(7), Replaces], 2, None),
+            (&[heard(5), heard(7), Demotes { epoch: 4 }], 2, None),
+            (&[heard(5), heard(7), Demotes { epoch: 3 }], 2, Some(7)),
             (&[heard(4), heard(7), heard(4)], 2, None),
             (&[heard(7), Abstains], 2, None),
         ] {
             let words = stances.iter().map(|&stance| Some(Word::Given(Testimony { stance, candidates: None }))).collect();
-            let findings = Findings { words, quorum: Some(quorum), ..Findings::default() };
+            let findings = Findings { words, quorum: Some(quorum), epoch: 3, ..Findings::default() };
             assert_eq!(findings.vouched_until(Some(at(5))), until.map(at), "{stances:?}");
         }
     }

@@ -52,6 +52,12 @@ impl Sentinel<'_> {
         Ok(allowed(redis::cmd("SENTINEL").arg(subject).arg(self.master).query_async(line).await)?)
     }
 
+    /// Notes the `epoch` in which this sentinel names the primary.
+    fn note_epoch(&self, epoch: u64) {
+        let mut findings = self.inquest.findings();
+        findings.epoch = findings.epoch.max(epoch);
+    }
+
     /// Sentinels may spell one server in several ways, so its run tells it too.
     fn is_primary(&self, instance: &Instance) -> bool {
         let (primary, facts) = (&self.inquest.primary, self.inquest.published.facts.borrow());
@@ -71,7 +77,9 @@ impl Voter for Sentinel<'_> {
         let asked = Instant::now();
         let master: Option<Instance> = self.ask(line, "MASTER").await?;
         let replicas: Option<Vec<Instance>> = self.ask(line, "REPLICAS").await?;
+        let epoch = master.as_ref().and_then(|master| number(master, "config-epoch")).unwrap_or(0);
         if let Some(master) = master.filter(|master| self.is_primary(master)) {
+            self.note_epoch(epoch);
             self.inquest.findings().quorum = master.get("quorum").and_then(|quorum| quorum.parse().ok());
             let candidates = replicas.map(|listed| candidates(&KnownReplicas::new(&master, listed)));
             return Ok(Testimony { stance: stance(&master, asked), candidates });
@@ -79,8 +87,13 @@ impl Voter for Sentinel<'_> {
         // The leader of a failover lists the new primary as a replica until all others follow it.
         let named: Option<Option<(String, u16)>> = self.ask(line, "GET-MASTER-ADDR-BY-NAME").await?;
         let is_named = named.flatten().and_then(|(host, port)| NodeAddr::new(&host, port)).as_ref() == Some(&self.inquest.primary);
-        let promoted = replicas.iter().flatten().find(|replica| self.is_primary(replica));
-        let stance = if is_named { promoted.map_or(Stance::heard_at(asked), |primary| stance(primary, asked)) } else { Stance::Abstains };
+        let as_replica = replicas.iter().flatten().find(|replica| self.is_primary(replica));
+        let stance = if is_named {
+            self.note_epoch(epoch);
+            as_replica.map_or(Stance::heard_at(asked), |primary| stance(primary, asked))
+        } else {
+            as_replica.map_or(Stance::Abstains, |_| Stance::Demotes { epoch })
+        };
         Ok(Testimony { stance, candidates: None })
     }
 }
