@@ -147,7 +147,7 @@ impl<'a> Case<'a> {
         let Some(wait) = command.wait().filter(|_| !is_error) else { return self.add(step) };
         if is_nil {
             // The command found nothing at its start, and nothing that it could take at its time-out.
-            if !Circumstances::may_have_queued(own, command, requests) && !self.known.may_be_silent(own.completed) {
+            if !Circumstances::may_have_queued(own, command, requests) && !self.known.may_be_unhealthy(own.completed) {
                 self.add(step.clone());
             }
             step.invoked += Duration::from_millis(wait) - TIMER_STEP;
@@ -164,7 +164,7 @@ impl<'a> Case<'a> {
             };
             let unread = command.key_list().filter(|key| !names.contains(&&Reply::Bulk(self.program.keys[*key].clone())));
             step.unread = unread.fold(0, |keys, key| keys | 1 << key);
-        } else if let Some(reply) = step.reply.as_ref().filter(|_| self.known.may_be_silent(own.completed)) {
+        } else if let Some(reply) = step.reply.as_ref().filter(|_| self.known.may_be_unhealthy(own.completed)) {
             step.unread = self.keys_at_other_shards(command, reply);
         }
         step.awaits = Some(match command.name() {

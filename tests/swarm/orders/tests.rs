@@ -210,6 +210,7 @@ fn is_explained_beside(holds: Vec<Range<Duration>>, features: &str, requests: &[
         has_lost_watches: vec![false],
         moved: Vec::new(),
         holds,
+        restarts: Vec::new(),
     };
     plain.begin(false);
     match explain(&Case::of(&program, requests, &known), plain) {
