@@ -32,8 +32,6 @@ pub(crate) struct Stage<'a> {
     pub(crate) moved: Mutex<Vec<Slot>>,
     /// The periods in which a wire has held bytes back.
     pub(crate) holds: Arc<Mutex<Vec<Range<Duration>>>>,
-    /// The periods in which the new server of a reshard was restarting.
-    pub(crate) restarts: Mutex<Vec<Range<Duration>>>,
     /// When the last pause of a weft ends. Its time-outs do not run before that.
     pub(crate) paused_until: Mutex<Duration>,
     /// The longest time that a request has taken, in milliseconds.
@@ -60,7 +58,6 @@ impl<'a> Stage<'a> {
             wants_flush: AtomicBool::new(false),
             moved: Mutex::default(),
             holds: Arc::default(),
-            restarts: Mutex::default(),
             paused_until: Mutex::default(),
             longest_ms: AtomicU64::new(0),
             marked: AtomicU64::new(0),

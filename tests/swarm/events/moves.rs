@@ -126,9 +126,7 @@ impl Conductor<'_, '_> {
                     Some(1) if crate::swarm::orders::normal::has_exact_groups(self.stage.world) => {}
                     Some(1) => {
                         self.note("the new server restarts");
-                        let start = self.stage.now();
                         new.restart();
-                        self.stage.restarts.lock().unwrap().push(start..self.stage.now());
                     }
                     Some(_) => self.meanwhile()?,
                 }

@@ -28,8 +28,6 @@ pub(super) struct Circumstances<'a> {
     pub(super) moved: Vec<Slot>,
     /// The periods in which a wire has held bytes back.
     pub(super) holds: Vec<Range<Duration>>,
-    /// The periods in which the new server of a reshard was restarting.
-    pub(super) restarts: Vec<Range<Duration>>,
 }
 
 impl Circumstances<'_> {
@@ -75,16 +73,13 @@ impl Circumstances<'_> {
 
     /// "Blocking commands": whether the nil of `request`, which waits for `time`, may come from a last try that has failed.
     pub(super) fn may_have_failed_to_look(&self, request: &Request, time: Duration) -> bool {
-        self.world.breaks_connections()
-            || request.completed >= request.invoked + time + LAST_TRY
-            || self.may_be_unhealthy(request.completed)
+        self.world.breaks_connections() || request.completed >= request.invoked + time + LAST_TRY || self.may_be_silent(request.completed)
     }
 
-    /// Whether a shard may count as unhealthy at `time`, because its wire has held bytes back for so long, or because it restarts.
-    pub(super) fn may_be_unhealthy(&self, time: Duration) -> bool {
+    /// Whether a shard may count as unhealthy at `time`, because its wire has held bytes back for so long.
+    pub(super) fn may_be_silent(&self, time: Duration) -> bool {
         let mut long_holds = self.holds.iter().filter(|hold| hold.end - hold.start >= SILENCE);
-        let is_held = long_holds.any(|hold| hold.start + SILENCE <= time && time <= hold.end + RECOVERY);
-        is_held || self.restarts.iter().any(|restart| restart.start <= time && time <= restart.end + RECOVERY)
+        long_holds.any(|hold| hold.start + SILENCE <= time && time <= hold.end + RECOVERY)
     }
 
     /// "Blocking commands": whether `request` may have stood behind another client from its start.

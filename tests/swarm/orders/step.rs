@@ -53,7 +53,7 @@ pub(super) struct Step {
     pub(super) unnoticed: Keys,
     /// A blocking command has waited for a value of this type at these keys. Meanwhile it takes any other value for none.
     pub(super) awaits: Option<(&'static str, Keys)>,
-    /// The streams that a woken XREAD has not read, or the keys that a pop may have skipped because their shard was silent.
+    /// The streams that a woken XREAD has not read.
     pub(super) unread: Keys,
 }
 
@@ -147,7 +147,7 @@ impl<'a> Case<'a> {
         let Some(wait) = command.wait().filter(|_| !is_error) else { return self.add(step) };
         if is_nil {
             // The command found nothing at its start, and nothing that it could take at its time-out.
-            if !Circumstances::may_have_queued(own, command, requests) && !self.known.may_be_unhealthy(own.completed) {
+            if !Circumstances::may_have_queued(own, command, requests) && !self.known.may_be_silent(own.completed) {
                 self.add(step.clone());
             }
             step.invoked += Duration::from_millis(wait) - TIMER_STEP;
@@ -164,8 +164,6 @@ impl<'a> Case<'a> {
             };
             let unread = command.key_list().filter(|key| !names.contains(&&Reply::Bulk(self.program.keys[*key].clone())));
             step.unread = unread.fold(0, |keys, key| keys | 1 << key);
-        } else if let Some(reply) = step.reply.as_ref().filter(|_| self.known.may_be_unhealthy(own.completed)) {
-            step.unread = self.keys_at_other_shards(command, reply);
         }
         step.awaits = Some(match command.name() {
             "BLMOVE" | "BRPOPLPUSH" => ("list", command.key_list().take(1).fold(0, |_, key| 1 << key)),
@@ -173,14 +171,6 @@ impl<'a> Case<'a> {
             name => (if name.starts_with("BZ") { "zset" } else { "list" }, command.keys()),
         });
         self.add(step);
-    }
-
-    /// The keys of the pop `command` that may be at another shard than the key in its `reply`. "Blocking commands" says that the keys of an
-    /// unhealthy shard count as empty.
-    fn keys_at_other_shards(&self, command: &Command, reply: &Reply) -> Keys {
-        let Some([Reply::Bulk(served), ..]) = reply.items().filter(|_| command.name().contains("POP")) else { return 0 };
-        let is_elsewhere = |key: &usize| self.known.shard_of(&self.program.keys[*key]) != self.known.shard_of(served);
-        command.key_list().filter(is_elsewhere).fold(0, |keys, key| keys | 1 << key)
     }
 
     fn add_transaction(&mut self, mut step: Step, commands: &[Command], watches: &[Watch]) {

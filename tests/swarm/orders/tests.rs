@@ -93,20 +93,6 @@ fn a_pop_may_miss_an_element_only_while_its_shard_is_silent() {
 }
 
 #[test]
-fn a_pop_may_skip_a_key_only_at_another_shard_and_while_one_is_silent() {
-    let mut plain = Plain::start(Flavor::main());
-    // The last key is at the shard of the first.
-    for (second, name, start, is_allowed) in [("_1", "b", 500, true), ("_1", "b", 800, false), ("_3", "d", 500, false)] {
-        let mut pop = Command::of(&format!("BLPOP _0 {second}"));
-        pop.words.push(Word::Wait(400, true));
-        let served = Request { what: What::One(pop), ..one((1000, 1700), "PING", Reply::array([name, "y"])) };
-        let requests = [one((0, 5), "RPUSH _0 x", 1.into()), one((6, 9), &format!("RPUSH {second} y"), 1.into()), served];
-        let hold = Duration::from_millis(start)..Duration::from_millis(1700);
-        assert_eq!(is_explained_beside(vec![hold], "none", &requests, &mut plain), is_allowed, "{second}, a hold from {start} ms");
-    }
-}
-
-#[test]
 fn forty_equal_clients_are_judged() {
     let increments =
         |last: i64| (1..40).chain([last]).map(|count| one((0, 100 - count as u64), "INCR _0", count.into())).collect::<Vec<_>>();
@@ -210,7 +196,6 @@ fn is_explained_beside(holds: Vec<Range<Duration>>, features: &str, requests: &[
         has_lost_watches: vec![false],
         moved: Vec::new(),
         holds,
-        restarts: Vec::new(),
     };
     plain.begin(false);
     match explain(&Case::of(&program, requests, &known), plain) {
