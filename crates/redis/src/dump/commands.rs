@@ -34,10 +34,7 @@ impl Builder<'_> {
     fn string(&mut self, text: &Bytes) {
         let mut parts = text.chunks(BATCH_BYTES_MAX).map(|part| text.slice_ref(part));
         self.add("SET", [parts.next().unwrap_or_default()]);
-        // The permissions that weft asks for include SETRANGE, but not APPEND.
-        for (index, part) in (1..).zip(parts) {
-            self.add("SETRANGE", [digits(index * BATCH_BYTES_MAX), part]);
-        }
+        parts.for_each(|part| self.add("APPEND", [part]));
     }
 
     fn hash(&mut self, fields: &[Field]) -> Result<(), Unreadable> {

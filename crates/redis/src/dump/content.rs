@@ -76,8 +76,8 @@ impl Content {
     }
 
     /// The value, if it is a string.
-    pub fn into_string(self) -> Option<Bytes> {
-        if let Value::String(text) = self.0 { Some(text) } else { None }
+    pub fn as_string(&self) -> Option<&Bytes> {
+        if let Value::String(text) = &self.0 { Some(text) } else { None }
     }
 }
 

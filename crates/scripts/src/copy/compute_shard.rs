@@ -253,7 +253,8 @@ impl<'a> Script<'a> {
 
     /// `image`, or the value whose placeholder it is.
     fn revealed(&self, image: Image) -> Image {
-        let text = image.dump().filter(|_| !self.withheld.is_empty()).and_then(|payload| dump::Content::read(payload).ok()?.into_string());
+        let text =
+            image.dump().filter(|_| !self.withheld.is_empty()).and_then(|payload| dump::Content::read(payload).ok()?.as_string().cloned());
         match text.and_then(|text| self.withheld.get(&text)) {
             Some(content) => Image { content: Content::clone(content), ..image },
             None => image,

@@ -132,7 +132,12 @@ pub(crate) enum Content {
 impl Content {
     /// The commands that build the value of `payload`, if there are any.
     pub(crate) fn spelt(payload: &Bytes) -> Option<Self> {
-        let mut commands = dump::Content::read(payload).ok()?.commands(&Bytes::new()).ok()?;
+        let value = dump::Content::read(payload).ok()?;
+        // A transaction's commands reach a shard in one request anyway, and SET needs no right to APPEND.
+        if let Some(text) = value.as_string() {
+            return Some(Self::Commands(vec![vec!["SET".into(), text.clone()]]));
+        }
+        let mut commands = value.commands(&Bytes::new()).ok()?;
         commands.iter_mut().for_each(|words| drop(words.remove(key_position(&words[0]))));
         Some(Self::Commands(commands))
     }

@@ -35,7 +35,7 @@ struct Share {
     memory: u64,
     /// The bytes of the longest DUMP, and its key.
     dump: (usize, String),
-    /// The same for what commands cannot divide: a request, and a string, which SETRANGE does not make longer than a word.
+    /// The same for what commands cannot divide: a request, and a string, which APPEND does not make longer than a word.
     request: (usize, String),
     string: (usize, String),
 }
@@ -121,7 +121,7 @@ impl Needs {
         let share = &mut self.shares[at];
         if entry.dump.len() > SAFE_BYTES {
             share.dump = std::mem::take(&mut share.dump).max((entry.dump.len(), key_text(db, &entry.key)));
-            match Content::read(&entry.dump).map(|content| (content.commands(&entry.key), content.into_string())) {
+            match Content::read(&entry.dump).map(|content| (content.commands(&entry.key), content.as_string().cloned())) {
                 Ok((_, Some(text))) => raise(&mut share.string, text.len(), &entry.key),
                 Ok((Ok(commands), _)) => commands.iter().for_each(|words| raise(&mut share.request, longest(words), &entry.key)),
                 _ => raise(&mut share.request, entry.dump.len(), &entry.key),
