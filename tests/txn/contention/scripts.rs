@@ -491,14 +491,14 @@ fn slow_calls_of_clients_that_connect_for_each_call_soon_stop_wasting_runs() {
     let sale = Sale::start(Mode::Static, 1000);
     let steps = |buyer: usize| if buyer % 3 == 1 { "100000" } else { "10" };
     let mut runs = Vec::new();
-    for _ in 0..6 {
+    for _ in 0..5 {
         let mut requests = Vec::from_iter((0..30).map(|buyer| (sale.client(), sale.call(SPIN, buyer, &[steps(buyer)]))));
         sale.all_at_once(&mut requests);
         runs.push(number(&sale.usage(SPIN, "runs")));
     }
-    assert_eq!(runs[5] - runs[4], 30, "{runs:?}");
+    assert_eq!(runs[4] - runs[0], 4 * 30, "{runs:?}");
     assert_eq!(sale.usage(SPIN, "ungrouped-reason"), "its calls take too long".into());
-    sale.client().must_bulk(&["GET", &sale.stock], "820");
+    sale.client().must_bulk(&["GET", &sale.stock], "850");
 }
 
 #[test]

@@ -72,8 +72,8 @@ impl GroupBackoff {
 /// With one slow call among so many, the wasted runs add less than a tenth to the shards' work.
 const CALLS_PER_SLOW_CALL: u32 = 64;
 
-/// The first slow calls of a burst must not take the groups from the clients that come behind them.
-const WASTE_MAX: u32 = 32 * CALLS_PER_SLOW_CALL;
+/// A few slow calls at the start of a burst must not take the groups from the clients that come behind them.
+const WASTE_MAX: u32 = 8 * CALLS_PER_SLOW_CALL;
 
 const SLOW_CLIENTS_MAX: usize = 256;
 
@@ -120,7 +120,7 @@ mod tests {
                 wasted += 1;
             }
         }
-        assert!((1000..=1033).contains(&wasted), "{wasted}");
+        assert!((1000..=1009).contains(&wasted), "{wasted}");
         assert!(backoff.slow_clients.len() <= SLOW_CLIENTS_MAX);
     }
 }
