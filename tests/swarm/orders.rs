@@ -126,6 +126,7 @@ impl<'a> Programs<'a> {
             has_lost_watches,
             moved,
             holds: stage.holds.lock().unwrap().clone(),
+            restarts: stage.restarts.lock().unwrap().clone(),
         };
         let mut is_certain = true;
         for (program, requests) in &mut record.plays {

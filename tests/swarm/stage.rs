@@ -11,6 +11,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use weft_redis::slot::Slot;
+use weft_shards::topology::layout::Ranges;
 
 use crate::support::{Args, Client, Reply, encode};
 use crate::swarm::finding::{Finding, Kind, catching};
@@ -30,8 +31,9 @@ pub(crate) struct Stage<'a> {
     pub(crate) wants_flush: AtomicBool,
     /// The slots that have moved in this round. A move and a flush each hold this lock, as `docs/reference/differences.md` asks.
     pub(crate) moved: Mutex<Vec<Slot>>,
-    /// The periods in which a wire has held bytes back.
-    pub(crate) holds: Arc<Mutex<Vec<Range<Duration>>>>,
+    /// The periods in which a wire has held bytes back, each with the wire's shard.
+    pub(crate) holds: Arc<Mutex<Vec<(usize, Range<Duration>)>>>,
+    pub(crate) restarts: Mutex<Vec<Restart>>,
     /// When the last pause of a weft ends. Its time-outs do not run before that.
     pub(crate) paused_until: Mutex<Duration>,
     /// The longest time that a request has taken, in milliseconds.
@@ -47,6 +49,13 @@ pub(crate) struct Stage<'a> {
     findings: Mutex<Vec<Finding>>,
 }
 
+/// The time in which the new server of a reshard has restarted, and the slots that it had.
+#[derive(Clone)]
+pub(crate) struct Restart {
+    pub(crate) slots: Ranges,
+    pub(crate) period: Range<Duration>,
+}
+
 impl<'a> Stage<'a> {
     pub(crate) fn new(world: &'a World, round: usize, weft_addresses: Vec<SocketAddr>) -> Self {
         Self {
@@ -58,6 +67,7 @@ impl<'a> Stage<'a> {
             wants_flush: AtomicBool::new(false),
             moved: Mutex::default(),
             holds: Arc::default(),
+            restarts: Mutex::default(),
             paused_until: Mutex::default(),
             longest_ms: AtomicU64::new(0),
             marked: AtomicU64::new(0),

@@ -69,12 +69,13 @@ impl<'a> Conductor<'a, '_> {
         let (wire, (release, released)) = (sprung?, channel());
         self.note(&format!("wire {wire} holds {way:?} with {patterns:?}"));
         let holds = Arc::clone(&self.stage.holds);
+        let shard = wire % self.stage.world.shards();
         let start = self.stage.now();
         let began = Instant::now();
         let thread = std::thread::spawn(move || {
             let _ = released.recv_timeout(HOLD_MAX);
             wires[wire].release();
-            holds.lock().unwrap().push(start..start + began.elapsed());
+            holds.lock().unwrap().push((shard, start..start + began.elapsed()));
         });
         Some(Hold::Bytes(wire, release, Some(thread)))
     }

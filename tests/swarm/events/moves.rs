@@ -10,6 +10,7 @@ use super::Conductor;
 use crate::support::{Flavor, PATIENCE, Process, Reply, Server, binary, eventually};
 use crate::swarm::finding::{Finding, Kind, catching};
 use crate::swarm::rig::{ask, covers, info, insist};
+use crate::swarm::stage::Restart;
 use crate::swarm::world::Event;
 
 impl Conductor<'_, '_> {
@@ -126,12 +127,24 @@ impl Conductor<'_, '_> {
                     Some(1) if crate::swarm::orders::normal::has_exact_groups(self.stage.world) => {}
                     Some(1) => {
                         self.note("the new server restarts");
-                        new.restart();
+                        self.restart_new_server(new);
                     }
                     Some(_) => self.meanwhile()?,
                 }
             }
         }
+    }
+
+    /// Restarts the `new` server of a reshard, and tells the checkers which slots were out of reach meanwhile.
+    fn restart_new_server(&self, new: &mut Server) {
+        let own_slots = || self.rig.servers.layout().member("new").map_or_else(Vec::new, |member| member.slots.clone());
+        let mut slots = own_slots();
+        let start = self.stage.now();
+        new.restart();
+        let period = start..self.stage.now();
+        // A step of the reshard may have ended meanwhile.
+        slots.extend(own_slots());
+        self.stage.restarts.lock().unwrap().push(Restart { slots, period });
     }
 }
 

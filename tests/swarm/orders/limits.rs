@@ -11,6 +11,7 @@ use super::play::{Request, Watch, What};
 use super::program::Program;
 use crate::support::Reply;
 use crate::swarm::histories::history::Outcome;
+use crate::swarm::stage::Restart;
 use crate::swarm::told;
 use crate::swarm::world::Event::{Failover, FullMemory, Migration, Regroup, Reshard, ShardRestarted};
 use crate::swarm::world::Feature::{Cluster, Eviction, Mixed, TinyLimits, TinyTimeouts, With};
@@ -26,8 +27,9 @@ pub(super) struct Circumstances<'a> {
     /// For each weft, whether its `watches_lost` has grown.
     pub(super) has_lost_watches: Vec<bool>,
     pub(super) moved: Vec<Slot>,
-    /// The periods in which a wire has held bytes back.
-    pub(super) holds: Vec<Range<Duration>>,
+    /// The periods in which a wire has held bytes back, each with the wire's shard.
+    pub(super) holds: Vec<(usize, Range<Duration>)>,
+    pub(super) restarts: Vec<Restart>,
 }
 
 impl Circumstances<'_> {
@@ -78,8 +80,23 @@ impl Circumstances<'_> {
 
     /// Whether a shard may count as unhealthy at `time`, because its wire has held bytes back for so long.
     pub(super) fn may_be_silent(&self, time: Duration) -> bool {
-        let mut long_holds = self.holds.iter().filter(|hold| hold.end - hold.start >= SILENCE);
-        long_holds.any(|hold| hold.start + SILENCE <= time && time <= hold.end + RECOVERY)
+        self.silent_shards(time).next().is_some()
+    }
+
+    fn silent_shards(&self, time: Duration) -> impl Iterator<Item = usize> {
+        let long_holds = self.holds.iter().filter(|(_, hold)| hold.end - hold.start >= SILENCE);
+        long_holds.filter(move |(_, hold)| hold.start + SILENCE <= time && time <= hold.end + RECOVERY).map(|(shard, _)| *shard)
+    }
+
+    /// "Blocking commands": those keys of `command` that may count as empty at `time`, because their own shard is silent or restarts.
+    pub(super) fn unhealthy_keys(&self, command: &Command, program: &Program, time: Duration) -> Keys {
+        let is_unhealthy = |key: &[u8]| {
+            let slot = Slot::of(key).index() as u16;
+            let mut restarts = self.restarts.iter().filter(|restart| restart.period.start <= time && time <= restart.period.end + RECOVERY);
+            restarts.any(|restart| restart.slots.iter().any(|range| range.contains(&slot)))
+                || self.silent_shards(time).any(|shard| shard == super::program::shard_of(key, self.world))
+        };
+        command.key_list().filter(|key| is_unhealthy(&program.keys[*key])).fold(0, |keys, key| keys | 1 << key)
     }
 
     /// "Blocking commands": whether `request` may have stood behind another client from its start.

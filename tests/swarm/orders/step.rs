@@ -53,7 +53,7 @@ pub(super) struct Step {
     pub(super) unnoticed: Keys,
     /// A blocking command has waited for a value of this type at these keys. Meanwhile it takes any other value for none.
     pub(super) awaits: Option<(&'static str, Keys)>,
-    /// The streams that a woken XREAD has not read.
+    /// The streams that a woken XREAD has not read, or the keys that a pop has taken for empty because their shard was unhealthy.
     pub(super) unread: Keys,
 }
 
@@ -145,15 +145,16 @@ impl<'a> Case<'a> {
         let (is_error, is_nil) = (matches!(step.reply, Some(Reply::Error(_))), step.reply == Some(Reply::Nil));
         step.is_inert = is_error && !command.is_script() || is_nil && (command.name().contains("POP") || command.name().contains("LMOVE"));
         let Some(wait) = command.wait().filter(|_| !is_error) else { return self.add(step) };
+        let unhealthy = self.known.unhealthy_keys(command, self.program, own.completed);
         if is_nil {
             // The command found nothing at its start, and nothing that it could take at its time-out.
-            if !Circumstances::may_have_queued(own, command, requests) && !self.known.may_be_silent(own.completed) {
+            if !Circumstances::may_have_queued(own, command, requests) && !self.known.may_be_silent(own.completed) && unhealthy == 0 {
                 self.add(step.clone());
             }
             step.invoked += Duration::from_millis(wait) - TIMER_STEP;
             if step.invoked > step.completed {
                 (step.invoked, step.reply) = (step.completed, Some(Reply::Simple("nil only after the time-out".to_owned())));
-            } else if self.known.may_have_failed_to_look(own, Duration::from_millis(wait)) {
+            } else if self.known.may_have_failed_to_look(own, Duration::from_millis(wait)) || unhealthy != 0 {
                 // A consumer that has not looked may or may not exist, which the normal form of XINFO GROUPS leaves out.
                 return;
             }
@@ -164,6 +165,10 @@ impl<'a> Case<'a> {
             };
             let unread = command.key_list().filter(|key| !names.contains(&&Reply::Bulk(self.program.keys[*key].clone())));
             step.unread = unread.fold(0, |keys, key| keys | 1 << key);
+        } else if let Some([Reply::Bulk(served), ..]) = step.reply.as_ref().and_then(Reply::items) {
+            let skipped = command.key_list().take_while(|key| self.program.keys[*key] != *served);
+            let is_elsewhere = |key: &usize| self.known.shard_of(&self.program.keys[*key]) != self.known.shard_of(served);
+            step.unread = unhealthy & skipped.filter(is_elsewhere).fold(0, |keys: Keys, key| keys | 1 << key);
         }
         step.awaits = Some(match command.name() {
             "BLMOVE" | "BRPOPLPUSH" => ("list", command.key_list().take(1).fold(0, |_, key| 1 << key)),

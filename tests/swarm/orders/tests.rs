@@ -12,6 +12,7 @@ use super::program::Program;
 use super::search::{Verdict, explain};
 use super::step::Case;
 use crate::support::{Flavor, Reply};
+use crate::swarm::stage::Restart;
 use crate::swarm::world::World;
 
 #[test]
@@ -88,7 +89,37 @@ fn a_pop_may_miss_an_element_only_while_its_shard_is_silent() {
     let mut plain = Plain::start(Flavor::main());
     for (start, end, is_allowed) in [(500, 1700, true), (800, 1700, false), (100, 1300, false)] {
         let hold = Duration::from_millis(start)..Duration::from_millis(end);
-        assert_eq!(is_explained_beside(vec![hold], "none", &requests, &mut plain), is_allowed, "a hold from {start} to {end} ms");
+        assert_eq!(is_explained_beside(vec![(2, hold)], Vec::new(), "none", &requests, &mut plain), is_allowed, "{start} to {end} ms");
+    }
+}
+
+#[test]
+fn a_pop_may_skip_only_the_keys_of_the_silent_shard() {
+    let mut plain = Plain::start(Flavor::main());
+    // The first and the last key are at shard 2.
+    for (second, name, shard, start, is_allowed) in
+        [("_1", "b", 2, 500, true), ("_1", "b", 1, 500, false), ("_1", "b", 2, 800, false), ("_3", "d", 2, 500, false)]
+    {
+        let mut pop = Command::of(&format!("BLPOP _0 {second}"));
+        pop.words.push(Word::Wait(400, true));
+        let served = Request { what: What::One(pop), ..one((1000, 1700), "PING", Reply::array([name, "y"])) };
+        let requests = [one((0, 5), "RPUSH _0 x", 1.into()), one((6, 9), &format!("RPUSH {second} y"), 1.into()), served];
+        let holds = vec![(shard, Duration::from_millis(start)..Duration::from_millis(1700))];
+        assert_eq!(is_explained_beside(holds, Vec::new(), "none", &requests, &mut plain), is_allowed, "{second}, {shard}, {start} ms");
+    }
+}
+
+#[test]
+fn a_pop_may_miss_an_element_only_while_the_server_of_its_slot_restarts() {
+    let mut pop = Command::of("BLPOP _0");
+    pop.words.push(Word::Wait(400, true));
+    let missed = Request { what: What::One(pop), ..one((1000, 1450), "PING", Reply::NilArray) };
+    let requests = [one((0, 5), "RPUSH _0 a", 1.into()), missed];
+    let mut plain = Plain::start(Flavor::main());
+    // The key has slot 15495.
+    for (slots, end, is_allowed) in [(15_000..=16_000, 1500, true), (0..=15_000, 1500, false), (15_000..=16_000, 1100, false)] {
+        let restart = Restart { slots: vec![slots.clone()], period: Duration::from_millis(900)..Duration::from_millis(end) };
+        assert_eq!(is_explained_beside(Vec::new(), vec![restart], "none", &requests, &mut plain), is_allowed, "{slots:?}, {end} ms");
     }
 }
 
@@ -180,12 +211,18 @@ fn is_explained(requests: &[Request]) -> bool {
 
 #[track_caller]
 fn is_explained_in(features: &str, requests: &[Request], plain: &mut Plain) -> bool {
-    is_explained_beside(Vec::new(), features, requests, plain)
+    is_explained_beside(Vec::new(), Vec::new(), features, requests, plain)
 }
 
-/// The same if a wire has held bytes back during `holds`.
+/// The same if a wire has held bytes back during `holds`, and a server was away during `restarts`.
 #[track_caller]
-fn is_explained_beside(holds: Vec<Range<Duration>>, features: &str, requests: &[Request], plain: &mut Plain) -> bool {
+fn is_explained_beside(
+    holds: Vec<(usize, Range<Duration>)>,
+    restarts: Vec<Restart>,
+    features: &str,
+    requests: &[Request],
+    plain: &mut Plain,
+) -> bool {
     // Only the first and the last key share a shard.
     let program = Program { keys: ["a", "b", "c", "d"].map(Vec::from).into(), ..Program::default() };
     let world = World::named(0, features);
@@ -196,6 +233,7 @@ fn is_explained_beside(holds: Vec<Range<Duration>>, features: &str, requests: &[
         has_lost_watches: vec![false],
         moved: Vec::new(),
         holds,
+        restarts,
     };
     plain.begin(false);
     match explain(&Case::of(&program, requests, &known), plain) {
