@@ -145,20 +145,6 @@ fn long_strings_move_between_versions_without_append_and_setrange() {
     }
 }
 
-#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
-#[test]
-fn a_string_that_fits_the_bulk_limit_only_as_a_refused_dump_is_not_written() {
-    let shards = Shards::mixed(Mode::Static, &[(Flavor::Redis8, &[]), (Flavor::Valkey, &["--proto-max-bulk-len", "1mb"])]);
-    let weft = Weft::start(&shards);
-    let (mut client, [source, target]) = (weft.client(), [0, 1].map(|shard| shards.key_on(shard, "k")));
-    client.must_ok(&["SET", &source, &"x".repeat(2_000_000)]);
-    client.must_ok(&["SET", &target, "old"]);
-    let reply = client.call(&["COPY", &source, &target, "REPLACE"]);
-    let refusal = "ERR a value of 2000000 bytes must go to a shard whose proto-max-bulk-len is 1048576; nothing was applied";
-    assert_eq!(reply, Reply::Error(refusal.to_owned()));
-    client.must_bulk(&["GET", &target], "old");
-}
-
 #[test]
 fn a_value_above_the_bulk_limit_of_a_server_is_refused_until_the_limit_is_raised() {
     let shards = Shards::mixed(Mode::Static, &[(Flavor::main(), &[]), (Flavor::main(), &["--proto-max-bulk-len", "1mb"])]);

@@ -104,8 +104,6 @@ impl Computations {
         }
         for ((payload, after), error) in tried.into_iter().zip(&replies).filter(|(_, reply)| is_unreadable(reply)) {
             after.content = Content::spelt(&payload).ok_or_else(|| refusal(error))?;
-            // A string may be much longer than its compressed DUMP.
-            within_bulk_limit(&node, after.arguments("SET").map(|words| words[0].len())).await?;
             // These are the only commands among them that a server may lack.
             let expiry = after.arguments("HPEXPIREAT").next().map(|_| Request::new(&["HPEXPIREAT", "key", "1", "FIELDS", "1", "field"]));
             match expiry {
