@@ -6,7 +6,7 @@ use tempfile::TempDir;
 
 use super::semi_sync::{counted, transfer};
 use super::*;
-use crate::support::{Administered, Cut, Network, PATIENCE, Process, Server, Way, bus_port, eventually, reserved_port};
+use crate::support::{Administered, Cut, Fault, FaultProxy, Network, PATIENCE, Process, Server, Way, bus_port, eventually, reserved_port};
 
 /// The parties of a [`Rig`]. A sentinel exists only with static shards.
 const WEFT: usize = 0;
@@ -326,17 +326,22 @@ fn a_frozen_replica_fails_nothing_while_the_cluster_hears_its_primary() {
     must_serve_until_evidence_expires(Mode::Cluster);
 }
 
-/// The result of a transaction while the replica is frozen, two sentinels hear the primary in epoch 0, and a third takes it for a replica
-/// in `epoch`. That one tells neither the others nor the servers.
+/// Starts a sentinel that takes `other` for the primary, and `primary` for a replica in `epoch`. It tells neither sentinels nor servers.
+fn start_dissenter(port: u16, primary: &str, other: &Server, epoch: u64) -> (Process, TempDir) {
+    let silenced = ["PUBLISH", "SLAVEOF", "REPLICAOF"].map(|command| format!("sentinel rename-command m {command} NOTHING\n")).concat();
+    let view = format!("sentinel config-epoch m {epoch}\nsentinel known-replica m 127.0.0.1 {primary}\n{silenced}");
+    let dissenter = spawn_sentinel(port, &other.address().port().to_string(), &view, &[]);
+    eventually(PATIENCE, "the third sentinel listens", || Client::try_connect(([127, 0, 0, 1], port).into()).is_ok());
+    dissenter
+}
+
+/// The result of a transaction while the replica is frozen, two sentinels hear the primary in epoch 0, and a third dissents in `epoch`.
 fn transfer_beside_a_dissenting_sentinel(epoch: u64) -> Reply {
     let shards = static_shards(2);
     let (mut replica, other) = (shards.follower_of(0), Server::start(Flavor::main(), &[]));
     let (primary, ports) = (shards.servers()[0].address().port().to_string(), [(); 3].map(|()| reserved_port()));
     let _majority = [0, 1].map(|at| start_sentinel(ports[at].0, &primary, 1, &[]));
-    let silenced = ["PUBLISH", "SLAVEOF", "REPLICAOF"].map(|command| format!("sentinel rename-command m {command} NOTHING\n")).concat();
-    let view = format!("sentinel config-epoch m {epoch}\nsentinel known-replica m 127.0.0.1 {primary}\n{silenced}");
-    let _dissenter = spawn_sentinel(ports[2].0, &other.address().port().to_string(), &view, &[]);
-    eventually(PATIENCE, "the third sentinel listens", || Client::try_connect(([127, 0, 0, 1], ports[2].0).into()).is_ok());
+    let _dissenter = start_dissenter(ports[2].0, &primary, &other, epoch);
     let listed = ports.each_ref().map(|(port, _)| format!("127.0.0.1:{port}"));
     let weft = Weft::setup(&shards).naming(&shards.servers()[0], &format!("sentinel: {{master: m, sentinels: {listed:?}}}")).start();
     let mut client = weft.client();
@@ -352,6 +357,30 @@ fn transfer_beside_a_dissenting_sentinel(epoch: u64) -> Reply {
 fn sentinels_that_have_not_heard_of_a_finished_failover_give_no_evidence() {
     let reply = transfer_beside_a_dissenting_sentinel(1);
     assert!(is_refusal(&reply), "{reply:?}");
+}
+
+#[test]
+fn when_a_partition_heals_an_objection_does_not_lose_to_a_faster_sentinel() {
+    let shards = static_shards(2);
+    let (mut replica, other) = (shards.follower_of(0), Server::start(Flavor::main(), &[]));
+    let (primary, ports) = (shards.servers()[0].address().port().to_string(), [(); 4].map(|()| reserved_port()));
+    let [near, far, leader, closed] = ports.each_ref().map(|(port, _)| std::net::SocketAddr::from(([127, 0, 0, 1], *port)));
+    let _majority = [near, far].map(|address| start_sentinel(address.port(), &primary, 1, &[]));
+    let _dissenter = start_dissenter(leader.port(), &primary, &other, 1);
+    let [far_wire, leader_wire] = [(); 2].map(|()| FaultProxy::start(closed));
+    let listed = [near, far_wire.address(), leader_wire.address()].map(|address| address.to_string());
+    let mut weft = Weft::setup(&shards).naming(&shards.servers()[0], &format!("sentinel: {{master: m, sentinels: {listed:?}}}")).start();
+    let mut waiting = weft.client();
+    replica.process().pause();
+    send_transaction(&mut waiting, increments(&keys(&shards, 2, "first")));
+    eventually(PATIENCE, "weft stops waiting for evidence", || weft.process().log().contains("refuses transactions"));
+
+    leader_wire.set_latency(Duration::from_millis(50));
+    leader_wire.set_after(3, Way::Requests, "REPLICAS", Fault::Hold);
+    leader_wire.lead_to(leader);
+    far_wire.lead_to(far);
+    leader_wire.must_spring();
+    assert!(!weft.process().log().contains("takes transactions again"), "{}", weft.process().log());
 }
 
 #[test]

@@ -42,6 +42,12 @@ pub(super) enum Word {
     Given(Testimony),
 }
 
+impl Word {
+    fn suggests_partition(self) -> bool {
+        matches!(self, Self::Silent | Self::Closed | Self::Given(Testimony { stance: Stance::Replaces, .. }))
+    }
+}
+
 /// What a voter knows of the shard.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Testimony {
@@ -79,11 +85,37 @@ pub(super) struct Candidates {
     pub(super) linked: usize,
 }
 
+/// What is known of one voter.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Seat {
+    /// `None` before its first.
+    pub(super) word: Option<Word>,
+    /// When it was asked for that word.
+    asked: Option<Instant>,
+    /// When it has last answered after being out of reach, or has taken back that it replaces the primary.
+    returned: Option<Instant>,
+}
+
+impl Seat {
+    /// Notes the `word` that has come `now`, for a question at `asked`.
+    pub(super) fn note(&mut self, word: Word, asked: Instant, now: Instant) {
+        if self.word.is_some_and(Word::suggests_partition) && !word.suggests_partition() {
+            self.returned = Some(now);
+        }
+        self.word = Some(word);
+        self.asked = Some(asked);
+    }
+
+    fn testimony(&self) -> Option<&Testimony> {
+        if let Some(Word::Given(testimony)) = &self.word { Some(testimony) } else { None }
+    }
+}
+
 /// All that an [inquest](super::inquest) has found so far.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
-    /// One for each voter; `None` before its first.
-    pub(super) words: Vec<Option<Word>>,
+    /// One for each voter.
+    pub(super) seats: Vec<Seat>,
     /// So many sentinels begin a failover when they miss the primary, whatever the others hear.
     pub(super) quorum: Option<usize>,
     /// The highest epoch among the sentinels that name the primary.
@@ -96,7 +128,15 @@ pub(super) struct Findings {
 
 impl Findings {
     fn testimonies(&self) -> impl Iterator<Item = &Testimony> {
-        self.words.iter().filter_map(|word| if let Some(Word::Given(testimony)) = word { Some(testimony) } else { None })
+        self.seats.iter().filter_map(Seat::testimony)
+    }
+
+    /// Whether the voter at `index` has returned so recently that it cannot vouch yet. When a partition heals, only the leader of a
+    /// failover may know of that. So the others must have been asked again, or must have had the time to tell this voter.
+    fn is_premature(&self, index: usize) -> bool {
+        let Seat { asked, returned: Some(returned), .. } = self.seats[index] else { return false };
+        let mut others = self.seats.iter().enumerate().filter(|(other, _)| *other != index);
+        asked < Some(returned + NEWS_MAX) && others.any(|(_, seat)| seat.asked < Some(returned))
     }
 
     /// Until when a majority vouches for the primary that has heard from it `since` then.
@@ -107,12 +147,13 @@ impl Findings {
         if is_replaced || count(Stance::Replaces) > 0 || self.quorum.is_some_and(|quorum| count(Stance::Misses) >= quorum) {
             return None;
         }
-        let mut ends = Vec::from_iter(self.testimonies().filter_map(|testimony| match testimony.stance {
+        let counted = (0..self.seats.len()).filter(|index| !self.is_premature(*index)).filter_map(|index| self.seats[index].testimony());
+        let mut ends = Vec::from_iter(counted.filter_map(|testimony| match testimony.stance {
             Stance::Vouches { heard, until } if Some(heard) >= since => Some(until),
             _ => None,
         }));
         ends.sort_unstable();
-        ends.into_iter().nth_back(self.words.len() / 2)
+        ends.into_iter().nth_back(self.seats.len() / 2)
     }
 
     /// Whether each voter that answers tells its candidates, and `holds` is true of them.
@@ -122,17 +163,49 @@ impl Findings {
 
     /// Whether so many voters refuse connections that a firewall is as likely a cause as their death.
     pub(super) fn is_walled(&self) -> bool {
-        2 * self.words.iter().filter(|word| matches!(word, Some(Word::Closed))).count() >= self.words.len()
+        2 * self.seats.iter().filter(|seat| matches!(seat.word, Some(Word::Closed))).count() >= self.seats.len()
     }
 }
 
 /// Longer than the second between two PINGs of a sentinel, and far shorter than the time-outs after which voters act by default.
 pub(super) const LEASE: Duration = Duration::from_secs(2);
 
+/// Sentinels tell each other their configuration at this interval.
+const NEWS_MAX: Duration = Duration::from_secs(2);
+
 #[cfg(test)]
 mod tests {
     use super::Stance::{Abstains, Demotes, Misses, Replaces};
     use super::*;
+
+    fn given(stance: Stance) -> Word {
+        Word::Given(Testimony { stance, candidates: None })
+    }
+
+    #[test]
+    fn a_voter_that_returns_counts_when_the_others_were_asked_again_or_could_tell_it() {
+        let start = Instant::now();
+        let at = |second| start + Duration::from_secs(second);
+        let heard = |second| given(Stance::heard_at(at(second)));
+        for before in [Word::Closed, Word::Silent, given(Replaces)] {
+            // After the second voter's return at second 5: which voter is asked when, its word, and whether there is evidence then.
+            for (voter, second, word, is_vouched) in [
+                (2, 4, Word::Silent, false),
+                (2, 6, Word::Closed, true),
+                (2, 6, given(Replaces), false),
+                (1, 6, heard(6), false),
+                (1, 7, heard(7), true),
+            ] {
+                let mut findings = Findings { seats: vec![Seat::default(); 3], ..Findings::default() };
+                findings.seats[1].note(before, at(1), at(1));
+                findings.seats[2].note(Word::Closed, at(1), at(1));
+                findings.seats[1].note(heard(5), at(5), at(5));
+                findings.seats[0].note(heard(6), at(6), at(6));
+                findings.seats[voter].note(word, at(second), at(7));
+                assert_eq!(findings.vouched_until(None).is_some(), is_vouched, "{before:?}, then {word:?} of {voter} at {second}");
+            }
+        }
+    }
 
     #[test]
     fn a_majority_vouches_unless_enough_others_object() {
@@ -149,8 +222,8 @@ mod tests {
             (&[heard(4), heard(7), heard(4)], 2, None),
             (&[heard(7), Abstains], 2, None),
         ] {
-            let words = stances.iter().map(|&stance| Some(Word::Given(Testimony { stance, candidates: None }))).collect();
-            let findings = Findings { words, quorum: Some(quorum), epoch: 3, ..Findings::default() };
+            let seats = stances.iter().map(|&stance| Seat { word: Some(given(stance)), ..Seat::default() }).collect();
+            let findings = Findings { seats, quorum: Some(quorum), epoch: 3, ..Findings::default() };
             assert_eq!(findings.vouched_until(Some(at(5))), until.map(at), "{stances:?}");
         }
     }

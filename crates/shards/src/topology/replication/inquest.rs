@@ -84,7 +84,8 @@ impl Inquest {
             sleep(HASTE / 2).await;
             let (findings, now) = (self.findings(), Instant::now());
             // An objection must not lose to faster answers.
-            if !findings.words.is_empty() && (findings.words.iter().all(Option::is_some) || now > *first.get_or_insert(now) + PAUSE) {
+            let have_all_spoken = findings.seats.iter().all(|seat| seat.word.is_some());
+            if !findings.seats.is_empty() && (have_all_spoken || now > *first.get_or_insert(now) + PAUSE) {
                 self.with(|server| server.weigh(&findings, now));
             }
         }
@@ -94,19 +95,20 @@ impl Inquest {
     async fn question<D: Voter>(&self, seat: usize, voter: D) {
         let (mut kept, limit) = (None, patience(&self.upstream));
         loop {
-            let asked = async {
+            let asked = Instant::now();
+            let asking = async {
                 let mut line = match kept.take() {
                     Some(line) => line,
                     None => voter.connect().await?,
                 };
                 voter.testify(&mut line).await.inspect(|_| kept = Some(line))
             };
-            let word = match timeout(limit, asked).await {
+            let word = match timeout(limit, asking).await {
                 Ok(Ok(testimony)) => Word::Given(testimony),
                 Ok(Err(AskError::Redis(error))) if error.is_io_error() && !error.is_timeout() => Word::Closed,
                 _ => Word::Silent,
             };
-            self.findings().words[seat] = Some(word);
+            self.findings().seats[seat].note(word, asked, Instant::now());
             self.pause().await;
         }
     }

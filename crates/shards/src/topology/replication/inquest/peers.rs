@@ -23,7 +23,7 @@ use weft_routing::slot_map::{IdCheck, Shard, SlotMap};
 
 use super::{HASTE, Inquest, OVERDUE_MS, Voter, allowed};
 use crate::topology::inquiry::{AskError, connect, subscriber};
-use crate::topology::replication::evidence::{Candidates, LEASE, Stance, Testimony};
+use crate::topology::replication::evidence::{Candidates, LEASE, Seat, Stance, Testimony};
 
 /// Asks the primaries of `map` that have slots, for ever.
 pub(super) async fn ask(inquest: &Inquest, map: &SlotMap) {
@@ -31,7 +31,7 @@ pub(super) async fn ask(inquest: &Inquest, map: &SlotMap) {
     let Some(&primary) = voters.iter().find(|shard| shard.address == inquest.primary) else { return std::future::pending().await };
     let (token, count) = (fastrand::u64(..), voters.len());
     let has_ids = map.ids().any(|shard| map.id_check(shard) != IdCheck::None);
-    inquest.findings().words = vec![None; count];
+    inquest.findings().seats = vec![Seat::default(); count];
     let peer = |seat| inquest.question(seat, Peer { inquest, node: voters[seat], primary, token, count, has_ids });
     join_all((0..count).map(peer)).await;
 }

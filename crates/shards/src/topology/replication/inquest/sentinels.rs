@@ -13,7 +13,7 @@ use weft_settings::node_addr::NodeAddr;
 
 use super::{Inquest, OVERDUE_MS, Voter, allowed};
 use crate::topology::inquiry::{AskError, connect};
-use crate::topology::replication::evidence::{Candidates, Stance, Testimony};
+use crate::topology::replication::evidence::{Candidates, Seat, Stance, Testimony};
 use crate::topology::standalone::sentinels::{Instance, KnownReplicas, address_of};
 
 /// Asks the sentinels of `config` for ever. If one of them knows more sentinels than the file lists, those are the voters.
@@ -29,7 +29,7 @@ pub(super) async fn ask(inquest: &Inquest, config: &SentinelConfig) {
     }
     drop(rosters);
     let all = roster.filter(|roster| roster.len() > listed.len()).unwrap_or_else(|| config.sentinels.clone());
-    inquest.findings().words = vec![None; all.len()];
+    inquest.findings().seats = vec![Seat::default(); all.len()];
     join_all(all.into_iter().enumerate().map(|(seat, address)| inquest.question(seat, sentinel(address)))).await;
 }
 
