@@ -131,12 +131,15 @@ impl Findings {
         self.seats.iter().filter_map(Seat::testimony)
     }
 
-    /// Whether the voter at `index` has returned so recently that it cannot vouch yet. When a partition heals, only the leader of a
-    /// failover may know of that. So the others must have been asked again, or must have had the time to tell this voter.
-    fn is_premature(&self, index: usize) -> bool {
-        let Seat { asked, returned: Some(returned), .. } = self.seats[index] else { return false };
-        let mut others = self.seats.iter().enumerate().filter(|(other, _)| *other != index);
-        asked < Some(returned + NEWS_MAX) && others.any(|(_, seat)| seat.asked < Some(returned))
+    /// Whether the voter of `seat` cannot vouch yet, because one that has refused connections was not asked again since its return. When a
+    /// partition heals, that one may be the leader of a failover, and the only one that knows of it.
+    fn is_premature(&self, seat: &Seat) -> bool {
+        self.seats.iter().any(|other| matches!(other.word, Some(Word::Closed)) && other.asked < seat.returned)
+    }
+
+    /// Whether some voter has to be asked again before the others count.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.seats.iter().any(|seat| self.is_premature(seat))
     }
 
     /// Until when a majority vouches for the primary that has heard from it `since` then.
@@ -147,7 +150,7 @@ impl Findings {
         if is_replaced || count(Stance::Replaces) > 0 || self.quorum.is_some_and(|quorum| count(Stance::Misses) >= quorum) {
             return None;
         }
-        let counted = (0..self.seats.len()).filter(|index| !self.is_premature(*index)).filter_map(|index| self.seats[index].testimony());
+        let counted = self.seats.iter().filter(|seat| !self.is_premature(seat)).filter_map(Seat::testimony);
         let mut ends = Vec::from_iter(counted.filter_map(|testimony| match testimony.stance {
             Stance::Vouches { heard, until } if Some(heard) >= since => Some(until),
             _ => None,
@@ -170,9 +173,6 @@ impl Findings {
 /// Longer than the second between two PINGs of a sentinel, and far shorter than the time-outs after which voters act by default.
 pub(super) const LEASE: Duration = Duration::from_secs(2);
 
-/// Sentinels tell each other their configuration at this interval.
-const NEWS_MAX: Duration = Duration::from_secs(2);
-
 #[cfg(test)]
 mod tests {
     use super::Stance::{Abstains, Demotes, Misses, Replaces};
@@ -183,26 +183,21 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_returns_counts_when_the_others_were_asked_again_or_could_tell_it() {
+    fn a_voter_that_returns_counts_once_those_that_refused_were_asked_again() {
         let start = Instant::now();
         let at = |second| start + Duration::from_secs(second);
         let heard = |second| given(Stance::heard_at(at(second)));
         for before in [Word::Closed, Word::Silent, given(Replaces)] {
-            // After the second voter's return at second 5: which voter is asked when, its word, and whether there is evidence then.
-            for (voter, second, word, is_vouched) in [
-                (2, 4, Word::Silent, false),
-                (2, 6, Word::Closed, true),
-                (2, 6, given(Replaces), false),
-                (1, 6, heard(6), false),
-                (1, 7, heard(7), true),
-            ] {
+            // The second voter returns at second 5. These are the last word of the third one, and when it was asked for that.
+            for (word, asked, is_vouched) in
+                [(Word::Closed, 4, false), (Word::Closed, 6, true), (given(Replaces), 6, false), (Word::Silent, 4, true)]
+            {
                 let mut findings = Findings { seats: vec![Seat::default(); 3], ..Findings::default() };
+                findings.seats[0].note(heard(4), at(4), at(4));
                 findings.seats[1].note(before, at(1), at(1));
-                findings.seats[2].note(Word::Closed, at(1), at(1));
                 findings.seats[1].note(heard(5), at(5), at(5));
-                findings.seats[0].note(heard(6), at(6), at(6));
-                findings.seats[voter].note(word, at(second), at(7));
-                assert_eq!(findings.vouched_until(None).is_some(), is_vouched, "{before:?}, then {word:?} of {voter} at {second}");
+                findings.seats[2].note(word, at(asked), at(6));
+                assert_eq!(findings.vouched_until(None).is_some(), is_vouched, "{before:?}, and {word:?} at {asked}");
             }
         }
     }

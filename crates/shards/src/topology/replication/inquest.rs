@@ -133,7 +133,8 @@ impl Inquest {
         loop {
             sleep(HASTE).await;
             let now = Instant::now();
-            if now >= end || self.with(|server| server.has_evidence(now) || server.is_refused()) != Some(true) {
+            let is_outdated = self.findings().is_outdated();
+            if now >= end || is_outdated || self.with(|server| server.has_evidence(now) || server.is_refused()) != Some(true) {
                 return;
             }
         }
