@@ -31,8 +31,7 @@ pub(crate) struct Stage<'a> {
     pub(crate) wants_flush: AtomicBool,
     /// The slots that have moved in this round. A move and a flush each hold this lock, as `docs/reference/differences.md` asks.
     pub(crate) moved: Mutex<Vec<Slot>>,
-    /// The periods in which a wire has held bytes back, each with the wire's shard.
-    pub(crate) holds: Arc<Mutex<Vec<(usize, Range<Duration>)>>>,
+    pub(crate) holds: Arc<Mutex<Vec<HeldWire>>>,
     pub(crate) restarts: Mutex<Vec<Restart>>,
     /// When the last pause of a weft ends. Its time-outs do not run before that.
     pub(crate) paused_until: Mutex<Duration>,
@@ -48,6 +47,9 @@ pub(crate) struct Stage<'a> {
     over: AtomicBool,
     findings: Mutex<Vec<Finding>>,
 }
+
+/// The shard of a wire that has held bytes back, and the period of that.
+pub(crate) type HeldWire = (usize, Range<Duration>);
 
 /// The time in which the new server of a reshard has restarted, and the slots that it had.
 #[derive(Clone)]

@@ -1,7 +1,6 @@
 //! Where `docs/reference/differences.md` and the pages that it links let weft differ from one server. The search allows nothing else.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::time::Duration;
 
 use weft_redis::slot::Slot;
@@ -11,7 +10,7 @@ use super::play::{Request, Watch, What};
 use super::program::Program;
 use crate::support::Reply;
 use crate::swarm::histories::history::Outcome;
-use crate::swarm::stage::Restart;
+use crate::swarm::stage::{HeldWire, Restart};
 use crate::swarm::told;
 use crate::swarm::world::Event::{Failover, FullMemory, Migration, Regroup, Reshard, ShardRestarted};
 use crate::swarm::world::Feature::{Cluster, Eviction, Mixed, TinyLimits, TinyTimeouts, With};
@@ -27,8 +26,7 @@ pub(super) struct Circumstances<'a> {
     /// For each weft, whether its `watches_lost` has grown.
     pub(super) has_lost_watches: Vec<bool>,
     pub(super) moved: Vec<Slot>,
-    /// The periods in which a wire has held bytes back, each with the wire's shard.
-    pub(super) holds: Vec<(usize, Range<Duration>)>,
+    pub(super) holds: Vec<HeldWire>,
     pub(super) restarts: Vec<Restart>,
 }
 

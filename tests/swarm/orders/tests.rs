@@ -1,7 +1,6 @@
 //! The search on small records whose verdict is known: what it must find, and what it must let pass.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::time::Duration;
 
 use super::commands::{Command, Word};
@@ -12,7 +11,7 @@ use super::program::Program;
 use super::search::{Verdict, explain};
 use super::step::Case;
 use crate::support::{Flavor, Reply};
-use crate::swarm::stage::Restart;
+use crate::swarm::stage::{HeldWire, Restart};
 use crate::swarm::world::World;
 
 #[test]
@@ -216,13 +215,7 @@ fn is_explained_in(features: &str, requests: &[Request], plain: &mut Plain) -> b
 
 /// The same if a wire has held bytes back during `holds`, and a server was away during `restarts`.
 #[track_caller]
-fn is_explained_beside(
-    holds: Vec<(usize, Range<Duration>)>,
-    restarts: Vec<Restart>,
-    features: &str,
-    requests: &[Request],
-    plain: &mut Plain,
-) -> bool {
+fn is_explained_beside(holds: Vec<HeldWire>, restarts: Vec<Restart>, features: &str, requests: &[Request], plain: &mut Plain) -> bool {
     // Only the first and the last key share a shard.
     let program = Program { keys: ["a", "b", "c", "d"].map(Vec::from).into(), ..Program::default() };
     let world = World::named(0, features);
