@@ -44,7 +44,7 @@ impl Computations {
         let (config, start) = (&self.shards.config, Instant::now());
         let soon_ms = config.latest_commit().as_millis() as i64;
         self.fetch(hold, items, &mut steps.search.wants).await?;
-        let mut last = steps.search.confirm(items);
+        let mut last = steps.search.confirm(job.commands, items);
         let (mut is_current, mut runs, mut foreseen) = (last.is_some(), 0, BTreeMap::new());
         let mut sure = job.commands.iter().position(CrossShardCommand::is_script).map_or(0, |first| first + 1);
         loop {

@@ -30,7 +30,7 @@ pub(crate) use self::needs::Need;
 use self::needs::Needs;
 pub use self::needs::Profile;
 use crate::copy::compute_shard::Worked;
-use crate::copy::image::{self, Image, Item};
+use crate::copy::image::{self, Image, Item, Name};
 use crate::partial_copy::Wants;
 use crate::sandbox::notes::Guess;
 use crate::{CrossShardCommand, Round, Setback, Ungrouped};
@@ -97,8 +97,9 @@ pub(crate) struct Limits {
 
 /// A run that has taken keys for absent.
 struct Guessed {
-    /// The values that it saw, and those that it left if it may write, by database and key.
-    values: HashMap<(u32, Bytes), Change>,
+    /// The values that it was given, and those that it left if it may write. The keys that it lacked are only in the notes of `worked`,
+    /// because there may be far more of them, and only the next round takes the room for them.
+    values: HashMap<Name, Change>,
     worked: Worked,
 }
 
@@ -161,9 +162,10 @@ impl Search {
         self.runs == 1 && !self.is_exec && commands.iter().any(|command| command.keys.is_empty())
     }
 
-    /// The result of the last run, if it has seen just what `items` hold.
-    pub(super) fn confirm(&mut self, items: &[Item]) -> Option<Worked> {
-        let Guessed { mut values, worked } = self.guessed.take()?;
+    /// The result of the last run of `commands`, if it has seen just what `items` hold.
+    pub(super) fn confirm(&mut self, commands: &[CrossShardCommand], items: &[Item]) -> Option<Worked> {
+        let Guessed { values, worked } = self.guessed.take()?;
+        let mut values = with_guesses(values, commands, &worked)?;
         let after = items.iter().map(|item| {
             let (before, omitted, after) = values.remove(&item.name())?;
             (image::is_same(before.as_ref(), item.copy.as_ref()) && omitted == item.omitted() && after.is_some() == item.write)
@@ -193,7 +195,9 @@ impl Search {
             self.finds += 1;
         }
         if error.is_none() && !worked.was_stopped() {
-            self.guessed = changes(commands, items, &worked).map(|values| Guessed { values, worked });
+            let change = |(item, after): (&Item, &Option<_>)| (item.name(), (item.copy.clone(), item.omitted(), after.clone()));
+            let values = items.iter().zip(&worked.after).map(change).collect();
+            self.guessed = Some(Guessed { values, worked });
         }
         Err(ExecError::Undeclared)
     }
@@ -228,11 +232,9 @@ impl Search {
     }
 }
 
-/// What `worked` has made of each key. `None` if it cannot count: it lacked a view, made a value up, wrote beyond `maxmemory`, or two
-/// commands saw different copies of a key.
-fn changes(commands: &[CrossShardCommand], items: &[Item], worked: &Worked) -> Option<HashMap<(u32, Bytes), Change>> {
-    let known = items.iter().zip(&worked.after).map(|(item, after)| (item.name(), (item.copy.clone(), item.omitted(), after.clone())));
-    let mut values: HashMap<_, _> = known.collect();
+/// Adds to `values` what `worked` has made of the keys that it lacked. `None` if that run cannot count: it lacked a view, made a value up,
+/// wrote beyond `maxmemory`, or two commands saw different copies of a key.
+fn with_guesses(mut values: HashMap<Name, Change>, commands: &[CrossShardCommand], worked: &Worked) -> Option<HashMap<Name, Change>> {
     for (at, notes) in &worked.notes {
         let command = commands.get(*at).filter(|_| notes.views.is_empty() && !notes.overdrew)?;
         for lack in notes.lacks.iter().filter(|lack| lack.guess != Guess::Earlier) {

@@ -237,7 +237,8 @@ fn a_command_that_finds_too_many_keys_is_refused_and_changes_nothing() {
     shards.servers()[0].client().must_int(&elements, 150_000);
     let fill = ["EVAL", "for i = 1, 400000 do redis.call('SET', i, 1) end", "0"];
     shards.servers()[1].client().must_nil(&fill);
-    let search = "redis.call('DEL', KEYS[1]) for i = 1, 60000 do redis.call('EXISTS', 'none' .. i) end";
+    // The third run gets 20,480 keys, which just fit, and finds as many further ones as the setting allows.
+    let search = "redis.call('DEL', KEYS[1]) for i = 1, 100000 do redis.call('EXISTS', 'none' .. i) end";
     for command in [
         &["SORT", &list, "BY", "weight*"][..],
         &["SORT", &list, "GET", "value*", "STORE", &list],
