@@ -465,8 +465,8 @@ fn a_group_in_which_every_tenth_call_is_slow_runs_only_a_few_times() {
     let replies = sale.all_at_once(&mut requests);
     assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (6..6 + BUYERS as i64).collect());
     let runs: usize = sale.shards.servers().iter().map(|server| server.calls("getbit")).sum();
-    // If the slow calls left at each try, the group would run about nine times.
-    assert!(runs <= 5 * BUYERS, "{runs} runs");
+    // If the slow calls left at each try, the group would run about nine times, and with a whole second try four times.
+    assert!(runs <= 4 * BUYERS, "{runs} runs");
     assert_eq!(sale.usage(COUNT, "runs"), Reply::Integer(runs as i64));
     must_have_no_locks(&sale.shards);
 }

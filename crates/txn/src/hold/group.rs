@@ -9,12 +9,13 @@
 //! |---|---|
 //! | that another latch of a member is taken | that member waits for it in another group, and in the end for all of its latches |
 //! | that members are unfit, such as slow scripts | they run alone, and the others try again |
-//! | the same in a later try | they run alone at their place in the order, between the others |
+//! | the same in a later try | the order decides which are unfit, so those at all such positions run alone between the others |
 //! | that one owner keeps a lock for long, or any other error with nothing applied | it tries again in four parts, down to single members |
 //! | an unhealthy shard | each member goes on alone |
 //!
 //! A member that is alone runs in its own task, with its own limits, and gets its own error.
 
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -76,6 +77,8 @@ struct Queued<W> {
     places: Vec<Place>,
     /// It joins no further group if one of its latches is taken.
     is_last_join: bool,
+    /// An earlier try has found the member at its position unfit.
+    is_suspect: bool,
 }
 
 /// What a group tells a member.
@@ -130,8 +133,9 @@ impl<W: HeldWork> HoldGroups<W> {
                 Err(taken) => taken,
             };
             let key = GroupKey { awaited: Awaited::Latch(taken), places: databases(places.clone()), proto };
+            let is_last_join = join == JOINS_MAX;
             let candidate = Candidate {
-                work: Queued { work: Rc::clone(work), places: places.clone().copied().collect(), is_last_join: join == JOINS_MAX },
+                work: Queued { work: Rc::clone(work), places: places.clone().copied().collect(), is_last_join, is_suspect: false },
                 wanted: wanted.clone(),
                 deadline,
                 timer: Some(waits.time_latch(&batches[..], taken)),
@@ -162,56 +166,53 @@ impl<W: HeldWork> HoldGroups<W> {
         let is_blocked = |member: &mut Member<Queued<W>>| member.work.is_last_join && latched.try_add(&member.wanted).is_err();
         let blocked = Vec::from_iter(members.extract_if(.., is_blocked));
         add_latches(&mut members, &mut latched);
-        let mut parts = self.attempt(members, latched, false).await;
-        if !blocked.is_empty() {
-            parts.push(blocked);
-        }
-        // The part that goes next is the last.
-        parts.reverse();
-        while let Some(members) = parts.pop() {
+        let mut parts = VecDeque::from_iter((!blocked.is_empty()).then_some(blocked));
+        self.attempt(members, latched, &mut parts, false).await;
+        while let Some(members) = parts.pop_front() {
             // These members have had their turn, so they do not queue again behind later groups.
             let wanted = LatchRequest::union(members.iter().map(|member| &member.wanted));
             match timeout_at(earliest_deadline(&members), self.waits.latches.take_ahead(&wanted)).await {
-                Ok(latched) => parts.extend(self.attempt(members, latched, true).await.into_iter().rev()),
+                Ok(latched) => self.attempt(members, latched, &mut parts, true).await,
                 Err(_) => tell_unfit(members),
             }
         }
     }
 
-    /// Runs `members` under one hold. Returns the parts that have to try again.
-    async fn attempt(&self, mut members: Members<W>, latched: LatchGuard, is_retry: bool) -> Vec<Members<W>> {
+    /// Runs `members` under one hold. Those that have to try again go before the `later` parts of their group.
+    async fn attempt(&self, mut members: Members<W>, latched: LatchGuard, later: &mut VecDeque<Members<W>>, is_retry: bool) {
         if members.len() <= 1 {
             if let Some(member) = members.pop() {
                 member.tell(Told::Latched(latched));
             }
-            return Vec::new();
+            return;
         }
         if self.waits.shards.is_unhealthy(members.iter().flat_map(|member| &member.work.places), Need::Votes) {
-            tell_unfit(members);
-            return Vec::new();
+            return tell_unfit(members);
         }
-        match self.run(&members, latched).await {
+        let parts = match self.run(&members, latched).await {
             Ok(outputs) => {
                 assert_eq!(outputs.len(), members.len(), "each member has its own output");
                 for (member, output) in members.into_iter().zip(outputs) {
                     member.tell(Told::Done(Ok(output)));
                 }
-                Vec::new()
+                return;
             }
             Err(GroupFailure::Error(error)) if error.may_be_applied() => {
                 for member in members {
                     member.tell(Told::Done(Err(error.clone())));
                 }
-                Vec::new()
+                return;
             }
-            Err(GroupFailure::Error(_)) => {
-                let now = Instant::now();
-                let expired = (0..members.len()).filter(|index| members[*index].deadline <= now).collect();
-                divide(members, expired)
-            }
+            Err(GroupFailure::Error(_)) => divide(members),
             // The data may decide which call is slow, such as every tenth one. If these left again, others would take their places.
-            Err(GroupFailure::Unfit(unfit)) if is_retry => isolate(members, &unfit),
-            Err(GroupFailure::Unfit(unfit)) => divide(members, unfit),
+            Err(GroupFailure::Unfit(unfit)) if is_retry => {
+                mark_suspects(&mut members, &unfit);
+                std::iter::once(members).chain(later.drain(..)).flat_map(isolate_suspects).collect()
+            }
+            Err(GroupFailure::Unfit(unfit)) => evict(members, &unfit),
+        };
+        for part in parts.into_iter().rev() {
+            later.push_front(part);
         }
     }
 
@@ -237,16 +238,14 @@ impl<W: HeldWork> HoldGroups<W> {
     }
 }
 
-/// The parts in which `members` try again after a failure. If the failure is that of the members with the indexes `unfit`, these leave, and
-/// the others stay together.
-fn divide<W: HeldWork>(members: Members<W>, unfit: Vec<usize>) -> Vec<Members<W>> {
-    let size = if unfit.is_empty() { members.len().div_ceil(PARTS) } else { members.len() };
+/// The parts in which `members` try again after an error. If some have reached their deadlines, these leave, and the others stay together.
+fn divide<W: HeldWork>(mut members: Members<W>) -> Vec<Members<W>> {
+    let now = Instant::now();
+    let expired = Vec::from_iter(members.extract_if(.., |member| member.deadline <= now));
+    let size = if expired.is_empty() { members.len().div_ceil(PARTS) } else { members.len() };
+    tell_unfit(expired);
     let mut parts: Vec<Members<W>> = Vec::new();
-    for (index, member) in members.into_iter().enumerate() {
-        if unfit.contains(&index) {
-            member.tell(Told::Unfit);
-            continue;
-        }
+    for member in members {
         match parts.last_mut() {
             Some(part) if part.len() < size => part.push(member),
             _ => parts.push(vec![member]),
@@ -255,12 +254,44 @@ fn divide<W: HeldWork>(members: Members<W>, unfit: Vec<usize>) -> Vec<Members<W>
     parts
 }
 
-/// The parts in which `members` try again in the same order. Each of those with the indexes `unfit` is a part of its own.
-fn isolate<W: HeldWork>(members: Members<W>, unfit: &[usize]) -> Vec<Members<W>> {
-    let mut parts: Vec<Members<W>> = Vec::new();
+/// Lets the members with the indexes `unfit` leave, and returns the parts in which the others try again.
+///
+/// The members that move up to these positions may be unfit too. If there are several, the first part ends at one of them, so that a
+/// second failure wastes little.
+fn evict<W: HeldWork>(members: Members<W>, unfit: &[usize]) -> Vec<Members<W>> {
+    let mut others = Vec::new();
     for (index, member) in members.into_iter().enumerate() {
+        if unfit.contains(&index) {
+            member.tell(Told::Unfit);
+        } else {
+            others.push(member);
+        }
+    }
+    mark_suspects(&mut others, unfit);
+    // A part of one member would run alone, and show nothing.
+    let suspects = Vec::from_iter((1..others.len()).filter(|index| others[*index].work.is_suspect));
+    match suspects[..] {
+        [first, _, ..] => {
+            let rest = others.split_off(first + 1);
+            vec![others, rest]
+        }
+        _ if others.is_empty() => Vec::new(),
+        _ => vec![others],
+    }
+}
+
+fn mark_suspects<W: HeldWork>(members: &mut Members<W>, positions: &[usize]) {
+    for (index, member) in members.iter_mut().enumerate() {
+        member.work.is_suspect = positions.contains(&index);
+    }
+}
+
+/// The parts in which `members` try again in the same order. Each suspect is a part of its own.
+fn isolate_suspects<W: HeldWork>(members: Members<W>) -> Vec<Members<W>> {
+    let mut parts: Vec<Members<W>> = Vec::new();
+    for member in members {
         match parts.last_mut() {
-            Some(part) if !unfit.contains(&index) && !unfit.contains(&(index - 1)) => part.push(member),
+            Some(part) if !member.work.is_suspect && !part[0].work.is_suspect => part.push(member),
             _ => parts.push(vec![member]),
         }
     }
