@@ -86,6 +86,11 @@ impl Usages {
         });
     }
 
+    /// Notes that so many calls of the script of `request` have shared the commit of an earlier call.
+    pub(crate) fn note_saving(&self, request: &Request, calls: u32) {
+        self.update(&name(request), |usage| usage.backoff.note_saving(calls));
+    }
+
     /// Whether earlier calls keep the call `request` of `client` out of groups.
     pub(crate) fn is_barred(&self, request: &Request, client: u64) -> bool {
         let name = name(request);

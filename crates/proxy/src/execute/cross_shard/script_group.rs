@@ -135,7 +135,12 @@ impl Services {
     /// Records how a group of `commands` has fared. The next calls of a script run alone for a while if many of its calls were too slow
     /// for the group, or if one had errors that cannot be muted.
     pub(super) fn note_group(&self, commands: &[CrossShardCommand], search: &Search, has_succeeded: bool) {
-        self.counts.add(Counter::WayScriptGroup, u64::from(has_succeeded));
+        if has_succeeded {
+            self.counts.count(Counter::WayScriptGroup);
+            for calls in commands[1..].chunk_by(|one, next| one.source == next.source) {
+                self.scripts.cache.usages.note_saving(&calls[0].request, calls.len() as u32);
+            }
+        }
         let Some(&(first, reason)) = search.unfit.first() else { return };
         let is_same_script = |index: &usize| commands[*index].source == commands[first].source;
         let unfit = search.unfit.iter().filter(|(index, _)| is_same_script(index)).count();
