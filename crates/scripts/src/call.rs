@@ -41,32 +41,51 @@ pub(super) struct Call {
     pub(super) driver: Option<(Bytes, Words)>,
 }
 
-/// The calls of `run` in their order, as far as they write, or use a key for which `is_partial_copy` holds.
-pub(super) async fn all(run: Run<'_>, is_partial_copy: impl Fn(&Name) -> bool) -> Result<Vec<Call>, ExecError> {
-    let (mut calls, mut proto) = (Vec::new(), run.proto);
-    for (index, command) in run.commands.iter().enumerate() {
-        give_way().await;
-        let request = &command.request;
-        if command.is_script() {
-            for [id, note] in run.worked.and_then(|worked| worked.notes.get(&index)).into_iter().flat_map(|notes| &notes.calls) {
-                give_way().await;
-                calls.push(Call::noted((index, id.clone()), command.db, note).ok_or(ExecError::Unreachable)?);
+/// The calls of a run in their order. They are read one at a time, because a [`Call`] takes several times the memory of its note.
+pub(super) struct Calls<'a> {
+    run: Run<'a>,
+    /// The index of the next command.
+    index: usize,
+    /// The unread notes of the script before that command.
+    notes: &'a [[Bytes; 2]],
+    proto: Proto,
+}
+
+impl<'a> Calls<'a> {
+    pub(super) fn of(run: Run<'a>) -> Self {
+        Self { run, index: 0, notes: &[], proto: run.proto }
+    }
+
+    /// The next call that writes, or uses a key for which `is_partial_copy` holds.
+    pub(super) async fn next(&mut self, is_partial_copy: impl Fn(&Name) -> bool) -> Result<Option<Call>, ExecError> {
+        let run = self.run;
+        loop {
+            give_way().await;
+            if let Some([id, note]) = self.notes.split_off_first() {
+                let script = self.index - 1;
+                return Call::noted((script, id.clone()), run.commands[script].db, note).map(Some).ok_or(ExecError::Unreachable);
             }
-            continue;
-        }
-        if command.spec.name == "hello" {
-            proto = if request.arg(1) == b"3" { Proto::Resp3 } else { Proto::Resp2 };
-        }
-        let names = command.keys.iter().map(|(key, place)| (place.db, request.arg_bytes(key.index as usize)));
-        let touched = BTreeSet::from_iter(names.filter(&is_partial_copy));
-        if !touched.is_empty() || command.writes() {
-            let written = command.written().map(|(place, key)| (place.db, request.bytes().slice_ref(key))).collect();
-            let reply = run.worked.filter(|_| command.writes()).and_then(|worked| worked.replies.get(index));
-            let replies = [reply, run.looks.get(&index)];
-            calls.push(Call::new((index, Bytes::new()), request.clone(), command.db, proto, [touched, written], replies));
+            let index = self.index;
+            let Some(command) = run.commands.get(index) else { return Ok(None) };
+            self.index += 1;
+            if command.is_script() {
+                self.notes = run.worked.and_then(|worked| worked.notes.get(&index)).map_or(&[], |notes| &notes.calls);
+                continue;
+            }
+            let request = &command.request;
+            if command.spec.name == "hello" {
+                self.proto = if request.arg(1) == b"3" { Proto::Resp3 } else { Proto::Resp2 };
+            }
+            let names = command.keys.iter().map(|(key, place)| (place.db, request.arg_bytes(key.index as usize)));
+            let touched = BTreeSet::from_iter(names.filter(&is_partial_copy));
+            if !touched.is_empty() || command.writes() {
+                let written = command.written().map(|(place, key)| (place.db, request.bytes().slice_ref(key))).collect();
+                let reply = run.worked.filter(|_| command.writes()).and_then(|worked| worked.replies.get(index));
+                let replies = [reply, run.looks.get(&index)];
+                return Ok(Some(Call::new((index, Bytes::new()), request.clone(), command.db, self.proto, [touched, written], replies)));
+            }
         }
     }
-    Ok(calls)
 }
 
 impl Call {

@@ -39,7 +39,7 @@ pub(super) use self::hint::{Hint, Hints};
 use self::trace::{NAME_BYTES_MAX, Trace};
 pub(super) use self::wanted::{END_MIN, Question, Wanted, Wants};
 use crate::CrossShardCommand;
-use crate::call::{self, Call, HUGE};
+use crate::call::{Call, Calls, HUGE};
 use crate::copy::compute_shard::Worked;
 use crate::copy::fetch::SMALL_BYTES_DEFAULT;
 use crate::copy::image::{Item, Name, Words};
@@ -98,8 +98,8 @@ pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> R
     }
     let named = BTreeMap::from_iter(items.iter().filter(|_| !traces.is_empty()).map(|item| (item.name(), item)));
     let (mut is_sound, mut foreseen) = (run.is_current, BTreeSet::new());
-    for mut call in call::all(run, |name| traces.contains_key(name)).await? {
-        give_way().await;
+    let mut calls = Calls::of(run);
+    while let Some(mut call) = calls.next(|name| traces.contains_key(name)).await? {
         review.needs_locks = review.needs_locks || !call.is_harmless(&run.commands[call.id.0]);
         for name in call.written.iter().filter(|name| !traces.contains_key(name)) {
             give_way().await;
