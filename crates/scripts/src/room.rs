@@ -42,6 +42,12 @@ pub(super) fn length(reply: &[u8]) -> usize {
 /// A key that the request does not name, while it is routed, locked and read.
 pub(super) const FOUND_KEY_BYTES: usize = 1536;
 
+/// A script's note of a key that it has lacked or written, while weft reads and follows it.
+pub(super) const KEY_NOTE_BYTES: usize = 512;
+
+/// Any other note, such as a message.
+pub(super) const NOTE_BYTES: usize = 192;
+
 /// An element in a list of weft's own.
 pub const ELEMENT_BYTES: usize = 96;
 

@@ -220,6 +220,7 @@ impl Computations {
                 }
                 Err(Setback::More)
             }
+            Ok(Some(worked)) if worked.lacks_room => Err(Setback::NoRoom),
             Ok(Some(worked))
                 if commands.iter().zip(&worked.replies).any(|(command, reply)| command.source.is_some() && is_forgotten(reply)) =>
             {

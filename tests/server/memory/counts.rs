@@ -252,6 +252,36 @@ fn a_command_that_finds_too_many_keys_is_refused_and_changes_nothing() {
 }
 
 #[test]
+fn a_script_that_writes_many_undeclared_keys_is_applied_or_refused_whole() {
+    const WRITE: &str = "for i = 1, tonumber(ARGV[1]) do redis.call('SET', ARGV[2] .. i, i) end return 1";
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = limited(&shards);
+    let (mut client, [here, there]) = (patient(&weft), [0, 1].map(|index| shards.key_on(index, "k")));
+    for count in ["30000", "100000"] {
+        client.must_err(&["EVAL", WRITE, "2", &here, &there, count, "many"], TOO_LARGE);
+    }
+    client.must_ok("MULTI");
+    for script in 0..24 {
+        let reply = client.call(&["EVAL", WRITE, "2", &here, &there, "4000", &format!("many{script}:")]);
+        assert_eq!(reply, Reply::Simple("QUEUED".to_owned()));
+    }
+    assert!(matches!(client.call("EXEC"), Reply::Error(text) if text.contains(TOO_LARGE)));
+    client.must_int("DBSIZE", 0);
+    client.must_int(&["EVAL", WRITE, "2", &here, &there, "20000", "some"], 1);
+    client.must_int("DBSIZE", 20_000);
+}
+
+#[test]
+fn a_script_that_publishes_too_many_messages_is_refused_and_changes_nothing() {
+    const PUBLISH: &str = "for i = 1, tonumber(ARGV[1]) do redis.call('PUBLISH', 'c', i) end return redis.call('INCR', KEYS[2])";
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = limited(&shards);
+    let (mut client, [here, there]) = (patient(&weft), [0, 1].map(|index| shards.key_on(index, "k")));
+    client.must_err(&["EVAL", PUBLISH, "2", &here, &there, "400000"], TOO_LARGE);
+    client.must_int(&["EVAL", PUBLISH, "2", &here, &there, "80000"], 1);
+}
+
+#[test]
 fn clients_that_copy_large_values_take_turns() {
     const CLIENTS: usize = 10;
     let shards = Shards::fixed(Flavor::main(), 2);

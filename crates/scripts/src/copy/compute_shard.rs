@@ -31,7 +31,7 @@ use weft_redis::dump;
 use weft_redis::resp::{EXEC, MULTI, Proto, Request, ServerError, Value, elements, is_error};
 use weft_routing::route::Place;
 use weft_routing::slot_map::ShardId;
-use weft_shards::upstream::give_way;
+use weft_shards::upstream::{give_way, reply_room};
 use weft_txn::ExecError;
 use weft_txn::protocol::{Participant, denial};
 
@@ -86,6 +86,8 @@ pub(crate) struct Worked {
     pub notes: BTreeMap<usize, Notes>,
     /// The items whose copies the compute shard could not make, each with its error. Then nothing else counts.
     pub refused: Vec<(usize, Bytes)>,
+    /// There was no memory for reading the notes. Then nothing else counts.
+    pub lacks_room: bool,
     /// The error of a script after which nothing may be applied.
     pub final_error: Option<ExecError>,
     /// The compute shard's clock at the end, if there is a partial copy, or a key with a time to live that is watched, or written without
@@ -323,6 +325,11 @@ impl<'a> Script<'a> {
 
     /// Reads the replies between those to MULTI and EXEC.
     fn worked(&self, inner: &[Bytes]) -> Result<Worked, ExecError> {
+        let notes = self.roles.iter().zip(inner).filter(|(role, _)| **role == Role::Notes);
+        let noted: usize = notes.map(|(_, reply)| Notes::memory(reply)).sum();
+        if noted > 0 && !reply_room::can_afford(noted) {
+            return Ok(Worked { lacks_room: true, ..Worked::default() });
+        }
         let version = self.items.iter().find(|item| item.place == self.place && !item.is_opaque).map(|item| item.version);
         let mut worked = Worked {
             place: Some(self.place),

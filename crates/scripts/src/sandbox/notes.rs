@@ -5,12 +5,14 @@
 //! MULTI.
 
 use bytes::Bytes;
-use weft_redis::resp::{Request, Value};
+use memchr::memchr;
+use weft_redis::resp::{Request, Value, parse_integer};
 use weft_txn::ExecError;
 
 use super::Setting;
 use super::sent::Recipient;
 use crate::copy::image::{Content, Image};
+use crate::room;
 use crate::search::Need;
 
 /// The notes of one script.
@@ -67,7 +69,7 @@ impl Lack {
     fn read(key: Bytes, text: &Bytes) -> Option<Self> {
         let [need, guess, left @ ..] = &text[..] else { return None };
         let image = || {
-            let (expires, payload) = left.split_at(memchr::memchr(b' ', left)?);
+            let (expires, payload) = left.split_at(memchr(b' ', left)?);
             Some(Image::new(Content::Dump(text.slice_ref(&payload[1..])), std::str::from_utf8(expires).ok()?.parse().ok()?))
         };
         let guess = match guess {
@@ -92,13 +94,20 @@ impl Notes {
         Request::new(&[&verb[..], &script, b"1", copies.strip_suffix(b":").unwrap_or(copies)])
     }
 
+    /// The memory for [reading](Self::read) and following the notes in `reply`.
+    pub(crate) fn memory(reply: &[u8]) -> usize {
+        let kinds = words(reply).step_by(3);
+        kinds.map(|kind| if matches!(kind, b"need" | b"on") { room::KEY_NOTE_BYTES } else { room::NOTE_BYTES }).sum()
+    }
+
     /// Reads the reply to [`request`](Self::request).
     pub fn read(reply: &Bytes) -> Result<Self, ExecError> {
-        let value = Value::parse(reply).map_err(|_| ExecError::Unreachable)?;
-        let Some(words) = value.items().or(matches!(value, Value::Null).then_some(&[][..])) else {
+        let is_list = reply.starts_with(b"*") && words(reply).count() == room::length(reply);
+        if !is_list && !matches!(Value::parse(reply), Ok(Value::Null)) {
             return Err(ExecError::Refused(reply.clone()));
-        };
-        let (mut words, mut notes) = (words.iter().filter_map(Value::text).cloned(), Self::default());
+        }
+        let mut words = words(reply).map(|word| reply.slice_ref(word));
+        let mut notes = Self::default();
         while let (Some(kind), Some(name), Some(text)) = (words.next(), words.next(), words.next()) {
             match &kind[..] {
                 b"need" => notes.lacks.push(Lack::read(name, &text).ok_or(ExecError::Unreachable)?),
@@ -129,6 +138,19 @@ impl Notes {
     pub fn lacks_any(&self) -> bool {
         !self.lacks.is_empty() || !self.views.is_empty()
     }
+}
+
+/// The bulk strings at the start of the array `reply`. A parsed [`Value`] would take several times the memory of these short words.
+fn words(reply: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut rest = memchr(b'\n', reply).map_or(&[][..], |end| &reply[end + 1..]);
+    std::iter::from_fn(move || {
+        let frame = rest.strip_prefix(b"$")?;
+        let digits = memchr(b'\r', frame)?;
+        let length = usize::try_from(parse_integer(&frame[..digits])?).ok()?;
+        let (word, after) = frame.get(digits + 2..)?.split_at_checked(length)?;
+        rest = after.get(2..)?;
+        Some(word)
+    })
 }
 
 fn number(word: &[u8]) -> Result<usize, ExecError> {
