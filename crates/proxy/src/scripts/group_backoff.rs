@@ -75,10 +75,10 @@ impl GroupBackoff {
     }
 }
 
-/// If groups save nothing, one slow call among so many gets into one. That adds about a fiftieth to the shards' work.
+/// If groups save nothing, one slow call among so many gets into one.
 const SLOW_CALL_WASTE: u32 = 256;
 
-/// A slow call and the run that it spoils take about as many commands as 16 holds and commits.
+/// So 16 saved commits pay for one slow call and the run that it wastes.
 const COMMIT_SAVING: u32 = SLOW_CALL_WASTE / 16;
 
 /// A slow call or two at the start of a burst must not take the groups from the clients that come behind them.
