@@ -8,6 +8,7 @@ mod check;
 mod copy;
 mod inventory;
 mod presence;
+mod sample;
 mod step;
 
 use std::time::Duration;
@@ -21,6 +22,7 @@ use weft_settings::config::{Config, StaticConfig, StaticShard, TopologyConfig};
 use weft_shards::topology::layout::{Change, Head, KEY, Layout};
 use weft_shards::topology::{Topology, connect_shard};
 
+use self::sample::Distribution;
 use crate::fleet::{Fleet, proxies};
 use crate::job::{self, Lasting, Retries, Share, counted, new_attempt, say};
 
@@ -175,6 +177,7 @@ async fn admit(fleet: &Fleet, shard: &StaticShard, runs: &mut Vec<String>) -> Re
 async fn carry_out(fleet: &Fleet, mut mover: u64, pace: Pace) -> Result<()> {
     let (retries, mut has_failed, mut next) = (Retries::default(), false, mover);
     let job = Share::whole();
+    let keys = Distribution::sample(fleet, &fleet.layout()).await;
     loop {
         let layout = fleet.layout();
         // A change whose reply was lost may have been made.
@@ -192,7 +195,7 @@ async fn carry_out(fleet: &Fleet, mut mover: u64, pace: Pace) -> Result<()> {
                 fleet.reconnect();
                 fleet.decide(&layout, &layout.for_mover(next)).await?;
             }
-            step::carry_out(fleet, next, pace.deletes_strays, &job).await
+            step::carry_out(fleet, next, pace.deletes_strays, &job, &keys).await
         };
         let outcome = attempt.await;
         has_failed = outcome.is_err();

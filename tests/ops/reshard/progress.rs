@@ -34,3 +34,23 @@ fn the_time_left_covers_all_steps_and_a_resumed_reshard_keeps_its_percentage() {
     let resumed = operator.until("reshard --resume", " left (");
     assert!(figures(&resumed.log())[0].0 >= 37, "{}", resumed.log());
 }
+
+#[test]
+fn the_time_left_counts_the_keys_of_a_large_hash_tag_in_any_step() {
+    const TAGGED: usize = 6000;
+    // The tag moves in the first or in the last of four steps.
+    for slots in [8192..10240, 14336..16384] {
+        let shards = Shards::fixed(Flavor::main(), 2);
+        let weft = Weft::setup(&shards).start();
+        fill(&mut weft.client());
+        let tag = key_in(slots, "tag");
+        let pairs = Vec::from_iter((0..TAGGED).map(|number| format!("{{{tag}}}{number} 1")));
+        weft.client().must_ok(&format!("MSET {}", pairs.join(" ")));
+
+        let operator = Operator::of(&shards);
+        let run = operator.until("reshard --remove s1 --rate 50", " left (");
+        let (_, left) = figures(&run.log())[0];
+        let expected = 2 * (TAGGED + FILLED / 2) / 50;
+        assert!((expected / 2..expected * 2).contains(&left), "{}", run.log());
+    }
+}

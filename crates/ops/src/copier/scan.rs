@@ -25,7 +25,7 @@ impl<'a> Scan<'a> {
     }
 
     /// The same in `only` one database, if that is given.
-    pub(super) fn within(mut self, only: Option<u32>) -> Self {
+    pub(crate) fn within(mut self, only: Option<u32>) -> Self {
         self.databases.retain(|db| only.is_none_or(|only| only == *db));
         self
     }

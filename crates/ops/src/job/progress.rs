@@ -22,13 +22,16 @@ pub(crate) struct Share {
 struct Clock {
     /// Since when its speed is measured, and the fraction that was done then.
     origin: Cell<Option<(Instant, f64)>>,
+    /// The fraction that is done. `None` before the first pass.
+    reached: Cell<Option<f64>>,
     next_report: Cell<Instant>,
 }
 
 impl Share {
     /// All of a new job.
     pub(crate) fn whole() -> Self {
-        let clock = Clock { origin: Cell::new(None), next_report: Cell::new(Instant::now() + report_interval()) };
+        let next_report = Cell::new(Instant::now() + report_interval());
+        let clock = Clock { origin: Cell::new(None), reached: Cell::new(None), next_report };
         Self { range: 0.0..1.0, clock: Rc::new(clock) }
     }
 
@@ -48,6 +51,11 @@ impl Share {
         })
     }
 
+    /// The fraction of the whole job that its passes have done. `None` before the first one.
+    pub(crate) fn reached(&self) -> Option<f64> {
+        self.clock.reached.get()
+    }
+
     /// Forgets the job's speed so far, because it says nothing about the rest.
     pub(crate) fn forget_speed(&self) {
         self.clock.origin.set(None);
@@ -57,6 +65,7 @@ impl Share {
     pub(crate) fn pass(self, what: &str, total: u64, rate: Option<u64>) -> Progress {
         let start = Instant::now();
         self.clock.origin.update(|origin| origin.or(Some((start, self.range.start))));
+        self.clock.reached.set(Some(self.range.start));
         let rate = rate.filter(|rate| *rate > 0);
         Progress { share: self, is_separate: false, what: what.to_owned(), total, done: Cell::new(0), rate, start, due: Cell::new(start) }
     }
@@ -103,6 +112,7 @@ impl Progress {
     /// Notes that so many are `passed`, and waits until the rate allows for the `treated` keys among them.
     pub(crate) async fn advance(&self, passed: usize, treated: usize) {
         self.done.update(|done| done + passed as u64);
+        self.share.clock.reached.set(Some(self.fraction()));
         if let Some(rate) = self.rate {
             self.due.update(|due| (due + Duration::from_secs_f64(treated as f64 / rate as f64)).max(Instant::now() - BURST));
             sleep_until(self.due.get()).await;

@@ -12,6 +12,7 @@ use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_shards::topology::layout::{Layout, Phase, Step, key_text};
 
 use super::inventory;
+use super::sample::Distribution;
 use crate::copier::{BATCH, Code, Copier, Entry, Method, Reading, Scan, Server, Servers, Sink, Wanted, is_refusal_of_dump};
 use crate::fleet::Fleet;
 use crate::fleet::switch::Copies;
@@ -53,15 +54,19 @@ impl StepCopy {
     }
 
     /// Estimates the passes that the step has yet to make: a purge, a search for strays, the copy, another purge, and another search.
-    pub(super) async fn costs(&mut self, layout: &Layout, deletes_strays: bool) -> Result<[f64; 5]> {
+    /// The last figure is for all later steps, which copy and delete each of their keys.
+    pub(super) async fn costs(&mut self, layout: &Layout, keys: &Distribution, deletes_strays: bool) -> Result<[f64; 6]> {
+        let is_cleaning = self.step.phase == Phase::Cleaning;
+        let later = if is_cleaning { keys.later_work(layout) } else { keys.later_work(&layout.switched(0)) };
+        let later_steps = later.listed + 2.0 * later.moved * key_cost(self.rate);
         let purge = self.inventory_len().await? as f64 * key_cost(self.rate);
         let last_search = if deletes_strays { self.servers.sum(Server::size) as f64 } else { 0.0 };
-        if self.step.phase == Phase::Cleaning {
-            return Ok([0.0, 0.0, 0.0, purge, last_search]);
+        if is_cleaning {
+            return Ok([0.0, 0.0, 0.0, purge, last_search, later_steps]);
         }
         let listing = self.size_of(&self.step.sources) as f64;
-        let moving = listing * layout.fraction_moved_by(&self.step) * key_cost(self.rate);
-        Ok([purge, self.size_of(&self.step.targets) as f64, listing + moving, moving, last_search])
+        let moving = keys.moved_by(layout, &self.step) * key_cost(self.rate);
+        Ok([purge, self.size_of(&self.step.targets) as f64, listing + moving, moving, last_search, later_steps])
     }
 
     /// How many entries the inventories of the targets have.

@@ -5,6 +5,7 @@ use weft_settings::affinity;
 use weft_shards::topology::layout::{Layout, Phase, ranges_text};
 
 use super::copy::StepCopy;
+use super::sample::Distribution;
 use super::{inventory, progress};
 use crate::copier::busiest;
 use crate::fleet::Fleet;
@@ -13,7 +14,7 @@ use crate::fleet::switch::change_over;
 use crate::job::{Share, say};
 
 /// Carries out the present step. If there is none, decides what follows. Fails unless the layout names `mover`.
-pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool, job: &Share) -> Result<()> {
+pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool, job: &Share, keys: &Distribution) -> Result<()> {
     let mut layout = fleet.own(mover)?;
     fleet.spread(&layout).await?;
     let Some(step) = layout.step().cloned() else { return go_on(fleet, &layout).await };
@@ -21,9 +22,9 @@ pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool, j
     // Proxies have to hide copies before there are any.
     attentive(fleet, &layout).await?;
     let mut has_inventory = inventory::exists(fleet, &layout, &step).await?;
-    let changes_rules = layout.next_rules().is_some();
-    let costs = copier.costs(&layout, deletes_strays).await?;
-    let [old_copies, strays, copying, cleaning, last_strays] = job.part(layout.reshard_progress()).split(costs);
+    let costs = copier.costs(&layout, keys, deletes_strays).await?;
+    let done = job.reached().unwrap_or_else(|| layout.reshard_progress());
+    let [old_copies, strays, copying, cleaning, last_strays, _later_steps] = job.part(done..1.0).split(costs);
     if step.phase != Phase::Cleaning {
         say(&match layout.next_rules() {
             Some(rules) => format!("moving the keys that `{}` places otherwise", affinity::yaml(rules)),
@@ -49,10 +50,6 @@ pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool, j
     copier.purge(&layout, cleaning).await?;
     if deletes_strays || !has_inventory {
         copier.sweep(&layout, &[step.sources, step.targets].concat(), last_strays).await?;
-    }
-    // New rules may move few keys or all.
-    if changes_rules {
-        job.forget_speed();
     }
     say(&busiest());
     // Nor may it bring them back once the inventory is gone.

@@ -192,7 +192,7 @@ async fn ask(shared: &Shared, inquiry: Inquiry, sight: Sight) -> Option<Json> {
 fn reshard(shared: &Shared) -> Option<Json> {
     let layout = shared.topology.register()?.layout();
     let keys = layout.reshard.as_ref()?.keys;
-    let percent = (layout.reshard_progress().start * 100.0) as u64;
+    let percent = (layout.reshard_progress() * 100.0) as u64;
     Some(json!({ "percent": percent, "keys": keys }))
 }
 

@@ -2,8 +2,6 @@
 //!
 //! New affinity rules take one step of their own, because the keys of a new group come from all slots and must meet at one moment.
 
-use std::ops::Range;
-
 use weft_redis::slot::SLOT_COUNT;
 use weft_settings::affinity::{Edit, Rule};
 use weft_settings::config::StaticShard;
@@ -139,24 +137,24 @@ impl Layout {
         reshard.affinity.as_deref().filter(|_| self.pool.is_none())
     }
 
-    /// The fractions of the reshard that are done when the present phase begins, and when its step ends.
+    /// The fraction of the reshard that is done when the present phase begins, as far as the layout alone tells.
     ///
     /// Each step counts by its slots, half for copying and half for cleaning. A cancelled reshard has only the cleaning to do.
-    pub fn reshard_progress(&self) -> Range<f64> {
-        let Some(reshard) = self.reshard.as_ref().filter(|reshard| !reshard.is_cancelled) else { return 0.0..1.0 };
+    pub fn reshard_progress(&self) -> f64 {
+        let Some(reshard) = self.reshard.as_ref().filter(|reshard| !reshard.is_cancelled) else { return 0.0 };
         let work = |slots: usize, has_rules: bool| slots as f64 + if has_rules { f64::from(SLOT_COUNT) } else { 0.0 };
         let total = work(reshard.slots, reshard.affinity.is_some()).max(1.0);
         let switched = 1.0 - work(self.slots_to_move().len(), self.next_rules().is_some()) / total;
-        let Some(step) = &reshard.step else { return switched..switched };
-        let width = each(&step.slots).count() as f64 / total;
-        if step.phase == Phase::Cleaning { switched - width / 2.0..switched } else { switched..switched + width }
+        let cleaning = reshard.step.as_ref().filter(|step| step.phase == Phase::Cleaning);
+        let slots_to_clean = cleaning.map_or(0, |step| each(&step.slots).count());
+        switched - slots_to_clean as f64 / total / 2.0
     }
 
-    /// The fraction of its sources' slots that `step` has.
-    pub fn fraction_moved_by(&self, step: &Step) -> f64 {
-        let sources = self.members.iter().filter(|member| step.sources.contains(&member.name));
-        let owned = if self.pool.is_some() { SLOT_COUNT.into() } else { sources.flat_map(|member| each(&member.slots)).count() };
-        each(&step.slots).count() as f64 / owned.max(1) as f64
+    /// About how many steps have yet to take slots from `member`.
+    pub fn steps_from(&self, member: &Member) -> usize {
+        let first = self.pool.as_ref().map_or(SLOT_COUNT, |(_, first)| *first);
+        let given = each(&member.slots).filter(|slot| *slot < first && !has(&member.goal, *slot));
+        (first..SLOT_COUNT).len().div_ceil(STEP_SLOTS) + given.count().div_ceil(STEP_SLOTS)
     }
 
     /// The next epoch after a step: another step, or the end of the reshard.
