@@ -2,6 +2,7 @@
 //!
 //! A migration reports its progress in the layout. A reshard and a restore show only in CLIENT LIST: each keeps a named connection in
 //! use. So a command that is suspended, or whose machine is gone, counts as stopped although the server still lists its connection.
+//! A reshard also reports its progress in that name.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
@@ -20,8 +21,12 @@ use weft_shards::topology::{AskError, Register, Topology, Unfit, UnfitShards, in
 use super::writers::{Client, list};
 use super::{Finding, problems};
 
-/// The name of the connection that a running `weft reshard` keeps to the deciding shard.
-pub const RESHARD_NAME: &str = "weft-reshard";
+/// The name of the connection that a running `weft reshard` keeps to the deciding shard. It ends with the `percent` that are done.
+pub fn reshard_name(percent: Option<u8>) -> String {
+    percent.map_or_else(|| RESHARD_PREFIX.to_owned(), |percent| format!("{RESHARD_PREFIX}-{percent}"))
+}
+
+const RESHARD_PREFIX: &str = "weft-reshard";
 
 /// How the names of a restore's connections begin.
 pub const RESTORE_PREFIX: &str = "weft-restore-";
@@ -38,6 +43,15 @@ pub enum Job {
     Reshard(u64),
     /// A restore, if it has sealed one of these primaries.
     Restore(Vec<NodeAddr>),
+}
+
+/// What the shards tell about the command of a [`Job`].
+#[derive(Clone, Debug, Default)]
+pub struct JobStatus {
+    /// The finding that it has stopped.
+    pub stopped: Option<Finding>,
+    /// How much of a running reshard is done, as its command prints it.
+    pub percent: Option<u8>,
 }
 
 impl Job {
@@ -60,19 +74,20 @@ impl Job {
         (!suspects.is_empty()).then_some(Self::Restore(suspects))
     }
 
-    /// The finding that its command has stopped.
+    /// Whether its command has stopped, or how far it is.
     ///
     /// # Errors
     /// The shards do not tell.
-    pub async fn check(&self, config: &Config, topology: &Topology) -> Result<Option<Finding>, AskError> {
+    pub async fn check(&self, config: &Config, topology: &Topology) -> Result<JobStatus, AskError> {
         match (self, topology.register()) {
-            (Self::Reshard(_), None) => Ok(None),
-            (Self::Reshard(_), Some(register)) => stopped_reshard(register).await,
+            (Self::Reshard(_), None) => Ok(JobStatus::default()),
+            (Self::Reshard(_), Some(register)) => reshard_status(register).await,
             (Self::Restore(suspects), _) => {
                 let mut answers = join_all(suspects.iter().map(|server| stopped_restore(config, server))).await;
                 // One finding stands for all shards, and a failure counts only if none has answered.
                 answers.sort_by_key(|answer| answer.as_ref().ok().map(Option::is_some));
-                answers.pop().unwrap_or(Ok(None))
+                let stopped = answers.pop().unwrap_or(Ok(None))?;
+                Ok(JobStatus { stopped, percent: None })
             }
         }
     }
@@ -101,19 +116,29 @@ pub(super) async fn behind_seal(config: &Config, error: &anyhow::Error) -> Optio
     stopped_restore(config, server).await.ok()?
 }
 
-async fn stopped_reshard(register: &Register) -> Result<Option<Finding>, AskError> {
+async fn reshard_status(register: &Register) -> Result<JobStatus, AskError> {
     let layout = register.layout();
     let mut server = register.connect(layout.decider()).await?;
-    let is_mover = |client: Client| client.field("name") == RESHARD_NAME;
     let first = list(&mut server).await?;
-    if active(&first).any(is_mover) {
-        return Ok(None);
+    if let Some(status) = running_reshard(&first) {
+        return Ok(status);
     }
     sleep(RECONNECT_TIME_MAX).await;
     let second = list(&mut server).await?;
+    if let Some(status) = running_reshard(&second) {
+        return Ok(status);
+    }
     let has_older_mover = polling(&first).intersection(&polling(&second)).any(|process| *process != register.name());
-    let is_running = active(&second).any(is_mover) || has_older_mover || Register::has_newer(&layout, &mut server).await?;
-    Ok((!is_running).then(|| problems::RESHARD_STOPPED.found("a reshard is under way, and no `weft reshard` works at it")))
+    let is_running = has_older_mover || Register::has_newer(&layout, &mut server).await?;
+    let stopped = (!is_running).then(|| problems::RESHARD_STOPPED.found("a reshard is under way, and no `weft reshard` works at it"));
+    Ok(JobStatus { stopped, percent: None })
+}
+
+/// The status of the reshard whose connection is active in `list`, a reply to CLIENT LIST.
+fn running_reshard(list: &str) -> Option<JobStatus> {
+    let suffix = active(list).find_map(|client| client.field("name").strip_prefix(RESHARD_PREFIX))?;
+    let percent = suffix.strip_prefix('-').and_then(|digits| digits.parse().ok());
+    Some(JobStatus { stopped: None, percent })
 }
 
 /// Asks the primary at `address`. A cluster's node must be known to be sealed.

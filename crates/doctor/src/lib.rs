@@ -38,7 +38,7 @@ use weft_shards::topology::{ServerFacts, ServerKind, Topology, introduce};
 pub use self::access::AccessError;
 pub use self::finding::{Finding, Report, Severity, merged};
 pub use self::functions::{library_counts_differ, log_function_differences};
-pub use self::jobs::{Job, RESHARD_NAME, RESTORE_PREFIX, live_restore_key};
+pub use self::jobs::{Job, JobStatus, RESTORE_PREFIX, live_restore_key, reshard_name};
 pub use self::transactions::of_transactions;
 pub use self::writers::{writers, writers_at};
 
@@ -66,7 +66,7 @@ pub async fn full_report(config: &Config, topology: &Topology) -> Report {
     // The thorough checks have reported the shards that do not answer.
     findings.extend(commits(config, topology).await.into_iter().filter(|finding| finding.name != problems::UNREACHABLE.name));
     if let Some(job) = Job::of(topology) {
-        findings.extend(job.check(config, topology).await.unwrap_or_default());
+        findings.extend(job.check(config, topology).await.unwrap_or_default().stopped);
     }
     findings.extend(observed(config, topology));
     Report::new(topology.current().shards().len(), versions(topology), findings)

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::sleep;
-use weft_doctor::{Finding, Job};
+use weft_doctor::{Finding, Job, JobStatus};
 use weft_redis::resp::Info;
 use weft_settings::affinity::{self, Rule};
 use weft_settings::config::{Config, StaticConfig, StaticShard, TopologyConfig};
@@ -84,7 +84,7 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
             }
             Order::Status | Order::Check | Order::Forget => {
                 if let Some(job @ Job::Reshard(_)) = Job::of(&fleet.topology)
-                    && let Ok(Some(finding)) = job.check(config, &fleet.topology).await
+                    && let Ok(JobStatus { stopped: Some(finding), .. }) = job.check(config, &fleet.topology).await
                 {
                     say(&format!("# epoch {}: stopped; {}\n# {}", layout.epoch, progress(&layout), finding.remedy));
                     say(&shards(&layout, fleet.config));
@@ -101,7 +101,8 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
                 return Ok(());
             }
         }
-        let outcome = presence::during(&fleet, carry_out(&fleet, mover, pace)).await;
+        let job = Share::whole();
+        let outcome = presence::during(&fleet, &job, carry_out(&fleet, mover, pace, &job)).await;
         outcome.context("stopped, with every key in its place; go on with --resume, or end with --cancel")
     })
 }
@@ -155,7 +156,7 @@ async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result
     }
     fleet.decide(&layout, &Pace { hold_ms: pace.hold_ms.or(Some(HOLD_MS)), ..pace }.of(planned.for_mover(mover))).await?;
     // A proxy with clients reads the layout once a second, and only one that has connections can be waited for.
-    presence::during(fleet, sleep(Duration::from_millis(1200))).await;
+    presence::during(fleet, &Share::whole(), sleep(Duration::from_millis(1200))).await;
     Ok(())
 }
 
@@ -174,9 +175,8 @@ async fn admit(fleet: &Fleet, shard: &StaticShard, runs: &mut Vec<String>) -> Re
 }
 
 /// Carries out one step after the other, and begins a step again after a failure.
-async fn carry_out(fleet: &Fleet, mut mover: u64, pace: Pace) -> Result<()> {
+async fn carry_out(fleet: &Fleet, mut mover: u64, pace: Pace, job: &Share) -> Result<()> {
     let (retries, mut has_failed, mut next) = (Retries::default(), false, mover);
-    let job = Share::whole();
     let keys = Distribution::sample(fleet, &fleet.layout()).await;
     loop {
         let layout = fleet.layout();
@@ -195,7 +195,7 @@ async fn carry_out(fleet: &Fleet, mut mover: u64, pace: Pace) -> Result<()> {
                 fleet.reconnect();
                 fleet.decide(&layout, &layout.for_mover(next)).await?;
             }
-            step::carry_out(fleet, next, pace.deletes_strays, &job, &keys).await
+            step::carry_out(fleet, next, pace.deletes_strays, job, &keys).await
         };
         let outcome = attempt.await;
         has_failed = outcome.is_err();

@@ -13,6 +13,11 @@ fn figures(log: &str) -> Vec<(usize, usize)> {
     log.lines().filter_map(parse).collect()
 }
 
+fn percent_in_console(admin: &Administered) -> usize {
+    let overview: serde_json::Value = serde_json::from_str(&admin.answer_to("GET /console.json", "Host: localhost\r\n").2).unwrap();
+    overview["reshard"]["percent"].as_u64().unwrap() as usize
+}
+
 #[test]
 fn the_time_left_covers_all_steps_and_a_resumed_reshard_keeps_its_percentage() {
     let shards = Shards::fixed(Flavor::main(), 2);
@@ -29,8 +34,8 @@ fn the_time_left_covers_all_steps_and_a_resumed_reshard_keeps_its_percentage() {
         assert!(percent <= 50 && left > least / 2, "{}", run.log());
     }
 
-    let overview: serde_json::Value = serde_json::from_str(&admin.answer_to("GET /console.json", "Host: localhost\r\n").2).unwrap();
-    assert!(overview["reshard"]["percent"].as_u64() >= Some(25), "{overview}");
+    let shown = percent_in_console(&admin);
+    assert!(shown >= 25, "{shown}");
     let resumed = operator.until("reshard --resume", " left (");
     assert!(figures(&resumed.log())[0].0 >= 37, "{}", resumed.log());
 }
@@ -53,4 +58,20 @@ fn the_time_left_counts_the_keys_of_a_large_hash_tag_in_any_step() {
         let expected = 2 * (TAGGED + FILLED / 2) / 50;
         assert!((expected / 2..expected * 2).contains(&left), "{}", run.log());
     }
+}
+
+#[test]
+fn the_console_follows_the_percentage_of_the_terminal_within_a_phase() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let admin = Administered::start(&shards);
+    fill(&mut admin.weft.client());
+    let operator = Operator::of(&shards);
+    // The only step copies half of the keys, which takes 50 s.
+    let run = operator.until("reshard --affinity k:* --rate 20", " left (");
+    let (first, _) = figures(&run.log())[0];
+    eventually(3 * PATIENCE, "the console is beyond the first figure", || percent_in_console(&admin) > first);
+
+    let shown = percent_in_console(&admin);
+    eventually(PATIENCE, "the terminal is as far", || figures(&run.log()).iter().any(|(percent, _)| *percent >= shown));
+    assert!(shown < 45 && !run.log().contains("clients were held"), "{shown}: {}", run.log());
 }

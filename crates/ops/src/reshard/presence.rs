@@ -1,19 +1,20 @@
-//! The connection by which the doctor tells a running reshard from one that has stopped.
+//! The connection by which the doctor tells a running reshard from one that has stopped. The console reads the progress from its name.
 
 use anyhow::Result;
 use tokio::time::sleep;
-use weft_doctor::RESHARD_NAME;
+use weft_doctor::reshard_name;
 use weft_shards::topology::set_name;
 
 use crate::copier::HEARTBEAT;
 use crate::fleet::Fleet;
+use crate::job::Share;
 
-/// Runs `work`, and meanwhile keeps a named connection to the deciding shard in use.
-pub(super) async fn during<T>(fleet: &Fleet, work: impl Future<Output = T>) -> T {
+/// Runs `work` of `job`, and meanwhile keeps a named connection to the deciding shard in use.
+pub(super) async fn during<T>(fleet: &Fleet, job: &Share, work: impl Future<Output = T>) -> T {
     let presence = async {
         loop {
             // The work meets the same failure, and reports it.
-            if stay_at_decider(fleet).await.is_err() {
+            if stay_at_decider(fleet, job).await.is_err() {
                 sleep(HEARTBEAT).await;
             }
         }
@@ -25,7 +26,7 @@ pub(super) async fn during<T>(fleet: &Fleet, work: impl Future<Output = T>) -> T
 }
 
 /// Ends when another server decides.
-async fn stay_at_decider(fleet: &Fleet) -> Result<()> {
+async fn stay_at_decider(fleet: &Fleet, job: &Share) -> Result<()> {
     let decider = || {
         let name = fleet.layout().decider().to_owned();
         let map = fleet.topology.current();
@@ -34,8 +35,13 @@ async fn stay_at_decider(fleet: &Fleet) -> Result<()> {
     };
     let first = decider();
     let mut server = fleet.register.connect(&first.0).await?;
-    set_name(&mut server, RESHARD_NAME).await?;
+    let mut last_name = String::new();
     while decider() == first {
+        let name = reshard_name(job.reached().map(|fraction| (fraction * 100.0) as u8));
+        if name != last_name {
+            set_name(&mut server, &name).await?;
+            last_name = name;
+        }
         sleep(HEARTBEAT).await;
         redis::cmd("TIME").exec_async(&mut server).await?;
     }

@@ -6,7 +6,7 @@
 //! |---|---|---|---|---|
 //! | whether the shards can commit | every 5 s | every 30 s | every 30 s | hourly |
 //! | the thorough ones, and the notes of torn transactions | every minute | every 5 minutes | every 5 minutes | hourly |
-//! | whether the command of a stored job runs | every 5 s | every 30 s | every 30 s | hourly |
+//! | whether the command of a stored job runs, and how far it is | every 5 s | every 30 s | every 30 s | hourly |
 //!
 //! A gap in a problem resets its alert. So the findings at a shard stay while that shard does not answer the check.
 
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 use weft_doctor::problems::{self, Kind, UNREACHABLE};
-use weft_doctor::{Finding, Job, Severity};
+use weft_doctor::{Finding, Job, JobStatus, Severity};
 use weft_metrics::{Counter, Losses};
 
 use crate::commands::operator::console::Question;
@@ -26,7 +26,7 @@ use crate::server::Shared;
 pub(super) struct Checks {
     commits: watch::Sender<Vec<Finding>>,
     thorough: watch::Sender<Vec<Finding>>,
-    stopped_job: watch::Sender<Option<Finding>>,
+    job: watch::Sender<JobStatus>,
     losses: watch::Sender<Losses>,
     /// When a console last asked for its data.
     viewed: watch::Sender<Option<Instant>>,
@@ -51,7 +51,12 @@ impl Checks {
     }
 
     pub(super) fn findings(&self) -> Vec<Finding> {
-        [self.commits.borrow().as_slice(), self.thorough.borrow().as_slice(), self.stopped_job.borrow().as_slice()].concat()
+        [self.commits.borrow().as_slice(), self.thorough.borrow().as_slice(), self.job.borrow().stopped.as_slice()].concat()
+    }
+
+    /// How much of a reshard is done, if its command has reported that.
+    pub(super) fn reshard_percent(&self) -> Option<u8> {
+        self.job.borrow().percent
     }
 
     pub(super) fn losses(&self) -> Losses {
@@ -99,7 +104,7 @@ impl Checks {
             // The shards of a restore change while a weft notices its seals.
             let is_same = job == known || matches!((&job, &known), (Some(Job::Restore(_)), Some(Job::Restore(_))));
             if !is_same {
-                self.stopped_job.send_replace(None);
+                self.job.send_replace(JobStatus::default());
                 // All wefts learn of a job at the same moment, and must not list the clients together.
                 schedule.note_run(false);
             }
@@ -108,8 +113,8 @@ impl Checks {
             let is_costly = shared.topology.facts().values().any(|facts| facts.probed.has_many_connections);
             schedule.pause_for_alerts = Duration::from_secs(if is_costly { 300 } else { 30 });
             if schedule.is_due(self.audience(), false) {
-                if let Ok(finding) = job.check(shared.running.current(), &shared.topology).await {
-                    self.stopped_job.send_replace(finding);
+                if let Ok(status) = job.check(shared.running.current(), &shared.topology).await {
+                    self.job.send_replace(status);
                 }
                 schedule.note_run(false);
             }

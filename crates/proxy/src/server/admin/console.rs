@@ -127,7 +127,7 @@ impl Console {
             "cross_shard_calls": shared.metrics.cross_shard_calls(),
             "shards": shards,
             "migration": migration(shared),
-            "reshard": reshard(shared),
+            "reshard": reshard(shared, self.status.checks.reshard_percent()),
             "transactions": transactions,
             "scripts": scripts(shared, caller),
             "clients": operator::console::clients(&shared.registry, CLIENTS_SHOWN).into_iter().map(|fields| {
@@ -188,11 +188,11 @@ async fn ask(shared: &Shared, inquiry: Inquiry, sight: Sight) -> Option<Json> {
     Value::parse(&reply).ok().map(|reply| of_reply(&reply))
 }
 
-/// How far the reshard is, if one is under way. The layout tells that only for each phase.
-fn reshard(shared: &Shared) -> Option<Json> {
+/// How far the reshard is, if one is under way. Unless its command has `reported` a percentage, the layout gives a rough one.
+fn reshard(shared: &Shared, reported: Option<u8>) -> Option<Json> {
     let layout = shared.topology.register()?.layout();
     let keys = layout.reshard.as_ref()?.keys;
-    let percent = (layout.reshard_progress() * 100.0) as u64;
+    let percent = reported.unwrap_or_else(|| (layout.reshard_progress() * 100.0) as u8);
     Some(json!({ "percent": percent, "keys": keys }))
 }
 

@@ -315,7 +315,7 @@ function showMigration({ migration }) {
 
 function showReshard({ reshard }) {
   byId('reshard').hidden = !reshard;
-  write(byId('reshard-note'), reshard ? `${reshard.percent}% done before the present phase. Keys moved: ${reshard.keys}.` : '');
+  write(byId('reshard-note'), reshard ? `${reshard.percent}% done. Keys moved: ${reshard.keys}.` : '');
 }
 
 function showShards(sample) {
