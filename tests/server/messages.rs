@@ -207,6 +207,8 @@ fn an_invisible_character_in_any_password_is_named() {
             ("sesame\n  \n", "has a second line"),
             ("sesame\t\n", "has a tab"),
             ("sesame\u{200b}", "has an invisible character, U+200B"),
+            ("sesame\u{fe0f}", "has an invisible character, U+FE0F"),
+            ("\u{3164}sesame", "has an invisible character, U+3164"),
         ] {
             fs::write(operator.path("secret"), text).unwrap();
             let log = operator.must_run(CHECK);
@@ -229,6 +231,17 @@ fn a_password_keeps_its_invisible_character_and_the_log_says_so() {
         weft.client().call("AUTH sesame");
         eventually(PATIENCE, told, || weft.process().log().contains(told));
     }
+}
+
+#[test]
+fn acl_load_warns_of_an_invisible_character() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let mut weft = Weft::setup(&shards).set("acl_file", file.path().display()).start();
+    fs::write(&file, "user a on >sesame\u{a0} ~* +@all\n").unwrap();
+    weft.client().must_ok("ACL LOAD");
+    weft.client().must_ok(&["AUTH", "a", "sesame\u{a0}"]);
+    eventually(PATIENCE, "weft warns", || weft.process().log().contains(":1: a name, password or pattern has a no-break space"));
 }
 
 #[test]

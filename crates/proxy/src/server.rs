@@ -347,10 +347,11 @@ async fn end_workers(
 /// What is wrong with the file.
 pub fn check(running: &Running) -> Result<Vec<String>, ConfigError> {
     let config = running.current();
-    let of_users = users::check(running, &Arc::new(Users::new(config, Arc::new(ClientRegistry::new(0)))))?;
+    let users = Arc::new(Users::new(config, Arc::new(ClientRegistry::new(0))));
+    let of_users = users::check(running, &users)?;
     Ok(of_users
         .into_iter()
-        .chain(users::invisible_characters(config))
+        .chain(users.invisible_characters())
         .chain(allowance::clients_bytes_warning(config.limits.clients_bytes_max))
         .collect())
 }

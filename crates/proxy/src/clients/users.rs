@@ -281,6 +281,20 @@ impl Users {
         Ok(self.replace(users))
     }
 
+    /// Warnings about invisible characters in the file, which has been loaded without an error. Blocks while it reads.
+    pub(crate) fn invisible_characters(&self) -> Vec<String> {
+        let Some(file) = &self.file else { return Vec::new() };
+        let bytes = fs::read(file).unwrap_or_default();
+        acl::warnings(&encoding::normalize(&bytes).unwrap_or_default(), &file.display().to_string())
+    }
+
+    /// Logs the warnings of [`invisible_characters`](Self::invisible_characters).
+    pub(crate) fn warn_of_invisible_characters(&self) {
+        for warning in self.invisible_characters() {
+            tracing::warn!("{warning}");
+        }
+    }
+
     /// Writes all users to the file. Whatever happens, the file is as before or complete. Blocks while it writes.
     ///
     /// # Errors

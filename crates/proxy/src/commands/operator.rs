@@ -79,7 +79,11 @@ impl OperatorCommands {
         let users = Arc::clone(&self.users);
         let has_password = !self.running.current().listen.credentials.is_none();
         let filed = tokio::task::spawn_blocking(move || match inquiry {
-            Inquiry::LoadUsers => users.load(has_password).map(drop).map_err(|problems| error_reply::acl::not_loaded(&problems)),
+            Inquiry::LoadUsers => {
+                users.load(has_password).map_err(|problems| error_reply::acl::not_loaded(&problems))?;
+                users.warn_of_invisible_characters();
+                Ok(())
+            }
             _ => users.save().map_err(|error| {
                 tracing::warn!(%error, "the users were not saved");
                 error_reply::acl::NOT_SAVED.to_owned()

@@ -11,7 +11,6 @@ use weft_metrics::Metrics;
 use weft_redis::acl;
 use weft_routing::primary_term::PrimaryTerm;
 use weft_settings::config::{Config, ConfigError, Running, TopologyConfig};
-use weft_settings::encoding;
 use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::Topology;
 use weft_shards::upstream::{Handshake, Node, learn_catalogue};
@@ -37,18 +36,9 @@ pub(super) fn follow(running: &Running, users: &Arc<Users>, topology: Option<Top
     let users = Arc::clone(users);
     running.also_read("acl_file", move |config| {
         let has_changed = read(&users, config, topology.as_ref()).map_err(|(Flaw::Wrong(text) | Flaw::Unasked(text))| text)?;
-        for warning in invisible_characters(config) {
-            tracing::warn!("{warning}");
-        }
+        users.warn_of_invisible_characters();
         Ok(has_changed)
     })
-}
-
-/// Warnings about invisible characters in the file, which has been loaded without an error.
-pub(super) fn invisible_characters(config: &Config) -> Vec<String> {
-    let Some(file) = &config.listen.acl_file else { return Vec::new() };
-    let bytes = std::fs::read(file).unwrap_or_default();
-    acl::warnings(&encoding::normalize(&bytes).unwrap_or_default(), &file.display().to_string())
 }
 
 /// Checks the file that `running` names. Returns a warning if only shards that do not answer could tell whether it is right.
