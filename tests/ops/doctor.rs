@@ -126,7 +126,7 @@ fn each_fault_of_a_shard_is_found() {
         assert!(matches!(&found[..], [one] if one.starts_with(expected)), "{expected}: {found:?}");
     };
     let mut client = shards.servers()[0].client();
-    let writer = format!("warning writers: clients write past weft, such as {}", client.local_address());
+    let writer = format!("warning writers: clients bypass weft, such as {}", client.local_address());
     for (fault, expected) in [
         ("ACL SETUSER default -@scripting", "fatal scripts: it runs no scripts"),
         ("ACL SETUSER default -mset -multi", "fatal rights: weft's user lacks +mset +multi"),

@@ -67,7 +67,7 @@ fn keys_go_there_back_and_there_again_and_no_client_notices() {
             }
             printed = operator.must_run("migrate --finish");
             mover.must_succeed(PATIENCE);
-            assert!(!mover.log().contains("past weft") && !mover.log().contains("beginning again"), "{}", mover.log());
+            assert!(!mover.log().contains("bypass") && !mover.log().contains("beginning again"), "{}", mover.log());
         });
         let with_old_file = Weft::start(&source);
         (0..count).for_each(|index| source.server(index).process().kill());
@@ -156,7 +156,7 @@ fn writes_that_bypass_weft_are_counted_while_keys_keep_expiring() {
         }
     }
     let told = scene.operator.must_run(BACK);
-    assert!(told.contains("Writes past weft, where clients did not work: 40"), "{told}");
+    assert!(told.contains("Writes that bypassed weft, at the side that did not serve: 40"), "{told}");
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn a_write_that_bypasses_weft_is_reported_and_an_expiry_is_not() {
     eventually(PATIENCE, "it expires at the source", || past.call("EXISTS early") == 0.into());
     past.must_ok("SET k:1 past");
     eventually(PATIENCE, "it is told", || scene.mover.log().contains(&format!("`k:1`, from {}", past.local_address())));
-    let counted = "Writes past weft, where clients did not work: 1";
+    let counted = "Writes that bypassed weft, at the side that did not serve: 1";
     eventually(PATIENCE, "the console shows it", || administered.answer_to("GET /console.json", "Host: localhost\r\n").2.contains(counted));
     administered.must_report(&["migration_bypassed"]);
     assert!(scene.operator.must_run(BACK).contains(counted));

@@ -95,7 +95,7 @@ impl Bond {
     }
 }
 
-/// The groupings to try, in order: presets, rules, and what needs new names. Among equals, the one with the dearest calls comes first.
+/// The groupings to try, in order: presets, rules, and what needs new names. Among equals, the one with the costliest calls comes first.
 pub(super) fn propose(workload: &Workload<'_>, forecast: &Forecast<'_>, mode: Mode) -> Vec<Grouping> {
     let mut candidates = Vec::from_iter(gather_evidence(workload, forecast));
     let prefix_calls_min = (workload.calls.len() / 100).clamp(FIXED_NAME_CALLS, START_UP_CALLS);

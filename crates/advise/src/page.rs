@@ -59,7 +59,7 @@ impl Report {
     }
 
     fn write_shapes(&self, f: &mut Formatter<'_>) -> Result {
-        writeln!(f, "\nREQUESTS as they are, dearest first")?;
+        writeln!(f, "\nREQUESTS as they are, most expensive first")?;
         writeln!(f, "    CPU  requests  cross")?;
         for shape in &self.shapes {
             let figures = format!("{:>7}{:>10}{:>7}  ", percent(shape.cpu_share), percent(shape.request_share), percent(shape.crossing));

@@ -263,7 +263,7 @@ struct Alike<'a> {
     total: Total,
 }
 
-/// The dearest shapes, and one for all others.
+/// The most expensive shapes, and one for all others.
 fn shapes(workload: &Workload<'_>, forecast: &Forecast<'_>) -> Vec<Shape> {
     let mut by_shape: BTreeMap<_, Alike<'_>> = BTreeMap::new();
     for (sampled, total) in workload.calls.iter().zip(&forecast.calls) {

@@ -24,7 +24,7 @@ pub(super) async fn of(config: &Config, shard: &Shard, facts: Option<&ServerFact
 
 async fn ask(config: &Config, shard: &Shard, facts: &ServerFacts) -> Result<Vec<Finding>, AskError> {
     let (mut server, _) = introduce(&config.upstream, &shard.address).await?;
-    // Without a name, a reshard or a migration could take this connection for a client that writes past weft.
+    // Without a name, a reshard or a migration could take this connection for a client that bypasses weft.
     let _ = set_name(&mut server, "weft-doctor").await;
     server.set_response_timeout(config.upstream.reply_timeout);
     let (wait, names) = (config.transactions.wait, ["io-threads", "repl-disable-tcp-nodelay", "appendfsync", "no-appendfsync-on-rewrite"]);

@@ -104,7 +104,8 @@ pub(super) fn observed(layout: &Layout) -> Vec<Finding> {
         findings.push(problems::MIGRATION_STOPPED.found("`weft migrate` no longer reports progress"));
     }
     if migration.bypassed > 0 {
-        findings.push(problems::MIGRATION_BYPASSED.found(format!("writes past weft during the migration: {}", migration.bypassed)));
+        findings
+            .push(problems::MIGRATION_BYPASSED.found(format!("writes that bypassed weft during the migration: {}", migration.bypassed)));
     }
     findings
 }

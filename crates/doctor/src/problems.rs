@@ -190,7 +190,7 @@ problems! {
         "changes are no longer copied",
         "run `weft migrate --resume`";
     MIGRATION_BYPASSED = "migration_bypassed", "migration", Warning, Incident,
-        "Clients have written past weft during the migration",
+        "Clients have bypassed weft during the migration",
         "they wrote to the side that is not in use, and a switch discards these writes",
         "point them at weft; the log of `weft migrate` names them and the keys";
     MANY_CLIENTS = "many_clients", "proxy", Warning, Incident,
@@ -278,7 +278,7 @@ problems! {
         "clients do not find these keys",
         "see `weft check --shards`";
     WRITERS = "writers", "writers", Warning, Setup,
-        "Clients write past weft",
+        "Clients bypass weft",
         "they ignore the locks of transactions",
         "point them at weft; it can listen for cluster clients too";
     ENDPOINT = "endpoint", "undeclared", Warning, Setup,

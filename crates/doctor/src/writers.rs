@@ -1,4 +1,4 @@
-//! Finds the clients that write past weft.
+//! Finds the clients that bypass weft.
 //!
 //! CLIENT LIST tells the last command of each. A script or a transaction counts as a write, because the list does not say what it did.
 //! A client that has read since, or that connects for each write, shows only in a [`sample`] of the server's commands.
@@ -53,13 +53,13 @@ fn foreign(list: &str) -> impl Iterator<Item = Client<'_>> {
     list.lines().map(Client).filter(|client| client.is_foreign())
 }
 
-/// The addresses in `list`, a reply to CLIENT LIST, from which a write past weft has probably come.
+/// The addresses in `list`, a reply to CLIENT LIST, from which a write that bypassed weft has probably come.
 pub fn writers(list: &str) -> BTreeSet<&str> {
     let writes = |client: &Client| client.may_hide_writes() || is_known_write(client.field("cmd")) != Some(false);
     foreign(list).filter(writes).map(|client| client.field("addr")).collect()
 }
 
-/// The clients that write past weft at `address`. If the list shows none and it `samples`, it watches the server for a second.
+/// The clients that bypass weft at `address`. If the list shows none and it `samples`, it watches the server for a second.
 pub async fn writers_at(upstream: &UpstreamConfig, address: &NodeAddr, samples: bool) -> Result<Option<Finding>, AskError> {
     let (mut server, _) = introduce(upstream, address).await?;
     let found = match other_writers(&mut server).await? {
@@ -87,7 +87,7 @@ pub(super) async fn other_writers(server: &mut MultiplexedConnection) -> RedisRe
 }
 
 fn finding(writers: &BTreeSet<String>) -> Option<Finding> {
-    let problem = format!("clients write past weft, such as {}", Vec::from_iter(writers.iter().take(5).cloned()).join(", "));
+    let problem = format!("clients bypass weft, such as {}", Vec::from_iter(writers.iter().take(5).cloned()).join(", "));
     (!writers.is_empty()).then(|| problems::WRITERS.found(problem))
 }
 

@@ -175,7 +175,7 @@ impl Fleet {
         Some(Layout::clone(&self.layout())).filter(|layout| layout.mover() == mover).context("the layout has changed meanwhile")
     }
 
-    /// The shards that serve and get writes past weft; see [`writers_at`].
+    /// The shards that serve and get writes that bypass weft; see [`writers_at`].
     pub(crate) async fn writers(&self, samples: bool) -> Result<Vec<Finding>> {
         let (map, serving) = (self.topology.current(), self.shards());
         let asked = map.shards().iter().filter(|shard| serving.contains(&shard.name)).map(async |shard| {

@@ -54,7 +54,7 @@ fn all_kinds_of_writes_go_there_and_back() {
             operator.must_run(&format!("{order} --verify --accept writers"));
             must_be_same(&state(&mut weft.client(), databases), &before);
         }
-        assert!(["SCAN", "beginning again", "has written past"].iter().all(|words| !mover.log().contains(words)), "{}", mover.log());
+        assert!(["SCAN", "beginning again", "has bypassed"].iter().all(|words| !mover.log().contains(words)), "{}", mover.log());
     }
 }
 

@@ -42,7 +42,7 @@ fn no_switch_waits_for_a_tool_that_reads_the_replication_stream() {
     let mut past = source.servers()[0].client();
     fill(&mut past);
     let told = operator.must_run(&format!("reshard --add s1={} --weights s0=9 --hold-ms 5000", added.servers()[0].address()));
-    assert!(told.contains(&format!("clients write past weft, such as {}", past.local_address())), "{told}");
+    assert!(told.contains(&format!("clients bypass weft, such as {}", past.local_address())), "{told}");
     drop(past);
     operator.must_run(&format!("{} --switch --hold-ms 5000", to(&target)));
     must_be_filled(&mut target.servers()[0].client());

@@ -44,7 +44,7 @@ impl Conductor<'_, '_> {
             self.await_work()?;
         }
         if self.migration().bypassed > 0 {
-            return Err(Finding::new(Kind::Command, "the mover reports writes past weft", ""));
+            return Err(Finding::new(Kind::Command, "the mover reports writes that bypassed weft", ""));
         }
         succeed(&mut self.begin(&trip.operator, "--finish"), "migrate --finish")?;
         trip.end_mover()

@@ -141,7 +141,9 @@ impl<'a> Mirror<'a> {
             let clients =
                 self.standby.servers.each(async |_, server| server.text(&["CLIENT", "LIST", "TYPE", "normal"]).await).await?.concat();
             let from: String = writers(&clients).iter().take(5).map(|address| format!(", from {address}")).collect();
-            say(&format!("warning: a client has written past weft, where wefts do not work now: {keys}{from}. A switch discards that"));
+            say(&format!(
+                "warning: a client has bypassed weft, and written to the side that does not serve: {keys}{from}. A switch discards that"
+            ));
         }
         Ok(std::mem::take(&mut self.bypassed))
     }

@@ -114,7 +114,7 @@ impl Probe {
             // Random, so that proxies which have started together do not stay in step.
             let end = Instant::now() + PROOF_AGE_MAX.mul_f64(1.0 - fastrand::f64() / 10.0);
             *self = Self { proven: (!found.is_unfit()).then(|| (facts.run_id.clone(), end)), found, is_loading: false };
-            // A connection without a name whose last command is a script looks like a client that writes past weft.
+            // A connection without a name whose last command is a script looks like a client that bypasses weft.
             let _ = redis::cmd("TIME").exec_async(&mut connection.clone()).await;
         } else if let Ok(info) = redis::cmd("INFO").arg("persistence").query_async::<String>(&mut connection.clone()).await {
             self.is_loading = Info::new(&info).has("loading", "1");

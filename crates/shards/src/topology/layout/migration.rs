@@ -55,7 +55,7 @@ pub struct Migration {
     pub hold_ms: u64,
     /// Grows when a verification needs the standby to have all changes so far.
     pub asked: u64,
-    /// How many keys of a static standby were written past weft.
+    /// How many keys of a static standby were written by clients that bypass weft.
     pub bypassed: u64,
     /// When the standby last had all keys, and the run IDs of both sides' servers then. After a restart it may have the only copies.
     pub whole: Option<(u64, Vec<String>)>,
@@ -214,6 +214,9 @@ impl Layout {
         };
         let lines =
             [format!("Clients work at the {serving}, {}", self.serving().text()), format!("The {other}, {}, {state}", standby.text())];
-        lines.into_iter().chain((*bypassed > 0).then(|| format!("Writes past weft, where clients did not work: {bypassed}"))).collect()
+        lines
+            .into_iter()
+            .chain((*bypassed > 0).then(|| format!("Writes that bypassed weft, at the side that did not serve: {bypassed}")))
+            .collect()
     }
 }

@@ -233,7 +233,7 @@ impl Register {
         let script = if layout.rules_epoch.is_some() { STORE_WITH_RULES } else { STORE };
         let (mut store, mut same) = (redis::cmd("EVAL"), server.clone());
         store.arg(script).arg(1).arg(key(shard)).arg(base).arg(layout.stamped_text(member, self.stamp(shard, layout)));
-        // A connection without a name whose last command is a script looks like a client that writes past weft.
+        // A connection without a name whose last command is a script looks like a client that bypasses weft.
         let stored: Vec<u8> = join(query(shard, &store, server), redis::cmd("TIME").exec_async(&mut same)).await.0?;
         self.learn(shard, &stored, server).await?;
         Ok(stored == layout.stamped_text(member, Stamp::parse(&stored)).as_bytes())
