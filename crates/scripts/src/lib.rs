@@ -72,6 +72,7 @@ pub use self::group::{Ungrouped, share_keys};
 use self::runs::Job;
 use self::sandbox::Caller;
 use self::sandbox::budget::Loader;
+use self::sandbox::notes::Message;
 use self::sandbox::sent::SentScripts;
 use self::sandbox::source::Source;
 use self::search::Need;
@@ -302,7 +303,7 @@ impl Computations {
         search: &mut Search,
         watch: &mut Option<Watch>,
         proto: Proto,
-    ) -> Result<(Executed, Vec<(usize, [Bytes; 3])>), ExecError> {
+    ) -> Result<(Executed, Vec<(usize, Message)>), ExecError> {
         let start = Instant::now();
         let mut steps = Steps::of(commands, search)?;
         let (mut holds, mut tries, mut rounds) = (watch.is_some() || steps.write() || steps.search.needs_locks(), 0, 0);

@@ -46,7 +46,7 @@ pub(super) const FOUND_KEY_BYTES: usize = 1536;
 pub(super) const KEY_NOTE_BYTES: usize = 512;
 
 /// Any other note, such as a message.
-pub(super) const NOTE_BYTES: usize = 192;
+pub(super) const NOTE_BYTES: usize = 112;
 
 /// An element in a list of weft's own.
 pub const ELEMENT_BYTES: usize = 96;

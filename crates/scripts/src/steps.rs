@@ -16,6 +16,7 @@ use weft_redis::resp::{Proto, is_error};
 use weft_txn::ExecError;
 
 use crate::copy::compute_shard::Worked;
+use crate::sandbox::notes::Message;
 use crate::sort::{Reads, array};
 use crate::{Computations, CrossShardCommand, Round, Search, Setback, room};
 
@@ -24,7 +25,7 @@ pub(super) struct Steps<'a> {
     steps: Vec<Step>,
     pub(super) search: &'a mut Search,
     /// The messages that the scripts have published in the last round, each with the index of the client's command.
-    pub(super) messages: Vec<(usize, [Bytes; 3])>,
+    pub(super) messages: Vec<(usize, Message)>,
 }
 
 enum Step {

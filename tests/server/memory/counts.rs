@@ -282,6 +282,19 @@ fn a_script_that_publishes_too_many_messages_is_refused_and_changes_nothing() {
 }
 
 #[test]
+fn a_script_that_publishes_many_long_messages_is_applied_or_refused() {
+    const PUBLISH: &str = "local text = string.rep('x', ARGV[2]) for i = 1, tonumber(ARGV[1]) do redis.call('PUBLISH', 'c', text) end \
+        return redis.call('INCR', KEYS[2])";
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = limited(&shards);
+    let (mut client, [here, there]) = (patient(&weft), [0, 1].map(|index| shards.key_on(index, "k")));
+    client.must_int(&["EVAL", PUBLISH, "2", &here, &there, "133000", "100"], 1);
+    client.must_int(&["EVAL", PUBLISH, "2", &here, &there, "200", "100000"], 2);
+    client.must_err(&["EVAL", PUBLISH, "2", &here, &there, "150000", "100"], TOO_LARGE);
+    client.must_bulk(&["GET", &there], "2");
+}
+
+#[test]
 fn clients_that_copy_large_values_take_turns() {
     const CLIENTS: usize = 10;
     let shards = Shards::fixed(Flavor::main(), 2);

@@ -3,19 +3,18 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use weft_redis::resp::{Proto, Request};
 use weft_scripts::sandbox::Caller;
-use weft_scripts::sandbox::notes::{CALL, DENIED};
+use weft_scripts::sandbox::notes::{CALL, DENIED, Message};
 
 use crate::execute::{Executor, Services};
 
 /// The notes of a transaction's scripts, in their order. Each has the index of its script's reply.
-pub(crate) type DeferredNotes = RefCell<VecDeque<(usize, [Bytes; 3])>>;
+pub(crate) type DeferredNotes = RefCell<VecDeque<(usize, Message)>>;
 
 impl Executor {
     /// Passes on the `notes` of a transaction's scripts, unless they are [deferred](Self::deferred_notes).
-    pub(super) async fn pass_on_or_defer(&self, notes: Vec<(usize, [Bytes; 3])>) {
+    pub(super) async fn pass_on_or_defer(&self, notes: Vec<(usize, Message)>) {
         match &self.deferred_notes {
             Some(deferred) => deferred.borrow_mut().extend(notes),
             None => self.services.pass_on(notes.into_iter().map(|(_, note)| note).collect(), self.caller.as_deref()).await,
@@ -34,22 +33,37 @@ impl Executor {
 impl Services {
     /// Passes on what scripts that have taken effect have published, or called on copies. A message can get lost, as for any subscriber.
     /// What they were denied goes to the log, for `caller`.
-    pub(crate) async fn pass_on(&self, notes: Vec<[Bytes; 3]>, caller: Option<&Caller>) {
+    pub(crate) async fn pass_on(&self, notes: Vec<Message>, caller: Option<&Caller>) {
         let mut messages = Vec::new();
         for note in notes {
-            match &note[0][..] {
-                DENIED => caller.iter().for_each(|caller| self.users.log_script_denial(caller, &note[1], &note[2])),
-                CALL => self.monitor.show_call(&note[1], &note[2]),
-                _ => messages.push(Request::new(&note)),
+            let [kind, name, text] = note.words();
+            match &kind[..] {
+                DENIED => caller.iter().for_each(|caller| self.users.log_script_denial(caller, &name, &text)),
+                CALL => self.monitor.show_call(&name, &text),
+                _ => messages.push(note),
             }
         }
-        for some in messages.chunks(MESSAGES_AT_ONCE) {
-            self.pubsub.count_requests(some);
-            if let Some(error) = Box::pin(self.pubsub.publish(some, Proto::Resp2)).await.into_iter().find_map(Result::err) {
+        let mut messages = messages.into_iter();
+        while let Some(batch) = next_batch(&mut messages) {
+            self.pubsub.count_requests(&batch);
+            if let Some(error) = Box::pin(self.pubsub.publish(&batch, Proto::Resp2)).await.into_iter().find_map(Result::err) {
                 tracing::warn!(%error, "a message that a script has published is lost");
             }
         }
     }
 }
 
+/// The requests for the next `messages`, if there are any. A request is a copy, so the requests for all at once could double the memory.
+fn next_batch(messages: &mut impl Iterator<Item = Message>) -> Option<Vec<Request>> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    while batch.len() < MESSAGES_AT_ONCE && bytes < BYTES_AT_ONCE {
+        let Some(message) = messages.next() else { break };
+        let request = Request::new(&message.words());
+        bytes += request.bytes().len();
+        batch.push(request);
+    }
+    (!batch.is_empty()).then_some(batch)
+}
+
 const MESSAGES_AT_ONCE: usize = 256;
+const BYTES_AT_ONCE: usize = 2 * 1024 * 1024;

@@ -40,9 +40,21 @@ pub struct Notes {
     pub(crate) has_withheld_reply: bool,
     /// The script's questions about all keys, as the sandbox names them.
     pub views: Vec<Bytes>,
-    /// What others are to hear of, in order. The messages that it published: PUBLISH or SPUBLISH, the channel and the text. Its calls,
-    /// while a client monitors: [`CALL`], the database and the request. What its caller may not do: [`DENIED`].
-    pub messages: Vec<[Bytes; 3]>,
+    /// What others are to hear of, in order.
+    pub messages: Vec<Message>,
+}
+
+/// A note that others are to hear of. A script may leave very many, so each is only a slice of the shard's reply.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message(Bytes);
+
+impl Message {
+    /// Its words. For a published message: PUBLISH or SPUBLISH, the channel and the text. For a call while a client monitors: [`CALL`],
+    /// the database and the request. For what the script's caller may not do: [`DENIED`], the reason and the name.
+    pub fn words(&self) -> [Bytes; 3] {
+        let mut words = Words { rest: &self.0 };
+        std::array::from_fn(|_| self.0.slice_ref(words.next().unwrap_or_default()))
+    }
 }
 
 /// A command needed more of a key than its run had.
@@ -94,21 +106,24 @@ impl Notes {
         Request::new(&[&verb[..], &script, b"1", copies.strip_suffix(b":").unwrap_or(copies)])
     }
 
-    /// The memory for [reading](Self::read) and following the notes in `reply`.
+    /// The memory for `reply`, and for [reading](Self::read) and following its notes.
     pub(crate) fn memory(reply: &[u8]) -> usize {
-        let kinds = words(reply).step_by(3);
-        kinds.map(|kind| if matches!(kind, b"need" | b"on") { room::KEY_NOTE_BYTES } else { room::NOTE_BYTES }).sum()
+        let kinds = Words::of_array(reply).step_by(3);
+        let notes: usize = kinds.map(|kind| if matches!(kind, b"need" | b"on") { room::KEY_NOTE_BYTES } else { room::NOTE_BYTES }).sum();
+        if notes == 0 { 0 } else { notes + reply.len() }
     }
 
     /// Reads the reply to [`request`](Self::request).
     pub fn read(reply: &Bytes) -> Result<Self, ExecError> {
-        let is_list = reply.starts_with(b"*") && words(reply).count() == room::length(reply);
+        let is_list = reply.starts_with(b"*") && Words::of_array(reply).count() == room::length(reply);
         if !is_list && !matches!(Value::parse(reply), Ok(Value::Null)) {
             return Err(ExecError::Refused(reply.clone()));
         }
-        let mut words = words(reply).map(|word| reply.slice_ref(word));
+        let mut words = Words::of_array(reply);
         let mut notes = Self::default();
-        while let (Some(kind), Some(name), Some(text)) = (words.next(), words.next(), words.next()) {
+        while let Some(note) = words.next_note() {
+            let note = Message(reply.slice_ref(note));
+            let [kind, name, text] = note.words();
             match &kind[..] {
                 b"need" => notes.lacks.push(Lack::read(name, &text).ok_or(ExecError::Unreachable)?),
                 b"cut" => {
@@ -128,7 +143,7 @@ impl Notes {
                     notes.views.retain(|view| *view != text);
                     notes.views.push(name);
                 }
-                _ => notes.messages.push([kind, name, text]),
+                _ => notes.messages.push(note),
             }
         }
         Ok(notes)
@@ -140,17 +155,35 @@ impl Notes {
     }
 }
 
-/// The bulk strings at the start of the array `reply`. A parsed [`Value`] would take several times the memory of these short words.
-fn words(reply: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut rest = memchr(b'\n', reply).map_or(&[][..], |end| &reply[end + 1..]);
-    std::iter::from_fn(move || {
-        let frame = rest.strip_prefix(b"$")?;
+/// The bulk strings at the start of `rest`. A parsed [`Value`] would take several times the memory of these short words.
+struct Words<'a> {
+    rest: &'a [u8],
+}
+
+impl<'a> Words<'a> {
+    fn of_array(reply: &'a [u8]) -> Self {
+        Self { rest: memchr(b'\n', reply).map_or(&[][..], |end| &reply[end + 1..]) }
+    }
+
+    /// The frames of the next three words.
+    fn next_note(&mut self) -> Option<&'a [u8]> {
+        let start = self.rest;
+        self.nth(2)?;
+        Some(&start[..start.len() - self.rest.len()])
+    }
+}
+
+impl<'a> Iterator for Words<'a> {
+    type Item = &'a [u8];
+
+    fn next(&mut self) -> Option<&'a [u8]> {
+        let frame = self.rest.strip_prefix(b"$")?;
         let digits = memchr(b'\r', frame)?;
         let length = usize::try_from(parse_integer(&frame[..digits])?).ok()?;
         let (word, after) = frame.get(digits + 2..)?.split_at_checked(length)?;
-        rest = after.get(2..)?;
+        self.rest = after.get(2..)?;
         Some(word)
-    })
+    }
 }
 
 fn number(word: &[u8]) -> Result<usize, ExecError> {

@@ -13,6 +13,7 @@ use weft_redis::command::script::Analysis;
 use weft_redis::resp::{Proto, error_reply};
 use weft_routing::route;
 use weft_routing::slot_map::ShardId;
+use weft_scripts::sandbox::notes::Message;
 use weft_scripts::{CrossShardCommand, Lacking, Search, Ungrouped, share_keys};
 use weft_settings::config::MultiKey;
 use weft_txn::hold::Turn;
@@ -26,7 +27,7 @@ use crate::scripts::running::Guard;
 use crate::scripts::{is_by_text, is_function, is_loaded_by};
 
 /// What scripts have published, called or been denied, each with the index of its command.
-pub(super) type Notes = Vec<(usize, [Bytes; 3])>;
+pub(super) type Notes = Vec<(usize, Message)>;
 
 /// The result of a computation.
 pub(super) type Computed = Result<(Executed, Notes), ExecError>;

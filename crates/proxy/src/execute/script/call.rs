@@ -10,7 +10,7 @@ use weft_redis::command;
 use weft_redis::command::script::Analysis;
 use weft_redis::resp::Request;
 use weft_routing::route::{Reach, Routed};
-use weft_scripts::sandbox::notes::Notes;
+use weft_scripts::sandbox::notes::{Message, Notes};
 use weft_scripts::sandbox::source::Source;
 use weft_scripts::sandbox::{Conduct, Remedy, SandboxedScript, Setting, Token, keys_of, proven_reach};
 use weft_scripts::{Ungrouped, computed};
@@ -70,7 +70,7 @@ pub(crate) enum Outcome {
 /// The client's reply, and what the script has published.
 pub(crate) struct Answer {
     pub(crate) reply: Bytes,
-    pub(crate) messages: Vec<[Bytes; 3]>,
+    pub(crate) messages: Vec<Message>,
 }
 
 /// A run that the sandbox has stopped and undone, because the script needs more than its keys and their groups.

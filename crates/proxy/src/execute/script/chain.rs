@@ -6,6 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::join_all;
 use weft_redis::resp::{Proto, Request, error_reply};
+use weft_scripts::sandbox::notes::Message;
 use weft_txn::chain::{self, ChainKind, ChainTerms, Form, Link, LinkResult, held};
 use weft_txn::{ExecError, TxnId};
 
@@ -24,7 +25,7 @@ pub(crate) struct Ran {
     /// The client's replies, for each link.
     pub(crate) results: Vec<LinkResult>,
     /// What each link has published.
-    pub(crate) messages: Vec<Vec<[Bytes; 3]>>,
+    pub(crate) messages: Vec<Vec<Message>>,
     /// The script behind them, if it needs other keys.
     pub(crate) strayed: Option<Box<Strayed>>,
 }
@@ -46,7 +47,7 @@ impl Chained<'_> {
 }
 
 impl Ran {
-    fn push(&mut self, result: LinkResult, messages: Vec<[Bytes; 3]>) {
+    fn push(&mut self, result: LinkResult, messages: Vec<Message>) {
         self.results.push(result);
         self.messages.push(messages);
     }

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, watch};
+use weft_scripts::sandbox::notes::Message;
 use weft_txn::{ExecError, combine_writes};
 
 use crate::execute::Executor;
@@ -37,7 +38,7 @@ struct Gathered {
     /// How many commands have neither a reply nor an error.
     missing: usize,
     error: Option<ExecError>,
-    messages: Vec<[Bytes; 3]>,
+    messages: Vec<Message>,
     may_have_written: bool,
     /// It is a write whose parts run independently.
     is_split_write: bool,
@@ -122,7 +123,7 @@ impl<'a> Results<'a> {
     }
 
     /// Notes what a script has published.
-    pub(super) fn note_messages(&self, portion: &Portion, messages: Vec<[Bytes; 3]>) {
+    pub(super) fn note_messages(&self, portion: &Portion, messages: Vec<Message>) {
         self.gathered.borrow_mut()[portion.job].messages.extend(messages);
     }
 
