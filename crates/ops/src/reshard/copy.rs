@@ -69,6 +69,17 @@ impl StepCopy {
         Ok([purge, self.size_of(&self.step.targets) as f64, listing + moving, moving, last_search, later_steps])
     }
 
+    /// The fraction of the reshard that earlier runs have done, by the keys that have moved and the [`costs`](Self::costs) of the rest.
+    pub(super) fn fraction_done(&self, layout: &Layout, costs: [f64; 6]) -> f64 {
+        let moved = layout.reshard.as_ref().map_or(0, |reshard| reshard.keys);
+        let [_, _, _, cleaning, ..] = costs;
+        // Keys count as moved from the switch on, before their originals are deleted.
+        let undeleted = if self.step.phase == Phase::Cleaning { cleaning } else { 0.0 };
+        let done = (2.0 * moved as f64 * key_cost(self.rate) - undeleted).max(0.0);
+        let total = done + costs.iter().sum::<f64>();
+        done / total.max(1.0)
+    }
+
     /// How many entries the inventories of the targets have.
     async fn inventory_len(&mut self) -> Result<u64> {
         let mut len = 0;

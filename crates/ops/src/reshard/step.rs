@@ -23,7 +23,7 @@ pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool, j
     attentive(fleet, &layout).await?;
     let mut has_inventory = inventory::exists(fleet, &layout, &step).await?;
     let costs = copier.costs(&layout, keys, deletes_strays).await?;
-    let done = job.reached().unwrap_or_else(|| layout.reshard_progress());
+    let done = job.reached().unwrap_or_else(|| copier.fraction_done(&layout, costs));
     let [old_copies, strays, copying, cleaning, last_strays, _later_steps] = job.part(done..1.0).split(costs);
     if step.phase != Phase::Cleaning {
         say(&match layout.next_rules() {

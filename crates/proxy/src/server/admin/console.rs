@@ -188,11 +188,10 @@ async fn ask(shared: &Shared, inquiry: Inquiry, sight: Sight) -> Option<Json> {
     Value::parse(&reply).ok().map(|reply| of_reply(&reply))
 }
 
-/// How far the reshard is, if one is under way. Unless its command has `reported` a percentage, the layout gives a rough one.
-fn reshard(shared: &Shared, reported: Option<u8>) -> Option<Json> {
+/// How far the reshard is, if one is under way. Only its running command knows the `percent`.
+fn reshard(shared: &Shared, percent: Option<u8>) -> Option<Json> {
     let layout = shared.topology.register()?.layout();
     let keys = layout.reshard.as_ref()?.keys;
-    let percent = reported.unwrap_or_else(|| (layout.reshard_progress() * 100.0) as u8);
     Some(json!({ "percent": percent, "keys": keys }))
 }
 

@@ -137,19 +137,6 @@ impl Layout {
         reshard.affinity.as_deref().filter(|_| self.pool.is_none())
     }
 
-    /// The fraction of the reshard that is done when the present phase begins, as far as the layout alone tells.
-    ///
-    /// Each step counts by its slots, half for copying and half for cleaning. A cancelled reshard has only the cleaning to do.
-    pub fn reshard_progress(&self) -> f64 {
-        let Some(reshard) = self.reshard.as_ref().filter(|reshard| !reshard.is_cancelled) else { return 0.0 };
-        let work = |slots: usize, has_rules: bool| slots as f64 + if has_rules { f64::from(SLOT_COUNT) } else { 0.0 };
-        let total = work(reshard.slots, reshard.affinity.is_some()).max(1.0);
-        let switched = 1.0 - work(self.slots_to_move().len(), self.next_rules().is_some()) / total;
-        let cleaning = reshard.step.as_ref().filter(|step| step.phase == Phase::Cleaning);
-        let slots_to_clean = cleaning.map_or(0, |step| each(&step.slots).count());
-        switched - slots_to_clean as f64 / total / 2.0
-    }
-
     /// About how many steps have yet to take slots from `member`.
     pub fn steps_from(&self, member: &Member) -> usize {
         let first = self.pool.as_ref().map_or(SLOT_COUNT, |(_, first)| *first);

@@ -315,7 +315,8 @@ function showMigration({ migration }) {
 
 function showReshard({ reshard }) {
   byId('reshard').hidden = !reshard;
-  write(byId('reshard-note'), reshard ? `${reshard.percent}% done. Keys moved: ${reshard.keys}.` : '');
+  const done = Number.isInteger(reshard?.percent) ? `${reshard.percent}% done. ` : '';
+  write(byId('reshard-note'), reshard ? `${done}Keys moved: ${reshard.keys}.` : '');
 }
 
 function showShards(sample) {
