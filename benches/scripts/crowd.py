@@ -10,6 +10,7 @@ import asyncio
 import binascii
 import itertools
 import json
+import re
 import resource
 import sys
 import tempfile
@@ -23,19 +24,32 @@ HERE = Path(__file__).resolve().parent
 TESTS = HERE.parent.parent / "tests"
 sys.path += [str(TESTS / "applications"), str(TESTS / "support")]
 from servers import free_port, serving  # noqa: E402
-from targets import SHARDS, SLOTS, start_server  # noqa: E402
+from targets import SHARDS, SLOTS, output_of, start_server  # noqa: E402
 
 NEAR_S = 0.001
 FAR_S = 0.04
 BUYERS = 2000
 BUSY_S = 6
+BURST_CLIENTS = 64
 
 BUY = """if tonumber(redis.call('GET', KEYS[1])) < 1 then return 0 end
 redis.call('DECR', KEYS[1])
 return redis.call('SADD', KEYS[2], ARGV[1])"""
 TRANSFER = "redis.call('DECRBY', KEYS[1], 1) return redis.call('INCRBY', KEYS[2], 1)"
+# A call is too slow for a group if the counter has reached a multiple of ARGV[1]. That is the worst case, because other calls become the
+# slow ones when the group runs again.
+COUNT = """if redis.call('INCR', KEYS[1]) % ARGV[1] == 0 then
+  for _ = 1, 300 do redis.call('GET', KEYS[1]) end
+end
+return redis.call('INCR', KEYS[2])"""
 
 Words = list[str | int]
+
+
+@dataclass
+class Ports:
+    wefts: list[int]
+    shards: list[int]
 
 
 class Client:
@@ -64,8 +78,9 @@ class Client:
         return line.strip()
 
 
-async def connect(ports: list[int], count: int) -> list[Client]:
-    return [Client(*await asyncio.open_connection("127.0.0.1", ports[number % len(ports)])) for number in range(count)]
+async def connect(ports: Ports, count: int) -> list[Client]:
+    wefts = itertools.islice(itertools.cycle(ports.wefts), count)
+    return [Client(*await asyncio.open_connection("127.0.0.1", port)) for port in wefts]
 
 
 def key_at(shard: int, prefix: str) -> str:
@@ -81,7 +96,7 @@ def buy(buyer: int) -> Words:
     return ["EVAL", BUY, 2, STOCK, SOLD, buyer]
 
 
-async def flash_sale(ports: list[int]) -> float:
+async def flash_sale(ports: Ports) -> float:
     buyers = await connect(ports, BUYERS)
     await buyers[0].call(["SET", STOCK, 0], buy(-1), ["SET", STOCK, 100])
     replies = await asyncio.gather(*(client.call(buy(number)) for number, client in enumerate(buyers)))
@@ -103,7 +118,7 @@ async def sales_in_time(clients: list[Client], commands: Callable[[int], list[Wo
     return sum(await asyncio.gather(*map(work, clients)))
 
 
-async def busy_key(ports: list[int]) -> float:
+async def busy_key(ports: Ports) -> float:
     clients = await connect(ports, 32)
     await clients[0].call(["SET", STOCK, 10**9], buy(-1))
     buyers = itertools.count()
@@ -120,7 +135,7 @@ async def round_trips(work: Callable[[], Awaitable[object]]) -> float:
     return (time.monotonic() - began) / FAR_S
 
 
-async def sold_out(ports: list[int]) -> float:
+async def sold_out(ports: Ports) -> float:
     calls = 4
     clients = await connect(ports, 10)
     await clients[0].call(["SET", STOCK, 0], buy(-1))
@@ -132,17 +147,56 @@ async def sold_out(ports: list[int]) -> float:
     return await round_trips(lambda: asyncio.gather(*map(ask, clients))) / calls
 
 
-async def transfers(ports: list[int], count: int) -> float:
+async def transfers(ports: Ports, count: int) -> float:
     (client,) = await connect(ports, 1)
     calls: list[Words] = [["EVAL", TRANSFER, 2, key_at(at, f"from{at}:"), key_at(at + 1, f"to{at}:")] for at in range(count)]
     await client.call(calls[0])
     return await round_trips(lambda: client.call(*calls))
 
 
+def shard_commands(ports: Ports) -> int:
+    infos = "".join(output_of(["redis-cli", "-p", str(port), "info", "stats"]) for port in ports.shards)
+    return sum(map(int, re.findall(r"total_commands_processed:(\d+)", infos)))
+
+
+@dataclass
+class Burst:
+    commands_per_call: float
+    milliseconds: float
+
+
+async def burst(ports: Ports, calls: int, slow_every: int) -> Burst:
+    """Lets each client make so many `calls` of COUNT, one after the other."""
+    clients = await connect(ports, BURST_CLIENTS)
+    requests: list[Words] = [["EVAL", COUNT, 2, STOCK, key_at(1, f"own{number}:"), slow_every] for number in range(BURST_CLIENTS)]
+    await clients[0].call(requests[0])
+
+    async def work(client: Client, request: Words) -> None:
+        for _ in range(calls):
+            reply = await client.call(request)
+            if not reply.startswith(b":"):
+                sys.exit(f"a call of the burst got {reply!r}")
+
+    commands_before = shard_commands(ports)
+    began = time.monotonic()
+    await asyncio.gather(*map(work, clients, requests))
+    seconds = time.monotonic() - began
+    commands = shard_commands(ports) - commands_before
+    return Burst(commands / (calls * BURST_CLIENTS), seconds * 1000)
+
+
+async def burst_commands(ports: Ports, calls: int, slow_every: int) -> float:
+    return (await burst(ports, calls, slow_every)).commands_per_call
+
+
+async def burst_time(ports: Ports, calls: int, slow_every: int) -> float:
+    return (await burst(ports, calls, slow_every)).milliseconds
+
+
 @dataclass
 class Row:
     title: str
-    measure: Callable[[list[int]], Awaitable[float]]
+    measure: Callable[[Ports], Awaitable[float]]
     delay_s: float = FAR_S
     wefts: int = 1
     form: str = ".1f"
@@ -155,26 +209,31 @@ ROWS = [
     Row("round trips of a call that finds the item sold out, among ten", sold_out),
     Row("round trips of 32 transfers, pipelined on one connection", lambda ports: transfers(ports, 32)),
     Row("round trips of a lone transfer", lambda ports: transfers(ports, 1)),
+    Row("the shards' commands per call, if 64 clients call once", lambda ports: burst_commands(ports, 1, 10**9), NEAR_S, form=".0f"),
+    Row("the same if every tenth call is too slow for a group", lambda ports: burst_commands(ports, 1, 10), NEAR_S, form=".0f"),
+    Row("milliseconds until those 64 have their answers", lambda ports: burst_time(ports, 1, 10), NEAR_S, form=",.0f"),
+    Row("commands per call, if those clients call ten times", lambda ports: burst_commands(ports, 10, 10), NEAR_S, form=".0f"),
 ]
 
 
-def start(options: argparse.Namespace, row: Row, switch: str, folder: Path, running: ExitStack) -> list[int]:
-    """Starts the shards and the wefts of `row`, and returns the ports of the wefts."""
+def start(options: argparse.Namespace, row: Row, switch: str, folder: Path, running: ExitStack) -> Ports:
+    """Starts the shards and the wefts of `row`."""
+    ports = Ports(wefts=[], shards=[])
     shards = []
     for number in range(SHARDS):
         server = start_server(options, folder / f"shard-{number}", running)
+        ports.shards.append(server.port)
         port = free_port()
         relay = [sys.executable, HERE.parent / "queues/relay.py", str(port), str(server.port), str(row.delay_s)]
         running.enter_context(serving(relay, port, folder / f"relay-{number}.log"))
         shards.append({"name": f"shard-{number}", "address": f"127.0.0.1:{port}"})
-    ports = []
     for number in range(row.wefts):
         port = free_port()
         config = folder / f"weft-{number}.yaml"
         config.write_text(json.dumps({"listen": f"127.0.0.1:{port}", "workers": 1, "topology": {"static": {"shards": shards}}}))
         weft = ["env", f"WEFT_WAYS=script_groups={switch}", options.weft, "--config", config]
         running.enter_context(serving(weft, port, config.with_suffix(".log")))
-        ports.append(port)
+        ports.wefts.append(port)
     return ports
 
 
