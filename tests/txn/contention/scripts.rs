@@ -456,19 +456,21 @@ fn a_slow_or_large_call_leaves_its_group_and_fails_no_other() {
 }
 
 #[test]
-fn a_group_in_which_every_tenth_call_is_slow_runs_only_a_few_times() {
-    const BUYERS: usize = 60;
+fn a_group_in_which_every_tenth_call_is_slow_runs_only_twice() {
     const COUNT: &str = "redis.call('GETBIT', KEYS[2], 0) redis.call('INCR', KEYS[2]) local count = redis.call('INCR', KEYS[1]) \
         if count % 10 == 1 then for _ = 1, 1000000 do end end return count";
-    let sale = Sale::start(Mode::Static, 5);
-    let mut requests = Vec::from_iter((0..BUYERS).map(|buyer| (sale.client(), sale.call(COUNT, buyer, &[]))));
-    let replies = sale.all_at_once(&mut requests);
-    assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (6..6 + BUYERS as i64).collect());
-    let runs: usize = sale.shards.servers().iter().map(|server| server.calls("getbit")).sum();
-    // If the slow calls left at each try, the group would run about nine times, and with a whole second try four times.
-    assert!(runs <= 4 * BUYERS, "{runs} runs");
-    assert_eq!(sale.usage(COUNT, "runs"), Reply::Integer(runs as i64));
-    must_have_no_locks(&sale.shards);
+    // With the larger crowd, other groups wait for the latch while the first one runs in parts.
+    for buyers in [60, 180] {
+        let sale = Sale::start(Mode::Static, 5);
+        let mut requests = Vec::from_iter((0..buyers).map(|buyer| (sale.client(), sale.call(COUNT, buyer, &[]))));
+        let replies = sale.all_at_once(&mut requests);
+        assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (6..6 + buyers as i64).collect());
+        let runs: usize = sale.shards.servers().iter().map(|server| server.calls("getbit")).sum();
+        // The first part of each group runs a third time, which shows that the positions decide.
+        assert!(runs <= 2 * buyers + buyers / 4, "{runs} runs of {buyers} calls");
+        assert_eq!(sale.usage(COUNT, "runs"), Reply::Integer(runs as i64));
+        must_have_no_locks(&sale.shards);
+    }
 }
 
 #[test]

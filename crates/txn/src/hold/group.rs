@@ -9,13 +9,14 @@
 //! |---|---|
 //! | that another latch of a member is taken | that member waits for it in another group, and in the end for all of its latches |
 //! | that members are unfit, such as slow scripts | they run alone, and the others try again |
-//! | the same in a later try | the order decides which are unfit, so those at all such positions run alone between the others |
+//! | the same in a later try | the order decides which are unfit, so those at all such positions run alone between the others, and no other request comes between the parts |
 //! | that one owner keeps a lock for long, or any other error with nothing applied | it tries again in four parts, down to single members |
 //! | an unhealthy shard | each member goes on alone |
 //!
 //! A member that is alone runs in its own task, with its own limits, and gets its own error.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -160,22 +161,36 @@ impl<W: HeldWork> HoldGroups<W> {
 
     /// Waits for the `awaited` latch of `group`, and tells each member.
     async fn run_group(self: Rc<Self>, key: GroupKey, awaited: LatchRequest, group: Rc<Group<Queued<W>>>) {
-        let mut latched = self.waits.latches.take(&awaited).await;
+        let latches = &self.waits.latches;
+        let mut latched = latches.take(&awaited).await;
         let mut members = self.open.start(&key, &group).await;
         // If calls have several busy keys, these are seldom free at once. Alone, each such member would take a commit of its own.
         let is_blocked = |member: &mut Member<Queued<W>>| member.work.is_last_join && latched.try_add(&member.wanted).is_err();
         let blocked = Vec::from_iter(members.extract_if(.., is_blocked));
         add_latches(&mut members, &mut latched);
         let mut parts = VecDeque::from_iter((!blocked.is_empty()).then_some(blocked));
-        self.attempt(members, latched, &mut parts, false).await;
+        let mut kept = latches.take_after(&awaited, pin!(self.attempt(members, latched, &mut parts, false))).await;
         while let Some(members) = parts.pop_front() {
-            // These members have had their turn, so they do not queue again behind later groups.
-            let wanted = LatchRequest::union(members.iter().map(|member| &member.wanted));
-            match timeout_at(earliest_deadline(&members), self.waits.latches.take_ahead(&wanted)).await {
-                Ok(latched) => self.attempt(members, latched, &mut parts, true).await,
-                Err(_) => tell_unfit(members),
+            // A request between two parts would change the data, and with it the positions of the unfit members.
+            let has_suspects = members.iter().chain(parts.iter().flatten()).any(|member| member.work.is_suspect);
+            let turn = kept.take().filter(|_| has_suspects);
+            match self.latch_part(&members, turn).await {
+                Some(latched) => kept = latches.take_after(&awaited, pin!(self.attempt(members, latched, &mut parts, true))).await,
+                None => tell_unfit(members),
             }
         }
+    }
+
+    /// Takes the latches of `members`, one of which their group may have `kept`. Returns `None` at their deadline.
+    async fn latch_part(&self, members: &Members<W>, kept: Option<LatchGuard>) -> Option<LatchGuard> {
+        let wanted = LatchRequest::union(members.iter().map(|member| &member.wanted));
+        if let Some(mut latched) = kept
+            && latched.try_add(&wanted).is_ok()
+        {
+            return Some(latched);
+        }
+        // These members have had their turn, so they do not queue again behind later groups.
+        timeout_at(earliest_deadline(members), self.waits.latches.take_ahead(&wanted)).await.ok()
     }
 
     /// Runs `members` under one hold. Those that have to try again go before the `later` parts of their group.
