@@ -11,6 +11,7 @@ have() {
         # macOS has a stub of this name.
         cc) cc --version ;;
         server) command -v redis-server || command -v valkey-server ;;
+        node) [ "$(node --print 'parseInt(process.versions.node)')" -ge 26 ] ;;
         python3-venv) python3 -c 'import ensurepip, venv' ;;
         php-redis) php -r 'exit(extension_loaded("redis") ? 0 : 1);' ;;
         php-symfony-cache) php -r 'require "Symfony/Component/Cache/autoload.php";' ;;
@@ -31,7 +32,6 @@ debian_package() {
         server) echo redis-server ;;
         redis-cli) echo redis-tools ;;
         tclsh) echo tcl ;;
-        node) echo nodejs ;;
         php) echo php-cli ;;
         chromedriver) echo chromium-driver ;;
         dockerd) echo docker.io ;;
@@ -48,7 +48,6 @@ other_package() {
         python3-venv) echo python3 ;;
         nutcracker) echo twemproxy ;;
         tclsh) echo tcl ;;
-        node) echo nodejs ;;
         php-redis) echo php-pecl-redis ;;
         ruby-redis) echo rubygem-redis ;;
         ruby-sidekiq) echo rubygem-sidekiq ;;
@@ -64,7 +63,6 @@ brew_package() {
         server | redis-server | redis-cli) echo redis ;;
         python3 | python3-venv) echo python ;;
         tclsh) echo tcl-tk ;;
-        npm) echo node ;;
         libhiredis-dev) echo hiredis ;;
         *) echo "$1" ;;
     esac
@@ -97,6 +95,11 @@ case $missing in
     '') exit 0 ;;
     *cargo*)
         echo "cargo is missing: install Rust as https://rustup.rs says" >&2
+        exit 1
+        ;;
+    # Most distributions have an older one.
+    *node* | *npm*)
+        echo "Node.js 26 or its npm is missing: install it as https://nodejs.org says" >&2
         exit 1
         ;;
 esac
