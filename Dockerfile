@@ -5,7 +5,7 @@
 #
 # Clients outside the container cannot reach its loopback. For them weft must listen on 0.0.0.0, which needs a password.
 
-FROM rust:1-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /weft
 COPY . .
 ARG WEFT_COMMIT

@@ -57,7 +57,7 @@ test-build: ## Build and install what `make test` and `make test-all` need, and 
 	cargo test --no-run
 	cargo test $(OPTIMIZED) --no-run --test bench_code --test main
 
-check-platforms: ## Type-check the program and the tests of `make test` for macOS; needs micromamba
+check-platforms: ## Type-check the program and the tests of `make test` for macOS; needs rustup
 	@tests/platforms.sh $(TARGET_DIR)/platforms
 
 # The tests expect the replies of the main server from the containers, which run Redis 7.0.

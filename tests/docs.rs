@@ -158,7 +158,7 @@ fn its_keys_have_the_defaults_and_ranges_that_weft_accepts() {
 /// The rows of the tables of configuration keys: key, default, range, meaning.
 fn keys() -> Vec<[String; 4]> {
     let page = read("docs/reference/configuration.md");
-    let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.strip_suffix(" |")?.split_once('`'));
+    let rows = page.lines().filter_map(|line| line.strip_circumfix("| `", " |")?.split_once('`'));
     rows.filter_map(|(key, rest)| {
         let cells: Vec<String> = std::iter::once(key).chain(rest.split(" | ").skip(1)).map(str::to_owned).collect();
         cells.try_into().ok()

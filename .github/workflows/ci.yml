@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 120
     # The recorded instruction counts are those of this compiler and of Debian 12's servers. Some tests create namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     # The checkout belongs to another user than the container's.
     env:
@@ -34,6 +34,9 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: make toolchain lint-workflows
       - run: .ci/run
 

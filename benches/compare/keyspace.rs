@@ -82,7 +82,7 @@ impl Placement {
         if let Draw::Apart(shards) = draw {
             return self.deal(shards, (client, clients), random, ids);
         }
-        for pair in ids.chunks_exact_mut(2) {
+        for pair in ids.as_chunks_mut::<2>().0 {
             pair.copy_from_slice(&self.pair(draw, random));
         }
     }

@@ -403,7 +403,7 @@ impl World {
         let Some(coordinator) = self.coordinators[transaction].take() else { return };
         let (coordinator, actions) = coordinator.on(now_ms, event);
         let done = actions.contains(&Action::Done);
-        self.coordinators[transaction] = Some(coordinator).filter(|_| !done);
+        self.coordinators[transaction] = (!done).then_some(coordinator);
         self.act(spec, From::Coordinator, transaction, actions);
         if done {
             let deaf = |sent: &Sent| sent.from == From::Coordinator && sent.transaction == transaction;

@@ -153,7 +153,7 @@ fn several_patterns_are_answered_together_and_each_parameter_once() {
     }
     // The values that a server reports can be set again.
     let immutable = ["cluster-enabled", "databases", "replicaof", "slaveof"];
-    for pair in parameters.chunks_exact(2).filter(|pair| !immutable.contains(&&pair[0][..])) {
+    for pair in parameters.as_chunks::<2>().0.iter().filter(|pair| !immutable.contains(&&pair[0][..])) {
         client.must_ok(&["CONFIG", "SET", &pair[0], &pair[1]]);
     }
     assert_eq!(client.call("CONFIG GET *"), all);

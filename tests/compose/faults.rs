@@ -123,7 +123,7 @@ impl Node {
     /// Its address in the containers' network.
     fn ip(&mut self) -> String {
         let info = self.client.call("CLIENT INFO").text().unwrap();
-        info.split(' ').find_map(|field| field.strip_prefix("laddr=")?.strip_suffix(":6379")).unwrap().to_owned()
+        info.split(' ').find_map(|field| field.strip_circumfix("laddr=", ":6379")).unwrap().to_owned()
     }
 
     fn has_locked(&mut self, key: &str) -> bool {

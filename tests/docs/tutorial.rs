@@ -116,7 +116,7 @@ fn shell(folder: &Path, command: &str) -> Command {
 
 /// The output without spaces at the ends of lines, and without the `(0.52s)` that `redis-cli` prints after a slow reply.
 fn comparable(output: &str) -> String {
-    let is_time = |line: &str| line.strip_prefix('(').and_then(|rest| rest.strip_suffix("s)")).is_some_and(|it| it.parse::<f64>().is_ok());
+    let is_time = |line: &str| line.strip_circumfix('(', "s)").is_some_and(|it| it.parse::<f64>().is_ok());
     output.lines().filter(|line| !is_time(line)).flat_map(|line| [line.trim_end(), "\n"]).collect()
 }
 

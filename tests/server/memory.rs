@@ -224,7 +224,7 @@ fn who_reads_gets_more_than_it_may_leave_unread() {
     let mut weft = Weft::setup(&shards).set("limits.client_output_bytes_max", 8 * MIB).start();
     let mut client = weft.client();
     let keys = [0, 1].map(|shard| shards.key_on(shard, "k"));
-    let values = [b'a', b'b'].map(|letter| Reply::Bulk(vec![letter; SIZE]));
+    let values = b"ab".map(|letter| Reply::Bulk(vec![letter; SIZE]));
     for (key, value) in keys.iter().zip(&values) {
         let Reply::Bulk(value) = value else { unreachable!() };
         assert_eq!(client.call(&[b"SET", key.as_bytes(), value]), Reply::ok());

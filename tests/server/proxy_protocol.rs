@@ -17,7 +17,7 @@ fn answer(address: SocketAddr, parts: &[&[u8]]) -> String {
     let _ = parts.iter().try_for_each(|part| stream.write_all(part));
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer);
-    String::from_utf8_lossy(&answer).into_owned()
+    String::from_utf8_lossy_owned(answer)
 }
 
 #[test]

@@ -30,6 +30,7 @@ impl Admitted {
         let mut turn = PASSED.wait_while(turn, |turn| *turn != ticket).unwrap_or_else(PoisonError::into_inner);
         let (cores, since) = (thread::available_parallelism().map_or(1, NonZero::get), Instant::now());
         // The load may be that of other programs, so some tests always run.
+        #[expect(clippy::missing_spin_loop, reason = "`is_full` sleeps")]
         while RUNNING.load(Ordering::Relaxed) >= 2 * cores && is_full(cores) && since.elapsed() < super::PATIENCE {}
         RUNNING.fetch_add(1, Ordering::Relaxed);
         *turn += 1;

@@ -52,7 +52,7 @@ pub(crate) fn play(stage: &Stage<'_>, rig: &mut Rig<'_>, tally: &mut Tally) -> R
     let mut rng = stage.world.dice("fates", stage.round);
     let first = stage.world.dice("first hardship", 0).usize(..2);
     let hardship = HARDSHIPS[(first + stage.round) % HARDSHIPS.len()];
-    let unhealthy = Some(rng.usize(..SHARDS)).filter(|_| hardship != Hardship::LargeReplies);
+    let unhealthy = (hardship != Hardship::LargeReplies).then_some(rng.usize(..SHARDS));
     let plain = Server::start(stage.world.newest_flavor(), &[]);
     let mut observer = Twins::connect(stage, rig, &plain, &mut rng)?;
     let mut pipelines = Vec::new();

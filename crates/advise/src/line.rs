@@ -55,7 +55,7 @@ pub(super) fn parse<'a>(text: &'a [u8], words: &mut Vec<u8>) -> Result<Line<'a>,
     let db = number(db).ok_or(ORIGIN)?;
 
     words.clear();
-    let mut ranges = SmallVec::<[Range<usize>; 16]>::new();
+    let mut ranges = SmallVec::<Range<usize>, 16>::new();
     let mut is_cut = false;
     while !rest.is_empty() {
         let start = words.len();
@@ -64,7 +64,7 @@ pub(super) fn parse<'a>(text: &'a [u8], words: &mut Vec<u8>) -> Result<Line<'a>,
         is_cut = after.is_none();
         rest = after.unwrap_or_default().trim_ascii_start();
     }
-    let args: SmallVec<[&[u8]; 16]> = ranges.into_iter().map(|range| &words[range]).collect();
+    let args: SmallVec<&[u8], 16> = ranges.into_iter().map(|range| &words[range]).collect();
     Ok(Line { time, has_exact_time: fraction.len() >= MICROS_DIGITS, db, client, request: Request::new(&args), is_cut })
 }
 

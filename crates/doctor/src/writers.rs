@@ -93,7 +93,7 @@ fn finding(writers: &BTreeSet<String>) -> Option<Finding> {
 
 pub(super) async fn list(server: &mut MultiplexedConnection) -> RedisResult<String> {
     let list: Vec<u8> = redis::cmd("CLIENT").arg("LIST").query_async(server).await?;
-    Ok(String::from_utf8_lossy(&list).into_owned())
+    Ok(String::from_utf8_lossy_owned(list))
 }
 
 /// Whether the command `name` is a client's write. `None` if the table lacks it.

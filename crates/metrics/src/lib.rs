@@ -588,7 +588,7 @@ impl Counter {
 
     /// The code, if this counts error replies.
     pub fn error_code(self) -> Option<&'static str> {
-        self.labels().strip_prefix("code=\"")?.strip_suffix('"')
+        self.labels().strip_circumfix("code=\"", '"')
     }
 }
 

@@ -59,8 +59,8 @@ impl Proxy {
     pub(super) fn offer(&self, spec: &Spec, world: &World, mut push: impl FnMut(Step)) {
         let mut offer = |step, is_possible: bool| _ = is_possible.then(|| push(step));
         let (is_idle, is_open) = (self.command.is_none(), self.link == Link::Open);
-        for keeper in 0..spec.kind.keepers() {
-            offer(Step::Compare(keeper), world.stored[keeper] != self.known);
+        for (keeper, stored) in world.stored[..spec.kind.keepers()].iter().enumerate() {
+            offer(Step::Compare(keeper), *stored != self.known);
         }
         offer(Step::Obey, self.known != self.obeyed && (is_idle || !self.must_drain(spec)));
         offer(Step::GiveUp, world.give_ups_left > 0 && self.known.is_switching());

@@ -8,7 +8,6 @@
 //!
 //! The backlog is read on a connection of its own, so that it stays current while the relay waits for Redis.
 
-use std::convert::Infallible;
 use std::fmt::{Display, Write as _};
 use std::time::Duration;
 
@@ -70,7 +69,7 @@ pub(crate) async fn serve(listener: TcpListener, database: DatabaseAddress, stat
                 let backlog = backlog.clone();
                 let service = service_fn(move |request| {
                     let response = respond(request.method(), request.uri().path(), &status.borrow(), *backlog.borrow(), lag_max);
-                    std::future::ready(Ok::<_, Infallible>(response))
+                    std::future::ready(Ok::<_, !>(response))
                 });
                 let connection = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
                 tasks.spawn(async { drop(timeout(REQUEST_TIMEOUT, connection).await) });

@@ -430,7 +430,7 @@ impl Computations {
     fn make_room(&self, steps: &Steps<'_>, sizes: impl Iterator<Item = usize>) -> Round<()> {
         let bytes = sizes.sum();
         self.within_bytes(std::iter::once(bytes))?;
-        reply_room::can_afford(steps.weight() + room::COPIES * bytes).then_some(()).ok_or(Setback::NoRoom)
+        reply_room::can_afford(steps.weight() + room::COPIES * bytes).ok_or(Setback::NoRoom)
     }
 
     fn within_bytes(&self, sizes: impl Iterator<Item = usize>) -> Result<(), ExecError> {

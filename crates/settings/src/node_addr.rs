@@ -39,7 +39,7 @@ impl NodeAddr {
 
     /// Whether `host` is another spelling of the same name or IP address.
     pub fn is_at(&self, host: &str) -> bool {
-        let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        let host = host.strip_circumfix('[', ']').unwrap_or(host);
         let ip = |text: &str| text.parse::<IpAddr>().ok();
         self.host.eq_ignore_ascii_case(host) || ip(host).is_some_and(|host| ip(&self.host) == Some(host))
     }

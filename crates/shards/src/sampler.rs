@@ -13,7 +13,7 @@ use crate::upstream::Upstreams;
 /// Counts a `request` that [`count_command`](WorkerMetrics::count_command) has picked. Returns false, and counts nothing, if it has no keys.
 pub fn sample(spec: &CommandSpec, request: &Request, upstreams: &Upstreams, counts: &WorkerMetrics) -> bool {
     let map = upstreams.map();
-    let mut sampled: SmallVec<[SampledKey<'_>; 4]> = SmallVec::new();
+    let mut sampled: SmallVec<SampledKey<'_>, 4> = SmallVec::new();
     for_each_key(spec, request, &map, |name, shard| {
         let Some(shard) = map.shard(shard) else { return };
         // Beyond the limit, the request still has to count for each of its shards.
@@ -33,7 +33,7 @@ pub fn sample(spec: &CommandSpec, request: &Request, upstreams: &Upstreams, coun
 /// That is the shard whose slow reply explains much of the time. If none does, they are all shards that have a key of the requests.
 pub fn awaited_shards(requests: &[Request], begun: Instant, upstreams: &Upstreams) -> Vec<String> {
     let map = upstreams.map();
-    let mut shards: SmallVec<[ShardId; 8]> = SmallVec::new();
+    let mut shards: SmallVec<ShardId, 8> = SmallVec::new();
     for request in requests {
         let Ok(spec) = command::lookup(request) else { continue };
         for_each_key(spec, request, &map, |_, shard| {
@@ -49,7 +49,7 @@ pub fn awaited_shards(requests: &[Request], begun: Instant, upstreams: &Upstream
         if let Some((waited, shard)) = slowest
             && waited > begun.elapsed() / 4
         {
-            shards = SmallVec::from_slice(&[shard]);
+            shards = SmallVec::inline([shard]);
         }
     }
     shards.into_iter().filter_map(|shard| Some(map.shard(shard)?.name.clone())).collect()

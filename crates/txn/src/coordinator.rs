@@ -160,7 +160,7 @@ async fn first_unmet(waits: &Waits, parts: &Parts, unchecked: &[bool], found: Un
 }
 
 /// The replies in `outcome`, if all are integers.
-fn integers_of(outcome: &Outcome) -> Option<SmallVec<[i64; 8]>> {
+fn integers_of(outcome: &Outcome) -> Option<SmallVec<i64, 8>> {
     let (Outcome::Committed(replies) | Outcome::Unconfirmed(replies)) = outcome else { return None };
     let mut integers = SmallVec::new();
     for of_participant in replies.iter().flatten() {
@@ -306,7 +306,7 @@ impl Driver {
                     under_way -= size;
                     results
                 }
-                event = &mut patience, if !patience.is_terminated() => SmallVec::from_buf([StepResult::Event(event)]),
+                event = &mut patience, if !patience.is_terminated() => SmallVec::inline([StepResult::Event(event)]),
                 else => return,
             };
             actions = Actions::new();
@@ -394,7 +394,7 @@ impl Driver {
     }
 
     /// Carries out `pending`, and returns the number of its participants with the results.
-    async fn carry_out(&self, pending: PendingStep, wants_prepares: bool) -> (usize, SmallVec<[StepResult; 1]>) {
+    async fn carry_out(&self, pending: PendingStep, wants_prepares: bool) -> (usize, SmallVec<StepResult, 1>) {
         let size = pending.members().len();
         if !wants_prepares && pending.prepares() {
             return (size, pending.members().iter().map(|at| StepResult::Event(Event::Skipped(*at))).collect());
@@ -411,10 +411,10 @@ impl Driver {
             PendingStep::Wait(at, locked) => Box::pin(self.wait(at, locked)).await,
             PendingStep::Bundle(step, members) => return (size, Box::pin(self.send_bundle(step, &members)).await),
         };
-        (size, SmallVec::from_buf([StepResult::Event(event)]))
+        (size, SmallVec::inline([StepResult::Event(event)]))
     }
 
-    async fn send_bundle(&self, step: Step, members: &[usize]) -> SmallVec<[StepResult; 1]> {
+    async fn send_bundle(&self, step: Step, members: &[usize]) -> SmallVec<StepResult, 1> {
         // The scripts that end a transaction need nothing else to know it by.
         let terms = |at| if step == Step::Prepare { self.terms_at(at) } else { Cow::Borrowed(&self.terms) };
         let members: Vec<_> = members.iter().map(|at| (*at, &self.members[*at], terms(*at))).collect();

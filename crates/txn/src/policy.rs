@@ -10,7 +10,7 @@ use weft_settings::ways::Optimization;
 use weft_shards::upstream::{ConnIndex, ConnectionUsage, LARGE_FRAME_BYTES};
 
 /// Places without their slots, in order. The slots of a node count as one, because their steps travel together.
-pub(super) type Databases = SmallVec<[Place; 4]>;
+pub(super) type Databases = SmallVec<Place, 4>;
 
 /// What the groups of a worker have found since its last tick, and the thresholds of all optimizations.
 #[derive(Default)]

@@ -106,7 +106,7 @@ pub enum Action {
 }
 
 /// The actions of one event, to be done in order.
-pub type Actions = SmallVec<[Action; 4]>;
+pub type Actions = SmallVec<Action, 4>;
 
 /// What the client is told.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

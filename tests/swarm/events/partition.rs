@@ -24,7 +24,7 @@ impl Conductor<'_, '_> {
         let (world, roles) = (self.stage.world, self.await_health()?);
         let mut cuts = roles.draw_cuts(shard, weft_index, &mut self.rng);
         self.set_cuts(&cuts);
-        let dead = Some(weft_index).filter(|_| world.has(With(WeftKilled)) && self.rng.bool());
+        let dead = (world.has(With(WeftKilled)) && self.rng.bool()).then_some(weft_index);
         if dead.is_some() {
             self.linger();
             self.rig.proxies.kill(weft_index);

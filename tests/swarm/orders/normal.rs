@@ -110,7 +110,7 @@ fn used_consumer(reply: &Reply) -> Option<Reply> {
 fn fields(reply: &Reply) -> Vec<(Reply, Reply)> {
     match reply {
         Reply::Map(pairs) => pairs.clone(),
-        other => other.items().unwrap_or_default().chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect(),
+        other => other.items().unwrap_or_default().as_chunks().0.iter().map(|[key, value]| (key.clone(), value.clone())).collect(),
     }
 }
 

@@ -18,7 +18,7 @@ pub(super) struct Pipeline {
     /// The step of the latest atomic call.
     atomic_step: u16,
     /// The slots of the first keys of the latest call that had keys.
-    slots: SmallVec<[Slot; SLOTS_MAX]>,
+    slots: SmallVec<Slot, SLOTS_MAX>,
 }
 
 impl Pipeline {

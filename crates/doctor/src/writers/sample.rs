@@ -57,7 +57,7 @@ async fn monitor(upstream: &UpstreamConfig, address: &NodeAddr, feed: &mut Vec<u
 
 /// The client and the quoted words of a whole `line`, such as `+1.5 [0 10.0.0.7:50000] "SET" "k" "v"`.
 fn parse(line: &str) -> Option<(&str, &str)> {
-    line.strip_prefix('+')?.strip_suffix("\r\n")?.splitn(3, ' ').nth(2)?.split_once("] ")
+    line.strip_circumfix('+', "\r\n")?.splitn(3, ' ').nth(2)?.split_once("] ")
 }
 
 /// The name of the command of `words`, as CLIENT LIST has it.

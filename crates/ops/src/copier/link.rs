@@ -3,7 +3,6 @@
 //! A thread of its own receives it into a spool, as fast as the server sends. So neither a slow target nor a blocked pipe prolongs the
 //! server's fork, or fills its output buffer.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -112,7 +111,7 @@ impl Link {
 }
 
 impl Inbox {
-    async fn fill(&self, origin: &Origin, from: Option<Position>, begun: oneshot::Sender<Position>) -> Result<Infallible> {
+    async fn fill(&self, origin: &Origin, from: Option<Position>, begun: oneshot::Sender<Position>) -> Result<!> {
         let take = |bytes: &[u8]| self.spool().push(bytes).map(|()| self.arrival.notify_one()).map_err(no_room);
         let (mut psync, position) = match &from {
             Some(position) => (Psync::partial(origin, position).await?, position.clone()),

@@ -8,7 +8,6 @@
 //! | in Valkey's CLUSTER SETSLOT, for each replica that has told a version above 7.2 | tells its version only until the server has forked |
 //! | at a shutdown, for all replicas, with writes paused | leaves: see [`Origin::await_shutdown`] |
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context as _, Error, Result, anyhow, bail, ensure};
@@ -143,12 +142,7 @@ impl Psync {
     }
 
     /// Gives the bytes of the commands behind `position` to `take`. After a lost connection it goes on where it was.
-    pub(super) async fn follow(
-        mut self,
-        origin: &Origin,
-        mut position: Position,
-        take: impl Fn(&[u8]) -> Result<()>,
-    ) -> Result<Infallible> {
+    pub(super) async fn follow(mut self, origin: &Origin, mut position: Position, take: impl Fn(&[u8]) -> Result<()>) -> Result<!> {
         // The commands begin at the first acknowledgement that finds the server's child ended, so the first ones come quickly.
         let (mut due, mut interval, mut heard) = (Instant::now(), Duration::from_millis(2), Instant::now());
         loop {

@@ -2,7 +2,6 @@
 //!
 //! Each attempt has a new name in the layout, and ends the connections of earlier ones. So a stalled mover cannot overwrite a key later.
 
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -52,7 +51,7 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    async fn run(&self, predecessor: u64, retries: &Retries) -> Result<Infallible> {
+    async fn run(&self, predecessor: u64, retries: &Retries) -> Result<!> {
         let (fleet, start) = (self.fleet, Instant::now());
         let take_over = |layout: &Layout| {
             let mut next = layout.for_mover(self.mover);
@@ -127,7 +126,7 @@ impl Attempt<'_> {
         Ok(servers)
     }
 
-    async fn follow(&self, mirror: &mut Mirror<'_>) -> Result<Infallible> {
+    async fn follow(&self, mirror: &mut Mirror<'_>) -> Result<!> {
         let (mut reported, mut previous) = (Instant::now(), Instant::now());
         loop {
             self.ask().await?;

@@ -82,7 +82,7 @@ impl LongestWait {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CutArgs {
     bytes: Vec<u8>,
-    ends: SmallVec<[u32; 8]>,
+    ends: SmallVec<u32, 8>,
 }
 
 impl CutArgs {

@@ -62,12 +62,12 @@ pub(crate) struct Hub {
 }
 
 /// The connections on which the worker subscribes to a topic: one, except for keyspace notifications and after the post has moved.
-type Homes = SmallVec<[Rc<Subscriber>; 1]>;
+type Homes = SmallVec<Rc<Subscriber>, 1>;
 
 /// One topic with subscribers.
 #[derive(Default)]
 struct Entry {
-    listeners: SmallVec<[Rc<Listener>; 1]>,
+    listeners: SmallVec<Rc<Listener>, 1>,
     /// Clients that unsubscribe, and still get the messages that are on their way.
     leavers: Vec<Leaver>,
     homes: Homes,

@@ -93,7 +93,7 @@ impl Scripts {
         let mut out = Vec::new();
         ReplyWriter::new(&mut out, proto).array(libraries.len());
         for fields in libraries {
-            let shown = Vec::from_iter(fields.chunks_exact(2).filter(|pair| wants_code || pair[0] != CODE_FIELD));
+            let shown = Vec::from_iter(fields.as_chunks().0.iter().filter(|[name, _]| wants_code || name != CODE_FIELD));
             ReplyWriter::new(&mut out, proto).map(shown.len());
             for frame in shown.into_iter().flatten() {
                 out.extend_from_slice(frame);
@@ -174,7 +174,7 @@ fn parse_libraries(list: &Bytes) -> Option<Vec<Vec<Bytes>>> {
 }
 
 fn code_of(fields: &[Bytes]) -> Option<Bytes> {
-    fields.chunks_exact(2).find(|pair| pair[0] == CODE_FIELD).map(|pair| pair[1].clone())
+    fields.as_chunks().0.iter().find(|[name, _]| name == CODE_FIELD).map(|[_, code]| code.clone())
 }
 
 /// Whether the FUNCTION LIST `request` has the option WITHCODE, rather than a pattern of that spelling.
@@ -193,7 +193,7 @@ fn has_withcode(request: &Request) -> bool {
 
 /// The library that `reply` names, if it is the error for one that already exists.
 fn existing_library(reply: &[u8]) -> Option<&str> {
-    let name = reply.strip_prefix(b"-ERR Library ")?.strip_suffix(b" already exists\r\n")?;
+    let name = reply.strip_circumfix(b"-ERR Library ", b" already exists\r\n")?;
     Some(str::from_utf8(name).ok()?.trim_matches('\''))
 }
 

@@ -199,13 +199,13 @@ pub(crate) fn write_proof(reply: &mut ReplyWriter<'_>, unproven: Option<Unproven
 }
 
 /// The digest of the script that `request` calls, or the name of its function.
-fn name(request: &Request) -> SmallVec<[u8; 64]> {
+fn name(request: &Request) -> SmallVec<u8, 64> {
     let verb = request.arg(0);
     let script = request.arg(1);
     if verb.eq_ignore_ascii_case(b"eval") || verb.eq_ignore_ascii_case(b"eval_ro") {
-        return SmallVec::from_slice(&super::digest_of(script));
+        return SmallVec::from(&super::digest_of(script)[..]);
     }
-    let mut name = SmallVec::<[u8; 64]>::from_slice(&script[..script.len().min(NAME_BYTES_MAX)]);
+    let mut name = SmallVec::<u8, 64>::from(&script[..script.len().min(NAME_BYTES_MAX)]);
     name.make_ascii_lowercase();
     name
 }

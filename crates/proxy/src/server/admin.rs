@@ -16,7 +16,6 @@ mod exposition;
 mod guard;
 mod status;
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -139,7 +138,7 @@ async fn serve_connection(
         asked.notify_one();
         let caller = Caller { headers: request.headers(), peer: peer.into() };
         let current = Stage::clone(&stage.borrow());
-        Ok::<_, Infallible>(answer(&current, &console, caller, request.method(), request.uri().path()).await)
+        Ok::<_, !>(answer(&current, &console, caller, request.method(), request.uri().path()).await)
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(REQUEST_BYTES_MAX);

@@ -61,7 +61,7 @@ async fn read_line(stream: &mut TcpStream, start: &[u8]) -> io::Result<Option<Or
 
 /// The meaning of a line of version 1 with its end. `None` if it is malformed.
 fn parse_line(line: &[u8]) -> Option<Option<Origin>> {
-    let line = std::str::from_utf8(line).ok()?.strip_prefix("PROXY ")?.strip_suffix("\r\n")?;
+    let line = std::str::from_utf8(line).ok()?.strip_circumfix("PROXY ", "\r\n")?;
     if line == "UNKNOWN" || line.starts_with("UNKNOWN ") {
         return Some(None);
     }

@@ -153,7 +153,7 @@ impl Direct {
         let Some(key_order) = &mut self.keys else { return Ok(()) };
         self.lane.check_next();
         let map = client.context.upstreams.map();
-        let mut keys = SmallVec::<[u64; 8]>::new();
+        let mut keys = SmallVec::<u64, 8>::new();
         for name in commands.flat_map(Routed::key_names) {
             keys.push(key_id(&map, name));
         }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 /// The ids of clients.
-pub(super) type Readers = SmallVec<[u64; 2]>;
+pub(super) type Readers = SmallVec<u64, 2>;
 
 /// The keys that were read.
 #[derive(Default)]

@@ -18,7 +18,7 @@ use crate::writer::PIECE_BYTES_MIN;
 #[derive(Default)]
 pub(super) struct Timing {
     /// For the histograms: the tickets, the commands' names, and when they began.
-    sampled: SmallVec<[(u64, &'static str, Instant); 1]>,
+    sampled: SmallVec<(u64, &'static str, Instant), 1>,
     /// For the slow log alone: the tickets, which ascend, and when the requests began.
     watched: VecDeque<(u64, Instant)>,
     /// A request whose large reply is about to go to the output.
@@ -88,7 +88,7 @@ impl Inner {
         };
         let Some(upstreams) = self.upstreams.upgrade() else { return };
         let answered = Answered::new(log, client, words, begun, Duration::ZERO).with_shards(&upstreams);
-        self.timing.answered = Some(answered).filter(|_| is_large);
+        self.timing.answered = is_large.then_some(answered);
     }
 
     /// The last reply has gone to the output. If it is large, the client's time for reading it counts too.

@@ -110,7 +110,7 @@ const KEYWORDS: &str = "on off nopass resetpass reset allkeys resetkeys allchann
 
 /// The text of the file with these lines.
 pub fn write(lines: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
-    lines.into_iter().flat_map(|line| line.into_iter().chain([b'\n'])).collect()
+    lines.into_iter().flat_map(|line| line.into_iter().chain(*b"\n")).collect()
 }
 
 #[cfg(test)]

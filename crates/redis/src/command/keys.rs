@@ -10,7 +10,7 @@ use super::{conditions, special};
 use crate::resp::{Request, is_option};
 
 /// The keys of a request, in the order of its key specs.
-pub type Keys = SmallVec<[KeyRef; 4]>;
+pub type Keys = SmallVec<KeyRef, 4>;
 
 /// One key of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

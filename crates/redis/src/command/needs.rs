@@ -25,7 +25,7 @@ bitflags! {
 }
 
 /// The argument that names a key, and what the command needs there.
-pub type Needed = SmallVec<[(usize, Needs); 4]>;
+pub type Needed = SmallVec<(usize, Needs), 4>;
 
 /// The keys of `request`, whose row is `spec`. There are none if the request names them in a way that its command refuses.
 pub fn needs(spec: &CommandSpec, request: &Request) -> Needed {

@@ -220,7 +220,7 @@ fn whole(buf: &[u8], limits: &Limits) -> Option<(Args, usize)> {
             for range in ranges {
                 *range = next_range(&mut rest, size, limits)?;
             }
-            Args::from_buf_and_len(few, count as usize)
+            Args::inline_with_length(few, count as usize)
         }
         None => {
             let mut many = Vec::with_capacity(4 * FEW_ARGS);

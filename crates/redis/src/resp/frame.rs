@@ -69,11 +69,11 @@ impl<F: Frame + ?Sized> Frame for &F {
 
 /// The request that a [`FrameWriter`] has written.
 #[derive(Clone, Debug)]
-pub struct Pieces(SmallVec<[Bytes; 1]>);
+pub struct Pieces(SmallVec<Bytes, 1>);
 
 impl From<Request> for Pieces {
     fn from(request: Request) -> Self {
-        Self(SmallVec::from_buf([request.into_bytes()]))
+        Self(SmallVec::inline([request.into_bytes()]))
     }
 }
 
@@ -86,7 +86,7 @@ impl Frame for Pieces {
 /// Writes a request argument by argument.
 #[derive(Debug)]
 pub struct FrameWriter {
-    pieces: SmallVec<[Bytes; 1]>,
+    pieces: SmallVec<Bytes, 1>,
     /// The bytes after the pieces.
     tail: Vec<u8>,
 }

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     fn words(line: &str) -> Option<Vec<String>> {
-        Some(split(line.as_bytes())?.into_iter().map(|word| String::from_utf8_lossy(&word).into_owned()).collect())
+        Some(split(line.as_bytes())?.into_iter().map(String::from_utf8_lossy_owned).collect())
     }
 
     #[test]

@@ -86,7 +86,7 @@ impl Value {
     pub fn pairs(&self) -> Option<Vec<(&Value, &Value)>> {
         match self {
             Self::Map(pairs) => Some(pairs.iter().map(|(key, value)| (key, value)).collect()),
-            Self::Array(items) if items.len() % 2 == 0 => Some(items.chunks_exact(2).map(|pair| (&pair[0], &pair[1])).collect()),
+            Self::Array(items) if items.len() % 2 == 0 => Some(items.as_chunks().0.iter().map(|[key, value]| (key, value)).collect()),
             _ => None,
         }
     }

@@ -17,7 +17,7 @@ pub struct Request {
 }
 
 /// The position of each argument in the frame. Offsets fit 32 bits because a frame is at most 4 GiB long.
-pub(super) type Args = SmallVec<[(u32, u32); FEW_ARGS]>;
+pub(super) type Args = SmallVec<(u32, u32), FEW_ARGS>;
 
 /// So many positions need no allocation.
 pub(super) const FEW_ARGS: usize = 6;
@@ -29,14 +29,14 @@ impl Request {
         // With the exact size, `Bytes` needs no second allocation.
         let size: usize = args.iter().map(|arg| arg.as_ref().len()).map(|len| head_len(len) + len + 2).sum();
         let mut bytes = Vec::with_capacity(head_len(args.len()) + size);
-        let mut ranges = Args::from_elem((0, 0), args.len());
+        let mut ranges = Args::with_capacity(args.len());
         write_head(&mut bytes, b'*', args.len());
-        for (arg, range) in args.iter().zip(&mut ranges) {
+        for arg in args {
             let arg = arg.as_ref();
             write_head(&mut bytes, b'$', arg.len());
             let start = bytes.len() as u32;
             bytes.extend_from_slice(arg);
-            *range = (start, bytes.len() as u32);
+            ranges.push((start, bytes.len() as u32));
             bytes.extend_from_slice(b"\r\n");
         }
         Self { bytes: bytes.into(), args: ranges }
@@ -119,7 +119,7 @@ impl Clone for Request {
     #[inline]
     fn clone(&self) -> Self {
         // `SmallVec::clone` copies element by element; this copies all at once.
-        Self { bytes: self.bytes.clone(), args: Args::from_slice(&self.args) }
+        Self { bytes: self.bytes.clone(), args: Args::from(self.args.as_slice()) }
     }
 }
 

@@ -12,9 +12,9 @@ pub struct Profile {
     /// The kind of unit that can run it.
     pub unit_kind: UnitKind,
     /// A hash of each key, or of its group if it has one.
-    pub keys: SmallVec<[u64; 4]>,
+    pub keys: SmallVec<u64, 4>,
     /// A hash of each key of its commands, or of each group that a script may use.
-    pub used: SmallVec<[u64; 4]>,
+    pub used: SmallVec<u64, 4>,
     /// The hashes of each key of its conditions, and of that key's group.
     pub checked: Vec<u64>,
     /// It may change data.

@@ -180,7 +180,7 @@ pub(crate) async fn within_memory(node: &Rc<Node>, bytes: usize) -> Result<(), E
 fn is_without_rules(info: &Bytes) -> bool {
     let Ok(info) = Value::parse(info) else { return false };
     let facts = info.items().unwrap_or_default();
-    let fact = |name: &str| facts.chunks_exact(2).find(|pair| pair[0].text().is_some_and(|text| text == name)).map(|pair| &pair[1]);
+    let fact = |name: &str| facts.as_chunks().0.iter().find(|[key, _]| key.text().is_some_and(|text| text == name)).map(|[_, value]| value);
     matches!(fact("sourceKey"), Some(Value::Null)) && fact("rules").and_then(Value::items).is_some_and(<[Value]>::is_empty)
 }
 

@@ -127,7 +127,7 @@ fn replay(item: &Item, after: &Image, effects: Effects) -> Vec<Request> {
     if has_expiring_fields {
         let expiries = after.arguments("HPEXPIREAT").flat_map(|words| words.iter().skip(3).map(move |field| (&words[0], field)));
         let expiries = Vec::from_iter(expiries.filter(|(_, field)| fields.contains(*field)));
-        let values = after.arguments("HSET").flat_map(|words| words.chunks_exact(2)).filter(|pair| fields.remove(&pair[0]));
+        let values = after.arguments("HSET").flat_map(|words| words.as_chunks().0).filter(|[field, _]| fields.remove(field));
         commands = values.map(|pair| Request::new(&[b"HSET", key, &pair[0], &pair[1]])).collect();
         commands.extend(expiries.into_iter().map(|(time, field)| Request::new(&[b"HPEXPIREAT", key, time, b"FIELDS", b"1", field])));
         // A field that existed only in between breaks the key's watches all the same.

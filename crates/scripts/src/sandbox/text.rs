@@ -27,7 +27,7 @@ pub(crate) fn parted(text: &[u8], sandbox_code: &[u8]) -> Option<Bytes> {
     let (flags, code) = split(text);
     let code = code.strip_prefix(sandbox_code)?;
     let code = &code[memchr(b';', code)? + 1..];
-    let inner = OPEN.iter().find_map(|open| code.strip_prefix(open.as_bytes())?.strip_suffix(CLOSE.as_bytes()));
+    let inner = OPEN.iter().find_map(|open| code.strip_circumfix(open.as_bytes(), CLOSE.as_bytes()));
     Some([flags, inner.unwrap_or(code)].concat().into())
 }
 

@@ -117,7 +117,7 @@ impl Deref for Text {
 
 /// The name in `${NAME}`, if `text` is that and nothing else.
 pub(super) fn variable(text: &str) -> Option<&str> {
-    let name = text.strip_prefix("${")?.strip_suffix('}')?;
+    let name = text.strip_circumfix("${", '}')?;
     let fits = |c: char| c.is_ascii_alphanumeric() || c == '_';
     (name.starts_with(|c: char| fits(c) && !c.is_ascii_digit()) && name.chars().all(fits)).then_some(name)
 }

@@ -18,7 +18,7 @@ impl OutputLimit {
 
     /// Reads the `answer` to that: names and values in turn, or nothing if it was refused.
     pub fn read(answer: &[impl AsRef<str>]) -> Self {
-        let setting = |name: &str| answer.chunks_exact(2).find(|pair| pair[0].as_ref() == name).map(|pair| pair[1].as_ref());
+        let setting = |name: &str| answer.as_chunks().0.iter().find(|[key, _]| key.as_ref() == name).map(|[_, value]| value.as_ref());
         let number = |text: &str| text.parse::<u64>().ok();
         let mut normal = setting("client-output-buffer-limit").unwrap_or_default().split(' ').skip_while(|word| *word != "normal").skip(1);
         let of_all = setting("maxmemory-clients").and_then(|text| match text.strip_suffix('%') {

@@ -87,7 +87,7 @@ impl Keyspace {
         let place = Place::of(&self.shards.upstreams.map(), db, key).ok_or(ExecError::Unreachable)?;
         let request = Request::new(&[b"TYPE", key]);
         let Ok(spec) = command::lookup(&request) else { unreachable!("the table has TYPE") };
-        let read = Routed::new(spec, request, place, Keys::from_slice(&[KeyRef { index: 1, access: Access::Read }]));
+        let read = Routed::new(spec, request, place, Keys::inline([KeyRef { index: 1, access: Access::Read }]));
         let reply = single::command(&self.waits, read, Proto::Resp2, true).await?;
         match reply.strip_prefix(b"+") {
             Some(name) => Ok(reply.slice_ref(name.trim_ascii_end())),

@@ -62,7 +62,7 @@ impl Keyspace {
         if let Some(error) = seen.iter().find(|reply| is_error(reply)) {
             return Err(ExecError::Refused(error.clone()));
         }
-        if seen.chunks_exact(LOOK).any(|replies| replies[LOOK - 1].as_ref() != b":0\r\n") {
+        if seen.as_chunks::<LOOK>().0.iter().any(|[.., last]| last.as_ref() != b":0\r\n") {
             return Ok(None);
         }
         let swap = [

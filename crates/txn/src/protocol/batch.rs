@@ -56,7 +56,7 @@ impl KeyLock {
     }
 
     /// The letters of the modes of `keys`, in the order of [`exclusive_first`](Self::exclusive_first), as records and scripts hold them.
-    pub(crate) fn modes(keys: &[Self]) -> SmallVec<[u8; 16]> {
+    pub(crate) fn modes(keys: &[Self]) -> SmallVec<u8, 16> {
         Self::exclusive_first(keys).map(|lock| lock.mode.letter()).collect()
     }
 
@@ -283,7 +283,7 @@ pub(super) struct Position {
     pub(super) offset: u32,
 }
 
-pub(super) type Positions = SmallVec<[Position; 4]>;
+pub(super) type Positions = SmallVec<Position, 4>;
 
 /// One command, or neighbours that are staged as one.
 #[derive(Clone, Copy, Debug)]

@@ -197,7 +197,7 @@ fn lone_reply(frame: &Bytes) -> Option<Bytes> {
     match &frame[..] {
         b"$9\r\ncommitted\r\n" => Some(Bytes::from_static(b"+OK\r\n")),
         [b'$', _, _, text @ ..] => {
-            let packed = text.strip_prefix(b"\r\ncommitted\r\n")?.strip_suffix(b"\r\n")?;
+            let packed = text.strip_circumfix(b"\r\ncommitted\r\n", b"\r\n")?;
             let Packed::Number(number) = Packed::read(&mut frame.slice_ref(packed), b"")? else { return None };
             Some([b":", itoa::Buffer::new().format(number).as_bytes(), b"\r\n"].concat().into())
         }

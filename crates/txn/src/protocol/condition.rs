@@ -100,7 +100,7 @@ pub fn probes(conditions: &[Condition]) -> impl Iterator<Item = Routed> {
         let existence = if condition.needs_key() { &b"PTTL"[..] } else { b"EXISTS" };
         [Request::new(&[existence, &condition.key])].into_iter().chain(head).map(|request| {
             let Ok(spec) = command::lookup(&request) else { unreachable!("the table has these commands") };
-            Routed::new(spec, request, condition.place, Keys::from_slice(&[KeyRef { index: 1, access: Access::Read }]))
+            Routed::new(spec, request, condition.place, Keys::inline([KeyRef { index: 1, access: Access::Read }]))
         })
     })
 }

@@ -48,7 +48,7 @@ impl TxnId {
             // The hyphen after the last number is not part of the text.
             start -= 1;
             text[start] = b'-';
-            let digits = 16 - (number | 1).leading_zeros() as usize / 4;
+            let digits = (number | 1).bit_width().div_ceil(4) as usize;
             // Leading zeros are overwritten by the next number.
             text[start - 16..start - 8].copy_from_slice(&hexadecimal((number >> 32) as u32));
             text[start - 8..start].copy_from_slice(&hexadecimal(number as u32));

@@ -71,7 +71,7 @@ impl LockKeys {
 }
 
 pub(crate) fn named<'a>(command: &'a [u8], keys: impl Iterator<Item = &'a Bytes>) -> Request {
-    let words: SmallVec<[&[u8]; 8]> = std::iter::once(command).chain(keys.map(|key| &key[..])).collect();
+    let words: SmallVec<&[u8], 8> = std::iter::once(command).chain(keys.map(|key| &key[..])).collect();
     Request::new(&words)
 }
 
@@ -105,7 +105,7 @@ pub(crate) fn write_hdel(out: &mut Vec<u8>, key: &[u8]) {
 
 /// Hot: the locks that may block `call`, as a packed list. The call may write all of its keys, and reaches no further than their groups.
 pub(crate) fn pack_against(affinity: &Affinity, call: &Routed) -> Fields {
-    let mut locks = SmallVec::<[(&[u8], &[u8]); 16]>::new();
+    let mut locks = SmallVec::<(&[u8], &[u8]), 16>::new();
     let mut last_group = None;
     for key in call.key_names() {
         if let Some(group) = affinity.group(key)

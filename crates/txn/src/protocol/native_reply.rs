@@ -55,9 +55,9 @@ fn with_null_arrays(reply: Bytes, first: usize) -> Bytes {
 /// What XINFO tells of a stream, a group or a consumer, as a map. With FULL, it lists the groups and their consumers in the same way.
 fn facts(reply: Bytes) -> Bytes {
     recast(reply, b'%', |mut items| {
-        for pair in items.chunks_exact_mut(2) {
-            if pair[0] == "$6\r\ngroups\r\n" || pair[0] == "$9\r\nconsumers\r\n" {
-                pair[1] = each(pair[1].clone(), facts);
+        for [name, value] in items.as_chunks_mut().0 {
+            if *name == "$6\r\ngroups\r\n" || *name == "$9\r\nconsumers\r\n" {
+                *value = each(value.clone(), facts);
             }
         }
         items

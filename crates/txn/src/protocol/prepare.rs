@@ -1,7 +1,7 @@
 //! prepare: *absent → prepared*. The participant takes the locks and stores the batch, or refuses and stores nothing.
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use weft_redis::resp::{FrameWriter, Pieces, Request};
 
 use super::answer::{self, Said};
@@ -64,7 +64,7 @@ pub struct Call {
     /// What to send.
     pub request: Pieces,
     /// For each participant, where the batch begins in its record. [Commit](super::commit) needs that.
-    pub batch_offsets: SmallVec<[usize; 2]>,
+    pub batch_offsets: SmallVec<usize, 2>,
 }
 
 /// The prepare of one participant. `run_id` is that of its shard, as far as the proxy knows it.
@@ -75,7 +75,7 @@ pub fn request(terms: &Terms, batch: &Batch, run_id: &str, requires: Requires, n
     fields.flag(needs.is_watched);
     fields.write(&mut call);
     let batch_at = write_participant(&mut call, terms, batch, run_id, Keys::Declared);
-    Call { script, request: call.finish(), batch_offsets: smallvec![batch_at] }
+    Call { script, request: call.finish(), batch_offsets: SmallVec::inline([batch_at]) }
 }
 
 /// The prepare of a bundle of slots at one shard. Their terms differ only in the participants that they name.

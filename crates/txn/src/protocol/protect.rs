@@ -22,7 +22,7 @@ pub enum After {
 }
 
 /// What protect locks: the keys `watched` and their groups. A script that computes the name of a key checks only the group's lock.
-pub fn names<'a>(affinity: &'a Affinity, watched: impl Iterator<Item = &'a Bytes>) -> SmallVec<[&'a [u8]; 8]> {
+pub fn names<'a>(affinity: &'a Affinity, watched: impl Iterator<Item = &'a Bytes>) -> SmallVec<&'a [u8], 8> {
     watched.flat_map(|key| affinity.group(key).into_iter().chain([&key[..]])).collect()
 }
 

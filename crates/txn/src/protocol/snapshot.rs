@@ -61,7 +61,7 @@ impl Snapshot {
         commands: impl ExactSizeIterator<Item = &'a Routed> + Clone,
         requests: &mut Vec<Bytes>,
     ) {
-        let mut keys = SmallVec::<[(&[u8], LockMode); 8]>::new();
+        let mut keys = SmallVec::<(&[u8], LockMode), 8>::new();
         for command in commands.clone() {
             part::for_each_lock(affinity, command, |name, mode| keys.push((name, mode)));
         }

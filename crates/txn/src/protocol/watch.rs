@@ -68,7 +68,7 @@ pub enum Conditional {
 /// So WATCH follows EXEC in the same write, and then a count of the exclusive locks. If none has gone, the new watch has missed nothing.
 pub struct Safeguard {
     protect: Pieces,
-    behind: SmallVec<[Bytes; 4]>,
+    behind: SmallVec<Bytes, 4>,
 }
 
 impl Safeguard {
@@ -90,7 +90,7 @@ fn is_seamless(replies: &[Bytes], owners: &[TxnId]) -> bool {
 
 impl Conditional {
     /// What to send on the watching connection. Unless the transaction holds the keys, the `call` needs a `safeguard`.
-    pub fn requests<'a>(call: &'a dyn Frame, safeguard: Option<&'a Safeguard>) -> SmallVec<[&'a dyn Frame; 6]> {
+    pub fn requests<'a>(call: &'a dyn Frame, safeguard: Option<&'a Safeguard>) -> SmallVec<&'a dyn Frame, 6> {
         let mut requests = SmallVec::from_iter([&MULTI as &dyn Frame, call]);
         requests.extend(safeguard.map(|safeguard| &safeguard.protect as &dyn Frame));
         requests.push(&EXEC as &dyn Frame);
@@ -161,7 +161,7 @@ impl WatchStep {
     }
 
     /// What this step sends for `keys`, which are grouped by participant.
-    pub fn requests(self, affinity: &Affinity, keys: &[(Place, Vec<Bytes>)]) -> SmallVec<[Bytes; 4]> {
+    pub fn requests(self, affinity: &Affinity, keys: &[(Place, Vec<Bytes>)]) -> SmallVec<Bytes, 4> {
         let looks = keys.iter().map(|(place, names)| {
             let mut look = Vec::with_capacity(LOOK_BYTES);
             write_exists(&mut look, place.slot, affinity, names.iter().map(|name| &name[..]));

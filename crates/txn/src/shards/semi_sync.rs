@@ -107,7 +107,7 @@ impl Primary {
         }
         let lacked = match self.wait_for_offset(send, at, wanted, Instant::now() + lag, |server, offset| server.replicas.lack(offset)).await
         {
-            Err(Uncounted::Unable) => Some(u64::MAX).filter(|_| wanted > 0),
+            Err(Uncounted::Unable) => (wanted > 0).then_some(u64::MAX),
             lacked => lacked?,
         };
         if let Some(offset) = lacked {

@@ -82,7 +82,7 @@ mod tests {
 
     fn get(shard: u16, slot: Option<Slot>, db: u32) -> Routed {
         let request = Request::new(&["GET", "k"]);
-        let keys = Keys::from_slice(&[KeyRef { index: 1, access: Access::Read }]);
+        let keys = Keys::inline([KeyRef { index: 1, access: Access::Read }]);
         Routed::new(lookup(&request).unwrap(), request, Place { slot, shard: ShardId::new(shard), db }, keys)
     }
 

@@ -6,8 +6,6 @@
 
 mod participant;
 
-use smallvec::smallvec;
-
 use self::participant::{ParticipantState, Status};
 use super::{Action, Actions, BELIEVED_MS, Event, Outcome, Reason, Refused, State};
 use crate::protocol::bundle::STEPS_MAX;
@@ -99,7 +97,7 @@ impl Coordinator {
             repaired: false,
             is_unwatched: false,
         };
-        let mut actions = smallvec![];
+        let mut actions = Actions::new();
         attempt.proceed(&mut actions);
         (attempt, actions)
     }
@@ -146,7 +144,7 @@ impl Coordinator {
     /// Handles an event that happened at `now_ms`.
     #[must_use]
     pub fn on(mut self, now_ms: u64, event: Event) -> (Self, Actions) {
-        let mut actions = smallvec![];
+        let mut actions = Actions::new();
         if self.phase == Phase::Done {
             return (self, actions);
         }

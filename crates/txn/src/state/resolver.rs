@@ -9,8 +9,6 @@
 
 use std::collections::HashSet;
 
-use smallvec::smallvec;
-
 use super::{Action, Actions, Event, Refusal, Refused, State};
 use crate::protocol::{KeyLock, Participant, Step};
 
@@ -59,7 +57,7 @@ impl Resolver {
     pub fn new(home: Participant, met: Vec<KeyLock>) -> (Self, Actions) {
         let step = if met.is_empty() { Step::Inspect } else { Step::Unlock };
         let members = vec![ParticipantState { participant: home, keys: met, state: None }];
-        (Self { phase: Phase::Looking, members, under_way: 1 }, smallvec![Action::Send(0, step)])
+        (Self { phase: Phase::Looking, members, under_way: 1 }, Actions::inline([Action::Send(0, step)]))
     }
 
     /// The participant with number `at` in actions and events.
@@ -91,7 +89,7 @@ impl Resolver {
     /// Handles an event.
     #[must_use]
     pub fn on(mut self, event: Event) -> (Self, Actions) {
-        let mut actions = smallvec![];
+        let mut actions = Actions::new();
         match event {
             Event::Inspect(_, record) if self.phase == Phase::Looking => match record.staged.filter(|_| record.state != State::Aborted) {
                 Some(staged) => self.fence_all(staged.participants, &mut actions),

@@ -82,7 +82,7 @@ type Push = fn(&mut VecDeque<QueueEntry>, QueueEntry);
 
 /// The latches that a transaction needs, in the global order in which all transactions take them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct LatchRequest(SmallVec<[Want; 4]>);
+pub(crate) struct LatchRequest(SmallVec<Want, 4>);
 
 /// One latch of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -94,7 +94,7 @@ pub(crate) struct Want {
 /// Latches that are held until this is dropped.
 pub(crate) struct LatchGuard {
     latches: Arc<Latches>,
-    owned: SmallVec<[Want; 4]>,
+    owned: SmallVec<Want, 4>,
 }
 
 impl Default for Latches {
@@ -330,7 +330,7 @@ impl Latch {
 
 impl From<Want> for LatchRequest {
     fn from(want: Want) -> Self {
-        Self(SmallVec::from_slice(&[want]))
+        Self(SmallVec::inline([want]))
     }
 }
 
@@ -358,7 +358,7 @@ impl LatchRequest {
         self.0.iter().any(|want| want.exclusive)
     }
 
-    fn of(mut wants: SmallVec<[Want; 4]>) -> Self {
+    fn of(mut wants: SmallVec<Want, 4>) -> Self {
         // Of equal numbers the exclusive one sorts first, and is kept.
         wants.sort_unstable_by_key(|want| (want.number, !want.exclusive));
         wants.dedup_by_key(|want| want.number);

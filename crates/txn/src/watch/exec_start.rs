@@ -19,8 +19,8 @@ use crate::shards::Shards;
 pub struct ExecStart {
     at: Instant,
     /// The watching nodes, each with its count of [failed calls](Node::failed_calls).
-    nodes: SmallVec<[(Rc<Node>, u64); 2]>,
-    places: SmallVec<[Place; 2]>,
+    nodes: SmallVec<(Rc<Node>, u64), 2>,
+    places: SmallVec<Place, 2>,
 }
 
 impl ExecStart {

@@ -168,7 +168,7 @@ pub(crate) fn if_alive(executed: Executed, checks: usize) -> Executed {
 
 fn revival(place: Place, key: &[u8], copy: &Bytes) -> Routed {
     let request = Request::new(&[b"RESTORE", key, REVIVED_MS.to_string().as_bytes(), copy]);
-    Routed::new(&command::RESTORE_THOUGH_FULL, request, place, Keys::from_slice(&[KeyRef { index: 1, access: Access::Write }]))
+    Routed::new(&command::RESTORE_THOUGH_FULL, request, place, Keys::inline([KeyRef { index: 1, access: Access::Write }]))
 }
 
 /// `executed` without the replies to its first commands, so many `revivals`. It returns when the keys that came back have expired again.

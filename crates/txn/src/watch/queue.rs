@@ -44,7 +44,7 @@ use crate::watch::Watch;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ContentionHint {
     /// The queues of the keys that it watched and wrote.
-    wrote: SmallVec<[u64; 2]>,
+    wrote: SmallVec<u64, 2>,
     /// A watched key had changed.
     broken: bool,
     /// Its turn had not ended yet.
@@ -115,7 +115,7 @@ impl QueueTurn {
 impl Watches {
     /// The hint that an EXEC with `watch` that writes `written` leaves for the session's next one.
     pub(super) fn contention_hint<'a>(&self, watch: &Watch, written: impl Iterator<Item = (&'a Place, &'a [u8])>) -> ContentionHint {
-        let mut written: SmallVec<[(&Place, &[u8]); 8]> = written.collect();
+        let mut written: SmallVec<(&Place, &[u8]), 8> = written.collect();
         written.sort_unstable();
         let wrote = watch.keys().filter(|key| written.binary_search(key).is_ok());
         let hint = ContentionHint::of_writing(&self.waits.latches, wrote);

@@ -120,7 +120,7 @@ fn delivered(parts: Vec<Result<Bytes, ExecError>>) -> Result<Vec<Bytes>, ExecErr
 fn look(words: &[&[u8]], place: Place) -> Result<Routed, ExecError> {
     let look = Request::new(words);
     let spec = command::lookup(&look).map_err(|_| ExecError::Unreachable)?;
-    let keys = Keys::from_slice(&[KeyRef { index: 1, access: Access::Read }]);
+    let keys = Keys::inline([KeyRef { index: 1, access: Access::Read }]);
     Ok(Routed { spec, request: look, place, keys, reach: Reach::Keys })
 }
 
@@ -169,7 +169,7 @@ fn merge(request: &Request, keys: &[(KeyRef, Place)], replies: &[Bytes], proto: 
     let mut streams: Vec<(Bytes, Bytes)> = Vec::new();
     for part in replies.iter().filter_map(|reply| elements(reply).ok().flatten()) {
         match proto {
-            Proto::Resp3 => streams.extend(part.chunks_exact(2).map(|pair| (pair[0].clone(), pair.concat().into()))),
+            Proto::Resp3 => streams.extend(part.as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair.concat().into()))),
             Proto::Resp2 => streams.extend(part.into_iter().filter_map(|stream| Some((elements(&stream).ok()??.first()?.clone(), stream)))),
         }
     }

@@ -108,7 +108,7 @@ impl Services {
             let value = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
             let Some(pairs) = value.items().filter(|pairs| pairs.len() >= 2) else { return Err(ExecError::Refused(reply)) };
             let map = self.upstreams.map();
-            for pair in pairs.chunks_exact(2) {
+            for pair in pairs.as_chunks::<2>().0 {
                 position = pair[0].text().and_then(|next| number(next)).ok_or(ExecError::Unreachable)?;
                 let names = Vec::from_iter(users_own(&map, shard, &pair[1]));
                 budget.names = budget.names.saturating_sub(names.len());

@@ -21,8 +21,8 @@ pub(super) struct WriteRuns(Vec<WriteRun>);
 
 struct WriteRun {
     place: Place,
-    tickets: SmallVec<[u64; 4]>,
-    commands: SmallVec<[Routed; 1]>,
+    tickets: SmallVec<u64, 4>,
+    commands: SmallVec<Routed, 1>,
 }
 
 thread_local! {
@@ -50,7 +50,7 @@ impl WriteRuns {
         if self.0.is_empty() {
             self.0 = SPARE_RUNS.take();
         }
-        self.0.push(WriteRun { place, tickets: SmallVec::from_slice(&[ticket]), commands: SmallVec::from_buf([command]) });
+        self.0.push(WriteRun { place, tickets: SmallVec::inline([ticket]), commands: SmallVec::inline([command]) });
     }
 }
 

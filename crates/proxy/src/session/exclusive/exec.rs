@@ -68,7 +68,7 @@ impl Exclusive<'_> {
         let executed = if let Some(decided) = decided {
             decided
         } else {
-            let plans = SmallVec::<[&Plan; 8]>::from_iter(&queue.plans);
+            let plans = SmallVec::<&Plan, 8>::from_iter(&queue.plans);
             executor.exec(&mut Exec { work: Work { way, plans: &plans, is_scheduled: false }, conditions, watch }).await
         };
 
@@ -112,7 +112,7 @@ impl Exclusive<'_> {
         let conditions =
             queue.conditions(self.client.db(), &context.upstreams.map(), &context.config.transactions).map_err(ExecRefusal::abort)?;
         let watched = watch.into_iter().flat_map(Watch::places).map(|(place, _)| place);
-        let checked = SmallVec::<[_; 8]>::from_iter(conditions.iter().map(|condition| &condition.place).chain(watched).copied());
+        let checked = SmallVec::<_, 8>::from_iter(conditions.iter().map(|condition| &condition.place).chain(watched).copied());
         let way = Way::of_transaction(&queue.plans, &checked);
         // A command without keys has a place too, but does not count as crossing shards.
         let places_of_keys = queue.plans.iter().flat_map(Plan::keys).map(|(place, _)| place);

@@ -30,7 +30,7 @@ use crate::window::Window;
 /// A command, or the commands of an EXEC.
 pub(super) struct Job {
     pub(super) way: Way,
-    pub(super) plans: SmallVec<[Plan; 1]>,
+    pub(super) plans: SmallVec<Plan, 1>,
     pub(super) conditions: Vec<Condition>,
     pub(super) is_exec: bool,
     /// Set for a script of one participant.
@@ -69,7 +69,7 @@ impl Job {
         client: &Client,
         executor: &Executor,
         ticket: u64,
-        mut plans: SmallVec<[Plan; 1]>,
+        mut plans: SmallVec<Plan, 1>,
         conditions: Option<Vec<Condition>>,
     ) -> Option<Self> {
         let is_exec = conditions.is_some();
@@ -255,7 +255,7 @@ fn call_of(executor: &Executor, script: &mut Routed) -> Option<ScriptCall> {
 
 /// A hash of the script of `plans`, or of the names of their commands that return stored data.
 fn pace_key(plans: &[Plan]) -> Option<u64> {
-    let mut names = SmallVec::<[&[u8]; 4]>::new();
+    let mut names = SmallVec::<&[u8], 4>::new();
     for (spec, request) in plans.iter().filter(|plan| plan.message().is_none()).filter_map(Plan::request) {
         if spec.handling == Handling::Script {
             names.push(request.arg(1));

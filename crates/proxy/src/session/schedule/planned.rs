@@ -37,7 +37,7 @@ impl Planned<'_> {
         let on_copies = self.groupable_call(executor);
         let unit_kind = if on_copies.is_some() { UnitKind::Copies } else { self.unit_kind(executor)? };
         let map = executor.services.upstreams.map();
-        let mut keys = SmallVec::<[u64; 4]>::new();
+        let mut keys = SmallVec::<u64, 4>::new();
         let mut used = SmallVec::new();
         for_each_key(self.plans, |name| {
             let key = key_id(&map, name);

@@ -270,7 +270,7 @@ fn node_of_slots(node: &Value, asked: &NodeAddr) -> Option<(String, Option<NodeA
 
 /// The address of a node, which has none if its port is 0. The outer `None` is for what is no address.
 fn address(host: &str, port: &Value, asked: &NodeAddr) -> Option<Option<NodeAddr>> {
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let host = host.strip_circumfix('[', ']').unwrap_or(host);
     let host = if host.is_empty() { asked.host() } else { host };
     match number(port)? {
         0 => Some(None),

@@ -78,7 +78,7 @@ impl Server {
     }
 
     pub(super) fn enrol(&mut self, roll: Roll, now: Instant) {
-        self.replicas.expect(roll.replicas, Some(now).filter(|_| !roll.is_elected));
+        self.replicas.expect(roll.replicas, (!roll.is_elected).then_some(now));
         self.roll = Some(roll);
     }
 

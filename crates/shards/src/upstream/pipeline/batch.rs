@@ -23,7 +23,7 @@ pub(in crate::upstream) struct Batch {
     large: Vec<(usize, Bytes)>,
     large_len: usize,
     /// What `bytes` holds, piece by piece.
-    pieces: SmallVec<[Piece; 1]>,
+    pieces: SmallVec<Piece, 1>,
     members: Vec<BatchMember>,
     commands: usize,
     replies: usize,

@@ -92,8 +92,8 @@ fn history(drafts: &[Draft], seed: u64) -> Vec<Operation> {
     }
     for operation in history.iter_mut().filter(|operation| operation.outcome == Outcome::Ok) {
         let own = operation.steps.clone();
-        for index in 0..own.len() {
-            if let Step::Read { key, seen } = &mut operation.steps[index] {
+        for (index, step) in operation.steps.iter_mut().enumerate() {
+            if let Step::Read { key, seen } = step {
                 *seen = look(*key, &lists[*key as usize], &own, index, &mut random);
             }
         }

@@ -55,7 +55,7 @@ fn replied(proto: Proto, names: &[&str], metrics: &Snapshot) -> String {
     };
     let mut out = Vec::new();
     reply(&mut out, proto, Sections::named(names.iter().map(|name| name.as_bytes())), &facts);
-    String::from_utf8_lossy(&out).into_owned()
+    String::from_utf8_lossy_owned(out)
 }
 
 fn nothing_counted() -> Snapshot {

@@ -53,7 +53,7 @@ pub(super) struct Chain<'a> {
     pub(super) place: Place,
     pub(super) links: Vec<Chained<'a>>,
     /// For each link.
-    pub(super) portions: SmallVec<[Portion; 1]>,
+    pub(super) portions: SmallVec<Portion, 1>,
 }
 
 impl<'a> Layout<'a> {

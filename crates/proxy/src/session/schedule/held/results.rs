@@ -59,7 +59,7 @@ impl Gathered {
 pub(super) struct Portion {
     pub(super) job: usize,
     /// Their positions among the job's commands.
-    pub(super) positions: SmallVec<[usize; 2]>,
+    pub(super) positions: SmallVec<usize, 2>,
 }
 
 impl<'a> Results<'a> {

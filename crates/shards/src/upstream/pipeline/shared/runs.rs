@@ -140,6 +140,7 @@ impl State {
         counts.add(Counter::WayRun, u64::from(senders(&runs.commands).nth(1).is_some()));
         let (mut bytes, args, loads) = (std::mem::take(&mut runs.bytes), std::mem::take(&mut runs.args), runs.calls.is_forgotten.take());
         runs.calls.commands.update(|count| count + runs.commands.len());
+        #[expect(clippy::drain_collect, reason = "the buffer keeps its capacity for the next call")]
         let call = Call { commands: runs.commands.drain(..).collect(), is_loading: Cell::new(loads), calls: Rc::clone(&runs.calls) };
         self.append(Due::Frame { sink: Rc::new(call), ticket: 0, condition: Condition::None }, 1 + u32::from(loads), |out| {
             if loads {
