@@ -117,6 +117,8 @@ impl Office {
     }
 }
 
+/// A worker can take a minute to exit, on any server. If its subscriber thread reads the reply to UNSUBSCRIBE before it is told to stop, it
+/// waits 60 seconds for a new subscription, and redis-py joins that thread.
 fn must_go_home(mut worker: Process) {
-    assert!(worker.must_exit().success());
+    worker.must_succeed(PATIENCE);
 }
