@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{counted, must_have_no_locks, number};
-use crate::support::{Administered, Client, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
+use crate::support::{Administered, Client, FaultProxy, Flavor, Mode, PATIENCE, Reply, Setup, Shards, Weft, encode, eventually};
 
 /// Takes an item from the stock KEYS[1], and notes it at the buyer's own key.
 const BUY: &str = "if tonumber(redis.call('GET', KEYS[1])) < 1 then return 'sold out' end \
@@ -23,8 +23,17 @@ struct Sale {
 
 impl Sale {
     fn start(mode: Mode, items: i64) -> Self {
+        Self::with(mode, items, |setup| setup)
+    }
+
+    /// For crowds with many slow calls, whose last one may wait for long on a busy machine.
+    fn patient(mode: Mode, items: i64) -> Self {
+        Self::with(mode, items, |setup| setup.set("transactions.lock_wait_timeout_ms", 600_000))
+    }
+
+    fn with(mode: Mode, items: i64, adjust: impl FnOnce(Setup) -> Setup) -> Self {
         let shards = Shards::start(mode, Flavor::main(), 3);
-        let admin = Administered::with(Weft::setup(&shards).set("workers", 1));
+        let admin = Administered::with(adjust(Weft::setup(&shards).set("workers", 1)));
         let stock = shards.key_on(0, "stock");
         admin.weft.client().must_ok(&format!("SET {stock} {items}"));
         Self { shards, admin, stock }
@@ -461,7 +470,7 @@ fn a_group_in_which_every_tenth_call_is_slow_runs_only_twice() {
         if count % 10 == 1 then for _ = 1, 1000000 do end end return count";
     // With the larger crowd, other groups wait for the latch while the first one runs in parts.
     for buyers in [60, 180] {
-        let sale = Sale::start(Mode::Static, 5);
+        let sale = Sale::patient(Mode::Static, 5);
         let mut requests = Vec::from_iter((0..buyers).map(|buyer| (sale.client(), sale.call(COUNT, buyer, &[]))));
         let replies = sale.all_at_once(&mut requests);
         assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (6..6 + buyers as i64).collect());
@@ -470,6 +479,60 @@ fn a_group_in_which_every_tenth_call_is_slow_runs_only_twice() {
         assert!(runs <= 2 * buyers + buyers / 4, "{runs} runs of {buyers} calls");
         assert_eq!(sale.usage(COUNT, "runs"), Reply::Integer(runs as i64));
         must_have_no_locks(&sale.shards);
+    }
+}
+
+#[test]
+fn a_group_of_slow_calls_wastes_the_whole_budget_of_only_a_few() {
+    const READ: &str = "for _ = 1, 300 do redis.call('GETBIT', KEYS[2], 0) end return redis.call('INCR', KEYS[1])";
+    const CALLS: usize = 60;
+    for mode in [Mode::Static, Mode::Cluster] {
+        let sale = Sale::patient(mode, 0);
+        let mut requests = Vec::from_iter((0..CALLS).map(|buyer| (sale.client(), sale.call(READ, buyer, &[]))));
+        let replies = sale.all_at_once(&mut requests);
+        assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (1..=CALLS as i64).collect());
+        let reads: usize = sale.shards.servers().iter().map(|server| server.calls("getbit")).sum();
+        assert!(reads <= CALLS * 300 * 115 / 100, "{reads} reads for {CALLS} calls");
+        for server in sale.shards.servers() {
+            assert_eq!(server.client().call("KEYS *__weft:c:*"), Reply::Array(Vec::new()));
+        }
+    }
+}
+
+#[test]
+fn fast_calls_behind_many_slow_ones_still_share_a_commit() {
+    const SPIN: &str = "for _ = 1, tonumber(ARGV[1]) do end redis.call('INCR', KEYS[2]) return redis.call('DECR', KEYS[1])";
+    let sale = Sale::start(Mode::Static, 40);
+    let steps = |buyer: usize| if buyer < 6 { "100000" } else { "10" };
+    let mut requests = Vec::from_iter((0..40).map(|buyer| (sale.client(), sale.call(SPIN, buyer, &[steps(buyer)]))));
+    let replies = sale.all_at_once(&mut requests);
+    assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (0..40).collect());
+    assert!(sale.groups() >= 1.0);
+}
+
+#[test]
+fn a_pipeline_of_slow_calls_does_not_soon_try_a_group_again() {
+    const SPIN: &str = "for _ = 1, tonumber(ARGV[1]) do end redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[1])";
+    let sale = Sale::start(Mode::Static, 0);
+    let mut client = sale.client();
+    let mut count = 0;
+    let mut send_pipeline = |steps: &str| {
+        client.send_raw(Vec::from_iter((0..64).flat_map(|at| sale.call(SPIN, at, &[steps]))));
+        for _ in 0..64 {
+            count += 1;
+            assert_eq!(client.receive(), Reply::Integer(count));
+        }
+        number(&sale.usage(SPIN, "runs"))
+    };
+    // The fast pipelines take the connection past its slow start.
+    for steps in ["10", "10", "10"] {
+        send_pipeline(steps);
+    }
+    let runs = send_pipeline("10000");
+    // A failed group also bars its script for one second and 256 calls. Only the charge for the slow calls lasts longer.
+    std::thread::sleep(Duration::from_secs(1));
+    for round in 1..=8 {
+        assert_eq!(send_pipeline("10000"), runs + 64 * round);
     }
 }
 

@@ -148,6 +148,8 @@ impl Services {
             }
         };
         self.note_computed(commands, &search, &computed, begun);
+        // A pipeline is a group even if no other client has joined it.
+        self.note_slow_calls(commands, &search, |_| None);
         computed
     }
 

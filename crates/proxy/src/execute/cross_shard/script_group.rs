@@ -85,12 +85,11 @@ impl HeldWork for Calls {
             Some(Ok((Executed::WatchBroken, _))) => return Err(GroupFailure::Error(ExecError::LockWait)),
             Some(Err(error)) if search.unfit.is_empty() => return Err(GroupFailure::Error(error)),
             Some(Err(_)) => {
-                for (index, _) in search.unfit.iter().filter(|(_, reason)| *reason == Ungrouped::Slow) {
-                    let member = members[owners[*index]];
+                services.note_slow_calls(&commands, &search, |index| {
+                    let member = members[owners[index]];
                     // A pipeline is split, so that its other calls can still share commits.
-                    let client = (!member.is_several()).then_some(member.client_id);
-                    services.scripts.cache.usages.note_slow(&commands[*index].request, client);
-                }
+                    (!member.is_several()).then_some(member.client_id)
+                });
                 return Err(GroupFailure::Unfit(search.unfit.iter().map(|(index, _)| owners[*index]).collect()));
             }
         };
@@ -149,6 +148,14 @@ impl Services {
         let is_many = if search.has_pipeline { 16 * unfit > all } else { 2 * unfit > all };
         if is_many || reason == Ungrouped::CountedErrors {
             self.scripts.cache.usages.bar(&commands[first].request, reason);
+        }
+    }
+
+    /// Charges the back-off of their scripts for those `commands` that were too slow for their group. `client_of` gives the client whose
+    /// next calls must run alone, by the index of its slow call.
+    pub(super) fn note_slow_calls(&self, commands: &[CrossShardCommand], search: &Search, client_of: impl Fn(usize) -> Option<u64>) {
+        for (index, _) in search.unfit.iter().filter(|(_, reason)| *reason == Ungrouped::Slow) {
+            self.scripts.cache.usages.note_slow(&commands[*index].request, client_of(*index));
         }
     }
 }
