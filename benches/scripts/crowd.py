@@ -213,6 +213,7 @@ ROWS = [
     Row("the same if every tenth call is too slow for a group", lambda ports: burst_commands(ports, 1, 10), NEAR_S, form=".0f"),
     Row("milliseconds until those 64 have their answers", lambda ports: burst_time(ports, 1, 10), NEAR_S, form=",.0f"),
     Row("commands per call, if those clients call ten times", lambda ports: burst_commands(ports, 10, 10), NEAR_S, form=".0f"),
+    Row("commands per call, if 64 clients call once and all are slow", lambda ports: burst_commands(ports, 1, 1), NEAR_S, form=".0f"),
 ]
 
 
