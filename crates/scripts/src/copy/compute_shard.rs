@@ -431,7 +431,7 @@ impl<'a> Script<'a> {
         index >= self.given.sure && (self.given.meters_straight_lines || !self.commands[index].is_straight_line)
     }
 
-    /// The name of the list in which `lib/copies.lua` counts the slow calls of a group. No copy can have that name.
+    /// The name of the list in which `sandbox/lua/lib/copies.lua` counts the slow calls of a group. No copy can have that name.
     fn slow_calls(&self) -> Bytes {
         let run = self.copies.strip_suffix(b":").unwrap_or(&self.copies);
         [run, b"+"].concat().into()
