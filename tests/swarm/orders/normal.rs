@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::commands::Command;
-use crate::support::{Flavor, Reply};
+use crate::support::Reply;
 use crate::swarm::told;
 use crate::swarm::world::Event::{Failover, Migration, MoveAtOnce, ShardRestarted};
 use crate::swarm::world::Feature::{Blocking, InFlight, Mixed, Scripts, With};
@@ -80,10 +80,10 @@ pub(crate) fn has_exact_groups(world: &World) -> bool {
     !world.has_any(&[Mixed, Blocking, Scripts, InFlight, With(ShardRestarted), With(Failover), With(MoveAtOnce)])
 }
 
-/// Whether groups are exact but for the consumers that have never received an entry. A migration may drop those, because newer servers do
-/// not replicate them (`docs/reference/migration.md`). The checker then compares the names of the other consumers in place of the count.
+/// Whether groups are exact but for the consumers that have never received an entry. A migration may drop those, because servers do not
+/// always replicate them (`docs/reference/migration.md`). The checker then compares the others' names in place of the count.
 pub(super) fn may_drop_unused_consumers(world: &World) -> bool {
-    has_exact_groups(world) && world.has(With(Migration)) && world.newest_flavor() != Flavor::Redis7
+    has_exact_groups(world) && world.has(With(Migration))
 }
 
 /// A group in the reply to XINFO GROUPS.
@@ -97,13 +97,16 @@ fn group(reply: &Reply, world: &World) -> Reply {
     Reply::array(fields.into_iter().flat_map(<[Reply; 2]>::from))
 }
 
-/// The name of a consumer in the reply to XINFO CONSUMERS, unless it has never received an entry.
+/// The name of a consumer in the reply to XINFO CONSUMERS, unless it may never have received an entry. Redis 7.0 has no field
+/// `inactive`, so only a pending entry shows that it has received one.
 fn used_consumer(reply: &Reply) -> Option<Reply> {
     let fields = fields(reply);
-    if fields.contains(&("inactive".into(), Reply::Integer(-1))) {
-        return None;
-    }
-    fields.into_iter().find(|(name, _)| *name == Reply::from("name")).map(|(_, value)| value)
+    let field = |wanted: &str| fields.iter().find(|(name, _)| *name == Reply::from(wanted)).map(|(_, value)| value.clone());
+    let is_used = match field("inactive") {
+        Some(inactive) => inactive != Reply::Integer(-1),
+        None => field("pending") != Some(Reply::Integer(0)),
+    };
+    field("name").filter(|_| is_used)
 }
 
 /// The pairs of a map, in either protocol.
@@ -146,11 +149,11 @@ fn a_migration_may_drop_only_the_consumers_that_have_received_nothing() {
     let consumer = |name: &str, inactive| Reply::Array(vec!["name".into(), name.into(), "inactive".into(), Reply::Integer(inactive)]);
     let reply = Reply::array([consumer("me", 7), consumer("you", -1)]);
     assert_eq!(normal(&Command::of("XINFO CONSUMERS _0 g"), reply, &world, UNIX_EPOCH), Reply::array(["me"]));
+    let of_redis_7 = |name: &str, pending| Reply::Array(vec!["name".into(), name.into(), "pending".into(), Reply::Integer(pending)]);
+    let reply = Reply::array([of_redis_7("me", 0), of_redis_7("you", 2)]);
+    assert_eq!(normal(&Command::of("XINFO CONSUMERS _0 g"), reply, &World::named(1, "Migration"), UNIX_EPOCH), Reply::array(["you"]));
 
     let counters = Reply::array(["consumers", "2", "lag", "0"]);
     assert_eq!(group(&counters, &world), Reply::array(["lag", "0"]));
     assert_eq!(group(&counters, &World::named(1, "Valkey")), counters);
-    // A world that names no server has the main one.
-    let is_exact = group(&counters, &World::named(1, "Migration")) == counters;
-    assert_eq!(is_exact, Flavor::main() == Flavor::Redis7);
 }
