@@ -35,9 +35,7 @@ fn shards_that_refuse_the_proxy_are_named_with_the_reason() {
         let mut clients: Vec<_> = shards.servers().iter().map(|server| server.client()).collect();
         clients.iter_mut().for_each(|client| client.must_ok("CONFIG SET requirepass secret"));
         let setup = Weft::setup(&shards);
-        for (setup, reason) in
-            [(setup.clone(), "NOAUTH"), (setup.clone().set("upstream.password", "wrong"), "Password authentication failed")]
-        {
+        for (setup, reason) in [(setup.clone(), "NOAUTH"), (setup.clone().set("upstream.password", "wrong"), "WRONGPASS")] {
             let mut weft = setup.begin();
             assert_eq!(weft.process().must_exit().code(), Some(1), "{mode:?}");
             let (log, shard) = (weft.process().log(), shards.servers()[0].address());
