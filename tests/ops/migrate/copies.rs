@@ -87,6 +87,17 @@ fn a_server_behind_a_relay_or_at_a_new_address_serves_and_its_copy_does_not() {
 }
 
 #[test]
+fn a_server_at_a_new_address_serves_if_the_one_at_its_old_address_refuses_the_login() {
+    let (first, added) = resharded();
+    let moved = copy_of(&first.servers()[0]);
+    for server in [&moved, &added] {
+        server.client().must_ok("CONFIG SET requirepass secret");
+    }
+    let weft = Weft::setup(&first).before(&listing(&[&moved])).set("upstream.password", "secret").start();
+    must_be_filled(&mut weft.client());
+}
+
+#[test]
 fn a_promoted_replica_serves_also_after_the_former_primary_has_come_back() {
     let (mut first, _added) = resharded();
     let replica = first.follower_of(0);

@@ -143,6 +143,8 @@ impl Keeper {
             }
         };
         visit.await.unwrap_or_else(|error| match error {
+            // A server without a password answers AUTH with `ERR`. It is of no use to this process, and it is not busy.
+            _ if error.is_login_refused() => Visit::Nobody,
             AskError::Redis(error) if error.is_timeout() || matches!(error.code(), Some("LOADING" | "BUSY" | "ERR")) => Visit::Reticent,
             AskError::Sentinels(_, error) if matches!(*error, AskError::Redis(_)) && error.is_lasting() => Visit::Reticent,
             _ => Visit::Nobody,
