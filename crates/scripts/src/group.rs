@@ -10,7 +10,7 @@
 //! | an unknown outcome of the commit | it only reads |
 //! | a repeated run, in which the shard counts errors again | it may have errors that the sandbox cannot mute: those of [some commands](COUNTED_BY_SHARD), or [tables that it raises](Analysis::may_raise_table); if its reply has such an error, the group runs again without it |
 //! | the memory of the group | it is large |
-//! | the time of the run | it may call a [costly](COSTLY) command, or takes more than [`STEPS_MAX`] steps, or 256 behind four such calls; the group then runs again without it |
+//! | the time of the run | it may call a [costly](COSTLY) command, or takes more than [`STEPS_MAX`] steps; the group then runs again without it |
 //! | the wait for a shard | one of its shards is unhealthy; a group that is under way [gives up](unless_outage) |
 //! | the time of the shards | it may call a linear command, and reads [much of a large value](refuse_heavy) |
 

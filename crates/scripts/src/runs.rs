@@ -99,7 +99,7 @@ impl Computations {
                 meters_straight_lines: has_partial_copies || !search.is_group,
                 steps_max: if search.is_group { group::STEPS_MAX } else { STEPS[(search.stops as usize).min(STEPS.len() - 1)] },
                 notes_use,
-                is_group: search.is_group,
+                mutes_errors: search.is_group,
                 limits: search.limits(job.commands, items),
             };
             let worked = match self.work(job, items, given).await {

@@ -483,34 +483,6 @@ fn a_group_in_which_every_tenth_call_is_slow_runs_only_twice() {
 }
 
 #[test]
-fn a_group_of_slow_calls_wastes_the_whole_budget_of_only_a_few() {
-    const READ: &str = "for _ = 1, 300 do redis.call('GETBIT', KEYS[2], 0) end return redis.call('INCR', KEYS[1])";
-    const CALLS: usize = 60;
-    for mode in [Mode::Static, Mode::Cluster] {
-        let sale = Sale::patient(mode, 0);
-        let mut requests = Vec::from_iter((0..CALLS).map(|buyer| (sale.client(), sale.call(READ, buyer, &[]))));
-        let replies = sale.all_at_once(&mut requests);
-        assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (1..=CALLS as i64).collect());
-        let reads: usize = sale.shards.servers().iter().map(|server| server.calls("getbit")).sum();
-        assert!(reads <= CALLS * 300 * 115 / 100, "{reads} reads for {CALLS} calls");
-        for server in sale.shards.servers() {
-            assert_eq!(server.client().call("KEYS *__weft:c:*"), Reply::Array(Vec::new()));
-        }
-    }
-}
-
-#[test]
-fn fast_calls_behind_many_slow_ones_still_share_a_commit() {
-    const SPIN: &str = "for _ = 1, tonumber(ARGV[1]) do end redis.call('INCR', KEYS[2]) return redis.call('DECR', KEYS[1])";
-    let sale = Sale::start(Mode::Static, 40);
-    let steps = |buyer: usize| if buyer < 6 { "100000" } else { "10" };
-    let mut requests = Vec::from_iter((0..40).map(|buyer| (sale.client(), sale.call(SPIN, buyer, &[steps(buyer)]))));
-    let replies = sale.all_at_once(&mut requests);
-    assert_eq!(BTreeSet::from_iter(replies.iter().map(number)), (0..40).collect());
-    assert!(sale.groups() >= 1.0);
-}
-
-#[test]
 fn a_pipeline_of_slow_calls_does_not_soon_try_a_group_again() {
     const SPIN: &str = "for _ = 1, tonumber(ARGV[1]) do end redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[1])";
     let sale = Sale::start(Mode::Static, 0);

@@ -5,7 +5,7 @@
 //! RESTORE __weft:c:<run>:<key> …   for each key that exists, in its database; or the commands that build its copy
 //! the commands                     with these names in place of the keys'
 //! DUMP, PEXPIRETIME                of each copy that they may have written
-//! UNLINK                           of all copies, and of the list in which a group counts its slow calls
+//! UNLINK                           of all copies
 //! TIME                             if an expiry matters
 //! EXEC
 //! ```
@@ -58,8 +58,8 @@ pub(crate) struct Given<'a> {
     pub steps_max: usize,
     /// Scripts note what they need of their declared keys.
     pub notes_use: bool,
-    /// The scripts are a [group](crate::group). All of their errors are [muted](crate::muted_errors), and not only those after a guess.
-    pub is_group: bool,
+    /// All errors of the scripts are [muted](crate::muted_errors), and not only those after a guess.
+    pub mutes_errors: bool,
     pub limits: Limits,
     /// Scripts among these go by their digests, unless the compute shard `needs_texts`.
     pub sent: &'a SentScripts,
@@ -235,9 +235,6 @@ impl<'a> Script<'a> {
             let words = Vec::from_iter([Bytes::from_static(b"UNLINK")].into_iter().chain(alike.iter().map(|item| script.name(&item.key))));
             script.add(db, Role::Deleted(if must_exist { alike.len() } else { 0 }), &words);
         }
-        if given.is_group && (0..commands.len()).any(|index| script.is_metered(index)) {
-            script.add(db, Role::Deleted(0), &[b"UNLINK", &script.slow_calls()[..]]);
-        }
         if has_partial_copies || items.iter().any(|item| (item.is_watched || item.is_opaque && item.write) && item.expires_ms().is_some()) {
             script.push(Role::Time, Request::new(&["TIME"]));
         }
@@ -393,7 +390,7 @@ impl<'a> Script<'a> {
 
     /// What `copies.lua` gets for the script with this index.
     fn terms(&self, index: usize) -> Terms {
-        let (command, Given { hints, steps_max, notes_use, is_group, limits, .. }) = (&self.commands[index], self.given);
+        let (command, Given { hints, sure, steps_max, notes_use, mutes_errors, limits, .. }) = (&self.commands[index], self.given);
         let marks = command.keys.iter().filter_map(|key| {
             let mark = match self.item(command, key) {
                 None => "unread".into(),
@@ -412,8 +409,9 @@ impl<'a> Script<'a> {
             ("hints", hints.flat_map(|((_, id), hint)| [id.clone(), hint.encoded(&self.copies)]).collect()),
             ("pages", command.keys.iter().filter_map(|key| self.item(command, key)).flat_map(|item| item.pages.clone()).collect()),
         ];
-        let is_metered = self.is_metered(index);
-        let letters = [(is_metered, 'd'), (self.commands.len() > 1, 'o'), (notes_use, 'u'), (limits.stand_ins > 0, 's'), (is_group, 'q')];
+        let is_metered = index >= sure && (self.given.meters_straight_lines || !command.is_straight_line);
+        let letters =
+            [(is_metered, 'd'), (self.commands.len() > 1, 'o'), (notes_use, 'u'), (limits.stand_ins > 0, 's'), (mutes_errors, 'q')];
         // Lua's tables take several times the bytes of the values that a script reads and is given.
         let given = self.memory + command.request.bytes().len() + lists.iter().flat_map(|(_, list)| list).map(Bytes::len).sum::<usize>();
         let keys = command.keys.len().max(command.listed());
@@ -424,17 +422,6 @@ impl<'a> Script<'a> {
             limits,
             lists: lists.into_iter().filter(|(_, list)| !list.is_empty()).collect(),
         }
-    }
-
-    /// Whether the script with this index is metered from its start.
-    fn is_metered(&self, index: usize) -> bool {
-        index >= self.given.sure && (self.given.meters_straight_lines || !self.commands[index].is_straight_line)
-    }
-
-    /// The name of the list in which `sandbox/lua/lib/copies.lua` counts the slow calls of a group. No copy can have that name.
-    fn slow_calls(&self) -> Bytes {
-        let run = self.copies.strip_suffix(b":").unwrap_or(&self.copies);
-        [run, b"+"].concat().into()
     }
 
     fn name(&self, key: &[u8]) -> Bytes {
@@ -593,7 +580,7 @@ mod tests {
             meters_straight_lines: true,
             steps_max: 0,
             notes_use: false,
-            is_group: false,
+            mutes_errors: false,
             limits: crate::search::Limits::default(),
             sent: &SentScripts::default(),
             needs_texts: true,

@@ -21,19 +21,11 @@ function copies.policy(run, state)
     if fresh ~= '' then add_note(run, 'draws', fresh, '') end
   end
 
-  -- Each slow call of a group wastes its whole budget, because the group has to run again. The metered scripts count these calls in a list
-  -- that weft deletes after the run. Once there are four, the later scripts get only the first steps, which is enough for most fast ones.
-  local is_metered = find(run.letters, 'd', 1, true)
-  local slow_calls = is_metered and find(run.letters, 'q', 1, true) and run.notes .. '+'
-  local function is_cut_short()
-    return slow_calls and redis.pcall('LRANGE', slow_calls, '3', '3')[1]
-  end
-
   local stop
   -- From here on the run may have made-up data, so it gets `state.budget`.
   local function doubt()
     if not state.budget then
-      state.budget = meter.open(state.terms, stop, is_cut_short)
+      state.budget = meter.open(state.terms, stop)
     end
     policy.drew()
   end
@@ -43,12 +35,11 @@ function copies.policy(run, state)
     if not run.refused then
       doubt()
       add_note(run, reason or 'stop', name or '', text or '')
-      if slow_calls and not reason then redis.pcall('rPUSH', slow_calls, '') end
       run.refused = constant.mark .. run.token .. ' - '
     end
     return { err = run.refused }
   end
-  if is_metered then doubt() end
+  if find(run.letters, 'd', 1, true) then doubt() end
 
   local known_as, admit = search.open(run, state, doubt, stop)
   policy.known_as = known_as

@@ -2,9 +2,8 @@
 local argument = require('argument')
 local meter = {}
 
--- Returns a budget of the steps and KiB in `terms`. `stop` ends the run. The budget asks `is_cut_short` once, after 256 steps, whether the
--- script must end there.
-function meter.open(terms, stop, is_cut_short)
+-- Returns a budget of the steps and KiB in `terms`. `stop` ends the run.
+function meter.open(terms, stop)
   local match = string.match
   local word, option = argument.word, argument.option
   local budget, steps, room = {}, tonumber(match(terms, '^%d+')), match(terms, ' (%d+)')
@@ -23,7 +22,6 @@ function meter.open(terms, stop, is_cut_short)
   function budget.spend(count, bytes)
     due, room = due - count, room - bytes / 1024
     if due < 0 then
-      if not checked and is_cut_short() then steps = 0 end
       local now = seconds()
       local lasts = now - (checked or now)
       -- One slow stretch alone may have waited for a core.

@@ -5,7 +5,7 @@
 -- both, and weft fetches them for the next round. It may find `limit` undeclared keys.
 -- Further letters in weft's argument say that the data may be made up from the start (`d`), that another command may make this one run
 -- again (`o`), that weft wants to hear what it needs of its declared keys (`u`), that it may use stand-ins (`s`), and that it is in a
--- group, whose errors are all muted and whose slow calls are counted (`q`).
+-- group, whose errors are all muted (`q`).
 -- luacheck: globals KEYS
 local calls, copies, general = require('calls'), require('copies'), require('general')
 local muted_errors, notes = require('muted_errors'), require('notes')
