@@ -86,8 +86,8 @@ applications: ## Run queues, caches and locks of five languages through two weft
 
 ##@ Tests with earlier releases
 
-# The only release that this weft serves side by side with: 0.6.0.
-PREVIOUS_RELEASE = 1f53ebab
+# The only release that this weft serves side by side with: 0.7.0.
+PREVIOUS_RELEASE = 1e62c2c7
 
 # Runs the tests that have one of the words $(2) in their names, and none of $(3), with the release of commit $(1).
 with_release = WEFT_EARLIER=$$(tests/earlier.sh $(TARGET_DIR)/earlier $(1)) && export WEFT_EARLIER && \
@@ -103,6 +103,7 @@ versions-previous: ## Run this weft beside the previous release, and on what tha
 
 versions: ## The same, and then on what each older release has stored
 	@$(MAKE) versions-previous
+	$(call with_release,1f53ebab,versions::stored,third_release)
 	$(call with_release,62d93ec9,versions::stored,third_release)
 	$(call with_release,44af3390,versions::stored,third_release)
 	$(call with_release,c371515c,versions::stored,third_release)
