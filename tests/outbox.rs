@@ -1,11 +1,14 @@
 //! `weft outbox`, with a real PostgreSQL.
 
+mod addresses;
+mod database;
 mod guarantee;
 mod guide;
 mod losses;
 mod postgres;
 mod production;
 mod rows;
+mod schema;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -14,7 +17,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use self::postgres::{Postgres, Sql};
 use crate::support::{
-    Client, Flavor, Mode, PATIENCE, Process, Reply, Reservation, Shards, Weft, answer_at, binary, eventually, reserved_port,
+    Client, Flavor, Mode, PATIENCE, Process, Reply, Reservation, Server, Shards, Weft, answer_at, binary, eventually, reserved_port,
     without_test_variables,
 };
 
@@ -44,7 +47,10 @@ impl Outbox {
     fn begin(&self, args: &str) -> Process {
         static RUNS: AtomicU32 = AtomicU32::new(0);
         let mut command = Command::new(binary());
-        without_test_variables(&mut command).arg("outbox").args(args.split_whitespace()).env_remove("PGPASSWORD");
+        without_test_variables(&mut command).arg("outbox").args(args.split_whitespace()).env("HOME", self.postgres.file(""));
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PG")) {
+            command.env_remove(name);
+        }
         command.env("WEFT_OUTBOX_DATABASE", &self.database).env("WEFT_OUTBOX_REDIS", &self.redis).envs(self.variables.clone());
         let log = self.postgres.file(&format!("run-{}.log", RUNS.fetch_add(1, Ordering::Relaxed)));
         Process::start(&format!("weft outbox {args}"), command, log)
@@ -72,7 +78,17 @@ impl Outbox {
 
     /// Commits a row, and returns its id.
     fn insert(&self, commands: &str) -> String {
-        self.sql.value(&format!("INSERT INTO weft_outbox (commands) VALUES ($row${commands}$row$) RETURNING id"))
+        self.sql.value(&insertion(commands))
+    }
+
+    /// The same without the table's check, as for a row that is older than that.
+    fn insert_unchecked(&self, commands: &str) -> String {
+        self.sql.value(&format!("SET LOCAL session_replication_role = replica; {}", insertion(commands)))
+    }
+
+    /// The state and the error of the row with this id.
+    fn error_of(&self, id: &str) -> String {
+        self.sql.value(&format!("SELECT state || ': ' || error FROM weft_outbox_log WHERE id = {id} ORDER BY position DESC LIMIT 1"))
     }
 
     /// Waits until the database has noted all committed rows.
@@ -84,6 +100,10 @@ impl Outbox {
     fn cursor_key(&self) -> String {
         self.sql.value("SELECT 'weft-outbox:' || name FROM weft_outbox_state")
     }
+}
+
+fn insertion(commands: &str) -> String {
+    format!("INSERT INTO weft_outbox (commands) VALUES ($row${commands}$row$) RETURNING id")
 }
 
 struct Relay {
@@ -133,6 +153,13 @@ impl Lists {
             client.must_reply(&format!("LRANGE {key} 0 -1"), Reply::array(expected.iter().map(String::as_str)));
         }
     }
+}
+
+/// A single server without weft, and an outbox.
+fn plain() -> (Server, Outbox, Lists) {
+    let server = Server::start(Flavor::main(), &[]);
+    let outbox = Outbox::before(server.address());
+    (server, outbox, Lists(["a", "b"].map(str::to_owned)))
 }
 
 /// Two static shards, a weft and an outbox.

@@ -79,7 +79,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("crates/settings/src/", "calendar encoding platform affinity node_addr ring ways threshold tls config"),
     ("crates/routing/src/", "digest primary_term slot_map route plan order"),
     ("crates/shards/src/", "transport topology upstream sampler"),
-    ("crates/outbox/src/", "cursor row database target batch locate admin operator relay"),
+    ("crates/outbox/src/", "cursor row schema database target batch locate admin operator relay"),
     ("crates/ops/src/", "job listen copier fleet diagnose reshard declare_lost migrate backup"),
     (
         "crates/shards/src/topology/",

@@ -15,7 +15,7 @@ use crate::telemetry::{self, warn};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum OutboxCommand {
-    /// Print the SQL that creates the outbox, for your migrations
+    /// Print the SQL that creates the outbox or migrates an older one, for your migrations
     Schema {
         /// Accept only DEL and UNLINK, and keep no cursor; for a cache that evicts
         #[arg(long)]
@@ -60,9 +60,9 @@ pub(super) struct RunArgs {
     /// Fail /readyz while a row has waited for longer
     #[arg(long, value_name = "MS", default_value_t = 60_000, value_parser = value_parser!(u64).range(1..))]
     lag_max_ms: u64,
-    /// Skip rows whose JSON is larger
-    #[arg(long, value_name = "BYTES", default_value_t = 1 << 20, value_parser = value_parser!(i32).range(1..=64 << 20))]
-    row_bytes_max: i32,
+    /// Has no effect: the table refuses a row that is too large
+    #[arg(long, hide = true)]
+    row_bytes_max: Option<u64>,
 }
 
 #[derive(Debug, Args)]
@@ -170,6 +170,9 @@ impl OutboxCommand {
 
 impl RunArgs {
     fn options(&self) -> Result<relay::Options, ConfigError> {
+        if self.row_bytes_max.is_some() {
+            warn("--row-bytes-max has no effect; the table refuses a row of more than 64 MiB at INSERT");
+        }
         Ok(relay::Options {
             database: self.servers.database.address()?,
             redis: self.servers.redis.address()?,
@@ -178,7 +181,6 @@ impl RunArgs {
             keep: Duration::from_hours(self.keep_hours),
             poll: Duration::from_millis(self.poll_ms),
             lag_max: Duration::from_millis(self.lag_max_ms),
-            row_bytes_max: self.row_bytes_max,
         })
     }
 }
@@ -194,7 +196,7 @@ impl DatabaseArgs {
         let text = self.database.clone().or_else(|| variable("WEFT_OUTBOX_DATABASE"));
         let text = text.ok_or_else(|| invalid("--database", "it is missing", "give it, or set WEFT_OUTBOX_DATABASE"))?;
         let example = "an example is postgres://user@host/name?sslmode=verify-full";
-        let mut address = DatabaseAddress::parse(&text).map_err(|error| invalid("--database", error, example))?;
+        let mut address = DatabaseAddress::parse(&text, variable).map_err(|error| invalid("--database", error, example))?;
         if address.has_password() && self.database.is_some() {
             warn("other users can read the password in --database; use --database-password-file or WEFT_OUTBOX_DATABASE");
         }

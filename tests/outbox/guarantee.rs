@@ -46,7 +46,7 @@ fn the_same_holds_on_a_single_server() {
 /// `redis_steps` are words of the requests to Redis.
 fn must_survive_each_step(outbox: &Outbox, redis: SocketAddr, lists: &Lists, redis_steps: &[&str]) {
     let mut count = 0;
-    for step in ["weft_outbox_number", "convert_to", "weft_outbox_note"].iter().chain(redis_steps) {
+    for step in ["weft_outbox_number", "weft_outbox_is_unicode", "weft_outbox_note"].iter().chain(redis_steps) {
         for fate in ["dies before", "dies after", "stalls", "loses the answer"] {
             let to_database = FaultProxy::start(outbox.postgres.address());
             let to_redis = FaultProxy::start(redis);

@@ -1,7 +1,7 @@
 //! After either side has lost data, the relay stops until an operator decides.
 
 use super::postgres::{Sql, pairs};
-use super::{Relay, usual};
+use super::{Relay, plain, usual};
 use crate::ops::backup::{BACKUP, restored};
 use crate::support::{Flavor, Mode, Operator, Shards};
 
@@ -22,7 +22,7 @@ fn after_a_restore_a_replay_applies_the_lost_rows() {
     operator.must_run(&format!("{BACKUP} b"));
     lists.insert(&outbox.sql, 4..=5);
     // The row is skipped, corrected and retried. A replay must apply it only once.
-    let bad = outbox.insert("7");
+    let bad = outbox.insert_unchecked("7");
     outbox.must_drain();
     outbox.sql.run(&format!("UPDATE weft_outbox_log SET commands = '{}' WHERE id = {bad}", lists.row(6)));
     outbox.must_run(&format!("retry {bad}"));
@@ -83,7 +83,7 @@ fn old_rows_are_removed_and_then_cannot_be_replayed() {
     let (_shards, weft, outbox, lists) = usual();
     let key = outbox.cursor_key();
     let relay = outbox.relay("--replay --keep-hours 1");
-    let bad = outbox.insert("7");
+    let bad = outbox.insert_unchecked("7");
     outbox.must_drain();
     let old = weft.client().call(&["GET", &key]).text().unwrap();
     lists.insert(&outbox.sql, 2..=6);
@@ -132,4 +132,26 @@ fn a_database_that_has_lost_commits_stops_the_relay() {
     lists.insert(&outbox.sql, 6..=6);
     outbox.must_drain();
     lists.must_hold(&mut weft.client(), 1..=6);
+}
+
+#[test]
+fn a_copy_that_resumes_leaves_the_originals_cursor_alone() {
+    let (server, outbox, lists) = plain();
+    outbox.relay("").must_log("the relay is running");
+    outbox.sql.must_become("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'weft outbox'", "0");
+    outbox.sql.run("CREATE DATABASE copy TEMPLATE postgres");
+    let relay = outbox.relay("--replay");
+    lists.insert(&outbox.sql, 1..=3);
+    outbox.must_drain();
+    let cursor = server.client().call(&["GET", &outbox.cursor_key()]);
+
+    let copy = format!("--database postgres://test@{}/copy", outbox.postgres.address());
+    outbox.must_fail(&format!("status {copy}"), "a Redis of its own");
+    outbox.must_run(&format!("cursor --resume {copy}"));
+    assert!(outbox.must_run(&format!("status {copy}")).contains("in order"));
+    assert_eq!(server.client().call(&["GET", &outbox.cursor_key()]), cursor);
+    lists.insert(&outbox.sql, 4..=4);
+    outbox.must_drain();
+    lists.must_hold(&mut server.client(), 1..=4);
+    relay.must_answer("/metrics", 200, "weft_outbox_replays_total 0");
 }

@@ -126,8 +126,11 @@ pub(super) fn pairs(server: SocketAddr, name: &str) -> String {
     format!("host={} port={} user=test dbname={name}", server.ip(), server.port())
 }
 
-/// A program of the latest PostgreSQL in Debian's place, or else from PATH.
-fn program(name: &str) -> PathBuf {
+/// A program from the folder `POSTGRES_BIN`, or of the latest PostgreSQL in Debian's place, or else from PATH.
+pub(super) fn program(name: &str) -> PathBuf {
+    if let Some(folder) = std::env::var_os("POSTGRES_BIN") {
+        return Path::new(&folder).join(name);
+    }
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().map(|entry| entry.unwrap().path().join("bin"));
     versions.filter(|folder| folder.join("initdb").exists()).max().unwrap_or_default().join(name)
 }
@@ -166,6 +169,13 @@ impl Sql {
             }
         }
         column
+    }
+
+    /// Runs statements that must fail, and returns the server's message.
+    #[track_caller]
+    pub(super) fn error(&self, sql: &str) -> String {
+        let error = self.runtime.block_on(self.client.batch_execute(sql)).expect_err(sql);
+        error.as_db_error().unwrap().message().to_owned()
     }
 
     #[track_caller]

@@ -45,7 +45,7 @@ fn it_works_with_tls_passwords_and_the_rights_of_the_guide() {
     outbox.postgres.write("sql", "hush-sql\n");
     relay.must_log("waiting: Redis");
     let skipped = outbox.insert(&lists.row(3));
-    let bad = outbox.insert("7");
+    let bad = outbox.insert_unchecked("7");
     lists.insert(&outbox.sql, 1..=2);
     outbox.must_run(&format!("skip {skipped}"));
     outbox.postgres.write("redis", "hush-redis\n");
@@ -59,11 +59,16 @@ fn it_works_with_tls_passwords_and_the_rights_of_the_guide() {
 
     let stranger = Authority::new();
     let strange = stranger.file("ca.crt").display().to_string();
+    // PostgreSQL 17 is the first to take TLS at once.
+    let is_direct = outbox.sql.value("SELECT current_setting('server_version_num')::int >= 170000") == "t";
+    let negotiation = if is_direct { "direct" } else { "postgres" };
+    let by_address = format!("{}&hostaddr=127.0.0.1&sslmode=require&sslnegotiation={negotiation}", url.replace("@127.0.0.1", "@"));
     let logs = [
         relay.process.log(),
         outbox.must_run(&format!("status {tls} --database {url}")),
         outbox.must_run(&format!("status {tls} --database {url}&sslmode=require&password=hush-sql")),
         outbox.must_fail(&format!("status {tls} --database {url}&sslmode=verify-full&sslrootcert={strange}"), "invalid peer certificate"),
+        outbox.must_run(&format!("status {tls} --database {by_address}")),
         outbox.must_fail(&format!("status {tls} --database {url}&sslmode=disable"), "no pg_hba.conf entry"),
         outbox.must_fail(&format!("status {identity} --redis-ca-cert-file {strange}"), "invalid peer certificate"),
         outbox.must_fail("status --database postgres://user:hush-sql@127.0.0.1:port/name", "invalid value for option `port`"),
@@ -105,9 +110,9 @@ fn a_stalled_relay_shows_the_age_of_its_rows_and_finishes_them_before_it_ends() 
     relay.process.must_succeed(PATIENCE);
     assert_eq!(outbox.sql.value("SELECT applied - (SELECT count(*) FROM weft_outbox_unanswered) FROM weft_outbox_state"), "1");
 
-    outbox.sql.run("UPDATE weft_outbox_state SET format = 2");
+    outbox.sql.run("UPDATE weft_outbox_state SET format = 3");
     outbox.must_fail("retry --all", "upgrade weft");
-    outbox.relay("").must_log("the outbox has format 2");
+    outbox.relay("").must_log("the outbox has format 3");
     outbox.sql.run("DROP TABLE weft_outbox_state CASCADE");
     outbox.must_fail("status", "weft outbox schema");
 }
@@ -120,6 +125,7 @@ fn a_shard_of_weft_is_refused() {
     let server = &shards.servers()[0];
     eventually(PATIENCE, "the shard has the layout", || server.client().call("EXISTS __weft:m") == Reply::Integer(1));
     let outbox = Outbox::before(server.address());
+    outbox.must_fail(&format!("status --redis redis://{}/1", server.address()), "--forget");
     outbox.insert(r#"[["SET", "misplaced", "1"]]"#);
     outbox.relay("").must_log("this server is a shard of weft");
     outbox.must_fail("status", "this server is a shard of weft");

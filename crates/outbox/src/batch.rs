@@ -1,10 +1,13 @@
 //! The rows of one transaction: their commands, the cursor after them, and which row an error belongs to.
 
-use anyhow::{Context as _, Result};
+use std::collections::HashMap;
 
-use crate::cursor::{Cursor, RowError, printable};
-use crate::database::{Content, LogRow};
-use crate::row::{self, Admission, Words};
+use anyhow::{Context as _, Result};
+use bytes::Bytes;
+
+use crate::cursor::{Cursor, printable};
+use crate::database::{Content, Database, Failure, LogRow};
+use crate::row::{self, Admission, ROW_BYTES_MAX, Word, Words};
 use crate::target::Target;
 
 /// Consecutive rows of the log.
@@ -17,19 +20,20 @@ pub(crate) struct Batch {
 struct Entry {
     position: i64,
     id: i64,
-    /// None for a row that is skipped.
+    /// None for a row that is skipped. The last one returns to the relay's database, if the row has left that.
     commands: Vec<Words>,
 }
 
 impl Batch {
     /// Takes the first of `rows`, which follow `from`. Bad rows are skipped.
-    pub(crate) async fn new(from: &Cursor, rows: Vec<LogRow>, deletes_only: bool, target: &mut Target) -> Result<Self> {
+    pub(crate) async fn new(from: &Cursor, rows: Vec<LogRow>, mut reader: Reader<'_>) -> Result<Self> {
         let mut batch = Self { rows: Vec::new(), cursor: Cursor::at(from.position, from.token.clone()) };
         let mut command_count = 0;
         for LogRow { position, token, id, content } in rows {
             let checked = match content {
-                Content::Json(json) => check(&json, deletes_only, target).await.with_context(|| format!("row {id}"))?,
-                Content::Oversized(bytes) => Err(format!("the row has {bytes} bytes, which is more than --row-bytes-max")),
+                Content::Json(json) => reader.read(&json).await.with_context(|| format!("row {id}"))?,
+                Content::Oversized => Err(too_large()),
+                Content::Untranslatable => Err("the row cannot be converted from the database's encoding to UTF-8".to_owned()),
                 Content::Unwanted => Err("an operator has skipped it".to_owned()),
                 Content::SkippedBefore => Ok(Vec::new()),
             };
@@ -45,7 +49,7 @@ impl Batch {
                     batch.skip_last(&error);
                 }
             }
-            if command_count >= COMMANDS_MAX || batch.cursor.skipped.len() >= SKIPPED_MAX {
+            if command_count >= COMMANDS_MAX || reader.script_bytes >= SCRIPT_BYTES_MAX || batch.cursor.skipped.len() >= SKIPPED_MAX {
                 break;
             }
         }
@@ -85,7 +89,7 @@ impl Batch {
     }
 
     /// The first error of each row. `errors` are by the index of their command, in ascending order.
-    pub(crate) fn failures(&self, errors: &[(usize, String)]) -> Vec<RowError> {
+    pub(crate) fn failures(&self, errors: &[(usize, String)]) -> Vec<Failure> {
         let mut failures = Vec::new();
         let mut errors = errors;
         let mut first = 0;
@@ -94,7 +98,10 @@ impl Batch {
             let (own, later) = errors.split_at(errors.partition_point(|(index, _)| *index < end));
             if let Some((index, error)) = own.first() {
                 let more = if own.len() > 1 { format!(" and {} more", own.len() - 1) } else { String::new() };
-                failures.push((row.position, printable(&format!("command {}{more}: {error}", index - first + 1))));
+                let error = printable(&format!("command {}{more}: {error}", index - first + 1));
+                let writes = row.commands.iter().filter(|words| row::selected(words).is_none()).count();
+                let is_refused = own.len() == writes && own.iter().all(|(_, error)| is_refusal(error));
+                failures.push(Failure { position: row.position, error, is_refused });
             }
             errors = later;
             first = end;
@@ -103,31 +110,117 @@ impl Batch {
     }
 
     /// `error` for each row that has commands.
-    pub(crate) fn fail_all(&self, error: &str) -> Vec<RowError> {
-        self.rows.iter().filter(|row| !row.commands.is_empty()).map(|row| (row.position, printable(error))).collect()
+    pub(crate) fn fail_all(&self, error: &str) -> Vec<Failure> {
+        let failure = |row: &Entry| Failure { position: row.position, error: printable(error), is_refused: false };
+        self.rows.iter().filter(|row| !row.commands.is_empty()).map(failure).collect()
     }
 }
 
-/// The commands of a row, or why it is bad.
-async fn check(json: &[u8], deletes_only: bool, target: &mut Target) -> Result<Result<Vec<Words>, String>> {
-    let commands = match row::decode(json) {
-        Ok(commands) => commands,
-        malformed => return Ok(malformed),
-    };
-    for (words, number) in commands.iter().zip(1..) {
-        let reason = match row::admit(words, deletes_only) {
-            Admission::Admitted => continue,
-            Admission::Refused(reason) => reason,
-            Admission::Unknown if target.is_keyed_write(&words[0]).await? => continue,
-            Admission::Unknown => row::NO_WRITE,
-        };
-        // A whole command may have been written as one word, and errors repeat no argument.
-        let name = String::from_iter(words[0].iter().take_while(|byte| **byte != b' ').take(32).map(|byte| char::from(*byte)));
-        let rest = if name.len() < words[0].len() { "..." } else { "" };
-        return Ok(Err(format!("command {number}, '{name}{rest}', {reason}")));
-    }
-    Ok(Ok(commands))
+/// Whether `error` is one by which weft says that nothing of a command is applied.
+fn is_refusal(error: &str) -> bool {
+    error.starts_with("CROSSSLOT a script") || error.ends_with("; nothing was applied")
 }
+
+/// Turns the rows of one batch into commands.
+pub(crate) struct Reader<'a> {
+    database: &'a Database,
+    target: &'a mut Target,
+    deletes_only: bool,
+    scripts: HashMap<String, Bytes>,
+    /// The size of the scripts, each time that a row has named one.
+    script_bytes: usize,
+}
+
+/// The outer error is that of a server. The inner one says why the row is bad.
+type Checked<T> = Result<Result<T, String>>;
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(database: &'a Database, target: &'a mut Target, deletes_only: bool) -> Self {
+        Self { database, target, deletes_only, scripts: HashMap::new(), script_bytes: 0 }
+    }
+
+    async fn read(&mut self, json: &str) -> Checked<Vec<Words>> {
+        let mut commands = match self.decode(json).await? {
+            Ok(commands) => commands,
+            malformed => return Ok(malformed),
+        };
+        let home = self.target.home();
+        let mut database = home;
+        for (words, number) in commands.iter().zip(1..) {
+            if let Some(reason) = self.objection(words).await? {
+                // A whole command may have been written as one word, and errors repeat no argument.
+                let name = String::from_iter(words[0].iter().take_while(|byte| **byte != b' ').take(32).map(|byte| char::from(*byte)));
+                let rest = if name.len() < words[0].len() { "..." } else { "" };
+                return Ok(Err(format!("command {number}, '{name}{rest}', {reason}")));
+            }
+            database = row::selected(words).unwrap_or(database);
+        }
+        if database != home {
+            commands.push(vec!["SELECT".into(), home.to_string().into()]);
+        }
+        Ok(Ok(commands))
+    }
+
+    /// The commands of a row, with the text of each script in place of its name.
+    async fn decode(&mut self, json: &str) -> Checked<Vec<Words>> {
+        let listed = match row::decode(json.as_bytes()) {
+            Ok(listed) => listed,
+            Err(error) => return Ok(Err(error)),
+        };
+        let mut row_bytes = json.len();
+        let mut commands = Vec::with_capacity(listed.len());
+        for command in listed {
+            let mut words = Vec::with_capacity(command.len());
+            for word in command {
+                let name = match word {
+                    Word::Plain(bytes) => {
+                        words.push(bytes);
+                        continue;
+                    }
+                    Word::Script(name) => name,
+                };
+                let Some(script) = self.script(&name).await? else { return Ok(Err(format!("the script {name} is not stored"))) };
+                self.script_bytes += script.len();
+                row_bytes += script.len();
+                if row_bytes > ROW_BYTES_MAX {
+                    return Ok(Err(too_large()));
+                }
+                words.push(script);
+            }
+            commands.push(words);
+        }
+        Ok(Ok(commands))
+    }
+
+    async fn script(&mut self, name: &str) -> Result<Option<Bytes>> {
+        if !self.scripts.contains_key(name)
+            && let Some(text) = self.database.script(name).await?
+        {
+            self.scripts.insert(name.to_owned(), text.into());
+        }
+        Ok(self.scripts.get(name).cloned())
+    }
+
+    /// Why a row cannot have this command, if it cannot.
+    async fn objection(&mut self, words: &Words) -> Result<Option<String>> {
+        if let Some(database) = row::selected(words) {
+            return Ok(self.target.lacks_database(database).await?.map(|error| format!("gets {error}")));
+        }
+        Ok(match row::admit(words, self.deletes_only) {
+            Admission::Admitted => None,
+            Admission::Refused(reason) => Some(reason.to_owned()),
+            Admission::Unknown if self.target.is_keyed_write(&words[0]).await? => None,
+            Admission::Unknown => Some(row::NO_WRITE.to_owned()),
+        })
+    }
+}
+
+fn too_large() -> String {
+    format!("the row has more than {ROW_BYTES_MAX} bytes")
+}
+
+/// A batch ends with the row whose stored scripts reach this size, because each call sends the whole text.
+const SCRIPT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// A batch ends with the row that reaches this many commands, because its keys are locked until all have run.
 const COMMANDS_MAX: usize = 2000;

@@ -7,8 +7,8 @@ use std::fmt::{self, Display, Formatter};
 
 use serde_json::{Value, json};
 
-/// The version of the cursor and of the tables.
-pub(crate) const FORMAT: i32 = 1;
+/// The version of the cursor. The tables have their own.
+const FORMAT: i32 = 1;
 
 /// How far Redis has applied the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,6 +77,11 @@ pub(crate) enum Stop {
 }
 
 impl Stop {
+    /// Whether another database may be using the cursor, because this one may be its copy.
+    pub(crate) fn may_be_copy(self) -> bool {
+        matches!(self, Self::LostRows { .. } | Self::LostNotes { .. })
+    }
+
     /// Where to go on without repeating a row that is known to be applied.
     pub(crate) fn resumption(self) -> i64 {
         match self {
@@ -120,8 +125,9 @@ impl Display for Stop {
             Self::LostRows { position, applied } => write!(
                 f,
                 "the database has lost commits, or is a copy: Redis has applied a row at position {position} that it does not know. \
-                 Connect to the right primary, or go on after position {applied} by {RESUME}. Redis then keeps the writes of the lost \
-                 rows, and rows that wait now may apply a second time; `weft outbox skip` prevents that"
+                 Give a copy, such as for staging, a Redis of its own. Otherwise connect to the right primary, or go on after position \
+                 {applied} by {RESUME}. Redis then keeps the writes of the lost rows, and rows that wait now may apply a second time; \
+                 `weft outbox skip` prevents that"
             ),
             Self::LostNotes { position, applied } => write!(
                 f,

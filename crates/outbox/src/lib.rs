@@ -12,7 +12,8 @@
 //! | `admin` | metrics and probes |
 //! | `locate` | reads the cursor, holds it against the database, and moves it |
 //! | `batch` | the rows of one transaction, and what its replies mean |
-//! | `database`, `target` | the connections to PostgreSQL and to Redis; `schema.sql` has the tables |
+//! | `database`, `target` | the connections to PostgreSQL and to Redis |
+//! | `schema` | the SQL of the tables and their functions |
 //! | `cursor`, `row` | the two stored formats |
 
 mod admin;
@@ -23,13 +24,10 @@ mod locate;
 pub mod operator;
 pub mod relay;
 mod row;
+mod schema;
 mod target;
 
 pub use database::DatabaseAddress;
 pub use locate::Destination;
+pub use schema::schema;
 pub use target::RedisAddress;
-
-/// The SQL that creates an outbox. One that only deletes keeps no cursor, and so works with servers that evict.
-pub fn schema(deletes_only: bool) -> String {
-    include_str!("schema.sql").replace(":deletes_only", &deletes_only.to_string())
-}

@@ -40,6 +40,7 @@ pub enum Destination {
 pub(crate) async fn locate(database: &Database, target: &mut Target) -> Result<Option<Location>> {
     let before = database.state().await?;
     if before.deletes_only {
+        target.keep_alive().await?;
         let cursor = Cursor::at(before.applied, before.token.clone());
         return Ok(Some(Location { state: before, stored: None, verdict: Verdict::Sound(cursor) }));
     }
@@ -91,13 +92,18 @@ impl Location {
     /// Puts the cursor at `position`, in Redis and then in the database. Returns false if either has changed since they were read.
     ///
     /// Between the two writes they do not fit each other, so relays stop. After a failure there, the move can be repeated.
+    ///
+    /// A database that may be a copy gets a new key. If it took the original's cursor back, the original would repeat its rows.
     pub(crate) async fn move_to(&self, position: i64, database: &Database, target: &mut Target) -> Result<bool> {
         let State { oldest, numbered, .. } = self.state;
         let token = database.token_at(position).await?.filter(|_| position >= oldest);
         let token = token.with_context(|| format!("the log has no position {position}; it goes from {oldest} to {numbered}"))?;
+        let may_be_copy = matches!(self.verdict, Verdict::Stop(stop) if stop.may_be_copy());
+        let key = if may_be_copy { database.new_key().await? } else { self.state.key.clone() };
         if !self.state.deletes_only {
+            let old = self.stored.as_deref().filter(|_| !may_be_copy);
             let new = Cursor::at(position, token).encode();
-            match target.execute(&[], Some(Swap { key: &self.state.key, old: self.stored.as_deref(), new: &new })).await? {
+            match target.execute(&[], Some(Swap { key: &key, old, new: &new })).await? {
                 Outcome::Applied(errors) if errors.is_empty() => {}
                 Outcome::Committed => {}
                 Outcome::Unmet => return Ok(false),
@@ -105,10 +111,10 @@ impl Location {
                 Outcome::Torn(error) | Outcome::NotQueued(_, error) | Outcome::Failed(error) => bail!("Redis: {error}"),
             }
         }
-        if position == self.state.applied {
+        if position == self.state.applied && !may_be_copy {
             // The two fit each other already, and a relay may have gone on.
             return Ok(true);
         }
-        database.note_move(&self.state, position).await
+        database.note_move(&self.state, &key, position).await
     }
 }

@@ -5,7 +5,7 @@
 //! | a connection breaks, or an outcome is unknown | it reads the cursor again, which tells whether the rows were applied |
 //! | another relay was faster | the same, after a pause, so that the two do not repeat each other's work |
 //! | a transaction of several rows fails | it goes on with one row, and doubles that number with each success |
-//! | a single row can never be queued | it skips the row |
+//! | a single row can never be taken | it skips the row |
 //! | a single row fails otherwise | it waits and tries again, since later rows must not overtake |
 //! | the cursor does not fit the database | it applies nothing, and looks again until an operator has decided |
 //!
@@ -22,9 +22,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::admin::{self, Activity, Status};
-use crate::batch::Batch;
-use crate::cursor::{Cursor, RowError, Stop};
-use crate::database::{Database, DatabaseAddress, State};
+use crate::batch::{Batch, Reader};
+use crate::cursor::{Cursor, Stop};
+use crate::database::{Database, DatabaseAddress, Failure, ROWS_MAX, State};
 use crate::locate::{Location, Verdict, locate};
 use crate::target::{Outcome, RedisAddress, Swap, Target};
 
@@ -44,8 +44,6 @@ pub struct Options {
     pub poll: Duration,
     /// The age of a waiting row from which the relay is not ready.
     pub lag_max: Duration,
-    /// Larger rows are skipped.
-    pub row_bytes_max: i32,
 }
 
 /// Relays until SIGTERM or SIGINT.
@@ -98,13 +96,15 @@ struct Known {
     cursor: Cursor,
     stored: Option<Vec<u8>>,
     moves: i64,
+    /// The last position that this relay has seen the database commit. It applies no later one.
+    durable: i64,
     since: Instant,
 }
 
 struct Applied {
     cursor: Cursor,
     moves: i64,
-    failed: Option<Vec<RowError>>,
+    failed: Option<Vec<Failure>>,
 }
 
 /// What a step has come to.
@@ -145,6 +145,9 @@ impl Relay {
                 self.known = None;
                 backoff = backoff.mul_f64(1.5 + fastrand::f64()).min(BACKOFF_MAX);
             }
+            if pause > IDLE_MAX {
+                connections = None;
+            }
             self.show(activity);
             if !pause.is_zero() {
                 self.busy = None;
@@ -173,16 +176,17 @@ impl Relay {
 
     async fn step(&mut self, database: &Database, target: &mut Target) -> Result<Step> {
         let state = database.state().await?;
-        let (state, known) = match self.known.take() {
+        let (state, mut known) = match self.known.take() {
             Some(known) if known.fits(&state) => (state, known),
             _ => {
+                database.check_policies().await?;
                 let Some(location) = locate(database, target).await? else { return Ok(Step::Overtaken) };
                 if let Some(cursor) = location.unnoted() {
                     database.note(location.state.moves, cursor, None).await?;
                     return Ok(Step::Again);
                 }
                 let Verdict::Sound(cursor) = location.verdict else { return self.mend(&location, database, target).await };
-                let known = Known { cursor, stored: location.stored, moves: location.state.moves, since: Instant::now() };
+                let known = Known { cursor, stored: location.stored, moves: location.state.moves, durable: 0, since: Instant::now() };
                 (location.state, known)
             }
         };
@@ -190,24 +194,27 @@ impl Relay {
         if Instant::now() >= self.next_trim && !database.trim(self.options.keep).await? {
             self.next_trim = Instant::now() + TRIM_INTERVAL;
         }
-        if state.numbered == state.applied {
-            if !state.has_new_rows {
-                self.known = Some(known);
-                return Ok(Step::Idle);
-            }
-            database.number(ROWS_MAX).await?;
+        if state.numbered == state.applied && !state.has_new_rows {
+            self.known = Some(known);
+            return Ok(Step::Idle);
+        }
+        if known.durable <= state.applied {
+            known.durable = database.number().await?;
         }
         self.show_progress(database, state.applied).await?;
-        let rows = database.rows_after(&known.cursor, self.rows_max, self.options.row_bytes_max).await?;
+        let rows = database.rows_after(&known.cursor, known.durable.min(known.cursor.position + self.rows_max)).await?;
         if rows.is_empty() {
             return Ok(Step::Overtaken);
         }
         let is_behind = state.has_new_rows && rows.len() as i64 == ROWS_MAX;
-        let batch = Batch::new(&known.cursor, rows, state.deletes_only, target).await?;
+        let batch = Batch::new(&known.cursor, rows, Reader::new(database, target, state.deletes_only)).await?;
         // In a backlog, the database numbers the next rows while Redis applies these.
-        let numbering = async { if is_behind { database.number(ROWS_MAX).await } else { Ok(()) } };
+        let numbering = async { if is_behind { database.number().await } else { Ok(known.durable) } };
         let (numbered, step) = tokio::join!(numbering, self.apply(batch, &state, &known, target));
-        numbered?;
+        let durable = numbered?;
+        if let Some(known) = &mut self.known {
+            known.durable = durable;
+        }
         self.note(database).await?;
         step
     }
@@ -244,6 +251,14 @@ impl Relay {
                     self.rows_max = rows_max;
                     return Ok(Step::Overtaken);
                 }
+                Outcome::NotQueued(_, error) | Outcome::Failed(error) if state.deletes_only && error.contains("OOM ") => {
+                    target.delete_singly(&commands).await.map_err(|error| waiting(&batch, &format!("{error:#}")))?;
+                    break Some(Vec::new());
+                }
+                Outcome::Failed(error) if batch.lone_row().is_some() && is_unknown_command(&error) => {
+                    batch.skip_last(&error);
+                    continue;
+                }
                 Outcome::NotQueued(index, error) if batch.lone_row().is_some() && is_permanent(&error, index < commands.len()) => {
                     batch.skip_last(&error);
                     continue;
@@ -257,12 +272,18 @@ impl Relay {
         for (position, error) in &cursor.skipped {
             tracing::warn!(row = batch.id_at(*position), error, "a row is skipped");
         }
-        for (position, error) in failed.iter().flatten() {
-            tracing::warn!(row = batch.id_at(*position), error, "a row is applied, but a command has failed");
+        let mut skipped = cursor.skipped.len();
+        for Failure { position, error, is_refused } in failed.iter().flatten() {
+            if *is_refused {
+                skipped += 1;
+                tracing::warn!(row = batch.id_at(*position), error, "a row is skipped");
+            } else {
+                tracing::warn!(row = batch.id_at(*position), error, "a row is applied, but a command has failed");
+            }
         }
-        self.status.send_modify(|status| status.applied += batch.row_count() - cursor.skipped.len());
-        self.known =
-            Some(Known { cursor: cursor.clone(), stored: Some(cursor.encode().into()), moves: known.moves, since: Instant::now() });
+        self.status.send_modify(|status| status.applied += batch.row_count() - skipped);
+        let stored = Some(cursor.encode().into());
+        self.known = Some(Known { cursor: cursor.clone(), stored, since: Instant::now(), ..*known });
         self.unnoted = Some(Applied { cursor, moves: known.moves, failed });
         Ok(Step::Advanced)
     }
@@ -318,6 +339,11 @@ fn is_permanent(error: &str, is_own: bool) -> bool {
     error.starts_with("ERR transaction is too long") || is_own && error.starts_with("ERR ")
 }
 
+/// Whether a shard lacks a command of the transaction. weft finds that out only at EXEC.
+fn is_unknown_command(error: &str) -> bool {
+    error.to_ascii_lowercase().contains("unknown command")
+}
+
 /// The error for a transaction that has to be repeated, with the operator's choices.
 fn waiting(batch: &Batch, error: &str) -> anyhow::Error {
     match batch.lone_row() {
@@ -327,8 +353,8 @@ fn waiting(batch: &Batch, error: &str) -> anyhow::Error {
     }
 }
 
-/// The rows of one transaction. More would save little, and keep their keys locked for longer.
-const ROWS_MAX: i64 = 500;
+/// After a longer pause the relay connects anew, because a firewall may have forgotten its connections.
+const IDLE_MAX: Duration = Duration::from_secs(2);
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);

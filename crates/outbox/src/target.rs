@@ -1,23 +1,22 @@
 //! The connection to Redis: a weft, or a single server.
 
+mod connection;
+
 use std::collections::HashSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use redis::aio::MultiplexedConnection;
-use redis::{
-    AsyncConnectionConfig, Cmd, ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _, Pipeline, ProtocolVersion, RedisConnectionInfo,
-    Value, cmd,
-};
-use tokio::io::{AsyncRead, AsyncWrite};
+use bytes::Bytes;
+use redis::{Cmd, ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _, Pipeline, cmd};
 use tokio::net::{TcpStream, UnixStream};
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use weft_redis::resp::{Value, elements};
 use weft_settings::config::Secret;
 use weft_settings::tls::{ClientSettings, ClientTls, Flaw, Part, ShardName};
 
-use crate::row::Words;
+use self::connection::{Connection, Stream};
+use crate::row::{self, Words};
 
 /// How to reach Redis, and how to log in.
 #[derive(Clone)]
@@ -32,14 +31,17 @@ impl RedisAddress {
     /// Reads a URL, and checks the files of `tls`, which count for `rediss://`.
     ///
     /// # Errors
-    /// They cannot be used. The error repeats nothing of the URL, since that may have a password.
+    /// They cannot be used. The error repeats no value of the URL, since that may have a password.
     pub fn parse(url: &str, tls: ClientSettings) -> Result<Self> {
         let (is_tls, plain) = match url.split_once("://") {
             Some(("rediss" | "valkeys", rest)) => (true, format!("redis://{rest}")),
             Some(_) => (false, url.to_owned()),
             None => (false, format!("redis://{url}")),
         };
-        let info = plain.into_connection_info().map_err(|_| anyhow!("this is not the URL of a server"))?;
+        let info = plain.as_str().into_connection_info().map_err(|_| anyhow!("this is not the URL of a server"))?;
+        if let (ConnectionAddr::Tcp(..), Some((_, query))) = (info.addr(), plain.split_once('?')) {
+            check_query(query, is_tls)?;
+        }
         if is_tls {
             ClientTls::new(tls.clone()).map_err(explain)?;
         } else {
@@ -59,12 +61,16 @@ impl RedisAddress {
         self.password = Some(password);
     }
 
-    fn login(&self) -> RedisConnectionInfo {
-        let login = self.info.redis_settings().clone().set_protocol(ProtocolVersion::RESP2).set_skip_set_lib_name();
+    /// The AUTH command, if there is a password.
+    fn login(&self) -> Option<Cmd> {
+        let settings = self.info.redis_settings();
+        let mut auth = cmd("AUTH");
+        auth.arg(settings.username());
         match &self.password {
-            Some(password) => login.set_password(password.expose()),
-            None => login,
-        }
+            Some(password) => auth.arg(&*password.expose()),
+            None => auth.arg(settings.password()?),
+        };
+        Some(auth)
     }
 
     async fn dial(&self) -> Result<Box<dyn Stream>> {
@@ -79,8 +85,20 @@ impl RedisAddress {
         // Each new connection uses the current content of the files.
         let config = ClientTls::new(tls.clone()).map_err(explain)?.current();
         let name = tls.name_of(host).context("no certificate can have this host's name")?;
-        Ok(Box::new(TlsConnector::from(config).connect(name, stream).await?))
+        let connected = TlsConnector::from(config).connect(name, stream).await;
+        // The verifier's advice names the proxy's setting.
+        Ok(Box::new(connected.map_err(|error| anyhow!(error.to_string().replace("tls_ca_cert_file", "--redis-ca-cert-file")))?))
     }
+}
+
+/// Other clients take TLS settings or the database from a URL's query, so an option must not be ignored.
+fn check_query(query: &str, is_tls: bool) -> Result<()> {
+    for option in query.split('&').filter(|option| !option.is_empty()) {
+        let (name, value) = option.split_once('=').unwrap_or((option, ""));
+        let is_met = name == "protocol" || is_tls && name == "ssl_cert_reqs" && matches!(value, "required" | "CERT_REQUIRED");
+        ensure!(is_met, "the option `{name}` in the URL's query is not supported");
+    }
+    Ok(())
 }
 
 fn explain(flaw: Flaw) -> anyhow::Error {
@@ -92,14 +110,13 @@ fn explain(flaw: Flaw) -> anyhow::Error {
     anyhow!("{file}: {}", flaw.problem)
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
-
 /// A connection. After an `Err` it may be inside a transaction, and must be dropped.
 pub(crate) struct Target {
-    connection: MultiplexedConnection,
-    /// Drives the connection, and ends with it.
-    _driver: JoinSet<()>,
+    connection: Connection,
+    /// The database of the URL. It has the cursor, and each row begins in it.
+    home: i64,
+    /// The databases that this connection was able to select.
+    databases: HashSet<i64>,
     /// Whether EXEC takes conditions, once that is known.
     has_conditions: Option<bool>,
     /// The commands outside the command table that the server has described as writes of keys, in lower case.
@@ -132,16 +149,20 @@ pub(crate) enum Outcome {
 
 impl Target {
     pub(crate) async fn connect(address: &RedisAddress) -> Result<Self> {
-        let login = address.login();
-        let connecting = async {
-            let config = AsyncConnectionConfig::new().set_response_timeout(Some(REPLY_TIMEOUT));
-            anyhow::Ok(MultiplexedConnection::new_with_config(&login, address.dial().await?, config).await?)
-        };
-        let (connection, driving) = timeout(CONNECT_TIMEOUT, connecting).await.context("Redis: no answer")?.context("Redis")?;
-        let mut driver = JoinSet::new();
-        driver.spawn(driving);
-        let mut target = Self { connection, _driver: driver, has_conditions: None, learnt: HashSet::new() };
+        timeout(CONNECT_TIMEOUT, Self::open(address)).await.context("Redis: no answer")?
+    }
+
+    async fn open(address: &RedisAddress) -> Result<Self> {
+        let connection = Connection::new(address.dial().await.context("Redis")?);
+        let home = address.info.redis_settings().db();
+        let mut target = Self { connection, home, databases: HashSet::from([home]), has_conditions: None, learnt: HashSet::new() };
+        if let Some(auth) = address.login() {
+            target.call(&auth).await?;
+        }
         target.refuse_shard().await?;
+        if home != 0 {
+            target.call(cmd("SELECT").arg(home)).await?;
+        }
         Ok(target)
     }
 
@@ -149,18 +170,66 @@ impl Target {
     ///
     /// A weft answers with an error. So does a server whose user may not read the key, which therefore passes.
     async fn refuse_shard(&mut self) -> Result<()> {
-        let reply = self.connection.send_packed_command(cmd("GET").arg(LAYOUT_KEY)).await.map_err(broken)?;
-        ensure!(!matches!(reply, Value::BulkString(_)), "Redis: this server is a shard of weft; give --redis the address of a weft");
+        let reply = self.connection.call(cmd("GET").arg(LAYOUT_KEY)).await?;
+        ensure!(
+            !matches!(Value::parse(&reply), Ok(Value::Bulk(_))),
+            "Redis: this server is a shard of weft; give --redis the address of a weft. If it has all keys and no weft uses it any more, \
+             as after a migration, run `weft reshard --upstream URL --forget` for it"
+        );
         Ok(())
+    }
+
+    pub(crate) fn home(&self) -> i64 {
+        self.home
+    }
+
+    /// Uses the connection, so that a firewall does not forget it. Unlike PING, UNWATCH is among the rights that a relay needs anyway.
+    pub(crate) async fn keep_alive(&mut self) -> Result<()> {
+        self.connection.call(&cmd("UNWATCH")).await.map(drop)
+    }
+
+    /// Why the server has no `database`, if it has none.
+    ///
+    /// Inside a transaction, such a SELECT would fail only when it runs, and the commands after it would write to the wrong database.
+    pub(crate) async fn lacks_database(&mut self, database: i64) -> Result<Option<String>> {
+        if self.databases.contains(&database) {
+            return Ok(None);
+        }
+        let reply = self.connection.call(cmd("SELECT").arg(database)).await?;
+        if let Some(error) = error_text(&reply).filter(|error| error.starts_with("ERR ")) {
+            return Ok(Some(error));
+        }
+        checked(&reply)?;
+        self.call(cmd("SELECT").arg(self.home)).await?;
+        self.databases.insert(database);
+        Ok(None)
     }
 
     /// The value of `key`. A transaction reads it, because a plain GET may be answered by a replica, or ignore a lock.
     pub(crate) async fn read(&mut self, key: &str) -> Result<Option<Vec<u8>>> {
         let reply = self.get_in_transaction(key, &cmd("EXEC")).await?;
-        match checked(reply)? {
-            Value::Array(mut replies) if replies.len() == 1 => string(checked(replies.remove(0))?),
+        match checked(&reply)? {
+            Value::Array(mut replies) if replies.len() == 1 => string(replies.remove(0)),
             _ => bail!(UNEXPECTED),
         }
+    }
+
+    /// Deletes the keys of `commands` one by one. A server that is full refuses every transaction, but still takes a DEL.
+    pub(crate) async fn delete_singly(&mut self, commands: &[&Words]) -> Result<()> {
+        let mut pipeline = Pipeline::new();
+        for words in commands {
+            if let Some(database) = row::selected(words) {
+                pipeline.cmd("SELECT").arg(database);
+                continue;
+            }
+            for key in &words[1..] {
+                pipeline.add_command(Cmd::new()).arg(&words[0][..]).arg(&key[..]);
+            }
+        }
+        for reply in self.connection.call_all(&pipeline).await? {
+            checked(&reply)?;
+        }
+        Ok(())
     }
 
     /// Runs `commands` and `swap` as one transaction.
@@ -187,12 +256,15 @@ impl Target {
         }
         pipeline.add_command(exec);
         let (queued, reply) = self.transaction(&pipeline).await?;
-        Ok(match (reply, errors(&queued).into_iter().next()) {
-            (Value::Array(replies), _) => Outcome::Applied(errors(&replies)),
-            (Value::Nil, _) => Outcome::Unmet,
-            (_, Some((index, error))) => Outcome::NotQueued(index, error),
-            (reply, None) => outcome_of(error_text(&reply).context(UNEXPECTED)?),
-        })
+        if let Some(error) = error_text(&reply) {
+            let refused = errors(&queued).into_iter().next();
+            return Ok(refused.map_or_else(|| outcome_of(error), |(index, error)| Outcome::NotQueued(index, error)));
+        }
+        if reply.starts_with(b"*-1") {
+            return Ok(Outcome::Unmet);
+        }
+        let replies = elements(&reply).ok().flatten().context(UNEXPECTED)?;
+        Ok(Outcome::Applied(errors(&replies)))
     }
 
     /// Whether the server describes the command `name` as one that writes the keys that it names, and nothing more dangerous.
@@ -205,8 +277,8 @@ impl Target {
             return Ok(false);
         }
         let reply = self.call(cmd("COMMAND").arg("INFO").arg(&name[..])).await?;
-        let description = reply.as_sequence().and_then(<[Value]>::first).and_then(Value::as_sequence);
-        let Some([_, _, flags, Value::Int(first_key), _, _, categories, ..]) = description else { return Ok(false) };
+        let description = reply.items().and_then(<[Value]>::first).and_then(Value::items);
+        let Some([_, _, flags, Value::Integer(first_key), _, _, categories, ..]) = description else { return Ok(false) };
         let has_keys = *first_key > 0 || lists(flags, "movablekeys");
         let is_admitted = has_keys && lists(flags, "write") && !lists(flags, "admin") && !lists(categories, "@dangerous");
         if is_admitted {
@@ -222,7 +294,7 @@ impl Target {
         let reply = self.get_in_transaction(key, cmd("EXEC").arg("XX").arg(key)).await?;
         let is_plain = error_text(&reply).is_some_and(|error| error.contains("wrong number of arguments"));
         if !is_plain {
-            checked(reply)?;
+            checked(&reply)?;
         }
         Ok(*self.has_conditions.insert(!is_plain))
     }
@@ -239,27 +311,27 @@ impl Target {
     }
 
     /// The reply to `exec` after a GET of `key`.
-    async fn get_in_transaction(&mut self, key: &str, exec: &Cmd) -> Result<Value> {
+    async fn get_in_transaction(&mut self, key: &str, exec: &Cmd) -> Result<Bytes> {
         let mut pipeline = Pipeline::new();
         pipeline.cmd("GET").arg(key).add_command(exec.clone());
         let (queued, reply) = self.transaction(&pipeline).await?;
         for answer in queued {
-            checked(answer)?;
+            checked(&answer)?;
         }
         Ok(reply)
     }
 
     /// Sends MULTI, and then `pipeline`, which ends with EXEC. Returns the answers to the queued commands, and EXEC's.
-    async fn transaction(&mut self, pipeline: &Pipeline) -> Result<(Vec<Value>, Value)> {
+    async fn transaction(&mut self, pipeline: &Pipeline) -> Result<(Vec<Bytes>, Bytes)> {
         // If MULTI were refused within the pipeline, the commands would run one by one, and without their condition.
         self.call(&cmd("MULTI")).await?;
-        let mut replies = self.connection.send_packed_commands(pipeline, 0, pipeline.len()).await.map_err(broken)?;
+        let mut replies = self.connection.call_all(pipeline).await?;
         let last = replies.pop().context(UNEXPECTED)?;
         Ok((replies, last))
     }
 
     async fn call(&mut self, command: &Cmd) -> Result<Value> {
-        checked(self.connection.send_packed_command(command).await.map_err(broken)?)
+        checked(&self.connection.call(command).await?)
     }
 }
 
@@ -273,43 +345,37 @@ fn outcome_of(error: String) -> Outcome {
     }
 }
 
-fn broken(error: redis::RedisError) -> anyhow::Error {
-    anyhow!("Redis: {error}")
-}
-
-fn checked(reply: Value) -> Result<Value> {
-    match error_text(&reply) {
+fn checked(reply: &Bytes) -> Result<Value> {
+    match error_text(reply) {
         Some(error) => bail!("Redis: {error}"),
-        None => Ok(reply),
+        None => Value::parse(reply).ok().context(UNEXPECTED),
     }
 }
 
-fn errors(replies: &[Value]) -> Vec<(usize, String)> {
+fn errors(replies: &[Bytes]) -> Vec<(usize, String)> {
     replies.iter().enumerate().filter_map(|(index, reply)| Some((index, error_text(reply)?))).collect()
 }
 
-fn error_text(reply: &Value) -> Option<String> {
-    let Value::ServerError(error) = reply else { return None };
-    Some(format!("{} {}", error.code(), error.details().unwrap_or_default()))
+/// The text of an error, without the arguments that a server repeats for an unknown command.
+fn error_text(reply: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(reply.strip_prefix(b"-")?);
+    Some(text.split(", with args beginning with").next()?.trim_end().to_owned())
 }
 
 fn string(reply: Value) -> Result<Option<Vec<u8>>> {
     match reply {
-        Value::BulkString(bytes) => Ok(Some(bytes)),
-        Value::Nil => Ok(None),
+        Value::Bulk(bytes) => Ok(Some(bytes.into())),
+        Value::Null => Ok(None),
+        Value::Error(error) => bail!("Redis: {}", String::from_utf8_lossy(&error)),
         _ => bail!(UNEXPECTED),
     }
 }
 
 fn lists(list: &Value, word: &str) -> bool {
-    list.as_sequence().unwrap_or_default().iter().any(|item| match item {
-        Value::SimpleString(text) => text == word,
-        Value::BulkString(bytes) => bytes == word.as_bytes(),
-        _ => false,
-    })
+    list.items().unwrap_or_default().iter().any(|item| item.text().is_some_and(|text| text == word))
 }
 
-/// Where weft stores its layout at each static shard.
+/// Where weft stores its layout at each static shard, in database 0.
 const LAYOUT_KEY: &str = "__weft:m";
 
 const UNEXPECTED: &str = "Redis: an unexpected reply";
@@ -318,5 +384,3 @@ const UNEXPECTED: &str = "Redis: an unexpected reply";
 const NAME_BYTES_MAX: usize = 64;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longer than weft waits for a shard that fails over.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(30);

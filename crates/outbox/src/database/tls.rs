@@ -58,12 +58,14 @@ impl TlsSettings {
 
     /// Reads the files, so that each new connection uses their current content.
     pub(super) fn load(&self) -> Result<Connector> {
-        let config = match self.mode {
-            SslMode::Disable => None,
-            _ if self.verifies => Some(ClientTls::new(self.files.clone()).map_err(explain)?.current()),
-            _ => Some(self.without_verification()?),
+        let mut config = match self.mode {
+            SslMode::Disable => return Ok(Connector { config: None, host: String::new() }),
+            _ if self.verifies => ClientTls::new(self.files.clone()).map_err(explain)?.current(),
+            _ => self.without_verification()?,
         };
-        Ok(Connector { config, host: String::new() })
+        // A server needs this for `sslnegotiation=direct`.
+        Arc::make_mut(&mut config).alpn_protocols = vec![b"postgresql".to_vec()];
+        Ok(Connector { config: Some(config), host: String::new() })
     }
 
     fn without_verification(&self) -> Result<Arc<ClientConfig>> {
@@ -115,7 +117,9 @@ impl TlsConnect<Socket> for Connector {
         Box::pin(async move {
             let config = self.config.ok_or_else(|| io::Error::other("TLS is disabled"))?;
             let name = ServerName::try_from(self.host).map_err(io::Error::other)?;
-            Ok(Encrypted(TlsConnector::from(config).connect(name, socket).await?))
+            let connected = TlsConnector::from(config).connect(name, socket).await;
+            // The verifier's advice names the proxy's setting.
+            connected.map(Encrypted).map_err(|error| io::Error::other(error.to_string().replace("tls_ca_cert_file", "sslrootcert")))
         })
     }
 }
