@@ -109,3 +109,26 @@ fn a_restore_waits_for_no_tool_that_a_transaction_would_not_wait_for() {
     restore.must_succeed(PATIENCE);
     assert!(!restore.log().contains("is behind"), "{}", restore.log());
 }
+
+#[test]
+fn a_reader_that_comes_during_the_wait_does_not_stand_in_for_a_replica() {
+    let page = StatusPage::open();
+    for port in [0, page.port()] {
+        let [source, target] = [(); 2].map(|()| Shards::fixed(Flavor::main(), 1));
+        let mut replica = target.follower_of(0);
+        let (wire, operator) = behind_wire(&target);
+        let backup = Operator::of(&source);
+        source.servers()[0].client().must_ok("SET k v");
+        backup.must_run(&format!("{BACKUP} b"));
+        replica.process().pause();
+        wire.set(Way::Requests, "WAIT\r\n$1\r\n1\r\n$4\r\n2000", Fault::Hold);
+        let mut restore = operator.begin(&format!("restore --from {}", backup.path("b")));
+        wire.must_spring();
+        let _reader = tool(&target.servers()[0], port, EVERYTHING);
+        wire.release();
+        eventually(PATIENCE, "it waits or ends", || restore.log().contains("is behind") || restore.exit_status().is_some());
+        assert!(restore.log().contains("is behind"), "{}", restore.log());
+        replica.process().resume();
+        restore.must_succeed(PATIENCE);
+    }
+}

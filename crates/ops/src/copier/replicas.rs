@@ -39,10 +39,14 @@ impl Replicas {
         Some(report)
     }
 
-    /// Looks for tools among the replicas in `info`. Returns whether it has found others than before.
-    pub(super) async fn find_tools(&mut self, info: &str) -> bool {
-        let Some(report) = Report::read(info, Instant::now()) else { return false };
-        let tools = self.replication.find_tools(&self.primary, &report, &self.upstream).await;
+    /// Looks for tools among the replicas that `infos` list. Returns whether it has found others than before.
+    pub(super) async fn find_tools(&mut self, infos: &[&str]) -> bool {
+        let mut tools = Vec::new();
+        let mut reports = Vec::from_iter(infos.iter().filter_map(|info| Report::read(info, Instant::now())));
+        reports.dedup_by_key(|report| report.addresses());
+        for report in &reports {
+            tools.extend(self.replication.find_tools(&self.primary, report, &self.upstream).await);
+        }
         let are_new = tools.iter().any(|tool| !self.tools.contains(tool));
         self.tools = tools;
         are_new

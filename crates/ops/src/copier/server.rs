@@ -298,34 +298,48 @@ impl Server {
     pub(super) async fn replicate(&mut self, trace: &[u8]) -> Result<()> {
         let confirmed = self.await_confirmations(trace).await;
         // Clients may be held, so the replicas are asked who they are only when one is late.
-        if confirmed.as_ref().is_err_and(Error::is::<Lagging>) && self.replicas.find_tools(&self.info).await {
-            return self.await_confirmations(trace).await;
+        if confirmed.as_ref().is_err_and(Error::is::<Lagging>) {
+            let now = self.text(&["INFO", "replication"]).await?;
+            if self.replicas.find_tools(&[&self.info, &now]).await {
+                return self.await_confirmations(trace).await;
+            }
         }
         confirmed
     }
 
+    /// WAIT also counts the tools that read the stream, and one may come and go while it blocks. So only the replicas' offsets decide.
     async fn await_confirmations(&mut self, trace: &[u8]) -> Result<()> {
-        let replicas = self.replicas.report(&self.info, Instant::now()).map_or(0, |report| report.online());
-        if replicas == 0 {
+        let listed = self.replicas.report(&self.info, Instant::now()).map_or(0, |report| report.online());
+        if listed == 0 && self.replication().await?.online() == 0 {
             return Ok(());
         }
-        // While the key's slot moves, WAIT covers only the copier's own writes.
-        self.exchange(&[Request::new(&[b"EVAL", TRACE.as_bytes(), b"1", trace])]).await?;
-        let written = self.replication().await?;
-        let confirmed = self.call(&["WAIT", &replicas.to_string(), &LAG_MAX.as_millis().to_string()]).await?.integer();
-        ensure!(confirmed >= Some(replicas as i64), Lagging(self.name.clone()));
-        // It also counts the tools that read the stream, and a new connection has written nothing.
-        while (written.readers() > 0 || self.role == Role::Followed) && self.replication().await?.having(written.offset) < replicas {
-            ensure!(written.asked.elapsed() < LAG_MAX, Lagging(self.name.clone()));
+        // In one pipeline, so that the offset is usually that of this write, which the first WAIT covers.
+        let asked = Instant::now();
+        let requests = [Request::new(&[b"EVAL", TRACE.as_bytes(), b"1", trace]), Request::new(&["INFO", "replication"])];
+        let replies = self.exchange(&requests).await?;
+        let info = replies.last().and_then(Value::text).with_context(|| format!("`{}` does not answer INFO", self.name))?;
+        let written = self.report(&String::from_utf8_lossy(info), asked)?;
+        let replicas = listed.max(written.online());
+        self.call(&["WAIT", &replicas.to_string(), &LAG_MAX.as_millis().to_string()]).await?;
+        loop {
+            // A newcomer must not stand in for a replica that is behind.
+            let now = self.replication().await?;
+            if now.having(written.offset) >= listed.max(now.online()) {
+                return Ok(());
+            }
+            ensure!(asked.elapsed() < LAG_MAX, Lagging(self.name.clone()));
             // Only a WAIT that blocks asks the replicas to acknowledge at once.
             self.call(&["WAIT", &i32::MAX.to_string(), "1"]).await?;
         }
-        Ok(())
     }
 
     async fn replication(&mut self) -> Result<Report> {
         let (asked, info) = (Instant::now(), self.text(&["INFO", "replication"]).await?);
-        self.replicas.report(&info, asked).with_context(|| format!("`{}` is a replica now", self.name))
+        self.report(&info, asked)
+    }
+
+    fn report(&self, info: &str, asked: Instant) -> Result<Report> {
+        self.replicas.report(info, asked).with_context(|| format!("`{}` is a replica now", self.name))
     }
 }
 
