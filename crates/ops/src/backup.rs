@@ -1,6 +1,6 @@
 //! `weft backup` and `weft restore`: one instant of all shards in a file, and from there into shards of any shape.
 //!
-//! The copier appends keys and writes to the `log` while clients work. A short pause of writes at all primaries is the `cut`. The transactions that
+//! The copier appends keys and writes to the `log` while clients work. A short `pause` of writes at all primaries is the `cut`. The transactions that
 //! are decided at that instant but not applied everywhere are `pending`, and go into the file as commands. A `restore` writes behind a `seal`,
 //! and `replay`s these commands last. The `baseline` tells whether a shard has lost data during a backup.
 
@@ -8,6 +8,7 @@ mod baseline;
 mod cut;
 mod file;
 mod log;
+mod pause;
 mod pending;
 mod restore;
 

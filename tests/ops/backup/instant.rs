@@ -147,6 +147,25 @@ fn a_pause_ends_by_itself_and_its_cut_is_dropped() {
     restored(&operator.path("b"), &target).client().must_bulk("GET k", "after");
 }
 
+#[test]
+fn an_operators_pause_outlasts_the_backup() {
+    for is_early in [true, false] {
+        let shards = Shards::fixed(Flavor::main(), 2);
+        let pause = || shards.servers()[1].client().must_ok("CLIENT PAUSE 600000 WRITE");
+        if is_early {
+            pause();
+        }
+        let (wire, _operator, mut run) = held_before_cut(&shards, "--read scan");
+        if !is_early {
+            pause();
+        }
+        wire.release();
+        run.must_succeed(5 * PATIENCE);
+        assert!(shards.servers()[0].calls("client|unpause") > 0);
+        assert_eq!(shards.servers()[1].calls("client|unpause"), 0);
+    }
+}
+
 /// A backup into `b` that has copied all keys, and is about to pause.
 pub(crate) fn held_before_cut(shards: &Shards, way: &str) -> (FaultProxy, Operator, Process) {
     let (wire, operator) = behind_wire(shards);

@@ -14,8 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use weft_redis::resp::Info;
 use weft_redis::slot::Slot;
 use weft_routing::route::is_internal;
@@ -25,6 +24,7 @@ use weft_shards::topology::layout::{KEY, Layout, key_in};
 
 use super::file::{Folder, Record};
 use super::log::{Log, lock_set_of};
+use super::pause::Pause;
 use super::pending;
 use crate::copier::{Code, Copier, Method, Server, Servers, busiest, clients_keys};
 use crate::job::{Lasting, Share, counted, say, unix_ms};
@@ -108,17 +108,18 @@ impl<'a> Backup<'a> {
         loop {
             self.code.read(&mut self.copier.source).await?;
             await_moves(&mut self.copier.source).await?;
+            let pause = Pause::prepare(&mut self.copier.source).await?;
             self.copier.catch_up(&mut self.log, hold).await?.map_or(Ok(()), Err)?;
             if has_moves(&mut self.copier.source).await? {
                 continue;
             }
             let (owners, start) = (self.copier.source.ask_owners().await?, Instant::now());
-            let cut = self.cut(hold, &owners).await;
-            let resumed = self.copier.source.each(async |_, server| server.call(&["CLIENT", "UNPAUSE"]).await).await;
-            let paused_for = start.elapsed().min(hold);
+            let cut = self.cut(&pause, hold, &owners).await;
+            let is_over = pause.end(&mut self.copier.source).await;
+            let paused_for = if is_over { start.elapsed().min(hold) } else { hold };
             (longest, tries) = (longest.max(paused_for), tries + 1);
             match cut {
-                Ok(pending) => return Ok((pending, if resumed.is_ok() { longest } else { hold })),
+                Ok(pending) => return Ok((pending, longest)),
                 Err(error) if !error.is::<Dropped>() => return Err(error),
                 Err(why) if tries == CUTS_TRIED => {
                     bail!(Lasting(format!("{CUTS_TRIED} cuts were dropped, the last because {why}{}", self.copier.burden())))
@@ -131,9 +132,9 @@ impl<'a> Backup<'a> {
     }
 
     /// Pauses the servers, and reads what is left. The cluster has had these `owners` just before.
-    async fn cut(&mut self, hold: Duration, owners: &[usize]) -> Result<Vec<Record>> {
+    async fn cut(&mut self, pause: &Pause, hold: Duration, owners: &[usize]) -> Result<Vec<Record>> {
         let (start, unpauses) = (Instant::now(), self.unpauses());
-        self.pause(hold).await?;
+        pause.begin(&mut self.copier.source, hold).await?;
         ensure!(self.copier.finish(&mut self.log).await?, Dropped("some keys have to be read again"));
         let source = &mut self.copier.source;
         self.code.read(source).await?;
@@ -149,20 +150,6 @@ impl<'a> Backup<'a> {
 
     fn unpauses(&self) -> u64 {
         self.copier.source.sum(|server| server.calls(&["client|unpause"]))
-    }
-
-    async fn pause(&mut self, hold: Duration) -> Result<()> {
-        let missing = watch::Sender::new(self.copier.source.all.len());
-        let pause = async |_, server: &mut Server| {
-            server.call(&["CLIENT", "PAUSE", &hold.as_millis().to_string(), "WRITE"]).await?;
-            missing.send_modify(|count| *count -= 1);
-            if timeout(hold / 8, missing.subscribe().wait_for(|count| *count == 0)).await.is_err() {
-                server.call(&["CLIENT", "UNPAUSE"]).await?;
-                bail!(Dropped("a server was slow to pause"));
-            }
-            Ok(())
-        };
-        self.copier.source.each(pause).await.map(drop)
     }
 
     /// Fails unless clients still work at these servers, and find the keys where this attempt has looked.

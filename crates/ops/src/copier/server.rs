@@ -9,7 +9,7 @@ use anyhow::{Context as _, Error, Result, anyhow, ensure};
 use bytes::Bytes;
 use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, spawn_local};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use weft_redis::resp::{Info, Proto, Request, ServerError, Value};
 use weft_routing::slot_map::ShardId;
 use weft_settings::config::UpstreamConfig;
@@ -227,10 +227,24 @@ impl Server {
 
     /// How often it has run the commands whose names begin like one of `commands`, without an error.
     pub(crate) fn calls(&self, commands: &[&str]) -> u64 {
-        let count = |line: &str, name| line.split([':', ',']).find_map(|field| field.strip_prefix(name)?.parse::<u64>().ok()).unwrap_or(0);
-        statistics(&self.info, commands)
-            .map(|line| count(line, "calls=").saturating_sub(count(line, "failed_calls=")))
-            .fold(0, u64::wrapping_add)
+        calls(&self.info, commands)
+    }
+
+    /// The same for one `command`, as of now.
+    pub(crate) async fn count_calls(&mut self, command: &str) -> Result<u64> {
+        let info = self.text(&["INFO", "commandstats"]).await?;
+        Ok(calls(&info, &[command]))
+    }
+
+    /// Whether it lets a write pass within `limit`. The question has a connection of its own, because a pause blocks that.
+    pub(crate) async fn takes_writes(&self, limit: Duration) -> bool {
+        let probe = async {
+            let conn = Conn::open(&self.node, limit).await.ok()?;
+            // A script without flags waits for a pause, but a server that is full or cannot save runs it.
+            let replies = conn.leased.lock().await.write(&[Request::new(&["EVAL", "return 1", "0"])]).await.ok()?;
+            replies.first().map(|reply| reply.starts_with(b":"))
+        };
+        timeout(limit, probe).await == Ok(Some(true))
     }
 
     /// The databases that have keys, each with their number.
@@ -341,6 +355,12 @@ impl Server {
     fn report(&self, info: &str, asked: Instant) -> Result<Report> {
         self.replicas.report(info, asked).with_context(|| format!("`{}` is a replica now", self.name))
     }
+}
+
+/// See [`Server::calls`].
+fn calls(info: &str, commands: &[&str]) -> u64 {
+    let count = |line: &str, name| line.split([':', ',']).find_map(|field| field.strip_prefix(name)?.parse::<u64>().ok()).unwrap_or(0);
+    statistics(info, commands).map(|line| count(line, "calls=").saturating_sub(count(line, "failed_calls="))).fold(0, u64::wrapping_add)
 }
 
 /// The lines of `info` about the commands whose names begin like one of `commands`.
