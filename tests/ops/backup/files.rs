@@ -107,7 +107,7 @@ fn a_snapshot_gives_the_servers_own_dumps_however_it_is_cut_and_no_damage_passes
 fn several_snapshots_are_merged_and_their_keys_are_selected_and_counted() {
     let (server, target) = (Server::start(Flavor::Valkey, &[]), Shards::cluster(Flavor::Redis7, 3));
     let (mut client, operator) = (server.client(), Operator::of(&target));
-    ["MSET a new other 1 __weft:u 1", "SELECT 3", "SET b 3"].into_iter().for_each(|command| client.must_ok(command));
+    ["MSET a old other 1 __weft:u 1", "SELECT 3", "SET b 3"].into_iter().for_each(|command| client.must_ok(command));
     // As Redis 2.4 wrote them: a string, one that has expired, a sorted set and a zipmap.
     let old =
         b"REDIS0002\xfe\0\0\x01a\x03old\xfd\x09\0\0\0\0\x01e\x01v\x03\x01z\x02\x01m\x031.5\x01n\xfe\x09\x01h\x07\x01\x01f\x01\0v\xff\xff";
@@ -115,15 +115,38 @@ fn several_snapshots_are_merged_and_their_keys_are_selected_and_counted() {
     fs::write(operator.path("old.aof"), [&old[..], b"*1\r\n$7\r\nFLUSHDB\r\n"].concat()).unwrap();
     operator.must_fail("restore --from old.rdb --from old.aof", "old.aof goes on behind its snapshot");
     let printed = operator.must_run(&format!("restore --from old.rdb {} --db 0 --match ? --match _*", saved(&server)));
-    assert!(
-        printed.contains("3 keys restored, 1 expired, 3 left out") && printed.contains("1 key is left out because a later file has it"),
-        "{printed}"
-    );
+    assert!(printed.contains("3 keys restored, 1 expired, 3 left out") && !printed.contains("warning"), "{printed}");
     let weft = Weft::start(&target);
-    for (question, answer) in [("GET a", "new"), ("ZSCORE z n", "inf"), ("HGET h f", "v")] {
+    for (question, answer) in [("GET a", "old"), ("ZSCORE z n", "inf"), ("HGET h f", "v")] {
         weft.client().must_bulk(question, answer);
     }
     weft.client().must_int("DBSIZE", 3);
+}
+
+#[test]
+fn snapshots_that_disagree_are_refused() {
+    let target = Shards::fixed(Flavor::main(), 2);
+    let operator = Operator::of(&target);
+    let servers = [Server::start(Flavor::Redis7, &["--set-max-intset-entries", "0"]), Server::start(Flavor::Valkey, &[])];
+    let restore = |options: &str| format!("restore --from {} {}{options}", saved(&servers[0]), saved(&servers[1]));
+    for server in &servers {
+        server.client().must_int("SADD same 3 1 2", 3);
+    }
+    for writes in [["SET k 1", "SET k 2"], ["SET k 1", "SET k 1 EX 9999"]] {
+        for (server, write) in servers.iter().zip(writes) {
+            server.client().must_ok(write);
+        }
+        for options in ["", " --live", " --dry-run"] {
+            operator.must_fail(&restore(options), "different values or expiry times for `k` in database 0");
+        }
+    }
+    for (number, server) in servers.iter().enumerate() {
+        let library = format!("#!lua name=lib\nredis.register_function('f', function() return {number} end)");
+        server.client().must_bulk(&["FUNCTION", "LOAD", &library], "lib");
+    }
+    operator.must_fail(&restore(" --match same"), "different code for the library `lib`");
+    assert!(target.client_keys().is_empty());
+    assert!(operator.must_run(&restore(" --match same --live")).contains("1 key restored"));
 }
 
 #[test]

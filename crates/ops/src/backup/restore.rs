@@ -7,6 +7,7 @@
 //!
 //! Empty shards are written behind a `seal`, and shards that serve through a `proxy`.
 
+mod conflicts;
 mod input;
 mod log;
 mod needs;
@@ -159,7 +160,7 @@ impl Restore<'_> {
             proxy::Socket::reserve()?;
         }
 
-        let needs = Needs::read(&self.input, &self.plan, &self.order.selection, &servers).await?;
+        let needs = Needs::read(&self.input, &self.plan, self.order, &servers).await?;
         if let Some(db) = needs.trial.databases.last().filter(|db| **db >= config.topology.databases().into()) {
             bail!("the backup has keys in database {db}, and `databases` of this file is {}", config.topology.databases());
         }
@@ -291,12 +292,6 @@ impl Restore<'_> {
                 Step::Other(Record::End(_)) => break,
                 Step::Other(_) => {}
             }
-        }
-        if repeated > 0 {
-            say(&format!(
-                "warning: {} too",
-                counted(repeated, "key is left out because a later file has it", "keys are left out because a later file has them")
-            ));
         }
         let mut wanted = Vec::from_iter(plan.written().filter_map(|(db, key, draft)| Some((db, key, draft?))));
         let skipped = plan.written().count() - wanted.len();

@@ -64,7 +64,15 @@ impl Input {
     }
 }
 
-impl Records<'_> {
+impl<'a> Records<'a> {
+    /// The name of the file that the last record is from, if that is an RDB file.
+    pub(super) fn rdb_file(&self) -> Option<&'a str> {
+        match self {
+            Self::Backup(_) => None,
+            Self::Rdb(snapshots) => snapshots.files.first().map(|(name, _)| name.as_str()),
+        }
+    }
+
     /// The next record. It gives [`Record::End`] only if all files are whole.
     pub(super) fn next(&mut self) -> Result<Record> {
         match self {

@@ -12,7 +12,8 @@ use weft_redis::resp::{Request, ServerError, Value};
 use weft_shards::topology::layout::key_text;
 use weft_txn::internal_keys;
 
-use super::Selection;
+use super::Order;
+use super::conflicts::Conflicts;
 use super::input::Input;
 use super::log::{Log, Step};
 use super::output::has_expired;
@@ -41,8 +42,13 @@ struct Share {
 }
 
 impl Needs {
-    /// Reads `input` through for the keys of `selection`.
-    pub(super) async fn read(input: &Input, plan: &Plan, selection: &Selection, servers: &Servers) -> Result<Self> {
+    /// Reads `input` through for the keys of `order`.
+    ///
+    /// # Errors
+    /// RDB files disagree on one.
+    pub(super) async fn read(input: &Input, plan: &Plan, order: &Order, servers: &Servers) -> Result<Self> {
+        let selection = &order.selection;
+        let mut conflicts = Conflicts::default();
         let mut this = Self { trial: Trial::default(), keys: 0, shares: vec![Share::default(); servers.all.len()] };
         let (mut log, progress, mut reported) =
             (Log::new(input, &plan.lacking)?, Progress::new("bytes compared with the target", input.len, None), 0);
@@ -50,6 +56,12 @@ impl Needs {
         loop {
             match log.next().await? {
                 Step::State(space, entry) => {
+                    if let Some(file) = log.records.rdb_file()
+                        && let Some(db) = plan.repeated_in(space, &entry.key)
+                        && selection.has(db, &entry.key)
+                    {
+                        conflicts.note_key(db, &entry, file)?;
+                    }
                     let is_written = |db: &u32| selection.has(*db, &entry.key) && !has_expired(&entry) || plan.replay.uses(*db, &entry.key);
                     if let Some(db) = plan.final_database(space, &entry, log.position).filter(is_written) {
                         this.keys += 1;
@@ -62,6 +74,11 @@ impl Needs {
                 Step::Write(write) => {
                     if let Some(draft) = plan.draft(&write.keys[0].1, log.position) {
                         raise(&mut this.shares[servers.owner(draft.beside)?].request, longest(&write.words), &write.keys[0].1.1);
+                    }
+                }
+                Step::Other(Record::Library(name, text)) if !order.is_live => {
+                    if let Some(file) = log.records.rdb_file() {
+                        conflicts.note_library(&name, &text, file)?;
                     }
                 }
                 Step::Other(Record::End(_)) => break,

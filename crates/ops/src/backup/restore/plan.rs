@@ -140,6 +140,12 @@ impl Plan {
         self.database(&name).filter(|_| is_last && !entry.dump.is_empty())
     }
 
+    /// The database of `key`, if it may have more than one step.
+    pub(super) fn repeated_in(&self, space: usize, key: &Bytes) -> Option<u32> {
+        let name = (space, key.clone());
+        self.database(&name).filter(|_| self.numbers.contains_key(&name))
+    }
+
     /// Where the step at `position` is applied to `name`, if it is needed to rebuild a key.
     pub(super) fn draft(&self, name: &Name, position: u64) -> Option<Draft<'_>> {
         let number = *self.numbers.get(name)?;
