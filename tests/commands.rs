@@ -35,4 +35,4 @@ mod sort;
 mod tracking;
 mod users;
 mod values;
-mod write_back;
+pub(crate) mod write_back;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, value_parser};
-use weft_ops::Reading;
 use weft_ops::backup::{Order, Selection};
+use weft_ops::{Accepted, Reading};
 
 use super::paths;
 use super::source::Source;
@@ -31,13 +31,17 @@ pub(super) struct BackupArgs {
     /// How to read the keys and their changes
     #[arg(long, value_name = "HOW", value_enum, default_value_t, conflicts_with = "verify")]
     read: Reading,
+    /// Continue even if these checks fail, and leave out what they protect
+    #[arg(long, value_name = "CHECK,...", value_delimiter = ',', value_parser = ["compactions", "indexes"], conflicts_with = "verify")]
+    accept: Vec<String>,
 }
 
 impl BackupArgs {
     pub(super) fn run(self) -> Result<()> {
         match &self.to {
             Some(to) => {
-                self.source.run(|config| weft_ops::backup::backup(config, to, self.rate, Duration::from_millis(self.hold_ms), self.read))
+                let hold = Duration::from_millis(self.hold_ms);
+                self.source.run(|config| weft_ops::backup::backup(config, to, self.rate, hold, self.read, Accepted::of(&self.accept)))
             }
             None => weft_ops::backup::verify(&self.verify.unwrap_or_default(), self.rate),
         }
@@ -66,6 +70,9 @@ pub(super) struct RestoreArgs {
     /// Maximum keys to write per second [default: 0, no limit]
     #[arg(long, value_name = "KEYS")]
     rate: Option<u64>,
+    /// Continue even if these checks fail, and lose what they protect; `room` counts only with --live
+    #[arg(long, value_name = "CHECK,...", value_delimiter = ',', value_parser = ["compactions", "indexes", "room"])]
+    accept: Vec<String>,
 }
 
 impl RestoreArgs {
@@ -77,6 +84,7 @@ impl RestoreArgs {
             is_live: self.live,
             is_dry_run: self.dry_run,
             rate: self.rate,
+            accepted: Accepted::of(&self.accept),
             serve: |config, stop| Box::pin(weft_proxy::server::serve_within(config, stop)),
         };
         self.source.run(|config| weft_ops::backup::restore(config, &order))

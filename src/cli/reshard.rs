@@ -1,6 +1,7 @@
 //! The arguments of `weft reshard`.
 
 use clap::{ArgGroup, Args, value_parser};
+use weft_ops::Accepted;
 use weft_ops::reshard::{Order, Pace};
 use weft_settings::affinity::{Edit, Entry};
 use weft_settings::config::{Config, SentinelConfig, StaticShard, TopologyConfig};
@@ -57,6 +58,10 @@ pub(super) struct ReshardArgs {
     /// Also delete existing keys of the moving slots that are on the wrong shard
     #[arg(long, conflicts_with_all = ["status", "pause", "forget"])]
     delete_strays: bool,
+    /// Continue even if these checks fail, and lose what they protect
+    #[arg(long, value_name = "CHECK,...", value_delimiter = ',', value_parser = ["compactions", "indexes", "room"])]
+    #[arg(conflicts_with_all = ["status", "pause", "forget"])]
+    accept: Vec<String>,
 }
 
 impl ReshardArgs {
@@ -78,7 +83,8 @@ impl ReshardArgs {
                 affinity: Edit::new(self.affinity, self.remove_affinity),
             }),
         };
-        weft_ops::reshard::run(config, order, Pace { rate: self.rate, hold_ms: self.hold_ms, deletes_strays: self.delete_strays })
+        let accepted = Accepted::of(&self.accept);
+        weft_ops::reshard::run(config, order, Pace { rate: self.rate, hold_ms: self.hold_ms, deletes_strays: self.delete_strays, accepted })
     }
 }
 

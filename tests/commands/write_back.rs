@@ -179,7 +179,7 @@ fn the_copy_of_a_hash_whose_fields_have_all_expired_is_no_key() {
 }
 
 /// The module of `series.c`, which the first test that needs it builds.
-static SERIES: LazyLock<String> = LazyLock::new(|| {
+pub(crate) static SERIES: LazyLock<String> = LazyLock::new(|| {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("series.so");
     // The rename is atomic, since another run of the tests may load the module at this moment.
     let new = path.with_extension(std::process::id().to_string());

@@ -2,7 +2,9 @@
 
 mod harm;
 mod link;
+mod modules;
 mod replicas;
+mod room;
 mod writes;
 
 use crate::ops::backup::instant::{behind_wire, held_before_cut};

@@ -20,7 +20,7 @@ pub(crate) fn venv(program: &str) -> Command {
 pub(crate) fn library(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.so"));
     // The rename is atomic, since another run of the tests may load the library at this moment.
-    let new = path.with_extension(std::process::id().to_string());
+    let new = path.with_extension(format!("{}-{:?}", std::process::id(), std::thread::current().id()));
     let source = in_tests(&format!("support/{name}.c"));
     let built = Command::new("cc").args(["-shared", "-fPIC", "-O2", "-o"]).arg(&new).arg(source).status().expect("cc; run `make test-all`");
     assert!(built.success());

@@ -24,15 +24,16 @@ use self::baseline::Baseline;
 use self::cut::Backup;
 use self::file::Folder;
 pub use self::restore::{Order, Selection, restore, verify};
-use crate::copier::{Method, Reading, Servers};
+use crate::copier::{Accepted, Method, Reading, Servers};
 use crate::job::{self, Lasting, Retries, say};
 
 /// Writes a backup of the shards of `config` into the folder `to`. It reads at most `rate` keys in a second, and holds writes for at most
 /// `hold` at a time.
 ///
 /// # Errors
-/// The folder has a backup or cannot take one, a shard loses data, or the shards fail for long. The folder has no new backup then.
-pub fn backup(config: &Config, to: &Path, rate: Option<u64>, hold: Duration, reading: Reading) -> Result<()> {
+/// The folder has a backup or cannot take one, the shards have something that it cannot hold and whose loss is not `accepted`, a shard loses
+/// data, or the shards fail for long. The folder has no new backup then.
+pub fn backup(config: &Config, to: &Path, rate: Option<u64>, hold: Duration, reading: Reading, accepted: Accepted) -> Result<()> {
     job::run(async {
         let (start, topology) = (Instant::now(), find_shards(config).await?);
         let (servers, folder) = (connect(config, &topology, NAME).await?, Folder::claim(to)?);
@@ -47,7 +48,7 @@ pub fn backup(config: &Config, to: &Path, rate: Option<u64>, hold: Duration, rea
                 if !std::mem::take(&mut is_first) {
                     baseline = Baseline::take(reconnect(&baseline).await?).await;
                 }
-                Backup::begin(reconnect(&baseline), &method, &topology, &folder).await?.complete(rate, hold).await
+                Backup::begin(reconnect(&baseline), &method, &topology, &folder, accepted).await?.complete(rate, hold).await
             };
             match attempt.await {
                 Ok(summary) => break Ok(summary),

@@ -10,6 +10,7 @@
 //!
 //! An attempt fails when a shard has another server, which may lack copies or changes, and at a SWAPDB.
 
+mod accepted;
 mod busy;
 mod code;
 mod entry;
@@ -17,11 +18,13 @@ mod filter;
 mod follower;
 mod link;
 mod method;
+mod modules;
 mod pieces;
 mod prune;
 mod psync;
 mod read;
 mod replicas;
+mod room;
 mod scan;
 mod server;
 mod servers;
@@ -38,6 +41,7 @@ use anyhow::{Result, bail};
 use bytes::Bytes;
 use weft_shards::topology::layout::key_text;
 
+pub use self::accepted::Accepted;
 pub(crate) use self::busy::busiest;
 pub(crate) use self::code::Code;
 pub(crate) use self::entry::{Entry, is_refusal_of_dump};
@@ -45,6 +49,8 @@ pub(crate) use self::filter::Filter;
 use self::follower::Follower;
 pub(crate) use self::method::Method;
 pub use self::method::Reading;
+pub(crate) use self::modules::{Indexes, rule_refusal};
+pub(crate) use self::room::{Full, Room, Tolerance, bytes_to_write};
 pub(crate) use self::scan::Scan;
 use self::server::Role;
 pub(crate) use self::server::{HEARTBEAT, Lagging, OUTAGE_MAX, Server};

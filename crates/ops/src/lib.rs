@@ -10,6 +10,6 @@ mod listen;
 pub mod migrate;
 pub mod reshard;
 
-pub use copier::Reading;
+pub use copier::{Accepted, Reading};
 pub use declare_lost::declare_lost;
 pub use listen::{listen, read_log};

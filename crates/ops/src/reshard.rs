@@ -7,6 +7,7 @@
 mod check;
 mod copy;
 mod inventory;
+mod preflight;
 mod presence;
 mod sample;
 mod step;
@@ -23,6 +24,7 @@ use weft_shards::topology::layout::{Change, Head, KEY, Layout};
 use weft_shards::topology::{Topology, connect_shard};
 
 use self::sample::Distribution;
+use crate::copier::Accepted;
 use crate::fleet::{Fleet, proxies};
 use crate::job::{self, Lasting, Retries, Share, counted, new_attempt, say};
 
@@ -54,6 +56,8 @@ pub struct Pace {
     pub hold_ms: Option<u64>,
     /// Whether to delete keys of the moving slots that lie on the wrong shard and are no copies. It counts only for this run.
     pub deletes_strays: bool,
+    /// What may be lost. It counts only for this run.
+    pub accepted: Accepted,
 }
 
 /// Carries out `order` at the shards of `config`, and prints its progress.
@@ -154,6 +158,7 @@ async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result
     for shard in &change.add {
         admit(fleet, shard, &mut runs).await.with_context(|| format!("cannot add `{}` at {}", shard.name, shard.address))?;
     }
+    preflight::check(fleet, &planned, pace.accepted).await.context("the reshard has not begun")?;
     fleet.decide(&layout, &Pace { hold_ms: pace.hold_ms.or(Some(HOLD_MS)), ..pace }.of(planned.for_mover(mover))).await?;
     // A proxy with clients reads the layout once a second, and only one that has connections can be waited for.
     presence::during(fleet, &Share::whole(), sleep(Duration::from_millis(1200))).await;
@@ -195,7 +200,7 @@ async fn carry_out(fleet: &Fleet, mut mover: u64, pace: Pace, job: &Share) -> Re
                 fleet.reconnect();
                 fleet.decide(&layout, &layout.for_mover(next)).await?;
             }
-            step::carry_out(fleet, next, pace.deletes_strays, job, &keys).await
+            step::carry_out(fleet, next, pace, job, &keys).await
         };
         let outcome = attempt.await;
         has_failed = outcome.is_err();

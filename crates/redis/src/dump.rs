@@ -24,7 +24,7 @@ mod writer;
 pub use content::Content;
 pub use formats::{Format, format};
 pub use memory::memory;
-pub use payload::{is_empty_hash, is_same, is_time_series};
+pub use payload::{is_compacted_series, is_empty_hash, is_same, is_time_series};
 pub use snapshot::{Item, Snapshot};
 pub use stream::has_groups;
 pub use writer::{checksum, of_string, with_field_times, with_footer};

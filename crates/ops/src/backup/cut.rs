@@ -26,7 +26,7 @@ use super::file::{Folder, Record};
 use super::log::{Log, lock_set_of};
 use super::pause::Pause;
 use super::pending;
-use crate::copier::{Code, Copier, Method, Server, Servers, busiest, clients_keys};
+use crate::copier::{Accepted, Code, Copier, Indexes, Method, Server, Servers, busiest, clients_keys};
 use crate::job::{Lasting, Share, counted, say, unix_ms};
 
 /// Why a cut does not count. The keys that it has copied stay good for the next one.
@@ -42,6 +42,7 @@ pub(super) struct Backup<'a> {
     copier: Copier,
     log: Log<'a>,
     code: Code,
+    accepted: Accepted,
     /// A key that lies where clients do not find it.
     stray: Rc<RefCell<Option<Vec<u8>>>>,
 }
@@ -53,11 +54,14 @@ impl<'a> Backup<'a> {
         method: &Method<'_>,
         topology: &'a Topology,
         folder: &'a Folder,
+        accepted: Accepted,
     ) -> Result<Self> {
         let switches = topology.register().map(|register| register.layout().switches);
         let (mut source, stray) = (connect.await?, Rc::<RefCell<Option<Vec<u8>>>>::default());
         await_moves(&mut source).await?;
         source.ask_owners().await?;
+        source.may_drop_rules = accepted.compactions;
+        ensure_no_indexes(&mut source, accepted).await?;
         // A server that withholds the pause says so before the long part.
         source.each(async |_, server| server.call(&["CLIENT", "PAUSE", "0", "WRITE"]).await).await?;
         let found = Rc::clone(&stray);
@@ -71,7 +75,7 @@ impl<'a> Backup<'a> {
         let mut code = Code::default();
         code.read(&mut source).await?;
         let log = Log::new(folder.writer()?, &source);
-        Ok(Self { topology, switches, copier: Copier::new(source, method).await?, log, code, stray })
+        Ok(Self { topology, switches, copier: Copier::new(source, method).await?, log, code, accepted, stray })
     }
 
     /// Makes the file whole. Returns what to tell of it. After a failure of the shards, the folder keeps what was read.
@@ -107,6 +111,7 @@ impl<'a> Backup<'a> {
         let (mut longest, mut tries) = (Duration::ZERO, 0);
         loop {
             self.code.read(&mut self.copier.source).await?;
+            ensure_no_indexes(&mut self.copier.source, self.accepted).await?;
             await_moves(&mut self.copier.source).await?;
             let pause = Pause::prepare(&mut self.copier.source).await?;
             self.copier.catch_up(&mut self.log, hold).await?.map_or(Ok(()), Err)?;
@@ -170,6 +175,15 @@ impl<'a> Backup<'a> {
         ensure!(stored.iter().filter_map(|text| Layout::parse(text.text()?)).all(|layout| layout.switches <= switches), "keys have moved");
         Ok(())
     }
+}
+
+/// Fails if `source` has a search index, unless its loss is `accepted`.
+async fn ensure_no_indexes(source: &mut Servers, accepted: Accepted) -> Result<()> {
+    if accepted.indexes {
+        return Ok(());
+    }
+    source.look().await?;
+    Indexes::of(source).await?.ensure_none()
 }
 
 /// Returns when Redis moves no slots in one piece. A pause would cancel that.

@@ -47,9 +47,9 @@ use self::shift::Shift;
 use self::target::Target;
 use super::connect;
 use super::file::Record;
-use crate::copier::{Code, Entry, Servers, busiest};
+use crate::copier::{Accepted, Code, Entry, Room, Servers, Tolerance, busiest};
 use crate::fleet::proxies;
-use crate::job::{self, Lasting, Share, counted, new_attempt, say};
+use crate::job::{self, Lasting, Share, new_attempt, say};
 
 /// What to restore, and how.
 #[derive(Debug)]
@@ -64,6 +64,8 @@ pub struct Order {
     pub is_dry_run: bool,
     /// The most keys to write in a second.
     pub rate: Option<u64>,
+    /// What may be lost.
+    pub accepted: Accepted,
     /// Starts the proxy through which a restore replaces live keys and repeats transactions.
     pub serve: proxy::Serve,
 }
@@ -152,6 +154,7 @@ impl Restore<'_> {
             bail!("another `weft restore` works at these shards, from {}", other.address);
         }
         let sealed = seal::find(&mut servers).await?;
+        self.ensure_no_indexes()?;
         self.learn_commands(&mut servers).await?;
         self.plan.select(&self.order.selection)?;
         if is_live { self.plan.replay.ensure_declared() } else { ensure_empty(&mut servers, &sealed).await }?;
@@ -160,21 +163,41 @@ impl Restore<'_> {
             proxy::Socket::reserve()?;
         }
 
-        let needs = Needs::read(&self.input, &self.plan, self.order, &servers).await?;
+        let needs = Needs::read(&self.input, &self.plan, self.order, &mut servers).await?;
         if let Some(db) = needs.trial.databases.last().filter(|db| **db >= config.topology.databases().into()) {
             bail!("the backup has keys in database {db}, and `databases` of this file is {}", config.topology.databases());
         }
-        // The keys that a server has may be replaced.
-        needs.ensure_memory(&servers, |at, server| {
-            server.number(if is_live || sealed[at] { "used_memory_startup" } else { "used_memory" })
-        })?;
+        let mut room = Room::new(&servers, self.tolerance());
+        for (at, server) in servers.all.iter().enumerate() {
+            needs.ensure_memory(at, server, !is_live && sealed[at], &mut room)?;
+        }
         let dump_bytes_max = needs.try_lengths(!is_live, async || connect(config, &topology, &name).await).await?;
         needs.trial.judge(&mut servers).await?;
         self.keys = needs.keys;
         if !is_live && !self.order.is_dry_run {
             claim(config, &mut servers, layout.as_ref(), &sealed).await?;
         }
-        Ok((Target::new(servers, dump_bytes_max), layout))
+        Ok((Target::new(servers, dump_bytes_max, room), layout))
+    }
+
+    /// Fails if RDB files have data of modules outside of keys. A live restore leaves that of the target alone, like its functions.
+    fn ensure_no_indexes(&self) -> Result<()> {
+        match self.plan.module_data.first() {
+            Some(kind) if !self.order.is_live && !self.order.accepted.indexes => bail!(
+                "cannot restore what the module of `{kind}` keeps outside of keys, such as search indexes; \
+                 pass --accept indexes, and create them again"
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    /// No server may evict the seal, or a draft, on which later writes would build a wrong value.
+    fn tolerance(&self) -> Tolerance {
+        if self.order.is_live && !self.needs_drafts() { Tolerance::of(self.order.accepted.room) } else { Tolerance::None }
+    }
+
+    fn needs_drafts(&self) -> bool {
+        self.plan.written().any(|(.., draft)| draft.is_some()) || self.plan.replay.keys().next().is_some()
     }
 
     /// Asks `servers` about the commands of the backup, and plans again if they lack one, or know the keys of a module's.
@@ -221,7 +244,12 @@ impl Restore<'_> {
     async fn replace(&self, target: &mut Target) -> Result<Counts> {
         let is_draft = |key: &Bytes| internal_keys::is_draft(key);
         target.clear(is_draft).await.context("nothing is restored")?;
-        let written = proxy::through(self.order.serve, self.config, async |proxy| self.write_live(target, proxy).await).await;
+        target.has_clients = true;
+        let write = async |proxy: &mut MultiplexedConnection| {
+            let counts = self.write_live(target, proxy).await?;
+            target.ensure_no_evictions().await.map(|()| counts)
+        };
+        let written = proxy::through(self.order.serve, self.config, write).await;
         if written.is_err() {
             let _ = target.clear(is_draft).await;
         }
@@ -230,8 +258,7 @@ impl Restore<'_> {
 
     /// Writes through `proxy`. If that needs drafts, the doctor finds them by one key, should this process die.
     async fn write_live(&self, target: &mut Target, proxy: &mut MultiplexedConnection) -> Result<Counts> {
-        let needs_drafts = self.plan.written().any(|(.., draft)| draft.is_some()) || self.plan.replay.keys().next().is_some();
-        if !needs_drafts {
+        if !self.needs_drafts() {
             return self.write(target, Some(proxy)).await;
         }
         let key = live_restore_key();

@@ -32,6 +32,15 @@ impl Entry {
         dump::format(&self.dump)
     }
 
+    /// Less than the key takes at a server.
+    pub(crate) fn memory(&self) -> u64 {
+        // No compression is better than LZF's 88 to 1, whatever a damaged value claims.
+        let stored = dump::memory(&self.dump).min(88 * self.dump.len());
+        // A server may pack what was a table.
+        let value = if self.format().is_some_and(Format::is_hash_table) { stored / 3 } else { stored };
+        (self.key.len() + value + KEY_BYTES) as u64
+    }
+
     /// The checksum that ends its DUMP.
     pub(crate) fn checksum(&self) -> [u8; 8] {
         self.dump.last_chunk().copied().unwrap_or_default()
@@ -63,6 +72,9 @@ impl Entry {
 pub(crate) fn is_refusal_of_dump(error: &[u8]) -> bool {
     ["DUMP payload", "Bad data format"].iter().any(|words| memchr::memmem::find(error, words.as_bytes()).is_some())
 }
+
+/// What a server needs for a key at the least, beyond the length of a DUMP.
+const KEY_BYTES: usize = 8;
 
 /// The default of `proto-max-bulk-len`. A server closes the connection at a longer argument.
 const DUMP_BYTES_MAX: usize = 512 * 1024 * 1024;

@@ -108,6 +108,7 @@ impl Follower {
                 count += entries.len() as u64;
                 note_progress(entries.len());
                 progress.advance(of_clients, entries.len()).await;
+                source.ensure_no_rules(db, &entries).await?;
                 sink.put(db, entries).await?;
             }
         }
@@ -128,6 +129,7 @@ impl Follower {
                 let (mut entries, offsets) = source.read_between(db, &mut keys).await?;
                 self.pass(&offsets, db, entries.iter().map(|entry| &entry.key), source, sink).await?;
                 entries.retain(|entry| self.calm.remove(db, &entry.key) && self.stale.remove(db, &entry.key));
+                source.ensure_no_rules(db, &entries).await?;
                 sink.put(db, entries).await?;
             }
         }

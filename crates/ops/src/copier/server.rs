@@ -20,6 +20,7 @@ use weft_shards::upstream::{Leased, Node};
 use super::busy;
 use super::read::LARGE_BYTES;
 use super::replicas::{NoReplica, Replicas};
+use super::room::Memory;
 use crate::job::{Lasting, say};
 
 /// A replica of this primary has not confirmed in time. The copies are as good as before.
@@ -245,6 +246,17 @@ impl Server {
             replies.first().map(|reply| reply.starts_with(b":"))
         };
         timeout(limit, probe).await == Ok(Some(true))
+    }
+
+    /// Its memory at the last look.
+    pub(crate) fn memory(&self) -> Memory {
+        Memory::read(&self.name, &self.info)
+    }
+
+    /// Its memory now.
+    pub(super) async fn ask_memory(&mut self) -> Result<Memory> {
+        let info = self.text(&["INFO", "memory", "stats"]).await?;
+        Ok(Memory::read(&self.name, &info))
     }
 
     /// The databases that have keys, each with their number.

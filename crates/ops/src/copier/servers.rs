@@ -42,6 +42,8 @@ pub(crate) struct Servers {
     pub(crate) databases: BTreeSet<u32>,
     /// How many databases they have, if the other side may have more.
     pub(crate) database_count: Option<u16>,
+    /// Whether a time series may be copied from them without its compaction rules.
+    pub(crate) may_drop_rules: bool,
     pub(super) effort: Effort,
     /// The server that had each slot of a cluster when they were asked. Empty for static shards.
     owners: Vec<usize>,
@@ -96,6 +98,7 @@ impl Servers {
             changed: HashSet::new(),
             databases,
             database_count: None,
+            may_drop_rules: false,
             effort: Effort::default(),
             owners: Vec::new(),
             refused: HashSet::new(),

@@ -188,6 +188,7 @@ impl Tracker {
     async fn copy(&mut self, db: u32, mut keys: Vec<Bytes>, source: &mut Servers, sink: &mut impl Sink) -> Result<()> {
         while !keys.is_empty() {
             let entries = source.read(db, &mut keys).await?;
+            source.ensure_no_rules(db, &entries).await?;
             // A server tells of a flush at once. A key that was read behind one proves nothing about it.
             source.note_changes()?;
             entries.iter().try_for_each(|entry| self.note(db, entry, source))?;

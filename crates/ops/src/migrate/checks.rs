@@ -14,13 +14,13 @@ use weft_shards::topology::{ServerFacts, Topology, cluster_map, introduce};
 
 use super::mover::run_of;
 use super::{Terms, migration};
-use crate::copier::{Copier, Method, Server, Servers, Trial};
+use crate::copier::{Copier, Indexes, Method, Server, Servers, Trial};
 use crate::fleet::Fleet;
 use crate::fleet::proxies::{self, Connection};
 use crate::job::{Lasting, Progress, Retries, say};
 
 /// The checks that an operator may overrule.
-pub const ACCEPTABLE: [&str; 6] = ["affinity", "databases", "deletions", "room", "strays", "writers"];
+pub const ACCEPTABLE: [&str; 8] = ["affinity", "compactions", "databases", "deletions", "indexes", "room", "strays", "writers"];
 
 /// A server to migrate to.
 #[derive(Clone, Debug)]
@@ -70,12 +70,9 @@ pub(super) async fn begin(fleet: &Fleet, terms: &Terms) -> Result<()> {
 pub(super) async fn before_switch(fleet: &Fleet, terms: &Terms) -> Result<()> {
     proxies::all(fleet).await?;
     let layout = fleet.layout();
+    let mut standby = fleet.connect(&migration(&layout)?.standby, NAME).await?;
     // Before a cluster, such a weft reads no layout.
-    proxies::at(&mut fleet.connect(&migration(&layout)?.standby, NAME).await?)
-        .await?
-        .iter()
-        .flatten()
-        .try_for_each(Connection::ensure_recent)?;
+    proxies::at(&mut standby).await?.iter().flatten().try_for_each(Connection::ensure_recent)?;
     let writers = fleet.writers(!terms.accepts("writers")).await?.into_iter();
     let writers = writers.map(|finding| Finding {
         severity: Fatal,
@@ -83,7 +80,9 @@ pub(super) async fn before_switch(fleet: &Fleet, terms: &Terms) -> Result<()> {
         remedy: "point them at weft, or pass --accept writers",
         ..finding
     });
-    let selected = selected(&mut fleet.connect(&layout.serving(), NAME).await?, &migration(&layout)?.standby).await?;
+    let mut serving = fleet.connect(&layout.serving(), NAME).await?;
+    let selected = selected(&mut serving, &migration(&layout)?.standby).await?;
+    ensure_indexes(&mut serving, &mut standby, terms).await.context("clients stay where they are")?;
     judge(writers.chain(selected), terms).context("clients stay where they are")
 }
 
@@ -111,6 +110,9 @@ async fn check(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<Side> {
     findings.extend([selected(&mut source, &side).await?, affinity(fleet, &side), room(&source, &target), modules].into_iter().flatten());
     findings.extend(offered(&fleet.register.file, &side, databases).into_iter().chain(notifications(&mut source, &mut target).await));
     judge(findings, terms)?;
+    ensure_indexes(&mut source, &mut target, terms).await?;
+    source.may_drop_rules = terms.accepts("compactions");
+    source.search_for_rules().await?;
     if needs_trial {
         trial(fleet, layout, terms).await?.judge(&mut target).await?;
     }
@@ -121,7 +123,8 @@ async fn check(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<Side> {
 async fn trial(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<Trial> {
     let (method, retries) = (Method::new(&fleet.config.upstream, terms.reading), Retries::default());
     loop {
-        let source = fleet.connect(&layout.serving(), NAME).await?;
+        let mut source = fleet.connect(&layout.serving(), NAME).await?;
+        source.may_drop_rules = terms.accepts("compactions");
         let (mut trial, progress) = (Trial::default(), Progress::new("keys checked for their types", source.sum(Server::size), terms.rate));
         let read = async { Copier::new(source, &method).await?.copy_all(&mut trial, &progress).await };
         match read.await {
@@ -245,18 +248,34 @@ fn affinity(fleet: &Fleet, target: &Side) -> Option<Finding> {
         .then(|| Fatal.of("affinity", "the file has `affinity` rules, and a cluster places keys only by hash tags", meaning, remedy))
 }
 
-/// Whether a server of `target` is too small for its share of the slots.
+/// Fails if `standby` is too small for another copy of `serving`.
+pub(super) fn ensure_room(serving: &Servers, standby: &Servers, terms: &Terms) -> Result<()> {
+    judge(room(serving, standby).filter(|finding| finding.severity == Fatal && !terms.accepts("room")), terms)
+}
+
+/// Whether a server of `target` is too small for its share of the slots. The keys that it has are earlier copies.
 fn room(source: &Servers, target: &Servers) -> Option<Finding> {
-    let spare = ["used_memory_startup", "mem_not_counted_for_evict", "mem_replication_backlog", "mem_clients_normal"];
-    let data = source.sum(|server| spare.iter().fold(server.number("used_memory"), |used, name| used.saturating_sub(server.number(name))));
-    target.all.iter().find_map(|server| {
-        let limit = ["maxmemory", "total_system_memory"].iter().map(|name| server.number(name)).find(|limit| *limit > 0)?;
+    let data = source.sum(|server| server.memory().data);
+    let findings = target.all.iter().filter_map(|server| {
+        let memory = server.memory().emptied();
         let slots = Slot::all().filter(|slot| target.map.owner(*slot) == Some(server.shard)).count();
-        let (needed, free) = (data / Slot::all().count() as u64 * slots as u64, limit.saturating_sub(server.number("used_memory")));
-        let problem = format!("`{}` has room for {} MiB, and its share is about {} MiB", server.name, free >> 20, needed >> 20);
-        (needed > free)
-            .then(|| Fatal.of("room", problem, "it would refuse or evict keys", "raise maxmemory, add servers, or pass --accept room"))
-    })
+        let problem = memory.shortage(data / Slot::all().count() as u64 * slots as u64)?;
+        Some(if memory.is_cache() {
+            Warning.of("room", problem, "it will evict keys, as its policy allows", "raise maxmemory, or add servers")
+        } else {
+            Fatal.of("room", problem, "it would refuse or evict keys", "raise maxmemory, add servers, or pass --accept room")
+        })
+    });
+    findings.max_by_key(|finding| finding.severity == Fatal)
+}
+
+/// Fails if a server of `target` lacks a search index of `source`.
+async fn ensure_indexes(source: &mut Servers, target: &mut Servers, terms: &Terms) -> Result<()> {
+    if terms.accepts("indexes") {
+        return Ok(());
+    }
+    let indexes = Indexes::of(source).await?;
+    target.each(async |_, server| indexes.ensure_at(server).await).await.map(drop)
 }
 
 fn modules(source: &Servers, target: &Servers) -> Option<Finding> {

@@ -15,7 +15,7 @@ use weft_routing::slot_map::Mode;
 use weft_shards::topology::layout::{Head, Layout};
 
 use super::standby::Standby;
-use crate::copier::{CHANGES_MAX, Code, Copier, Method, Server, Servers, Successor};
+use crate::copier::{CHANGES_MAX, Code, Copier, Method, Room, Server, Servers, Successor, Tolerance};
 use crate::fleet::switch::Copies;
 use crate::job::{Lasting, Progress, say};
 
@@ -35,8 +35,8 @@ pub(super) struct Mirror<'a> {
     expired_before_switch: u64,
     /// How many commands of consumers the standby has run.
     consumed: u64,
-    /// How many keys the standby may have evicted; `None` for any number.
-    evicted: Option<u64>,
+    /// Notices when the standby evicts copies.
+    room: Room,
     /// The bypasses that are not told yet, and some keys that they may be about.
     bypassed: u64,
     suspects: Vec<Bytes>,
@@ -61,26 +61,19 @@ pub(super) async fn prune(serving: &mut Servers, standby: &mut Servers, progress
 
 impl<'a> Mirror<'a> {
     /// The standby is tracked, and has got `code` before.
-    pub(super) async fn new(serving: Servers, mut standby: Standby, method: &'a Method<'a>, code: Code, may_evict: bool) -> Result<Self> {
-        let (expired, consumed, evicted) = (expired(&standby.servers), standby.consumed(), (!may_evict).then(|| evicted(&standby.servers)));
-        standby.may_evict = may_evict;
+    pub(super) async fn new(
+        serving: Servers,
+        mut standby: Standby,
+        method: &'a Method<'a>,
+        code: Code,
+        tolerance: Tolerance,
+    ) -> Result<Self> {
+        let (expired, consumed) = (expired(&standby.servers), standby.consumed());
+        let room = Room::new(&standby.servers, tolerance);
         standby.servers.hear().await?;
         let (copier, touched) = (Copier::new(serving, method).await?, std::mem::take(&mut standby.servers.changed));
         let (successor, expired_before_switch, bypassed, suspects) = Default::default();
-        Ok(Self {
-            method,
-            copier,
-            standby,
-            successor,
-            code,
-            touched,
-            expired,
-            expired_before_switch,
-            consumed,
-            evicted,
-            bypassed,
-            suspects,
-        })
+        Ok(Self { method, copier, standby, successor, code, touched, expired, expired_before_switch, consumed, room, bypassed, suspects })
     }
 
     /// Copies every key once.
@@ -90,7 +83,9 @@ impl<'a> Mirror<'a> {
         for server in &mut self.standby.servers.all {
             self.copier.save(server).await?;
         }
-        self.copy_changes().await
+        self.copy_changes().await?;
+        self.standby.servers.look().await?;
+        self.room.ensure_all_kept(&self.standby.servers)
     }
 
     /// See [`Copier::follow`].
@@ -98,7 +93,7 @@ impl<'a> Mirror<'a> {
         self.successor = None;
         self.hear_standby().await?;
         if self.touched.len() > CHANGES_MAX {
-            self.mend();
+            self.mend().await?;
         }
         self.copier.follow(&mut self.standby).await
     }
@@ -118,7 +113,8 @@ impl<'a> Mirror<'a> {
     /// Goes on after a switch, as soon as no failover can take that back.
     pub(super) async fn reverse(&mut self) -> Result<()> {
         self.copier.reverse(&mut self.standby.servers, self.successor.take()).await?;
-        (self.expired, self.evicted) = (self.expired_before_switch, self.evicted.map(|_| evicted(&self.standby.servers)));
+        self.expired = self.expired_before_switch;
+        self.room.restart(&self.standby.servers);
         self.consumed = self.standby.consumed();
         let (serving, standby) = tokio::join!(self.copier.source.await_replicas(), self.standby.servers.await_replicas());
         serving.and(standby)?;
@@ -153,8 +149,7 @@ impl<'a> Mirror<'a> {
         self.standby.servers.look().await?;
         let before = expired(&self.standby.servers);
         self.standby.servers.hear().await?;
-        let full = || Lasting("the servers that get the copies have evicted keys; give them memory, or pass --accept room".into());
-        ensure!(self.evicted.is_none_or(|count| count == evicted(&self.standby.servers)), full());
+        self.room.ensure_all_kept(&self.standby.servers)?;
         let heard = std::mem::take(&mut self.standby.servers.changed);
         let after = expired(&self.standby.servers);
         let explained = after.saturating_sub(self.expired).min(heard.len() as u64);
@@ -176,9 +171,26 @@ impl<'a> Mirror<'a> {
     }
 
     /// Has the next round copy the touched keys again.
-    fn mend(&mut self) {
+    async fn mend(&mut self) -> Result<()> {
+        self.forget_evicted().await?;
         self.copier.source.databases.extend(&self.standby.servers.databases);
         self.copier.copy_again(std::mem::take(&mut self.touched));
+        Ok(())
+    }
+
+    /// Leaves out the touched keys that a full cache lacks. Copying them again would only evict others, without end.
+    async fn forget_evicted(&mut self) -> Result<()> {
+        let servers = &mut self.standby.servers;
+        let memories = servers.all.iter().map(Server::memory);
+        let is_full = Vec::from_iter(memories.map(|memory| memory.is_cache() && self.room.evictions(&memory) > 0));
+        let mut absent = Vec::from_iter(self.touched.iter().filter(|key| servers.owner(key).is_ok_and(|at| is_full[at])).cloned());
+        for db in servers.databases.clone() {
+            absent = servers.absent(db, absent).await?;
+        }
+        for key in &absent {
+            self.touched.remove(key);
+        }
+        Ok(())
     }
 
     /// After a switch, the changes and the counts of commands at the standby begin here.
@@ -205,7 +217,7 @@ impl Copies for Mirror<'_> {
         self.copy_code().await?;
         self.replicate().await?;
         self.hear_standby().await?;
-        self.mend();
+        self.mend().await?;
         let refusal = self.copier.catch_up(&mut self.standby, hold).await?;
         if refusal.is_none() && self.successor.is_some() {
             // After a long way to catch up this takes a while too, in which clients write more.
@@ -218,7 +230,7 @@ impl Copies for Mirror<'_> {
     async fn finish(&mut self, fenced: &Layout) -> Result<Option<u64>> {
         self.expired_before_switch = expired(&self.copier.source);
         self.hear_standby().await?;
-        self.mend();
+        self.mend().await?;
         let is_exact = self.copier.finish(&mut self.standby).await?;
         self.copy_code().await?;
         let (serving, standby) =
@@ -226,6 +238,7 @@ impl Copies for Mirror<'_> {
         serving.and(standby)?;
         self.replicate().await?;
         self.pass_own_writes().await?;
+        self.room.ensure_all_kept(&self.standby.servers)?;
         Ok(is_exact.then_some(0))
     }
 }
@@ -248,10 +261,6 @@ async fn ensure_current(servers: &mut Servers, fenced: &Layout) -> Result<()> {
 fn expired(servers: &Servers) -> u64 {
     let names = ["expired_keys", "expired_subkeys", "expired_fields", "evicted_keys"];
     names.iter().map(|name| servers.sum(|server| server.number(name))).fold(0, u64::wrapping_add)
-}
-
-fn evicted(servers: &Servers) -> u64 {
-    servers.sum(|server| server.number("evicted_keys"))
 }
 
 const SUSPECTS_MAX: usize = 1000;

@@ -11,8 +11,8 @@ use weft_shards::topology::layout::{Layout, Migration, Side, Standing};
 
 use super::mirror::{Mirror, prune};
 use super::standby::{Standby, gone_max};
-use super::{POLL, Terms, migration};
-use crate::copier::{Code, Lagging, Method, OUTAGE_MAX, Server, Servers, busiest};
+use super::{POLL, Terms, checks, migration};
+use crate::copier::{Code, Lagging, Method, OUTAGE_MAX, Server, Servers, Tolerance, busiest};
 use crate::fleet::switch::{Spoilt, change_over};
 use crate::fleet::{Fleet, proxies};
 use crate::job::{Lasting, Retries, Share, counted, new_attempt, say, unix_ms};
@@ -83,6 +83,7 @@ impl Attempt<'_> {
         if let Some(server) = guarded.and_then(|(at_ms, runs)| serving.all.iter().find(|server| has_forgotten(server, *at_ms, runs))) {
             bail!(loss(format!("`{}` has restarted without an append-only file, and may have lost keys", server.name)));
         }
+        checks::ensure_room(&serving, &other, terms)?;
         let counting = async { Ok(self.fleet.count_keys(&serving).await) };
         let keys = self.reporting(Some(&BEGINS), counting).await?;
         if whole.is_none() {
@@ -105,7 +106,7 @@ impl Attempt<'_> {
         let progress = checking.pass("earlier copies checked", copies, terms.rate);
         self.reporting(Some(&progress), prune(&mut serving, &mut other, &progress, false)).await?;
         let progress = copying.pass("keys copied", keys, terms.rate);
-        let mirror = Mirror::new(serving, Standby::new(other, guarded.is_some()), self.method, code, terms.accepts("room"));
+        let mirror = Mirror::new(serving, Standby::new(other, guarded.is_some()), self.method, code, Tolerance::of(terms.accepts("room")));
         let mut mirror = self.reporting(Some(&progress), mirror).await?;
         self.reporting(Some(&progress), mirror.copy_all(&progress)).await?;
         mirror.standby.is_guarded = !terms.accepts("deletions");
@@ -116,6 +117,7 @@ impl Attempt<'_> {
     async fn connect(&self, side: &Side) -> Result<Servers> {
         let name = format!("{NAME}{}", self.mover);
         let mut servers = self.fleet.connect(side, &name).await?;
+        servers.may_drop_rules = self.terms.accepts("compactions");
         let connections = proxies::at(&mut servers).await?;
         self.report(|_| {}).await?;
         for (server, connections) in servers.all.iter_mut().zip(connections) {

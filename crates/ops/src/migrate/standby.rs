@@ -31,8 +31,6 @@ pub(super) struct Standby {
     pub(super) grouped: HashSet<(u32, Bytes)>,
     /// Pairs of a key that a write has used, and another that it has changed; see [`spread`](Self::spread).
     derived: HashSet<[Bytes; 2]>,
-    /// Whether the operator has accepted that any key may be evicted.
-    pub(super) may_evict: bool,
     /// How many commands of consumers the mover has run itself.
     consumed: u64,
 }
@@ -56,7 +54,6 @@ impl Standby {
             has_expiring_fields: false,
             grouped: HashSet::new(),
             derived: HashSet::new(),
-            may_evict: false,
             consumed: 0,
         }
     }
@@ -74,7 +71,7 @@ impl Standby {
 
     /// The waves for `writes`. The steps of a key keep their order.
     fn plan(&mut self, writes: &[Write]) -> Result<Vec<Vec<Step>>> {
-        let evicts = self.may_evict && self.servers.all.iter().any(|server| server.field("maxmemory_policy").starts_with("allkeys"));
+        let evicts = self.servers.all.iter().any(|server| server.field("maxmemory_policy").starts_with("allkeys"));
         let (mut waves, mut delayed) = (Vec::<Vec<Step>>::new(), HashMap::<&[u8], usize>::new());
         for (index, write) in writes.iter().enumerate() {
             let keys = Vec::from_iter(write.keys());

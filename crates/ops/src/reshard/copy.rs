@@ -13,7 +13,10 @@ use weft_shards::topology::layout::{Layout, Phase, Step, key_text};
 
 use super::inventory;
 use super::sample::Distribution;
-use crate::copier::{BATCH, Code, Copier, Entry, Method, Reading, Scan, Server, Servers, Sink, Wanted, is_refusal_of_dump};
+use crate::copier::{
+    Accepted, BATCH, Code, Copier, Entry, Indexes, Method, Reading, Room, Scan, Server, Servers, Sink, Tolerance, Wanted, bytes_to_write,
+    is_refusal_of_dump,
+};
 use crate::fleet::Fleet;
 use crate::fleet::switch::Copies;
 use crate::job::{Lasting, Progress, Share, counted, key_cost, say};
@@ -28,6 +31,10 @@ pub(super) struct StepCopy {
     switches: u64,
     mover: Bytes,
     rate: Option<u64>,
+    accepted: Accepted,
+    room: Room,
+    /// How many copies it has written.
+    written: u64,
 }
 
 /// The same while it hears of changes at the sources.
@@ -39,12 +46,16 @@ pub(super) struct Following<'a> {
 }
 
 impl StepCopy {
-    pub(super) async fn new(fleet: &Fleet, layout: &Layout, step: &Step) -> Result<Self> {
+    pub(super) async fn new(fleet: &Fleet, layout: &Layout, step: &Step, accepted: Accepted) -> Result<Self> {
         let [before, after] = [layout, &layout.switched(0)].map(|layout| layout.map(&fleet.register.file.affinity));
         let involved = layout.members.iter().filter(|member| step.involves(&member.name));
         let all = try_join_all(involved.map(|member| fleet.lease(&member.name))).await?;
+        let servers = Servers::new(before, all, Box::new(|_, _, _| false));
         Ok(Self {
-            servers: Servers::new(before, all, Box::new(|_, _, _| false)),
+            room: Room::new(&servers, Tolerance::of(accepted.room)),
+            servers,
+            accepted,
+            written: 0,
             step: step.clone(),
             after,
             switches: layout.switches,
@@ -125,6 +136,14 @@ impl StepCopy {
         Ok(())
     }
 
+    /// Deletes the copies at once, so that they do not take the memory that clients need. `layout` is from before the switch.
+    pub(super) async fn withdraw(&mut self, layout: &Layout) {
+        self.rate = None;
+        if let Err(error) = self.purge(layout, Share::whole()).await {
+            say(&format!("warning: the copies stay until --resume or --cancel: {error:#}"));
+        }
+    }
+
     /// Deletes all keys of the step at `shards` that belong elsewhere in `layout`, whoever has put them there.
     pub(super) async fn sweep(&mut self, layout: &Layout, shards: &[String], share: Share) -> Result<()> {
         let progress = share.pass("keys searched for strays", self.size_of(shards), self.rate);
@@ -162,9 +181,9 @@ impl StepCopy {
         let moves: Wanted =
             Box::new(move |before, shard, key| owner(&step, before, key) == Some(shard) && owner(&step, &after, key) != Some(shard));
         let sources = try_join_all(self.step.sources.iter().map(|name| fleet.lease(name))).await?;
-        let mut copier =
-            Copier::new(Servers::new(self.servers.map.clone(), sources, moves), &Method::new(&fleet.config.upstream, Reading::Scan))
-                .await?;
+        let mut sources = Servers::new(self.servers.map.clone(), sources, moves);
+        sources.may_drop_rules = self.accepted.compactions;
+        let mut copier = Copier::new(sources, &Method::new(&fleet.config.upstream, Reading::Scan)).await?;
         let progress = share.pass("keys copied or passed over", copier.source.sum(Server::size), self.rate);
         let copied = copier.copy_all(self, &progress).await?;
         for target in self.targets() {
@@ -220,6 +239,19 @@ impl StepCopy {
         Ok(())
     }
 
+    /// Fails if `entries` could make `target` evict a key.
+    async fn ensure_room(&mut self, target: ShardId, entries: &[Entry]) -> Result<()> {
+        let needed: u64 = entries.iter().map(bytes_to_write).sum();
+        if needed == 0 {
+            return Ok(());
+        }
+        self.written += entries.len() as u64;
+        // Any batch may make the inventory's table grow. A key that was written several times has one entry.
+        let listed = self.written.min(self.size_of(&self.step.sources));
+        let at = self.servers.position(Some(target))?;
+        self.room.ensure_spare(&mut self.servers.all[at], needed + INVENTORY_GROWTH_BYTES * listed).await
+    }
+
     fn targets(&self) -> Vec<ShardId> {
         self.step.targets.iter().filter_map(|name| self.servers.map.shard_named(name)).collect()
     }
@@ -242,6 +274,7 @@ impl Sink for StepCopy {
             ways.entry(source.zip(target).context("a key has no target")?).or_default().push(entry);
         }
         for ((source, target), mut entries) in ways {
+            self.ensure_room(target, &entries).await?;
             let (from, bytes_max) = (self.server(source)?.name.clone(), self.server(target)?.dump_bytes_max());
             for large in entries.extract_if(.., |entry| entry.dump.len() > bytes_max) {
                 for command in large.commands(true) {
@@ -266,6 +299,14 @@ impl Copies for Following<'_> {
     }
 
     async fn catch_up(&mut self, hold: Duration) -> Result<Option<Lasting>> {
+        if !self.copy.accepted.indexes {
+            self.copier.source.look().await?;
+            self.copy.servers.look().await?;
+            let indexes = Indexes::of(&mut self.copier.source).await?;
+            for target in self.copy.targets() {
+                indexes.ensure_at(self.copy.server(target)?).await?;
+            }
+        }
         self.copy.replicate().await?;
         self.copier.catch_up(self.copy, hold).await
     }
@@ -283,6 +324,10 @@ impl Copies for Following<'_> {
         }
         self.copy.replicate().await?;
         self.copy.servers.look().await?;
+        for target in self.copy.targets() {
+            let memory = self.copy.server(target)?.memory();
+            self.copy.room.ensure_kept(&memory)?;
+        }
         Ok(is_exact.then_some(self.copied))
     }
 }
@@ -303,6 +348,9 @@ fn words(entries: &[Entry], has_refused: bool) -> Vec<Bytes> {
     }
     words
 }
+
+/// A set that doubles its table allocates two pointers for each member.
+const INVENTORY_GROWTH_BYTES: u64 = 16;
 
 const WRITE: &str = concat!(include_str!("attempt.lua"), include_str!("write.lua"));
 const DELETE: &str = concat!(include_str!("attempt.lua"), include_str!("delete.lua"));

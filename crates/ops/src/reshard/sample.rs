@@ -81,7 +81,7 @@ fn by_slots(layout: &Layout) -> Layout {
 }
 
 /// The first keys of database `db`. SCAN lists keys in the order of a hash that has nothing to do with slots, so they are a fair sample.
-async fn first_keys(server: &mut Server, db: u32) -> Result<Vec<Bytes>> {
+pub(super) async fn first_keys(server: &mut Server, db: u32) -> Result<Vec<Bytes>> {
     let progress = Progress::new("keys sampled", 0, None);
     let mut scan = Scan::new(&["SCAN"], &[], server).await?.within(Some(db));
     let mut keys = Vec::new();

@@ -1,24 +1,25 @@
 //! One step of a reshard, through its [phases](Phase).
 
-use anyhow::Result;
+use anyhow::{Error, Result};
 use weft_settings::affinity;
 use weft_shards::topology::layout::{Layout, Phase, ranges_text};
 
 use super::copy::StepCopy;
 use super::sample::Distribution;
-use super::{inventory, progress};
-use crate::copier::busiest;
+use super::{Pace, inventory, progress};
+use crate::copier::{Full, busiest};
 use crate::fleet::Fleet;
 use crate::fleet::proxies::attentive;
 use crate::fleet::switch::change_over;
 use crate::job::{Share, say};
 
 /// Carries out the present step. If there is none, decides what follows. Fails unless the layout names `mover`.
-pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool, job: &Share, keys: &Distribution) -> Result<()> {
+pub(super) async fn carry_out(fleet: &Fleet, mover: u64, pace: Pace, job: &Share, keys: &Distribution) -> Result<()> {
+    let Pace { deletes_strays, accepted, .. } = pace;
     let mut layout = fleet.own(mover)?;
     fleet.spread(&layout).await?;
     let Some(step) = layout.step().cloned() else { return go_on(fleet, &layout).await };
-    let mut copier = StepCopy::new(fleet, &layout, &step).await?;
+    let mut copier = StepCopy::new(fleet, &layout, &step, accepted).await?;
     // Proxies have to hide copies before there are any.
     attentive(fleet, &layout).await?;
     let mut has_inventory = inventory::exists(fleet, &layout, &step).await?;
@@ -39,7 +40,11 @@ pub(super) async fn carry_out(fleet: &Fleet, mover: u64, deletes_strays: bool, j
         if !std::mem::replace(&mut has_inventory, true) {
             inventory::renew(fleet, &layout, Some(&step)).await?;
         }
-        let (switched, paused_for) = change_over(fleet, mover, &mut copier.copy_all(fleet, copying).await?).await?;
+        let switch = async { change_over(fleet, mover, &mut copier.copy_all(fleet, copying).await?).await }.await;
+        if switch.as_ref().is_err_and(Error::is::<Full>) {
+            copier.withdraw(&layout).await;
+        }
+        let (switched, paused_for) = switch?;
         say(&format!("clients were held for {} ms; {}", paused_for.as_millis(), progress(&switched)));
         layout = switched;
         fleet.spread(&layout).await?;

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::formats::FOOTER_BYTES;
+use super::reader::Reader;
 use super::{Content, Format, format};
 
 /// Whether two payloads hold the same value.
@@ -28,6 +29,30 @@ pub fn is_time_series(payload: &[u8]) -> bool {
         return false;
     };
     (0..9).map(|letter| LETTERS[(id >> (58 - 6 * letter)) as usize & 63]).eq(*b"TSDB-TYPE")
+}
+
+/// Whether `payload` holds a time series that is the destination of a compaction rule. A snapshot tells that, and a DUMP does not.
+pub fn is_compacted_series(payload: &Bytes) -> bool {
+    is_time_series(payload) && has_source(payload) == Some(true)
+}
+
+fn has_source(series: &Bytes) -> Option<bool> {
+    const UNSIGNED: u64 = 2;
+    const DOUBLE: u64 = 4;
+    const STRING: u64 = 5;
+    let mut reader = Reader::of_value(series)?;
+    let version = reader.length()? & 1023;
+    // The flag follows the name, three settings, the last sample, the number of samples and, from version 3 on, the duplicate policy.
+    let fields_before = if version >= 3 { 8 } else { 7 };
+    for _ in 0..fields_before {
+        match reader.length()? {
+            UNSIGNED => _ = reader.length()?,
+            DOUBLE => _ = reader.take(8)?,
+            STRING => reader.skip_string()?,
+            _ => return None,
+        }
+    }
+    Some(version >= 2 && reader.length()? == UNSIGNED && reader.length()? == 1)
 }
 
 /// The type and the value.

@@ -39,6 +39,8 @@ pub(super) struct Snapshots<'a> {
     position: u64,
     time: u64,
     pub(super) warnings: BTreeSet<String>,
+    /// The types whose modules have data outside of keys.
+    pub(super) module_data: BTreeSet<String>,
 }
 
 impl Input {
@@ -103,9 +105,7 @@ impl Snapshots<'_> {
                 Some(Item::Aux { name, value }) if name == "ctime" => self.time = file::number(&value).unwrap_or(0).saturating_mul(1000),
                 Some(Item::Aux { name: field, value }) if field == "aof-base" && value == "1" => bail!(only_a_base(name)),
                 Some(Item::Aux { .. }) => {}
-                Some(Item::ModuleAux(kind)) => {
-                    self.warnings.insert(format!("what the module of `{kind}` keeps outside of keys, such as an index, is left out"));
-                }
+                Some(Item::ModuleAux(kind)) => _ = self.module_data.insert(kind),
                 Some(Item::End) => {
                     self.fill(name, file)?;
                     // `redis-cli --rdb -` cannot take the mark of the transfer's end back.

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
-use weft_redis::dump::{self, Content, Format};
+use weft_redis::dump::{self, Content};
 use weft_redis::resp::{Request, ServerError, Value};
 use weft_shards::topology::layout::key_text;
 use weft_txn::internal_keys;
@@ -19,7 +19,7 @@ use super::log::{Log, Step};
 use super::output::has_expired;
 use super::plan::Plan;
 use crate::backup::file::Record;
-use crate::copier::{Entry, Server, Servers, Trial, is_refusal_of_dump};
+use crate::copier::{BATCH, Entry, Room, Server, Servers, Trial, is_refusal_of_dump, rule_refusal};
 use crate::job::Progress;
 
 pub(super) struct Needs {
@@ -34,6 +34,8 @@ pub(super) struct Needs {
 struct Share {
     /// Less than its keys take, so that no restore is refused that would fit.
     memory: u64,
+    /// The part of that for keys which a live restore replaces.
+    replacing: u64,
     /// The bytes of the longest DUMP, and its key.
     dump: (usize, String),
     /// The same for what commands cannot divide: a request, and a string, which APPEND does not make longer than a word.
@@ -45,14 +47,15 @@ impl Needs {
     /// Reads `input` through for the keys of `order`.
     ///
     /// # Errors
-    /// RDB files disagree on one.
-    pub(super) async fn read(input: &Input, plan: &Plan, order: &Order, servers: &Servers) -> Result<Self> {
+    /// RDB files disagree on one, or it would lose a compaction rule.
+    pub(super) async fn read(input: &Input, plan: &Plan, order: &Order, servers: &mut Servers) -> Result<Self> {
         let selection = &order.selection;
         let mut conflicts = Conflicts::default();
         let mut this = Self { trial: Trial::default(), keys: 0, shares: vec![Share::default(); servers.all.len()] };
         let (mut log, progress, mut reported) =
             (Log::new(input, &plan.lacking)?, Progress::new("bytes compared with the target", input.len, None), 0);
         let mut drafted = HashSet::new();
+        let mut unasked = Vec::new();
         loop {
             match log.next().await? {
                 Step::State(space, entry) => {
@@ -65,10 +68,14 @@ impl Needs {
                     let is_written = |db: &u32| selection.has(*db, &entry.key) && !has_expired(&entry) || plan.replay.uses(*db, &entry.key);
                     if let Some(db) = plan.final_database(space, &entry, log.position).filter(is_written) {
                         this.keys += 1;
-                        this.note(db, &entry, servers.owner(&entry.key)?).memory += memory(&entry);
+                        this.note(db, &entry, servers.owner(&entry.key)?).memory += entry.memory();
+                        ensure!(order.accepted.compactions || !dump::is_compacted_series(&entry.dump), rule_refusal(db, &entry.key));
+                        if order.is_live && servers.databases.contains(&db) {
+                            unasked.push((db, Bytes::copy_from_slice(&entry.key), entry.memory()));
+                        }
                     } else if let Some(draft) = plan.draft(&(space, entry.key.clone()), log.position) {
                         this.note(0, &entry, servers.owner(draft.beside)?).memory +=
-                            if drafted.insert(draft.number) { memory(&entry) } else { 0 };
+                            if drafted.insert(draft.number) { entry.memory() } else { 0 };
                     }
                 }
                 Step::Write(write) => {
@@ -84,11 +91,15 @@ impl Needs {
                 Step::Other(Record::End(_)) => break,
                 Step::Other(_) => {}
             }
+            if unasked.len() >= BATCH {
+                this.note_replaced(&mut unasked, servers).await?;
+            }
             if log.records.position() > reported {
                 let before = std::mem::replace(&mut reported, log.records.position());
                 progress.advance((reported - before) as usize, 0).await;
             }
         }
+        this.note_replaced(&mut unasked, servers).await?;
         for (db, ..) in plan.written().filter(|(db, key, _)| plan.needs(*db, key, selection)) {
             this.keys += 1;
             this.trial.databases.insert(db);
@@ -97,13 +108,23 @@ impl Needs {
         Ok(this)
     }
 
-    /// Fails if a server lacks memory beside what it has `used`.
-    pub(super) fn ensure_memory(&self, servers: &Servers, used: impl Fn(usize, &Server) -> u64) -> Result<()> {
-        for (at, (server, Share { memory, .. })) in servers.all.iter().zip(&self.shares).enumerate() {
-            let (limit, name) = (server.number("maxmemory"), &server.name);
-            let free = limit.saturating_sub(used(at, server));
-            ensure!(limit == 0 || *memory <= free, "`{name}` needs more than {memory} bytes, and its `maxmemory` leaves {free}");
+    /// Fails if `server`, which is `at` this position, lacks memory. If it `is_cleared` first, its present keys do not count.
+    pub(super) fn ensure_memory(&self, at: usize, server: &Server, is_cleared: bool, room: &mut Room) -> Result<()> {
+        let Share { memory, replacing, .. } = self.shares[at];
+        room.ensure_fits(&server.memory().emptied(), memory)?;
+        if is_cleared { Ok(()) } else { room.ensure_fits(&server.memory(), memory.saturating_sub(replacing)) }
+    }
+
+    /// Finds out which of `keys` replace one at `servers`. Each comes with its database and its memory.
+    async fn note_replaced(&mut self, keys: &mut Vec<(u32, Bytes, u64)>, servers: &mut Servers) -> Result<()> {
+        for batch in keys.chunk_by(|one, other| one.0 == other.0) {
+            let names = Vec::from_iter(batch.iter().map(|(_, key, _)| key.clone()));
+            let absent: HashSet<Bytes> = servers.absent(batch[0].0, names).await?.into_iter().collect();
+            for (_, key, memory) in batch.iter().filter(|(_, key, _)| !absent.contains(key)) {
+                self.shares[servers.owner(key)?].replacing += memory;
+            }
         }
+        keys.clear();
         Ok(())
     }
 
@@ -168,15 +189,5 @@ fn longest(words: &[Bytes]) -> usize {
     words.iter().map(Bytes::len).max().unwrap_or(0)
 }
 
-fn memory(entry: &Entry) -> u64 {
-    // The target may pack what was a table. No compression is better than LZF's 88 to 1, whatever a damaged value claims.
-    let value =
-        dump::memory(&entry.dump).min(88 * entry.dump.len()) / if entry.format().is_some_and(Format::is_hash_table) { 3 } else { 1 };
-    (entry.key.len() + value + KEY_BYTES) as u64
-}
-
 /// The settings cannot be lower than a mebibyte.
 const SAFE_BYTES: usize = 1_000_000;
-
-/// What a server needs for a key at the least, beyond the length of a DUMP.
-const KEY_BYTES: usize = 8;

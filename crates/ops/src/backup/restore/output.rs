@@ -62,6 +62,7 @@ impl<'a> Output<'a> {
             self.progress.advance(entries.len(), entries.len()).await;
             match &mut self.proxy {
                 Some(proxy) => {
+                    target.ensure_room(&entries).await?;
                     proxy::put(db, &entries, proxy).await?;
                     self.announce(db, &entries);
                 }

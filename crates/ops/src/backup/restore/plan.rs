@@ -32,6 +32,8 @@ pub(super) struct Plan {
     pub(super) time: u64,
     pub(super) is_incomplete: bool,
     pub(super) warnings: BTreeSet<String>,
+    /// The types whose modules have data outside of keys in an RDB file.
+    pub(super) module_data: BTreeSet<String>,
     /// As in [`Log`], at its end.
     pub(super) commands: BTreeSet<Bytes>,
     pub(super) lacking: BTreeSet<Bytes>,
@@ -100,9 +102,12 @@ impl Plan {
                 progress.advance((reported - before) as usize, progress.page() as usize).await;
             }
         };
-        let warnings = if let Records::Rdb(snapshots) = log.records { snapshots.warnings } else { BTreeSet::new() };
+        if let Records::Rdb(snapshots) = log.records {
+            this.warnings = snapshots.warnings;
+            this.module_data = snapshots.module_data;
+        }
         let databases = log.spaces.iter().map(|((_, db), space)| (*space, *db)).collect();
-        Ok(Self { time, warnings, databases, commands: log.commands, unknown: log.unknown, lacking: lacking.clone(), ..this })
+        Ok(Self { time, databases, commands: log.commands, unknown: log.unknown, lacking: lacking.clone(), ..this })
     }
 
     /// Chooses the groups and the pending commands that `selection` needs.
