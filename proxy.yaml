@@ -40,9 +40,6 @@ isolation: strict
 # transactions: nothing passes a script, a MULTI or a command over shards; messages and pushes follow earlier writes.
 # all: every request, as on one Redis. none: only requests with a common key, as with a cluster client.
 pipeline_order: transactions
-# What happens to subscribers when weft's own subscription at a shard breaks, so that they may miss messages.
-# continue: they stay connected and are not told. disconnect: their connections are closed, as those to a Redis would be.
-subscriber_gap: continue
 # Where the reads of relaxed clients go, and those of clients that have sent READONLY: primary, replicas, or the nearest of them.
 read_from: primary
 # A replica answers only if it has all that its primary had so long ago, and all that the client has read or written.

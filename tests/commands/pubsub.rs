@@ -363,7 +363,9 @@ fn a_shard_that_comes_back_is_listened_to_again() {
         let (mut listener, mut publisher) = (weft.client(), weft.client());
         listener.must_reply(&format!("{subscribe} {channel}"), confirmation(&subscribe.to_lowercase(), &channel, 1));
         shards.server(shard).process().kill();
+        listener.must_be_closed();
         shards.server(shard).restart();
+        listener = counts::listener(&weft, &subscribe.to_lowercase(), &channel);
         eventually(PATIENCE, "somebody hears it again", || publisher.call(&[publish, &channel, "again"]) == 1.into());
         assert_eq!(listener.receive(), Reply::array([word, &channel, "again"]));
     }

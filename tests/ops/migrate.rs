@@ -97,6 +97,9 @@ fn what_clients_have_begun_goes_on_after_each_switch() {
         assert_eq!(blocked.receive(), Reply::array(["other", "job"]));
         watching.must_ok("MULTI");
         watching.must_reply("EXEC", Reply::NilArray);
+        subscriber.must_be_closed();
+        subscriber = scene.weft.client();
+        subscriber.call("SUBSCRIBE news");
         eventually(PATIENCE, "it is subscribed", || client.call("PUBLISH news now") == 1.into());
         assert_eq!(subscriber.receive(), Reply::array(["message", "news", "now"]));
         assert_eq!(scan_on(&mut client, page).len(), FILLED);

@@ -127,9 +127,9 @@ fn a_shard_comes_and_another_goes_and_no_client_notices() {
 }
 
 #[test]
-fn subscribers_whose_channel_gets_another_shard_can_be_disconnected() {
+fn subscribers_whose_channel_gets_another_shard_are_disconnected() {
     let (shards, new) = (Shards::fixed(Flavor::main(), 2), Server::start(Flavor::main(), &[]));
-    let weft = Weft::setup(&shards).set("subscriber_gap", "disconnect").start();
+    let weft = Weft::start(&shards);
     let [mut moved, mut notified, mut stayed] = std::array::from_fn(|_| weft.client());
     moved.call(&["SSUBSCRIBE", &moving("news")]);
     notified.call("SUBSCRIBE __keyevent@0__:del");
@@ -162,9 +162,13 @@ fn what_clients_have_begun_before_goes_on_afterwards() {
 
     must_reshard(&weft, &add(&new));
 
+    // It has heard no event of a copy.
+    subscriber.must_be_closed();
+    subscriber = weft.client();
+    subscriber.call("SUBSCRIBE __keyevent@0__:del");
     client.must_ok(&format!("SET {watched} v"));
     client.must_int(&format!("DEL {watched}"), 1);
-    assert_eq!(subscriber.receive(), Reply::array(["message", "__keyevent@0__:del", &watched]), "no event of a copy comes first");
+    assert_eq!(subscriber.receive(), Reply::array(["message", "__keyevent@0__:del", &watched]));
     let replies = queued.call("EXEC");
     let values: Vec<_> = replies.items().unwrap()[2].items().unwrap().iter().map(Reply::text).collect();
     assert_eq!(values, [Some("1".into()), None, Some("2".into())]);

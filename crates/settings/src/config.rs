@@ -72,8 +72,6 @@ pub struct Config {
     pub isolation: Isolation,
     /// Which requests of one connection take effect in their order.
     pub pipeline_order: PipelineOrder,
-    /// What happens to subscribers that may have missed messages.
-    pub subscriber_gap: SubscriberGap,
     /// Reading from replicas.
     pub replicas: ReplicaConfig,
     /// The shards, or where to learn of them.
@@ -104,7 +102,6 @@ impl Config {
             shutdown_delay: Duration::ZERO,
             isolation: Isolation::Strict,
             pipeline_order: PipelineOrder::Transactions,
-            subscriber_gap: SubscriberGap::Continue,
             replicas: ReplicaConfig::default(),
             topology,
             upstream: UpstreamConfig::default(),
@@ -279,16 +276,6 @@ pub enum PipelineOrder {
     All,
     /// No others, as with a cluster's client.
     None,
-}
-
-/// What happens to a subscriber when weft's own subscription at a shard breaks, so that it may miss messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum SubscriberGap {
-    /// It stays connected, and hears again when weft has subscribed again.
-    Continue,
-    /// Its connection is closed, as that to a server would be.
-    Disconnect,
 }
 
 /// The shards, or where to learn of them.

@@ -105,21 +105,24 @@ fn a_count_is_never_seen_halfway() {
 }
 
 #[test]
-fn counts_outlast_a_lost_connection_but_not_their_weft() {
+fn counts_outlast_neither_a_lost_connection_nor_their_weft() {
     let shards = Shards::fixed(Flavor::main(), 1);
     let mut wefts = [(); 2].map(|()| Weft::setup(&shards).set("workers", 1).start());
     let mut asker = wefts[1].client();
-    let _listeners = KINDS.map(|[subscribe, ..]| [0, 0, 0, 1, 1].map(|index| listener(&wefts[index], subscribe, "news")));
+    let subscribe = || KINDS.map(|[subscribe, ..]| [0, 0, 0, 1, 1].map(|index| listener(&wefts[index], subscribe, "news")));
+    let mut listeners = subscribe();
     let mut counts = || KINDS.map(|[.., question]| count(&mut asker, question, "news"));
     shards.servers()[0].client().must_int("CLIENT KILL TYPE pubsub", 2);
-    eventually(PATIENCE, "all count again", || counts() == [5, 5]);
+    listeners.as_flattened_mut().iter_mut().for_each(Client::must_be_closed);
+    let _listeners = subscribe();
+    eventually(PATIENCE, "only the new ones count", || counts() == [5, 5]);
     wefts[0].process().kill();
     eventually(PATIENCE, "those of the dead weft count no more", || counts() == [2, 2]);
 }
 
 #[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
 #[test]
-fn subscribers_of_a_shard_channel_follow_its_slot_while_others_keep_their_connection() {
+fn subscribers_of_a_shard_channel_return_at_its_new_node_while_others_keep_their_connection() {
     for flavor in [Flavor::Redis7, Flavor::Redis8, Flavor::Valkey] {
         let shards = Shards::cluster(flavor, 2);
         let wefts = [(); 2].map(|()| Weft::setup(&shards).set("workers", 1).believing_its_map().start());
@@ -130,6 +133,8 @@ fn subscribers_of_a_shard_channel_follow_its_slot_while_others_keep_their_connec
             || shards.servers()[0].client().call("CLIENT LIST TYPE pubsub").text().unwrap().split(' ').next().map(str::to_owned);
         let before = connection();
         Move::begin(&shards, &name, 0, 1).finish();
+        listeners.iter_mut().for_each(Client::must_be_closed);
+        listeners = [(); 3].map(|()| listener(&wefts[0], "ssubscribe", &name));
         eventually(PATIENCE, "all count at the new node", || count(&mut wefts[0].client(), "SHARDNUMSUB", &name) == 3);
         // Nothing has told this weft of the move.
         assert_eq!(count(&mut wefts[1].client(), "SHARDNUMSUB", &name), 3, "{flavor:?}");

@@ -1,11 +1,11 @@
-//! With `subscriber_gap: disconnect`, a subscriber gets every message or loses its connection. Those without a gap stay.
+//! A subscriber gets every message or loses its connection. Those without a gap stay.
 
 use super::counts::listener;
 use super::*;
 use crate::support::Move;
 
 fn start(shards: &Shards) -> Weft {
-    Weft::setup(shards).set("workers", 1).set("subscriber_gap", "disconnect").start()
+    Weft::setup(shards).set("workers", 1).start()
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn a_lost_connection_ends_the_subscribers_that_depend_on_it() {
         let mut again = listener(&weft, "subscribe", "news");
         former.must_int("PUBLISH news y", 1);
         assert_eq!(again.receive(), message("news", "y"));
-        eventually(PATIENCE, "the log tells of it", || weft.process().log().contains("subscriber_gap"));
+        eventually(PATIENCE, "the log tells of it", || weft.process().log().contains("may have missed messages"));
     }
 }
 

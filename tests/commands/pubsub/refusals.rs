@@ -61,18 +61,19 @@ fn a_user_without_rights_to_the_counting_channels_still_serves_all_subscribers()
 }
 
 #[test]
-fn a_subscription_that_is_refused_after_a_lost_connection_comes_back_and_silences_no_other() {
+fn a_subscription_that_is_refused_after_a_lost_connection_silences_no_other() {
     let (_shards, weft, mut server) = start(Flavor::main());
     let [mut news, mut secret] = ["news", "secret"].map(|name| [(); 2].map(|()| listener(&weft, "subscribe", name)));
     // The server closes the connection of a subscriber that loses a right.
     server.must_ok("ACL SETUSER default resetchannels &news &__weft:*");
+    news.iter_mut().chain(&mut secret).for_each(Client::must_be_closed);
     let mut client = weft.client();
-    eventually(PATIENCE, "the allowed channel is back", || count(&mut client, "NUMSUB", "news") == 2);
+    news = [(); 2].map(|()| listener(&weft, "subscribe", "news"));
     client.must_err("SUBSCRIBE secret", "NOPERM");
     client.must_int("PUBLISH news x", 2);
     news.iter_mut().for_each(|listener| assert_eq!(listener.receive(), message("news", "x")));
     server.must_ok("ACL SETUSER default allchannels");
-    eventually(PATIENCE, "the other is back", || count(&mut client, "NUMSUB", "secret") == 2);
+    secret = [(); 2].map(|()| listener(&weft, "subscribe", "secret"));
     client.must_int("PUBLISH secret y", 2);
     secret.iter_mut().for_each(|listener| assert_eq!(listener.receive(), message("secret", "y")));
 }

@@ -30,7 +30,7 @@ use weft_redis::resp::{Proto, elements};
 use weft_redis::slot::Slot;
 use weft_routing::route::is_hidden;
 use weft_routing::slot_map::Mode;
-use weft_settings::config::{Config, SubscriberGap};
+use weft_settings::config::Config;
 use weft_shards::topology::Topology;
 use weft_shards::upstream::{MessageSink, Subscriber, Topic, TopicKind, Upstreams, bulk_text};
 
@@ -51,7 +51,6 @@ pub(crate) struct Hub {
     census: Arc<SubscriberCounts>,
     /// A client is disconnected when more than this waits for it.
     output_bytes_max: usize,
-    gap: SubscriberGap,
     entries: RefCell<HashMap<Topic, Entry>>,
     echoes: RefCell<Echoes>,
     bodies: Bodies<Topic>,
@@ -101,7 +100,6 @@ impl Hub {
             topology,
             census,
             output_bytes_max: config.limits.client_output_bytes_max,
-            gap: config.subscriber_gap,
             entries: RefCell::default(),
             echoes: RefCell::default(),
             bodies: Bodies::new(budget),
@@ -239,7 +237,7 @@ impl Hub {
             self.find_homes(topic, entry);
             entry.listen(topic);
             if was_heard && !gaps::are_same(&before, &entry.sources(topic)) {
-                disconnected += self.report_gap(entry.all_listeners());
+                disconnected += gaps::disconnect(entry.all_listeners());
             }
         }
         gaps::log(disconnected);
@@ -420,7 +418,7 @@ impl MessageSink for Hub {
             if let Some(entry) = entries.get(topic)
                 && entry.sources(topic).iter().any(|source| std::ptr::eq(Rc::as_ptr(source), from))
             {
-                disconnected += self.report_gap(entry.all_listeners());
+                disconnected += gaps::disconnect(entry.all_listeners());
             }
         }
         gaps::log(disconnected);

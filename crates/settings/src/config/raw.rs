@@ -15,7 +15,6 @@ use super::tls::YesNo;
 use super::value::{Loose, Text};
 use super::{
     Isolation, LogFormat, LogLevel, MultiKey, PipelineOrder, RawLimits, RawSweep, RawTransactions, RawUpstream, ReadFrom, Secret, Spread,
-    SubscriberGap,
 };
 use crate::ring::{Distribution, Hash};
 
@@ -39,7 +38,6 @@ pub(super) struct RawConfig {
     pub(super) shutdown_delay_ms: Option<Loose<u64>>,
     pub(super) isolation: Option<Loose<Isolation>>,
     pub(super) pipeline_order: Option<Loose<PipelineOrder>>,
-    pub(super) subscriber_gap: Option<Loose<SubscriberGap>>,
     pub(super) read_from: Option<Loose<ReadFrom>>,
     pub(super) replica_lag_ms_max: Option<Loose<u64>>,
     pub(super) topology: Option<RawTopology>,
@@ -320,6 +318,11 @@ pub(super) fn shape_error(document: &str, file: &str, failure: &serde_yaml::Erro
     let known: Vec<&str> = expected.split('`').skip(1).step_by(2).collect();
     let word = found.split_once('`').and_then(|(_, rest)| rest.strip_suffix('`')).unwrap_or_default();
     match (found.split_once('`').map_or(found, |(kind, _)| kind).trim_end(), closest(word, &known)) {
+        ("unknown field", _) if word == "subscriber_gap" => fail(
+            word,
+            "no longer a setting: a subscriber that may have missed a message always loses its connection".into(),
+            "delete it".into(),
+        ),
         ("unknown field", _) if let Some(key) = misplaced(path, word) => {
             fail(&child(word), "not a key at this level".into(), format!("set `{key}`, which in a file is {}", nested(&key, "…")))
         }

@@ -24,7 +24,6 @@ pub(super) fn config(text: &str, file: &str, options: &Options) -> Result<Config
     Ok(Config {
         isolation: given(raw.isolation, Isolation::Strict),
         pipeline_order: given(raw.pipeline_order, PipelineOrder::Transactions),
-        subscriber_gap: given(raw.subscriber_gap, SubscriberGap::Continue),
         replicas: ReplicaConfig {
             read_from: given(raw.read_from, ReadFrom::Primary),
             lag_max: read.millis("replica_lag_ms_max", raw.replica_lag_ms_max, 20..=600_000, ReplicaConfig::default().lag_max)?,

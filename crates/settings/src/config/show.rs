@@ -36,7 +36,6 @@ impl Display for Config {
         writeln!(f, "shutdown_delay_ms: {}", self.shutdown_delay.as_millis())?;
         writeln!(f, "isolation: {}", word(self.isolation))?;
         writeln!(f, "pipeline_order: {}", word(self.pipeline_order))?;
-        writeln!(f, "subscriber_gap: {}", word(self.subscriber_gap))?;
         writeln!(f, "read_from: {}\nreplica_lag_ms_max: {}", word(self.replicas.read_from), self.replicas.lag_max.as_millis())?;
         writeln!(f, "topology:")?;
         match &self.topology {

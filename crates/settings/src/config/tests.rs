@@ -140,6 +140,10 @@ fn errors_of_shape_name_file_line_key_and_remedy() {
     for (text, expected) in [
         ("transactions:\n  leese_ms: 1", "3: transactions.leese_ms: unknown key; did you mean `lease_ms`?"),
         ("shutdown_delay: 5", "2: shutdown_delay: unknown key; did you mean `shutdown_delay_ms`?"),
+        (
+            "subscriber_gap: continue",
+            "2: subscriber_gap: no longer a setting: a subscriber that may have missed a message always loses its connection; delete it",
+        ),
         ("isolaton: strict", "2: isolaton: unknown key; did you mean `isolation`?"),
         ("log: {colour: red}", "2: log: unknown key; known here: level, format"),
         ("isolation: strickt", "2: isolation: `strickt` is not one of strict, relaxed; did you mean `strict`?"),

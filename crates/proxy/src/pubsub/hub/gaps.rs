@@ -1,28 +1,22 @@
-//! What happens to clients that may have missed messages: [`SubscriberGap`].
+//! Disconnects the clients that may have missed messages. With Redis, too, a subscriber gets every message or loses its connection.
 //!
 //! A topic has a gap when the subscription at one of its *sources* ends unasked, or when it gets other sources. A client that is
 //! disconnected for that gets no message from behind the gap, because the hub passes none to a killed client.
 
 use std::rc::Rc;
 
-use weft_settings::config::SubscriberGap;
 use weft_shards::upstream::Topic;
 
-use super::{Entry, Homes, Hub, Listener, may_be_notified};
+use super::{Entry, Homes, Listener, may_be_notified};
 
-impl Hub {
-    /// Notes that `listeners` may have missed messages. Returns how many of them this has disconnected.
-    pub(super) fn report_gap<'a>(&self, listeners: impl IntoIterator<Item = &'a Rc<Listener>>) -> usize {
-        if self.gap == SubscriberGap::Continue {
-            return 0;
-        }
-        let mut disconnected = 0;
-        for listener in listeners.into_iter().filter(|listener| !listener.client.is_killed()) {
-            listener.client.kill();
-            disconnected += 1;
-        }
-        disconnected
+/// Disconnects `listeners`, which may have missed messages. Returns how many of them were still connected.
+pub(super) fn disconnect<'a>(listeners: impl IntoIterator<Item = &'a Rc<Listener>>) -> usize {
+    let mut disconnected = 0;
+    for listener in listeners.into_iter().filter(|listener| !listener.client.is_killed()) {
+        listener.client.kill();
+        disconnected += 1;
     }
+    disconnected
 }
 
 impl Entry {
@@ -47,6 +41,6 @@ pub(super) fn are_same(before: &Homes, after: &Homes) -> bool {
 /// Logs that so many clients were `disconnected` for one gap.
 pub(super) fn log(disconnected: usize) {
     if disconnected > 0 {
-        tracing::warn!(clients = disconnected, "disconnected: subscribers that may have missed messages (subscriber_gap)");
+        tracing::warn!(clients = disconnected, "disconnected: subscribers that may have missed messages");
     }
 }

@@ -48,7 +48,7 @@ impl Hub {
             let _ = self.each(homes.len(), |at| if homes[at].has_passed(fences[at]) { Poll::Ready(Ok(())) } else { Poll::Pending }).await;
         };
         if timeout(patience, passed).await.is_err() {
-            gaps::log(self.report_gap([listener]));
+            gaps::log(gaps::disconnect([listener]));
         }
     }
 
