@@ -121,6 +121,35 @@ fn muted_requests_are_pipelined_and_stay_muted_when_they_are_sent_again() {
 }
 
 #[test]
+fn a_muted_request_that_weft_cannot_serve_ends_the_connection() {
+    let mut shards = Shards::fixed(Flavor::main(), 3);
+    let weft = Weft::setup(&shards).set("transactions.lease_ms", 100).set("transactions.lock_wait_timeout_ms", 200).start();
+    let [free, refusing, dead] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+    let locked = shards.key_on(0, "locked");
+    shards.lock(&locked, "1-1-1-1", 99_999_999_999_999);
+    shards.servers()[1].client().must_ok("CONFIG SET min-replicas-to-write 1");
+    shards.server(2).process().kill();
+    let requests = [
+        format!("OFF\r\nSET {dead} 1"),
+        format!("SKIP\r\nSET {dead} 1"),
+        format!("OFF\r\nINCR {free}\r\nSET {refusing} 1"),
+        format!("OFF\r\nINCR {locked}"),
+        format!("OFF\r\nMSET {free} 1 {dead} 1"),
+        format!("OFF\r\nMULTI\r\nINCR {free}\r\nINCR {refusing}\r\nEXEC"),
+        format!("OFF\r\nMULTI\r\nINCR {free}\r\nFLUSHALL\r\nEXEC"),
+        format!("OFF\r\nINCR {free}\r\nSET __weft:k 1"),
+    ];
+    for (number, request) in requests.iter().enumerate() {
+        let mut client = weft.client();
+        client.send_raw(format!("PING\r\nCLIENT REPLY {request}\r\nSET {{{free}}}later {number}\r\nCLIENT REPLY ON\r\n"));
+        assert_eq!(client.receive(), Reply::Simple("PONG".into()), "{request}");
+        client.must_be_closed();
+        let later = || weft.client().call(&format!("GET {{{free}}}later"));
+        eventually(PATIENCE, "the later write has run", || later().text() == Some(number.to_string()));
+    }
+}
+
+#[test]
 fn databases_are_apart_where_the_shards_have_several() {
     on_each(|stage| {
         let [x, y, z] = stage.keys();

@@ -13,6 +13,7 @@
 //! dropped. The scheduler tries all of them again when no direct request is in flight any more.
 //!
 //! A request is *muted* if CLIENT REPLY has turned its reply off. Its entry is like any other, until its reply would move to the output.
+//! If weft has failed to serve it, the output [ends](Writer::drop_muted) there.
 
 mod delayed;
 mod delivery;
@@ -33,6 +34,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use weft_metrics::{ONE_IN, WorkerMetrics, is_sampled};
+use weft_redis::resp::error_reply::is_failure_to_serve;
 use weft_redis::resp::{Proto, ReplyWriter};
 use weft_routing::plan::Pending;
 use weft_routing::route::Place;
@@ -209,7 +211,12 @@ impl Window {
         for piece in pieces {
             errors::count(&inner.counts, piece);
         }
-        let reply = if let [only] = pieces { only.clone() } else { pieces.concat().into() };
+        let reply = match pieces {
+            [only] => only.clone(),
+            // Only a failure matters then, also if it is that of one command of an EXEC.
+            _ if inner.entries[index].is_muted => pieces.iter().find(|piece| is_failure_to_serve(piece)).cloned().unwrap_or_default(),
+            _ => pieces.concat().into(),
+        };
         if reply.len() < LARGE_FRAME_BYTES {
             inner.writer.flow.note_small();
         } else {
@@ -271,10 +278,11 @@ impl Window {
         let mut reply = Vec::new();
         write(&mut reply);
         errors::count(&inner.counts, &reply);
-        if !inner.mutes {
-            inner.buffered += reply.len();
-            inner.entries.push_back(Entry::done(Bytes::from(reply)));
+        if inner.mutes {
+            return inner.mute(reply.into());
         }
+        inner.buffered += reply.len();
+        inner.entries.push_back(Entry::done(Bytes::from(reply)));
     }
 
     /// Like [`reply`](Self::reply), for a frame of `pieces` that exist already. They are not copied if they are large in all. Nothing may
@@ -287,6 +295,8 @@ impl Window {
         }
         if !inner.mutes {
             inner.writer.out.append_pieces(pieces);
+        } else if let Some(first) = pieces.first() {
+            inner.writer.drop_muted(first);
         }
     }
 
@@ -294,18 +304,16 @@ impl Window {
     pub(crate) fn reply_with(&self, pieces: impl IntoIterator<Item = Bytes>) {
         let mut inner = self.inner.borrow_mut();
         let is_output_next = inner.is_output_next();
-        let Inner { writer: Writer { out, flow, .. }, buffered, entries, counts, mutes, .. } = &mut *inner;
         for piece in pieces {
-            flow.note_exclusive(piece.len());
-            errors::count(counts, &piece);
-            if *mutes {
-                continue;
-            }
-            if is_output_next {
-                out.append(piece);
+            inner.writer.flow.note_exclusive(piece.len());
+            errors::count(&inner.counts, &piece);
+            if inner.mutes {
+                inner.mute(piece);
+            } else if is_output_next {
+                inner.writer.out.append(piece);
             } else {
-                *buffered += piece.len();
-                entries.push_back(Entry::done(piece));
+                inner.buffered += piece.len();
+                inner.entries.push_back(Entry::done(piece));
             }
         }
     }
@@ -452,6 +460,17 @@ impl Inner {
         }
         self.entries.push_back(Entry { state, class, place, is_muted: self.mutes, sent });
         ticket
+    }
+
+    /// Drops the `reply` that the session has for a muted request. A failure waits for the earlier replies, because it ends the output.
+    #[inline(never)]
+    fn mute(&mut self, reply: Bytes) {
+        if self.is_output_next() {
+            self.writer.drop_muted(&reply);
+        } else if is_failure_to_serve(&reply) {
+            self.buffered += reply.len();
+            self.entries.push_back(Entry { is_muted: true, ..Entry::done(reply) });
+        }
     }
 
     /// Whether a reply from the session has no earlier one to wait for.

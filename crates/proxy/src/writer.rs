@@ -20,6 +20,7 @@ use rustix::net::{SendFlags, Shutdown, send, shutdown};
 use tokio::io::{AsyncWrite, Interest};
 use tokio::net::tcp::OwnedWriteHalf;
 use weft_metrics::{Counter, WorkerMetrics};
+use weft_redis::resp::error_reply;
 use weft_settings::tls::TlsSession;
 
 pub(crate) use self::fan_out::{BODY_BYTES_MIN, Bodies, Message};
@@ -152,6 +153,18 @@ impl Writer {
     pub(crate) fn write_or_shut_down(&mut self, cx: &mut Context<'_>) {
         self.poll_write(cx);
         if !self.out.is_empty() {
+            self.shut_down();
+        }
+    }
+
+    /// Drops the `reply` to a request that CLIENT REPLY has muted.
+    ///
+    /// If it says that weft has failed to serve the request, this ends the output. That is the only way to tell the client, which would
+    /// take any later reply as proof that its requests have run.
+    #[inline(never)]
+    pub(crate) fn drop_muted(&mut self, reply: &[u8]) {
+        if error_reply::is_failure_to_serve(reply) {
+            self.try_write();
             self.shut_down();
         }
     }

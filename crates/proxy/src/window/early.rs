@@ -76,6 +76,16 @@ impl EarlyReplies {
         self.discard(reply);
     }
 
+    /// Has `writer` drop `reply`, which answers a muted request.
+    pub(super) fn drop_muted(&mut self, reply: &EarlyReply, writer: &mut Writer) {
+        match reply {
+            EarlyReply::Copied(range) => writer.drop_muted(&self.bytes[range.clone()]),
+            EarlyReply::Owned(reply) => writer.drop_muted(reply),
+            EarlyReply::Shared(_) => {}
+        }
+        self.discard(reply);
+    }
+
     /// Notes that `reply` no longer waits.
     #[inline(always)]
     pub(super) fn discard(&mut self, reply: &EarlyReply) {

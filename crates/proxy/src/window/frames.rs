@@ -134,7 +134,9 @@ impl Inner {
         }
         self.writer.flow.note_small();
         if index == 0 {
-            if !self.entries[0].is_muted {
+            if self.entries[0].is_muted {
+                self.writer.drop_muted(reply);
+            } else {
                 self.writer.out.end().extend_from_slice(reply);
             }
             self.entries.pop_front();
@@ -249,7 +251,7 @@ impl Inner {
         while let Some(Entry { state: State::Done(reply), is_muted, .. }) = self.entries.front_mut() {
             self.buffered = self.buffered.saturating_sub(reply.len());
             if *is_muted {
-                self.early.discard(reply);
+                self.early.drop_muted(reply, &mut self.writer);
             } else {
                 self.early.pass_on(reply, &mut self.writer);
             }

@@ -479,6 +479,18 @@ pub fn undeclared_time_limit(patience: Duration) -> String {
     )
 }
 
+/// Whether the frame `reply` is an error that comes from a limit of weft or from the state of a shard. A healthy server would have run the
+/// request.
+pub fn is_failure_to_serve(reply: &[u8]) -> bool {
+    const CODES: &str = "BUSY CLUSTERDOWN CROSSSLOT LOADING LOCKWAIT MASTERDOWN MISCONF NOREPLICAS OOM READONLY TRYAGAIN TXNLOST \
+                         TXNREFUSED TXNTORN TXNUNCONFIRMED TXNUNKNOWN UNAVAILABLE UNKNOWN";
+    // weft's own errors with the code `ERR` contain one of these.
+    const PHRASES: [&str; 6] = [" by weft", " for weft", "; weft's log", "; nothing was applied", "_max is ", "_ms is "];
+    let Some(text) = reply.strip_prefix(b"-").map(String::from_utf8_lossy) else { return false };
+    let cause = text.strip_prefix(&exec_abort("")).unwrap_or(&text);
+    CODES.split(' ').any(|code| cause.split(' ').next() == Some(code)) || PHRASES.iter().any(|phrase| cause.contains(phrase))
+}
+
 fn limited(what: &str, limit: &str, max: usize) -> String {
     format!("ERR {what}: {limit} is {max}")
 }
