@@ -4,6 +4,7 @@ mod counts;
 mod gaps;
 mod leaving;
 mod refusals;
+mod unreachable;
 
 use std::time::{Duration, Instant};
 

@@ -11,7 +11,7 @@
 pub(crate) mod cross_shard;
 mod exec;
 mod noloop;
-mod notes;
+pub(crate) mod notes;
 mod older_proxies;
 mod run;
 pub(crate) mod script;

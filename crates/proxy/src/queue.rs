@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_metrics::Limit;
 use weft_redis::command::{self, CommandSpec, Handling};
-use weft_redis::resp::{Proto, Request, error_reply};
+use weft_redis::resp::{Proto, Request, error_reply, is_option};
 use weft_redis::slot::Slot;
 use weft_routing::plan::{Pending, Plan};
 use weft_routing::route::{self, Place, Routed};
@@ -207,7 +207,8 @@ pub(crate) fn acts_at_once(name: &str) -> bool {
 /// So many commands at the start of a queue are weighed only if they have many arguments.
 const LIGHT_COMMANDS: usize = 32;
 
-/// Fails if a shard would refuse one of the queued commands that are `keyless`. These run when the others have been applied.
+/// Fails if a shard would refuse one of the queued commands that are `keyless`, or if the shard of a message cannot be reached. These
+/// commands run when the others have been applied.
 pub(crate) async fn vet(shards: &Shards, keyless: impl Iterator<Item = &Pending>) -> Result<(), ExecError> {
     let (map, mut asked) = (shards.upstreams.map(), BTreeMap::<ShardId, Vec<&Request>>::new());
     for Pending { spec, request } in keyless {
@@ -219,7 +220,12 @@ pub(crate) async fn vet(shards: &Shards, keyless: impl Iterator<Item = &Pending>
         };
         targets.into_iter().for_each(|shard| asked.entry(shard).or_default().push(request));
     }
-    try_join_all(asked.iter().map(|(shard, commands)| shards.vet(*shard, commands))).await.map(drop)
+    let is_message = |request: &&Request| is_option(request.arg(0), "PUBLISH") || is_option(request.arg(0), "SPUBLISH");
+    let verdicts = asked.iter().map(async |(shard, commands)| match shards.vet(*shard, commands).await {
+        Err(ExecError::Unreachable) if !commands.iter().any(is_message) => Ok(()),
+        verdict => verdict,
+    });
+    try_join_all(verdicts).await.map(drop)
 }
 
 #[cfg(test)]

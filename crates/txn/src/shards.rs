@@ -264,13 +264,14 @@ impl Shards {
     /// Asks `shard` whether it would queue `commands` after MULTI. They have no keys, and run after the others of their transaction.
     ///
     /// # Errors
-    /// [`ExecError::Refused`] if it would not. A shard that does not tell gives its error to the command itself.
+    /// [`ExecError::Refused`] if it would not, and [`ExecError::Unreachable`] without an answer. A shard that answers with another error
+    /// gives that to the command itself.
     pub async fn vet(&self, shard: ShardId, commands: &[&Request]) -> Result<(), ExecError> {
         let request = denial::request(commands);
-        let ask = async |request: &Request| self.one_shard(shard, request, 0, Proto::Resp2).await.unwrap_or_default();
-        let mut reply = ask(&request).await;
+        let ask = async |request: &Request| self.one_shard(shard, request, 0, Proto::Resp2).await.map_err(|_| ExecError::Unreachable);
+        let mut reply = ask(&request).await?;
         if ServerError::NoScript.matches(&reply) {
-            reply = ask(&by_text(&request, Script::Vet.text().as_bytes())).await;
+            reply = ask(&by_text(&request, Script::Vet.text().as_bytes())).await?;
         }
         if denial::is_denial(&reply) { Err(ExecError::Refused(reply)) } else { Ok(()) }
     }

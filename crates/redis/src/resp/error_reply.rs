@@ -281,6 +281,11 @@ pub const TXN_LOST: &str = "TXNLOST all shards lost the transaction before it wa
 pub const UPSTREAM_UNAVAILABLE: &str = "UNAVAILABLE the shard cannot be reached; nothing was applied";
 /// A read that ran as a transaction has no replies. Safe to retry.
 pub const READ_UNFINISHED: &str = "UNAVAILABLE the shards have not completed the read in time; nothing was applied";
+/// An XREAD could not read the last ID of a stream when it began, and the stream has entries now.
+pub const LAST_ID_UNKNOWN: &str =
+    "UNAVAILABLE a stream's shard could not be reached when the command began, so `$` has no position; nothing was applied";
+/// The cause of a [`partly_applied`] script.
+pub const MESSAGE_LOST: &str = "a script has run, but a message that it has published may not have been delivered";
 /// Clients send the script's text after this.
 pub const NOSCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 /// A command for all shards got no reply from one of them. All such commands may be repeated.

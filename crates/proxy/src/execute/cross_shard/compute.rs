@@ -66,8 +66,10 @@ impl Services {
         let evals = commands.iter().filter(|command| is_by_text(command.spec));
         let evals = Vec::from_iter(evals.map(|command| (command.spec, command.request.clone())));
         let run = async |commands: &mut Vec<_>| {
-            let (executed, notes) = self.compute_in_turn(search, commands, watch, executor).await?;
-            executor.pass_on_or_defer(notes).await;
+            let (mut executed, notes) = self.compute_in_turn(search, commands, watch, executor).await?;
+            if let Executed::Replies(replies) = &mut executed {
+                executor.pass_on_or_defer(notes, replies).await;
+            }
             self.share_new_scripts(commands, &executed).await;
             Ok(executed)
         };

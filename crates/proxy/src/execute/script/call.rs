@@ -19,7 +19,7 @@ use weft_txn::{ExecError, part};
 
 use crate::catalogue;
 use crate::clients::pause;
-use crate::execute::{Executor, Services};
+use crate::execute::{Executor, Services, notes};
 use crate::scripts::running::{Guard, Running};
 use crate::scripts::{CallMode, digest_of, is_by_digest, is_by_text, is_function, routed_to};
 
@@ -304,8 +304,11 @@ impl ScriptCall {
 impl Answer {
     /// Publishes the messages, and returns the reply.
     pub(super) async fn deliver(self, executor: &Executor) -> Bytes {
-        executor.services.pass_on(self.messages, executor.caller.as_deref()).await;
-        self.reply
+        if self.messages.is_empty() {
+            return self.reply;
+        }
+        let lost = executor.pass_on(notes::numbered([self.messages])).await;
+        if lost.is_empty() { self.reply } else { notes::message_lost_reply() }
     }
 }
 

@@ -204,7 +204,7 @@ impl Executor {
             messages.extend(answer.messages.into_iter().map(|message| (read.len(), message)));
             read.push(answer.reply);
         }
-        self.pass_on_or_defer(messages).await;
+        self.pass_on_or_defer(messages, &mut read).await;
         Ok(read)
     }
 }

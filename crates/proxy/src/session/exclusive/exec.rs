@@ -164,10 +164,12 @@ impl Exclusive<'_> {
                     let uncounted = Box::pin(executor.services.pubsub.uncounted_receivers(&message.request, message.place.shard)).await;
                     self.client.window.reply_with(replies.next().map(|reply| add_receivers(&reply, uncounted)));
                 }
+                _ if executor.deferred_notes.is_some() => {
+                    let reply = replies.next();
+                    let error = Box::pin(executor.pass_on_deferred(reply_count - replies.len())).await;
+                    self.client.window.reply_with(error.or(reply));
+                }
                 _ => self.client.window.reply_with(replies.next()),
-            }
-            if executor.deferred_notes.is_some() {
-                Box::pin(executor.pass_on_deferred(reply_count - replies.len())).await;
             }
         }
     }

@@ -22,7 +22,7 @@ use super::share::{READ_BYTES_MAX, Share};
 use crate::clients::budget::Claim;
 use crate::errors;
 use crate::execute::script::chain::{Chained, Ran};
-use crate::execute::{Exec, Executor, Work};
+use crate::execute::{Exec, Executor, Work, notes};
 use crate::paused::or_detour;
 
 /// Jobs of one client in their order, while they run.
@@ -211,7 +211,7 @@ impl<'a> Unit<'a> {
 
     /// Sends one chain. The jobs that it does not reach wait again.
     async fn chain(&self) {
-        let Executor { services, caller, .. } = self.executor;
+        let services = &self.executor.services;
         let chained = self.links();
         let mut sent = &self.jobs[..chained.len()];
         let Ran { results, messages, strayed } = match services
@@ -224,10 +224,11 @@ impl<'a> Unit<'a> {
             Err(ExecError::Refused(_)) => return mark_exclusive(sent),
             Err(error) => return self.fail(sent, &error),
         };
-        services.pass_on(messages.concat(), caller.as_deref()).await;
+        let lost = self.executor.pass_on(notes::numbered(messages)).await;
         let next = sent.get(results.len());
-        for (job, result) in sent.iter().zip(results) {
-            job.conclude(result.map_err(ExecError::Unmet), services);
+        for (number, (job, result)) in sent.iter().zip(results).enumerate() {
+            let result = if lost.contains(&number) { Err(notes::message_lost()) } else { result.map_err(ExecError::Unmet) };
+            job.conclude(result, services);
         }
         if let Some((job, strayed)) = next.zip(strayed) {
             self.deliver(job, Box::pin(self.executor.run_again(strayed)).await);

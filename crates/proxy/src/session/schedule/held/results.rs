@@ -13,7 +13,7 @@ use tokio::sync::{Notify, watch};
 use weft_scripts::sandbox::notes::Message;
 use weft_txn::{ExecError, combine_writes};
 
-use crate::execute::Executor;
+use crate::execute::{Executor, notes};
 use crate::session::pace::REPLY_BYTES_MAX;
 use crate::session::schedule::job::Job;
 use crate::session::schedule::share::Share;
@@ -149,8 +149,10 @@ impl<'a> Results<'a> {
             self.changed.notified().await;
             is_last_turn = self.is_closed.get();
             let mut complete = self.take_complete(next);
-            let messages = complete.iter_mut().flat_map(|gathered| take(&mut gathered.messages)).collect();
-            executor.services.pass_on(messages, executor.caller.as_deref()).await;
+            let messages = notes::numbered(complete.iter_mut().map(|gathered| take(&mut gathered.messages)));
+            for number in executor.pass_on(messages).await {
+                complete[number].error = Some(notes::message_lost());
+            }
             for gathered in complete {
                 let bytes: usize = gathered.replies.iter().map(Bytes::len).sum();
                 self.early_bytes.update(|early| early - bytes);
