@@ -93,7 +93,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "crates/txn/src/",
         "protocol send state policy outcome failpoint shards one_phase watch::connection watch::protection watch::prepare step recovery wait \
-         single chain coordinator group watch hold snapshot watch::exec keyspace engine",
+         single chain coordinator group watch hold pop snapshot watch::exec keyspace engine",
     ),
     (
         PROXY,

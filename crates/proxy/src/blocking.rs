@@ -8,8 +8,9 @@
 //! its timeout. While a shard does not report changes, the client polls. Clients that have found the same key empty form a queue, in which
 //! only the first makes attempts.
 //!
-//! A client that disconnects loses only what an attempt was fetching at that moment, as in Redis. If the outcome of an attempt is unknown,
-//! the command fails with an error that says so, because another attempt could take a second element.
+//! A pop takes an element only while weft waits for its reply ([`Pop`](weft_txn::pop::Pop)). If the client has left by then, weft gives
+//! the element back. If the reply is lost, the command fails with an error that says so, because another attempt could take a second
+//! element. A client gets nil only if its last attempt has found all keys empty.
 //!
 //! | module | its job |
 //! |---|---|
@@ -19,16 +20,16 @@
 //! | `attempt` | runs one attempt, by `take` for lists and sorted sets, or by `streams` |
 //! | `store` | sends the requests of an attempt, and knows which shards are healthy |
 //! | `deliveries` | the keys that have just delivered, and so need no probe |
-//! | `deadlines` | how long a pop may take at each shard |
+//! | `give_back` | undoes a pop whose client has left |
 //! | `wake` | orders the writes of this process with the attempts that they affect |
 //! | `alarm` | wakes clients after the writes of other processes |
 
 mod alarm;
 mod attempt;
 mod blocked;
-mod deadlines;
 mod deliveries;
 mod form;
+mod give_back;
 mod store;
 mod streams;
 mod take;
@@ -54,9 +55,9 @@ use weft_txn::{Engine, ExecError};
 use self::alarm::Alarm;
 use self::attempt::Attempt;
 pub(crate) use self::blocked::Blocked;
-use self::deadlines::SlowShards;
 use self::deliveries::Deliveries;
 use self::store::Store;
+use self::streams::Moment;
 use self::waiters::WaitingRoom;
 
 /// Runs the blocking commands of one worker's clients.
@@ -64,7 +65,6 @@ pub(crate) struct Blocking {
     waiting: Arc<WaitingRoom>,
     alarm: Alarm,
     deliveries: Deliveries,
-    slow_shards: SlowShards,
     config: Current<Config>,
     engine: Rc<Engine>,
     upstreams: Rc<Upstreams>,
@@ -99,7 +99,6 @@ impl Blocking {
             waiting,
             alarm,
             deliveries: Deliveries::default(),
-            slow_shards: SlowShards::default(),
             config: Current::new(config),
             engine,
             upstreams,
@@ -142,7 +141,7 @@ impl Blocking {
             self.counts.count_cross_shard(spec.name);
         }
         let ticket = self.waiting.join(client, form.queues(db));
-        let has_read = streams::resolve_last_ids(Store::new(self, db), &mut form).await?;
+        let has_read = streams::resolve_last_ids(Store::new(self, db), &mut form, Moment::Request).await?;
         let expects_backlog = form.keys.iter().map(|key| self.deliveries.is_recent(db, key)).collect();
         let mut blocked = Blocked::new(command, form, ticket, expects_backlog, db, proto);
         blocked.attempts = u32::from(has_read);

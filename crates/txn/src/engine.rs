@@ -21,7 +21,7 @@ use crate::protocol::part::{Parts, divide, divide_if};
 use crate::protocol::{Condition, TxnIds, condition, denial, eviction};
 use crate::recovery::Recovery;
 use crate::shards::Shards;
-use crate::single::{self, Pop};
+use crate::single;
 use crate::snapshot::Snapshots;
 use crate::wait::Waits;
 use crate::wait::latch::Latches;
@@ -123,30 +123,6 @@ impl Engine {
             None if conditions.is_empty() => self.without_conditions(commands, proto).await,
             // Rare ways are boxed, so that the future of a usual transaction reserves no room for them.
             None => Box::pin(self.with_conditions(commands, conditions, proto)).await,
-        }
-    }
-
-    /// Runs `pop` as a transaction with its conditions, which may be at other participants. Fails with [`ExecError::Late`] if they have not
-    /// all been checked within its timeout.
-    pub async fn execute_pop(&self, pop: Pop) -> Result<Executed, ExecError> {
-        if pop.conditions.iter().all(|condition| condition.place == pop.command.place) {
-            return match pop.run(&self.waits, true).await? {
-                Some(reply) => Ok(Executed::Replies(vec![reply])),
-                None => self.with_conditions(vec![pop.command], pop.conditions, pop.proto).await,
-            };
-        }
-        let Pop { command, conditions, timeout, proto } = pop;
-        // The client gets `TXNUNKNOWN` when the coordinator's patience ends. A prepare that runs after that must take nothing.
-        let timeout = timeout.min(Pop::timeout_within(self.shards.config.patience));
-        let due_ms = self.shards.unix_ms().saturating_add(timeout.as_millis() as u64);
-        let mut parts = divide_if(vec![command.clone()], conditions.clone());
-        for part in parts.values_mut() {
-            part.due_ms = Some(due_ms);
-        }
-        match self.two_phase(&Rc::new(parts), proto).await {
-            // A clock has been set since weft compared them, so the shard would refuse any deadline.
-            Err(ExecError::Late) if self.shards.unix_ms() < due_ms => self.with_conditions(vec![command], conditions, proto).await,
-            executed => executed,
         }
     }
 

@@ -245,7 +245,6 @@ fn merged(members: &[Member<Rc<Parts>>]) -> Parts {
             part.commands.iter().for_each(|(position, command)| all.push(before + position, command.clone()));
             all.watched.extend_from_slice(&part.watched);
             all.conditions.extend_from_slice(&part.conditions);
-            all.due_ms = all.due_ms.into_iter().chain(part.due_ms).min();
         }
         before += commands_of(&member.work).count();
     }

@@ -18,7 +18,7 @@
 //! | `engine` | owns the parts, and sends each transaction to one of them |
 //! | `keyspace` | commands about all keys |
 //! | [`watch`] | WATCH, and the EXEC after it; holds and steps borrow its connections |
-//! | `snapshot`, [`hold`] | reads over participants; locks ahead of a transaction |
+//! | `snapshot`, [`pop`], [`hold`] | reads over participants; the pop of a blocked client; locks ahead of a transaction |
 //! | `group` | transactions that wait together and commit as one |
 //! | `coordinator`, `single`, [`chain`] | the attempts of a transaction over several participants; commands of one; a client's scripts at one |
 //! | `wait` | latches, permits, and waiting for locks |
@@ -47,6 +47,7 @@ mod wait;
 pub mod chain;
 pub mod hold;
 pub mod policy;
+pub mod pop;
 pub mod protocol;
 pub mod single;
 pub mod state;

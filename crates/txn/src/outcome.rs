@@ -58,7 +58,7 @@ pub enum ExecError {
     #[error("condition unmet")]
     Unmet(Unmet),
     /// A step has reached its shard after its deadline. Nothing was applied. If a key may have expired between the checks of two
-    /// participants, the transaction must hold its keys first. A [pop](crate::single::Pop) is repeated only if its client still waits.
+    /// participants, the transaction must hold its keys first. A [pop](crate::pop::Pop) has a deadline too.
     #[error("deadline passed")]
     Late,
     /// weft refuses: nothing was applied. The text begins with its code.

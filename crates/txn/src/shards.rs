@@ -116,11 +116,7 @@ impl Shards {
     /// The terms of an attempt that begins now, and takes the locks of `parts` in its prepares.
     pub(super) fn terms_of(&self, parts: &Parts, proto: Proto) -> Terms {
         let needs_keys = parts.len() > 1 && part::conditions(parts).any(Condition::needs_key);
-        let mut deadline = needs_keys.then(|| self.deadline());
-        for due_ms in parts.values().filter_map(|part| part.due_ms) {
-            let deadline = deadline.get_or_insert(Deadline { due_ms, life_ms: 0 });
-            deadline.due_ms = deadline.due_ms.min(due_ms);
-        }
+        let deadline = needs_keys.then(|| self.deadline());
         Terms { deadline, ..self.terms(proto) }
     }
 

@@ -1,6 +1,5 @@
 //! Commands and transactions of one participant: chooses their path, and repeats them after locks and redirects.
 
-mod pop;
 mod scatter;
 mod sender;
 
@@ -14,7 +13,6 @@ use weft_redis::resp::Proto;
 use weft_routing::route::{Place, Routed};
 use weft_shards::upstream::{Confirmation, Node, call_written, needs_own_conn, overflow};
 
-pub use self::pop::Pop;
 pub use self::scatter::{scatter, scatter_each};
 use self::sender::Sender;
 use crate::one_phase;

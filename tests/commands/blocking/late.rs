@@ -1,7 +1,8 @@
-//! A pop that reaches its shard after its deadline takes nothing.
+//! No element is lost to a slow shard: a pop takes nothing after its deadline, and weft gives back what a client has not waited for.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use super::until_blocked;
 use crate::support::{Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
 /// A write that fills the key `@` with two jobs, a blocking command that takes one, and the command that counts them.
@@ -14,13 +15,13 @@ const FORMS: [(&str, &str, &str); 6] = [
     ("ZADD @ 1 a 2 b", "BZMPOP 1 1 @ MAX", "ZCARD @"),
 ];
 
-/// Lets the pop that `wire` holds arrive after `delay`. The wire holds the next pop too, so an unexpected one would never arrive.
-fn delay_pop(wire: &FaultProxy, delay: Duration) {
-    wire.must_spring();
-    // Only the passing of time makes a pop late.
-    std::thread::sleep(delay);
-    wire.set(Way::Requests, "RPOP", Fault::Hold);
-    wire.release();
+/// Two shards, and a weft that reaches the second through a wire.
+fn behind_a_wire(reply_timeout_ms: u32) -> (Shards, FaultProxy, Weft) {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let setup = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", reply_timeout_ms);
+    let weft = setup.through(&wire, &shards.servers()[1]).start();
+    (shards, wire, weft)
 }
 
 #[test]
@@ -53,226 +54,113 @@ fn a_shard_that_wakes_runs_no_pop_that_weft_has_given_up() {
 }
 
 #[test]
-fn a_late_pop_is_repeated_only_for_a_client_that_still_waits() {
-    let shards = Shards::fixed(Flavor::main(), 2);
-    let wire = FaultProxy::start(shards.servers()[1].address());
-    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 2000).through(&wire, &shards.servers()[1]).start();
-    let [urgent, usual] = [0, 1].map(|shard| shards.key_on(shard, "jobs"));
-    let mut direct = shards.servers()[1].client();
-    // With both keys, the pop is a transaction.
-    for keys in [usual.clone(), format!("{urgent} {usual}")] {
-        direct.must_int(&format!("RPUSH {usual} job"), 1);
-        for stays in [false, true] {
-            let mut worker = weft.client();
-            wire.set(Way::Requests, "RPOP", Fault::Hold);
-            worker.send(&format!("BRPOP {keys} 0"));
-            wire.must_spring();
-            if !stays {
-                worker.finish_sending();
-            }
-            // Only the passing of time makes a pop late.
-            std::thread::sleep(Duration::from_millis(1100));
-            wire.release();
-            if stays {
-                assert_eq!(worker.receive(), Reply::array([usual.as_str(), "job"]));
-            } else {
-                worker.must_be_closed();
-            }
-        }
-    }
-}
-
-#[test]
 fn a_late_pop_is_repeated_although_the_timeout_of_its_client_has_passed() {
-    let shards = Shards::fixed(Flavor::main(), 2);
-    let wire = FaultProxy::start(shards.servers()[1].address());
-    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 20_000).through(&wire, &shards.servers()[1]).start();
-    let (mut worker, jobs) = (weft.client(), shards.key_on(1, "jobs"));
-    worker.must_int(&format!("RPUSH {jobs} job"), 1);
-    wire.set(Way::Requests, "RPOP", Fault::Hold);
-    worker.send(&format!("BRPOP {jobs} 1"));
-    wire.must_spring();
-    // Only the passing of time makes a pop late, and after half a lease its shard stalled.
-    std::thread::sleep(Duration::from_millis(3500));
-    wire.release();
-    assert_eq!(worker.receive(), Reply::array([jobs.as_str(), "job"]));
-}
-
-#[test]
-fn a_late_pop_of_the_last_attempt_is_repeated() {
-    let shards = Shards::fixed(Flavor::main(), 2);
-    let wire = FaultProxy::start(shards.servers()[1].address());
-    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 20_000).through(&wire, &shards.servers()[1]).start();
-    let (mut worker, jobs) = (weft.client(), shards.key_on(1, "jobs"));
-    worker.must_int(&format!("DEL {jobs}"), 0);
-    // The first attempt finds the list empty, and outlasts the timeout. The last one begins with TYPE.
-    wire.set_latency(Duration::from_millis(5));
-    wire.set(Way::Requests, "TYPE", Fault::Hold);
-    worker.send(&format!("BRPOP {jobs} 0.001"));
-    wire.must_spring();
-    shards.servers()[1].client().must_int(&format!("RPUSH {jobs} job"), 1);
-    wire.set(Way::Requests, "RPOP", Fault::Hold);
-    wire.release();
-    wire.must_spring();
-    // Only the passing of time makes a pop late.
-    std::thread::sleep(Duration::from_millis(3500));
-    wire.release();
-    assert_eq!(worker.receive(), Reply::array([jobs.as_str(), "job"]));
-}
-
-#[test]
-fn a_shard_that_stays_slow_serves_the_repeated_pop() {
-    let shards = Shards::fixed(Flavor::main(), 2);
-    let wire = FaultProxy::start(shards.servers()[1].address());
-    // The patience for transactions does not shorten the deadline of a pop at one shard.
-    let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 20_000).set("transactions.patience_ms", 2000);
-    let weft = setup.set("workers", 1).through(&wire, &shards.servers()[1]).start();
-    let (mut worker, jobs) = (weft.client(), shards.key_on(1, "jobs"));
-    worker.must_int(&format!("RPUSH {jobs} job"), 1);
-    wire.set(Way::Requests, "RPOP", Fault::Hold);
-    worker.send(&format!("BRPOP {jobs} 0"));
-    for delay_ms in [3500, 6500] {
-        delay_pop(&wire, Duration::from_millis(delay_ms));
-    }
-    assert_eq!(worker.receive(), Reply::array([jobs.as_str(), "job"]));
-}
-
-#[test]
-fn a_shard_that_stays_slow_serves_pops_for_as_long_as_weft_waits_for_a_write() {
-    let shards = Shards::fixed(Flavor::main(), 2);
-    let wire = FaultProxy::start(shards.servers()[1].address());
-    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 5000).through(&wire, &shards.servers()[1]).start();
+    let (mut shards, wire, weft) = behind_a_wire(1000);
     let [urgent, usual] = [0, 1].map(|shard| shards.key_on(shard, "jobs"));
     let mut worker = weft.client();
-    worker.must_int(&format!("RPUSH {usual} a b c"), 3);
-    // Only the first pop is repeated. The last one is a transaction.
-    for (keys, pops, job) in [(usual.clone(), 2, "c"), (usual.clone(), 1, "b"), (format!("{urgent} {usual}"), 1, "a")] {
+    for keys in [usual.clone(), format!("{urgent} {usual}")] {
+        worker.must_int(&format!("RPUSH {usual} job"), 1);
         wire.set(Way::Requests, "RPOP", Fault::Hold);
-        worker.send(&format!("BRPOP {keys} 0"));
-        for _ in 0..pops {
-            delay_pop(&wire, Duration::from_millis(4100));
-        }
-        assert_eq!(worker.receive(), Reply::array([usual.as_str(), job]));
-        wire.disarm();
+        worker.send(&format!("BRPOP {keys} 0.1"));
+        wire.must_spring();
+        shards.server(1).process().pause();
+        wire.release();
+        // Only the passing of time makes a pop late.
+        std::thread::sleep(Duration::from_millis(900));
+        shards.server(1).process().resume();
+        assert_eq!(worker.receive(), Reply::array([usual.as_str(), "job"]));
     }
 }
 
 #[test]
-fn a_pop_with_a_long_deadline_does_not_keep_other_clients_on_a_dead_connection() {
-    let shards = Shards::fixed(Flavor::main(), 2);
-    let wire = FaultProxy::start(shards.servers()[1].address());
-    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 4000).through(&wire, &shards.servers()[1]).start();
-    let (mut worker, mut reader, jobs) = (weft.client(), weft.client(), shards.key_on(1, "jobs"));
-    worker.must_int(&format!("RPUSH {jobs} a b"), 2);
-    wire.set(Way::Requests, "RPOP", Fault::Hold);
-    worker.send(&format!("BRPOP {jobs} 0"));
-    delay_pop(&wire, Duration::from_millis(3300));
-    wire.must_spring();
-
-    // The server answers on other connections, so weft gives this one up after the reply timeout. The pop has three times as long.
-    let sent = Instant::now();
-    reader.send(&format!("LLEN {jobs}"));
-    let reply = worker.receive();
-    assert!(matches!(&reply, Reply::Error(text) if text.starts_with("UNKNOWN")), "{reply:?}");
-    assert_eq!(reader.receive(), Reply::Integer(2));
-    assert!(sent.elapsed() < Duration::from_secs(11));
+fn what_is_popped_for_a_client_that_has_left_is_given_back() {
+    let (shards, wire, weft) = behind_a_wire(20_000);
+    let [urgent, usual] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let (mut operator, mut direct) = (weft.client(), shards.servers()[1].client());
+    let list = ("RPUSH @ job1 job2 job3", "LRANGE @ 0 -1");
+    let set = ("ZADD @ -inf job1 0.1 job2 1e100 job3", "ZRANGE @ 0 -1 WITHSCORES");
+    let forms = [
+        (list, "BLPOP @ 0"),
+        (list, "BRPOP ! @ 0"),
+        (list, "BLMPOP 0 2 {@}empty @ LEFT COUNT 2"),
+        (list, "BLMPOP 0 1 @ right COUNT 9"),
+        (set, "BZPOPMIN @ 0"),
+        (set, "BZPOPMAX ! @ 0"),
+        (set, "BZMPOP 0 1 @ MAX COUNT 9"),
+    ];
+    for (((fill, show), pop), is_killed) in forms.into_iter().flat_map(|form| [(form, false), (form, true)]) {
+        let [fill, show, pop] = [fill, show, pop].map(|command| command.replace('@', &usual).replace('!', &urgent));
+        let mut worker = if is_killed { weft.client_resp3() } else { weft.client() };
+        worker.send(&pop);
+        until_blocked(&mut operator, 1);
+        wire.set(Way::Replies, "job", Fault::Hold);
+        direct.must_ok("MULTI");
+        for command in [&fill, &format!("EXPIREAT {usual} 9000000000"), &show] {
+            direct.must_queue(command);
+        }
+        let filled = direct.call("EXEC").items().unwrap()[2].clone();
+        wire.must_spring();
+        // Not even a full memory keeps the element out.
+        direct.must_ok("CONFIG SET maxmemory 1");
+        if is_killed {
+            operator.must_int("CLIENT KILL TYPE normal", 1);
+        } else {
+            worker.finish_sending();
+            operator.call("PING");
+        }
+        wire.release();
+        worker.must_be_closed();
+        direct.must_ok("CONFIG SET maxmemory 0");
+        assert_eq!(direct.call(&show), filled, "{pop}");
+        direct.must_int(&format!("EXPIRETIME {usual}"), 9_000_000_000);
+        direct.must_int(&format!("DEL {usual}"), 1);
+    }
 }
 
 #[test]
-fn a_shard_that_wakes_runs_no_pop_that_was_given_up_after_a_long_deadline() {
-    let mut shards = Shards::fixed(Flavor::main(), 2);
-    let wire = FaultProxy::start(shards.servers()[1].address());
-    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 4000).through(&wire, &shards.servers()[1]).start();
-    let (mut worker, jobs) = (weft.client(), shards.key_on(1, "jobs"));
-    worker.must_int(&format!("RPUSH {jobs} a b"), 2);
-    wire.set(Way::Requests, "RPOP", Fault::Hold);
-    worker.send(&format!("BRPOP {jobs} 0"));
-    delay_pop(&wire, Duration::from_millis(3300));
-    wire.must_spring();
-    let scripts = shards.servers()[1].calls("evalsha");
-    shards.server(1).process().pause();
-    wire.release();
-    let reply = worker.receive();
-    assert!(matches!(&reply, Reply::Error(text) if text.starts_with("UNKNOWN")), "{reply:?}");
-
-    shards.server(1).process().resume();
-    eventually(PATIENCE, "the pop has arrived", || shards.servers()[1].calls("evalsha") > scripts);
-    shards.servers()[1].client().must_int(&format!("LLEN {jobs}"), 2);
-}
-
-#[test]
-fn a_single_delay_leaves_the_deadline_short() {
-    let shards = Shards::fixed(Flavor::main(), 2);
-    let wire = FaultProxy::start(shards.servers()[1].address());
-    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 20_000).through(&wire, &shards.servers()[1]).start();
-    let (mut worker, jobs) = (weft.client(), shards.key_on(1, "jobs"));
-    worker.must_int(&format!("RPUSH {jobs} a b"), 2);
-    wire.set(Way::Requests, "RPOP", Fault::Hold);
-    worker.send(&format!("BRPOP {jobs} 0"));
-    delay_pop(&wire, Duration::from_millis(2100));
-    wire.must_spring();
-    wire.release();
-    assert_eq!(worker.receive(), Reply::array([jobs.as_str(), "b"]));
-
-    wire.set(Way::Requests, "RPOP", Fault::Hold);
-    worker.send(&format!("BRPOP {jobs} 0"));
-    wire.must_spring();
+fn a_client_that_closes_its_sending_half_gets_an_element_that_is_there() {
+    let (_shards, _wire, weft) = behind_a_wire(20_000);
+    let mut worker = weft.client();
+    worker.must_int("RPUSH jobs job", 1);
+    worker.send("BLPOP jobs 0");
     worker.finish_sending();
-    delay_pop(&wire, Duration::from_millis(2100));
-    worker.must_be_closed();
-    shards.servers()[1].client().must_int(&format!("LLEN {jobs}"), 1);
+    assert_eq!(worker.receive(), Reply::array(["jobs", "job"]));
 }
 
 #[test]
-fn a_late_pop_across_shards_is_repeated_although_its_connection_was_given_up() {
-    let shards = Shards::fixed(Flavor::main(), 2);
-    let wire = FaultProxy::start(shards.servers()[1].address());
-    let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 2000).set("transactions.patience_ms", 20_000);
-    let setup = setup.set("transactions.lease_ms", 1000).set("transactions.lock_wait_timeout_ms", 1500);
-    let weft = setup.set("workers", 1).through(&wire, &shards.servers()[1]).start();
+fn the_shard_of_an_empty_key_may_freeze_at_any_step_of_a_pop() {
+    // The steps are the hold of the empty key, and the pop.
+    for (wired, step) in [(0, "__weft:t:"), (1, "RPOP")] {
+        let mut shards = Shards::fixed(Flavor::main(), 2);
+        let wire = FaultProxy::start(shards.servers()[wired].address());
+        let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 60_000).set("transactions.lease_ms", 2000);
+        let weft = setup.set("workers", 1).through(&wire, &shards.servers()[wired]).start();
+        let [urgent, usual] = [0, 1].map(|shard| shards.key_on(shard, "jobs"));
+        let mut worker = weft.client();
+        worker.must_int(&format!("RPUSH {usual} job"), 1);
+        wire.set(Way::Requests, step, Fault::Hold);
+        worker.send(&format!("BRPOP {urgent} {usual} 0"));
+        wire.must_spring();
+        shards.server(0).process().pause();
+        wire.release();
+        assert_eq!(worker.receive(), Reply::array([usual.as_str(), "job"]));
+        shards.server(0).process().resume();
+    }
+}
+
+#[test]
+fn a_pop_that_waits_for_a_lock_lets_an_earlier_key_be_filled() {
+    let (shards, _wire, weft) = behind_a_wire(20_000);
     let [urgent, usual] = [0, 1].map(|shard| shards.key_on(shard, "jobs"));
-    let mut worker = weft.client();
-    worker.must_int(&format!("RPUSH {usual} a b"), 2);
-    wire.set(Way::Requests, "RPOP", Fault::Hold);
-    worker.must_reply(&format!("BRPOP {urgent} {usual} 0"), Reply::array([usual.as_str(), "b"]));
-    assert!(wire.has_sprung());
-    wire.release();
-    worker.must_int(&format!("LLEN {usual}"), 1);
-}
-
-#[test]
-fn a_pop_across_shards_takes_nothing_after_the_patience_for_transactions() {
-    let shards = Shards::fixed(Flavor::main(), 2);
-    let wire = FaultProxy::start(shards.servers()[1].address());
-    let setup = Weft::setup(&shards).set("upstream.reply_timeout_ms", 20_000).set("transactions.patience_ms", 1000);
-    let weft = setup.set("workers", 1).set("transactions.lease_ms", 20_000).through(&wire, &shards.servers()[1]).start();
-    let [urgent, usual] = [0, 1].map(|shard| shards.key_on(shard, "jobs"));
-    let mut worker = weft.client();
-    worker.must_int(&format!("RPUSH {usual} job"), 1);
-    wire.set(Way::Requests, "RPOP", Fault::Hold);
-    worker.must_err(&format!("BRPOP {urgent} {usual} 0"), "TXNUNKNOWN");
-    wire.release();
-    // This write waits for the transaction's lock, and so for its outcome.
-    worker.must_int(&format!("RPUSH {urgent} job"), 1);
-    worker.must_int(&format!("LLEN {usual}"), 1);
-}
-
-#[test]
-fn a_late_pop_is_not_repeated_for_a_client_that_was_killed() {
-    let shards = Shards::fixed(Flavor::main(), 2);
-    let wire = FaultProxy::start(shards.servers()[1].address());
-    let weft = Weft::setup(&shards).set("workers", 1).set("upstream.reply_timeout_ms", 20_000).through(&wire, &shards.servers()[1]).start();
-    let (mut worker, mut operator, jobs) = (weft.client(), weft.client(), shards.key_on(1, "jobs"));
-    worker.must_int(&format!("RPUSH {jobs} job"), 1);
-    wire.set(Way::Requests, "RPOP", Fault::Hold);
-    worker.send(&format!("BRPOP {jobs} 0"));
-    wire.must_spring();
-    operator.must_int("CLIENT KILL TYPE normal", 1);
-    // Only the passing of time makes a pop late.
-    std::thread::sleep(Duration::from_millis(3500));
-    wire.release();
-    worker.must_be_closed();
-    shards.servers()[1].client().must_int(&format!("LLEN {jobs}"), 1);
+    let (mut worker, mut producer) = (weft.client(), weft.client());
+    producer.must_int(&format!("RPUSH {usual} job"), 1);
+    shards.lock(&usual, "1-1-1-1", 99_999_999_999_999);
+    let before = shards.servers()[1].calls("evalsha");
+    worker.send(&format!("BRPOP {urgent} {usual} 0"));
+    eventually(PATIENCE, "the pop has met the lock", || shards.servers()[1].calls("evalsha") > before + 2);
+    producer.must_int(&format!("RPUSH {urgent} hurry"), 1);
+    shards.unlock(&usual, "1-1-1-1");
+    assert_eq!(worker.receive(), Reply::array([urgent.as_str(), "hurry"]));
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! The keys of an unhealthy shard count as empty.
+//! The keys of an unhealthy shard keep no other key from serving a client, but they are not known to be empty.
 
 use super::until_blocked;
-use crate::support::{Flavor, Mode, Reply, Server, Shards, Weft};
+use crate::support::{FaultProxy, Flavor, Mode, Reply, Server, Shards, Weft};
 
 /// A write, and a blocking command that it serves. `@` is a healthy key, and `*` stands for both keys.
 const FORMS: [(&str, &str); 7] = [
@@ -13,6 +13,9 @@ const FORMS: [(&str, &str); 7] = [
     ("XADD @ 1 job 1", "XREAD BLOCK 0 STREAMS * 0 0"),
     ("XADD @ 1 job 1", "XREADGROUP GROUP g me BLOCK 0 STREAMS * > >"),
 ];
+
+/// Stands for that error with any text.
+const UNAVAILABLE: Reply = Reply::Error(String::new());
 
 /// Checks that each of [`FORMS`] gets from the key `healthy` what that key's server would give.
 fn must_be_served(shards: &Shards, weft: &Weft, healthy: &str, unhealthy: &str) {
@@ -44,11 +47,11 @@ fn a_dead_shard_neither_hides_other_keys_nor_ends_the_wait() {
         let [healthy, unhealthy] = [0, 2].map(|shard| shards.key_on(shard, "k"));
         shards.server(2).process().kill();
         let mut client = weft.client();
-        client.must_reply(&format!("XREAD BLOCK 10 STREAMS {unhealthy} {healthy} $ $"), Reply::NilArray);
+        client.must_err(&format!("XREAD BLOCK 10 STREAMS {unhealthy} {healthy} $ $"), "UNAVAILABLE");
         must_be_served(&shards, &weft, &healthy, &unhealthy);
-        client.must_reply(&format!("BLPOP {unhealthy} 0.01"), Reply::NilArray);
+        client.must_err(&format!("BLPOP {unhealthy} 0.01"), "UNAVAILABLE");
         client.must_int(&format!("RPUSH {healthy} job"), 1);
-        client.must_reply(&format!("BLMOVE {healthy} {unhealthy} LEFT LEFT 0.01"), Reply::NilArray);
+        client.must_err(&format!("BLMOVE {healthy} {unhealthy} LEFT LEFT 0.01"), "UNAVAILABLE");
         client.must_int(&format!("LLEN {healthy}"), 1);
     }
 }
@@ -61,7 +64,7 @@ fn the_keys_of_a_frozen_shard_count_again_when_it_is_back() {
     let mut client = weft.client();
     client.must_int(&format!("RPUSH {unhealthy} kept"), 1);
     shards.server(1).process().pause();
-    client.must_reply(&format!("BLPOP {healthy} {unhealthy} 0.01"), Reply::NilArray);
+    client.must_err(&format!("BLPOP {healthy} {unhealthy} 0.01"), "UNAVAILABLE");
     must_be_served(&shards, &weft, &healthy, &unhealthy);
     client.send(&format!("BLPOP {unhealthy} {healthy} 0"));
     let mut writer = weft.client();
@@ -72,6 +75,52 @@ fn the_keys_of_a_frozen_shard_count_again_when_it_is_back() {
     until_blocked(&mut writer, 1);
     shards.server(1).process().resume();
     assert_eq!(client.receive(), Reply::array([unhealthy.as_str(), "kept"]));
+}
+
+#[test]
+fn a_key_that_stays_locked_is_not_reported_as_empty() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::setup(&shards).set("transactions.lease_ms", 100).set("transactions.lock_wait_timeout_ms", 200).start();
+    let (mut client, key) = (weft.client(), shards.key_on(0, "k"));
+    let mut direct = shards.servers()[0].client();
+    for (write, command) in [("RPUSH @ job", "BLPOP @ 0.5"), ("XADD @ 1 job 1", "XREAD BLOCK 500 STREAMS @ $")] {
+        client.send(&command.replace('@', &key));
+        until_blocked(&mut weft.client(), 1);
+        shards.lock(&key, "1-1-1-1", 99_999_999_999_999);
+        direct.call(&write.replace('@', &key));
+        let reply = client.receive();
+        assert!(matches!(&reply, Reply::Error(text) if text.starts_with("LOCKWAIT")), "{command}: {reply:?}");
+        shards.unlock(&key, "1-1-1-1");
+        direct.must_int(&format!("DEL {key}"), 1);
+    }
+}
+
+#[test]
+fn xread_skips_no_entry_that_was_added_while_its_shard_was_away() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let wire = FaultProxy::start(shards.servers()[1].address());
+    let weft = Weft::setup(&shards).set("workers", 1).through(&wire, &shards.servers()[1]).start();
+    let [filled, empty] = ["filled", "empty"].map(|name| shards.key_on(1, name));
+    let address = shards.servers()[1].address();
+    let mut nowhere = Server::start(Flavor::main(), &[]);
+    nowhere.process().kill();
+    wire.lead_to(nowhere.address());
+    wire.cut_all();
+    let mut readers = [&filled, &empty].map(|stream| {
+        let mut reader = weft.client();
+        reader.send(&format!("XREAD BLOCK 0 STREAMS {stream} $"));
+        reader
+    });
+    until_blocked(&mut weft.client(), 2);
+    let mut direct = shards.servers()[1].client();
+    direct.must_bulk(&format!("XADD {filled} 1 job 1"), "1-0");
+    wire.lead_to(address);
+    let reply = readers[0].receive();
+    assert!(matches!(&reply, Reply::Error(text) if text.contains("`$` has no position")), "{reply:?}");
+    // A stream that is still empty has had no last entry.
+    weft.client().must_reply(&format!("XREAD BLOCK 500 STREAMS {empty} $"), Reply::NilArray);
+    direct.must_bulk(&format!("XADD {empty} 1 job 1"), "1-0");
+    assert_eq!(readers[1].receive(), direct.call(&format!("XREAD STREAMS {empty} 0")));
 }
 
 #[test]
@@ -145,12 +194,12 @@ fn must_avoid_the_last_shard(mode: Mode, stop: fn(&mut Server), resume: fn(&mut 
         ["list", "alone", "source", "set", "stream"].map(|name| shards.key_on(2, name));
     let entries = Reply::array([Reply::Array(vec!["1-0".into(), Reply::array(["job", "1"])])]);
     let calls = [
-        (format!("BLPOP {far_alone} 0.01"), Reply::NilArray),
+        (format!("BLPOP {far_alone} 0.01"), UNAVAILABLE),
         (format!("BLPOP {far_list} {list} 0"), Reply::array([list.as_str(), "job"])),
         (format!("BZPOPMIN {far_set} {set} 0"), Reply::array([set.as_str(), "job", "1"])),
-        (format!("BLMOVE {source} {far_list} LEFT LEFT 0.01"), Reply::NilArray),
-        (format!("BLMOVE {far_source} {source} LEFT LEFT 0.01"), Reply::NilArray),
-        (format!("XREADGROUP GROUP g me BLOCK 10 STREAMS {far_stream} >"), Reply::NilArray),
+        (format!("BLMOVE {source} {far_list} LEFT LEFT 0.01"), UNAVAILABLE),
+        (format!("BLMOVE {far_source} {source} LEFT LEFT 0.01"), UNAVAILABLE),
+        (format!("XREADGROUP GROUP g me BLOCK 10 STREAMS {far_stream} >"), UNAVAILABLE),
         (
             format!("XREADGROUP GROUP g you BLOCK 0 STREAMS {far_stream} {stream} > >"),
             Reply::array([Reply::Array(vec![stream.as_str().into(), entries])]),
@@ -172,7 +221,11 @@ fn must_avoid_the_last_shard(mode: Mode, stop: fn(&mut Server), resume: fn(&mut 
         client.send(command);
     }
     for (client, (command, expected)) in clients.iter_mut().zip(&calls) {
-        assert_eq!(client.receive(), *expected, "{mode:?}: {command}");
+        let reply = match client.receive() {
+            Reply::Error(text) if text.starts_with("UNAVAILABLE") => UNAVAILABLE,
+            reply => reply,
+        };
+        assert_eq!(reply, *expected, "{mode:?}: {command}");
     }
     resume(shards.server(2));
 

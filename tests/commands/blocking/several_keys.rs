@@ -47,7 +47,7 @@ fn a_key_that_is_filled_while_a_later_one_is_popped_serves() {
     let (_shards, proxy, [weft, other], [a, b]) = behind_a_proxy();
     let (mut waiter, mut writer) = (weft.client(), other.client());
     writer.must_int(&format!("RPUSH {b} 2"), 1);
-    // The request that states the condition: the first key does not exist.
+    // The request that locks the first key, so that it stays empty.
     proxy.set(Way::Requests, "__weft:t:", Fault::Hold);
     waiter.send(&format!("BLPOP {a} {b} 0"));
     proxy.must_spring();

@@ -71,11 +71,6 @@ impl Circumstances<'_> {
         self.moved.contains(&Slot::of(key)) || is_scan && self.world.has_any(&[With(ShardRestarted), With(Failover)])
     }
 
-    /// "Blocking commands": whether the nil of `request`, which waits for `time`, may come from a last try that has failed.
-    pub(super) fn may_have_failed_to_look(&self, request: &Request, time: Duration) -> bool {
-        self.world.breaks_connections() || request.completed >= request.invoked + time + LAST_TRY || self.may_be_silent(request.completed)
-    }
-
     /// Whether a shard may count as unhealthy at `time`, because its wire has held bytes back for so long.
     pub(super) fn may_be_silent(&self, time: Duration) -> bool {
         self.silent_shards(time).next().is_some()
@@ -86,7 +81,7 @@ impl Circumstances<'_> {
         long_holds.filter(move |(_, hold)| hold.start + SILENCE <= time && time <= hold.end + RECOVERY).map(|(shard, _)| *shard)
     }
 
-    /// "Blocking commands": those keys of `command` that may count as empty at `time`, because their own shard is silent or restarts.
+    /// "Blocking commands": those keys of `command` that weft may skip at `time`, because their own shard is silent or restarts.
     pub(super) fn unhealthy_keys(&self, command: &Command, program: &Program, time: Duration) -> Keys {
         let is_unhealthy = |key: &[u8]| {
             let slot = Slot::of(key).index() as u16;
@@ -211,8 +206,6 @@ impl Circumstances<'_> {
         if self.world.moves_keys() { Slot::of(key).index() } else { super::program::shard_of(key, self.world) }
     }
 }
-
-const LAST_TRY: Duration = Duration::from_secs(1);
 
 /// A shard counts as unhealthy after it has been silent for so long, and still does for two ticks after its next reply.
 const SILENCE: Duration = Duration::from_secs(1);

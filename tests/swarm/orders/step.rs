@@ -154,9 +154,6 @@ impl<'a> Case<'a> {
             step.invoked += Duration::from_millis(wait) - TIMER_STEP;
             if step.invoked > step.completed {
                 (step.invoked, step.reply) = (step.completed, Some(Reply::Simple("nil only after the time-out".to_owned())));
-            } else if self.known.may_have_failed_to_look(own, Duration::from_millis(wait)) || unhealthy != 0 {
-                // A consumer that has not looked may or may not exist, which the normal form of XINFO GROUPS leaves out.
-                return;
             }
         } else if let Some(reply) = step.reply.as_ref().filter(|_| command.name() == "XREAD") {
             let names: Vec<&Reply> = match reply {

@@ -80,16 +80,14 @@ fn during_a_flush_a_transaction_may_use_only_shards_that_are_done() {
 }
 
 #[test]
-fn a_pop_may_miss_an_element_only_while_its_shard_is_silent() {
+fn nil_misses_no_element_while_its_shard_is_silent() {
     let mut pop = Command::of("BLPOP _0");
     pop.words.push(Word::Wait(400, true));
     let missed = Request { what: What::One(pop), ..one((1000, 1700), "PING", Reply::NilArray) };
     let requests = [one((0, 5), "RPUSH _0 a", 1.into()), missed];
     let mut plain = Plain::start(Flavor::main());
-    for (start, end, is_allowed) in [(500, 1700, true), (800, 1700, false), (100, 1300, false)] {
-        let hold = Duration::from_millis(start)..Duration::from_millis(end);
-        assert_eq!(is_explained_beside(vec![(2, hold)], Vec::new(), "none", &requests, &mut plain), is_allowed, "{start} to {end} ms");
-    }
+    let hold = Duration::from_millis(500)..Duration::from_millis(1700);
+    assert!(!is_explained_beside(vec![(2, hold)], Vec::new(), "none", &requests, &mut plain));
 }
 
 #[test]
@@ -109,13 +107,13 @@ fn a_pop_may_skip_only_the_keys_of_the_silent_shard() {
 }
 
 #[test]
-fn a_pop_may_miss_an_element_only_while_the_server_of_its_slot_restarts() {
-    let mut pop = Command::of("BLPOP _0");
+fn a_pop_may_skip_a_key_only_while_the_server_of_its_slot_restarts() {
+    let mut pop = Command::of("BLPOP _0 _1");
     pop.words.push(Word::Wait(400, true));
-    let missed = Request { what: What::One(pop), ..one((1000, 1450), "PING", Reply::NilArray) };
-    let requests = [one((0, 5), "RPUSH _0 a", 1.into()), missed];
+    let served = Request { what: What::One(pop), ..one((1000, 1450), "PING", Reply::array(["b", "y"])) };
+    let requests = [one((0, 5), "RPUSH _0 x", 1.into()), one((6, 9), "RPUSH _1 y", 1.into()), served];
     let mut plain = Plain::start(Flavor::main());
-    // The key has slot 15495.
+    // The first key has slot 15495.
     for (slots, end, is_allowed) in [(15_000..=16_000, 1500, true), (0..=15_000, 1500, false), (15_000..=16_000, 1100, false)] {
         let restart = Restart { slots: vec![slots.clone()], period: Duration::from_millis(900)..Duration::from_millis(end) };
         assert_eq!(is_explained_beside(Vec::new(), vec![restart], "none", &requests, &mut plain), is_allowed, "{slots:?}, {end} ms");

@@ -1,16 +1,17 @@
 //! One attempt of a blocked client: which keys take part, and whether the result ends the wait.
 //!
-//! The keys of an unhealthy shard count as empty, so that the other keys serve the client and its timeout holds.
+//! An attempt skips the keys of an unhealthy shard, so that the other keys serve the client and its timeout holds. But they are not known
+//! to be empty, so the client then gets an error at its timeout, not nil.
 
-use std::time::Duration;
+use std::cell::Cell;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use weft_redis::resp::{Proto, Request, ServerError, error_reply, is_error};
+use weft_settings::threshold::Threshold;
 use weft_txn::ExecError;
 
-use super::deadlines::PopTimeout;
 use super::form::Operation;
 use super::store::{Store, is_transient};
 use super::waiters::{Release, Tokens, WakeToken};
@@ -25,6 +26,11 @@ pub(super) struct Attempt<'a> {
     pub(super) tokens: Tokens,
     /// For each key, whether it takes part. It does not if its shard is unhealthy.
     pub(super) is_usable: Vec<bool>,
+    /// Why it could not find out whether all keys are empty.
+    pub(super) failure: Option<ExecError>,
+    /// The expiry of the key from which it has popped.
+    pub(super) expiry_ms: Cell<Option<u64>>,
+    begun: Instant,
     runner: &'a dyn CrossShardRunner,
     /// Tells whether the client's connection can still take a reply.
     is_connected: &'a dyn Fn() -> bool,
@@ -42,6 +48,9 @@ impl<'a> Attempt<'a> {
             store: Store::new(blocking, client.db),
             tokens: client.ticket.tokens(),
             is_usable: vec![true; client.form.keys.len()],
+            failure: None,
+            expiry_ms: Cell::new(None),
+            begun: Instant::now(),
             client,
             runner,
             is_connected,
@@ -64,7 +73,10 @@ impl<'a> Attempt<'a> {
                     if !self.client.is_inconclusive {
                         self.tokens = Tokens::default();
                     }
-                    Ok(timeout_reply(self.client.proto))
+                    match self.failure.take() {
+                        Some(error) => Err(error),
+                        None => Ok(timeout_reply(self.client.proto)),
+                    }
                 }
                 None => return None,
             },
@@ -76,26 +88,40 @@ impl<'a> Attempt<'a> {
     /// Returns the command's reply, or `None` if the keys are empty or the attempt has failed for a reason that will pass.
     async fn try_command(&mut self) -> Option<Result<Bytes, ExecError>> {
         self.client.is_inconclusive = false;
-        let result = self.try_healthy_keys().await;
-        self.client.is_inconclusive |= self.is_usable.contains(&false);
-        // A partly applied XREADGROUP has delivered no entries, so it can be repeated like one that has failed as a whole.
-        let is_retryable = match result.as_ref().map_err(ExecError::cause) {
-            // A blocked XREAD treats a key that has changed its type as missing.
-            Ok(Some(reply)) | Err(ExecError::Refused(reply)) => {
-                is_transient(reply) || self.client.is_xread() && ServerError::WrongType.matches(reply)
-            }
-            Err(ExecError::Unreachable | ExecError::LockWait) => true,
-            _ => false,
-        };
-        let is_late = matches!(result, Err(ExecError::Late));
-        let ignores_error = is_late || is_retryable && self.client.has_waited();
-        self.client.attempts = self.client.attempts.saturating_add(1);
-        if ignores_error {
-            self.client.is_inconclusive = true;
-            self.client.streams_digest = None;
-            return None;
+        let mut result = self.try_healthy_keys().await;
+        if let Ok(Some(reply)) = &result
+            && self.give_back_if_abandoned(reply).await
+        {
+            result = Err(ExecError::Late);
         }
-        result.transpose()
+        if self.is_usable.contains(&false) {
+            self.fail(ExecError::Unreachable);
+        }
+        let has_waited = self.client.has_waited();
+        self.client.attempts = self.client.attempts.saturating_add(1);
+        // A partly applied XREADGROUP has delivered no entries, so it can be repeated like one that has failed as a whole.
+        match result.as_ref().map_err(ExecError::cause) {
+            // A blocked XREAD treats a key that has changed its type as missing.
+            Ok(Some(reply)) | Err(ExecError::Refused(reply))
+                if has_waited && self.client.is_xread() && ServerError::WrongType.matches(reply) =>
+            {
+                self.client.is_inconclusive = true;
+            }
+            Ok(Some(reply)) | Err(ExecError::Refused(reply)) if has_waited && is_transient(reply) => {
+                self.fail(ExecError::Refused(reply.clone()));
+            }
+            Err(error @ (ExecError::Unreachable | ExecError::LockWait)) if has_waited => self.fail(error.clone()),
+            Err(ExecError::Late) => self.fail(ExecError::Unreachable),
+            _ => return result.transpose(),
+        }
+        self.client.streams_digest = None;
+        None
+    }
+
+    /// Notes that the attempt has not seen one of the keys, because of `error`.
+    pub(super) fn fail(&mut self, error: ExecError) {
+        self.client.is_inconclusive = true;
+        self.failure = Some(error);
     }
 
     /// Runs the non-blocking form. If a shard fails meanwhile and nothing was taken, runs it again without that shard's keys.
@@ -161,40 +187,30 @@ impl<'a> Attempt<'a> {
         (0..self.is_usable.len()).filter(|index| self.is_usable[*index]).collect()
     }
 
-    /// Runs `pop` from the shard of `key`. It gets [the time](super::deadlines) within which that shard must run it.
+    /// Whether the client has left, so that it must take nothing.
     ///
-    /// If the pop is late and the client still waits, weft repeats it at once with more time. The shard has just answered, but a later
-    /// attempt would find it unhealthy and skip its keys.
-    pub(super) async fn repeat_if_late<T>(&self, key: &[u8], pop: impl AsyncFn(Duration) -> Result<T, ExecError>) -> Result<T, ExecError> {
-        let shard = self.store.place(key).ok_or(ExecError::Unreachable)?.shard;
-        let reply_timeout = self.blocking.config.upstream.reply_timeout;
-        let mut sent = Instant::now();
-        let mut timeout = self.blocking.slow_shards.first_timeout(shard, sent);
-        loop {
-            let result = pop(timeout.duration(reply_timeout)).await;
-            let answered = Instant::now();
-            let needed = PopTimeout::for_delay(answered - sent, reply_timeout);
-            match result {
-                Ok(_) => self.blocking.slow_shards.note(shard, needed.min(timeout), answered),
-                Err(ExecError::Late) if self.is_awaited() => {
-                    timeout = timeout.longer().ok_or(ExecError::Unreachable)?.max(needed);
-                    sent = answered;
-                    continue;
-                }
-                Err(_) => {}
+    /// A client may close its sending half right after its request, and still read the reply. A server serves it if a key has an element
+    /// then. So that client counts as gone only when it has had to wait.
+    pub(super) fn is_abandoned(&self) -> bool {
+        (self.client.has_waited() || self.begun.elapsed() >= PROMPT_REPLY.duration()) && !(self.is_connected)()
+    }
+
+    /// Sends `request`, a non-blocking form of the client's pop or move. `None` if one of the keys `absent` may exist.
+    ///
+    /// It repeats a late pop at once. The shard has just answered, but a later attempt would find it unhealthy and skip its keys.
+    pub(super) async fn send_pop(&self, request: &Request, absent: &[Bytes]) -> Result<Option<Bytes>, ExecError> {
+        for _ in 0..2 {
+            if self.is_abandoned() {
+                return Err(ExecError::Late);
             }
-            return result;
+            let popped = match self.store.pop(request, absent, self.client.proto, self.runner).await {
+                Err(ExecError::Late) => continue,
+                result => result?,
+            };
+            self.expiry_ms.set(popped.as_ref().and_then(|popped| popped.expiry_ms));
+            return Ok(popped.map(|popped| popped.reply));
         }
-    }
-
-    /// Whether the client still waits for an element.
-    fn is_awaited(&self) -> bool {
-        (self.is_connected)() && self.client.ticket.released().is_none()
-    }
-
-    /// Sends `request`, a non-blocking form of the client's pop or move from the participant of `key`.
-    pub(super) async fn send_pop(&self, key: &[u8], request: &Request) -> Result<Bytes, ExecError> {
-        self.repeat_if_late(key, async |timeout| self.store.pop(request, self.client.proto, timeout, self.runner).await).await
+        Err(ExecError::Unreachable)
     }
 
     /// Sends `request`, a non-blocking form of the client's XREAD or XREADGROUP.
@@ -224,3 +240,6 @@ fn timeout_reply(proto: Proto) -> Bytes {
         Proto::Resp3 => b"_\r\n",
     })
 }
+
+/// A first attempt that takes less time stands for a server's immediate reply.
+const PROMPT_REPLY: Threshold = Threshold::from_millis(150);

@@ -32,6 +32,8 @@ pub(crate) struct Blocked {
     pub(super) attempts: u32,
     /// The last attempt did not find all keys empty: it failed, skipped a key, or stopped at one where another client is ahead.
     pub(super) is_inconclusive: bool,
+    /// Its timeout has ended, and the clients ahead of it have not taken their elements in time.
+    pub(super) skips_queues: bool,
     /// A digest of the streams' last entries at the last poll. With `None`, the next attempt reads the streams in any case.
     pub(super) streams_digest: Option<u64>,
     /// How long a woken consumer waits for the shards of its streams. It then reads the streams of those that have answered.
@@ -58,6 +60,7 @@ impl Blocked {
             expects_backlog,
             attempts: 0,
             is_inconclusive: false,
+            skips_queues: false,
             streams_digest: None,
             shard_timeout: SHARD_TIMEOUT_MIN.duration(),
             poll_interval: POLL_INTERVAL_MIN,
@@ -124,6 +127,9 @@ impl Blocked {
     /// Whether the client may take from the key with this `index` now. If one of its keys has a backlog, its first attempt yields only to
     /// clients that a server would have blocked. Otherwise the attempt of an earlier client may be finding the key empty just now.
     pub(super) fn has_turn_at(&self, index: usize) -> bool {
+        if self.skips_queues {
+            return true;
+        }
         if self.ticket.is_draining() && !self.has_waited() { !self.ticket.is_behind_starved(index) } else { self.ticket.is_next_at(index) }
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use weft_redis::resp::{Proto, ReplyWriter, Request, elements, error_reply, is_error, is_option};
+use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply, is_error, is_option};
 
 use crate::blocking::waiters::{Family, QueueName};
 
@@ -92,6 +92,22 @@ impl Pop {
         args.extend(keys.iter().chain(&self.options).map(|arg| &arg[..]));
         Try { request: Request::new(&args), answer: if self.single.is_some() { Answer::Nested } else { Answer::Same } }
     }
+
+    /// The command that puts the elements in `reply`, that of the blocking command, back where they were.
+    pub(super) fn undo(&self, reply: &Bytes) -> Option<Request> {
+        let frames = items(reply.clone()).into_iter().flat_map(items).flat_map(items);
+        let words: Vec<Bytes> = frames.map(|frame| word(&frame)).collect::<Option<_>>()?;
+        let (key, taken) = words.split_first()?;
+        let mut args: Vec<&[u8]> = match self.options.first()? {
+            side if is_option(side, "LEFT") => vec![b"LPUSH", key],
+            side if is_option(side, "RIGHT") => vec![b"RPUSH", key],
+            // A member that has been added again keeps its new score.
+            _ => vec![b"ZADD", key, b"NX"],
+        };
+        // In reverse, the first element of a list ends up outermost again, and each score comes before its member.
+        args.extend(taken.iter().rev().map(|word| &word[..]));
+        Some(Request::new(&args))
+    }
 }
 
 impl Try {
@@ -155,6 +171,14 @@ pub(super) fn without_empty_streams(frame: Bytes, proto: Proto) -> Bytes {
 /// The elements of `frame`. If it has none, `frame` itself.
 fn items(frame: Bytes) -> Vec<Bytes> {
     elements(&frame).ok().flatten().unwrap_or_else(|| vec![frame])
+}
+
+/// The text of `frame`, which is a string or a score.
+fn word(frame: &Bytes) -> Option<Bytes> {
+    match frame.strip_prefix(b",") {
+        Some(score) => Some(frame.slice_ref(score.trim_ascii_end())),
+        None => Value::parse(frame).ok()?.text().cloned(),
+    }
 }
 
 /// Whether `frame` says that there was nothing: a null of any form, or an empty array or map.

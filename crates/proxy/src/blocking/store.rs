@@ -5,7 +5,7 @@
 //! frozen since, and the pop would then keep the client far beyond its timeout.
 //!
 //! A key that has [just delivered](super::deliveries) an element needs no probe. Every [`Pop`] has a deadline, so that a server that
-//! freezes before it runs one takes nothing when it wakes.
+//! freezes before it runs one takes nothing after weft has given it up.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -22,9 +22,9 @@ use weft_routing::route::{self, Place, Route, RouteError, Routed};
 use weft_routing::slot_map::ShardId;
 use weft_settings::config::Isolation;
 use weft_shards::upstream::{Node, write_node};
+use weft_txn::pop::{Pop, Popped};
 use weft_txn::protocol::lock_set;
-use weft_txn::single::{self, Pop};
-use weft_txn::{Condition, ExecError, Executed};
+use weft_txn::{Condition, ExecError, Executed, Transaction, single};
 
 use super::form::is_nothing;
 use super::{Blocking, CrossShardRunner};
@@ -55,59 +55,61 @@ impl<'a> Store<'a> {
         Ok(reply)
     }
 
-    /// Runs a pop or a move. At one participant, it fails with [`ExecError::Late`] unless the shard runs it within `timeout`.
+    /// Runs a pop or a move, on condition that the keys `absent` do not exist. `None` if that is not certain. At one participant, it fails
+    /// with [`ExecError::Late`] unless the shard runs it in time.
     pub(super) async fn pop(
         self,
         request: &Request,
-        proto: Proto,
-        timeout: Duration,
-        runner: &dyn CrossShardRunner,
-    ) -> Result<Bytes, ExecError> {
-        let Ok(command) = self.route_to_one(request) else { return self.run(request, proto, runner).await };
-        let pop = Pop { command, conditions: Vec::new(), timeout, proto };
-        let Some(reply) = pop.run(&self.blocking.engine.waits, self.is_strict()).await? else {
-            return self.run(request, proto, runner).await;
-        };
-        self.blocking.counts.count_try(pop.command.spec.name);
-        if !is_nothing(&reply) {
-            self.blocking.signal_key_ready(&pop.command);
-        }
-        Ok(reply)
-    }
-
-    /// Like [`pop`](Self::pop), on condition that the keys `absent` do not exist. `None` if one of them does.
-    pub(super) async fn pop_if_absent(
-        self,
-        pop: &Request,
         absent: &[Bytes],
         proto: Proto,
-        timeout: Duration,
-    ) -> Result<Option<Bytes>, ExecError> {
+        runner: &dyn CrossShardRunner,
+    ) -> Result<Option<Popped>, ExecError> {
         let engine = &self.blocking.engine;
-        let routed = self.route_to_one(pop)?;
+        let as_usual = async || self.run(request, proto, runner).await.map(|reply| Some(Popped { reply, expiry_ms: None }));
+        let Ok(command) = self.route_to_one(request) else { return as_usual().await };
         let mut conditions = Vec::with_capacity(absent.len());
         for key in absent {
             conditions.push(Condition::absent(self.place(key).ok_or(ExecError::Unreachable)?, key.clone()));
         }
-        let replies = if engine.shards.may_lock(conditions.iter().map(|condition| &condition.place).chain([&routed.place])) {
-            match engine.execute_pop(Pop { command: routed.clone(), conditions, timeout, proto }).await {
-                Ok(Executed::Replies(replies)) => Some(replies),
-                Ok(Executed::WatchBroken) | Err(ExecError::Unmet(_)) => None,
-                Err(error) => return Err(error),
-            }
-        } else {
-            let pop = Pop { command: routed.clone(), conditions: Vec::new(), timeout, proto };
-            match pop.run(&engine.waits, true).await? {
-                Some(reply) => Some(vec![reply]),
-                None => Some(single::batch(&engine.waits, std::slice::from_ref(&routed), proto).await?),
-            }
-        };
-        self.blocking.counts.count_try(routed.spec.name);
-        let reply = replies.and_then(|mut replies| replies.pop());
-        if reply.as_ref().is_some_and(|reply| !is_nothing(reply)) {
-            self.blocking.signal_key_ready(&routed);
+        if !absent.is_empty() && !engine.shards.may_lock(conditions.iter().map(|condition| &condition.place).chain([&command.place])) {
+            conditions.clear();
         }
-        Ok(reply)
+        let pop = Pop { command, conditions, proto };
+        let result = match pop.run(&engine.waits, self.is_strict() || !absent.is_empty()).await {
+            Ok(None) if pop.conditions.is_empty() => return as_usual().await,
+            Ok(None) => Box::pin(self.pop_in_transaction(&pop)).await,
+            result => result,
+        };
+        let popped = match result {
+            Err(ExecError::Unmet(_)) => None,
+            result => result?,
+        };
+        self.blocking.counts.count_try(pop.command.spec.name);
+        if popped.as_ref().is_some_and(|popped| !is_nothing(&popped.reply)) {
+            self.blocking.signal_key_ready(&pop.command);
+        }
+        Ok(popped)
+    }
+
+    /// Runs a pop with conditions whose shard cannot check a deadline.
+    async fn pop_in_transaction(self, pop: &Pop) -> Result<Option<Popped>, ExecError> {
+        let transaction = Transaction { commands: vec![pop.command.clone()], conditions: pop.conditions.clone(), watch: None };
+        let Executed::Replies(mut replies) = self.blocking.engine.execute(transaction, pop.proto).await? else { return Ok(None) };
+        Ok(replies.pop().map(|reply| Popped { reply, expiry_ms: None }))
+    }
+
+    /// Runs `push`, which undoes a pop from a key that had this expiry, and wakes the clients that wait for the key.
+    pub(super) async fn give_back(self, push: &Request, expiry_ms: Option<u64>) -> Result<(), ExecError> {
+        let routed = self.route_to_one(push)?;
+        let reply = match Pop::give_back(&self.blocking.engine.waits, &routed, expiry_ms).await? {
+            Some(reply) => reply,
+            None => self.run_at_one(push, Proto::Resp2, true).await?,
+        };
+        if is_error(&reply) {
+            return Err(ExecError::Refused(reply));
+        }
+        self.blocking.signal_key_ready(&routed);
+        Ok(())
     }
 
     /// The reply to TYPE, if the shard answers. It has no lock check, which makes it cheap, but only a hint.

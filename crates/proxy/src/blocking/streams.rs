@@ -21,10 +21,24 @@ use super::waiters::Family;
 impl Attempt<'_> {
     /// Reads the client's streams. `None` if they have no entries for it.
     pub(super) async fn read_streams(&mut self) -> Result<Option<Bytes>, ExecError> {
-        if self.client.has_waited() {
-            // After an error, such as WRONGTYPE, the key keeps its `$` and the client keeps waiting.
-            let _ = resolve_last_ids(self.store, &mut self.client.form).await;
+        if !self.client.has_waited() || unresolved(&self.client.form).is_empty() {
+            let reply = self.read_entries().await?;
+            self.client.is_inconclusive |= !unresolved(&self.client.form).is_empty();
+            return Ok(reply);
         }
+        let resolved = resolve_last_ids(self.store, &mut self.client.form, Moment::Later).await;
+        if !unresolved(&self.client.form).is_empty() {
+            self.fail(ExecError::Unreachable);
+        }
+        // The other streams serve the client first. In the non-blocking form, a `$` yields no entries.
+        self.client.streams_digest = None;
+        match self.read_entries().await? {
+            None => resolved.map(|_| None),
+            reply => Ok(reply),
+        }
+    }
+
+    async fn read_entries(&mut self) -> Result<Option<Bytes>, ExecError> {
         if self.client.streams_digest.is_some() && !self.client.is_timed_out() && !self.may_have_changed().await {
             return Ok(None);
         }
@@ -80,6 +94,9 @@ impl Attempt<'_> {
         let existed = async { self.client.has_waited() || self.are_streams(keys).await };
         let (existed, probed) = join(existed, self.store.probe(keys)).await;
         probed?;
+        if self.is_abandoned() {
+            return Err(ExecError::Late);
+        }
         let reply = self.send(request).await?;
         // Before 7.2, a server has special errors for a blocked client whose stream or group is deleted.
         let is_missing = ServerError::NoGroup.matches(&reply) || ServerError::WrongType.matches(&reply);
@@ -131,9 +148,13 @@ impl Attempt<'_> {
         let mut behind = self.usable();
         behind.retain(|index| !self.client.ticket.is_next_at(*index));
         if !behind.is_empty() && self.client.is_timed_out() {
-            self.wait_for_clients_ahead(&behind, Instant::now() + SERVING_MAX).await;
+            let deadline = Instant::now() + SERVING_MAX;
+            self.wait_for_clients_ahead(&behind, deadline).await;
+            // Unless they have read the streams, this consumer has to, because nil would say that those have no entries.
+            let is_doubtful = behind.iter().any(|index| self.store.is_suspect(&self.client.form.keys[*index]));
+            self.client.skips_queues = is_doubtful || Instant::now() >= deadline;
         }
-        let mut has_turn: Vec<bool> = indexes.map(|index| self.is_usable[index] && self.client.ticket.is_next_at(index)).collect();
+        let mut has_turn: Vec<bool> = indexes.map(|index| self.is_usable[index] && self.client.has_turn_at(index)).collect();
         self.skip_late_shards(&mut has_turn).await;
         has_turn
     }
@@ -151,13 +172,15 @@ impl Attempt<'_> {
         let limit = if was_woken { self.client.shard_timeout } else { SERVING_MAX };
         let types = read_each(&keys, async |key| Some(timeout(limit, store.type_hint(key)).await)).await;
         if types.iter().any(Result::is_err) {
-            self.client.is_inconclusive = true;
             // This digest matches no entries, so the consumer reads again as soon as all shards answer a poll.
             self.client.streams_digest = Some(0);
             self.client.shard_timeout = (self.client.shard_timeout * 2).min(SERVING_MAX);
         }
         for (index, reply) in indexes.into_iter().zip(types) {
             has_turn[index] = matches!(reply, Ok(Some(reply)) if reply.starts_with(b"+"));
+            if !has_turn[index] {
+                self.fail(ExecError::Unreachable);
+            }
         }
     }
 
@@ -170,15 +193,23 @@ impl Attempt<'_> {
     }
 }
 
+/// When weft reads the last IDs of an XREAD's streams.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Moment {
+    Request,
+    /// An entry may have been added since the request, so only an empty stream tells what `$` has meant.
+    Later,
+}
+
 /// Replaces each `$` of an XREAD by the last ID of its stream, so that all attempts read from the same position. A stream whose shard does
-/// not answer keeps its `$` until a later attempt. Returns whether an ID was replaced.
-pub(super) async fn resolve_last_ids(store: Store<'_>, form: &mut Form) -> Result<bool, ExecError> {
+/// not answer keeps its `$`. Returns whether an ID was replaced.
+pub(super) async fn resolve_last_ids(store: Store<'_>, form: &mut Form, moment: Moment) -> Result<bool, ExecError> {
+    let unresolved = unresolved(form);
     let Operation::Read(request) = &mut form.operation else { return Ok(false) };
-    let first_id = request.argc() - form.keys.len();
-    let unresolved: Vec<usize> = (0..form.keys.len()).filter(|index| request.arg(first_id + index) == b"$").collect();
-    if unresolved.is_empty() || !request.arg(0).eq_ignore_ascii_case(b"XREAD") {
+    if unresolved.is_empty() {
         return Ok(false);
     }
+    let first_id = request.argc() - form.keys.len();
     let keys: Vec<Bytes> = unresolved.iter().map(|index| form.keys[*index].clone()).collect();
     let replies = read_each(&keys, async |key| Some(store.last_entry(key, store.is_strict()).await)).await;
     let mut args: Vec<Bytes> = (0..request.argc()).map(|index| request.arg_bytes(index)).collect();
@@ -190,6 +221,9 @@ pub(super) async fn resolve_last_ids(store: Store<'_>, form: &mut Form) -> Resul
             Ok(error) | Err(ExecError::Refused(error)) if is_transient(&error) => {}
             Err(error) => result = Err(error),
             Ok(error) if is_error(&error) => result = Err(ExecError::Refused(error)),
+            Ok(entries) if moment == Moment::Later && !is_nothing(&entries) => {
+                result = Err(ExecError::Rejected(error_reply::LAST_ID_UNKNOWN.to_owned()));
+            }
             Ok(entries) => {
                 args[first_id + index] = first_entry_id(&entries).unwrap_or(Bytes::from_static(b"0-0"));
                 result = result.and(Ok(true));
@@ -198,6 +232,17 @@ pub(super) async fn resolve_last_ids(store: Store<'_>, form: &mut Form) -> Resul
     }
     *request = Request::new(&args);
     result
+}
+
+/// The indexes of the streams for which an XREAD still has `$`.
+fn unresolved(form: &Form) -> Vec<usize> {
+    match &form.operation {
+        Operation::Read(request) if request.arg(0).eq_ignore_ascii_case(b"XREAD") => {
+            let first_id = request.argc() - form.keys.len();
+            (0..form.keys.len()).filter(|index| request.arg(first_id + index) == b"$").collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 fn first_entry_id(entries: &Bytes) -> Option<Bytes> {

@@ -4,14 +4,14 @@
 //! of the first and a pop from the second. The first key must serve the client all the same:
 //!
 //! - The leading keys that share a participant go into one LMPOP or ZMPOP, so their server chooses atomically.
-//! - For the other keys, TYPE shows which is the first with an element. The pop is then a transaction, on condition that the keys before
-//!   it still do not exist. If the condition fails, weft reads the types again, as a snapshot.
+//! - For the other keys, TYPE shows which is the first with an element. The pop then runs on condition that the keys before it still
+//!   do not exist. If the condition fails, weft reads the types again, as a snapshot.
 //!
 //! A client leaves an element to the clients that have blocked before it at that key, and then tries no later key. At its timeout it waits
-//! for their attempts, and then checks once more.
+//! for their attempts, for a second at most, and then checks once more.
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use weft_redis::resp::{ServerError, error_reply, is_error};
 use weft_txn::ExecError;
 
@@ -56,7 +56,7 @@ impl Attempt<'_> {
         loop {
             let taken = match deadline {
                 // The last attempt decides on a nil reply, so it relies on no hint.
-                Some(_) => self.take_first_ready(&self.usable(), None, deadline).await?,
+                Some(_) => self.take_first_ready(&self.usable(), None).await?,
                 None => self.take_with_hints().await?,
             };
             let index = match taken {
@@ -76,13 +76,15 @@ impl Attempt<'_> {
                 }
                 Taken::ReservedAt(index) => index,
             };
-            let Some(deadline) = deadline.filter(|deadline| Instant::now() < *deadline) else {
+            let Some(deadline) = deadline else {
                 self.client.ticket.give_way(&[index], self.tokens.clone());
                 // A later key may have an element too, and no further write would wake the client for it.
                 self.client.is_inconclusive = true;
                 return Ok(None);
             };
             self.wait_for_clients_ahead(&[index], deadline).await;
+            // The key has an element, so nil would be wrong.
+            self.client.skips_queues = Instant::now() >= deadline;
         }
     }
 
@@ -103,7 +105,7 @@ impl Attempt<'_> {
         let leading = if self.client.has_waited() { self.take_leading(&candidates).await? } else { None };
         let taken = match leading {
             Some(taken) => taken,
-            None => self.take_first_ready(&candidates, source, None).await?,
+            None => self.take_first_ready(&candidates, source).await?,
         };
         Ok(match taken {
             Taken::Nothing if candidates.len() < usable_count => Taken::Missed,
@@ -136,20 +138,14 @@ impl Attempt<'_> {
         })
     }
 
-    /// Pops from the first of `candidates` that has an element. A `hint` saves the first snapshot. No snapshot outlasts `deadline`.
-    async fn take_first_ready(
-        &self,
-        candidates: &[usize],
-        mut hint: Option<Source>,
-        deadline: Option<Instant>,
-    ) -> Result<Taken, ExecError> {
+    /// Pops from the first of `candidates` that has an element. A `hint` saves the first snapshot.
+    async fn take_first_ready(&self, candidates: &[usize], mut hint: Option<Source>) -> Result<Taken, ExecError> {
         let start = Instant::now();
         let is_move = matches!(self.client.form.operation, Operation::Move(_));
         loop {
-            let source = match (hint.take(), deadline) {
-                (Some(hint), _) if self.client.has_turn_at(hint.index) => Some(hint),
-                (_, Some(deadline)) => timeout_at(deadline, self.find_source(candidates)).await.unwrap_or(Err(ExecError::LockWait))?,
-                (_, None) => self.find_source(candidates).await?,
+            let source = match hint.take() {
+                Some(hint) if self.client.has_turn_at(hint.index) => Some(hint),
+                _ => self.find_source(candidates).await?,
             };
             let Some(source) = source else { return Ok(Taken::Nothing) };
             if !self.client.has_turn_at(source.index) {
@@ -221,8 +217,7 @@ impl Attempt<'_> {
             Operation::Pop(pop) if self.count_leading(&indexes) < indexes.len() => {
                 let (absent, last) = keys.split_at(keys.len() - 1);
                 let command = pop.from(last);
-                let pop = async |timeout| self.store.pop_if_absent(&command.request, absent, self.client.proto, timeout).await;
-                let reply = self.repeat_if_late(&last[0], pop).await?;
+                let reply = self.send_pop(&command.request, absent).await?;
                 let reply = reply.and_then(|reply| command.reply(reply, self.client.proto));
                 self.store.note_pop(last, reply.as_ref());
                 Ok(reply)
@@ -236,8 +231,8 @@ impl Attempt<'_> {
         match &self.client.form.operation {
             Operation::Pop(pop) => {
                 let command = pop.from(keys);
-                let reply = self.send_pop(&keys[0], &command.request).await?;
-                let reply = command.reply(reply, self.client.proto);
+                let reply = self.send_pop(&command.request, &[]).await?;
+                let reply = reply.and_then(|reply| command.reply(reply, self.client.proto));
                 self.store.note_pop(keys, reply.as_ref());
                 Ok(reply)
             }
@@ -251,7 +246,7 @@ impl Attempt<'_> {
                 {
                     self.store.probe(destination.as_slice()).await?;
                 }
-                let reply = Some(self.send_pop(&keys[0], request).await?).filter(|reply| !is_nothing(reply));
+                let reply = self.send_pop(request, &[]).await?.filter(|reply| !is_nothing(reply));
                 self.store.note_pop(keys.iter().chain(&destination), reply.as_ref());
                 Ok(reply)
             }

@@ -14,7 +14,7 @@ use weft_metrics::{ONE_IN, Timed};
 use weft_redis::command::{self, CommandSpec, Handling};
 use weft_redis::resp::{Request, error_reply};
 use weft_routing::plan::{Pending, Plan, Refusal};
-use weft_shards::upstream::overload::on_behalf_of;
+use weft_shards::upstream::overload::{Requester as _, on_behalf_of};
 use weft_shards::upstream::reply_room;
 use weft_txn::{ExecError, Executed, lock_time, with_lock_time};
 
@@ -253,7 +253,7 @@ impl Exclusive<'_> {
         let checks = !self.client.state.is_unrestricted && self.client.context.blocking.is_since_7_2();
         let denied = checks.then(|| self.client.denied(blocked.sent.spec, &blocked.sent.request, self.client.db())).flatten();
         let client = &*self.client;
-        let is_connected = || !client.window.writer().is_closed_by_client() && !client.state.is_killed() && !client.is_leaving();
+        let is_connected = || !client.window.has_left() && !client.state.is_killed();
         let Some(result) = client.context.blocking.attempt(blocked, denied, &client.executor(), &is_connected).await else { return false };
         self.client.deliver(if blocked.sent.spec.is_write() { result } else { result.map_err(ExecError::of_read) });
         true

@@ -59,10 +59,6 @@ impl<'a> Attempts<'a> {
                 Attempted::Executed(executed) => return Ok(executed),
                 Attempted::Aborted(setback) => setback,
             };
-            // The lost answer to a prepare may have said that it was late. A further prepare would be late in any case.
-            if matches!(setback, Setback::Fenced) && self.is_overdue() {
-                return Err(ExecError::Late);
-            }
             self.aborted += 1;
             // Neither a wait for a shard in doubt nor the refusal of a parallel attempt was a wait for a lock.
             let is_owed_a_wait = is_doubtful || self.order == Order::Parallel && matches!(setback, Setback::Locked);
@@ -139,12 +135,6 @@ impl<'a> Attempts<'a> {
             Setback::ClockApart => ExecError::Rejected(error_reply::CLOCK_APART.to_owned()),
             Setback::AllLost => ExecError::Rejected(error_reply::TXN_LOST.to_owned()),
         }
-    }
-
-    /// Whether it has the pop of a blocked client, and the deadline of that has passed.
-    fn is_overdue(&self) -> bool {
-        let now_ms = self.waits.shards.unix_ms();
-        self.parts.values().filter_map(|part| part.due_ms).any(|due_ms| due_ms < now_ms)
     }
 
     fn survives_eviction(&self) -> bool {

@@ -23,8 +23,6 @@ pub struct Part {
     pub watched: Vec<Bytes>,
     /// What must hold here before the commands.
     pub conditions: Vec<Condition>,
-    /// The time after which no participant may prepare the transaction, in milliseconds since 1970 on this machine's clock.
-    pub due_ms: Option<u64>,
 }
 
 /// What each participant has to do.
@@ -269,7 +267,7 @@ mod tests {
         let names = |names: &[&'static str]| Vec::from_iter(names.iter().map(|key| Bytes::from_static(key.as_bytes())));
         let place = Place { slot: None, shard: map.ids().next().unwrap(), db: 0 };
         let conditions = names(absent).into_iter().map(|key| Condition::absent(place, key)).collect();
-        let part = Part { commands: routed.enumerate().collect(), watched: names(watched), conditions, due_ms: None };
+        let part = Part { commands: routed.enumerate().collect(), watched: names(watched), conditions };
         let batch = part.batch(participant(&map, place).unwrap(), &affinity, Proto::Resp2, RevivalLimits::default);
         batch.keys.into_iter().map(|lock| (String::from_utf8(lock.key.to_vec()).unwrap(), lock.mode)).collect()
     }

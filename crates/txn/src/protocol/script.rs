@@ -126,7 +126,7 @@ scripts! {
     Leased = "leased", "no-writes";
     /// Runs plain commands at many participants under a hold.
     Held = "held", "allow-cross-slot-keys";
-    /// A blocked client's pop or move, unless its deadline has passed.
+    /// A blocked client's pop or move, or the push that undoes a pop, unless its deadline has passed.
     Pop = "pop", "";
     /// Pop, also when memory is full.
     PopFull = "pop", "allow-oom";

@@ -1,9 +1,10 @@
--- Runs the pop of a blocked client, unless it arrives after its deadline, a lock blocks it, or a condition is unmet. `pop.rs` builds the call.
+-- Runs the pop of a blocked client, or the push that undoes it. It runs nothing if it arrives after its deadline, a lock blocks it, or a
+-- condition is unmet. `pop.rs` builds the call.
 -- KEYS: the lock set; up to number `last_lock`, the locks that must be free; then the client's keys.
 -- ARGV: the packed fields below; then the number of the command's words, its kind, and its words.
--- Answers like `guarded.lua`. After the deadline it answers the time, as a string.
+-- Answers like `guarded.lua`, or with the pair of that answer and the key's expiry. After the deadline it answers the time, as a string.
 local clock, commands, conditions, locks = require('clock'), require('commands'), require('conditions'), require('locks')
-local last_lock, proto, due, checks = cmsgpack.unpack(ARGV[1])
+local last_lock, proto, due, first_key, last_key, former_expiry, checks = cmsgpack.unpack(ARGV[1])
 
 local now = clock.now()
 if now > due then return string.format('%d', now) end
@@ -15,9 +16,20 @@ if checks then
   local unmet = conditions.first_unmet(checks)
   if unmet then return unmet end
 end
+-- The first key that exists serves the pop. It loses its expiry with its last element.
+local expiry
+for at = first_key, last_key do
+  expiry = redis.pcall('PEXPIRETIME', ARGV[at])
+  if expiry ~= -2 then break end
+end
 if proto == '3' then redis.setresp(3) end
 local replies = {}
 local _, denial = commands.run_all(ARGV, 2, 1, proto, replies)
 -- Only in RESP2 does false become a null for a client of either version.
 if proto == '3' then redis.setresp(2) end
-return denial or replies
+if denial then return denial end
+if former_expiry > 0 and expiry == -2 then
+  redis.pcall('PEXPIREAT', ARGV[first_key], string.format('%d', former_expiry))
+end
+if type(expiry) == 'number' and expiry > 0 then return { replies, expiry } end
+return replies
