@@ -116,6 +116,20 @@ impl Server {
         assert_eq!(reply, Reply::ok());
     }
 
+    /// Deletes all keys but the layout, like a failover to a replica that is far behind. Without the layout, weft would not use it.
+    #[track_caller]
+    pub(crate) fn lose_keys(&self) {
+        let script = "local layout = redis.call('GET', '__weft:m') redis.call('FLUSHALL') return redis.call('SET', '__weft:m', layout)";
+        self.client().must_ok(&["EVAL", script, "0"]);
+    }
+
+    /// Stores the layout of `other`, so that weft takes it for a successor of that server.
+    #[track_caller]
+    pub(crate) fn copy_layout(&self, other: &Self) {
+        let layout = other.client().call("GET __weft:m").text().expect("weft has stored a layout");
+        self.client().must_ok(&["SET", "__weft:m", &layout]);
+    }
+
     /// The clock that it uses, if that is not the machine's.
     pub(crate) fn clock(&self) -> Option<&Clock> {
         self.clock.as_ref()

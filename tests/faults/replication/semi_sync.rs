@@ -111,34 +111,67 @@ fn a_replica_that_has_just_joined_is_waited_for() {
     [&second, &first].into_iter().for_each(|lag| must_wait_for(lag, &mut client, &keys));
 }
 
+/// Returns what `start` does, once its weft has asked `replica` who it is. Only then does a closed port show that replica's death.
+fn meeting<T>(replica: &Server, start: impl FnOnce() -> T) -> T {
+    let mut monitor = replica.client();
+    monitor.must_ok("MONITOR");
+    let started = start();
+    while !monitor.receive().text().unwrap().contains("\"INFO\" \"replication\"") {}
+    started
+}
+
 #[test]
-fn a_replica_that_lags_or_is_away_is_left_out_until_it_has_caught_up() {
+fn a_dead_replica_is_left_out_until_it_has_caught_up() {
     let shards = unreplicated();
     let (lag, mut replica) = replica(&shards, &[]);
-    let mut admin = Administered::with(Weft::setup(&shards).set("transactions.wait_lag_ms", 1000));
+    let mut admin = meeting(&replica, || Administered::with(Weft::setup(&shards).set("transactions.wait_lag_ms", 1000)));
     let (keys, mut client) = (keys(&shards, 2, "k"), admin.weft.client());
     assert!(!is_unprotected(&admin));
-    for is_killed in [false, true] {
-        if is_killed {
-            replica.process().kill()
-        } else {
-            lag.set(FOR_EVER)
-        }
-        transfer(&mut client, &keys);
-        assert!(is_unprotected(&admin));
-        let waits = counted(&admin.weft, "replica_waits");
-        (0..200).for_each(|_| transfer(&mut client, &keys));
-        assert_eq!(counted(&admin.weft, "replica_waits"), waits);
-        if is_killed {
-            replica.restart()
-        } else {
-            lag.set(Duration::ZERO)
-        }
-        eventually(PATIENCE, "the replica is in sync again", || !is_unprotected(&admin));
-        must_wait_for(&lag, &mut client, &keys);
-    }
+    replica.process().kill();
+    transfer(&mut client, &keys);
+    assert!(is_unprotected(&admin));
+    let waits = counted(&admin.weft, "replica_waits");
+    (0..200).for_each(|_| transfer(&mut client, &keys));
+    assert_eq!(counted(&admin.weft, "replica_waits"), waits);
+    replica.restart();
+    eventually(PATIENCE, "the replica is in sync again", || !is_unprotected(&admin));
+    must_wait_for(&lag, &mut client, &keys);
     let log = admin.weft.process().log();
     assert!(log.contains("the shard is unprotected") && log.contains("the shard is protected again"), "{log}");
+}
+
+/// Sends a transaction that must not be confirmed, and waits until `weft` refuses others. Returns the connection of the first.
+#[track_caller]
+fn must_come_to_refuse(weft: &mut Weft, shards: &Shards) -> Client {
+    let mut first = weft.client();
+    send_transaction(&mut first, increments(&keys(shards, 2, "k")));
+    eventually(PATIENCE, "the shard refuses", || weft.process().log().contains("the shard refuses transactions"));
+    let mset = format!("MSET {} 1", keys(shards, 2, "other").join(" 1 "));
+    for refused in [&mset, "FLUSHALL"] {
+        let reply = weft.client().call(refused);
+        assert!(matches!(&reply, Reply::Error(text) if text.starts_with("NOREPLICAS") && text.contains("wait_replicas")), "{reply:?}");
+    }
+    first
+}
+
+#[test]
+fn a_failover_behind_an_address_to_a_silent_replica_tears_nothing() {
+    let mut shards = unreplicated();
+    let (lag, replica) = replica(&shards, &[]);
+    let address = FaultProxy::start(shards.servers()[0].address());
+    let setup = Weft::setup(&shards).through(&address, &shards.servers()[0]).set("transactions.wait_lag_ms", 500);
+    let (mut weft, keys) = (setup.clone().start(), keys(&shards, 2, "k"));
+    transfer(&mut weft.client(), &keys);
+    lag.set(FOR_EVER);
+    let mut first = must_come_to_refuse(&mut weft, &shards);
+    transfer(&mut setup.set("transactions.wait_replicas", 0).start().client(), &self::keys(&shards, 2, "unsafe"));
+
+    shards.server(0).process().kill();
+    replica.client().must_ok("REPLICAOF NO ONE");
+    address.lead_to(replica.address());
+    let is_applied = matches!(first.receive(), Reply::Array(_));
+    weft.client().must_reply(&["MGET", &keys[0], &keys[1]], Reply::array([if is_applied { "2" } else { "1" }; 2]));
+    transfer(&mut weft.client(), &keys);
 }
 
 #[test]
@@ -163,28 +196,15 @@ fn a_replica_that_is_never_promoted_is_not_waited_for_and_stands_in_for_none() {
 }
 
 #[test]
-fn a_replica_that_is_only_detached_delays_a_transaction_and_fails_none() {
+fn a_replica_that_is_detached_counts_as_a_successor_until_it_is_stopped() {
     let shards = unreplicated();
-    let (_lag, replica) = replica(&shards, &[]);
-    let admin = Administered::with(Weft::setup(&shards));
-    let (keys, mut client) = (keys(&shards, 2, "k"), admin.weft.client());
-    transfer(&mut client, &keys);
+    let (_lag, mut replica) = replica(&shards, &[]);
+    let mut weft = meeting(&replica, || Weft::start(&shards));
     replica.client().must_ok("REPLICAOF NO ONE");
-    send_transaction(&mut client, increments(&keys));
-    client.must_stay_silent(Duration::from_secs(1));
-    assert_eq!(client.receive(), integers([2, 2]));
-    assert!(is_unprotected(&admin));
-}
-
-#[test]
-fn a_replica_that_is_only_detached_fails_no_flush() {
-    let shards = unreplicated();
-    let (_lag, replica) = replica(&shards, &[]);
-    let weft = Weft::start(&shards);
-    transfer(&mut weft.client(), &keys(&shards, 2, "k"));
-    replica.client().must_ok("REPLICAOF NO ONE");
+    let mut first = must_come_to_refuse(&mut weft, &shards);
+    replica.process().kill();
+    assert_eq!(first.receive(), integers([1, 1]));
     weft.client().must_ok("FLUSHALL");
-    assert_eq!(shards.client_keys(), []);
 }
 
 #[test]
@@ -226,7 +246,7 @@ fn a_part_that_rests_on_a_watch_overwrites_no_later_write() {
     send_transaction(&mut client, keys.iter().map(|key| format!("SET {key} computed EX 100")));
     wire.must_spring();
     let mut direct = shards.server(0).client();
-    direct.must_ok("FLUSHALL");
+    shards.servers()[0].lose_keys();
     direct.must_ok(&format!("SET {} later", keys[0]));
     wire.release();
     assert!(matches!(client.receive(), Reply::Error(text) if text.starts_with("TXNTORN ")));
@@ -270,7 +290,6 @@ fn a_lost_part_that_only_read_is_no_loss() {
 
 #[test]
 fn a_flush_is_answered_when_the_replicas_have_it() {
-    // With voters, the flush would wait before it begins.
     let shards = unreplicated();
     let (lag, replica) = replica(&shards, &[]);
     let weft = patient(Weft::setup(&shards)).start();

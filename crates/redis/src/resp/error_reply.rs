@@ -434,7 +434,10 @@ pub fn without_del(shard: &str) -> String {
 
 /// A transaction over a shard whose absent replica may be promoted. Safe to retry.
 pub fn may_fail_over(shard: &str) -> String {
-    format!("NOREPLICAS shard '{shard}' has lost contact with a replica, and a failover may be under way; nothing was applied")
+    format!(
+        "NOREPLICAS shard '{shard}' has lost contact with a replica, and a failover may be under way \
+         (to go on without replicas, set transactions.wait_replicas to 0); nothing was applied"
+    )
 }
 
 /// A transaction that must wait for replicas or a file, although they do not confirm in time. Safe to retry.

@@ -117,11 +117,12 @@ impl Replication {
     /// Calls `visit` with the primary at `address`; `None` if no shard has that one. It logs when the shard loses or regains its protection.
     pub fn with<T>(&self, address: &NodeAddr, visit: impl FnOnce(&mut Server) -> T) -> Option<T> {
         let mut known = self.lock();
+        let is_alone = known.servers.len() == 1;
         let server = known.servers.get_mut(address)?;
         let before = server.replicas.is_unprotected();
         let (was_absent, was_wanted, was_refused) = (server.absence.is_some(), server.wants_evidence(), server.is_refused());
         let result = visit(server);
-        server.take_attendance();
+        server.take_attendance(is_alone);
         if server.wants_evidence() && !was_wanted {
             self.evidence_wanted.notify_one();
         }
@@ -145,7 +146,7 @@ impl Replication {
         Some(result)
     }
 
-    /// Whether some shard with voters misses a replica. Otherwise every [`Clearance`] is given.
+    /// Whether some shard misses a replica. Otherwise every [`Clearance`] is given.
     pub fn has_absence(&self) -> bool {
         self.has_absence.load(Ordering::Relaxed)
     }

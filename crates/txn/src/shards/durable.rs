@@ -145,7 +145,7 @@ impl Shards {
 
     /// Refuses a step without a prepare if the primary of `at` may be replaced. Only a wait shows that a replica has fallen silent.
     pub(crate) async fn refuse_cut_off(&self, at: &Participant) -> Result<(), ExecError> {
-        match self.node_of(at).filter(|node| self.primary_at(node).has_voters()) {
+        match self.node_of(at).filter(|node| self.config.wait.is_auto() || self.primary_at(node).has_voters()) {
             Some(node) => self.confirm_unless_refused(&node, at).await.map(drop),
             None => Ok(()),
         }

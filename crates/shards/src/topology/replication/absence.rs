@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::Server;
 use super::evidence::{Findings, LEASE, Roll};
 
-/// The time in which a shard with voters misses a replica.
+/// The time in which a shard misses a replica.
 #[derive(Debug, Default)]
 pub(super) struct Absence {
     /// The replicas' [`missed`](super::replicas::Replicas::missed) for which there is evidence, and when that expires.
@@ -68,9 +68,10 @@ impl Server {
         self.absence.as_ref().is_some_and(|absence| absence.is_refused || absence.needed.is_some())
     }
 
-    /// Begins or ends the absence, after any change of the replicas.
-    pub(super) fn take_attendance(&mut self) {
-        if self.roll.is_none() || self.replicas.are_absent_only_at(&[]) {
+    /// Begins or ends the absence, after any change of the replicas. A failover tears nothing at a server that `is_alone`, which
+    /// therefore need not refuse transactions for want of voters.
+    pub(super) fn take_attendance(&mut self, is_alone: bool) {
+        if is_alone && self.roll.is_none() || self.replicas.are_absent_only_at(&[]) {
             self.absence = None;
         } else {
             self.absence.get_or_insert_default();
@@ -103,8 +104,9 @@ impl Server {
     fn dead_until(&self, findings: &Findings) -> Option<Instant> {
         let (tried, closed) = findings.closed.as_ref()?;
         // A firewall that rejects connections cuts voters and replicas off at one time.
-        let have_outlived = self.roll.as_ref()?.lost.is_some_and(|lost| self.replicas.all_seen() > Some(lost + ONE_EVENT));
-        let is_credible = Some(*tried) >= self.replicas.missed() && (have_outlived || !findings.is_walled());
+        let have_outlived = |roll: &Roll| roll.lost.is_some_and(|lost| self.replicas.all_seen() > Some(lost + ONE_EVENT));
+        let may_be_firewall = self.roll.as_ref().is_some_and(|roll| findings.is_walled() && !have_outlived(roll));
+        let is_credible = Some(*tried) >= self.replicas.missed() && !may_be_firewall;
         (is_credible && self.replicas.are_absent_only_at(closed)).then(|| *tried + LEASE)
     }
 }

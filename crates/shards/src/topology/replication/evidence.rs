@@ -6,7 +6,7 @@
 //! - A majority of the voters has heard from the primary since then, and none is replacing it or has replaced it.
 //! - The replica is dead: its primary has lost the connection, its port refuses new ones, and no voter has one.
 //!
-//! Either holds for a [`LEASE`].
+//! Either holds for a [`LEASE`]. A shard without voters has only the second, because anybody may promote its replica at any time.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -57,11 +57,7 @@ impl Replication {
         let Some((examiner, unasked)) = known else { return };
         join_all(unasked.iter().map(async |address| {
             let identity = examiner.identify(address, limit).await;
-            self.with(primary, |server| {
-                // Without voters, only this shows the promotion of a replica that has a password.
-                let has_hung_up = identity == Identity::Guarded && server.roll.is_none() && !server.replicas.addresses().contains(address);
-                server.replicas.set_promoted(address, identity == Identity::Successor || has_hung_up);
-            });
+            self.with(primary, |server| server.replicas.set_promoted(address, identity == Identity::Successor));
         }))
         .await;
     }

@@ -1,7 +1,7 @@
 //! Gathers [evidence](super::evidence) for the shards that miss a replica, as long as transactions need it.
 //!
 //! Each voter is asked again and again on a connection of its own, so that a silent one delays no other. A voter that forbids weft's
-//! questions counts as having heard: such a shard is no worse off than one without voters.
+//! questions vouches for nothing. Without voters, only the ports of the replicas are tried.
 
 mod peers;
 mod sentinels;
@@ -19,7 +19,7 @@ use weft_settings::config::UpstreamConfig;
 use weft_settings::node_addr::NodeAddr;
 
 use super::Server;
-use super::evidence::{Findings, Testimony, Word};
+use super::evidence::{Findings, Roll, Testimony, Word};
 use crate::topology::inquiry::{AskError, patience};
 use crate::topology::published::Published;
 use crate::transport::dial;
@@ -65,9 +65,10 @@ impl Inquest {
         let mut maps = self.published.map.subscribe();
         let map = Arc::clone(&maps.borrow_and_update());
         let ask = async {
-            match self.with(|server| server.roll.as_ref()?.sentinels.clone()).flatten() {
-                Some(config) => sentinels::ask(&self, &config).await,
-                None => peers::ask(&self, &map).await,
+            match self.with(|server| server.roll.clone()).flatten() {
+                Some(Roll { sentinels: Some(config), .. }) => sentinels::ask(&self, &config).await,
+                Some(_) => peers::ask(&self, &map).await,
+                None => self.await_voters().await,
             }
         };
         tokio::select! {
@@ -78,6 +79,16 @@ impl Inquest {
         }
     }
 
+    async fn await_voters(&self) {
+        while !self.has_voters() {
+            sleep(PAUSE).await;
+        }
+    }
+
+    fn has_voters(&self) -> bool {
+        self.with(|server| server.roll.is_some()) == Some(true)
+    }
+
     async fn judge(&self) {
         let mut first = None;
         while self.with(|server| server.wants_evidence()) == Some(true) {
@@ -85,7 +96,8 @@ impl Inquest {
             let (findings, now) = (self.findings(), Instant::now());
             // An objection must not lose to faster answers.
             let have_all_spoken = findings.seats.iter().all(|seat| seat.word.is_some());
-            if !findings.seats.is_empty() && (have_all_spoken || now > *first.get_or_insert(now) + PAUSE) {
+            let are_seated = !findings.seats.is_empty() || !self.has_voters();
+            if are_seated && (have_all_spoken || now > *first.get_or_insert(now) + PAUSE) {
                 self.with(|server| server.weigh(&findings, now));
             }
         }

@@ -78,7 +78,7 @@ struct Replica {
     is_promotable: bool,
     /// Who has last answered at its address.
     identity: Identity,
-    /// It is away, and its shard's voters would not promote it.
+    /// It is away, and its shard's voters would not promote it. Without voters, it has been replaced.
     is_written_off: bool,
     offset: u64,
     /// It has all that its primary had at this moment.
@@ -100,6 +100,11 @@ impl Replica {
 
     fn is_absent(&self) -> bool {
         self.is_promotable && self.standing != Standing::InSync && !self.is_written_off
+    }
+
+    /// A program that only reads the stream may announce a port, but it acknowledges nothing.
+    fn has_acknowledged(&self) -> bool {
+        self.offset > 0 || self.has_until.is_some()
     }
 
     fn step_out(&mut self, standing: Standing, now: Instant) {
@@ -209,6 +214,7 @@ impl Replicas {
                 (_, Identity::Replica { .. }) if is_shared => Identity::Unknown,
                 // It has died just now.
                 (known @ Identity::Replica { .. }, Identity::Nobody | Identity::Tool) => known,
+                (Identity::Guarded, Identity::Nobody) => Identity::Guarded,
                 _ => identity,
             };
             replica.is_promotable = !matches!(replica.identity, Identity::Tool | Identity::Replica { is_promotable: false, .. });
@@ -247,13 +253,24 @@ impl Replicas {
     pub(super) fn are_absent_only_at(&self, closed: &[NodeAddr]) -> bool {
         let has_left =
             |replica: &Replica| replica.standing == Standing::Away && replica.address.as_ref().is_some_and(|at| closed.contains(at));
-        self.unseen == 0 && self.all.iter().filter(|replica| replica.is_absent()).all(has_left)
+        let counts = |replica: &&Replica| replica.is_absent() && (self.has_voters() || replica.has_acknowledged());
+        self.unseen == 0 && self.all.iter().filter(counts).all(has_left)
     }
 
     /// Where the absent replicas have answered before they went away.
     pub(super) fn last_addresses(&self) -> Vec<NodeAddr> {
         let away = self.all.iter().filter(|replica| replica.is_absent() && replica.standing == Standing::Away);
-        away.filter(|replica| matches!(replica.identity, Identity::Replica { .. })).filter_map(|replica| replica.address.clone()).collect()
+        let has_answered = |replica: &&Replica| match replica.identity {
+            Identity::Replica { .. } => true,
+            // Without voters it gets no password, so it can tell no more.
+            Identity::Guarded => !self.has_voters(),
+            _ => false,
+        };
+        away.filter(has_answered).filter_map(|replica| replica.address.clone()).collect()
+    }
+
+    fn has_voters(&self) -> bool {
+        self.enrolled.is_some()
     }
 
     /// Stops missing the replicas that are not connected.
@@ -275,9 +292,9 @@ impl Replicas {
         lacking.map(need).max().unwrap_or(Need::None)
     }
 
-    /// Whether a failover could still choose `replica`. A program that only reads the stream never acknowledges anything.
+    /// Whether a failover could still choose `replica`.
     fn may_take_over(&self, replica: &Replica) -> bool {
-        (replica.offset > 0 || replica.has_until.is_some()) && self.heard < Some(replica.seen + ABSENCE_MAX)
+        replica.has_acknowledged() && self.heard < Some(replica.seen + ABSENCE_MAX)
     }
 
     /// The lowest offset among the replicas that have all that the primary had at `moment`. One that is away counts too: it may be
@@ -294,7 +311,10 @@ impl Replicas {
     /// The primary has another replication ID, under which the known offsets mean nothing.
     pub(super) fn lose_all(&mut self, now: Instant) {
         self.departures.clear();
+        let has_voters = self.has_voters();
         for replica in &mut self.all {
+            // It may be the primary now, and only voters could tell.
+            replica.is_written_off |= !has_voters;
             replica.step_out(Standing::Away, now);
             replica.goal = (replica.has_until.unwrap_or(replica.goal.0), 0);
             replica.covered = None;
@@ -337,6 +357,12 @@ impl Replicas {
             replica.advance(listed, report, now);
             self.all.push(replica);
             self.unseen = self.unseen.saturating_sub(1);
+            // Without voters, it is taken for the replacement of one that has left.
+            if !self.has_voters()
+                && let Some(replaced) = self.all.iter_mut().find(|replica| replica.is_absent() && replica.standing == Standing::Away)
+            {
+                replaced.is_written_off = true;
+            }
         }
         self.note_departures(now);
         self.forget_replaced(now);
@@ -355,12 +381,12 @@ impl Replicas {
         self.departures.extend(addresses.map(|address| Departure { address, at, is_promoted: false }));
     }
 
-    /// A failover prefers a replica that is in sync to any that is away, unless a partition hides that one from the voters.
+    /// A failover prefers a replica that is in sync to any that is away, unless a partition hides that one.
     fn forget_replaced(&mut self, now: Instant) {
-        let (is_crowded, has_voters) = (self.all.len() > REMEMBERED_MAX, self.enrolled.is_some());
+        let (is_crowded, has_voters) = (self.all.len() > REMEMBERED_MAX, self.has_voters());
         if self.awaited() > 0 || is_crowded {
-            let may_win =
-                |replica: &Replica| has_voters && replica.is_absent() && replica.stepped_out.is_some_and(|at| now < at + ELECTION_MAX);
+            let limit = if has_voters { ELECTION_MAX } else { ABSENCE_MAX };
+            let may_win = |replica: &Replica| replica.is_absent() && replica.stepped_out.is_some_and(|at| now < at + limit);
             let forgotten = self.all.extract_if(.., |replica| replica.standing == Standing::Away && (is_crowded || !may_win(replica)));
             self.unseen = self.unseen.saturating_add(forgotten.filter(|replica| has_voters && replica.is_absent()).count());
         }
@@ -429,7 +455,9 @@ mod tests {
         assert!(scene.0.is_unprotected());
         scene.0.admit(10);
         scene.hear(4, 10, &[(2, 10)]);
-        assert_eq!((scene.0.awaited(), scene.0.count(Standing::Away)), (1, 0));
+        assert_eq!((scene.0.awaited(), scene.0.count(Standing::Away)), (1, 1));
+        scene.hear(400, 10, &[(2, 10)]);
+        assert!(scene.0.are_absent_only_at(&[]));
     }
 
     #[test]

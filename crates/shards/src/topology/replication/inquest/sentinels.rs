@@ -90,7 +90,7 @@ impl Voter for Sentinel<'_> {
         let as_replica = replicas.iter().flatten().find(|replica| self.is_primary(replica));
         let stance = if is_named {
             self.note_epoch(epoch);
-            as_replica.map_or(Stance::heard_at(asked), |primary| stance(primary, asked))
+            as_replica.map_or(Stance::Abstains, |primary| stance(primary, asked))
         } else {
             as_replica.map_or(Stance::Abstains, |_| Stance::Demotes { epoch })
         };
