@@ -59,7 +59,7 @@ fn no_weft_serves_a_restore_that_was_cut_short_and_the_next_one_replaces_it() {
     let backup = backup_of(Flavor::main(), fill);
     for mode in Mode::ALL {
         let target = Shards::start(mode, Flavor::main(), 3);
-        let (operator, weft) = (Operator::of(&target), Weft::start(&target));
+        let (operator, weft) = (Operator::of(&target), Weft::setup(&target).set("upstream.reply_timeout_ms", 3000).start());
         weft.client().must_nil("GET k:1");
         let mut run = operator.begin(&format!("restore --from {} --rate 20", other.path("b")));
         eventually(PATIENCE, "it writes", || !target.client_keys().is_empty());
@@ -69,7 +69,7 @@ fn no_weft_serves_a_restore_that_was_cut_short_and_the_next_one_replaces_it() {
         operator.must_fail("--config proxy.yaml", "a restore into it is not complete");
         operator.must_fail(&format!("{BACKUP} b"), "a restore into it is not complete");
         operator.must_run(&format!("restore --from {}", backup.path("b")));
-        eventually(PATIENCE, "it serves again", || weft.client().call("DBSIZE") == 2000.into());
+        weft.client().must_int("DBSIZE", 2000);
         must_be_filled(&mut weft.client());
     }
 }

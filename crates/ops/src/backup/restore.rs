@@ -236,6 +236,8 @@ impl Restore<'_> {
         } else {
             seal::remove(&mut target.servers, layout.as_ref()).await?;
         }
+        // A request that comes now would fail together with those that have waited for long.
+        tokio::time::sleep(proxies::RETURN).await;
         let counts = written?;
         target.servers.save().await.context("the restore is complete, but a crash would lose it").map(|()| counts)
     }

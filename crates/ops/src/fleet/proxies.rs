@@ -145,5 +145,8 @@ pub(super) async fn cut_off(fleet: &Fleet, shard: &str, drained: &Proxies) -> Re
     Ok(kills.exec_async(&mut server).await?)
 }
 
+/// Within this time a proxy whose clients wait for a shard has noticed that it may use the shard again.
+pub(crate) const RETURN: Duration = Duration::from_millis(300);
+
 /// Within this time each running proxy has read the layout. It does so every second, and every five while no client uses it.
 pub(crate) const ATTENTION: Duration = Duration::from_secs(6);

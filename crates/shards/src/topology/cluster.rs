@@ -114,8 +114,9 @@ impl Control {
             let interval = self.config.refresh_interval.mul_f64(1.0 - fastrand::f64() / 10.0);
             // Only a new primary itself tells which history it continues, and another failover may replace it soon.
             let has_unasked_primary = self.has_unasked_primary();
+            let is_barred = self.lost.is_some() || self.is_down() || self.published.map.borrow().moves().is_marked;
             let is_needless = async {
-                sleep(if self.lost.is_some() || self.is_down() { interval.min(SEARCH_INTERVAL) } else { interval }).await;
+                sleep(if is_barred { interval.min(SEARCH_INTERVAL) } else { interval }).await;
                 !turn.is_multiple_of(IDLE_TURNS) && self.is_idle() && self.is_confirmed(turn - turn / IDLE_TURNS).await
             };
             tokio::select! {
@@ -275,7 +276,7 @@ const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 /// An idle proxy makes a whole round once in so many intervals, for the nodes' facts.
 const IDLE_TURNS: usize = 6;
 
-/// The longest time between two rounds while the cluster is lost or down. No client of an unready weft asks for a round.
+/// The longest time between two rounds while the cluster is lost, down or marked. No client of an unready weft asks for a round.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the known cluster may be lost before another replaces it, if it is certain that none of its nodes is at its address.

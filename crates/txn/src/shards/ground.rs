@@ -10,6 +10,7 @@ use weft_redis::resp::{Proto, ServerError, Value, is_error};
 use weft_redis::slot::{SLOT_COUNT, Slot};
 use weft_routing::route::Place;
 use weft_routing::slot_map::{Mode, ShardId};
+use weft_shards::upstream::UpstreamError;
 
 use super::Shards;
 use super::target::Target;
@@ -61,7 +62,7 @@ impl Shards {
     /// Runs `script` over all of `ground`, with `args` after the participants.
     pub(crate) async fn call_ground(&self, ground: &Ground, script: Script, args: &[&[u8]]) -> Result<Bytes, ExecError> {
         let place = Place { slot: None, shard: ground.shard, db: ground.db.unwrap_or(0) };
-        let target: Target = self.target_at(place).ok_or(ExecError::Unreachable)?;
+        let mut target: Target = self.target_at(place).ok_or(ExecError::Unreachable)?;
         if self.abilities().keep_to_one_slot() && matches!(ground.first, Participant::Slot(..)) {
             return Box::pin(self.call_by_slot(ground, script, args)).await;
         }
@@ -72,7 +73,15 @@ impl Shards {
         }
         let db = ground.db.map(|db| db.to_string()).unwrap_or_default();
         let args = [&[db.as_bytes(), &ground.prefixes], args].concat();
-        let reply = target.eval(Proto::Resp2, script, &script.call(&NO_KEYS, &args)).await.map_err(|_| ExecError::Unreachable)?;
+        let request = script.call(&NO_KEYS, &args);
+        let reply = loop {
+            match target.eval(Proto::Resp2, script, &request).await {
+                Ok(reply) => break reply,
+                // The shard has another server, or may be used again.
+                Err(UpstreamError::NotSent) if target.node().is_closed() => target = self.target_at(place).ok_or(ExecError::Unreachable)?,
+                Err(_) => return Err(ExecError::Unreachable),
+            }
+        };
         if ServerError::ReadOnly.matches(&reply) {
             self.topology.request_refresh();
             return Err(ExecError::Unreachable);

@@ -36,6 +36,8 @@ pub struct Handshake {
     pub is_clustered: bool,
     /// Why no connection may be made.
     pub bar: Option<&'static str>,
+    /// Whether the cluster's mark is that reason. It may be gone already, so requests wait.
+    pub is_marked: bool,
     /// The name of the server's shard.
     pub shard: Rc<str>,
     /// In a cluster, that name is the ID of the node. This says how the connection makes sure of it.
@@ -46,7 +48,8 @@ impl Handshake {
     /// The same for a server of `map`. The nodes of a cluster need no role check, because they redirect reads when they become replicas.
     pub(in crate::upstream) fn under(&self, map: &SlotMap) -> Self {
         let is_clustered = map.mode() == Mode::Cluster;
-        Self { is_clustered, role_check: self.role_check.clone().filter(|_| !is_clustered), bar: map.moves().bar(), ..self.clone() }
+        let role_check = self.role_check.clone().filter(|_| !is_clustered);
+        Self { is_clustered, role_check, bar: map.moves().bar(), is_marked: map.moves().is_marked, ..self.clone() }
     }
 
     /// The requests to send on a connection that will speak `proto` and use database `db`.

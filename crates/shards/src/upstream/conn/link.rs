@@ -54,6 +54,9 @@ pub(in crate::upstream) struct Connected {
     pub(in crate::upstream) renewal: Box<Renewal>,
 }
 
+/// The reply to the handshake's look at the layout, from a server that has none.
+const NO_LAYOUT: &str = "$0\r\n\r\n";
+
 /// See [`Handshake::unasked`].
 type Unasked<'a> = Option<&'a Arc<Register>>;
 
@@ -61,6 +64,11 @@ type Unasked<'a> = Option<&'a Arc<Register>>;
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("the shard has no primary at the moment")]
 struct NoPrimary;
+
+/// The cluster has a mark, which a restore or a migration removes when it is complete.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("{0}")]
+struct Marked(&'static str);
 
 impl Link {
     /// The address of the server.
@@ -95,7 +103,7 @@ impl Link {
     /// Connects, without a handshake.
     pub(in crate::upstream) async fn dial(&self) -> io::Result<(Dialled<'_>, Option<Pass>)> {
         if let Some(bar) = self.handshake.bar {
-            return Err(io::Error::other(bar));
+            return Err(if self.handshake.is_marked { io::Error::other(Marked(bar)) } else { io::Error::other(bar) });
         }
         let Some(primary_term) = &self.primary_term else {
             let dialled = match self.handshake.id_check {
@@ -164,9 +172,9 @@ async fn introduce(link: &Link) -> io::Result<(Connected, Unasked<'_>)> {
     Ok((Connected { stream, run, pass, renewal }, unasked))
 }
 
-/// Whether connecting has failed because the shard has no primary, or another one.
+/// Whether connecting has failed because the shard has no primary that may be used, or another one.
 pub(in crate::upstream) fn is_left(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|error| error.is::<NoPrimary>())
+    error.get_ref().is_some_and(|error| error.is::<NoPrimary>() || error.is::<Marked>())
 }
 
 /// Whether connecting has failed for a reason that may soon be over: the shard has no primary, or there is no room for a connection.
@@ -181,7 +189,14 @@ pub(in crate::upstream) async fn greet<'a>(wire: &mut FramedStream, link: &'a Li
     if link.handshake.names_by_hello(link.proto, &mut requests, &replies) {
         replies = wire.exchange(&requests).await?;
     }
-    if let Some(text) = requests.iter().zip(&replies).find_map(|(request, reply)| link.handshake.refusal(&link.address, request, reply)) {
+    let refusal = |(request, reply)| Some((link.handshake.refusal(&link.address, request, reply)?, reply));
+    if let Some((text, reply)) = requests.iter().zip(&replies).find_map(refusal) {
+        // The server lacks the layout. Requests wait while the control plane finds out whether it may serve.
+        if let Some(primary_term) = link.primary_term.as_ref().filter(|_| reply == NO_LAYOUT) {
+            primary_term.set_disputed(true);
+            primary_term.doubt();
+            return Err(io::Error::other(NoPrimary));
+        }
         link.primary_term.iter().for_each(PrimaryTerm::doubt);
         return Err(io::Error::other(text));
     }
