@@ -43,7 +43,7 @@ pub struct Cli {
     /// Take over the listening sockets of the running weft, which drains and exits. Needs `hand_over` in the configuration
     #[arg(long)]
     take_over: bool,
-    /// Start on static shards even if many existing keys are on the wrong shard, where clients will not find them
+    /// Start on static shards even if existing keys are on the wrong shard, where clients will not find them
     #[arg(long)]
     accept_strays: bool,
     #[command(subcommand)]
@@ -76,7 +76,7 @@ enum Command {
     /// Restore a backup or RDB files into any topology, or get some keys back
     #[command(after_help = help::RESTORE)]
     Restore(backup::RestoreArgs),
-    /// List the transactions of a permanently lost shard, and release their locks on the other shards
+    /// Go on without the data of a shard that is lost or has come back empty, and finish its transactions
     #[command(after_help = help::DECLARE_LOST)]
     DeclareLost {
         #[command(flatten)]
@@ -84,7 +84,7 @@ enum Command {
         /// The name or the address of each lost shard
         #[arg(value_name = "SHARD", required = true)]
         shards: Vec<String>,
-        /// Finish the transactions; without this, nothing is changed
+        /// Carry it out; without this, nothing is changed
         #[arg(long)]
         apply: bool,
     },

@@ -19,7 +19,7 @@ pub(super) struct CheckArgs {
     /// Compare the configuration with the layout and keys of the static shards, and print the layout. For a cluster, run `doctor`
     #[arg(long, conflicts_with = "import")]
     shards: bool,
-    /// Only warn if many keys are on the wrong shard
+    /// Only warn if keys are on the wrong shard
     #[arg(long, requires = "shards")]
     accept_strays: bool,
     /// Convert this twemproxy configuration, and print the result

@@ -1,5 +1,6 @@
 //! Static shards come and go while clients work, and the shards know which of them has which keys.
 
+mod emptied;
 mod interrupted;
 mod layout;
 mod lost;

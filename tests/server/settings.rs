@@ -163,6 +163,8 @@ fn the_log_names_the_version_and_says_once_what_repeats() {
             client.call(&["EVAL", &format!("return {}", down * 50 + number), "1", &keys[1 - down]]);
         }
         shards.server(down).restart();
+        // An empty server serves only after the other shard has answered.
+        eventually(PATIENCE, "the shard is back", || client.call(&["GET", &keys[down]]) == Reply::Nil);
     }
     let log = weft.process().log();
     assert_eq!(log.matches("other proxies do not know a script").count(), 1, "{log}");

@@ -245,6 +245,12 @@ impl Shards {
         &mut self.servers[index]
     }
 
+    /// Lets weft use the static shard at `index` again, which has lost its data while another one has keys.
+    #[track_caller]
+    pub(crate) fn declare_lost(&self, index: usize) {
+        super::Operator::of(self).must_run(&format!("declare-lost s{index} --apply"));
+    }
+
     /// The slots of the shard at `index`, as assigned at the start.
     pub(crate) fn slots(&self, index: usize) -> Range<usize> {
         slots_of(index, self.servers.len())

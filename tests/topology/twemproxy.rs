@@ -148,7 +148,7 @@ fn a_file_with_another_hash_than_twemproxys_is_refused() {
 }
 
 #[test]
-fn a_reshard_to_slots_leaves_the_keys_that_twemproxy_would_not_find() {
+fn a_reshard_to_slots_stops_at_the_keys_that_twemproxy_would_not_find() {
     let shards = Shards::fixed(Flavor::main(), 3);
     let weft = take_over(&shards, "", ["a", "b", "c"]);
     let map = crate::ops::reshard::layout_at(&shards.servers()[0]).unwrap().map(&[]);
@@ -156,8 +156,11 @@ fn a_reshard_to_slots_leaves_the_keys_that_twemproxy_would_not_find() {
     let strays: Vec<String> = (0..50).map(|number| format!("{number}-stray")).filter(is_stray).collect();
     let mut first = shards.servers()[0].client();
     strays.iter().for_each(|key| first.must_ok(&format!("SET {key} v")));
-    crate::ops::reshard::must_reshard(&weft, "--to-slots --hold-ms 5000");
+    let mut run = crate::ops::reshard::begin(weft.folder(), "--to-slots --hold-ms 5000");
+    assert!(!run.must_exit().success() && run.log().contains("has stray keys"), "{}", run.log());
     first.must_int(&format!("EXISTS {}", strays.join(" ")), strays.len() as i64);
+    crate::ops::reshard::must_reshard(&weft, "--resume --delete-strays");
+    weft.client().must_int(&format!("EXISTS {}", strays.join(" ")), 0);
     must_find_all(&mut weft.client(), "slots");
 }
 

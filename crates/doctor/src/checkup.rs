@@ -5,7 +5,7 @@ use redis::aio::MultiplexedConnection;
 use weft_redis::slot::Slot;
 use weft_routing::slot_map::{Mode, Shard};
 use weft_settings::config::Config;
-use weft_shards::topology::{AskError, Topology, introduce};
+use weft_shards::topology::{AskError, Extent, Topology, introduce};
 
 use super::writers::other_writers;
 use super::{AccessError, Finding, jobs, problems};
@@ -44,7 +44,6 @@ async fn strays(server: &mut MultiplexedConnection, topology: &Topology, shard: 
     if layout.member(&shard.name).is_none() {
         return Ok(None);
     }
-    let sample = register.sample(&layout, &shard.name, server).await?;
-    let problem = if sample.has_many() { problems::MANY_STRAYS } else { problems::STRAYS };
-    Ok(sample.finding().map(|detail| problem.found(detail)))
+    let sample = register.search(&layout, &shard.name, Extent::Sample, server).await?;
+    Ok(sample.finding().map(|detail| problems::STRAYS.found(detail)))
 }

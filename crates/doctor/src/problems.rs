@@ -133,8 +133,8 @@ problems! {
         "A shard does not sync its file in time",
         "waits end before it syncs, and transactions fail",
         "set `appendfsync always` and `no-appendfsync-on-rewrite no`";
-    MANY_STRAYS = "many_strays", "strays", Fatal, Incident,
-        "Many keys are on the wrong shard",
+    STRAYS = "strays", "strays", Fatal, Incident,
+        "Keys are on the wrong shard",
         "clients do not find these keys",
         "see `weft check --shards`";
     UNHEALTHY = "unhealthy", "proxy", Fatal, Incident,
@@ -273,10 +273,6 @@ problems! {
         "The shards have different commands or modules",
         "such a command fails for its keys alone, and is left out of a transaction whose slot moves there before the commit",
         "give all servers the same version, modules, `rename-command` and rights";
-    STRAYS = "strays", "strays", Warning, Setup,
-        "Some keys are on the wrong shard",
-        "clients do not find these keys",
-        "see `weft check --shards`";
     WRITERS = "writers", "writers", Warning, Setup,
         "Clients bypass weft",
         "they ignore the locks of transactions",

@@ -1,61 +1,69 @@
-//! `weft declare-lost`: frees the keys that the transactions of a lost shard keep locked at the other shards.
+//! `weft declare-lost`: lets weft go on without the data of a shard.
 //!
 //! It keeps no state, so it can be killed and run again. For static shards it first gives the lost member another id in the layout. No
 //! proxy uses the former server after that, whose records would contradict the verdicts.
+//!
+//! | the shard is | its transactions |
+//! |---|---|
+//! | *gone*: no server answers | are decided here, by the records of the other shards |
+//! | *emptied*: a static shard's server answers, and lacks the layout | are resolved as usual once that server has got it, because new ones begin then |
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::sleep;
 use weft_redis::resp::{Info, Proto, Request, Value};
 use weft_routing::slot_map::SlotMap;
-use weft_settings::config::{Config, StaticConfig, TopologyConfig};
-use weft_shards::topology::layout::{Layout, key_text};
-use weft_shards::topology::{Register, Topology, connect_shard, monitored};
+use weft_settings::config::{Config, TopologyConfig};
+use weft_shards::topology::layout::{KEY, Layout, key_text};
+use weft_shards::topology::{Register, Topology, monitored};
 use weft_shards::transport::{dial, dns};
 use weft_txn::{Engine, Participant, Stranded, part};
 
 use crate::fleet;
-use crate::fleet::proxies::ATTENTION;
+use crate::fleet::proxies::{ATTENTION, RETURN};
 use crate::job::{self, say};
 
 /// Lists what becomes of the transactions of the shards that `named` gives by name or address. If it `applies` that, it finishes them.
 ///
 /// # Errors
-/// One of these shards may be alive, or another one does not answer.
+/// One of these shards may still have its data, or another one does not answer.
 pub fn declare_lost(config: &'static Config, named: &[String], applies: bool) -> Result<()> {
     job::run(async {
         let topology = match &config.topology {
-            TopologyConfig::Static(file) => {
-                Topology::observe(&StaticConfig { accepts_strays: true, ..file.clone() }, &config.upstream).await?
-            }
+            TopologyConfig::Static(file) => Topology::observe_after_loss(file, &config.upstream, named).await?,
             cluster @ TopologyConfig::Cluster(_) => Topology::start(cluster, &config.upstream).await?,
         };
-        topology.register().map_or(Ok(()), |register| register.layout().ensure_static()).map_err(anyhow::Error::msg)?;
         let ((engine, _), map) = (fleet::engine(config, &topology), topology.current());
         let lost = named.iter().map(|name| shard_name(&map, name)).collect::<Result<Vec<_>>>()?;
         ensure!(map.shards().iter().any(|shard| !lost.contains(&shard.name)), "no shard would be left");
-        ensure_gone(config, &topology, &lost).await?;
-        if topology.register().is_none() {
-            ensure_failed(&engine, &map, &lost).await?;
+        let emptied = emptied(&topology, &lost).await;
+        let gone = Vec::from_iter(lost.into_iter().filter(|name| !emptied.contains(name)));
+        if gone.is_empty() {
+            let stranded = survey(&engine, &map, &emptied).await?;
+            stranded.iter().for_each(|stranded| say(&report(stranded, stranded.is_committed)));
+            if let Some(register) = topology.register().filter(|_| applies) {
+                disown(register, &gone, &emptied).await?;
+                sleep(RETURN).await;
+                if engine.keyspace.settle(None).await.is_err() {
+                    say("Some transactions are still under way. The wefts finish them.");
+                }
+            }
+            say(if applies { "The shards serve again." } else { PREVIEW });
+            return Ok(());
         }
-        let is_lost = |at: &Participant| {
-            part::place(&map, at).and_then(|place| map.shard(place.shard)).is_some_and(|shard| lost.contains(&shard.name))
-        };
-        let survey = async || {
-            engine
-                .recovery
-                .operator
-                .stranded(&lost, is_lost)
-                .await
-                .context("another shard does not answer, or has a record of a later version")
-        };
-        let mut stranded = survey().await?;
+
+        topology.register().map_or(Ok(()), |register| register.layout().ensure_static()).map_err(anyhow::Error::msg)?;
+        ensure_gone(config, &topology, &gone).await?;
+        if topology.register().is_none() {
+            ensure_failed(&engine, &map, &gone).await?;
+        }
+        let mut stranded = survey(&engine, &map, &gone).await?;
         if applies && let Some(register) = topology.register() {
-            disown(config, register, &lost).await?;
-            stranded = survey().await?;
+            disown(register, &gone, &emptied).await?;
+            sleep(ATTENTION).await;
+            stranded = survey(&engine, &map, &gone).await?;
         }
         for stranded in &stranded {
             let is_committed = match applies && stranded.is_prepared() {
@@ -69,9 +77,30 @@ pub fn declare_lost(config: &'static Config, named: &[String], applies: bool) ->
             };
             say(&report(stranded, is_committed));
         }
-        say(if applies { "The other shards' keys are free." } else { "Nothing was changed. --apply carries this out." });
+        say(if applies { "The other shards' keys are free." } else { PREVIEW });
         Ok(())
     })
+}
+
+/// Those of the `lost` shards whose servers answer, and have no layout.
+async fn emptied(topology: &Topology, lost: &[String]) -> Vec<String> {
+    let mut emptied = Vec::new();
+    let Some(register) = topology.register() else { return emptied };
+    for name in lost {
+        if let Ok(mut server) = register.connect(name).await
+            && let Ok(false) = redis::cmd("EXISTS").arg(KEY).query_async::<bool>(&mut server).await
+        {
+            emptied.push(name.clone());
+        }
+    }
+    emptied
+}
+
+/// The transactions of the `lost` shards that have records at the others.
+async fn survey(engine: &Engine, map: &SlotMap, lost: &[String]) -> Result<Vec<Stranded>> {
+    let is_lost =
+        |at: &Participant| part::place(map, at).and_then(|place| map.shard(place.shard)).is_some_and(|shard| lost.contains(&shard.name));
+    engine.recovery.operator.stranded(lost, is_lost).await.context("another shard does not answer, or has a record of a later version")
 }
 
 fn shard_name(map: &SlotMap, named: &str) -> Result<String> {
@@ -121,22 +150,21 @@ async fn ensure_failed(engine: &Engine, map: &SlotMap, lost: &[String]) -> Resul
     Ok(())
 }
 
-/// Stores a layout in which the `lost` members have other ids. If the deciding shard is among them, the first of the others decides.
-async fn disown(config: &Config, register: &Arc<Register>, lost: &[String]) -> Result<()> {
+/// Stores a layout in which the lost members have other ids, at the `emptied` servers last. If the deciding shard is lost, the first of the
+/// others decides.
+async fn disown(register: &Register, gone: &[String], emptied: &[String]) -> Result<()> {
     ensure!(register.is_confirmed(), "the other shards have no layout; start weft first");
     let base = register.layout();
-    let mut next = Layout { epoch: base.epoch + EPOCH_LEAP, ..base.for_mover(0) };
-    for (member, number) in next.members.iter_mut().zip(0..).filter(|(member, _)| lost.contains(&member.name)) {
-        member.id = (base.epoch + EPOCH_LEAP) * SLOTS + number;
+    // Only its mover changes the layout of a migration.
+    let is_migrating = base.migration.is_some();
+    let next = if is_migrating { Layout::clone(&base) } else { base.after_loss(gone, emptied) };
+    let mut keepers = Vec::from_iter(next.members.iter().map(|member| &member.name));
+    keepers.retain(|name| if is_migrating { emptied.contains(name) } else { !gone.contains(name) });
+    keepers.sort_by_key(|name| (emptied.contains(name), *name != base.decider()));
+    for name in keepers {
+        let mut server = register.connect(name).await.with_context(|| format!("shard `{name}`"))?;
+        ensure!(register.store(name, base.epoch, &next, &mut server).await?, "the layout has changed meanwhile; run this again");
     }
-    let mut left: Vec<_> = next.members.iter().filter(|member| !lost.contains(&member.name)).collect();
-    left.sort_by_key(|member| member.name != base.decider());
-    for member in left {
-        let (mut server, _) =
-            connect_shard(&config.upstream, &register.shard(member)).await.with_context(|| format!("shard `{}`", member.name))?;
-        ensure!(register.store(&member.name, base.epoch, &next, &mut server).await?, "the layout has changed meanwhile; run this again");
-    }
-    sleep(ATTENTION).await;
     Ok(())
 }
 
@@ -156,8 +184,4 @@ fn report(stranded: &Stranded, is_committed: bool) -> String {
     text
 }
 
-/// The lost server may have decided some epochs that no other has heard of. They must not win if it comes back.
-const EPOCH_LEAP: u64 = 1000;
-
-/// The ids of the first members are below this, and those of each epoch have as much room.
-const SLOTS: u64 = 16384;
+const PREVIEW: &str = "Nothing was changed. --apply carries this out.";

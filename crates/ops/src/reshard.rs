@@ -41,7 +41,7 @@ pub enum Order {
     Pause,
     /// Print the layout.
     Status,
-    /// Print the layout, and sample whether keys lie where it says.
+    /// Print the layout, and check whether keys lie where it says.
     Check,
     /// Delete the layout.
     Forget,
@@ -96,8 +96,8 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
                     say(&status(&layout, fleet.config));
                 }
                 if matches!(order, Order::Check) {
-                    check::strays(&fleet, file.accepts_strays).await?;
                     check::rules(&fleet, file.accepts_strays).await?;
+                    check::strays(&fleet, file.accepts_strays).await?;
                     weft_doctor::fatal(config, &fleet.topology).map_or(Ok(()), |finding| bail!("{finding}; {}", finding.remedy))?;
                 }
                 let silent: Vec<String> = fleet.topology.silent().iter().map(ToString::to_string).collect();

@@ -27,6 +27,7 @@ pub use layout::placement::place;
 pub use layout::register::Register;
 pub use layout::register::rules::{Objection, RulesVerdict};
 pub use layout::register::sides::cluster_map;
+pub use layout::register::strays::Extent;
 pub use output_limit::OutputLimit;
 pub use proxy_id::ProxyId;
 pub use published::{Facts, is_cluster_down};

@@ -29,7 +29,7 @@ complete -c weft -n "__fish_weft_needs_command" -l upstream -d 'Instead of --con
 complete -c weft -n "__fish_weft_needs_command" -l listen -d 'Address or port for clients; overrides `listen` of the file [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
 complete -c weft -n "__fish_weft_needs_command" -l admin -d 'Address or port of the console, metrics and probes; overrides `admin` of the file [env: WEFT_ADMIN]' -r
 complete -c weft -n "__fish_weft_needs_command" -l take-over -d 'Take over the listening sockets of the running weft, which drains and exits. Needs `hand_over` in the configuration'
-complete -c weft -n "__fish_weft_needs_command" -l accept-strays -d 'Start on static shards even if many existing keys are on the wrong shard, where clients will not find them'
+complete -c weft -n "__fish_weft_needs_command" -l accept-strays -d 'Start on static shards even if existing keys are on the wrong shard, where clients will not find them'
 complete -c weft -n "__fish_weft_needs_command" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_needs_command" -s V -l version -d 'Print version'
 complete -c weft -n "__fish_weft_needs_command" -f -a "advise" -d 'Tell from a server\'s traffic what sharding will cost, and how to make it cheaper. Writes nothing'
@@ -40,7 +40,7 @@ complete -c weft -n "__fish_weft_needs_command" -f -a "reshard" -d 'Add, remove 
 complete -c weft -n "__fish_weft_needs_command" -f -a "migrate" -d 'Move all keys from static shards to a cluster or to other servers, online and reversibly'
 complete -c weft -n "__fish_weft_needs_command" -f -a "backup" -d 'Take a consistent backup of all shards, online'
 complete -c weft -n "__fish_weft_needs_command" -f -a "restore" -d 'Restore a backup or RDB files into any topology, or get some keys back'
-complete -c weft -n "__fish_weft_needs_command" -f -a "declare-lost" -d 'List the transactions of a permanently lost shard, and release their locks on the other shards'
+complete -c weft -n "__fish_weft_needs_command" -f -a "declare-lost" -d 'Go on without the data of a shard that is lost or has come back empty, and finish its transactions'
 complete -c weft -n "__fish_weft_needs_command" -f -a "outbox" -d 'Apply Redis writes that commit with a PostgreSQL transaction, exactly once'
 complete -c weft -n "__fish_weft_needs_command" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c weft -n "__fish_weft_using_subcommand advise" -l upstream -d 'The Redis or weft to listen to, as redis://host:6379 or rediss://user@host:6379. Its password comes from WEFT_UPSTREAM_PASSWORD [env: WEFT_UPSTREAM]' -r
@@ -57,7 +57,7 @@ complete -c weft -n "__fish_weft_using_subcommand check" -l admin -d 'Address or
 complete -c weft -n "__fish_weft_using_subcommand check" -l import -d 'Convert this twemproxy configuration, and print the result' -r -F
 complete -c weft -n "__fish_weft_using_subcommand check" -l pool -d 'The pool to import, if the file has several' -r
 complete -c weft -n "__fish_weft_using_subcommand check" -l shards -d 'Compare the configuration with the layout and keys of the static shards, and print the layout. For a cluster, run `doctor`'
-complete -c weft -n "__fish_weft_using_subcommand check" -l accept-strays -d 'Only warn if many keys are on the wrong shard'
+complete -c weft -n "__fish_weft_using_subcommand check" -l accept-strays -d 'Only warn if keys are on the wrong shard'
 complete -c weft -n "__fish_weft_using_subcommand check" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand doctor" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
 complete -c weft -n "__fish_weft_using_subcommand doctor" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
@@ -148,7 +148,7 @@ complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l config -d 'Th
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l listen -d 'Address or port for clients; overrides `listen` of the file [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l admin -d 'Address or port of the console, metrics and probes; overrides `admin` of the file [env: WEFT_ADMIN]' -r
-complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l apply -d 'Finish the transactions; without this, nothing is changed'
+complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l apply -d 'Carry it out; without this, nothing is changed'
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -f -a "schema" -d 'Print the SQL that creates the outbox, for your migrations'
@@ -221,7 +221,7 @@ complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subc
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "migrate" -d 'Move all keys from static shards to a cluster or to other servers, online and reversibly'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "backup" -d 'Take a consistent backup of all shards, online'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "restore" -d 'Restore a backup or RDB files into any topology, or get some keys back'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "declare-lost" -d 'List the transactions of a permanently lost shard, and release their locks on the other shards'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "declare-lost" -d 'Go on without the data of a shard that is lost or has come back empty, and finish its transactions'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "outbox" -d 'Apply Redis writes that commit with a PostgreSQL transaction, exactly once'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "schema" -d 'Print the SQL that creates the outbox, for your migrations'

@@ -4,7 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use super::semi_sync::{counted, torn_keys};
 use super::*;
-use crate::support::{Administered, FaultProxy, Lagging, PATIENCE, Server, eventually, eventually_some};
+use crate::support::{Administered, FaultProxy, Lagging, Operator, PATIENCE, Server, eventually, eventually_some};
 
 const FOR_EVER: Duration = Duration::from_secs(600);
 
@@ -106,6 +106,7 @@ fn further_losses_of_parts_and_notes_count_no_more() {
     for shard in [1, 0, 1] {
         shards.server(shard).process().kill();
         shards.server(shard).restart();
+        shards.declare_lost(shard);
         must_be_listed_once(&weft, &keys);
     }
 }
@@ -233,6 +234,9 @@ fn the_file_of_a_promoted_replica_proves_nothing() {
         let role: &[&str] = if mode == Mode::Static { &["--replicaof", "no", "one"] } else { &[] };
         servers.replica.restart_with(&[&["--appendonly", "yes"], role].concat());
         weft.process().resume();
+        if mode == Mode::Static {
+            Operator::begin_in(weft.folder(), "declare-lost s0 --apply --config proxy.yaml").must_succeed(PATIENCE);
+        }
         eventually(PATIENCE, "the span is listed", || spans(&weft).is_some());
     }
 }
@@ -262,8 +266,10 @@ fn a_span_is_listed_again_after_its_note_is_lost() {
         await_forgetting(&shards, shard);
     }
     shards.server(0).restart();
+    shards.declare_lost(0);
     let listed = eventually_some(PATIENCE, "the span is listed", || spans(&weft));
     shards.server(0).restart();
+    shards.declare_lost(0);
     assert_eq!(eventually_some(PATIENCE, "the span is listed again", || spans(&weft)), listed);
 }
 
@@ -298,6 +304,8 @@ fn a_restart_and_a_failover_that_lose_nothing_leave_no_span() {
     // The span of a real loss shows that weft has judged all that came before.
     shards.server(1).process().kill();
     shards.server(1).restart_with(&["--appendonly", "no"]);
+    Operator::with(&format!("topology: {}", shards.topology().replace(&port, &replica.address().port().to_string())))
+        .must_run("declare-lost s1 --apply");
     let mut reported = Vec::new();
     eventually(PATIENCE, "the second shard's span is logged", || {
         client.call("DBSIZE");
@@ -365,6 +373,9 @@ fn restart_after_forgetting() -> Shards {
     for (shard, has_file) in ["yes", "no"].into_iter().enumerate() {
         shards.server(shard).process().kill();
         shards.server(shard).restart_with(&["--appendonly", has_file]);
+        if has_file == "no" {
+            shards.declare_lost(shard);
+        }
         eventually(PATIENCE, "the shard serves", || matches!(weft.client().call("DBSIZE"), Reply::Integer(_)));
     }
     eventually(PATIENCE, "the span is listed", || spans(&weft).is_some());

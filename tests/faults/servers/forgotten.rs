@@ -159,7 +159,7 @@ fn what_is_applied_again_is_loaded_again() {
     wire.proxy.set(Way::Requests, call_of(Script::Commit), Fault::Hold);
     send_transaction(&mut client, increments(&wire.keys));
     wire.proxy.must_spring();
-    wire.shards.servers()[1].client().must_ok("FLUSHALL");
+    wire.shards.servers()[1].lose_keys();
     forget_before(&wire, Script::Reapply, || wire.proxy.release());
     assert_eq!(client.receive(), integers([1, 1]));
     assert_eq!(wire.on_shards(), ["1".into(), "1".into()]);

@@ -31,7 +31,7 @@ fn queue_increments(client: &mut Client, keys: &[String]) {
 #[test]
 fn a_shard_that_is_flushed_between_prepare_and_commit_gets_its_part_again() {
     let (shards, proxies, _weft, mut client, keys) = held_at_commit(queue_increments);
-    shards.servers()[1].client().must_ok("FLUSHALL");
+    shards.servers()[1].lose_keys();
     proxies.iter().for_each(FaultProxy::release);
     assert_eq!(client.receive(), integers([1, 1]));
     keys.iter().for_each(|key| client.must_bulk(&format!("GET {key}"), "1"));
@@ -44,7 +44,7 @@ fn a_users_script_is_applied_again_too() {
         client.must_queue(&format!("INCR {}", keys[0]));
         client.must_queue(&["EVAL", "return redis.call('APPEND', KEYS[1], 'x')", "1", &keys[1]]);
     });
-    shards.servers()[1].client().must_ok("FLUSHALL");
+    shards.servers()[1].lose_keys();
     proxies.iter().for_each(FaultProxy::release);
     assert_eq!(client.receive(), integers([1, 1]));
     client.must_bulk(&format!("GET {}", keys[1]), "x");
@@ -55,7 +55,7 @@ fn a_users_script_is_applied_again_too() {
 fn a_part_is_applied_again_only_after_a_lock_that_was_taken_meanwhile() {
     let (shards, proxies, _weft, mut client, keys) = held_at_commit(queue_increments);
     let mut shard = shards.servers()[1].client();
-    shard.must_ok("FLUSHALL");
+    shards.servers()[1].lose_keys();
     let lock = format!("__weft:x:{}", keys[1]);
     shard.must_ok(&["SET", &lock, "1-1-1-1 9999999999999"]);
     proxies.iter().for_each(FaultProxy::release);
@@ -89,7 +89,9 @@ fn unanswered_commit() -> (Shards, Vec<FaultProxy>, Weft, Client, Vec<String>) {
 #[test]
 fn a_shard_that_restarts_empty_in_the_middle_of_commit_gets_its_part_again() {
     let (mut shards, proxies, _weft, mut client, keys) = unanswered_commit();
+    eventually(PATIENCE, "the first shard has committed", || shards.servers()[0].client().call(&["EXISTS", &keys[0]]) == 1.into());
     shards.server(1).restart();
+    shards.declare_lost(1);
     assert_eq!(client.receive(), integers([1, 1]));
     keys.iter().for_each(|key| client.must_bulk(&format!("GET {key}"), "1"));
     must_have_no_locks(&shards);
@@ -135,7 +137,7 @@ fn a_shard_that_is_flushed_while_others_have_yet_to_prepare_gets_its_part_again(
     send_transaction(&mut client, increments(&wire.keys));
     wire.proxy.must_spring();
     eventually(PATIENCE, "the first shard has prepared", || left(&wire.shards, &[]) == [(0, 't'), (0, 'x')]);
-    wire.shards.servers()[0].client().must_ok("FLUSHALL");
+    wire.shards.servers()[0].lose_keys();
     wire.proxy.release();
     assert_eq!(client.receive(), integers([1, 1]));
     assert_eq!(wire.on_shards(), ["1".into(), "1".into()]);

@@ -37,6 +37,9 @@ fn a_shard_that_restarts_empty_ends_the_backup_and_its_keys_are_kept() {
         shards.server(0).restart();
         must_report_loss(&operator, &mut run);
         let kept = run.log().lines().find_map(|line| Some(operator.path(line.split_once(" has the keys that were read")?.0))).unwrap();
+        if mode == Mode::Static {
+            shards.declare_lost(0);
+        }
         operator.must_run(&format!("{BACKUP} b"));
         operator.must_fail(&format!("backup --verify {kept}"), "keys may be missing");
         assert!(Operator::of(&target).must_run(&format!("restore --from {kept}")).contains("warning"));

@@ -51,6 +51,11 @@ fn a_lost_deciding_shard_is_replaced_and_removed() {
     let set = format!("SET {} 1", shards.key_on(0, "new"));
     shards.server(0).restart();
     eventually(PATIENCE, "the empty server serves", || weft.client().call(&set) == Reply::ok());
+    // The declaration covers no second loss.
+    weft.client().must_ok(&format!("SET {} 1", shards.key_on(1, "other")));
+    shards.server(0).restart();
+    super::emptied::must_not_start(Weft::setup(&shards), "declare-lost s0 --apply");
+    shards.declare_lost(0);
     let (is_done, text) = run(&weft, 3, "s0", "");
     assert!(is_done, "{text}");
     shards.server(0).process().kill();

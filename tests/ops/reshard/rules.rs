@@ -134,6 +134,7 @@ fn doubtful_rules_do_not_reach_a_server_that_has_lost_the_layout() {
     let (shards, _stopped) = without_stored_rules("['g:*']");
     let _wrong = Weft::start(&shards);
     let server = &shards.servers()[0];
+    server.client().must_ok("CONFIG SET maxmemory-policy allkeys-lru");
     server.client().must_int("DEL __weft:m", 1);
     eventually(PATIENCE, "the layout is back", || layout_at(server).is_some());
     must_store_no_rules(&shards);

@@ -19,7 +19,7 @@ fn a_reshard_or_a_change_of_rules_is_reported_from_its_death_until_it_is_resumed
         let change = if changes_rules { "--affinity {k}:*".to_owned() } else { add(&new) };
         let mut run = begin_slowly(&admin.weft, &change, &[&shards.servers()[0], &shards.servers()[1], &new]);
         assert!(must_reshard(&admin.weft, "--status").contains(": copying;"));
-        admin.must_not_report(&["reshard_stopped", "strays", "many_strays"]);
+        admin.must_not_report(&["reshard_stopped", "strays"]);
 
         run.kill();
         admin.must_report(&["reshard_stopped"]);
@@ -29,7 +29,7 @@ fn a_reshard_or_a_change_of_rules_is_reported_from_its_death_until_it_is_resumed
         eventually(PATIENCE, "the problem has ended", || !admin.has_problem("reshard_stopped"));
         must_reshard(&admin.weft, "--pause");
         admin.must_report(&["reshard_paused"]);
-        admin.must_not_report(&["reshard_stopped", "strays", "many_strays"]);
+        admin.must_not_report(&["reshard_stopped", "strays"]);
     }
 }
 
@@ -46,6 +46,6 @@ fn a_reshard_hides_no_fatal_problem_and_takes_no_check_for_a_writer() {
         shards.servers()[1].client().must_ok(&["SET", &staying(&format!("stray{number}:")), "v"]);
     }
     shards.servers()[0].client().must_ok("CONFIG SET maxmemory 1");
-    admin.must_report(&["memory_full", "many_strays"]);
+    admin.must_report(&["memory_full", "strays"]);
     admin.must_not_report(&["functions", "writers"]);
 }

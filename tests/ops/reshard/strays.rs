@@ -1,5 +1,6 @@
-//! Keys that lie on a shard where weft does not look for them are named, and no reshard deletes or overwrites them.
+//! Keys that lie on a shard where weft does not look for them are named, and no reshard adopts, deletes or overwrites them.
 
+use super::emptied::must_not_start;
 use super::interrupted::held_at;
 use super::layout::{listing, must_refuse};
 use super::*;
@@ -58,22 +59,34 @@ fn the_flag_overrides_the_refusal_and_is_needed_only_once() {
 }
 
 #[test]
-fn a_server_that_lacks_the_layout_of_the_others_gets_it_unless_it_has_many_strays() {
-    let shards = Shards::fixed(Flavor::main(), 3);
+fn a_cache_that_lacks_the_layout_of_the_others_gets_it_unless_it_has_strays() {
+    let shards = Shards::fixed_with(Flavor::main(), 3, &["--maxmemory-policy", "allkeys-lru"]);
     let (mut weft, server) = (Weft::start(&shards), &shards.servers()[0]);
-    let mut first = server.client();
-    fill(&mut weft.client());
-    first.must_int("DEL __weft:m", 1);
-    eventually(PATIENCE, "the layout is stored again", || layout_at(server).is_some());
-    must_be_filled(&mut weft.client());
-
-    fill(&mut first);
-    first.must_int("DEL __weft:m", 1);
-    eventually(PATIENCE, "weft says why", || weft.process().log().contains("the other shards have a layout"));
-    let mut next = Weft::setup(&shards).begin();
-    assert_eq!(next.process().must_exit().code(), Some(64));
-    assert!(next.process().log().contains("the other shards have a layout"));
+    weft.process().kill();
+    fill(&mut server.client());
+    server.client().must_int("DEL __weft:m", 1);
+    must_not_start(Weft::setup(&shards), "the other shards have a layout");
     assert_eq!(layout_at(server), None);
+}
+
+#[test]
+fn one_stray_among_many_keys_is_found_and_wefts_that_start_together_search_once() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let (server, stray) = (&shards.servers()[0], shards.key_on(1, "stray"));
+    let many = "for n = 1, 100000 do redis.call('SET', '{' .. ARGV[1] .. '}' .. n, n) end";
+    server.client().must_nil(&["EVAL", many, "0", &staying("k")]);
+    server.client().must_ok(&format!("SET {stray} v"));
+    let refused = must_not_start(Weft::setup(&shards), &stray);
+    assert!(matches!(check(&refused, &[]), (Some(64), told) if told.contains(&stray)));
+
+    server.client().must_int(&format!("DEL {stray}"), 1);
+    server.client().must_ok("CONFIG RESETSTAT");
+    let wefts: Vec<Weft> = std::thread::scope(|scope| {
+        let setups = [(); 6].map(|()| Weft::setup(&shards));
+        setups.map(|setup| scope.spawn(|| setup.start())).map(|start| start.join().unwrap()).into()
+    });
+    wefts.iter().for_each(|weft| weft.client().must_int("DBSIZE", 100_000));
+    assert!(server.calls("scan") < 400, "a search takes 100 pages, and there were {}", server.calls("scan"));
 }
 
 #[test]
@@ -89,11 +102,10 @@ fn a_filled_server_that_starts_late_gets_no_layout_and_is_not_used() {
 }
 
 #[test]
-fn a_few_strays_and_a_shard_that_withholds_scan_are_warnings() {
+fn a_shard_that_withholds_scan_is_a_warning() {
     let without_scan = ["--user", "default", "on", "nopass", "~*", "&*", "+@all", "-scan"];
-    for (options, told) in
-        [(&[][..], "3 of 3 sampled keys"), (&without_scan, "cannot sample"), (&["--rename-command", "scan", ""], "cannot sample")]
-    {
+    let told = "cannot check";
+    for options in [&without_scan[..], &["--rename-command", "scan", ""]] {
         let shards = Shards::fixed_with(Flavor::main(), 2, options);
         ["a", "b", "c"].iter().for_each(|name| shards.servers()[1].client().must_ok(&format!("SET {} v", staying(name))));
         let mut weft = Weft::start(&shards);
@@ -125,32 +137,20 @@ fn with_layout_over_filled_server() -> (Shards, Weft) {
 }
 
 #[test]
-fn removing_the_empty_shards_brings_the_keys_of_a_filled_one_back_and_overwrites_none() {
+fn a_reshard_brings_no_stray_to_light_and_deletes_strays_on_request() {
     let (shards, weft) = with_layout_over_filled_server();
     let (code, told) = check(&weft, &[]);
     assert!(code == Some(64) && told.contains("have this layout already"), "{told}");
-    let (mut client, mut first, both) = (weft.client(), shards.servers()[0].client(), shards.key_on(2, "k:"));
-    client.must_ok(&format!("SET {both} later"));
-
-    must_refuse(&weft, "--remove s1 --remove s2", &format!("clients use `{both}` in database 0 at `s2`, and `s0` has a stray key"));
-    client.must_bulk(&format!("GET {both}"), "later");
-    first.must_ok(&format!("RENAME {both} {{{both}}}earlier"));
-    assert!(must_reshard(&weft, "--resume").contains("clients find them after the switch"));
-    client.must_bulk(&format!("GETDEL {{{both}}}earlier"), &both);
-    client.must_bulk(&format!("SET {both} {both} GET"), "later");
-    must_be_filled(&mut client);
-    assert_eq!(shards.internal_keys().iter().filter(|(_, name)| name == "__weft:o").count(), 0);
-}
-
-#[test]
-fn strays_are_deleted_on_request() {
-    let (shards, weft) = with_layout_over_filled_server();
     let (mut client, both) = (weft.client(), shards.key_on(2, "k:"));
     client.must_ok(&format!("SET {both} later"));
-    let before = client.call("MGET k:0 k:1 k:2 k:3 k:4 k:5 k:6 k:7 k:8 k:9");
-    must_reshard(&weft, "--remove s1 --remove s2 --delete-strays");
-    client.must_reply("MGET k:0 k:1 k:2 k:3 k:4 k:5 k:6 k:7 k:8 k:9", before);
-    client.must_bulk(&format!("GET {both}"), "later");
+    let read = format!("MGET {}", filled().join(" "));
+    let before = client.call(&read);
+
+    must_refuse(&weft, "--remove s1 --remove s2", "`s0` has stray keys of the moving slots");
+    assert_eq!((client.call(&read), count(&shards.servers()[0])), (before.clone(), FILLED));
+    must_reshard(&weft, "--resume --delete-strays");
+    client.must_reply(&read, before);
+    assert_eq!(shards.internal_keys().iter().filter(|(_, name)| name == "__weft:o").count(), 0);
 }
 
 #[test]
@@ -162,19 +162,20 @@ fn a_shard_that_is_removed_keeps_its_strays_and_says_so() {
 
 #[test]
 fn strays_at_a_target_outlast_a_kill_and_a_cancel_that_delete_the_copies_beside_them() {
-    for order in ["--cancel", "--resume --rate 0"] {
+    for is_resumed in [false, true] {
         let shards = Shards::fixed(Flavor::main(), 2);
         let (weft, target) = (Weft::start(&shards), &shards.servers()[1]);
         fill(&mut weft.client());
         must_be_filled(&mut weft.client());
-        let (before, [early, late]) = (count(target), ["early", "late"].map(|name| key_in(4200..6000, name)));
-        target.client().must_ok(&format!("SET {early} v"));
+        let (before, late) = (count(target), key_in(4200..6000, "late"));
         let mut run = begin(weft.folder(), "--weights s1=3 --rate 5");
         eventually(PATIENCE, "keys are copied", || count(target) > before);
         run.kill();
         in_database(target.client(), 7).must_ok(&format!("SET {late} v"));
-        must_reshard(&weft, order);
-        target.client().must_bulk(&format!("GET {early}"), "v");
+        if is_resumed {
+            must_refuse(&weft, "--resume --rate 0", &format!("`{late}` in database 7"));
+        }
+        must_reshard(&weft, "--cancel");
         in_database(target.client(), 7).must_bulk(&format!("GET {late}"), "v");
         assert_eq!(shards.servers().iter().map(count).sum::<usize>(), FILLED);
     }

@@ -62,6 +62,7 @@ fn a_transaction_that_a_replica_refuses_to_prepare_waits_for_the_next_primary() 
     let weft = Weft::setup(&shards).through(&address, &shards.servers()[1]).start();
     let mut client = weft.client();
     client.must_nil(&format!("GET {}", keys[1]));
+    next.copy_layout(&shards.servers()[1]);
     shards.servers()[1].client().must_ok(&format!("REPLICAOF 127.0.0.1 {}", next.address().port()));
     address.lead_to(next.address());
     client.must_ok(&format!("MSET {} v {} v", keys[0], keys[1]));
@@ -77,6 +78,7 @@ fn a_script_over_shards_is_answered_if_a_replica_refuses_to_try_its_values() {
     let weft = Weft::setup(&shards).through(&address, &shards.servers()[1]).start();
     let mut client = weft.client();
     client.must_ok(&["SET", &first, "1"]);
+    next.copy_layout(&shards.servers()[1]);
     // The two values for the second shard go in one call, and the replica refuses both.
     address.set(Way::Requests, "$7\r\nREPLACE\r\n$6\r\nABSTTL", Fault::Hold);
     client.send(&["EVAL", "for _, key in ipairs(KEYS) do redis.call('INCR', key) end return 1", "3", &first, &second, &third]);

@@ -42,6 +42,7 @@ fn no_command_goes_to_the_old_server_after_one_went_to_the_new() {
     std::fs::write(hosts.path(), "127.0.0.1 shard.test\n").unwrap();
     let setup = Weft::setup(&shards).naming(old, &format!("address: \"shard.test:{port}\""));
     let mut weft = setup.finding_names_in(hosts.path()).start();
+    new.copy_layout(old);
     let monitors = [old, &new].map(|server| monitor(server, &STOP));
 
     let (key, other) = (shards.key_on(1, "k"), shards.key_on(0, "k"));
@@ -73,9 +74,9 @@ fn no_command_goes_to_the_old_server_after_one_went_to_the_new() {
                 eventually(PATIENCE, "the clients go on", || writes.load(Ordering::Relaxed) >= goal);
             };
             go_on(100);
-            assert_eq!(new.client().call("DBSIZE"), Reply::Integer(0));
+            assert_eq!(new.client().call("DBSIZE"), Reply::Integer(1));
             std::fs::write(hosts.path(), "127.0.0.2 shard.test\n").unwrap();
-            eventually(PATIENCE, "the new server is used", || new.client().call("DBSIZE") != Reply::Integer(0));
+            eventually(PATIENCE, "the new server is used", || new.client().call("DBSIZE") != Reply::Integer(1));
             go_on(100);
         }));
         STOP.store(true, Ordering::Relaxed);

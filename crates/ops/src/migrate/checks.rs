@@ -55,9 +55,9 @@ pub(super) async fn begin(fleet: &Fleet, terms: &Terms) -> Result<()> {
         ensure!(!layout.is_shared(), "several pools share these servers, and a migration cannot tell their keys apart");
         proxies::all(fleet).await?;
         fleet.register.ensure_originals().await?;
+        let with_rules = fleet.register.with_accepted_rules(&layout, terms.accepts("strays")).await?;
         let side = check(fleet, &layout, terms).await?;
         let runs = fleet.connect(&layout.serving(), NAME).await?.all.iter().map(run_of).collect();
-        let with_rules = fleet.register.with_accepted_rules(&layout, terms.accepts("strays")).await?;
         let next = with_rules.migrating(side, fleet.register.rules, runs);
         proxies::all(fleet).await.map(|_| next)
     };

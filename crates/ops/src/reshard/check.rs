@@ -4,21 +4,21 @@ use std::io::Write as _;
 
 use anyhow::Result;
 use weft_shards::topology::layout::{KEY, Layout, Sample};
-use weft_shards::topology::{Disagreement, Objection, RulesVerdict, connect_primary};
+use weft_shards::topology::{Disagreement, Extent, Objection, RulesVerdict, connect_primary};
 
 use crate::fleet::Fleet;
 
-/// Warns of strays, and of shards that cannot be sampled.
+/// Searches all keys for strays. Warns of shards that cannot be searched.
 ///
 /// # Errors
-/// A [`Disagreement`] for the first shard with many strays, unless those `are_accepted`.
+/// A [`Disagreement`] for the first shard with strays, unless those `are_accepted`.
 pub(super) async fn strays(fleet: &Fleet, are_accepted: bool) -> Result<()> {
     let (layout, mut refusal) = (fleet.layout(), None);
     for shard in layout.members.iter().map(|member| &member.name).filter(|_| layout.members.len() > 1) {
-        match sample(fleet, &layout, shard).await {
-            Err(error) => warn(&format!("shard `{shard}`: cannot sample its keys: {error:#}")),
+        match search(fleet, &layout, shard).await {
+            Err(error) => warn(&format!("shard `{shard}`: cannot check its keys: {error:#}")),
             Ok((sample, has_layout)) => match sample.finding() {
-                Some(problem) if sample.has_many() && !are_accepted && refusal.is_none() => {
+                Some(problem) if !are_accepted && refusal.is_none() => {
                     let first = Disagreement::of_first_layout(shard, problem);
                     refusal = Some(if has_layout { Disagreement { remedy: REMEDY.into(), ..first } } else { first });
                 }
@@ -44,17 +44,17 @@ pub(super) async fn rules(fleet: &Fleet, accepts_strays: bool) -> Result<()> {
     Ok(())
 }
 
-/// A sample of `shard`, and whether its server has stored a layout.
-async fn sample(fleet: &Fleet, layout: &Layout, shard: &str) -> Result<(Sample, bool)> {
+/// The strays of `shard`, and whether its server has stored a layout.
+async fn search(fleet: &Fleet, layout: &Layout, shard: &str) -> Result<(Sample, bool)> {
     let mut server = connect_primary(&fleet.config.upstream, &fleet.topology.current(), shard).await?;
     let has_layout = redis::cmd("EXISTS").arg(KEY).query_async(&mut server).await.unwrap_or(false);
-    Ok((fleet.register.sample(layout, shard, &mut server).await?, has_layout))
+    Ok((fleet.register.search(layout, shard, Extent::AllKeys, &mut server).await?, has_layout))
 }
 
 fn warn(text: &str) {
     let _ = writeln!(std::io::stderr(), "warning: {text}");
 }
 
-const REMEDY: &str = "the shards have this layout already. Compare `affinity` with the rules that the keys were written by. If this server \
-    had all the data before, make it the one shard with this version's `weft reshard`, which keeps these keys. Then add the others with \
-    `weft reshard --add`. If the keys do not matter, pass `--accept-strays`";
+const REMEDY: &str = "the shards have this layout already. Compare `affinity` with the rules that the keys were written by. If the server \
+    has restarted from a snapshot of before a reshard, they are old copies. Otherwise write them again through weft. Then delete them at \
+    this server. If the keys do not matter, pass `--accept-strays`";

@@ -19,7 +19,7 @@ use crate::copier::{
 };
 use crate::fleet::Fleet;
 use crate::fleet::switch::Copies;
-use crate::job::{Lasting, Progress, Share, counted, key_cost, say};
+use crate::job::{Lasting, Progress, Share, key_cost, say};
 
 /// One attempt at the keys of a step.
 pub(super) struct StepCopy {
@@ -156,8 +156,8 @@ impl StepCopy {
         Ok(())
     }
 
-    /// Prints how many strays the switch brings to light. The targets must have no copies.
-    pub(super) async fn report_strays(&mut self, share: Share) -> Result<()> {
+    /// Fails if the switch would bring a stray to light, which clients may have deleted long ago. The targets must have no copies.
+    pub(super) async fn refuse_strays(&mut self, share: Share) -> Result<()> {
         let progress = share.pass("keys searched for strays", self.size_of(&self.step.targets), self.rate);
         for target in self.targets() {
             let appears = |this: &Self, key: &[u8]| {
@@ -165,12 +165,11 @@ impl StepCopy {
                     && owner(&this.step, &this.after, key) == Some(target)
                     && owner(&this.step, &this.servers.map, key) != Some(target)
             };
-            let count = self.scan(target, &["SCAN"], &progress, appears, async |_: &mut Self, _, _: &[Bytes]| Ok(())).await?;
-            if count > 0 {
-                let name = &self.server(target)?.name;
-                let strays = counted(count, "stray key", "stray keys");
-                say(&format!("warning: `{name}` has {strays} of these slots; strays stay, and clients find them after the switch"));
-            }
+            let refuse = async |this: &mut Self, db, keys: &[Bytes]| {
+                let Some(key) = keys.first() else { return Ok(()) };
+                Err(stray_at(&this.server(target)?.name, db, key).into())
+            };
+            self.scan(target, &["SCAN"], &progress, appears, refuse).await?;
         }
         Ok(())
     }
@@ -198,7 +197,6 @@ impl StepCopy {
     }
 
     /// Gives `treat` all names that `command` lists in the databases of `shard` and that are `wanted`, at the allowed rate.
-    /// Returns their number.
     async fn scan(
         &mut self,
         shard: ShardId,
@@ -206,18 +204,16 @@ impl StepCopy {
         progress: &Progress,
         wanted: impl Fn(&Self, &[u8]) -> bool,
         treat: impl AsyncFn(&mut Self, u32, &[Bytes]) -> Result<()>,
-    ) -> Result<usize> {
+    ) -> Result<()> {
         let mut scan = Scan::new(command, &[], self.server(shard)?).await?;
-        let mut count = 0;
         while let Some((db, listed)) = scan.next(self.server(shard)?, progress).await? {
             let keys: Vec<Bytes> = listed.iter().filter(|key| wanted(self, key)).cloned().collect();
             for keys in keys.chunks(BATCH) {
                 treat(self, db, keys).await?;
             }
-            count += keys.len();
             progress.advance(listed.len(), keys.len()).await;
         }
-        Ok(count)
+        Ok(())
     }
 
     /// Runs `script` at `shard`, for keys of database `db` that come from `source`.
@@ -230,11 +226,7 @@ impl StepCopy {
     /// Writes the copies in `words` at `target`, unless it has a stray of such a name.
     async fn write(&mut self, target: ShardId, db: u32, from: &str, words: Vec<Bytes>) -> Result<()> {
         if let Some(stray) = self.change(WRITE, target, db, from, words).await?.text() {
-            let (key, to) = (key_text(db, stray), &self.server(target)?.name);
-            bail!(Lasting(format!(
-                "clients use {key} at `{from}`, and `{to}` has a stray key of that name; rename or delete it there, \
-                 or pass --delete-strays to delete all strays of the moving slots"
-            )));
+            bail!(stray_at(&self.server(target)?.name, db, stray));
         }
         Ok(())
     }
@@ -336,6 +328,15 @@ impl Copies for Following<'_> {
 fn owner(step: &Step, map: &SlotMap, key: &[u8]) -> Option<ShardId> {
     let key = if key.starts_with(b"__weft:l:") { b"" } else { key };
     map.locate(key).filter(|(slot, _)| !is_internal(key) && step.has(*slot)).map(|(_, owner)| owner)
+}
+
+/// The refusal of a step whose target `shard` has the stray `key` in database `db`.
+fn stray_at(shard: &str, db: u32, key: &[u8]) -> Lasting {
+    Lasting(format!(
+        "`{shard}` has stray keys of the moving slots, such as {}, which may be out of date; write those that matter again through weft, \
+         and pass --delete-strays to delete them all",
+        key_text(db, key)
+    ))
 }
 
 /// `entries` as `write.lua` takes them.

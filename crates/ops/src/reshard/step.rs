@@ -2,6 +2,7 @@
 
 use anyhow::{Error, Result};
 use weft_settings::affinity;
+use weft_shards::topology::Extent;
 use weft_shards::topology::layout::{Layout, Phase, ranges_text};
 
 use super::copy::StepCopy;
@@ -35,7 +36,7 @@ pub(super) async fn carry_out(fleet: &Fleet, mover: u64, pace: Pace, job: &Share
         if deletes_strays || !has_inventory {
             copier.sweep(&layout, &step.targets, strays).await?;
         } else {
-            copier.report_strays(strays).await?;
+            copier.refuse_strays(strays).await?;
         }
         if !std::mem::replace(&mut has_inventory, true) {
             inventory::renew(fleet, &layout, Some(&step)).await?;
@@ -68,7 +69,7 @@ async fn go_on(fleet: &Fleet, layout: &Layout) -> Result<()> {
     inventory::renew(fleet, layout, next.step()).await?;
     for name in layout.members.iter().map(|member| &member.name).filter(|name| next.member(name).is_none()) {
         let mut server = fleet.control(name).await?;
-        if let Some(finding) = fleet.register.sample(&next, name, &mut server).await?.finding() {
+        if let Some(finding) = fleet.register.search(&next, name, Extent::Sample, &mut server).await?.finding() {
             say(&format!("warning: `{name}` is not empty: {finding}; they were not moved, so keep the server if they matter"));
         }
         removed.push((name, server));

@@ -81,6 +81,9 @@ pub enum AskError {
     /// A server that weft does not know has an address which the name gave earlier.
     #[error("another server answers at a former address of its name")]
     AddressReused,
+    /// A static shard's server lacks the layout, and only the other shards can tell whether it has lost its data.
+    #[error("it has no layout, and not all shards answer that may have one")]
+    Unvetted,
     /// It is not a server weft can use.
     #[error("{0}")]
     Unfit(#[from] Unfit),
@@ -117,6 +120,7 @@ impl AskError {
             | Self::NoPrimary
             | Self::Uncovered
             | Self::AddressReused
+            | Self::Unvetted
             | Self::OtherNode => false,
         }
     }

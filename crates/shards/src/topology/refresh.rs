@@ -88,6 +88,16 @@ impl Topology {
         Self::follow_layout(Register::new(config, upstream), false).await
     }
 
+    /// Like [`observe`](Self::observe), but also uses the servers of the `lost` shards if they lack the layout.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub async fn observe_after_loss(config: &StaticConfig, upstream: &UpstreamConfig, lost: &[String]) -> Result<Self, UnfitShards> {
+        let register = Register::new(config, upstream);
+        register.declare_lost(lost);
+        Self::follow_layout(register, false).await
+    }
+
     async fn follow_layout(register: Arc<Register>, spreads: bool) -> Result<Self, UnfitShards> {
         let (published, wake) = (Published::new(placement::place(&register.file)), Arc::default());
         let mut follower = Follower::new(Arc::clone(&register), Arc::clone(&published), Arc::clone(&wake));

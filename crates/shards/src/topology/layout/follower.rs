@@ -28,7 +28,6 @@ use weft_settings::node_addr::NodeAddr;
 use super::register::{Register, key};
 use super::{CLUSTER, Cluster, Layout, Mark, Phase};
 use crate::topology::cluster::{Control, Failures};
-use crate::topology::facts::Unfit;
 use crate::topology::inquiry::{AskError, connect_primary, renew_login, set_name, tracker};
 use crate::topology::published::Published;
 use crate::topology::standalone::primaries::Primary;
@@ -58,8 +57,9 @@ impl Follower {
 
     /// Asks every shard, also those that only the others know of. Returns the failures that waiting would not change.
     pub(in crate::topology) async fn survey(&mut self) -> Vec<(NodeAddr, AskError)> {
+        let mut vettings = 0;
         loop {
-            let (layout, was_confirmed) = (self.register.layout(), self.register.is_confirmed());
+            let layout = self.register.layout();
             // One side of a migration may have restarted with a layout from before the switch.
             join_all(scouted(&layout).iter().map(async |keeper| self.register.look_at(keeper, &mut None).await)).await;
             if self.register.layout().switches != layout.switches {
@@ -77,9 +77,8 @@ impl Follower {
                 Ok(true) => continue,
                 Err(copy) => return vec![copy],
             }
-            // A server that has only lost the layout may have been sampled by the file, and refused, before another one told the layout.
-            let is_refused = |look: &Result<(), (NodeAddr, AskError)>| matches!(look, Err((_, AskError::Unfit(Unfit::Layout(_)))));
-            if !was_confirmed && self.register.is_confirmed() && looks.iter().any(is_refused) {
+            if vettings < VETTINGS_MAX && self.register.await_vetting().await {
+                vettings += 1;
                 continue;
             }
             let now = self.register.layout();
@@ -326,6 +325,9 @@ async fn report_to_decider(register: &Register, published: &Published) -> Result
         }
     }
 }
+
+/// A server without the layout is judged by the file, and again by what the other shards have stored. A reshard must not keep that going.
+const VETTINGS_MAX: usize = 3;
 
 /// How often a deciding shard is asked that sends no notices. The first proxy that drains waits so long for the last.
 const POLL: Duration = Duration::from_millis(10);

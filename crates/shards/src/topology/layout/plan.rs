@@ -90,6 +90,28 @@ impl Layout {
         Ok(next)
     }
 
+    /// The layout after the loss of some shards. They get other ids, so that no proxy uses their former servers again. Those that are
+    /// `gone` become [vacant](Self::is_vacant), and the caller gives it to the servers of the `emptied` ones.
+    #[must_use]
+    pub fn after_loss(&self, gone: &[String], emptied: &[String]) -> Self {
+        let mut next = Self { epoch: self.epoch + EPOCH_LEAP, ..self.for_mover(0) };
+        let first_id = next.new_id(0);
+        for (member, number) in next.members.iter_mut().zip(0..) {
+            if gone.contains(&member.name) {
+                member.id = first_id + number;
+            } else if emptied.contains(&member.name) {
+                member.id = first_id + number - u64::from(SLOT_COUNT);
+            }
+        }
+        next
+    }
+
+    /// Whether this epoch has declared `member` lost, so that a server without a layout may take its place. No other epoch gives a member
+    /// both a new id and slots.
+    pub fn is_vacant(&self, member: &Member) -> bool {
+        member.id / u64::from(SLOT_COUNT) == self.epoch && !member.slots.is_empty()
+    }
+
     /// The id of the member with this `number` among those that this epoch adds.
     pub(super) fn new_id(&self, number: u64) -> u64 {
         self.epoch * u64::from(SLOT_COUNT) + number
@@ -228,6 +250,9 @@ impl Step {
         has(&self.slots, slot.index() as u16)
     }
 }
+
+/// A lost server may have decided some epochs that no other has heard of. They must not win if it comes back.
+const EPOCH_LEAP: u64 = 1000;
 
 fn each(ranges: &Ranges) -> impl Iterator<Item = u16> {
     ranges.iter().cloned().flatten()

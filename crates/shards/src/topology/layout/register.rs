@@ -9,11 +9,12 @@ mod inquest;
 mod layout_source;
 pub(in crate::topology) mod rules;
 pub(in crate::topology) mod sides;
-mod strays;
+pub(in crate::topology) mod strays;
+mod vetting;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use futures::future::join;
 use redis::aio::MultiplexedConnection;
@@ -24,7 +25,7 @@ use weft_settings::config::{StaticConfig, StaticShard, UpstreamConfig};
 
 use self::copies::Provenance;
 use self::layout_source::Testimony;
-use self::strays::Verdict;
+use self::vetting::Vetting;
 use super::register::sides::Look;
 use crate::topology::facts::{Disagreement, Unfit};
 use crate::topology::inquiry::AskError;
@@ -48,8 +49,9 @@ pub struct Register {
     lacks_rules: AtomicBool,
     /// The shards that have not been seen ready for a first layout. It is empty too once any shard has confirmed the known layout.
     unconfirmed: Mutex<HashSet<String>>,
-    /// What the samples have shown, for the shards whose servers lack the layout.
-    verdicts: Mutex<HashMap<String, Verdict>>,
+    vetting: Mutex<Vetting>,
+    /// For the tasks that it begins.
+    this: Weak<Self>,
     /// How often a new look at a cluster's layout was asked for, and the last look at each keeper that has a scout.
     pub(in crate::topology) looks_asked: watch::Sender<u64>,
     pub(in crate::topology) looks: watch::Sender<HashMap<String, Look>>,
@@ -71,7 +73,7 @@ impl Register {
         let rules = layout::rules_digest(&file.affinity);
         let listed = file.shards.iter().map(|shard| shard.name.as_str()).chain(file.shards.is_empty().then_some(CLUSTER));
         let proxy_id = ProxyId::random();
-        Arc::new(Self {
+        Arc::new_cyclic(|this| Self {
             file: file.clone(),
             upstream: upstream.clone(),
             known: watch::Sender::new(Arc::new(Layout::of(file))),
@@ -81,7 +83,8 @@ impl Register {
             spreads: AtomicBool::new(false),
             lacks_rules: AtomicBool::new(false),
             unconfirmed: Mutex::new(listed.map(str::to_owned).collect()),
-            verdicts: Mutex::default(),
+            vetting: Mutex::default(),
+            this: Weak::clone(this),
             looks_asked: watch::Sender::default(),
             looks: watch::Sender::default(),
             rules,
@@ -122,8 +125,8 @@ impl Register {
     pub fn admits(&self, shard: &str, stored: &[u8]) -> bool {
         let (head, obeyed) = (Head::parse(stored), *self.obeyed.borrow());
         let is_obeyed = |head: Head| head.fence <= obeyed && fits(&self.layout(), shard, head) && self.has_rules_for(head, obeyed);
-        self.testimony().suffices(head.is_some_and(|head| head.may_migrate), obeyed)
-            && (stored.is_empty() || !self.is_sealed(stored) && head.is_some_and(is_obeyed))
+        let is_shard = if stored.is_empty() { self.is_vetted(shard) } else { !self.is_sealed(stored) && head.is_some_and(is_obeyed) };
+        is_shard && self.testimony().suffices(head.is_some_and(|head| head.may_migrate), obeyed)
     }
 
     /// Makes sure that the keys are where the layout has them.
@@ -159,7 +162,7 @@ impl Register {
     /// A server that refuses to tell is taken for what the file says. It may be loading its data, or running a script.
     ///
     /// # Errors
-    /// It does not answer, or has a layout that this process cannot follow.
+    /// It does not answer, has a layout that this process cannot follow, or lacks one and must not serve.
     pub async fn compare(&self, shard: &str, run: &str, server: &mut MultiplexedConnection) -> Result<(), AskError> {
         let is_first = !self.provenance().read.contains(shard);
         let range = if is_first { &["0", "-1"] } else { &Head::READ[2..] };
@@ -180,11 +183,15 @@ impl Register {
         }
         let known = self.layout();
         if stored.is_empty() {
-            if !self.vet(&known, shard, run, server).await.map_err(Unfit::Layout)? {
+            if !self.vet(shard, run, server).await? {
                 return Ok(());
             }
-        } else if head.is_some_and(|head| head.epoch <= known.epoch && fits(&known, shard, head) && self.has_rules_for(head, known.epoch)) {
-            self.confirm(shard);
+        } else if let Some(head) = head
+            && head.epoch <= known.epoch
+            && fits(&known, shard, head)
+            && self.has_rules_for(head, known.epoch)
+        {
+            self.confirm(shard, head.member, run);
         } else {
             let stored: Option<Vec<u8>> = query(shard, redis::cmd("GET").arg(key(shard)), server).await?;
             let Some(stored) = stored else { return Ok(()) };
@@ -208,9 +215,13 @@ impl Register {
             && !self.is_renamed(shard, &known)
         {
             match self.store(shard, known.epoch - u64::from(is_behind), &due, server).await {
-                Err(AskError::Redis(_)) => {}
-                stored => return stored.map(drop),
+                Ok(_) | Err(AskError::Redis(_)) => {}
+                Err(error) => return Err(error),
             }
+        }
+        if known.member(shard).is_some_and(|member| known.is_vacant(member)) {
+            // The next look tries again.
+            let _ = self.close_vacancies().await;
         }
         Ok(())
     }
@@ -294,7 +305,7 @@ impl Register {
         if !follows_rules && !self.has_rules_for(head, known.epoch) {
             return Err(Unfit::Layout(Disagreement::of_rules(shard, &theirs)).into());
         }
-        self.confirm(shard);
+        self.confirm(shard, head.member, "");
         if is_news {
             self.note_rules(&theirs);
             self.provenance().remember(&theirs);
@@ -321,18 +332,8 @@ impl Register {
         self.file.shards.iter().any(|listed| listed.name == shard) && !has_had(layout, shard)
     }
 
-    /// Notes that the server of `shard` has the layout.
-    fn confirm(&self, shard: &str) {
-        self.unconfirmed().clear();
-        self.verdicts().remove(shard);
-    }
-
     fn testimony(&self) -> MutexGuard<'_, Testimony> {
         self.testimony.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn verdicts(&self) -> MutexGuard<'_, HashMap<String, Verdict>> {
-        self.verdicts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn unconfirmed(&self) -> MutexGuard<'_, HashSet<String>> {

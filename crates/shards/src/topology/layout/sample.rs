@@ -5,8 +5,6 @@
 pub struct Sample {
     keys: usize,
     strays: usize,
-    /// The strays of those databases in which they are not rare.
-    dense: usize,
     /// One stray, for the operator.
     example: Option<String>,
 }
@@ -18,20 +16,17 @@ impl Sample {
         let strays: Vec<&&Vec<u8>> = keys.iter().filter(|key| is_stray(key)).collect();
         self.keys += keys.len();
         self.strays += strays.len();
-        if strays.len() * RARE >= keys.len() {
-            self.dense += strays.len();
-        }
         self.example = self.example.take().or_else(|| strays.first().map(|key| key_text(db, key)));
     }
 
-    /// Whether there are so many strays that the keys were probably placed by other rules.
-    pub fn has_many(&self) -> bool {
-        self.dense > FEW
+    /// Whether it has found any.
+    pub fn has_strays(&self) -> bool {
+        self.strays > 0
     }
 
     /// The strays in words, if there are any.
     pub fn finding(&self) -> Option<String> {
-        let Self { keys, strays, example, .. } = self;
+        let Self { keys, strays, example } = self;
         Some(format!("{strays} of {keys} sampled keys of its server lie where weft does not look for them, such as {}", example.as_ref()?))
     }
 }
@@ -41,11 +36,5 @@ pub fn key_text(db: u32, key: &[u8]) -> String {
     let (shown, rest) = key.split_at(key.len().min(SHOWN_BYTES));
     format!("`{}{}` in database {db}", shown.escape_ascii(), if rest.is_empty() { "" } else { "…" })
 }
-
-/// So many strays may be from tests by hand, even on a server that has nothing else.
-const FEW: usize = 10;
-
-/// Strays are rare if fewer than one key in so many is one. A ring of 20 servers that gets one more moves that share.
-const RARE: usize = 20;
 
 const SHOWN_BYTES: usize = 200;

@@ -8,7 +8,7 @@
 //! | the same run of the same server, a primary | stay |
 //! | no answer | stay; clients are told that the shard is unavailable |
 //! | another server, or a restarted one, that is a primary | end, then lead to that server |
-//! | a replica, or the server of another shard | end; until there is a primary, clients wait |
+//! | a replica, the server of another shard, or one that has lost its data | end; until there is a primary, clients wait |
 //! | another server at an address that the shard's name no longer gives | the same |
 //!
 //! With [`Sentinels`], these name the address. When they begin a failover or name another one, connections to the old server end at once,
@@ -151,7 +151,8 @@ impl Primary {
         let found = found.map(|contact| (contact.server, self.contact.insert(contact).take_facts()));
         let next = match &found {
             Ok((server, facts)) => Some(Successor { server: *server, run: Some(facts.run_id.clone()) }),
-            Err(AskError::AddressReused | AskError::Unfit(Unfit::Replica | Unfit::Layout(_) | Unfit::Sealed | Unfit::TooOld(_))) => None,
+            Err(AskError::AddressReused | AskError::Unvetted) => None,
+            Err(AskError::Unfit(Unfit::Replica | Unfit::Layout(_) | Unfit::Sealed | Unfit::TooOld(_))) => None,
             // It may come back. Until then clients hear at once that it is away.
             Err(_) => {
                 let present = self.primary_term.server().filter(|present| servers.contains(present));
@@ -166,7 +167,7 @@ impl Primary {
                     info!(shard = self.name, %server, next = %next.server, "the shard has another server, or its server has restarted")
                 }
                 None => {
-                    warn!(shard = self.name, %server, "the shard's server is a replica now, gone, too old, or has other keys; clients wait for a primary")
+                    warn!(shard = self.name, %server, "the shard's server is a replica now, gone, too old, emptied, or has other keys; clients wait for a primary")
                 }
             }
         }

@@ -9,7 +9,7 @@
 //! Wrong rules at the shards would hide keys, and lock out the wefts with the right file. So [`Register::judge_rules`] alone decides
 //! whether the rules of a file may be added to a layout. A weft that starts, `weft check`, a reshard and a migration all ask it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -22,7 +22,7 @@ use weft_settings::node_addr::NodeAddr;
 use super::{Disagreement, Register};
 use crate::topology::facts::Unfit;
 use crate::topology::inquiry::{AskError, patience};
-use crate::topology::layout::{Head, KEY, Layout, Member, Sample, key_text, rules_digest};
+use crate::topology::layout::{Head, KEY, Layout, Member, Sample, rules_digest};
 
 /// Whether the rules of the file may be stored at shards whose layout has none.
 #[derive(Debug)]
@@ -53,8 +53,6 @@ struct Evidence<'a> {
     strays: Sample,
     /// Those of them that were written without rules.
     hidden: Sample,
-    /// One such key for each rule that hides any, by the rule's position.
-    hiding_rules: BTreeMap<usize, String>,
     /// The positions of the rules that have brought a key here.
     used_rules: BTreeSet<usize>,
     peers: Vec<Peer>,
@@ -145,10 +143,10 @@ impl Register {
         }
 
         if !accepts_strays {
-            let used_rules: BTreeSet<usize> = all.iter().flat_map(|shard| &shard.used_rules).copied().collect();
-            if let Some(refusal) = all.iter().find_map(|shard| shard.hidden_keys(&used_rules)) {
+            if let Some(refusal) = all.iter().find_map(|shard| Some(shard.objection(shard.hidden.finding()?, HIDDEN_REMEDY))) {
                 return Ok(RulesVerdict::Refused(refusal));
             }
+            let used_rules: BTreeSet<usize> = all.iter().flat_map(|shard| &shard.used_rules).copied().collect();
             // A weft whose file has lost a rule must not keep its corrected successor from starting.
             let incomplete = digests_without(&self.file.affinity, &used_rules);
             let may_be_right = |peer: &Peer| !incomplete.contains(&peer.rules);
@@ -218,16 +216,13 @@ impl Register {
         let is_here_without = |key: &[u8]| without.locate(key).map(|(_, owner)| owner) == here;
         let mut strays = Sample::default();
         let mut hidden = Sample::default();
-        let mut hiding_rules = BTreeMap::new();
         let mut used_rules = BTreeSet::new();
         for (db, keys) in self.some_keys(&mut server).await? {
             strays.add(db, &keys, is_stray);
             hidden.add(db, &keys, |key| is_stray(key) && is_here_without(key));
             for key in keys.iter().map(Vec::as_slice).filter(|key| !key.starts_with(b"__weft:")) {
                 let Some(rule) = self.file.affinity.iter().position(|rule| rule.fits(key)) else { continue };
-                if is_stray(key) && is_here_without(key) {
-                    hiding_rules.entry(rule).or_insert_with(|| key_text(db, key));
-                } else if !is_stray(key) && !is_here_without(key) {
+                if !is_stray(key) && !is_here_without(key) {
                     used_rules.insert(rule);
                 }
             }
@@ -236,7 +231,7 @@ impl Register {
         let clients = redis::cmd("CLIENT").arg("LIST").query_async::<Vec<u8>>(&mut server).await.unwrap_or_default();
         let peers = Vec::from_iter(String::from_utf8_lossy(&clients).lines().filter_map(|line| Peer::parse(line, self.name())));
         let stored_rules = stored.and_then(|stored| Head::parse(&stored)?.rules);
-        Ok(Evidence { member, stored_rules, strays, hidden, hiding_rules, used_rules, peers })
+        Ok(Evidence { member, stored_rules, strays, hidden, used_rules, peers })
     }
 
     /// Adds the file's rules to the layout that a server has, in the same epoch: no key moves.
@@ -250,15 +245,6 @@ impl Register {
 }
 
 impl Evidence<'_> {
-    /// Whether a rule of the file would hide keys of this shard. A few are tolerated if the rule is among the `used_rules` of all shards.
-    fn hidden_keys(&self, used_rules: &BTreeSet<usize>) -> Option<Objection> {
-        if self.hidden.has_many() {
-            return Some(self.objection(self.hidden.finding()?, HIDDEN_REMEDY));
-        }
-        let (_, key) = self.hiding_rules.iter().find(|(rule, _)| !used_rules.contains(rule))?;
-        Some(self.objection(format!("keys of its server lie where weft does not look for them, such as {key}"), HIDDEN_REMEDY))
-    }
-
     fn objection(&self, problem: String, remedy: &str) -> Objection {
         let reason = Disagreement { shard: self.member.name.clone(), problem, remedy: remedy.into() };
         Objection { server: self.member.address.clone(), reason }

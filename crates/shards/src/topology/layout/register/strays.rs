@@ -1,51 +1,59 @@
 //! Asks a server whether its keys lie where weft will look for them.
 //!
-//! A layout over a server that was filled by other rules would hide most of its keys without a word. So a server that lacks the layout gets
-//! it only after a [`Sample`]. A server that withholds SCAN is taken for what the file says.
+//! A layout over a server that was filled by other rules would hide keys without a word. So a server gets its first layout only after a
+//! search of all its keys. A server that withholds SCAN is taken for what the file says.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
-use tokio::time::Instant;
-use tracing::warn;
+use tokio::time::sleep;
 use weft_redis::resp::Info;
+use weft_routing::route::is_internal;
 use weft_settings::affinity::Rule;
 
 use super::{Disagreement, Register};
-use crate::topology::layout::{Head, Layout, Phase, Sample};
+use crate::topology::layout::{Head, KEY, Layout, Phase, Sample};
 
-/// What the last sample of a shard has shown.
-#[derive(Debug)]
-pub(super) struct Verdict {
-    /// The run ID of the server, and the origin and the epoch of the layout. The verdict holds for no others.
-    subject: (String, u64, u64),
-    /// If the server has many strays: when it was refused, and why.
-    refusal: Option<(Instant, Disagreement)>,
+/// How many keys of a server are searched for strays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    /// The first of each database. SCAN's order has nothing to do with slots.
+    Sample,
+    /// All, or those up to the first page that has a stray.
+    AllKeys,
 }
 
 impl Register {
-    /// Samples each database of the server of `shard` that clients can select, by `layout`. Keys that may be the copies of a reshard do
+    /// Searches each database of the server of `shard` that clients can select, by `layout`. Keys that may be the copies of a reshard do
     /// not count.
     ///
     /// # Errors
     /// The server does not answer, or refuses.
-    pub async fn sample(&self, layout: &Layout, shard: &str, server: &mut MultiplexedConnection) -> RedisResult<Sample> {
+    pub async fn search(&self, layout: &Layout, shard: &str, extent: Extent, server: &mut MultiplexedConnection) -> RedisResult<Sample> {
+        let mut sample = Sample::default();
         if layout.is_shared() || layout.cluster.is_some() {
             // The keys of the other pools would look like strays. A cluster has none.
-            return Ok(Sample::default());
+            return Ok(sample);
         }
-        let (map, mut sample) = (layout.map(&self.file.affinity), Sample::default());
+        let map = layout.map(&self.file.affinity);
         let here = map.shard_named(shard);
         let is_copy = copies(layout, shard, &self.file.affinity);
-        for (db, mut keys) in self.some_keys(server).await? {
+        let mut add = |db, mut keys: Vec<Vec<u8>>| {
             keys.retain(|key| !is_copy(key));
             sample.add(db, &keys, |key| map.locate(key).map(|(_, owner)| owner) != here);
+            sample.has_strays()
+        };
+        if extent == Extent::AllKeys {
+            self.scan_until(server, &mut add).await?;
+        } else {
+            for (db, keys) in self.some_keys(server).await? {
+                add(db, keys);
+            }
         }
-        // The reshard has gone on meanwhile, so the server may have the copies of a later step.
-        if layout.reshard.is_some() && Self::has_newer(layout, server).await? {
+        // A reshard has begun or gone on meanwhile, so the server may have the copies of a later step.
+        if sample.has_strays() && (layout.reshard.is_some() || extent == Extent::AllKeys) && Self::has_newer(layout, server).await? {
             return Ok(Sample::default());
         }
         Ok(sample)
@@ -60,67 +68,50 @@ impl Register {
         Ok(Head::parse(&stored).is_some_and(|head| head.epoch > layout.epoch))
     }
 
+    /// Whether `server` has any key but weft's own.
+    pub(super) async fn has_client_keys(&self, server: &mut MultiplexedConnection) -> RedisResult<bool> {
+        self.scan_until(server, |_, keys| keys.iter().any(|key| !is_internal(key))).await
+    }
+
     /// Some keys of each database of `server` that clients can select, with its number.
     pub(super) async fn some_keys(&self, server: &mut MultiplexedConnection) -> RedisResult<Vec<(u32, Vec<Vec<u8>>)>> {
+        let databases = self.filled_databases(server).await?;
+        let count = (SAMPLE_KEYS_MAX / databases.len().max(1)).clamp(SAMPLE_KEYS_OF_DATABASE_MIN, PAGE_KEYS);
+        let pages = try_join_all(databases.iter().map(|db| page(server.clone(), *db, 0, count))).await?;
+        Ok(databases.into_iter().zip(pages.into_iter().map(|(_, keys)| keys)).collect())
+    }
+
+    /// Gives `is_found` one page of keys after the other, with the number of their database. Returns whether it has said yes.
+    async fn scan_until(
+        &self,
+        server: &mut MultiplexedConnection,
+        mut is_found: impl FnMut(u32, Vec<Vec<u8>>) -> bool,
+    ) -> RedisResult<bool> {
+        for db in self.filled_databases(server).await? {
+            let mut cursor = 0;
+            loop {
+                let (next, keys) = page(server.clone(), db, cursor, PAGE_KEYS).await?;
+                if is_found(db, keys) {
+                    return Ok(true);
+                }
+                if next == 0 {
+                    break;
+                }
+                cursor = next;
+            }
+        }
+        Ok(false)
+    }
+
+    async fn filled_databases(&self, server: &mut MultiplexedConnection) -> RedisResult<Vec<u32>> {
         let keyspace: String = redis::cmd("INFO").arg("keyspace").query_async(server).await?;
         let filled = Info::new(&keyspace).databases().map(|(db, _)| db);
-        let databases: Vec<u32> = filled.filter(|db| *db < self.file.databases.into()).collect();
-        let count = (KEYS_MAX / databases.len().max(1)).clamp(KEYS_OF_DATABASE.0, KEYS_OF_DATABASE.1);
-        let pages = try_join_all(databases.iter().map(|db| first_keys(server.clone(), *db, count))).await?;
-        Ok(databases.into_iter().zip(pages).collect())
-    }
-
-    /// Whether any shard is known to have a layout, or all are ready for the first one.
-    pub fn is_confirmed(&self) -> bool {
-        self.unconfirmed().is_empty()
-    }
-
-    /// Whether the server of `shard`, which has no layout, is ready for `layout`. If the server cannot tell now, the next call asks again.
-    pub(super) async fn vet(
-        &self,
-        layout: &Layout,
-        shard: &str,
-        run: &str,
-        server: &mut MultiplexedConnection,
-    ) -> Result<bool, Disagreement> {
-        let subject = (run.to_owned(), layout.origin, layout.epoch);
-        // The remedy changes when another shard tells its layout.
-        let refuse = |finding| if self.is_confirmed() { Disagreement::of_newcomer } else { Disagreement::of_first_layout }(shard, finding);
-        let was_refused = match self.verdicts().get(shard).filter(|verdict| verdict.subject == subject).map(|verdict| &verdict.refusal) {
-            Some(None) => return Ok(true),
-            Some(Some((when, refusal))) if when.elapsed() < REFUSAL_LASTS => return Err(refuse(refusal.problem.clone())),
-            verdict => verdict.is_some(),
-        };
-        // The only shard has all keys, and the copies of a reshard look like strays.
-        let is_needless = layout.members.len() == 1 || layout.reshard.is_some() || layout.member(shard).is_none();
-        let sample = if is_needless { Ok(Sample::default()) } else { self.sample(layout, shard, server).await };
-        // Another shard may have told its layout meanwhile.
-        if *self.layout() != *layout {
-            return Ok(false);
-        }
-        match sample.map(|sample| (sample.finding(), sample.has_many())) {
-            Err(error) if matches!(error.code(), None | Some("LOADING" | "BUSY")) => return Ok(false),
-            Err(error) => warn!(shard, %error, "cannot sample whether the shard's keys lie where weft looks for them"),
-            Ok((Some(finding), true)) if !self.file.accepts_strays => {
-                let refusal = refuse(finding);
-                // At the start, the process ends with this message.
-                if !was_refused && self.spreads.load(Ordering::Relaxed) {
-                    warn!(shard, "{refusal}");
-                }
-                self.verdicts().insert(shard.into(), Verdict { subject, refusal: Some((Instant::now(), refusal.clone())) });
-                return Err(refusal);
-            }
-            Ok((Some(finding), _)) => warn!(shard, "{finding}"),
-            Ok((None, _)) => {}
-        }
-        self.verdicts().insert(shard.into(), Verdict { subject, refusal: None });
-        self.unconfirmed().remove(shard);
-        Ok(true)
+        Ok(filled.filter(|db| *db < self.file.databases.into()).collect())
     }
 }
 
 impl Disagreement {
-    /// The server of `shard` has many strays, as `finding` says, and the shards have no layout yet.
+    /// The server of `shard` has strays, as `finding` says, and the shards have no layout yet.
     pub fn of_first_layout(shard: &str, finding: String) -> Self {
         let remedy = "weft stores no layout. If one server has all the data, list only that one shard first, and add the others with \
             `weft reshard --add`. If twemproxy or another file has placed the keys, list the shards and rules as they were. To go on \
@@ -128,13 +119,46 @@ impl Disagreement {
         Self { shard: shard.into(), problem: finding, remedy: remedy.into() }
     }
 
-    /// The server of `shard` has many strays, as `finding` says, and lacks the layout that other shards have.
-    fn of_newcomer(shard: &str, finding: String) -> Self {
+    /// The server of `shard` has strays, as `finding` says, and lacks the layout that other shards have.
+    pub(super) fn of_newcomer(shard: &str, finding: String) -> Self {
         let remedy = "the other shards have a layout, and weft does not store it at this server. Check the shard's address. If this server \
             has all the data, list only that one shard first, and add empty servers with `weft reshard --add`. To go on without these \
-            keys, start weft once with `--accept-strays`";
+            keys, delete them, or start weft once with `--accept-strays`";
         Self { shard: shard.into(), problem: finding, remedy: remedy.into() }
     }
+}
+
+/// Runs `search` while no other weft does, by a lease at `server`. `None` if that server gets a layout first, which makes it needless.
+///
+/// The lease only saves work. So a weft that cannot take it searches without one, and a weft that stalls may lose it.
+pub(super) async fn alone<T>(mut server: MultiplexedConnection, search: impl Future<Output = T>) -> Option<T> {
+    let mut take = redis::cmd("SET");
+    take.arg(LEASE_KEY).arg(1).arg("NX").arg("PX").arg(LEASE_MS);
+    tracing::info!("searching all keys for strays before the layout is stored; one weft does that for all");
+    while !take.query_async::<bool>(&mut server).await.unwrap_or(true) {
+        sleep(LEASE_POLL).await;
+        if has_layout(&mut server).await {
+            return None;
+        }
+    }
+    let renewals = async {
+        while !has_layout(&mut server).await {
+            let _ = redis::cmd("PEXPIRE").arg(LEASE_KEY).arg(LEASE_MS).exec_async(&mut server).await;
+            sleep(LEASE_POLL).await;
+        }
+    };
+    let found = tokio::select! {
+        found = search => Some(found),
+        () = renewals => None,
+    };
+    // Otherwise it expires.
+    let _ = redis::cmd("DEL").arg(LEASE_KEY).exec_async(&mut server).await;
+    found
+}
+
+/// False too if `server` does not tell.
+pub(super) async fn has_layout(server: &mut MultiplexedConnection) -> bool {
+    redis::cmd("EXISTS").arg(KEY).query_async(server).await.unwrap_or(false)
 }
 
 /// A test for the keys at `shard` that the step of `layout` may have copied there, or has not yet deleted there after its switch.
@@ -149,23 +173,27 @@ fn copies(layout: &Layout, shard: &str, rules: &[Rule]) -> impl Fn(&[u8]) -> boo
     }
 }
 
-/// About `count` keys of database `db`. SCAN's order has nothing to do with slots.
-async fn first_keys(mut server: MultiplexedConnection, db: u32, count: usize) -> RedisResult<Vec<Vec<u8>>> {
+/// About `count` keys of database `db` from `cursor` on, and the next cursor.
+async fn page(mut server: MultiplexedConnection, db: u32, cursor: u64, count: usize) -> RedisResult<(u64, Vec<Vec<u8>>)> {
     let mut scan = redis::cmd("SCAN");
-    scan.arg(0).arg("COUNT").arg(count);
+    scan.arg(cursor).arg("COUNT").arg(count);
     let mut pipe = redis::pipe();
     // A user that needs only database 0 may lack the right to SELECT.
     match db {
         0 => pipe.add_command(scan),
         _ => pipe.cmd("SELECT").arg(db).ignore().add_command(scan).cmd("SELECT").arg(0).ignore(),
     };
-    let ((_cursor, keys),): ((Vec<u8>, Vec<Vec<u8>>),) = pipe.query_async(&mut server).await?;
-    Ok(keys)
+    let (page,): ((u64, Vec<Vec<u8>>),) = pipe.query_async(&mut server).await?;
+    Ok(page)
 }
 
-/// How many keys are asked of a server, and the bounds for each of its databases. A thousand take it about a millisecond.
-const KEYS_MAX: usize = 16_000;
-const KEYS_OF_DATABASE: (usize, usize) = (50, 1000);
+/// So many keys take a server about a millisecond.
+const PAGE_KEYS: usize = 1000;
 
-/// A running proxy asks a server that it cannot use several times a second. It repeats the sample only after this time.
-const REFUSAL_LASTS: Duration = Duration::from_secs(5);
+const SAMPLE_KEYS_MAX: usize = 16_000;
+const SAMPLE_KEYS_OF_DATABASE_MIN: usize = 50;
+
+/// Exists while a weft searches. Its value is the version of this convention.
+const LEASE_KEY: &str = "__weft:search";
+const LEASE_MS: u64 = 5000;
+const LEASE_POLL: Duration = Duration::from_millis(200);
