@@ -155,3 +155,22 @@ fn the_shards_parameters_count_from_the_start() {
         client.call("SLOWLOG LEN") == Reply::Integer(3)
     });
 }
+
+#[test]
+fn no_password_is_logged_or_monitored() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let (mut client, mut monitor) = (weft.client(), weft.client());
+    client.must_ok("CONFIG SET slowlog-log-slower-than 0");
+    monitor.must_ok("MONITOR");
+    let commands = "ACL SETUSER app on >secret;CONFIG SET maxmemory 1gb masterauth secret;WEFT EXPLAIN AUTH secret;ACL GETUSER secret;\
+        COMMAND GETKEYS MIGRATE host 1 k 0 5 AUTH2 secret secret;MULTI;ACL SETUSER app <secret;INCR k;CONFIG SET requirepass secret;EXEC";
+    for command in commands.split(';') {
+        client.call(command);
+    }
+    let logged = format!("{:?}", entries(&mut client));
+    assert!(logged.contains("SETUSER") && logged.contains("requirepass") && !logged.contains("secret"), "{logged}");
+    let lines = std::iter::repeat_with(|| monitor.receive().text().unwrap());
+    let monitored = String::from_iter(lines.take_while(|line| !line.contains("EXEC")));
+    assert!(monitored.contains("MIGRATE") && !monitored.contains("secret"), "{monitored}");
+}

@@ -16,6 +16,7 @@ mod lua;
 mod needs;
 mod row;
 pub mod script;
+mod secrets;
 mod sort;
 mod spec;
 mod special;
@@ -31,6 +32,7 @@ pub use learnt::{UNKNOWN, blocks_connection, learn, question};
 pub use lookup::{LookupError, all, index_of, lookup, named};
 pub use lua::{DRAWING, IGNORING_CONTENT, lua_corrections, lua_description, lua_needs, lua_rules};
 pub use needs::{Needed, Needs, needs};
+pub use secrets::redacted;
 pub use sort::{Arranged, Known, Lookup, Pattern, Sort, Source};
 pub use spec::{
     BeginSearch, Categories, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, MultiKeyClass, Output, RequestPolicy, ResponsePolicy, Tips,

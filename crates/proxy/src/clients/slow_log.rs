@@ -20,7 +20,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use weft_redis::command::{Flags, is_plain_set};
+use weft_redis::command::{Flags, is_plain_set, redacted};
 use weft_redis::resp::{ReplyWriter, Request};
 use weft_routing::route::Routed;
 use weft_shards::sampler::awaited_shards;
@@ -282,26 +282,17 @@ pub(crate) fn cut<'a>(requests: impl Iterator<Item = &'a Request> + Clone) -> Cu
     let count: usize = requests.clone().map(Request::argc).sum();
     let shown = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
     let mut cut = CutArgs { bytes: Vec::with_capacity(ARG_BYTES_MAX), ends: SmallVec::new() };
-    for request in requests {
-        for index in 0..request.argc().min(shown - cut.ends.len()) {
-            match request.arg(index) {
-                _ if is_secret(request, index) => cut.push(b"(redacted)"),
-                arg if arg.len() <= ARG_BYTES_MAX => cut.push(arg),
-                arg => cut.push(&[&arg[..ARG_BYTES_MAX], format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX).as_bytes()].concat()),
-            }
+    for arg in requests.flat_map(redacted).take(shown) {
+        if arg.len() <= ARG_BYTES_MAX {
+            cut.push(arg);
+        } else {
+            cut.push(&[&arg[..ARG_BYTES_MAX], format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX).as_bytes()].concat());
         }
     }
     if count > shown {
         cut.push(format!("... ({} more arguments)", count - shown).as_bytes());
     }
     cut
-}
-
-/// Whether the argument at `index` is a name or a password of AUTH, or of HELLO's option of that name.
-pub(crate) fn is_secret(request: &Request, index: usize) -> bool {
-    let is = |index: usize, word: &[u8]| request.arg(index).eq_ignore_ascii_case(word);
-    let behind = |distance: usize| index.checked_sub(distance).is_some_and(|at| at >= 2 && is(at, b"auth"));
-    index > 0 && (is(0, b"auth") || (is(0, b"hello") && (behind(1) || behind(2))))
 }
 
 fn micros(time: Duration) -> i64 {

@@ -5,17 +5,16 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use bytes::BufMut;
+use weft_redis::command::redacted;
 use weft_redis::resp::Request;
-
-use crate::clients::slow_log::is_secret;
 
 /// Appends the line for `request`, which came at `time` for database `db`: `from` is a client's address, or `lua`.
 pub(super) fn write(out: &mut Vec<u8>, time: Duration, db: u32, from: impl Display, request: &Request) {
     // Writing to a Vec<u8> cannot fail.
     let _ = write!(out, "+{}.{:06} [{db} {from}]", time.as_secs(), time.subsec_micros());
-    for (index, arg) in request.args_from(0).enumerate() {
+    for arg in redacted(request) {
         out.put_u8(b' ');
-        quote(out, if is_secret(request, index) { REDACTED } else { arg });
+        quote(out, arg);
     }
     out.put_slice(b"\r\n");
 }
@@ -38,8 +37,6 @@ fn quote(out: &mut Vec<u8>, arg: &[u8]) {
     }
     out.put_u8(b'"');
 }
-
-const REDACTED: &[u8] = b"(redacted)";
 
 #[cfg(test)]
 #[expect(clippy::unwrap_used, reason = "tests")]
