@@ -6,8 +6,8 @@
 listen: 127.0.0.1:6380
 # With `cluster:` before an address, weft is a cluster of one node there. Its clients are told this address, or else the one that they used.
 # cluster_announce: weft.internal:6381
-# What clients present with AUTH. Or name a file that holds it; a relative path is meant from this file's folder. A value that is ${NAME} and
-# nothing else, here or elsewhere, means the environment variable NAME.
+# What clients present with AUTH. Or name a file that holds it; a relative path is meant from this file's folder. Here and elsewhere, a value
+# that is ${NAME}, ${NAME:-default} or ${NAME:?message} comes from the environment, as in a shell.
 # password: "a long one"
 # password_file: weft.password
 # A file of users with passwords and rights of their own, in the format of Redis's aclfile. ACL SAVE writes it, ACL LOAD and a reload read it.

@@ -57,7 +57,6 @@ impl CheckArgs {
     fn check(&self, running: &Running, origin: &Origin) -> Result<()> {
         let config = running.current();
         let file = origin.file().unwrap_or(Path::new(""));
-        config.check_addresses(file)?;
         config.check_overlaps(file)?;
         for warning in weft_proxy::server::check(running)? {
             warn(&warning);

@@ -108,6 +108,20 @@ fn a_password_file_counts_as_it_is_now() {
 }
 
 #[test]
+fn a_reference_to_a_variable_never_becomes_the_password() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let setup = |text: &str| Weft::setup(&shards).env("SHOP", "real").set("password", format!("'{text}'"));
+    for (text, password) in [("${SHOP:?required}", "real"), ("${SHOP-other}", "real"), ("${UNSET:-other}", "other")] {
+        setup(text).start().client().must_ok(&["AUTH", password]);
+    }
+    for (text, told) in [("${UNSET:?ask Ann}", "ask Ann"), ("${UNSET:-}", "UNSET"), ("${SHOP:+x}", "whole value"), ("a${SHOP}", "inside")] {
+        let mut weft = setup(text).begin();
+        assert_eq!(weft.process().must_exit().code(), Some(64), "{text}");
+        assert!(weft.process().log().contains(told), "{}", weft.process().log());
+    }
+}
+
+#[test]
 fn a_second_weft_on_a_port_is_refused() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let weft = Weft::start(&shards);

@@ -103,7 +103,7 @@ fn check_refuses_a_variable_inside_an_address() {
         std::fs::write(&file, format!("topology:\n  {topology}")).unwrap();
         let output = std::process::Command::new(crate::support::binary()).args(["check", "--config"]).arg(file.path()).output().unwrap();
         let told = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(64) && told.contains(":2: topology.") && told.contains("a variable inside"), "{told}");
+        assert!(output.status.code() == Some(64) && told.contains(":2: topology.") && told.contains("an environment variable"), "{told}");
     }
 }
 

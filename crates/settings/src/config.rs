@@ -9,6 +9,7 @@
 
 mod endpoint;
 mod error;
+mod expansion;
 mod import;
 mod log;
 mod options;
@@ -134,18 +135,6 @@ impl Config {
         let index = shards.iter().position(|shard| shard.name == name).map(|index| format!("[{index}]"));
         let key = format!("topology.static.shards{}", index.unwrap_or_default());
         error_at(path, &key, problem, remedy)
-    }
-
-    /// Refuses `${NAME}` as a part of an address in the file at `path`. weft starts with it, and takes it for a server that is down.
-    pub fn check_addresses(&self, path: &Path) -> Result<(), ConfigError> {
-        let is_wrong = |address: &NodeAddr| address.host().contains("${");
-        let has_wrong = |shard: &StaticShard| shard.sentinel.iter().flat_map(|all| &all.sentinels).chain([&shard.address]).any(is_wrong);
-        let key = match &self.topology {
-            TopologyConfig::Cluster(cluster) => cluster.seeds.iter().position(is_wrong).map(|at| format!("topology.cluster.seeds[{at}]")),
-            TopologyConfig::Static(fixed) => fixed.shards.iter().position(has_wrong).map(|at| format!("topology.static.shards[{at}]")),
-        };
-        let (problem, remedy) = ("a variable inside an address is not replaced", "put host and port into one variable, as \"${REDIS}\"");
-        key.map_or(Ok(()), |key| Err(error_at(path, &key, problem.into(), remedy.into())))
     }
 
     /// The [warning](Secret::warning) about each password that has one, with the name of its setting.

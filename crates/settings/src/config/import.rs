@@ -123,7 +123,8 @@ impl RawPool {
             Some((_, port)) => lines.push(format!("# Set `password` to listen on {}.\nlisten: 127.0.0.1:{port}", quoted(listen))),
             None => lines.push(format!("listen: {}", quoted(listen))),
         }
-        lines.extend(self.redis_auth.as_deref().map(quoted).map(|word| format!("password: {word}\nupstream:\n  password: {word}")));
+        let password = self.redis_auth.as_deref().map(|password| quoted(&super::expansion::escape(password)));
+        lines.extend(password.map(|word| format!("password: {word}\nupstream:\n  password: {word}")));
         // twemproxy fails one request after that time. weft would end a connection that many clients share.
         lines.extend(self.timeout.map(|ms| format!("# `timeout: {ms}` has no exact counterpart; see upstream.reply_timeout_ms.")));
         if self.auto_eject_hosts {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::error::ConfigError;
 use super::raw::{self, RawConfig, RawListen, RawLog, RawMultiKey};
 use super::secret::{self, Origin};
-use super::value::{self, Loose};
+use super::value::Loose;
 use super::*;
 
 /// Reads `text` and the password files that it names.
@@ -190,10 +190,10 @@ impl Reader<'_> {
             (Some(_), Some(_)) => Err(self.fail(&from_file, "`password` is given too".into(), "keep one of the two".into())),
             (Some(text), None) if text.is_empty() => Err(empty(&here)),
             (Some(text), None) => {
-                let password =
-                    value::expand(&text).map_err(|problem| self.fail(&here, problem, "set it, or write the password itself".into()))?;
-                let origin = value::variable(&text).map_or(Origin::Here, |name| Origin::Variable(name.to_owned()));
-                Ok(Some(Secret::from(&password, origin)))
+                let expanded =
+                    expansion::expand(&text).map_err(|problem| self.fail(&here, problem, "set it, or write the password itself".into()))?;
+                let origin = expanded.variable.map_or(Origin::Here, |name| Origin::Variable(name.to_owned()));
+                Ok(Some(Secret::from(&expanded.value, origin)))
             }
             (None, Some("")) => Err(empty(&from_file)),
             (None, Some(path)) => {

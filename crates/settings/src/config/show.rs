@@ -139,7 +139,6 @@ fn password(credentials: &Credentials) -> String {
     let origin = match password.origin() {
         Origin::Variable(name) => format!(" # from the environment variable {name}"),
         Origin::File(path) => format!(" # from the file {}", path.display()),
-        Origin::Here if password.last().contains("${") => " # as it is written: only a value that is ${NAME} is a variable".to_owned(),
         Origin::Here => String::new(),
     };
     format!("password: \"***\"{origin}")

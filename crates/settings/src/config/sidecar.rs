@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use redis::{ConnectionAddr, IntoConnectionInfo as _};
 use serde_json::{Value, json};
 
+use super::expansion::escape;
 use super::variables::{self, has_variable, variable};
 use super::{Config, ConfigError, UpstreamConfig};
 use crate::node_addr::NodeAddr;
@@ -131,7 +132,8 @@ impl Sidecar {
         if login.password().is_some() && self.options.contains_key("upstream") {
             return Err(("other users can read a password there", "set WEFT_UPSTREAM_PASSWORD or WEFT_UPSTREAM_PASSWORD_FILE"));
         }
-        for (key, value) in [("tls", json!(is_tls)), ("username", json!(login.username())), ("password", json!(login.password()))] {
+        let (username, password) = (login.username().map(escape), login.password().map(escape));
+        for (key, value) in [("tls", json!(is_tls)), ("username", json!(username)), ("password", json!(password))] {
             if !value.is_null() && ![&Value::Null, &value].contains(&&std::mem::replace(&mut self.settings["upstream"][key], value.clone()))
             {
                 return Err(("another URL or a variable sets TLS, the user or the password too", "set each of them in one place"));

@@ -399,9 +399,7 @@ fn a_password_may_be_a_variable_and_check_names_it() {
     let config = read("password: ${PATH}").unwrap();
     assert!(config.listen.credentials.admit(std::env::var("PATH").unwrap().as_bytes()));
     assert!(config.to_string().contains("password: \"***\" # from the environment variable PATH\n"));
-    // A released file may have such a password.
-    let literal = read("password: 'a${PATH}'").unwrap();
-    assert!(literal.listen.credentials.admit(b"a${PATH}") && literal.to_string().contains("as it is written"));
+    assert!(read("password: 'a$${PATH}'").unwrap().listen.credentials.admit(b"a${PATH}"));
     for (key, remedy) in [("password", "the password"), ("workers", "the value"), ("admin", "the value")] {
         assert_eq!(
             error_beside_shards(&format!("{key}: ${{NO_SUCH_VARIABLE}}")),

@@ -1,15 +1,13 @@
 //! Values as people and templates write them: a number or a switch in quotes, a word in capitals, a variable of the environment.
-//!
-//! A value that is `${NAME}` and nothing else is what the environment variable says. Any other `$` is an ordinary character, because a
-//! password may contain it.
 
-use std::env::VarError;
 use std::fmt::{self, Formatter};
 use std::marker::PhantomData;
 use std::ops::Deref;
 
 use serde::Deserialize;
 use serde::de::{self, Deserializer, IntoDeserializer, Visitor};
+
+use super::expansion::expand;
 
 /// A number, a switch or a word, with or without quotes and in any case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +46,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Written<T> {
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<T, E> {
-        let word = expand(text).map_err(E::custom)?.trim_matches(' ').to_ascii_lowercase();
+        let word = expand(text).map_err(E::custom)?.value.trim_matches(' ').to_ascii_lowercase();
         // 010 is ten to one reader of YAML and eight to another.
         let number = word.parse::<u64>().ok().filter(|number| number.to_string() == word);
         match (number, word.as_str()) {
@@ -100,7 +98,7 @@ impl<'de> Deserialize<'de> for Text {
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Text, E> {
-                expand(text).map(Text).map_err(E::custom)
+                expand(text).map(|expanded| Text(expanded.value)).map_err(E::custom)
             }
         }
         deserializer.deserialize_str(Expanded)
@@ -112,45 +110,5 @@ impl Deref for Text {
 
     fn deref(&self) -> &str {
         &self.0
-    }
-}
-
-/// The name in `${NAME}`, if `text` is that and nothing else.
-pub(super) fn variable(text: &str) -> Option<&str> {
-    let name = text.strip_circumfix("${", '}')?;
-    let fits = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    (name.starts_with(|c: char| fits(c) && !c.is_ascii_digit()) && name.chars().all(fits)).then_some(name)
-}
-
-/// `text`, or the value of the variable that it names, without the line end that a template may have left.
-///
-/// # Errors
-/// The environment has no such variable, or nothing in it.
-pub(super) fn expand(text: &str) -> Result<String, String> {
-    let Some(name) = variable(text) else { return Ok(text.to_owned()) };
-    match std::env::var(name).as_deref().map(|value| value.trim_end_matches(['\r', '\n'])) {
-        Ok("") => Err(format!("the environment variable {name} is empty")),
-        Ok(value) => Ok(value.to_owned()),
-        Err(VarError::NotPresent) => Err(format!("there is no environment variable {name}")),
-        Err(VarError::NotUnicode(_)) => Err(format!("the environment variable {name} is not UTF-8")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_whole_value_names_a_variable() {
-        assert_eq!(variable("${REDIS_PASSWORD_2}"), Some("REDIS_PASSWORD_2"));
-        for text in ["$PATH", "${PATH", "a${PATH}", "${PATH}:1", "${PATH:-x}", "${2}", "${}", "$${PATH}", "${a b}", " ${PATH}"] {
-            assert_eq!(expand(text).as_deref(), Ok(text));
-        }
-    }
-
-    #[test]
-    fn a_variable_that_is_missing_is_named() {
-        assert_eq!(expand("${PATH}").ok(), std::env::var("PATH").ok());
-        assert_eq!(expand("${NO_SUCH_VARIABLE}"), Err("there is no environment variable NO_SUCH_VARIABLE".into()));
     }
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use serde_yaml::Value;
 
 use super::raw::{self, SECTIONS, is_key};
-use super::{Options, UPSTREAM_VARIABLE, value};
+use super::{Options, UPSTREAM_VARIABLE, expansion};
 use crate::encoding;
 
 /// The variables that tests and benchmarks use to steer weft. They also work beside a file.
@@ -137,7 +137,7 @@ pub(super) fn peek(file: &Path) -> Option<Value> {
 
 fn refers_to(document: &Value, name: &str) -> bool {
     match document {
-        Value::String(text) => value::variable(text) == Some(name),
+        Value::String(text) => expansion::variables(text).any(|variable| variable == name),
         Value::Sequence(items) => items.iter().any(|item| refers_to(item, name)),
         Value::Mapping(entries) => entries.values().any(|entry| refers_to(entry, name)),
         _ => false,
