@@ -10,6 +10,8 @@ listen: 127.0.0.1:6380
 # that is ${NAME}, ${NAME:-default} or ${NAME:?message} comes from the environment, as in a shell.
 # password: "a long one"
 # password_file: weft.password
+# Without a password of its own, weft asks clients for the one that the shards need. `true` admits every process of this machine instead.
+allow_anonymous: false
 # A file of users with passwords and rights of their own, in the format of Redis's aclfile. ACL SAVE writes it, ACL LOAD and a reload read it.
 # acl_file: users.acl
 # TLS to clients, with the names that Redis has for it: weft's certificate and its key, both in PEM form, and the authorities of clients'

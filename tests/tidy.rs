@@ -83,7 +83,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("crates/ops/src/", "job listen copier fleet diagnose reshard declare_lost migrate backup"),
     (
         "crates/shards/src/topology/",
-        "proxy_id rights output_limit layout cluster::discovery replication::report facts inquiry replication \
+        "proxy_id rights output_limit layout cluster::discovery replication::report facts inquiry anonymous replication \
          published abilities standalone replication::inquest layout::register standalone::primaries cluster layout::follower refresh",
     ),
     (

@@ -3,6 +3,7 @@ weft:
   # The settings come from the ConfigMap of kustomization.yaml instead.
   upstream: {url: ""}
   config:
+    allow_anonymous: null
     log: {format: null}
   extraEnvFrom:
     - configMapRef: {name: weft}

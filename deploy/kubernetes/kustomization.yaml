@@ -24,6 +24,8 @@ configMapGenerator:
       - WEFT_UPSTREAM=redis://redis-cluster:6379
       # weft follows a rotated Secret without a restart. Remove this line if Redis has no password.
       - WEFT_UPSTREAM_PASSWORD_FILE=/secrets/redis/password
+      # The application reaches its sidecar without the shards' password. The shared tier still needs its own.
+      - WEFT_ALLOW_ANONYMOUS=true
       # For TLS, write rediss:// above, and add the files to the same Secret.
       # - WEFT_UPSTREAM_TLS_CA_CERT_FILE=/secrets/redis/ca.crt
       - WEFT_LOG_FORMAT=json

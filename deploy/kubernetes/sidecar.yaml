@@ -1,6 +1,6 @@
 # Generated from deploy/helm by `make manifests`.
 ---
-# The application `shop` connects to 127.0.0.1:6380 as to one Redis. Only this pod reaches that address, so weft needs no password there.
+# The application `shop` connects to 127.0.0.1:6380 as to one Redis. Only this pod reaches that address.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

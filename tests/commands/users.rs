@@ -2,6 +2,7 @@
 
 mod files;
 mod scripts;
+mod shards_password;
 
 use std::collections::BTreeMap;
 

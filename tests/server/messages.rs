@@ -197,7 +197,7 @@ fn an_invisible_character_in_any_password_is_named() {
     for (file, key) in [
         (format!("{SHARDS}\npassword_file: secret"), "`"),
         (format!("{SHARDS}\nupstream: {{password_file: secret}}"), "upstream."),
-        (format!("{SHARDS}\nupstream: {{overrides: [{{addresses: ['new:*'], password_file: secret}}]}}"), "overrides[0]."),
+        (format!("{SHARDS}\npassword: own\nupstream: {{overrides: [{{addresses: ['new:*'], password_file: secret}}]}}"), "overrides[0]."),
         (sentinel.to_owned(), "sentinel."),
     ] {
         let operator = Operator::with(&file);

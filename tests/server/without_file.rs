@@ -140,17 +140,16 @@ fn every_command_takes_the_options_and_the_variables() {
 }
 
 #[test]
-fn it_warns_if_only_the_shards_have_a_password() {
+fn clients_log_in_with_the_password_of_the_url_unless_a_variable_says_otherwise() {
     let shards = Shards::fixed(Flavor::main(), 1);
-    let warns = |mut weft: Weft| weft.process().log().contains("to require one, set `password`");
-    assert!(!warns(Weft::start(&shards)));
-    shards.servers()[0].client().must_ok("CONFIG SET requirepass sesame");
-    let setup = Weft::setup(&shards).set("upstream.password", "sesame");
-    assert!(warns(setup.clone().start()));
-    assert!(!warns(setup.set("password", "own").start()));
-    let sidecar = Started::with(&["--upstream", &shards.servers()[0].address().to_string()], &[("WEFT_UPSTREAM_PASSWORD", "sesame")]);
-    sidecar.must_serve(&shards);
-    assert!(sidecar.process.log().contains("to require one, set `WEFT_PASSWORD`"));
+    shards.servers()[0].client().must_ok("CONFIG SET requirepass ${sesame}");
+    let url = format!("redis://:%24%7Bsesame%7D@{}", shards.servers()[0].address());
+    Started::with(&[], &[("WEFT_UPSTREAM", &url), ("WEFT_ALLOW_ANONYMOUS", "true")]).must_serve(&shards);
+    let sidecar = Started::with(&[], &[("WEFT_UPSTREAM", &url)]);
+    let mut client = eventually_some(PATIENCE, "weft listens", || Client::try_connect(sidecar.address).ok());
+    client.must_err("GET k", "NOAUTH");
+    client.must_ok("AUTH ${sesame}");
+    assert!(sidecar.process.log().contains("`WEFT_ALLOW_ANONYMOUS=true`"));
 }
 
 fn file_of(shards: &str) -> String {

@@ -46,7 +46,9 @@ fn shards_that_refuse_the_proxy_are_named_with_the_reason() {
             );
         }
         let weft = setup.set("upstream.password", "secret").start();
-        weft.client().must_ok("MSET a 1 b 2 c 3");
+        let mut client = weft.client();
+        client.must_ok("AUTH secret");
+        client.must_ok("MSET a 1 b 2 c 3");
     }
 }
 

@@ -9,6 +9,7 @@
 
 mod admin;
 mod allowance;
+mod anonymous;
 mod certificates;
 mod hand_over;
 mod handshake;
@@ -38,6 +39,7 @@ use weft_shards::topology::{ProxyId, Topology};
 use weft_txn::Latches;
 
 use self::admin::{AdminPort, Stage};
+use self::anonymous::AnonymousAccess;
 use self::hand_over::Predecessor;
 use self::pulse::Pulse;
 use self::signals::Signals;
@@ -195,6 +197,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
     let file = running.file().map_or_else(|| "none".into(), |file| file.display().to_string());
     tracing::info!(version = env!("CARGO_PKG_VERSION"), config = file, "starting");
     log_passwords_from_environment(config);
+    users::check_login(&running)?;
     let registry = Arc::new(ClientRegistry::new(config.limits.clients_max));
     let users = Arc::new(Users::new(config, Arc::clone(&registry)));
     if users::is_wrong_anyway(&users, config) {
@@ -207,7 +210,8 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         () = stopped() => return Ok(()),
     };
     users::follow(&running, &users, Some(topology.clone()))?;
-    users::warn_if_shards_are_exposed(&running, &users, &topology);
+    let mut anonymous = AnonymousAccess::default();
+    anonymous.decide(&running, &users, &topology).await;
     users.warn_of_other_passwords();
     let workers = config.listen.worker_count().get();
     let possible = allowance::clients_possible(workers * topology.current().shards().len());
@@ -280,6 +284,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         () = weft_doctor::log_function_differences(config, &shared.topology) => Stop::Gently,
         () = admin.follow_problems(&shared) => Stop::Gently,
         () = follow_config(&shared) => Stop::Gently,
+        () = anonymous.follow(&shared.running, &shared.users, &shared.topology) => Stop::Gently,
         () = users::follow_passwords(&shared.users) => Stop::Gently,
     };
     tracing::info!(clients = shared.registry.connected(), %proxy_id, "stopping");
@@ -348,6 +353,7 @@ async fn end_workers(
 pub fn check(running: &Running) -> Result<Vec<String>, ConfigError> {
     let config = running.current();
     let users = Arc::new(Users::new(config, Arc::new(ClientRegistry::new(0))));
+    users::check_login(running)?;
     let of_users = users::check(running, &users)?;
     Ok(of_users
         .into_iter()

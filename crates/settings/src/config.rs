@@ -137,6 +137,17 @@ impl Config {
         error_at(path, &key, problem, remedy)
     }
 
+    /// Refuses passwords in `upstream.overrides` that would protect nothing. No single one of them can stand for weft's own password.
+    pub fn check_login(&self, path: &Path) -> Result<(), ConfigError> {
+        let has_chosen = self.listen.allows_anonymous || !self.listen.credentials.is_none() || self.listen.acl_file.is_some();
+        if has_chosen || !self.upstream.credentials.is_none() || !self.upstream.has_password() {
+            return Ok(());
+        }
+        let problem = "these servers need a password, but weft's clients would need none";
+        let remedy = "set `password` for the clients, or `allow_anonymous: true`";
+        Err(error_at(path, "upstream.overrides", problem.into(), remedy.into()))
+    }
+
     /// The [warning](Secret::warning) about each password that has one, with the name of its setting.
     pub fn password_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -177,8 +188,10 @@ pub struct ListenConfig {
     pub cluster_announce: Option<NodeAddr>,
     /// The certificate for endpoints that speak TLS. `None` only if none does.
     pub tls: Option<ServerTls>,
-    /// What clients send with `AUTH`. Without a password, no client has to authenticate, unless `acl_file` says so.
+    /// What clients send with `AUTH`. Without a password, `acl_file` or the shards decide whether they have to.
     pub credentials: Credentials,
+    /// Whether clients need no password although the shards need one.
+    pub allows_anonymous: bool,
     /// The file of the clients' users and their rights. Without it, there is the default user, until a client adds others.
     pub acl_file: Option<PathBuf>,
     /// Worker threads; `None` is one for each core.
@@ -228,6 +241,7 @@ impl Default for ListenConfig {
             cluster_announce: None,
             tls: None,
             credentials: Credentials::default(),
+            allows_anonymous: false,
             acl_file: None,
             workers: None,
             spread: Spread::Packed,

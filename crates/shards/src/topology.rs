@@ -6,6 +6,7 @@
 //! dials only addresses that the configuration or a node's own answer has named.
 
 mod abilities;
+mod anonymous;
 mod cluster;
 mod facts;
 mod inquiry;
@@ -19,6 +20,7 @@ pub mod rights;
 mod standalone;
 
 pub use abilities::Abilities;
+pub use anonymous::are_open_to_anyone;
 pub use cluster::discovery::DiscoveryError;
 pub use facts::probe::{Probed, ServerKind};
 pub use facts::{Disagreement, OLDEST_VERSION, ServerFacts, Unfit, Version};

@@ -9,7 +9,7 @@ fn overrides(ports: &[u16], settings: &str) -> String {
 }
 
 fn operator(source: &Shards, overrides: &str) -> Operator {
-    Operator::with(&format!("topology: {}\nupstream: {{overrides: {overrides}}}", source.topology()))
+    Operator::with(&format!("topology: {}\nallow_anonymous: true\nupstream: {{overrides: {overrides}}}", source.topology()))
 }
 
 #[test]
@@ -25,7 +25,10 @@ fn a_weft_gets_the_targets_login_by_a_reload_and_no_server_stores_it() {
     operator.must_fail(SWITCH, "does not reach the servers that are to take over");
 
     weft.rewrite(Weft::setup(&source).set("upstream.overrides", login("s3cret")));
-    assert_eq!(weft.client().call("WEFT RELOAD").items().unwrap()[1], Reply::array(["upstream.overrides"]));
+    assert!(weft.client().call("WEFT RELOAD").text().unwrap().contains("`allow_anonymous: true`"));
+    let setup = Weft::setup(&source).set("allow_anonymous", true);
+    weft.rewrite(setup.clone().set("upstream.overrides", login("s3cret")));
+    assert_eq!(weft.client().call("WEFT RELOAD").items().unwrap()[1], Reply::array(["allow_anonymous", "upstream.overrides"]));
     let is_ready = || !source.servers()[0].client().call("CLIENT LIST").text().unwrap().contains(weft_shards::topology::Register::UNREADY);
     eventually(PATIENCE, "it reaches the target", is_ready);
     for (order, count) in [(SWITCH, 2), (BACK, 3), (SWITCH, 4)] {
@@ -38,7 +41,7 @@ fn a_weft_gets_the_targets_login_by_a_reload_and_no_server_stores_it() {
 
     operator.must_run("migrate --finish");
     admin.must_ok("ACL SETUSER mover resetpass >next");
-    weft.rewrite(Weft::setup(&source).set("upstream.overrides", login("next")));
+    weft.rewrite(setup.set("upstream.overrides", login("next")));
     weft.client().call("WEFT RELOAD");
     admin.call("CLIENT KILL USER mover");
     eventually(PATIENCE, "it logs in again", || weft.client().call("GET k") == "4".into());

@@ -93,7 +93,7 @@ fn a_server_at_a_new_address_serves_if_the_one_at_its_old_address_refuses_the_lo
     for server in [&moved, &added] {
         server.client().must_ok("CONFIG SET requirepass secret");
     }
-    let weft = Weft::setup(&first).before(&listing(&[&moved])).set("upstream.password", "secret").start();
+    let weft = Weft::setup(&first).before(&listing(&[&moved])).set("upstream.password", "secret").set("allow_anonymous", true).start();
     must_be_filled(&mut weft.client());
 }
 

@@ -8,10 +8,14 @@
 //!
 //! So a password that is also among the rules outlasts a change of the setting. That is how clients keep the old one for a while, but it
 //! must not go unnoticed: see [`Users::warn_of_other_passwords`].
+//!
+//! If neither gives the default user a password, it takes that of the shards, unless anonymous clients are allowed: see
+//! `server/anonymous.rs`. The name of weft's user at the shards then stands for the default user, so a URL for the shards fits weft too.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
@@ -33,6 +37,10 @@ pub(crate) struct Users {
     accounts: RwLock<BTreeMap<Bytes, Arc<Account>>>,
     /// The default user's password, if `proxy.yaml` sets it.
     password: Credentials,
+    /// What weft logs in to the shards with.
+    shards_login: Credentials,
+    /// Whether a default user without a password of its own needs none.
+    allows_anonymous: AtomicBool,
     /// Other machines reach weft, so the default user always needs a password.
     is_exposed: bool,
     /// The configured password at the last warning about other ones, and their number.
@@ -90,6 +98,8 @@ impl Users {
         let users = Self {
             accounts: RwLock::default(),
             password: config.listen.credentials.clone(),
+            shards_login: config.upstream.credentials.clone(),
+            allows_anonymous: AtomicBool::new(config.listen.allows_anonymous || !config.upstream.has_password()),
             is_exposed: !config.listen.is_local(),
             warned: Mutex::default(),
             file: config.listen.acl_file.clone(),
@@ -102,8 +112,29 @@ impl Users {
 
     /// Whether new clients are the default user without authentication.
     pub(crate) fn admits_anyone(&self) -> bool {
-        let user = self.default_user();
-        user.is_on() && self.password.is_none() && user.is_open() && !self.is_exposed
+        self.needs_no_password() && self.default_user().is_on() && !self.is_exposed
+    }
+
+    /// Says whether a default user without a password of its own needs none, or that of the shards. Clients that are connected stay.
+    pub(crate) fn allow_anonymous(&self, is_allowed: bool) {
+        if self.allows_anonymous.swap(is_allowed, Ordering::Relaxed) != is_allowed {
+            self.registry.note_user_change();
+        }
+    }
+
+    /// Whether neither the configuration nor a rule gives the default user a password.
+    pub(crate) fn lacks_own_password(&self) -> bool {
+        self.password.is_none() && self.default_user().is_open()
+    }
+
+    /// Whether the default user's password is that of the shards.
+    pub(crate) fn needs_shards_password(&self) -> bool {
+        !self.allows_anonymous.load(Ordering::Relaxed) && self.lacks_own_password()
+    }
+
+    /// Whether weft logs in to the shards with `password`.
+    pub(crate) fn is_shards_password(&self, password: &[u8]) -> bool {
+        self.shards_login.login().is_some_and(|login| login.password.matches(password))
     }
 
     /// The password that `proxy.yaml` or CONFIG SET has given to the default user. Empty if there is none.
@@ -155,12 +186,12 @@ impl Users {
 
     /// Whether AUTH with only a password makes no sense.
     pub(crate) fn needs_no_password(&self) -> bool {
-        self.password.is_none() && self.default_user().is_open()
+        self.allows_anonymous.load(Ordering::Relaxed) && self.lacks_own_password()
     }
 
-    /// Whether ACL LIST shows the flag `nopass` of `user`. A configured password overrides that flag.
+    /// Whether ACL LIST shows the flag `nopass` of `user`. A configured password overrides that flag, and so does the shards'.
     pub(crate) fn shows_nopass(&self, user: &User) -> bool {
-        user.name() != DEFAULT || self.password.is_none()
+        user.name() != DEFAULT || self.needs_no_password()
     }
 
     /// The user `name`.
@@ -180,14 +211,23 @@ impl Users {
 
     /// The user `name`, if it may log in with `password`.
     pub(crate) fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {
-        let account = self.find(name).filter(|account| account.is_on())?;
-        let is_right = match self.password.login().filter(|_| name == DEFAULT) {
+        let account = self.find(name).or_else(|| self.shards_user(name, password)).filter(|account| account.is_on())?;
+        let is_default = account.name() == DEFAULT;
+        let is_right = match self.password.login().filter(|_| is_default) {
             Some(login) => account.has_password(password) || login.password.matches(password) && !account.has_revoked(password),
             // A reload changes the users and `password` one after the other.
             None if self.exposes(&account) => false,
+            None if is_default && account.is_open() => self.allows_anonymous.load(Ordering::Relaxed) || self.is_shards_password(password),
             None => account.is_open() || account.has_password(password),
         };
         is_right.then_some(account)
+    }
+
+    /// The default user, if it has no password of its own, and weft logs in to the shards with `name` and `password`.
+    fn shards_user(&self, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {
+        let username = self.shards_login.login()?.username?;
+        let is_right = username.as_bytes() == name && self.lacks_own_password() && self.is_shards_password(password);
+        is_right.then(|| self.default_user())
     }
 
     /// Whether other machines could be the default user, by the rules of `user`, if there were no `password`.
@@ -197,7 +237,7 @@ impl Users {
 
     /// Whether the user `account` has a password.
     pub(crate) fn has_password(&self, account: &Account) -> bool {
-        !account.is_open() || account.name() == DEFAULT && !self.password.is_none()
+        !account.is_open() || account.name() == DEFAULT && !self.needs_no_password()
     }
 
     /// Changes the user `name` by `rules`, or creates it. If a rule is wrong, nothing changes.
@@ -301,7 +341,7 @@ impl Users {
     /// The file is as before.
     pub(crate) fn save(&self) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
-        let text = acl::write(self.all().iter().map(|account| account.line(self.shows_nopass(account))));
+        let text = acl::write(self.all().iter().map(|account| account.line(account.name() != DEFAULT || self.password.is_none())));
         // The new file is only for weft's own eyes, unless the old one was for others too.
         let mut new =
             tempfile::NamedTempFile::new_in(file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(".".as_ref()))?;

@@ -2,6 +2,7 @@
 //!
 //! Any shard may be the one that knows the name. So the name is wrong only when all have answered; until then a weft that starts waits.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,16 +69,12 @@ pub(super) async fn await_shards(users: &Arc<Users>, config: &'static Config, to
     }
 }
 
-/// Warns if a shard needs a password and weft needs none. Operators easily take the shards' password for that of weft too.
-pub(super) fn warn_if_shards_are_exposed(running: &Running, users: &Users, topology: &Topology) {
-    let upstream = &running.current().upstream;
-    let has_password = topology.current().shards().iter().any(|shard| !upstream.at(&shard.address).credentials.is_none());
-    if has_password && users.admits_anyone() {
-        let settings = if running.file().is_some() { "`password` or `password_file`" } else { "`WEFT_PASSWORD` or `WEFT_PASSWORD_FILE`" };
-        tracing::warn!(
-            "the shards need a password, but weft admits any client of this machine without one; to require one, set {settings}"
-        );
-    }
+/// Checks that the configuration says how clients log in.
+///
+/// # Errors
+/// It leaves that open.
+pub(super) fn check_login(running: &Running) -> Result<(), ConfigError> {
+    running.current().check_login(running.file().unwrap_or(Path::new("proxy.yaml")))
 }
 
 /// Warns whenever a change of the configured password or of the rules leaves the default user with other passwords. Never returns.

@@ -38,6 +38,11 @@ impl UpstreamConfig {
         Self { credentials, tls, ..common }
     }
 
+    /// Whether weft has a password for any server.
+    pub fn has_password(&self) -> bool {
+        !self.credentials.is_none() || self.overrides.all().iter().any(|entry| !entry.credentials.is_none())
+    }
+
     /// Which settings to change when the server at `address` refuses weft's login.
     pub fn login_remedy(&self, address: &NodeAddr) -> String {
         if self.overrides.find(address).is_some() {

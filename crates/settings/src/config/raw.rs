@@ -25,6 +25,7 @@ pub(super) struct RawConfig {
     pub(super) cluster_announce: Option<Text>,
     pub(super) password: Option<Secret>,
     pub(super) password_file: Option<Text>,
+    pub(super) allow_anonymous: Option<Loose<bool>>,
     pub(super) acl_file: Option<Text>,
     pub(super) tls_cert_file: Option<Text>,
     pub(super) tls_key_file: Option<Text>,

@@ -88,7 +88,9 @@ impl Reader<'_> {
             let remedy = "write `cluster:` before an address in `listen`, or remove the line".into();
             return Err(self.fail("cluster_announce", "weft listens for no clients that expect a cluster".into(), remedy));
         }
-        Ok(ListenConfig { endpoints, cluster_announce, tls, credentials, acl_file, workers, spread: given(raw.spread, default.spread) })
+        let allows_anonymous = given(raw.allow_anonymous, default.allows_anonymous);
+        let spread = given(raw.spread, default.spread);
+        Ok(ListenConfig { endpoints, cluster_announce, tls, credentials, allows_anonymous, acl_file, workers, spread })
     }
 
     fn admin(&self, raw: &RawConfig) -> Result<Option<SocketAddr>, ConfigError> {

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use tokio::sync::watch;
 
-use super::{Config, ConfigError, Credentials, LimitsConfig, LogConfig, LogLevel, TransactionConfig};
+use super::{Config, ConfigError, Credentials, LimitsConfig, ListenConfig, LogConfig, LogLevel, TransactionConfig};
 
 /// The configuration in force.
 ///
@@ -120,7 +120,8 @@ impl Running {
         let Some(file) = &self.file else {
             return Ok(Reloaded { changed: Vec::from_iter(self.read_other(self.current())?.map(str::to_owned)), kept: Vec::new() });
         };
-        let wanted = Config::load_with(file, &self.current().options).inspect_err(|error| {
+        let loaded = Config::load_with(file, &self.current().options);
+        let wanted = loaded.and_then(|wanted| wanted.check_login(file).map(|()| wanted)).inspect_err(|error| {
             tracing::error!(%error, "the configuration was not reloaded; nothing has changed");
         })?;
         for warning in wanted.password_warnings() {
@@ -185,6 +186,7 @@ impl Config {
     fn with_changes_of(&self, wanted: &Self) -> Self {
         let (limits, transactions) = (&wanted.limits, &wanted.transactions);
         Self {
+            listen: ListenConfig { allows_anonymous: wanted.listen.allows_anonymous, ..self.listen.clone() },
             limits: LimitsConfig {
                 clients_max: limits.clients_max,
                 client_query_bytes_max: limits.client_query_bytes_max,

@@ -21,6 +21,7 @@ impl Display for Config {
             None => writeln!(f, "cluster_announce: # none")?,
         }
         writeln!(f, "{}", password(&self.listen.credentials))?;
+        writeln!(f, "allow_anonymous: {}", self.listen.allows_anonymous)?;
         match &self.listen.acl_file {
             Some(path) => writeln!(f, "acl_file: {:?}", path.display().to_string())?,
             None => writeln!(f, "acl_file: # none")?,

@@ -49,6 +49,7 @@ pub(super) async fn through<T>(
     let Socket { path, address, _folder } = Socket::reserve()?;
     let mut own = Config { upstream: config.upstream.clone(), ..Config::with_topology(config.topology.clone()) };
     (own.listen.endpoints, own.listen.workers) = (vec![Endpoint::Unix(path)], Some(NonZeroUsize::MIN));
+    own.listen.allows_anonymous = true;
     own.transactions.wait = config.transactions.wait;
     own.transactions.lock_wait_timeout = own.transactions.lock_wait_timeout.max(config.transactions.lock_wait_timeout);
     (own.transactions.allow_eviction, own.transactions.compute_bytes_max) = (true, COMPUTE_BYTES_MAX);

@@ -12,8 +12,11 @@ use crate::clients::users::Users;
 /// `AUTH [username] password`. After a wrong password, a client that was authenticated remains so.
 pub(super) fn auth(mut call: Call<'_>) -> LocalOutcome {
     let request = call.request;
+    let users = call.context.users;
     let (user, password) = match request.argc() {
-        2 if call.context.users.needs_no_password() => return call.error(error_reply::AUTH_WITHOUT_PASSWORD),
+        2 if users.needs_no_password() && !users.is_shards_password(request.arg(1)) => {
+            return call.error(error_reply::AUTH_WITHOUT_PASSWORD);
+        }
         2 => (DEFAULT, request.arg(1)),
         3 => (request.arg(1), request.arg(2)),
         _ => return call.error(error_reply::SYNTAX),
