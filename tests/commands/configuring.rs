@@ -60,11 +60,12 @@ fn a_parameter_about_data_is_set_on_every_shard_and_no_other_is() {
 #[test]
 fn what_weft_decides_itself_changes_at_once_for_this_weft() {
     let shards = Shards::fixed(Flavor::main(), 1);
-    let (mut weft, other) = (Weft::start(&shards), Weft::start(&shards));
+    let mut weft = Weft::start(&shards);
     let (mut first, mut second) = (weft.client(), weft.client());
     second.must_bulk("PING x", "x");
     let values = [("maxclients", "2"), ("tcp-keepalive", "7"), ("loglevel", "warning"), ("requirepass", "secret")];
     first.must_ok(&values.iter().fold("CONFIG SET".to_owned(), |command, (name, value)| format!("{command} {name} {value}")));
+    let other = Weft::start(&shards);
     for (name, value) in values {
         assert_eq!(told(&mut first, name).as_deref(), Some(value));
         assert_ne!(told(&mut other.client(), name).as_deref(), Some(value));

@@ -1,6 +1,7 @@
 //! Users and their rights, compared with a plain server: the same rules and the same attempts get the same answers, wherever the keys are.
 
 mod files;
+mod revocation;
 mod scripts;
 mod shards_password;
 
@@ -410,7 +411,7 @@ fn one_newer_shard_is_enough_for_rules_and_questions_about_its_commands() {
     let mut client = weft.client();
     client.must_ok("ACL SETUSER default -@write");
     client.must_err("DELEX k", "NOPERM");
-    start().client().must_ok("ACL SETUSER u -delex -@array");
+    start().client().must_ok("ACL SETUSER u on -delex -@array");
     start().client().must_ok("ACL DRYRUN default DELEX k");
     let weft = start();
     assert!(weft.client().call("ACL CAT write").items().unwrap().contains(&"increx".into()));
@@ -455,7 +456,7 @@ fn a_file_of_users_may_name_what_only_the_shards_know() {
     let shards = Shards::fixed(Flavor::Redis8, 1);
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("users.acl");
-    std::fs::write(&file, "user app on nopass ~* +@all\n").unwrap();
+    std::fs::write(&file, "").unwrap();
     let start = || Weft::setup(&shards).set("acl_file", file.display()).start();
     let [reloaded, loaded] = [start(), start()];
     std::fs::write(&file, "user app on nopass ~* +@all -@array -delex -@stream +xnack\n").unwrap();

@@ -211,22 +211,22 @@ fn a_stop_ends_connections_as_tls_wants_it() {
 #[test]
 fn a_node_that_answers_late_need_not_greet_another_connection() {
     let (mut shards, ports, mut secured) = only_tls_with_ports(Mode::Cluster);
-    // Workers name their connections, and open new ones to probe a silent node. Those of the control plane have no name.
+    // Workers open new connections to probe a silent node. Those of the control plane have another name.
     let mut cli = secured.redis_cli(ports[2]);
     cli.args(["CLIENT", "LIST"]);
     let port = format!(" laddr=127.0.0.1:{} ", ports[2]);
-    let mut unnamed = || {
+    let mut of_control_plane = || {
         let list = String::from_utf8(cli.output().unwrap().stdout).unwrap();
-        let own = list.lines().filter(|line| line.contains(" name= ") && line.contains(&port));
+        let own = list.lines().filter(|line| line.contains(" name=weft:") && line.contains(&port));
         Vec::from_iter(own.map(|line| line.split(' ').next().unwrap().to_owned()))
     };
-    let before = unnamed();
+    let before = of_control_plane();
     (0..3).for_each(|index| shards.server(index).process().pause());
     let mut is_logged = |text| secured.told(&format!("{text} node=127.0.0.1:{}", ports[2])) > 0;
     eventually(PATIENCE, "the node counts as silent", || is_logged("gives no usable answer"));
     (0..3).for_each(|index| shards.server(index).process().resume());
     eventually(PATIENCE, "it answers again", || is_logged("answers again"));
-    assert_eq!(unnamed().iter().filter(|id| before.contains(id)).count(), 1, "{}", secured.weft.process().log());
+    assert_eq!(of_control_plane().iter().filter(|id| before.contains(id)).count(), 1, "{}", secured.weft.process().log());
 }
 
 #[test]

@@ -5,6 +5,7 @@ pub(crate) mod info;
 pub(crate) mod learnt;
 pub(crate) mod local;
 pub(crate) mod operator;
+pub(crate) mod revocation;
 
 use std::rc::Rc;
 
@@ -14,6 +15,7 @@ use self::info::InfoCommand;
 use self::learnt::LearntCommands;
 use self::local::LocalSettings;
 use self::operator::OperatorCommands;
+use self::revocation::RevocationGuard;
 
 /// A worker's handlers for commands without keys. Each returns its reply, and the session writes it.
 pub(crate) struct Commands {
@@ -23,4 +25,5 @@ pub(crate) struct Commands {
     pub(crate) info: InfoCommand,
     pub(crate) learnt: LearntCommands,
     pub(crate) operator: OperatorCommands,
+    pub(crate) revocation: RevocationGuard,
 }

@@ -205,8 +205,9 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
     }
     // A wrong certificate may be what keeps the shards from answering. This too goes on until the runtime ends.
     drop(tokio::spawn(certificates::follow(config)));
+    let proxy_id = ProxyId::random();
     let topology = tokio::select! {
-        topology = startup.find_shards(config, &users) => topology?,
+        topology = startup.find_shards(config, &users, proxy_id) => topology?,
         () = stopped() => return Ok(()),
     };
     users::follow(&running, &users, Some(topology.clone()))?;
@@ -251,7 +252,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         keyspace_cache: Arc::default(),
         latches: Arc::default(),
         slow_log: Arc::default(),
-        identity: Arc::new(identity(&running, &topology, workers)),
+        identity: Arc::new(identity(&running, proxy_id, workers)),
         counts: (0..workers).map(|_| metrics.worker()).collect(),
         metrics,
         pulses: (0..workers).map(|_| Pulse::start()).collect(),
@@ -270,7 +271,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         threads.push(thread.spawn(move || worker::run(index, sockets, accepting, shared, asked)).context("cannot start a worker thread")?);
     }
     admin.enter(Stage::Serving(Arc::new(shared.clone())));
-    let ServerIdentity { proxy_id, host, .. } = &*shared.identity;
+    let host = &shared.identity.host;
     tracing::info!(address = %shared.config.listen.names(), workers, %proxy_id, %host, "serving");
     if let Some(predecessor) = predecessor {
         predecessor.replace().await?;
@@ -372,9 +373,8 @@ fn budget(config: &Config) -> Budget {
 }
 
 /// What INFO reports about this process.
-fn identity(running: &Running, topology: &Topology, workers: usize) -> ServerIdentity {
+fn identity(running: &Running, proxy_id: ProxyId, workers: usize) -> ServerIdentity {
     let config = running.current();
-    let proxy_id = topology.register().map_or_else(ProxyId::random, |register| register.proxy_id);
     ServerIdentity {
         proxy_id,
         host: platform::host_name(),

@@ -7,6 +7,7 @@
 //! Replies and errors are those of Redis 7.0. What a rule cannot be written back as, such as a space in a pattern, is refused.
 
 mod commands;
+mod compare;
 mod databases;
 mod describe;
 mod file;
@@ -17,6 +18,7 @@ mod selector;
 mod user;
 
 pub use commands::{categories, in_category};
+pub use compare::is_restrictive;
 pub use file::{USERS_MAX, has_unknown_names, only_unknown_names, parse, warnings, write};
 pub use log::{Context, Entry, Log, Reason};
 pub use rule::{RuleError, has_spaces, merged, names_unknown};

@@ -323,6 +323,8 @@ section! {
         overrides: Overrides = Overrides::default();
         /// Whether to use shards whose restore is not complete. Only `weft restore` does; no file says so.
         passes_seal: bool = false;
+        /// The ID under which the control plane's connections show at the shards. Only a weft that serves has one; no file says so.
+        proxy_id: Option<u64> = None;
     }
     keys_before {
         username: Text;

@@ -84,16 +84,11 @@ fn the_configured_password_rotates_like_any_other() {
     let weft = setup.clone().start();
     let mut admin = weft.client();
     admin.must_ok("AUTH old");
-    for rules in ["<old", "resetpass", ">new nopass", ">new <old +nonsense", "<other"] {
+    for rules in ["<old", "resetpass", ">new nopass", "resetpass >new", "reset on +@all", ">new <old", "<other"] {
         admin.must_err(&format!("ACL SETUSER default {rules}"), "ERR");
         must_accept(&weft, &["old"]);
     }
-    for rules in ["resetpass >new", "reset on +@all >new", ">new <old"] {
-        admin.must_ok(&format!("ACL SETUSER default {rules}"));
-        must_accept(&weft, &["new"]);
-        admin.must_ok("ACL LOAD");
-        must_accept(&weft, &["old"]);
-    }
+    admin.must_err("CONFIG SET requirepass new", "ERR CONFIG SET failed");
 
     admin.must_ok("ACL SETUSER default >new");
     admin.must_ok("ACL SAVE");
@@ -101,18 +96,10 @@ fn the_configured_password_rotates_like_any_other() {
     let later = setup.start();
     must_accept(&later, &["old", "new"]);
 
-    admin.must_ok("ACL SETUSER default <old");
-    admin.must_err("ACL SETUSER default <old", "ERR");
-    admin.must_ok("ACL SETUSER unsaved");
-    admin.must_ok("ACL LOAD");
-    must_accept(&weft, &["new"]);
-
     std::fs::write(&password, "new").unwrap();
     must_accept(&later, &["new"]);
     std::fs::write(&password, "other").unwrap();
     must_accept(&weft, &["new", "other"]);
-    admin.must_ok("CONFIG SET requirepass old");
-    must_accept(&weft, &["old"]);
 }
 
 #[test]
@@ -136,14 +123,11 @@ fn a_replaced_password_is_revoked_or_weft_says_that_it_is_not() {
     assert!(setup.clone().start().process().log().contains(WARNING));
 
     // After the last step of the manual, the file alone decides again.
-    admin.must_ok("ACL SETUSER default <old");
-    admin.must_ok("ACL SAVE");
+    std::fs::write(&users, "").unwrap();
+    admin.call("WEFT RELOAD");
     std::fs::write(&password, "other").unwrap();
     must_accept(&weft, &["other"]);
     let mut later = setup.start();
     must_accept(&later, &["other"]);
     assert!(!later.process().log().contains(WARNING));
-
-    admin.must_ok("CONFIG SET requirepass new");
-    assert!(weft.process().log().contains("requirepass overrides `password_file`"));
 }

@@ -255,7 +255,8 @@ fn a_weft_has_one_name_everywhere() {
         assert!(administered.weft.client().call("INFO weft").text().unwrap().contains(&format!("proxy_id:{id}\r")));
         administered.weft.client().must_nil(&["GET", &shards.key_on(0, "k")]);
         let list = shards.servers()[0].client().call("CLIENT LIST").text().unwrap();
-        let names = list.split(' ').filter_map(|field| field.strip_prefix("name=")).filter(|name| !name.is_empty());
+        let names = list.split(' ').filter_map(|field| field.strip_prefix("name="));
+        let names = names.filter(|name| !name.is_empty() && *name != format!("weft:{id}"));
         let processes = BTreeSet::from_iter(names.map(|name| name.split('-').nth(1).unwrap_or_default()));
         // Version 0.3.0 knows a proxy by the length of this word, and one that follows the layout by its beginning.
         let expected = format!("{}{id}", if mode == Mode::Static { "v2r" } else { "id:" });

@@ -5,6 +5,7 @@
 //!
 //! The default user accepts the configured password, from `proxy.yaml` or CONFIG SET requirepass, and those that rules add. So clients can
 //! move to a new password one by one. The configured password is not among the user's rules, because its file can change at any time.
+//! No rule can remove it, because a restart would bring it back.
 //!
 //! So a password that is also among the rules outlasts a change of the setting. That is how clients keep the old one for a while, but it
 //! must not go unnoticed: see [`Users::warn_of_other_passwords`].
@@ -25,7 +26,7 @@ use weft_metrics::Limit;
 use weft_redis::acl::{self, DEFAULT, Entry, Log, Reason, User};
 use weft_redis::resp::error_reply::acl as texts;
 use weft_scripts::sandbox::Caller;
-use weft_settings::config::{Config, Credentials, Secret};
+use weft_settings::config::{Config, Credentials, Login};
 use weft_settings::encoding;
 
 use crate::clients::filter::Criterion;
@@ -56,21 +57,18 @@ pub(crate) struct Account {
     pub(crate) user: Arc<User>,
     may_do_all: bool,
     for_scripts: OnceLock<Bytes>,
-    /// The configured password, if a rule has removed it from the default user.
-    revoked: Option<Secret>,
+}
+
+/// What has become of a valid ACL SETUSER.
+pub(crate) enum Change {
+    Made,
+    /// Nothing has changed, because it would take something away.
+    WouldRevoke,
 }
 
 impl Account {
     fn new(user: User) -> Arc<Self> {
-        Self::with_revoked(user, None)
-    }
-
-    fn with_revoked(user: User, revoked: Option<Secret>) -> Arc<Self> {
-        Arc::new(Self { may_do_all: user.may_do_all(), user: Arc::new(user), for_scripts: OnceLock::new(), revoked })
-    }
-
-    fn has_revoked(&self, password: &[u8]) -> bool {
-        self.revoked.as_ref().is_some_and(|revoked| revoked.matches(password))
+        Arc::new(Self { may_do_all: user.may_do_all(), user: Arc::new(user), for_scripts: OnceLock::new() })
     }
 
     /// Whether no request has to be checked.
@@ -106,7 +104,7 @@ impl Users {
             log: Mutex::new(Log::new(config.limits.acl_log_entries_max)),
             registry,
         };
-        users.replace(BTreeMap::new());
+        users.replace(with_default(BTreeMap::new()));
         users
     }
 
@@ -145,11 +143,6 @@ impl Users {
     /// Makes `password` the only one of the default user, or lets clients be that user without one if it is empty. Those that are connected
     /// stay.
     pub(crate) fn require_password(&self, password: &str) {
-        if self.password.login().is_some_and(|login| login.password.is_from_file()) {
-            tracing::warn!(
-                "CONFIG SET requirepass overrides `password_file`; a new password there does not revoke this one until a restart"
-            );
-        }
         let credentials = if password.is_empty() { Credentials::default() } else { Credentials::password(password) };
         self.password.replace(&credentials);
         let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
@@ -214,7 +207,7 @@ impl Users {
         let account = self.find(name).or_else(|| self.shards_user(name, password)).filter(|account| account.is_on())?;
         let is_default = account.name() == DEFAULT;
         let is_right = match self.password.login().filter(|_| is_default) {
-            Some(login) => account.has_password(password) || login.password.matches(password) && !account.has_revoked(password),
+            Some(login) => account.has_password(password) || login.password.matches(password),
             // A reload changes the users and `password` one after the other.
             None if self.exposes(&account) => false,
             None if is_default && account.is_open() => self.allows_anonymous.load(Ordering::Relaxed) || self.is_shards_password(password),
@@ -240,35 +233,27 @@ impl Users {
         !account.is_open() || account.name() == DEFAULT && !self.needs_no_password()
     }
 
-    /// Changes the user `name` by `rules`, or creates it. If a rule is wrong, nothing changes.
+    /// Changes the user `name` by `rules`, or creates it. Nothing changes if a rule is wrong, or takes something away without `may_revoke`.
     ///
     /// # Errors
     /// The error to answer with.
-    pub(crate) fn set(&self, name: &[u8], rules: &[&[u8]]) -> Result<(), String> {
+    pub(crate) fn set(&self, name: &[u8], rules: &[&[u8]], may_revoke: bool) -> Result<Change, String> {
         if acl::has_spaces(name) {
             return Err(texts::USER_NAME.to_owned());
         }
-        let changes_default_passwords = name == DEFAULT && User::concerns_passwords(rules.iter().copied());
-        let configured = self.password.login().filter(|_| changes_default_passwords).map(|login| login.password.expose());
+        if name == DEFAULT {
+            self.protect_configured_password(rules)?;
+        }
         let rules = acl::merged(rules.iter().copied()).map_err(texts::unmatched)?;
         let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
-        let mut user = match accounts.get(name) {
+        let former = accounts.get(name).cloned();
+        let mut user = match &former {
             Some(account) => User::clone(account),
             None if accounts.len() >= acl::USERS_MAX => return Err(too_many_users()),
             None => User::new(Bytes::copy_from_slice(name)),
         };
-        let mut revoked = accounts.get(name).and_then(|account| account.revoked.clone());
-        let mut accepted = configured.as_deref().filter(|text| revoked.as_ref().is_none_or(|revoked| !revoked.matches(text.as_bytes())));
         for rule in &rules {
-            let applied = user.apply(rule);
-            match accepted.take_if(|text| User::removes_password(rule, text.as_bytes())) {
-                // `user` need not have this password itself, so its error does not count.
-                Some(text) => revoked = Some(Secret::new(text)),
-                None => applied.map_err(|problem| texts::rule(rule, problem))?,
-            }
-        }
-        if configured.is_some() && accepted.is_none() && user.hashes().next().is_none() {
-            return Err(texts::PASSWORD_IN_FILE.to_owned());
+            user.apply(rule).map_err(|problem| texts::rule(rule, problem))?;
         }
         if self.password.is_none() && self.exposes(&user) {
             return Err(texts::EXPOSED.to_owned());
@@ -277,13 +262,45 @@ impl Users {
         if others.sum::<usize>() + user.size() > ALL_BYTES_MAX {
             return Err(too_many_users());
         }
-        accounts.insert(user.name().clone(), Account::with_revoked(user, revoked));
-        drop(accounts);
-        if configured.is_some() && accepted.is_none() {
-            tracing::warn!("a rule has removed the configured password; change `password` too, or weft accepts it again after a restart");
+        let revokes = match &former {
+            Some(account) => !self.covers(&user, account),
+            // Such rules are meant for a user that exists, so another weft may have it.
+            None => !user.is_on() && rules.iter().any(|rule| acl::is_restrictive(rule)),
+        };
+        if revokes && !may_revoke {
+            return Ok(Change::WouldRevoke);
         }
+        accounts.insert(user.name().clone(), Account::new(user));
+        drop(accounts);
         self.registry.note_user_change();
+        Ok(Change::Made)
+    }
+
+    /// Refuses `rules` for the default user that would remove or replace the password that it has from the configuration.
+    fn protect_configured_password(&self, rules: &[&[u8]]) -> Result<(), String> {
+        let is_removed = |login: Login| User::removes_password(rules.iter().copied(), login.password.expose().as_bytes());
+        if self.password.login().is_some_and(is_removed) {
+            return Err(texts::PASSWORD_IN_FILE.to_owned());
+        }
+        if self.needs_shards_password() && User::concerns_passwords(rules.iter().copied()) {
+            return Err(texts::PASSWORD_OF_SHARDS.to_owned());
+        }
         Ok(())
+    }
+
+    /// Whether `user` keeps all logins and rights of `former`. A configured password overrides `nopass`, so then that flag is no loss.
+    fn covers(&self, user: &User, former: &User) -> bool {
+        let mut former = former.clone();
+        if former.name() == DEFAULT && former.is_open() && !self.password.is_none() {
+            // This rule cannot fail.
+            let _ = former.apply(b"resetpass");
+        }
+        user.covers(&former)
+    }
+
+    /// Whether [`replace`](Self::replace) with `users` would take nothing away.
+    pub(crate) fn are_covered_by(&self, users: &BTreeMap<Bytes, User>) -> bool {
+        self.all().iter().all(|account| users.get(account.name()).is_some_and(|user| self.covers(user, account)))
     }
 
     /// Deletes the user `name`, and disconnects its clients except `own`. Returns whether there was one, and whether `own` is its client.
@@ -307,7 +324,18 @@ impl Users {
     /// # Errors
     /// All that is wrong with the file. Then nothing has changed.
     pub(crate) fn load(&self, has_password: bool) -> Result<bool, String> {
-        let Some(file) = &self.file else { return Ok(false) };
+        if !self.has_file() {
+            return Ok(false);
+        }
+        self.read_file(has_password).map(|users| self.replace(users))
+    }
+
+    /// The users that [`load`](Self::load) would bring, including the default user.
+    ///
+    /// # Errors
+    /// All that is wrong with the file.
+    pub(crate) fn read_file(&self, has_password: bool) -> Result<BTreeMap<Bytes, User>, String> {
+        let Some(file) = &self.file else { return Ok(with_default(BTreeMap::new())) };
         let name = file.display().to_string();
         let bytes = fs::read(file).map_err(|error| format!("Error loading ACLs, opening file '{name}': {error}"))?;
         let text = encoding::normalize(&bytes).map_err(|(problem, remedy)| format!("{name}: {problem}; {remedy}."))?;
@@ -318,7 +346,7 @@ impl Users {
         if !has_password && self.exposes(users.get(DEFAULT).unwrap_or(&User::default_user())) {
             return Err(format!("{name}: weft is open to other machines, so the default user must be off or have a password."));
         }
-        Ok(self.replace(users))
+        Ok(with_default(users))
     }
 
     /// Warnings about invisible characters in the file, which has been loaded without an error. Blocks while it reads.
@@ -336,12 +364,13 @@ impl Users {
     }
 
     /// Writes all users to the file. Whatever happens, the file is as before or complete. Blocks while it writes.
+    /// The configured password is left out if the settings have it, which `has_written_password` says.
     ///
     /// # Errors
     /// The file is as before.
-    pub(crate) fn save(&self) -> io::Result<()> {
+    pub(crate) fn save(&self, has_written_password: bool) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
-        let text = acl::write(self.all().iter().map(|account| account.line(account.name() != DEFAULT || self.password.is_none())));
+        let text = acl::write(self.all().iter().map(|account| self.saved_line(account, has_written_password)));
         // The new file is only for weft's own eyes, unless the old one was for others too.
         let mut new =
             tempfile::NamedTempFile::new_in(file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(".".as_ref()))?;
@@ -352,6 +381,16 @@ impl Users {
         new.as_file().sync_all()?;
         new.persist(file)?;
         Ok(())
+    }
+
+    fn saved_line(&self, user: &User, has_written_password: bool) -> Vec<u8> {
+        let Some(login) = self.password.login().filter(|_| user.name() == DEFAULT) else { return user.line(true) };
+        let mut user = user.clone();
+        if !has_written_password {
+            // It is from CONFIG SET. Such a rule fails only after it has taken effect.
+            let _ = user.apply(format!(">{}", login.password.expose()).as_bytes());
+        }
+        user.line(false)
     }
 
     /// Changes how many denials the log keeps.
@@ -381,20 +420,13 @@ impl Users {
         self.log_denial(reason, acl::Context::Lua, object.clone(), caller.user.name().clone(), caller.client.clone());
     }
 
-    /// Has `users` from now on, and the default user. Returns whether that changes anything. The sessions of users that are gone end.
-    fn replace(&self, users: BTreeMap<Bytes, User>) -> bool {
+    /// Has `users` from now on, which include the default user. Returns whether that changes anything. The sessions of users that are gone end.
+    pub(crate) fn replace(&self, users: BTreeMap<Bytes, User>) -> bool {
         let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
-        let default = (Bytes::from_static(DEFAULT), User::default_user());
-        let users: BTreeMap<Bytes, User> = std::iter::once(default).chain(users).collect();
         if accounts.values().map(|account| &*account.user).eq(users.values()) {
             return false;
         }
-        let former = std::mem::take(&mut *accounts);
-        for (name, user) in users {
-            // A removed password stays removed, unless the user would be left without any.
-            let revoked = former.get(&name).and_then(|account| account.revoked.clone()).filter(|_| user.hashes().next().is_some());
-            accounts.insert(name, Account::with_revoked(user, revoked));
-        }
+        *accounts = users.into_iter().map(|(name, user)| (name, Account::new(user))).collect();
         drop(accounts);
         self.registry.note_user_change();
         true
@@ -404,6 +436,11 @@ impl Users {
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Bytes, Arc<Account>>> {
         self.accounts.read().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn with_default(mut users: BTreeMap<Bytes, User>) -> BTreeMap<Bytes, User> {
+    users.entry(Bytes::from_static(DEFAULT)).or_insert_with(User::default_user);
+    users
 }
 
 /// Logs that a user does not fit, and returns the error.

@@ -66,6 +66,8 @@ pub(crate) struct LocalContext<'a> {
     pub(crate) waiting: &'a WaitingRoom,
     /// The users that clients may be.
     pub(crate) users: &'a Users,
+    /// Whether the command may take a password or a right away. If not, it returns [`LocalOutcome::Revocation`] instead.
+    pub(crate) may_revoke: bool,
     /// The commands that took long.
     pub(crate) slow_log: &'a SlowLog,
 }
@@ -126,6 +128,8 @@ pub(crate) enum LocalOutcome {
     Monitor,
     /// Reload the configuration, or look up transactions in the shards' records (`WEFT RELOAD`, `WEFT TXN`). Nothing was written.
     Inquiry(weft::Inquiry),
+    /// Find out whether weft may revoke access, and if so call again (`ACL SETUSER`, `ACL DELUSER`). Nothing was changed or written.
+    Revocation,
     /// Not one of these commands. Nothing was written.
     NotLocal,
 }

@@ -19,6 +19,7 @@ use weft_txn::{Decision, Engine, ExecError, KeyLock, LockMode, LockOwner, Overvi
 
 use self::sight::Sight;
 use super::local::weft::Inquiry;
+use super::revocation::RevocationGuard;
 use crate::clients::{ClientState, Users};
 use crate::scripts::ScriptCache;
 
@@ -27,6 +28,7 @@ pub(crate) struct OperatorCommands {
     pub(crate) engine: Rc<Engine>,
     pub(crate) running: Arc<Running>,
     pub(crate) users: Arc<Users>,
+    pub(crate) revocation: RevocationGuard,
     pub(crate) scripts: Arc<ScriptCache>,
     pub(crate) metrics: Arc<Metrics>,
 }
@@ -52,10 +54,8 @@ impl OperatorCommands {
                 self.scripts.usages.write(reply, self.engine.shards.upstreams.map().mode(), shows_keys);
             }
             Inquiry::Locks => locks(reply, &self.lock_owners(&request.arg_bytes(3), client.profile.db, &sight).await?),
-            Inquiry::LoadUsers | Inquiry::SaveUsers => match self.file_users(inquiry).await {
-                Ok(()) => reply.simple("OK"),
-                Err(text) => reply.error(&text),
-            },
+            Inquiry::LoadUsers => confirm(reply, self.load_users().await),
+            Inquiry::SaveUsers => confirm(reply, self.save_users().await),
             Inquiry::List { .. } | Inquiry::Show(_) | Inquiry::Resolve(_) => transactions(&self.engine, inquiry, &sight, reply).await,
             Inquiry::Explain => reply.null(),
         }
@@ -74,22 +74,34 @@ impl OperatorCommands {
         self.engine.recovery.operator.lock_owners(place, key).await
     }
 
-    /// Reads the users from their file, or writes them there.
-    async fn file_users(&self, inquiry: Inquiry) -> Result<(), String> {
+    async fn load_users(&self) -> Result<(), String> {
         let users = Arc::clone(&self.users);
         let has_password = !self.running.current().listen.credentials.is_none();
-        let filed = tokio::task::spawn_blocking(move || match inquiry {
-            Inquiry::LoadUsers => {
-                users.load(has_password).map_err(|problems| error_reply::acl::not_loaded(&problems))?;
-                users.warn_of_invisible_characters();
-                Ok(())
-            }
-            _ => users.save().map_err(|error| {
-                tracing::warn!(%error, "the users were not saved");
-                error_reply::acl::NOT_SAVED.to_owned()
-            }),
-        });
-        filed.await.unwrap_or_else(|_| Err(error_reply::acl::NOT_SAVED.to_owned()))
+        let read = move || users.read_file(has_password).inspect(|_| users.warn_of_invisible_characters());
+        let read = tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(error.to_string()));
+        let wanted = read.map_err(|problems| error_reply::acl::not_loaded(&problems))?;
+        if !self.users.are_covered_by(&wanted) {
+            self.revocation.ensure_alone().await?;
+        }
+        self.users.replace(wanted);
+        Ok(())
+    }
+
+    async fn save_users(&self) -> Result<(), String> {
+        let users = Arc::clone(&self.users);
+        let has_written_password = self.running.has_written_password();
+        let saved = tokio::task::spawn_blocking(move || users.save(has_written_password)).await;
+        saved.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+            tracing::warn!(%error, "the users were not saved");
+            error_reply::acl::NOT_SAVED.to_owned()
+        })
+    }
+}
+
+fn confirm(reply: &mut ReplyWriter<'_>, result: Result<(), String>) {
+    match result {
+        Ok(()) => reply.simple("OK"),
+        Err(text) => reply.error(&text),
     }
 }
 

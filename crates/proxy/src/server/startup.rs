@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use weft_settings::config::{Config, TopologyConfig};
-use weft_shards::topology::Topology;
+use weft_settings::config::{Config, TopologyConfig, UpstreamConfig};
+use weft_shards::topology::{ProxyId, Topology};
 
 use super::admin::{AdminPort, Stage};
 use super::hand_over::Predecessor;
@@ -39,10 +39,11 @@ impl Startup {
     ///
     /// # Errors
     /// A server answers, and weft cannot use it.
-    pub(super) async fn find_shards(&self, config: &'static Config, users: &Arc<Users>) -> Result<Topology> {
+    pub(super) async fn find_shards(&self, config: &'static Config, users: &Arc<Users>, proxy_id: ProxyId) -> Result<Topology> {
+        let upstream = UpstreamConfig { proxy_id: Some(proxy_id.0), ..config.upstream.clone() };
         let mut has_warned = false;
         let topology = loop {
-            let unfit = match Topology::start(&config.topology, &config.upstream).await {
+            let unfit = match Topology::start(&config.topology, &upstream).await {
                 Ok(topology) => break topology,
                 Err(unfit) => unfit,
             };

@@ -46,6 +46,7 @@ use crate::commands::learnt::LearntCommands;
 use crate::commands::local::{Databases, LocalSettings};
 use crate::commands::operator::OperatorCommands;
 use crate::commands::operator::console::{Question, answer_questions};
+use crate::commands::revocation::RevocationGuard;
 use crate::execute::cross_shard::transfer::TransferQueues;
 use crate::execute::{OlderProxies, Services};
 use crate::monitor::Monitor;
@@ -230,6 +231,7 @@ fn context(index: usize, shared: &Shared) -> Rc<Context> {
 /// Builds the handlers for commands without keys.
 fn commands(shared: &Shared, services: &Services, settings: &Rc<LocalSettings>) -> Commands {
     let engine = &services.engine;
+    let revocation = RevocationGuard { shards: Rc::clone(&engine.shards), own: shared.identity.proxy_id };
     Commands {
         settings: Rc::clone(settings),
         all_shards: AllShardsCommands {
@@ -240,6 +242,7 @@ fn commands(shared: &Shared, services: &Services, settings: &Rc<LocalSettings>) 
             metrics: Arc::clone(&shared.metrics),
         },
         config: ConfigCommands {
+            revocation: revocation.clone(),
             shards: Rc::clone(&engine.shards),
             settings: Rc::clone(settings),
             running: Arc::clone(&shared.running),
@@ -267,7 +270,9 @@ fn commands(shared: &Shared, services: &Services, settings: &Rc<LocalSettings>) 
             running: Arc::clone(&shared.running),
             users: Arc::clone(&shared.users),
             scripts: Arc::clone(&shared.scripts),
+            revocation: revocation.clone(),
         },
+        revocation,
     }
 }
 

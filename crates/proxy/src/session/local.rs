@@ -20,13 +20,14 @@ pub(super) fn try_answer(client: &mut Client, transaction: &mut Transaction, pen
     if may_be_busy || ends_subscriptions(client, pending) {
         return Err(Obstacle::NeedsSession);
     }
-    match answer(client, transaction, pending) {
+    match answer(client, transaction, pending, false) {
         LocalOutcome::Replied | LocalOutcome::Close | LocalOutcome::Reset => Ok(()),
         LocalOutcome::Info(_)
         | LocalOutcome::Config
         | LocalOutcome::Tracking(_)
         | LocalOutcome::Monitor
         | LocalOutcome::Inquiry(_)
+        | LocalOutcome::Revocation
         | LocalOutcome::NotLocal => Err(Obstacle::NeedsSession),
     }
 }
@@ -36,7 +37,7 @@ pub(super) fn ends_subscriptions(client: &Client, pending: &Pending) -> bool {
 }
 
 /// Passes `pending` to its handler. If that has not answered it, the outcome says what remains to be done.
-pub(super) fn answer(client: &mut Client, transaction: &mut Transaction, pending: &Pending) -> LocalOutcome {
+pub(super) fn answer(client: &mut Client, transaction: &mut Transaction, pending: &Pending, may_revoke: bool) -> LocalOutcome {
     let context = Rc::clone(&client.context);
     // A listing shows its own client in its present state, including the command that it is running.
     client.state.profile.buffered_input = pending.request.bytes().len();
@@ -53,6 +54,7 @@ pub(super) fn answer(client: &mut Client, transaction: &mut Transaction, pending
         clients: &context.clients.registry,
         waiting: context.blocking.waiting(),
         users: &context.clients.users,
+        may_revoke,
         slow_log: &context.clients.slow_log,
     };
     let reply_mode = client.state.reply_mode;
@@ -87,6 +89,7 @@ pub(super) fn answer(client: &mut Client, transaction: &mut Transaction, pending
         | LocalOutcome::Tracking(_)
         | LocalOutcome::Monitor
         | LocalOutcome::Inquiry(_)
+        | LocalOutcome::Revocation
         | LocalOutcome::NotLocal => {}
     }
     client.state.publish();

@@ -56,6 +56,18 @@ impl Commands {
         self.future && self.later.iter().all(|(_, allowed)| *allowed) && self.bits == [u64::MAX; WORDS]
     }
 
+    /// Whether they include all that `former` allows. For commands that weft has not met, only the rules can be compared.
+    pub(super) fn cover(&self, former: &Self) -> bool {
+        let keeps = |spec: &'static CommandSpec| {
+            let keeps_first = |first: &String| self.firsts(spec).any(|own| own == first);
+            self.has(spec) || !former.has(spec) && former.firsts(spec).all(keeps_first)
+        };
+        let has_new_denial = self.later.iter().any(|rule| !rule.1 && !former.later.contains(rule));
+        let has_lost_grant = former.later.iter().any(|rule| rule.1 && !self.later.contains(rule));
+        let keeps_unknown = (self.future || !former.future) && !has_new_denial && !has_lost_grant;
+        self.is_all() || keeps_unknown && command::all().chain(CommandSpec::learnt()).all(keeps)
+    }
+
     /// Whether later commands are allowed.
     pub(super) fn has_future(&self) -> bool {
         self.future

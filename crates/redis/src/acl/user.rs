@@ -116,10 +116,14 @@ impl User {
         rules.into_iter().any(is_about_passwords)
     }
 
-    /// Whether `rule` takes `password` away from a user that has it.
-    pub fn removes_password(rule: &[u8], password: &[u8]) -> bool {
+    /// Whether `rules` take `password` away from a user that has it.
+    pub fn removes_password<'a>(rules: impl IntoIterator<Item = &'a [u8]>, password: &[u8]) -> bool {
         let mut user = Self { passwords: vec![hash(password)], ..Self::new(Bytes::new()) };
-        user.apply(rule).is_ok() && !user.has_password(password)
+        for rule in rules {
+            // A rule that does not fit this user may fit the real one.
+            let _ = user.apply(rule);
+        }
+        !user.has_password(password)
     }
 
     /// How many bytes the user takes.

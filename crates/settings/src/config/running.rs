@@ -90,6 +90,11 @@ impl Running {
         self.file.as_deref()
     }
 
+    /// Whether the settings have a password for clients, which will therefore count again after a restart.
+    pub fn has_written_password(&self) -> bool {
+        !self.written.lock().unwrap_or_else(PoisonError::into_inner).is_none()
+    }
+
     /// What is logged now.
     pub fn log_level(&self) -> LogLevel {
         *self.log_level.lock().unwrap_or_else(PoisonError::into_inner)

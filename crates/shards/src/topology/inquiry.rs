@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{io, slice};
 
 use futures::StreamExt;
-use futures::future::{OptionFuture, join, join3};
+use futures::future::{OptionFuture, join, join4};
 use futures::stream::FuturesUnordered;
 use redis::aio::{MultiplexedConnection, PubSub};
 use redis::{AsyncConnectionConfig, ErrorKind, FromRedisValue, ProtocolVersion, RedisConnectionInfo, RedisError, Value};
@@ -24,6 +24,7 @@ use super::cluster::discovery::{self, DiscoveryError, Report};
 use super::facts::probe::Probe;
 use super::facts::{ServerFacts, Unfit};
 use super::layout::{Mark, key_in};
+use super::proxy_id::ProxyId;
 use crate::transport::{Dialled, dial, dial_known, dial_server, dns};
 
 /// The answer of one node.
@@ -272,7 +273,8 @@ pub(super) async fn ask_server(
 ) -> Result<(MultiplexedConnection, ServerFacts), AskError> {
     let asked = async {
         let mut connection = begin(upstream, dial_server(server, address, upstream).await).await?;
-        ask_facts(&mut connection, Mode::Static).await.map(|facts| (connection, facts))
+        let (facts, ()) = join(ask_facts(&mut connection.clone(), Mode::Static), announce(upstream, &mut connection)).await;
+        facts.map(|facts| (connection, facts))
     };
     timeout(patience(upstream), asked).await.map_err(|_| AskError::TimedOut(patience(upstream)))?
 }
@@ -330,7 +332,9 @@ async fn ask_node(
     // The questions leave together, because waking up costs an idle node more than answering.
     let view = OptionFuture::from((question == Question::View).then(|| ask_view(upstream, connection.clone(), node)));
     let mark = OptionFuture::from(primary.as_ref().and_then(|(_, slot)| Some(ask_mark(connection.clone(), (*slot)?))));
-    let (facts, view, mark) = join3(ask_facts(&mut connection, Mode::Cluster), view, mark).await;
+    let mut same = connection.clone();
+    let naming = OptionFuture::from(is_new.then(|| announce(upstream, &mut same)));
+    let (facts, view, mark, _) = join4(ask_facts(&mut connection, Mode::Cluster), view, mark, naming).await;
     let mark = mark.flatten();
     let facts = ServerFacts { serves_slots: mark.is_some(), mark: mark.unwrap_or_default(), ..facts? };
     let view = view.transpose()?;
@@ -469,6 +473,13 @@ pub async fn set_name(connection: &mut MultiplexedConnection, name: &str) -> Res
     match redis::cmd("CLIENT").arg("SETNAME").arg(name).exec_async(connection).await {
         Err(error) if error.code() == Some("NOPERM") => redis::cmd("HELLO").arg(&["2", "SETNAME", name]).exec_async(connection).await,
         named => named,
+    }
+}
+
+/// Names a `connection` of the control plane, by which other wefts know of this one. A server that refuses is used all the same.
+async fn announce(upstream: &UpstreamConfig, connection: &mut MultiplexedConnection) {
+    if let Some(id) = upstream.proxy_id {
+        let _ = set_name(connection, &ProxyId(id).control_name()).await;
     }
 }
 

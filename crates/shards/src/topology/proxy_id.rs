@@ -29,9 +29,15 @@ impl ProxyId {
         format!("weft-id:{self}")
     }
 
+    /// The name of the control plane's connections, which stay open while the proxy is idle. They carry no keys, so the operator's commands
+    /// must not take them for a proxy's.
+    pub(super) fn control_name(self) -> String {
+        format!("weft:{self}")
+    }
+
     /// The proxy whose connection has `name`. Up to version 0.3.0, names have another number than transactions.
     pub fn of_connection(name: &str) -> Option<Self> {
-        let digits = name.strip_prefix("weft-")?.get(3..16)?;
+        let digits = name.strip_prefix("weft:").or_else(|| name.strip_prefix("weft-")?.get(3..16))?;
         u64::from_str_radix(digits, 16).ok().map(Self)
     }
 }

@@ -41,6 +41,7 @@ use self::parameter::{Change, IMMUTABLE, Own, Setter, is_of_shards};
 use super::error;
 use crate::clients::{ClientRegistry, ClientState, SlowLog, Users};
 use crate::commands::local::LocalSettings;
+use crate::commands::revocation::RevocationGuard;
 use crate::errors;
 use crate::tracking::totals::TrackingTotals;
 use crate::window::written;
@@ -52,6 +53,7 @@ pub(crate) struct ConfigCommands {
     pub(crate) settings: Rc<LocalSettings>,
     pub(crate) registry: Arc<ClientRegistry>,
     pub(crate) users: Arc<Users>,
+    pub(crate) revocation: RevocationGuard,
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) tracking: Arc<TrackingTotals>,
 }
@@ -129,6 +131,9 @@ impl ConfigCommands {
                 Change::Refused(reason) => return Err(error_reply::config_set(parameter, reason)),
                 Change::Made(check, make) => {
                     check(self, &value).map_err(|reason| error_reply::config_set(parameter, &reason))?;
+                    if own.name == "requirepass" && !value.is_empty() {
+                        self.revocation.ensure_alone().await?;
+                    }
                     settings.of_weft.push((make, value));
                 }
             }

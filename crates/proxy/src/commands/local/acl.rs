@@ -8,6 +8,7 @@ use weft_redis::resp::error_reply::{self, acl as texts};
 use weft_redis::resp::{ReplyWriter, Request};
 
 use super::{Call, LocalOutcome, integer};
+use crate::clients::users::Change;
 
 /// `ACL WHOAMI`
 pub(super) fn who_am_i(mut call: Call<'_>) -> LocalOutcome {
@@ -85,8 +86,9 @@ fn describe(reply: &mut ReplyWriter<'_>, selector: &Selector) {
 /// `ACL SETUSER name [rule …]`
 pub(super) fn set(mut call: Call<'_>) -> LocalOutcome {
     let rules: Vec<&[u8]> = call.request.args_from(3).collect();
-    match call.context.users.set(call.request.arg(2), &rules) {
-        Ok(()) => call.ok(),
+    match call.context.users.set(call.request.arg(2), &rules, call.context.may_revoke) {
+        Ok(Change::Made) => call.ok(),
+        Ok(Change::WouldRevoke) => LocalOutcome::Revocation,
         Err(text) => call.error(&text),
     }
 }
@@ -96,6 +98,10 @@ pub(super) fn remove(mut call: Call<'_>) -> LocalOutcome {
     let request = call.request;
     if request.args_from(2).any(|name| name == acl::DEFAULT) {
         return call.error(texts::DEFAULT_USER);
+    }
+    // Another weft may have a user that this one lacks.
+    if !call.context.may_revoke {
+        return LocalOutcome::Revocation;
     }
     let (mut deleted, mut closes) = (0, false);
     for name in request.args_from(2) {

@@ -65,6 +65,7 @@ impl Connection {
             clients: &self.clients,
             waiting: &WaitingRoom::default(),
             users: &self.users,
+            may_revoke: true,
             slow_log: &SlowLog::default(),
         };
         self.client.begin(spec.name, self.now);

@@ -27,7 +27,7 @@ impl Exclusive<'_> {
         if local::ends_subscriptions(self.client, &pending) {
             self.client.subscriptions.see_off_all().await;
         }
-        let outcome = local::answer(self.client, self.transaction, &pending);
+        let outcome = local::answer(self.client, self.transaction, &pending, false);
         let commands = &self.client.context.commands;
         match outcome {
             LocalOutcome::Replied | LocalOutcome::Close | LocalOutcome::Reset => {}
@@ -41,6 +41,10 @@ impl Exclusive<'_> {
                 false => self.client.reply_error(error_reply::TOO_MUCH_KEPT),
             },
             LocalOutcome::Monitor => self.monitor().await,
+            LocalOutcome::Revocation => match Box::pin(commands.revocation.ensure_alone()).await {
+                Ok(()) => _ = local::answer(self.client, self.transaction, &pending, true),
+                Err(text) => self.client.reply_error(&text),
+            },
             LocalOutcome::Inquiry(Inquiry::Explain) => {
                 self.client.deliver(Ok(explain(&self.client.executor(), &self.client.state, &pending.request).await))
             }

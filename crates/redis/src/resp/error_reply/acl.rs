@@ -16,9 +16,12 @@ pub const DEFAULT_USER: &str = "ERR The 'default' user cannot be removed";
 pub const USER_NAME: &str = "ERR Usernames can't contain spaces or null characters";
 /// ACL SETUSER of one user too many.
 pub const USERS_MAX: &str = "ERR There are as many users as weft stores";
-/// ACL SETUSER would leave the default user without a password, although one is configured.
-pub const PASSWORD_IN_FILE: &str = "ERR The password of the 'default' user is set by `password` in weft's configuration file or by CONFIG SET requirepass; \
-     add another one before you remove it";
+/// ACL SETUSER would remove the configured password, which a restart would bring back.
+pub const PASSWORD_IN_FILE: &str = "ERR The password of the 'default' user is set by `password` or `password_file` in weft's configuration, or by \
+     CONFIG SET requirepass; change it there";
+/// ACL SETUSER would change the passwords of a default user that has the shards' password.
+pub const PASSWORD_OF_SHARDS: &str =
+    "ERR The 'default' user has the password of the shards; set `password` in weft's configuration instead";
 /// ACL GENPASS with a number of bits out of range.
 pub const GENPASS: &str = "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096";
 /// ACL GENPASS on a machine that has no random numbers.
@@ -48,6 +51,14 @@ pub const SCRIPT_CHANNEL: &str = "ERR The user executing the script can't publis
 /// A command that the user may not run.
 pub fn noperm(name: &str) -> String {
     format!("NOPERM this user has no permissions to run the '{name}' command")
+}
+
+/// A change that takes rights away, and that other wefts would not get. `reason` says what is known about those.
+pub fn not_revoked(reason: &str) -> String {
+    format!(
+        "ERR nothing was changed, because {reason}, and this would revoke access only here; change `acl_file` or the configured password \
+         instead, and send WEFT RELOAD or SIGHUP to every weft. Without a file, restart them"
+    )
 }
 
 /// A queued command that the user may no longer run when EXEC comes.

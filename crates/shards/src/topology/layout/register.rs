@@ -72,7 +72,7 @@ impl Register {
     pub(in crate::topology) fn new(file: &StaticConfig, upstream: &UpstreamConfig) -> Arc<Self> {
         let rules = layout::rules_digest(&file.affinity);
         let listed = file.shards.iter().map(|shard| shard.name.as_str()).chain(file.shards.is_empty().then_some(CLUSTER));
-        let proxy_id = ProxyId::random();
+        let proxy_id = upstream.proxy_id.map_or_else(ProxyId::random, ProxyId);
         Arc::new_cyclic(|this| Self {
             file: file.clone(),
             upstream: upstream.clone(),

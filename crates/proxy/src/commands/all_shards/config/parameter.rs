@@ -145,8 +145,11 @@ fn may_admit(weft: &ConfigCommands, clients: &str) -> Result<(), String> {
     }
 }
 
-/// Checks that other machines still need a password.
+/// Checks that a restart would not bring the present password back, and that other machines still need one.
 fn may_require(weft: &ConfigCommands, password: &str) -> Result<(), String> {
+    if weft.running.has_written_password() || weft.users.needs_shards_password() {
+        return Err("the configured password would return at a restart; set `password` or `password_file` instead".to_owned());
+    }
     let is_closed = !password.is_empty() || weft.running.current().listen.is_local();
     if is_closed { Ok(()) } else { Err("weft serves other machines only with a password".to_owned()) }
 }

@@ -1,0 +1,43 @@
+//! Decides whether a command may take a password or a right away.
+//!
+//! Each weft has its own users, and a client behind a load balancer cannot choose which one it reaches. So a revocation is refused while
+//! another weft serves the same shards: the operator changes the files, and reloads every weft. A weft that is alone acts like one Redis.
+//!
+//! The shards' CLIENT LIST shows the others, because each keeps a named connection to every primary.
+
+use std::rc::Rc;
+
+use weft_redis::resp::error_reply::acl::not_revoked;
+use weft_redis::resp::{Proto, Request, is_error};
+use weft_shards::topology::ProxyId;
+use weft_txn::Shards;
+
+/// Looks for other wefts.
+#[derive(Clone)]
+pub(crate) struct RevocationGuard {
+    pub(crate) shards: Rc<Shards>,
+    pub(crate) own: ProxyId,
+}
+
+impl RevocationGuard {
+    /// Checks that no other weft is connected to the shards.
+    ///
+    /// # Errors
+    /// The error to answer with: there is one, or no shard tells.
+    pub(crate) async fn ensure_alone(&self) -> Result<(), String> {
+        let mut lists = self.shards.answering_shards(&Request::new(&["CLIENT", "LIST"]), Proto::Resp2).await.unwrap_or_default();
+        lists.retain(|list| !is_error(list));
+        if lists.is_empty() {
+            return Err(not_revoked("no shard answers CLIENT LIST, so there may be other wefts"));
+        }
+        if lists.iter().any(|list| self.has_other(&String::from_utf8_lossy(list))) {
+            return Err(not_revoked("another weft uses the same shards"));
+        }
+        Ok(())
+    }
+
+    fn has_other(&self, list: &str) -> bool {
+        let names = list.split(' ').filter_map(|field| field.strip_prefix("name="));
+        names.filter_map(ProxyId::of_connection).any(|id| id != self.own)
+    }
+}
