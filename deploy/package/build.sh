@@ -44,7 +44,7 @@ Maintainer: The weft project
 Section: database
 Priority: optional
 Installed-Size: $(du -sk "$root" | cut -f 1)
-Depends: libc6 (>= $libc), libgcc-s1
+Depends: libc6 (>= $libc), libgcc-s1, passwd
 Recommends: procps
 Suggests: redis-server, redis-tools
 Description: Redis proxy with atomic transactions across shards
@@ -53,6 +53,7 @@ Description: Redis proxy with atomic transactions across shards
  them, atomically and isolated.
 END
 chmod -R u=rwX,go=rX "$root"
+chmod o= "$root/etc/weft" "$root/etc/weft/proxy.yaml"
 chmod 755 "$root/DEBIAN/postinst" "$root/DEBIAN/prerm" "$root/DEBIAN/postrm"
 package=$folder/weft_${version}_$architecture.deb
 dpkg-deb --root-owner-group --build "$root" "$package" >/dev/null

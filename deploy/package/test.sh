@@ -83,7 +83,15 @@ root=$work/root
 mkdir -p "$root/var/lib/dpkg/updates" "$root/var/lib/dpkg/info"
 touch "$root/var/lib/dpkg/status" "$root/var/lib/dpkg/available"
 in_root() { dpkg --root="$root" --log=/dev/null --force-script-chrootless --force-depends --force-not-root "$@" >>"$work/dpkg.log" 2>&1; }
+# Only root can add a group, and give files to it.
+mkdir "$root/etc"
+if [ "$(id -u)" = 0 ]; then touch "$root/etc/group"; else echo "weft-config:x:$(id -g):" >"$root/etc/group"; fi
+must_be_private() {
+    group=$(grep '^weft-config:' "$root/etc/group" | cut -d : -f 3)
+    [ "$(stat -c '%a %g' "$root/etc/weft" "$root/etc/weft/proxy.yaml" | xargs)" = "750 $group 640 $group" ] || fail "$1"
+}
 in_root --install "$folder"/weft_"$version"_*.deb || fail "the package cannot be installed"
+must_be_private "the configuration is not for root and the service alone"
 must_serve "$root/usr/bin/weft" "$root/etc/weft/proxy.yaml" 4
 for file in lib/systemd/system/weft.socket share/doc/weft/docs/operate/deploy.md share/doc/weft/deploy/prometheus-alerts.yaml \
     share/doc/weft/deploy/grafana-dashboard.json share/doc/weft/deploy/kubernetes/kustomization.yaml \
@@ -101,8 +109,10 @@ if command -v man >/dev/null; then
     [ ! -s "$work/man.log" ] || fail "the manual pages have flaws"
 fi
 echo '# mine' >>"$root/etc/weft/proxy.yaml"
+chmod -R o+rX "$root/etc/weft"
 in_root --install "$folder"/weft_"$version"_*.deb || fail "the package cannot be installed again"
 grep -qx '# mine' "$root/etc/weft/proxy.yaml" || fail "an upgrade has overwritten the configuration"
+must_be_private "an upgrade leaves the configuration readable by all"
 in_root --remove weft || fail "the package cannot be removed"
 [ ! -e "$root/usr/bin/weft" ] || fail "the program is left"
 [ -e "$root/etc/weft/proxy.yaml" ] || fail "removal takes the configuration away"

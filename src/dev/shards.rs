@@ -1,6 +1,8 @@
 //! Real servers on free loopback ports, static or formed into a cluster.
 
+use std::fs::Permissions;
 use std::net::{Ipv4Addr, TcpListener};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -55,7 +57,8 @@ impl Shards {
         let server = locate::server(options.server.as_deref())?;
         // Not canonical: redis-server may be a link to a program that checks the name it was called by.
         let server = std::path::absolute(server)?;
-        let folder = tempfile::Builder::new().prefix("weft-dev-").tempdir().context("no temporary folder")?;
+        let private = Permissions::from_mode(0o700);
+        let folder = tempfile::Builder::new().prefix("weft-dev-").permissions(private).tempdir().context("no temporary folder")?;
         let mut shards = Self { mode: options.mode, server, arguments: options.arguments.clone(), shards: Vec::new(), folder };
         for index in 0..options.count {
             let started = shards.start_on_free_ports(usize::from(index)).await?;
