@@ -264,25 +264,35 @@ lua: ## Write each script as a shard gets it to target/lua; the names have the d
 	rm -rf $(TARGET_DIR)/lua
 	cargo run --example lua $(TARGET_DIR)/lua
 
-lint: ## Check formatting, clippy, the documentation's links, the shell and Lua scripts and the Python programs
-	@deploy/need.sh cargo cc shellcheck luacheck
+lint: ## Check formatting, clippy, the documentation's links, the shell and Lua scripts, the Python programs and the outbox's adapters
+	@deploy/need.sh cargo cc shellcheck luacheck node npm ruby
 	cargo fmt --all --check
 	cargo clippy --all-targets --features all-tests -- --deny warnings
 	RUSTDOCFLAGS='--deny warnings' cargo doc --no-deps --document-private-items
 	shellcheck $(SCRIPTS)
 	luacheck --quiet crates/txn/src/protocol/lua crates/txn/src/chain crates/proxy/src/execute crates/proxy/src/tracking $(addprefix crates/scripts/src/sandbox/lua/,sandbox.lua notes.lua acl lib scope)
-	@$(MAKE) --silent $(RUFF) $(TARGET_DIR)/mypy/bin/mypy
+	@$(MAKE) --silent $(RUFF) $(TARGET_DIR)/mypy/bin/mypy $(TARGET_DIR)/tsc/package-lock.json
 	$(RUFF) check
 	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/advise benches/migrate benches/outbox benches/queues benches/scripts examples
+	@# A module finds packages only in the folders above its own file.
+	cp examples/outbox/bullmq_outbox.mjs $(TARGET_DIR)/tsc
+	cd $(TARGET_DIR)/tsc && npx tsc --noEmit --allowJs --checkJs --strict --skipLibCheck --module nodenext --types node bullmq_outbox.mjs
+	ruby -wc examples/outbox/sidekiq_outbox.rb
 	@$(MAKE) --silent lua
 	@# A linked function stands inside its caller, so its lines are longer, and its names may shadow the caller's.
 	luacheck --quiet --no-max-line-length --no-redefined $(TARGET_DIR)/lua
+
+$(TARGET_DIR)/tsc/package-lock.json: tests/libraries/clients/node/package-lock.json
+	@echo installing tsc
+	mkdir -p $(@D)
+	cp $(<D)/package.json $< $(@D)
+	npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund --loglevel error || { rm $@; exit 1; }
 
 $(TARGET_DIR)/mypy/bin/mypy:
 	@deploy/need.sh python3 python3-venv
 	@echo installing mypy
 	python3 -m venv --clear $(TARGET_DIR)/mypy
-	$(TARGET_DIR)/mypy/bin/pip install --quiet --disable-pip-version-check --constraint tests/requirements.txt mypy redis
+	$(TARGET_DIR)/mypy/bin/pip install --quiet --disable-pip-version-check --constraint tests/requirements.txt mypy redis celery-types django-stubs
 
 $(TARGET_DIR)/ruff/bin/ruff:
 	@deploy/need.sh python3 python3-venv

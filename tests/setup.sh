@@ -40,7 +40,6 @@ case $chosen in all | *promtool*) needed="$needed prometheus" ;; esac
 case $chosen in all | *hiredis*) needed="$needed libhiredis-dev" ;; esac
 case $chosen in all | *outbox::*) needed="$needed postgresql" ;; esac
 case $chosen in all | *pgbouncer*) needed="$needed pgbouncer" ;; esac
-case $chosen in all | *sidekiq_runs*) needed="$needed ruby ruby-sidekiq ruby-pg" ;; esac
 case $chosen in all | *node_redis* | *ioredis* | *bullmq*) needed="$needed node npm" node=tests/libraries/clients/node ;; esac
 # shellcheck disable=SC2086 # they are words
 deploy/need.sh $needed

@@ -8,9 +8,9 @@ single servers; `cluster`, two wefts before a Redis Cluster of three nodes. The 
 of weft.
 
 Each application has a *driver*, which gets two ports as its last arguments, checks results and states, and exits with 0 if they are right.
-It finds the servers' ports in the file `shards`, and may leave a file `figures` to be printed. Each run has servers and wefts of its own,
-and a folder under FOLDER/log with the logs of all. Any failure makes this exit with 1. Beside the driver's time stands the CPU time of
-the servers, as a multiple of the direct run's.
+It finds the servers' ports in the file `shards`, and weft in $WEFT. It may leave a file `figures` to be printed. Each run has servers
+and wefts of its own, and a folder under FOLDER/log with the logs of all. Any failure makes this exit with 1. Beside the driver's time
+stands the CPU time of the servers, as a multiple of the direct run's.
 
 Then `aged.py` compares the cost of a job in fresh and aged queues. `--only aged` selects all of those, `--only aged-bullmq` one.
 
@@ -56,6 +56,9 @@ def applications(packages):
     node = ["env", f"NODE_PATH={packages}/node/node_modules", "node"]
     bullmq = ["env", f"NODE_PATH={packages}/bullmq/node_modules", "node"]
     redisson = ["java", HERE / "WithRedisson.java"]
+    outbox = [python, HERE / "outbox/relayed.py"]
+    rails = ["env", f"GEM_PATH={packages}/rails:", "ruby", HERE / "outbox/with_rails.rb"]
+    django = [python, HERE / "outbox/with_django.py"]
     return {
         "bullmq": Application([HERE / "with_bullmq.sh", packages / "bullmq"], of_node("bullmq", "bullmq")),
         "bullmq-bulk": Application([*bullmq, HERE / "with_bullmq_bulk.js"], of_node("bullmq", "bullmq")),
@@ -72,6 +75,9 @@ def applications(packages):
         "sidekiq": Application(["ruby", HERE / "with_sidekiq.rb"], of_ruby("sidekiq", "Sidekiq")),
         "sidekiq-queues": Application(["ruby", HERE / "with_sidekiq_queues.rb"], of_ruby("sidekiq", "Sidekiq")),
         "sidekiq-cost": Application(["ruby", HERE / "with_sidekiq_cost.rb"], of_ruby("sidekiq", "Sidekiq")),
+        "outbox-rails": Application([*outbox, *rails], [*rails, "--version"]),
+        "outbox-django": Application([*outbox, *django], [*django, "--version"]),
+        "outbox-bullmq": Application([*outbox, "node", packages / "bullmq/with_bullmq.mjs"], of_node("bullmq", "bullmq")),
         "message_bus": Application(["ruby", HERE / "with_message_bus.rb"], of_ruby("message_bus", "MessageBus"), "RUBYLIB"),
         "redisson": Application(redisson, [*redisson, "--version"], "CLASSPATH"),
     }
@@ -80,6 +86,7 @@ def applications(packages):
 def main():
     options = arguments()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    os.environ["WEFT"] = options.weft
     outcomes, failures = Counter(), []
     print(" ".join(output_of([options.server, "--version"]).split()[:3]))
     if options.applications:

@@ -1,14 +1,15 @@
 #!/bin/sh
 # Installs the applications that run.py runs: `setup.sh FOLDER`. Does nothing for those that are already there.
 #
-# Those in PHP and Ruby come from the system's packages. Those in Python and Node go to FOLDER. Each part of it has a copy of the files that
-# it was made from, and is made again when they change.
+# Those in PHP and Ruby come from the system's packages. Rails and those in Python and Node go to FOLDER. Each part of it has a copy of
+# the files that it was made from, and is made again when they change.
 set -eu
 mkdir -p "$1"
 folder=$(cd "$1" && pwd)
 cd "$(dirname "$0")/../.."
 
-deploy/need.sh python3 python3-venv node npm php php-redis php-symfony-cache ruby ruby-redis ruby-sidekiq
+deploy/need.sh python3 python3-venv node npm php php-redis php-symfony-cache postgresql ruby ruby-pg ruby-redis ruby-sidekiq
+tests/applications/rails.sh "$folder/rails"
 
 requirements() {
     cat tests/applications/requirements.txt tests/requirements.txt
@@ -34,3 +35,4 @@ node_packages tests/applications "$folder/node"
 node_packages tests/libraries/clients/node "$folder/bullmq"
 # An ES module finds packages only in the folders above its own file.
 cp tests/libraries/clients/node/bullmq_*.js "$folder/bullmq"
+cp examples/outbox/bullmq_outbox.mjs tests/applications/outbox/with_bullmq.mjs "$folder/bullmq"
