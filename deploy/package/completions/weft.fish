@@ -151,7 +151,7 @@ complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l admin -d 'Add
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -l apply -d 'Carry it out; without this, nothing is changed'
 complete -c weft -n "__fish_weft_using_subcommand declare-lost" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -f -a "schema" -d 'Print the SQL that creates the outbox, for your migrations'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -f -a "schema" -d 'Print the SQL that creates the outbox or migrates an older one, for your migrations'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -f -a "run" -d 'Apply committed rows to Redis, each once and in order. Any number of relays may run'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -f -a "status" -d 'Show the rows that wait and those with errors, and check the cursor'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and not __fish_seen_subcommand_from schema run status skip retry dismiss cursor help" -f -a "skip" -d 'Skip rows that wait, and keep them for `retry`'
@@ -172,7 +172,7 @@ complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcom
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l keep-hours -d 'How long applied rows stay, for a replay' -r
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l poll-ms -d 'The pause of an idle relay between two looks for rows' -r
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l lag-max-ms -d 'Fail /readyz while a row has waited for longer' -r
-complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l row-bytes-max -d 'Skip rows whose JSON is larger' -r
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l row-bytes-max -d 'Has no effect: the table refuses a row that is too large' -r
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l replay -d 'If the cursor has gone back, apply the rows after it again without asking. Shards that have not gone back get them twice'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from status" -l database -d 'PostgreSQL, as postgres://user@host/name or as key=value pairs [default: WEFT_OUTBOX_DATABASE]' -r
@@ -205,7 +205,7 @@ complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcom
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from cursor" -l replay -d 'Apply the rows again that follow a cursor that has gone back'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from cursor" -l resume -d 'Go on after the last row that is known to be applied. Lost writes stay lost'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from cursor" -s h -l help -d 'Print help'
-complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "schema" -d 'Print the SQL that creates the outbox, for your migrations'
+complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "schema" -d 'Print the SQL that creates the outbox or migrates an older one, for your migrations'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "run" -d 'Apply committed rows to Redis, each once and in order. Any number of relays may run'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "status" -d 'Show the rows that wait and those with errors, and check the cursor'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "skip" -d 'Skip rows that wait, and keep them for `retry`'
@@ -224,7 +224,7 @@ complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subc
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "declare-lost" -d 'Go on without the data of a shard that is lost or has come back empty, and finish its transactions'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "outbox" -d 'Apply Redis writes that commit with a PostgreSQL transaction, exactly once'
 complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "schema" -d 'Print the SQL that creates the outbox, for your migrations'
+complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "schema" -d 'Print the SQL that creates the outbox or migrates an older one, for your migrations'
 complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "run" -d 'Apply committed rows to Redis, each once and in order. Any number of relays may run'
 complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "status" -d 'Show the rows that wait and those with errors, and check the cursor'
 complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "skip" -d 'Skip rows that wait, and keep them for `retry`'
