@@ -16,13 +16,13 @@ fn format_1_is_migrated_with_its_rows() {
     for row in [lists.row(3), r#"[["INCR", "never"]]"#.to_owned(), lists.row(1)] {
         outbox.insert(&row);
     }
-    outbox.sql.run("SELECT FROM weft_outbox_number(10)");
+    outbox.sql.run("SELECT weft_outbox_number(10)");
     lists.insert(&outbox.sql, 2..=2);
     let bad = outbox.insert("7");
     let token = outbox.sql.value("SELECT token FROM weft_outbox_log WHERE position = 2");
     let cursor = format!(r#"{{"format":1,"position":2,"previous":0,"skipped":[[1,"why"]],"token":"{token}"}}"#);
     server.client().must_ok(&["SET", &outbox.cursor_key(), &cursor]);
-    outbox.sql.run(&format!(r#"SELECT FROM weft_outbox_note(0, '{cursor}', '[[2, "how"]]')"#));
+    outbox.sql.run(&format!(r#"SELECT weft_outbox_note(0, '{cursor}', '[[2, "how"]]')"#));
 
     let relay = outbox.relay("");
     relay.must_answer("/readyz", 503, "`weft outbox schema` migrates it");
@@ -91,4 +91,18 @@ fn a_script_is_stored_once_and_makes_no_transaction_wait_or_fail() {
         outbox.sql.run("SELECT count(*) FROM weft_outbox_scripts UNION ALL SELECT count(*) FROM weft_outbox_new_scripts"),
         ["3", "0"]
     );
+}
+
+#[test]
+fn an_outbox_in_another_schema_leaves_the_first_one_alone() {
+    let (server, outbox, lists) = plain();
+    outbox.sql.run(&format!("CREATE SCHEMA other; SET LOCAL search_path = other, public; {}", outbox.must_run("schema")));
+    let name = outbox.sql.value("SELECT other.weft_outbox_script('return 1')");
+    let row = insertion(&format!(r#"[["EVAL", {{"script": "{name}"}}, 0]]"#));
+    assert!(outbox.sql.error(&row).contains("has not stored"));
+    outbox.sql.run(&row.replace("weft_outbox", "other.weft_outbox"));
+    lists.insert(&outbox.sql, 1..=1);
+    let _relay = outbox.relay("");
+    outbox.must_drain();
+    lists.must_hold(&mut server.client(), 1..=1);
 }

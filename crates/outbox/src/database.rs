@@ -177,10 +177,11 @@ impl Database {
                 "SELECT position, token, id, state, size > {ROW_BYTES_MAX}, {commands}
                 FROM (
                     SELECT *, sum(size) OVER (ORDER BY position ROWS UNBOUNDED PRECEDING) AS total
-                    FROM (SELECT *, octet_length(commands) AS size FROM weft_outbox_log WHERE position > {after} ORDER BY position LIMIT {most})
-                        AS sized
+                    FROM (SELECT *, octet_length(commands) AS size FROM weft_outbox_log
+                        WHERE position > {after} ORDER BY position LIMIT {most}) AS sized
                 ) AS summed
-                WHERE total - size < {BATCH_BYTES} AND EXISTS (SELECT FROM weft_outbox_log WHERE position = {after} AND token::text = {token})
+                WHERE total - size < {BATCH_BYTES}
+                    AND EXISTS (SELECT FROM weft_outbox_log WHERE position = {after} AND token::text = {token})
                 ORDER BY position"
             )
         };

@@ -341,7 +341,7 @@ fn is_permanent(error: &str, is_own: bool) -> bool {
 
 /// Whether a shard lacks a command of the transaction. weft finds that out only at EXEC.
 fn is_unknown_command(error: &str) -> bool {
-    error.to_ascii_lowercase().contains("unknown command")
+    error.starts_with("EXECABORT Transaction discarded because of: unknown command")
 }
 
 /// The error for a transaction that has to be repeated, with the operator's choices.

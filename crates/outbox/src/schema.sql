@@ -32,6 +32,11 @@ BEGIN
     IF :deletes_only AND EXISTS (SELECT FROM weft_outbox_state WHERE NOT deletes_only) THEN
         RAISE 'this schema has an ordinary outbox already; create one that only deletes in another schema';
     END IF;
+    -- In format 1, this function has no result.
+    IF EXISTS (SELECT FROM pg_proc JOIN pg_namespace ON pg_namespace.oid = pronamespace
+            WHERE nspname = current_schema() AND proname = 'weft_outbox_number' AND prorettype = 'void'::regtype) THEN
+        DROP FUNCTION weft_outbox_number(bigint);
+    END IF;
 END $$;
 
 CREATE TABLE IF NOT EXISTS weft_outbox (
@@ -95,7 +100,7 @@ DECLARE
     -- The number of words that each known command needs, or at least needs if it is negative. A row cannot have those with 0.
     arities CONSTANT jsonb := '{
 :arities
-    }';
+    }'::jsonb;
     -- The text is valid JSON already. A cast to jsonb would hide the difference between 100 and 1e2.
     shape CONSTANT text := $re$(?x) ^ \s* \[ \s* (?: \[ (?: \s* (?:
             " (?: [^"\\] | \\[^u] | \\u[^dD] | \\u[dD][0-7] | \\u[dD][89abAB]..\\u[dD][c-fC-F] )* "
@@ -219,8 +224,7 @@ END $$;
 
 -- Moves the committed rows with the lowest ids to the log, unless more than `most` wait there already. Returns the last position.
 -- The lock is a write. So once this has committed, a synchronous standby has all positions up to that one, whoever gave them out.
-DROP FUNCTION IF EXISTS weft_outbox_number(bigint);
-CREATE FUNCTION weft_outbox_number(most bigint) RETURNS bigint LANGUAGE plpgsql SET plan_cache_mode = force_custom_plan AS $$
+CREATE OR REPLACE FUNCTION weft_outbox_number(most bigint) RETURNS bigint LANGUAGE plpgsql SET plan_cache_mode = force_custom_plan AS $$
 DECLARE
     outbox weft_outbox_state := weft_outbox_lock();
     new_token uuid := gen_random_uuid();
