@@ -81,6 +81,7 @@ fn an_error_names_its_option_or_variable_and_no_password() {
         (format!("redis://:secret@{a}"), None, "--upstream: other users can read a password"),
         (format!("http://secret@{a}"), None, "--upstream: not the URL"),
         (format!("{a} redis://:secret@{b}"), None, "***@"),
+        (format!("redis://{a}?password=secret"), None, "--upstream: the URL has a query"),
         (format!("redis://{a}/2"), None, "names a database"),
         (format!("redis://{a},rediss://{b}"), None, "another URL or a variable sets TLS"),
         (format!("{a} --upstream {b}"), None, "several servers that are no cluster"),

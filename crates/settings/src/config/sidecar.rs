@@ -124,7 +124,10 @@ impl Sidecar {
             Some(_) => return Err(wrong),
             None => (None, url),
         };
-        let read = format!("redis://{rest}").into_connection_info().ok().filter(|_| !rest.contains(['?', '#'])).ok_or(wrong)?;
+        if rest.contains('?') {
+            return Err(("the URL has a query, and weft takes no options there", "remove it; rediss:// always checks the certificate"));
+        }
+        let read = format!("redis://{rest}").into_connection_info().ok().filter(|_| !rest.contains('#')).ok_or(wrong)?;
         let (ConnectionAddr::Tcp(host, port), login) = (read.addr(), read.redis_settings()) else { return Err(wrong) };
         if login.db() != 0 {
             return Err(("the URL names a database", "remove it; each client selects its own"));
