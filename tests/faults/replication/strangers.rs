@@ -66,6 +66,27 @@ fn a_tool_stands_in_for_no_replica() {
 }
 
 #[test]
+fn a_tool_that_comes_during_the_wait_stands_in_for_no_replica() {
+    for wanted in ["auto", "1"] {
+        let shards = unreplicated();
+        let ((lag, _replica), _other) = (replica(&shards, &[]), shards.follower_of(1));
+        let setup = Weft::setup(&shards).set("transactions.wait_replicas", wanted).set("transactions.wait_timeout_ms", 20_000);
+        let weft = patient(setup).start();
+        let (primary, keys, mut client) = (&shards.servers()[0], keys(&shards, 2, "k"), weft.client());
+        transfer(&mut client, &keys);
+
+        lag.set(Duration::from_secs(600));
+        send_transaction(&mut client, increments(&keys));
+        let is_waiting = || primary.client().call("INFO clients").text().unwrap().contains("blocked_clients:1");
+        eventually(PATIENCE, "weft waits for the replica", is_waiting);
+        let _tool = tool(primary, 0, EVERYTHING);
+        client.must_stay_silent(Duration::from_millis(300));
+        lag.set(Duration::ZERO);
+        assert_eq!(client.receive(), integers([2, 2]), "{wanted}");
+    }
+}
+
+#[test]
 fn the_priority_of_another_shards_replica_does_not_count() {
     let shards = unreplicated();
     let other = shards.follower_of(1);

@@ -190,14 +190,15 @@ impl Primary {
 
     async fn count_required(&self, send: &mut impl Sender, at: &Participant, wait: WaitConfig) -> Result<Confirmation, UpstreamError> {
         let (begun, wanted, mut requests) = (Instant::now(), usize::from(wait.replicas.unwrap_or(0)), requests(wait, at));
-        let looks = wanted > 0 && self.claim_look(begun);
+        // WAIT also counts a tool that has begun to read the stream meanwhile. Only a report after it shows that.
+        let looks = wanted > 0;
         requests.extend(looks.then(info));
         let mut replies = send.send(&requests).await?;
-        replies.pop_if(|_| looks).and_then(|report| self.observe(&report, begun));
+        let report = replies.pop_if(|_| looks).and_then(|report| self.observe(&report, begun));
+        let has_readers = report.is_some_and(|report| report.readers() > 0);
+        let has_tools = has_readers || self.with(|server| server.replicas.include_tools()) == Some(true);
         match read(wait, &replies) {
-            Confirmation::Enough if wanted > 0 && self.with(|server| server.replicas.include_tools()) == Some(true) => {
-                self.wait_beside_tools(send, at, wanted, begun + wait.timeout).await
-            }
+            Confirmation::Enough if wanted > 0 && has_tools => self.wait_beside_tools(send, at, wanted, begun + wait.timeout).await,
             confirmation => Ok(confirmation),
         }
     }

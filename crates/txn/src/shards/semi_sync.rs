@@ -2,11 +2,12 @@
 //!
 //! | who | when | what |
 //! |---|---|---|
-//! | a wait | a vote at a shard with such replicas | a write, `INFO replication`, and WAIT; replicas that take too long are behind |
+//! | a wait | a vote at a shard with such replicas | a write, and WAIT between two `INFO replication`; replicas that take too long are behind |
 //! | a look | a prepare, at most ten times a second in a process | `INFO replication` beside the prepare, to learn of a new replica |
 //! | a probe | twice a second while a replica is behind | the same as a wait, for half the time, on a connection that no vote uses |
 //!
-//! WAIT counts replicas, and cannot name them. So unless all that are online have answered, their offsets tell which ones have.
+//! WAIT counts replicas, and cannot name them. So unless all that are online have answered, their offsets tell which ones have. It also
+//! counts a tool that connects while it waits, which only the second report lists.
 //!
 //! A primary that is cut off, or was replaced without knowing it, reports its successor as slow or away. All that it takes then is lost. So a
 //! wait that leaves a replica out lasts until the shard has a [`Clearance`]. Without one the vote stays in doubt.
@@ -41,6 +42,16 @@ pub(super) struct Primary {
     counts: Arc<WorkerMetrics>,
     map: Rc<SlotMap>,
     upstreams: Rc<Upstreams>,
+}
+
+/// What a primary has answered to a WAIT after a write.
+struct Count {
+    /// The primary's offset after the write.
+    offset: u64,
+    /// How many replicas and tools have the write.
+    having: usize,
+    /// Whether these are all that the primary has listed, before the WAIT and after it.
+    is_all: bool,
 }
 
 /// Why a primary has not counted its replicas.
@@ -144,16 +155,17 @@ impl Primary {
     ) -> Result<Option<u64>, Uncounted> {
         let (begun, mut needed) = (Instant::now(), None);
         loop {
-            let (report, count) = self.count(send, at, wanted, deadline.saturating_duration_since(Instant::now())).await?;
-            if count >= report.online() + report.readers() {
-                self.with(|server| server.replicas.all_have(begun, report.offset));
+            let count = self.count(send, at, wanted, deadline.saturating_duration_since(Instant::now())).await?;
+            if count.is_all {
+                self.with(|server| server.replicas.all_have(begun, count.offset));
                 return Ok(None);
             }
-            let (offset, report) = (*needed.get_or_insert(report.offset), self.look(send).await?);
+            let offset = *needed.get_or_insert(count.offset);
+            let report = self.look(send).await?;
             if self.with(|server| is_short(server, offset)) != Some(true) {
                 return Ok(None);
             }
-            if count < wanted || Instant::now() >= deadline {
+            if count.having < wanted || Instant::now() >= deadline {
                 return Ok(Some(offset));
             }
             wanted = report.acknowledging(offset) + 1;
@@ -163,23 +175,28 @@ impl Primary {
     /// Admits the replicas that acknowledge a write within `limit`.
     async fn probe(&self, send: &mut impl Sender, at: &Participant, limit: Duration) -> Result<(), Uncounted> {
         let online = self.look(send).await?.acknowledging(0);
-        let (report, count) = self.count(send, at, online, limit).await?;
+        let count = self.count(send, at, online, limit).await?;
         self.look(send).await?;
-        self.with(|server| server.replicas.admit(if count >= online { 0 } else { report.offset }));
+        self.with(|server| server.replicas.admit(if count.is_all { 0 } else { count.offset }));
         Ok(())
     }
 
-    /// Writes, and waits for `wanted` replicas. Returns the report after the write, and how many replicas have the write.
-    async fn count(&self, send: &mut impl Sender, at: &Participant, wanted: usize, limit: Duration) -> Result<(Report, usize), Uncounted> {
+    /// Writes, and waits for `wanted` replicas.
+    async fn count(&self, send: &mut impl Sender, at: &Participant, wanted: usize, limit: Duration) -> Result<Count, Uncounted> {
         let wait = Request::new(&["WAIT", &wanted.to_string(), &limit.as_millis().max(1).to_string()]);
         let mut at = at.clone();
         for _ in 0..SLOTS_TRIED {
             let asked = Instant::now();
-            let replies = send.send(&[trace(&at), info(), wait.clone()]).await.map_err(Uncounted::Failed)?;
-            let [traced, report, count] = &replies[..] else { break };
-            let report = self.observe(report, asked).ok_or(Uncounted::Lost)?;
+            let replies = send.send(&[trace(&at), info(), wait.clone(), info()]).await.map_err(Uncounted::Failed)?;
+            let [traced, before, count, after] = &replies[..] else { break };
+            let before = self.observe(before, asked).ok_or(Uncounted::Lost)?;
+            let after = read_report(after, asked).ok_or(Uncounted::Lost)?;
             match (Value::parse(traced), Value::parse(count)) {
-                (Ok(Value::Integer(_)), Ok(Value::Integer(count))) => return Ok((report, count.try_into().unwrap_or(0))),
+                (Ok(Value::Integer(_)), Ok(Value::Integer(count))) => {
+                    let having = count.try_into().unwrap_or(0);
+                    let is_all = [&before, &after].iter().all(|report| having >= report.online() + report.readers());
+                    return Ok(Count { offset: before.offset, having, is_all });
+                }
                 (Ok(Value::Error(text)), _) | (_, Ok(Value::Error(text))) if is_unable(&text) => {
                     tracing::debug!(address = %self.address, error = %String::from_utf8_lossy(&text), "a shard cannot count its replicas");
                     return Err(Uncounted::Unable);
@@ -206,16 +223,12 @@ impl Primary {
         self.with(|server| server.roll.is_some()) == Some(true)
     }
 
-    pub(super) fn claim_look(&self, now: Instant) -> bool {
-        self.with(|server| server.claim_look(now, LOOK_AGE)) == Some(true)
-    }
-
     pub(super) fn with<T>(&self, visit: impl FnOnce(&mut Server) -> T) -> Option<T> {
         self.topology.replication().with(&self.address, visit)
     }
 
     pub(super) fn observe(&self, reply: &Bytes, asked: Instant) -> Option<Report> {
-        let report = Report::read(&String::from_utf8_lossy(Value::parse(reply).ok()?.text()?), asked)?;
+        let report = read_report(reply, asked)?;
         self.topology.replication().observe(&self.address, &report);
         Some(report)
     }
@@ -359,6 +372,10 @@ impl Shards {
 
 pub(super) fn info() -> Request {
     Request::new(&["INFO", "replication"])
+}
+
+fn read_report(reply: &Bytes, asked: Instant) -> Option<Report> {
+    Report::read(&String::from_utf8_lossy(Value::parse(reply).ok()?.text()?), asked)
 }
 
 /// A participant of `shard` in database 0; in a cluster a random one, so that a slot which moves is not met again.
