@@ -4,6 +4,7 @@
 mod cluster;
 mod computed;
 mod functions;
+mod history;
 mod isolation;
 mod later_servers;
 mod modes;
@@ -197,14 +198,13 @@ fn what_is_of_no_group_is_refused_before_it_is_touched() {
         "CROSSSLOT a script cannot call 'sort'",
     );
     assert_eq!(eval(&mut client, "return redis.call('SORT', KEYS[1], 'BY', 'app:7:w_*')", &[key], &[]), Reply::Array(vec![]));
-    // In a transaction the refusal is the script's reply.
+    // In a transaction the refusal is the reply to EXEC.
     client.must_ok("MULTI");
     client.must_queue("SET app:7:n 1");
     client.must_queue(&["EVAL", &format!("return redis.call('GET', '{other}')"), "1", key]);
     client.must_queue(&["EVAL", "return redis.call('GET', KEYS[1] .. ':x')", "1", key]);
-    let Reply::Array(replies) = client.call("EXEC") else { panic!("no array") };
-    must_refuse(&replies[1], &refusal);
-    assert_eq!((&replies[0], &replies[2]), (&Reply::ok(), &Reply::Nil));
+    assert!(client.must_err("EXEC", "ERR ").contains("undeclared_keys_max"));
+    assert_eq!(shards.client_keys(), []);
 }
 
 #[test]

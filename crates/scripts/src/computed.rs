@@ -113,6 +113,17 @@ impl CrossShardCommand {
         !self.views.is_empty() || self.hidden_key_names().any(|name| is_outside(name) && !may_be_unused(name))
     }
 
+    /// Whether it is a script that may use the keys of a group without declaring them.
+    pub fn has_groups(&self, affinity: &Affinity) -> bool {
+        self.is_script() && !self.declared_groups(affinity).is_empty()
+    }
+
+    /// How many of its hidden keys are outside the groups of its declared ones.
+    pub fn count_foreign_keys(&self, affinity: &Affinity) -> usize {
+        let groups = self.declared_groups(affinity);
+        self.hidden_key_names().filter(|name| affinity.group(name).is_none_or(|group| !groups.contains(group))).count()
+    }
+
     /// Whether its caller could have declared `names`. No user may lock the keys of others.
     fn may_declare(&self, names: &[Bytes]) -> bool {
         let Some(caller) = &self.caller else { return true };

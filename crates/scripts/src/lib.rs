@@ -326,6 +326,8 @@ impl Computations {
             };
             match round {
                 Ok(executed) => return Ok((executed, steps.messages)),
+                // The scripts may not need all values that were fetched for them.
+                Err(Setback::Failed(error)) if self.is_over_limit(&error) && steps.search.fetch_less() => {}
                 Err(Setback::Failed(error)) => return Err(steps.own_error(error)),
                 Err(Setback::More) => {}
                 Err(Setback::UnderLocks) => holds = true,
@@ -431,6 +433,11 @@ impl Computations {
         let bytes = sizes.sum();
         self.within_bytes(std::iter::once(bytes))?;
         reply_room::can_afford(steps.weight() + room::COPIES * bytes).ok_or(Setback::NoRoom)
+    }
+
+    /// Whether `error` says that the copies are too large.
+    fn is_over_limit(&self, error: &ExecError) -> bool {
+        matches!(error, ExecError::Rejected(text) if *text == error_reply::compute_limit(self.shards.config.compute_bytes_max))
     }
 
     fn within_bytes(&self, sizes: impl Iterator<Item = usize>) -> Result<(), ExecError> {

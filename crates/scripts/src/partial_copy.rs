@@ -137,7 +137,9 @@ pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> R
         review.hints.extend(hint.map(|hint| (call.id, hint)));
     }
     for mut trace in traces.into_values() {
-        if is_cheaper_whole(&trace, run.misses) || run.worked.is_some_and(|worked| is_sound && trace.is_short_lived(worked, run.soon_ms)) {
+        // A script deletes the copy of a key that it has taken for absent, also if other commands have that key. Such a run does not count.
+        let is_short_lived = |worked| trace.is_short_lived(worked, run.soon_ms) && !has_lacked(run, worked, trace.item);
+        if is_cheaper_whole(&trace, run.misses) || is_sound && run.worked.is_some_and(is_short_lived) {
             trace.wanted.whole();
         }
         review.has_partial_copies |= !trace.is_replaced;
@@ -145,6 +147,12 @@ pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> R
         *wants.of_mut(trace.item) = trace.wanted;
     }
     Ok(review)
+}
+
+/// Whether a script of `run`, which has `worked`, has used `item` without having it among its keys.
+fn has_lacked(run: Run<'_>, worked: &Worked, item: &Item) -> bool {
+    let in_database = worked.notes.iter().filter(|(index, _)| run.commands[**index].db == item.place.db);
+    in_database.flat_map(|(_, notes)| &notes.lacks).any(|lack| lack.key == item.key)
 }
 
 /// For an intersection or a difference, the source that has every member of the result: the smallest, or the first.

@@ -47,7 +47,7 @@ pub mod source;
 pub(super) mod text;
 mod token;
 
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -130,7 +130,7 @@ impl Sandbox {
             publishes,
             history: Arc::new(History {
                 demand: Demand::new(source.text()),
-                conduct: AtomicU8::default(),
+                has_roamed: AtomicBool::default(),
                 has_just_roamed: AtomicBool::default(),
             }),
         }
@@ -189,24 +189,12 @@ pub struct SandboxedScript {
     history: Arc<History>,
 }
 
-/// What the calls of a script have shown, in the runner and in its own sandbox.
+/// What the calls of a script have shown, in the runner and in its own sandbox. It chooses where a call begins, and never its result.
 #[derive(Debug)]
 struct History {
     demand: Demand,
-    /// The greatest [`Conduct`] of its runs; 0 before the first.
-    conduct: AtomicU8,
+    has_roamed: AtomicBool,
     has_just_roamed: AtomicBool,
-}
-
-/// What a run has shown of a script.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Conduct {
-    /// It needed only its keys and their groups.
-    Kept = 1,
-    /// It needed more.
-    Strayed,
-    /// It needed more, and has got it on copies.
-    Roamed,
 }
 
 impl SandboxedScript {
@@ -234,20 +222,15 @@ impl SandboxedScript {
         }
     }
 
-    /// Whether a transaction may run it where its groups are, although it cannot start again there.
-    pub fn is_trusted(&self) -> bool {
-        self.history.conduct.load(Ordering::Relaxed) > 0 && !self.has_strayed()
+    /// Notes a run. It `has_roamed` if it needed more than its keys and their groups, and has got that on copies.
+    pub fn note_run(&self, has_roamed: bool) {
+        self.history.has_roamed.fetch_or(has_roamed, Ordering::Relaxed);
+        self.history.has_just_roamed.store(has_roamed, Ordering::Relaxed);
     }
 
-    /// Notes what a run has shown.
-    pub fn note(&self, conduct: Conduct) {
-        self.history.conduct.fetch_max(conduct as u8, Ordering::Relaxed);
-        self.history.has_just_roamed.store(conduct == Conduct::Roamed, Ordering::Relaxed);
-    }
-
-    /// Whether any of its calls has needed more than its keys and their groups.
-    pub fn has_strayed(&self) -> bool {
-        self.history.conduct.load(Ordering::Relaxed) >= Conduct::Strayed as u8
+    /// Whether any of its calls has needed copies.
+    pub fn has_roamed(&self) -> bool {
+        self.history.has_roamed.load(Ordering::Relaxed)
     }
 
     /// Whether its last call has needed copies. A run where its keys are would then probably be undone.
@@ -301,7 +284,7 @@ impl SandboxedScript {
         let name = if by_text { &self.text[..] } else { self.digest.as_bytes() };
         let publishes = if self.leaves_notes(call) && keys > 0 { "p" } else { "" };
         let roams = match setting.may_start_again {
-            true if self.history.conduct.load(Ordering::Relaxed) == Conduct::Roamed as u8 => "ar",
+            true if setting.expects_copies => "ar",
             true => "a",
             false => "",
         };
@@ -365,6 +348,8 @@ pub struct Setting {
     pub caller: Option<Arc<Caller>>,
     /// It is no part of a transaction, so it can run again on copies.
     pub may_start_again: bool,
+    /// Earlier calls have needed copies. So it leaves for them before a write that would be costly to undo.
+    pub expects_copies: bool,
     /// What earlier runs of this call have [drawn](Token::draws).
     pub draws: Bytes,
 }
@@ -373,7 +358,7 @@ impl Setting {
     /// The parameters of a script that runs at `participant`, in database `db`.
     pub fn new(token: Token, hidden: usize, db: u32, participant: &Participant) -> Self {
         let own = internal_keys::beginning(participant);
-        Self { token, position: 0, hidden, db, own, caller: None, may_start_again: false, draws: Bytes::new() }
+        Self { token, position: 0, hidden, db, own, caller: None, may_start_again: false, expects_copies: false, draws: Bytes::new() }
     }
 
     /// The same for a script of `caller`.

@@ -131,6 +131,12 @@ impl Search {
         }
     }
 
+    /// Lets the next rounds fetch only what their runs lack. Returns false if they have done so already.
+    pub(super) fn fetch_less(&mut self) -> bool {
+        self.guessed = None;
+        !self.is_group && self.needs.drop_expectations()
+    }
+
     /// Whether even commands that only read take locks now. Values that change between snapshots may lead each run to other keys.
     pub(super) fn needs_locks(&self) -> bool {
         self.runs - self.cuts >= 2 || self.hold.is_some()

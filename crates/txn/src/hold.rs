@@ -27,6 +27,7 @@
 
 mod bundles;
 mod group;
+mod one_phase;
 mod several;
 
 use std::cell::Cell;
@@ -544,6 +545,9 @@ impl Hold {
     ///
     /// This ends the watch. Only after `None` it may still watch all of its keys, for another attempt; otherwise it is empty.
     pub async fn exec(self, commands: Vec<Routed>, watch: Option<&mut Watch>, proto: Proto) -> Result<Option<Executed>, ExecError> {
+        if self.must_do_without_record(&commands) {
+            return Box::pin(self.exec_in_one_phase(&commands, watch, proto)).await;
+        }
         self.exec_parts(&part::divide(commands), watch, proto).await
     }
 

@@ -196,9 +196,10 @@ impl<'a> Case<'a> {
         if let Some(Reply::Array(replies)) =
             step.reply.take_if(|reply| matches!(reply, Reply::Array(items) if items.len() == commands.len()))
         {
-            // A script that lacks an undeclared key fails alone in a transaction: `docs/reference/scripts.md`.
+            // A script that cannot get its keys on copies fails alone only if no other command writes.
+            let may_fail_alone = commands.len() == 1 || commands.iter().all(|command| command.writes() == 0);
             let has_run = |(command, reply): &(&Command, Reply)| match reply {
-                Reply::Error(text) if text.starts_with("CROSSSLOT a script") => !command.hides_keys(),
+                Reply::Error(text) if text.starts_with("CROSSSLOT a script") => !(may_fail_alone && command.hides_keys()),
                 Reply::Error(text) => !self.known.has_failed_alone(command, text),
                 _ => true,
             };

@@ -13,6 +13,7 @@
 //! | the shard refuses the MULTI, as when its memory is full | the same call without MULTI |
 //! | the sandbox refuses a key of a group, and undoes the run | the script runs again with that key, where the group is |
 //! | it refuses anything else | the script runs on copies, where it finds out about all further keys at once |
+//! | earlier calls have sent it to copies, where it is refused | it runs where its keys are, as the first call of its script would |
 //!
 //! A single server knows scripts and functions by the clients' own names. So what weft has no text for goes there like any other command.
 
@@ -56,9 +57,9 @@ impl Executor {
         };
         match script {
             Some(script) if script.expects_copies(&self.services, &routed) && script.has_first_key(&self.services, &routed) => {
-                Box::pin(self.compute(routed.into())).await
+                Box::pin(self.begin_on_copies(script, routed)).await
             }
-            Some(script) => self.call(script, routed).await,
+            Some(script) => self.call(script, routed, Run::first()).await,
             None => Box::pin(self.call_without_text(routed)).await,
         }
     }
@@ -72,8 +73,16 @@ impl Executor {
         Some(declared)
     }
 
-    async fn call(&self, script: Script, routed: Routed) -> Result<Bytes, ExecError> {
-        match self.run_once(&ScriptCall::of(self, script, routed, Run::first())?).await? {
+    /// Runs a call on copies because the last call of its `script` has needed them. This one may not.
+    async fn begin_on_copies(&self, script: Script, routed: Routed) -> Result<Bytes, ExecError> {
+        match self.compute(routed.clone().into()).await {
+            Err(error) if may_work_in_place(&error) => self.call(script, routed, Run::without_history()).await,
+            reply => reply,
+        }
+    }
+
+    async fn call(&self, script: Script, routed: Routed, run: Run) -> Result<Bytes, ExecError> {
+        match self.run_once(&ScriptCall::of(self, script, routed, run)?).await? {
             Outcome::Answered(answer) => Ok(answer.deliver(self).await),
             Outcome::Strayed(strayed) => Box::pin(self.run_again(strayed)).await,
         }
@@ -108,7 +117,15 @@ impl Executor {
                 Err(error) => return Err(ExecError::Rejected(error.text(routed.spec))),
             };
             let command = CrossShardCommand::new(routed.spec, request, self.db, keys);
-            return self.compute(command.hiding(run.hidden).repeating(&run.draws)).await;
+            match self.compute(command.hiding(run.hidden).repeating(&run.draws)).await {
+                // It may have left only because earlier calls have needed copies.
+                Err(error) if run.follows_history && more.is_empty() && may_work_in_place(&error) => run.follows_history = false,
+                reply => return reply,
+            }
+            match self.run_once(&ScriptCall::of(self, script, routed, run)?).await? {
+                Outcome::Answered(answer) => return Ok(answer.deliver(self).await),
+                Outcome::Strayed(again) => strayed = again,
+            }
         }
     }
 
@@ -196,7 +213,7 @@ impl Executor {
         if matches!(&result, Err(ExecError::Refused(error)) if ServerError::Oom.matches(error)) {
             if !routed.keys.is_empty() {
                 if let Some(script) = Script::function(self, &routed).await? {
-                    return self.call(script, routed).await;
+                    return self.call(script, routed, Run::first()).await;
                 }
                 command = as_unknown(command);
             }
@@ -247,6 +264,16 @@ impl Services {
         }
         let is_allowed = restricted.is_none_or(|user| user.check(declared.spec, &declared.request, declared.place.db).is_ok());
         is_allowed.then_some(declared)
+    }
+}
+
+/// Whether commands that got `error` on copies may be tried where their keys are. For example, the values are too large, or the shards
+/// take no locks. A script that a user has killed must not start again.
+fn may_work_in_place(error: &ExecError) -> bool {
+    match error {
+        ExecError::Rejected(text) => memchr::memmem::find(text.as_bytes(), error_reply::SCRIPT_KILLED).is_none(),
+        ExecError::Refused(_) => true,
+        _ => false,
     }
 }
 

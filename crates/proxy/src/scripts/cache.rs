@@ -12,7 +12,7 @@ use weft_routing::route::{Reach, Routed};
 use weft_routing::slot_map::SlotMap;
 use weft_scripts::CrossShardCommand;
 use weft_scripts::sandbox::source::Source;
-use weft_scripts::sandbox::{Caller, Conduct, Sandbox, SandboxedScript, keys_of, proven_reach};
+use weft_scripts::sandbox::{Caller, Sandbox, SandboxedScript, keys_of, proven_reach};
 use weft_settings::affinity::Affinity;
 use weft_settings::ways::Optimization;
 use weft_txn::chain::Guarded;
@@ -198,15 +198,13 @@ impl ScriptCache {
     /// starts.
     pub(crate) fn note_run_on_copies(&self, command: &CrossShardCommand, reply: &[u8], affinity: &Affinity) {
         let Some(sandboxed) = self.sandboxed_script_of(command) else { return };
-        sandboxed.note(if command.has_left_its_groups(reply, affinity) { Conduct::Roamed } else { Conduct::Kept });
+        sandboxed.note_run(command.has_left_its_groups(reply, affinity));
     }
 
     /// Records that `command` failed on copies. It may work on the keys themselves, so its next call starts there.
     pub(crate) fn note_failure_on_copies(&self, command: &CrossShardCommand) {
-        if let Some(sandboxed) = self.sandboxed_script_of(command)
-            && sandboxed.has_just_roamed()
-        {
-            sandboxed.note(Conduct::Strayed);
+        if let Some(sandboxed) = self.sandboxed_script_of(command) {
+            sandboxed.note_run(false);
         }
     }
 

@@ -3,7 +3,8 @@
 //! **Each key has one [`Need`], which only rises.** It begins at what earlier calls of the script have needed, or else at what the text of
 //! the script suggests. When a command needs more of a key than its run has, the sandbox notes that and goes on as if the key were absent
 //! (`sandbox/lua/lib/search.lua`). weft then raises the need to that of the command. An undeclared key differs only in that it has no lock
-//! yet. So a wrong start costs a run or some bytes, and never gives a wrong result.
+//! yet. So a wrong start costs a run or some bytes, and never gives a wrong result. If those bytes exceed the limit on copies, all needs
+//! begin again at nothing.
 //!
 //! Of a large value, [`Need::Value`] fetches only a [partial copy](crate::partial_copy).
 
@@ -82,6 +83,10 @@ pub(crate) struct Needs {
     tested_and_read: usize,
     /// A script's profile lacks some positions, or has proved wrong. So its runs note what they need of each declared key.
     pub(crate) is_profiling: bool,
+    /// A value is fetched because a script was expected to need it.
+    has_expected_values: bool,
+    /// Needs rise only by what runs have lacked.
+    expects_nothing: bool,
 }
 
 impl Needs {
@@ -89,6 +94,9 @@ impl Needs {
     pub(crate) fn of(&mut self, command: &CrossShardCommand, position: usize, name: Name) -> Need {
         if command.source.is_none() {
             return self.raise(name, Need::Value);
+        }
+        if self.expects_nothing {
+            return self.raise(name, Need::Nothing);
         }
         let profile = command.profile.borrow();
         let expected = |keys: usize| match &command.opened {
@@ -109,7 +117,17 @@ impl Needs {
                 _ => expected(command.keys.len()),
             }
         };
+        self.has_expected_values |= start == Need::Value;
         self.raise(name, start)
+    }
+
+    /// Lets all needs of scripts begin again at nothing. Returns false if that would save no value.
+    pub(crate) fn drop_expectations(&mut self) -> bool {
+        if !self.has_expected_values {
+            return false;
+        }
+        *self = Self { expects_nothing: true, ..Self::default() };
+        true
     }
 
     /// Raises the needs by the `notes` of a run of `command`. Returns the keys among them that `command` does not have yet.

@@ -168,7 +168,7 @@ impl Services {
     ) -> Option<Computed> {
         let (begun, patience) = (Instant::now(), self.config.transactions.patience);
         let mut runs = 0;
-        search.undeclared_max = self.undeclared_keys_max();
+        search.undeclared_max = self.hidden_keys_max(search, commands);
         let computed = loop {
             runs += 1;
             let unshared = search.is_group.then(|| commands.to_vec());
@@ -271,6 +271,14 @@ impl Services {
         }
     }
 
+    /// How many keys `search` may find for `commands`. A transaction runs on copies even if its scripts keep to their groups, and the
+    /// setting does not limit the keys of these.
+    fn hidden_keys_max(&self, search: &Search, commands: &[CrossShardCommand]) -> usize {
+        let map = self.upstreams.map();
+        let has_groups = search.is_exec && commands.iter().any(|command| command.has_groups(map.affinity()));
+        self.undeclared_keys_max().max(if has_groups { GROUP_KEYS_MAX } else { 0 })
+    }
+
     /// Gives `commands` what the last run of `search` has lacked.
     async fn give_all(&self, search: &mut Search, commands: &mut [CrossShardCommand]) -> Result<(), ExecError> {
         for (at, lacking) in std::mem::take(&mut search.lacking) {
@@ -279,17 +287,20 @@ impl Services {
             if command.views.is_empty() && !lacking.views.is_empty() {
                 search.release().await;
             }
-            self.give(command, lacking).await?;
+            self.give(command, lacking, search.undeclared_max).await?;
+        }
+        let map = self.upstreams.map();
+        let max = self.undeclared_keys_max();
+        if search.undeclared_max > max && commands.iter().map(|command| command.count_foreign_keys(map.affinity())).sum::<usize>() > max {
+            return Err(too_many_keys(max));
         }
         Ok(())
     }
 
-    /// Gives a script the keys and answers that it is `lacking`.
-    async fn give(&self, command: &mut CrossShardCommand, lacking: Lacking) -> Result<(), ExecError> {
-        let max = self.undeclared_keys_max();
+    /// Gives a script the keys and answers that it is `lacking`, unless it would have more than `max` hidden keys then.
+    async fn give(&self, command: &mut CrossShardCommand, lacking: Lacking, max: usize) -> Result<(), ExecError> {
         if command.hidden + lacking.keys.len() > max {
-            Limit::UndeclaredKeys.log();
-            return Err(ExecError::Rejected(error_reply::undeclared_limit(max)));
+            return Err(too_many_keys(max));
         }
         command.add_hidden_keys(&lacking.keys, &self.upstreams.map())?;
         self.tracker.remember_given(&lacking.keys);
@@ -308,6 +319,14 @@ impl Services {
         shards.into_iter().map(|shard| self.scripts.cache.running.begin(shard, true, function)).collect()
     }
 }
+
+fn too_many_keys(max: usize) -> ExecError {
+    Limit::UndeclaredKeys.log();
+    ExecError::Rejected(error_reply::undeclared_limit(max))
+}
+
+/// How many keys of their groups the scripts of a transaction may use, however few undeclared keys the setting allows.
+const GROUP_KEYS_MAX: usize = 100_000;
 
 /// So many runs find as many keys as the default limit allows. They are made however long they take.
 const RUNS_OWED: u32 = 10;

@@ -12,7 +12,7 @@ use weft_redis::resp::Request;
 use weft_routing::route::{Reach, Routed};
 use weft_scripts::sandbox::notes::{Message, Notes};
 use weft_scripts::sandbox::source::Source;
-use weft_scripts::sandbox::{Conduct, Remedy, SandboxedScript, Setting, Token, keys_of, proven_reach};
+use weft_scripts::sandbox::{Remedy, SandboxedScript, Setting, Token, keys_of, proven_reach};
 use weft_scripts::{Ungrouped, computed};
 use weft_txn::chain::{Guarded, Link};
 use weft_txn::{ExecError, part};
@@ -45,6 +45,8 @@ pub(crate) struct ScriptCall {
     /// As the client has sent it, with the hidden keys.
     pub(super) routed: Routed,
     hidden: usize,
+    /// See [`Setting::expects_copies`].
+    expects_copies: bool,
     token: Token,
     pub(crate) link: Link,
     /// It will keep to its keys and their groups, and leaves its messages to weft.
@@ -59,6 +61,8 @@ pub(super) struct Run {
     pub(super) hidden: usize,
     pub(super) draws: Bytes,
     may_start_again: bool,
+    /// Earlier calls of its script may make it leave for copies although it has its keys.
+    pub(super) follows_history: bool,
 }
 
 /// How a run has ended.
@@ -181,11 +185,16 @@ impl Executor {
 
 impl Run {
     pub(super) fn first() -> Self {
-        Self { hidden: 0, draws: Bytes::new(), may_start_again: true }
+        Self { hidden: 0, draws: Bytes::new(), may_start_again: true, follows_history: true }
+    }
+
+    /// The first run where the keys are, of a call that earlier calls have sent to copies in vain.
+    pub(super) fn without_history() -> Self {
+        Self { follows_history: false, ..Self::first() }
     }
 
     pub(super) fn in_transaction() -> Self {
-        Self { may_start_again: false, ..Self::first() }
+        Self { may_start_again: false, ..Self::without_history() }
     }
 }
 
@@ -201,14 +210,15 @@ impl ScriptCall {
 
     pub(super) fn of(executor: &Executor, script: Script, routed: Routed, run: Run) -> Result<Self, ExecError> {
         let services = &executor.services;
-        let Run { hidden, draws, may_start_again } = run;
+        let Run { hidden, draws, may_start_again, follows_history } = run;
+        let expects_copies = follows_history && script.sandbox.as_ref().is_some_and(|sandbox| sandbox.has_roamed());
         let token = Token::random();
         let mut command = Routed { reach: script.reach, ..routed.clone() };
         let mut notes = None;
         if let Some(sandbox) = &script.sandbox {
             let participant = part::participant(&services.upstreams.map(), routed.place).ok_or(ExecError::Unreachable)?;
             let setting = Setting::new(token, hidden, routed.place.db, &participant).of(executor.caller.clone());
-            let setting = Setting { may_start_again, draws, ..setting };
+            let setting = Setting { may_start_again, expects_copies, draws, ..setting };
             command.request = sandbox.request(&routed.request, routed.keys.len(), false, &setting);
             if sandbox.notes_denials() || sandbox.leaves_notes(&routed.request) && !routed.keys.is_empty() {
                 notes = routed_to(routed.place, Notes::request(&setting));
@@ -236,7 +246,17 @@ impl ScriptCall {
         let is_confined = is_confined && (!publishes || notes.is_some() || services.scripts.cache.is_sharded());
         let reads_clock = analysis.may_read_clock(&routed.request);
         let link = Link::of_script(Arc::clone(&script.guarded), command, notes, writes, reads_clock);
-        Ok(Self { script, routed, hidden, token, link, is_confined, declares_computed_keys, publishes })
+        Ok(Self { script, routed, hidden, expects_copies, token, link, is_confined, declares_computed_keys, publishes })
+    }
+
+    /// Whether its sandbox may stop it, because it needs other keys than those of its groups.
+    pub(super) fn may_stray(&self) -> bool {
+        let Some(sandbox) = &self.script.sandbox else { return false };
+        let request = &self.routed.request;
+        let has_proof = self.is_confined && !self.routed.keys.is_empty() && !self.script.source.is_function();
+        // A sandbox that leaves no notes refuses a message.
+        let may_lack_notes = self.script.analysis.may_publish(Some(request)) && !sandbox.leaves_notes(request);
+        !has_proof || may_lack_notes
     }
 
     /// Whether it could as well run on copies, in a group of its pipeline. `redis.set_repl` would have no effect there, and a SET
@@ -286,7 +306,7 @@ impl ScriptCall {
         };
         // A call that has declared its computed keys says nothing of the calls that cannot.
         if let Some(sandbox) = self.script.sandbox.as_ref().filter(|_| !self.declares_computed_keys) {
-            sandbox.note(if remedy.is_some() { Conduct::Strayed } else { Conduct::Kept });
+            sandbox.note_run(false);
         }
         executor.services.scripts.cache.usages.note(&self.routed.request, u64::from(remedy.is_none()), 1, begun.elapsed());
         if !self.is_confined && self.hidden == 0 {
@@ -295,7 +315,8 @@ impl ScriptCall {
         let notes = replies.get(1).and_then(|notes| Notes::read(notes).ok());
         let answer = Answer { reply, messages: notes.map(|notes| notes.messages).unwrap_or_default() };
         let Some(remedy) = remedy else { return Outcome::Answered(answer) };
-        let run = Run { hidden: self.hidden, draws: self.token.draws(&replies[0]), ..Run::first() };
+        let draws = self.token.draws(&replies[0]);
+        let run = Run { hidden: self.hidden, draws, follows_history: self.expects_copies, ..Run::first() };
         let script = Script { is_new: false, ..self.script.clone() };
         Outcome::Strayed(Box::new(Strayed { script, routed: self.routed.clone(), run, remedy, refusal: answer }))
     }

@@ -4,8 +4,9 @@
 //! [chain](ChainKind::Transaction) calls by digest, which finds out in the same step that the shard has all scripts. Any other transaction
 //! brings the texts, also into its records, from which a proxy of any version can finish it.
 //!
-//! A script cannot start again either: the other commands have run, and the sandbox's refusal is its reply. So the whole transaction runs
-//! on copies, if that is possible. The exception is a script that has always found everything in the groups of its keys.
+//! A script cannot start again either: the other commands have run, and the sandbox's refusal would be its reply. So the whole transaction
+//! runs on copies unless each call is certain to keep to its keys and their groups. Earlier calls of a script prove nothing about this one.
+//! Only a script that is the whole transaction can start again, as it does outside MULTI.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -14,13 +15,14 @@ use bytes::Bytes;
 use weft_metrics::Counter;
 use weft_redis::command::{CommandSpec, Handling};
 use weft_redis::resp::Request;
-use weft_routing::route::{Reach, Routed};
+use weft_routing::plan::Way;
+use weft_routing::route::{self, Reach, Routed};
 use weft_txn::chain::{ChainKind, Form, Link};
 use weft_txn::{ExecError, Executed, part};
 
-use super::call::{Outcome, Run, Script, ScriptCall};
+use super::call::{Answer, Outcome, Run, Script, ScriptCall};
 use super::chain::Chained;
-use super::{as_unknown, is_found};
+use super::{as_unknown, is_found, may_work_in_place};
 use crate::clients::pause;
 use crate::execute::{Exec, Executor};
 use crate::scripts::{is_by_text, is_loaded_by};
@@ -69,18 +71,23 @@ impl Executor {
             members.push(self.member(&command).await?);
             commands.push(command);
         }
-        if members.iter().filter_map(Member::call).any(|call| self.may_stray(call)) {
+        let may_start_again = self.is_lone_call(&members, exec);
+        if !may_start_again && self.needs_copies(&members, exec.work.way) {
             let is_watching = exec.watch.is_some();
+            let may_tear = may_tear(&members, exec);
             match Box::pin(self.exec_on_copies(exec)).await {
-                // Nothing was applied: the values are too large, or the shards refuse locks. Running the commands where the keys are may
-                // work, unless the computation has used the watch up.
-                Err(ExecError::Rejected(_)) if exec.watch.is_some() == is_watching => {}
+                // The computation may have used the watch up.
+                Err(error) if may_work_in_place(&error) && !may_tear && exec.watch.is_some() == is_watching => {}
+                Err(error @ (ExecError::Rejected(_) | ExecError::LockWait)) => {
+                    Box::pin(self.share_new_texts(&members)).await;
+                    return Err(error);
+                }
                 executed => return executed,
             }
         }
         let begun = Instant::now();
         match services.blocking.writing(&mut commands, async |_| self.exec_members(&mut members, exec).await).await? {
-            Executed::Replies(replies) => Ok(Executed::Replies(self.read_members(&members, &replies, begun).await?)),
+            Executed::Replies(replies) => Ok(Executed::Replies(self.read_members(&members, &replies, begun, may_start_again).await?)),
             Executed::WatchBroken => Ok(Executed::WatchBroken),
         }
     }
@@ -99,12 +106,34 @@ impl Executor {
         })
     }
 
-    /// Whether `call` may need keys of other places.
-    fn may_stray(&self, call: &ScriptCall) -> bool {
+    /// Whether `exec` is nothing but the call of a script among `members`, whose groups may have all that it needs.
+    fn is_lone_call(&self, members: &[Member], exec: &Exec<'_>) -> bool {
+        let [Member::Script(call)] = members else { return false };
         let map = self.services.upstreams.map();
         let is_grouped = !call.routed.keys.is_empty() && call.routed.key_names().all(|key| map.affinity().group(key).is_some());
-        let Some(sandbox) = call.script.sandbox.as_ref().filter(|_| !map.is_one_server()) else { return false };
-        !(is_grouped && (sandbox.is_trusted() || call.declares_computed_keys))
+        is_grouped && exec.work.plans.len() == 1 && exec.is_unconditional() && !self.services.config.transactions.wait.is_required()
+    }
+
+    /// Whether a transaction of `members`, which was planned in this `way`, begins on copies.
+    fn needs_copies(&self, members: &[Member], way: Way) -> bool {
+        let calls = || members.iter().filter_map(Member::call);
+        if self.services.upstreams.map().is_one_server() || calls().all(|call| call.script.sandbox.is_none()) {
+            return false;
+        }
+        // A sandbox in a record would hide from prepare and commit which rights its script needs.
+        let needs_records = way != Way::OneShard || route::are_several(members.iter().map(|member| &member.routed().place));
+        needs_records || calls().any(ScriptCall::may_stray)
+    }
+
+    /// Makes the new scripts among `members` known, although weft has refused their transaction. One server would have run it, so clients
+    /// such as ioredis go on with EVALSHA.
+    async fn share_new_texts(&self, members: &[Member]) {
+        let mut shared = BTreeSet::new();
+        for call in members.iter().filter_map(Member::call) {
+            if call.script.is_new && shared.insert(&call.script.digest) && self.introduce(call).await.is_ok() {
+                self.services.scripts.share(call.routed.spec, &call.routed.request).await;
+            }
+        }
     }
 
     /// Runs `members` where their keys are. The replies are those of the shards.
@@ -177,8 +206,15 @@ impl Executor {
         }
     }
 
-    /// The client's replies, from the `replies` of the shards. Publishes the scripts' messages.
-    async fn read_members(&self, members: &[Member], mut replies: &[Bytes], begun: Instant) -> Result<Vec<Bytes>, ExecError> {
+    /// The client's replies, from the `replies` of the shards. Publishes the scripts' messages. A script that needs other keys gets them
+    /// if it `may_start_again`.
+    async fn read_members(
+        &self,
+        members: &[Member],
+        mut replies: &[Bytes],
+        begun: Instant,
+        may_start_again: bool,
+    ) -> Result<Vec<Bytes>, ExecError> {
         let services = &self.services;
         let mut read = Vec::with_capacity(members.len());
         let mut messages = Vec::new();
@@ -196,6 +232,9 @@ impl Executor {
             };
             let answer = match call.read(self, own, begun) {
                 Outcome::Answered(answer) => answer,
+                Outcome::Strayed(strayed) if may_start_again => {
+                    Answer { reply: Box::pin(self.run_again(strayed)).await?, messages: Vec::new() }
+                }
                 Outcome::Strayed(strayed) => strayed.give_up(services),
             };
             if call.script.is_new && is_loaded_by(&answer.reply) {
@@ -207,6 +246,13 @@ impl Executor {
         self.pass_on_or_defer(messages, &mut read).await;
         Ok(read)
     }
+}
+
+/// Whether the sandbox could refuse a script of `exec` where its keys are, while other commands take effect.
+fn may_tear(members: &[Member], exec: &Exec<'_>) -> bool {
+    let plans = exec.work.plans;
+    let may_stray = members.iter().filter_map(Member::call).any(ScriptCall::may_stray);
+    may_stray && plans.len() > 1 && !plans.iter().all(|plan| plan.only_reads())
 }
 
 /// The commands as the client has sent them.
