@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs applications of Redis, unchanged, through two wefts that have `affinity: []` and otherwise the default settings.
+"""Runs applications of Redis, unchanged, through two wefts that have the default settings.
 
     run.py --weft PROGRAM [--packages FOLDER] [--server PROGRAM] [--static] [--cluster] [--only APPLICATION]... [--jobs NUMBER]
 
@@ -36,7 +36,8 @@ HERE = Path(__file__).resolve().parent
 HUNG_AFTER_S = 600
 
 # `version` is a command that prints the version. If it fails, an application with a `found_by` is skipped, and any other fails.
-Application = namedtuple("Application", "driver version found_by server_options", defaults=[None, ()])
+# Only static shards get the `affinity` rules.
+Application = namedtuple("Application", "driver version found_by server_options affinity", defaults=[None, (), ()])
 
 EVICTING = ("--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru")
 
@@ -62,6 +63,7 @@ def applications(packages):
     return {
         "bullmq": Application([HERE / "with_bullmq.sh", packages / "bullmq"], of_node("bullmq", "bullmq")),
         "bullmq-bulk": Application([*bullmq, HERE / "with_bullmq_bulk.js"], of_node("bullmq", "bullmq")),
+        "bullmq-flows": Application([*bullmq, HERE / "with_bullmq_flows.js"], of_node("bullmq", "bullmq"), affinity=("bullmq",)),
         "bull": Application([*node, HERE / "with_bull.js"], of_node("bull")),
         "bee-queue": Application([*node, HERE / "with_bee_queue.js"], of_node("bee-queue")),
         "socket.io": Application([*node, HERE / "with_socket_io.js"], of_node("socket.io")),
@@ -163,7 +165,7 @@ def line(name, version, cells):
 def run(options, application, target, folder):
     """Runs the driver in `folder`. Answers what went wrong, if anything, how many seconds the driver took, and the servers' CPU time."""
     with contextlib.ExitStack() as running:
-        ports, shards, _ = start(options, target, emptied(folder), running, more=application.server_options)
+        ports, shards, _ = start(options, target, emptied(folder), running, more=application.server_options, affinity=application.affinity)
         (folder / "shards").write_text(" ".join(map(str, shards)))
         cpu_before = cpu_seconds(shards)
         began = time.monotonic()

@@ -57,8 +57,16 @@ def drive(options: Namespace, command: list[str | Path], folder: Path) -> str | 
         return str(error)
 
 
-def start(options: Namespace, target: str, folder: Path, running: ExitStack, wefts: int = 2, more: tuple[str, ...] = ()) -> Deployment:
-    """Starts the processes of `target`, which end with `running`. The servers get `more` options."""
+def start(
+    options: Namespace,
+    target: str,
+    folder: Path,
+    running: ExitStack,
+    wefts: int = 2,
+    more: tuple[str, ...] = (),
+    affinity: tuple[str, ...] = (),
+) -> Deployment:
+    """Starts the processes of `target`, which end with `running`. The servers get `more` options, and static shards the `affinity`."""
     if target == "direct":
         server = start_server(options, folder / "server", running, more=more)
         return Deployment([server.port] * wefts, [server.port], [server.process.pid])
@@ -69,7 +77,8 @@ def start(options: Namespace, target: str, folder: Path, running: ExitStack, wef
         topology = {"seeds": addresses}
     else:
         topology = {"shards": [{"name": f"shard-{number}", "address": address} for number, address in enumerate(addresses)]}
-    proxies = [start_weft(options, {target: topology}, folder / f"weft-{number}", running) for number in range(wefts)]
+    settings = {"topology": {target: topology}, "affinity": affinity if target == "static" else ()}
+    proxies = [start_weft(options, settings, folder / f"weft-{number}", running) for number in range(wefts)]
     return Deployment([it.port for it in proxies], [it.port for it in shards], [it.process.pid for it in proxies + shards])
 
 
@@ -102,9 +111,9 @@ def form_cluster(nodes: list[Server]) -> None:
         until(lambda node=node: "cluster_state:ok" in cluster(node, "info"), node.process, node.log)
 
 
-def start_weft(options: Namespace, topology: dict[str, object], stem: Path, running: ExitStack) -> Server:
+def start_weft(options: Namespace, settings: dict[str, object], stem: Path, running: ExitStack) -> Server:
     port = free_port()
     config = stem.with_suffix(".yaml")
-    config.write_text(json.dumps({"listen": f"127.0.0.1:{port}", "topology": topology, "affinity": []}))
+    config.write_text(json.dumps({"listen": f"127.0.0.1:{port}", **settings}))
     log = stem.with_suffix(".log")
     return Server(port, None, running.enter_context(serving([options.weft, "--config", config], port, log)), log)
