@@ -220,7 +220,7 @@ fn step(request: &Request) -> String {
         Some(Script::Forget | Script::Forgets | Script::Resolving | Script::Tear | Script::Closed) => ":1\r\n",
         Some(Script::Own) => "*1\r\n:0\r\n",
         Some(Script::Enlist | Script::Leased) => ":0\r\n",
-        Some(Script::Vet | Script::Protect) => "$-1\r\n",
+        Some(Script::Vet | Script::Protect | Script::Recheck) => "$-1\r\n",
         Some(Script::Expiring | Script::Pop | Script::PopFull) => "*1\r\n$-1\r\n",
         Some(Script::Fetch) => "*5\r\n:0\r\n:0\r\n*1\r\n$1\r\nv\r\n*0\r\n*0\r\n",
         Some(Script::Turn | Script::Peek) => "*2\r\n:1\r\n$0\r\n\r\n",

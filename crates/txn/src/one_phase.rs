@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use weft_redis::resp::{EXEC, Info, MULTI, Proto, Request, ServerError, elements, is_error};
+use weft_shards::topology::rights;
 use weft_shards::upstream::{Leased, UpstreamError, call_armed};
 
 use crate::outcome::ExecError;
@@ -16,6 +17,7 @@ use crate::protocol::lock::named;
 use crate::protocol::snapshot::{Found, Snapshot};
 use crate::protocol::watch::ran_without_multi;
 use crate::protocol::{Batch, LockKeys, Participant, Refused, Script, condition, guarded, memory, migration_guard};
+use crate::shards::Shards;
 use crate::shards::target::{Attempt, Redirect, Target};
 
 /// One command without a lock check.
@@ -103,8 +105,8 @@ pub fn guarded_answer(reply: &Bytes, batch: &Batch) -> Attempt<Vec<Bytes>> {
 }
 
 /// Any commands, natively.
-pub(super) async fn native(target: &Target, proto: Proto, batch: &Batch, wait: Duration) -> Attempt<Vec<Bytes>> {
-    let mut leased = match target.lease(proto, wait).await {
+pub(super) async fn native(shards: &Shards, target: &Target, proto: Proto, batch: &Batch) -> Attempt<Vec<Bytes>> {
+    let mut leased = match target.lease(proto, shards.config.lock_wait_timeout).await {
         Ok(leased) => leased,
         Err(error) => return lost(error, false),
     };
@@ -119,6 +121,9 @@ pub(super) async fn native(target: &Target, proto: Proto, batch: &Batch, wait: D
             Ok(replies) => Attempt::Done(replies),
             Err(error) => lost(error, true),
         };
+    }
+    if let Err(refusal) = shards.refuse_without_multi(&batch.participant) {
+        return Attempt::Failed(refusal);
     }
     match look(&mut leased, target.is_asking(), batch).await {
         Attempt::Done(()) => {}
@@ -229,6 +234,7 @@ pub(super) fn checked_replies(replies: &[Bytes], batch: &Batch) -> Attempt<Vec<B
 pub fn native_replies(replies: &[Bytes], count: usize) -> Attempt<Vec<Bytes>> {
     let [multi, queued @ .., executed] = replies else { return Attempt::Failed(ExecError::OutcomeUnknown) };
     if queued.iter().any(|queued| ran_without_multi(multi, queued)) {
+        rights::doubt();
         return Attempt::Failed(ExecError::OutcomeUnknown);
     }
     if let Some(error) = queued.iter().find(|reply| is_error(reply)) {

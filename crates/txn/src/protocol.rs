@@ -10,7 +10,7 @@
 //! | a step, as `request` and `answer` | [`hold`], [`prepare`], [`commit`], [`reapply`], [`abort`], [`fence`] (and inspect), [`unlock`], [`forget`] |
 //! | commands in one step, without a record | [`guarded`]; `pop` with a deadline |
 //! | what a transaction demands of keys | [`condition`] |
-//! | commands that a server would refuse | `denial` |
+//! | commands that a server would refuse | `denial`; `called` for those inside clients' scripts |
 //! | how commands reach a participant | [`path`]; `snapshot` for reads of several, `watch`, [`protect`] and `renewal` for WATCH |
 //! | a step for many slots in one request | `bundle` |
 //! | answers | [`State`], [`Locked`], [`Refusal`] |
@@ -20,6 +20,7 @@
 pub(super) mod answer;
 mod batch;
 pub mod bundle;
+pub(super) mod called;
 pub mod denial;
 pub(super) mod fields;
 mod id;

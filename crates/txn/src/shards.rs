@@ -18,14 +18,14 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use futures::future::join_all;
 use tokio::task::{AbortHandle, JoinSet};
-use weft_metrics::{Counter, WorkerMetrics};
+use weft_metrics::{Counter, Seldom, WorkerMetrics};
 use weft_redis::resp::{Proto, Request, ServerError, Value, error_reply};
 use weft_routing::route::{Place, Routed};
 use weft_routing::slot_map::ShardId;
 use weft_settings::config::{Current, TransactionConfig};
 use weft_settings::threshold::Threshold;
 use weft_shards::topology::layout::Side;
-use weft_shards::topology::{Abilities, ServerFacts, Topology};
+use weft_shards::topology::{Abilities, ServerFacts, Topology, rights};
 use weft_shards::upstream::{Node, UpstreamError, Upstreams, by_text};
 
 use self::questions::Questions;
@@ -45,6 +45,10 @@ pub struct Shards {
     /// The worker's counters.
     pub counts: Arc<WorkerMetrics>,
     abilities: Cell<Abilities>,
+    /// The [doubts](rights::doubts) about rights at the last tick.
+    doubts: Cell<u64>,
+    /// Commits that a missing right has delayed.
+    delayed_commits: Seldom,
     ids: RefCell<TxnIds>,
     /// INFO, by its section.
     infos: Questions<&'static str, Rc<[String]>>,
@@ -70,6 +74,8 @@ impl Shards {
             config,
             counts,
             abilities,
+            doubts: Cell::new(rights::doubts()),
+            delayed_commits: Seldom::default(),
             ids,
             infos: Questions::default(),
             loads: Questions::default(),
@@ -94,6 +100,10 @@ impl Shards {
     /// Reads the servers' descriptions again, and frees the tasks that have ended.
     pub(super) fn tick(&self) {
         self.abilities.set(self.abilities().after(&self.topology.facts()));
+        let doubts = rights::doubts();
+        if self.doubts.replace(doubts) != doubts {
+            self.topology.request_refresh();
+        }
         let mut tasks = self.tasks.borrow_mut();
         while tasks.try_join_next().is_some() {}
     }
@@ -248,6 +258,16 @@ impl Shards {
         match ["multi", "exec"].into_iter().find(|right| self.lacks(participant, right)) {
             Some(right) => Err(ExecError::Refused(denial::of(right))),
             None => Ok(()),
+        }
+    }
+
+    /// Logs now and then that the server of `participant` has refused a commit with `error`, for a missing right.
+    #[cold]
+    pub(super) fn complain_of_right(&self, participant: &Participant, error: &[u8]) {
+        if let Some(times) = self.delayed_commits.due(std::time::Instant::now()) {
+            let shard = self.primary_of(participant).map(|node| node.address().to_string()).unwrap_or_default();
+            let error = String::from_utf8_lossy(error);
+            tracing::error!(%shard, %error, times, "a commit waits for a right that weft's user lacks; its keys stay locked until then");
         }
     }
 

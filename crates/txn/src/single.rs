@@ -130,7 +130,7 @@ pub(super) async fn exec_if(waits: &Waits, place: Place, part: &Part, proto: Pro
     let attempt = async |target: Target| {
         let attempt = match is_scripted {
             true => one_phase::scripted(&target, proto, &batch).await,
-            false => Box::pin(one_phase::native(&target, proto, &batch, shards.config.lock_wait_timeout)).await,
+            false => Box::pin(one_phase::native(shards, &target, proto, &batch)).await,
         };
         match attempt {
             // Writes of a condition's key could break the watch at every try.

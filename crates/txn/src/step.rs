@@ -26,8 +26,8 @@ use crate::protocol::commit::Left;
 use crate::protocol::prepare::{Needs, Requires};
 use crate::protocol::watch::Conditional;
 use crate::protocol::{
-    Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, fence, prepare, reapply,
-    record, unlock,
+    Batch, Command, KeyLock, Participant, Refusal, Refused, Script, State, Step, Terms, TxnId, abort, commit, denial, fence, prepare,
+    reapply, record, unlock,
 };
 use crate::shards::Shards;
 use crate::shards::target::Redirect;
@@ -45,6 +45,8 @@ pub(super) struct ParticipantDriver {
     fits_bundle: bool,
     /// No script can run its commands.
     is_native: bool,
+    /// Its transaction has other participants, so a failover here could tear it.
+    has_others: bool,
     /// Its commands may be applied again after an eviction, although the transaction has held their keys.
     pub(super) survives_eviction: bool,
     /// Where prepare has put the batch in the record. The first commit takes it.
@@ -115,7 +117,7 @@ impl ParticipantDriver {
     pub(super) fn new(batch: Batch, role: Role, participants: usize, servers: Abilities) -> Self {
         let fits_bundle = servers.allow_bundles() && Policy::bundles(participants) && crate::protocol::bundle::fits(&batch);
         let is_native = batch.is_native() || overflow::commits_alone(batch.commands.iter().map(|command| &command.request));
-        Self { fits_bundle, is_native, ..Self::scripted(batch, role) }
+        Self { fits_bundle, is_native, has_others: participants > 1, ..Self::scripted(batch, role) }
     }
 
     /// A participant of another proxy's transaction.
@@ -129,6 +131,7 @@ impl ParticipantDriver {
             batch,
             fits_bundle: false,
             is_native: false,
+            has_others: false,
             survives_eviction: false,
             checked: Cell::new(false),
             role,
@@ -186,6 +189,11 @@ impl ParticipantDriver {
         }
         let participant = &self.batch.participant;
         tracing::trace!(tid = %terms.tid, %participant, step = step.name(), answered = answer.is_ok(), "a step has ended");
+        if let (Step::Commit | Step::Reapply, Err(Failure::Refused(refusal))) = (step, &answer)
+            && denial::is_for_right(&refusal.text)
+        {
+            shards.complain_of_right(participant, &refusal.text);
+        }
         let event = answer.unwrap_or_else(|failure| failure.into_event(at, step));
         self.settle(shards, at, step, event, &map, &mut None).await
     }
@@ -325,7 +333,9 @@ impl ParticipantDriver {
 
     fn needs(&self, shards: &Shards) -> Needs {
         let is_watched = matches!(self.role, Role::Watched(_) | Role::HeldWatched(_));
-        Needs { is_watched, is_native: self.is_native, is_get_missing: shards.lacks(&self.batch.participant, "get") }
+        let participant = &self.batch.participant;
+        let needs_wait = self.has_others && shards.needs_wait(participant);
+        Needs { is_watched, is_native: self.is_native, is_get_missing: shards.lacks(participant, "get"), needs_wait }
     }
 
     async fn commit(&self, shards: &Shards, terms: &Terms) -> Result<State, Failure> {

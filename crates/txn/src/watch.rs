@@ -55,7 +55,7 @@ use crate::outcome::ExecError;
 use crate::protocol::hold::has_all;
 use crate::protocol::lock::named;
 use crate::protocol::watch::{Fate, WatchStep};
-use crate::protocol::{Batch, TxnId, part};
+use crate::protocol::{Batch, TxnId, denial, part};
 use crate::shards::Shards;
 use crate::shards::target::Redirect;
 use crate::wait::{Poll, Stake, Waits};
@@ -83,6 +83,9 @@ pub struct Watch {
     pub(super) expiring: Vec<(Place, Bytes)>,
     /// A key may be a hash with fields that expire.
     pub(super) may_lose_fields: bool,
+    /// The error with which a server has refused PTTL. EXEC could miss an expiry then, so it fails with this. WATCH itself does not fail,
+    /// because its client may have sent that EXEC already.
+    denial: Option<Bytes>,
     /// Its place in the queue of clients that contend for the keys.
     ticket: Option<QueueTicket>,
 }
@@ -200,6 +203,8 @@ impl Watching {
             self.time_left = replies[own..].iter().filter_map(expiry::time_left_in).chain(self.time_left).min();
             if step.watches() {
                 expiring = expiry::expiring(keys, &replies[own..]);
+                self.denial =
+                    replies[own..].iter().find(|reply| is_error(reply) && denial::is_denial(reply)).cloned().or(self.denial.take());
             }
             replies.truncate(own);
             step = step.next(&unrefused(replies)?);
@@ -293,7 +298,12 @@ impl Watches {
         let left = watch.connections.iter_mut().filter_map(|watching| watching.time_left.take()).min();
         watch.note_expiry(asked, left);
         watch.may_lose_fields |= watch.connections.iter().any(|watching| watching.may_lose_fields);
-        watch.connections.iter_mut().for_each(|watching| watch.expiring.append(&mut watching.expiring));
+        for watching in &mut watch.connections {
+            watch.expiring.append(&mut watching.expiring);
+            if watching.denial.is_some() {
+                watch.denial = watching.denial.take();
+            }
+        }
         // Only at the first WATCH: repeated ones must not prolong the turn for ever.
         watch.ticket.iter().filter(|_| !is_queued).for_each(|ticket| ticket.prolong(self.shards.config.watch_turn));
         watch.len += count(watch) - before;

@@ -208,13 +208,19 @@ fn a_replica_that_is_detached_counts_as_a_successor_until_it_is_stopped() {
 }
 
 #[test]
-fn a_server_without_wait_is_unprotected_and_serves() {
+fn a_server_with_replicas_and_without_wait_takes_no_part_in_transactions_across_shards() {
     let shards = unreplicated();
     let _replica = replica(&shards, &[]);
     shards.servers()[0].client().must_ok("ACL SETUSER default -wait");
-    let admin = Administered::with(Weft::setup(&shards));
-    (0..20).for_each(|_| transfer(&mut admin.weft.client(), &keys(&shards, 2, "k")));
-    assert!(is_unprotected(&admin));
+    let weft = Weft::start(&shards);
+    let keys = keys(&shards, 2, "k");
+    let mset = ["MSET", &keys[0], "1", &keys[1], "1"];
+    let error = weft.client().must_err(&mset, "NOPERM");
+    assert!(error.contains("+wait") && error.contains("wait_replicas"), "{error}");
+    weft.client().must_int(&["EXISTS", &keys[0], &keys[1]], 0);
+    weft.client().must_ok(&["SET", &keys[0], "1"]);
+    let careless = Weft::setup(&shards).set("transactions.wait_replicas", 0).start();
+    careless.client().must_ok(&mset);
 }
 
 #[test]

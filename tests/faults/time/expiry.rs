@@ -279,14 +279,6 @@ fn a_watched_stream_comes_back_with_what_its_consumers_have_done() {
 }
 
 #[test]
-fn a_watch_needs_no_right_to_pttl() {
-    let mut scene = Scene::start(Mode::Static, |setup| setup);
-    scene.wire.shards.servers()[0].client().must_ok("ACL SETUSER default -pttl");
-    assert_eq!(scene.exec(&[], &["INCR X"]), [1001.into()]);
-    assert_eq!(scene.time_to_live(), (-2).into());
-}
-
-#[test]
 fn a_resolver_finds_the_key_too() {
     for mode in Mode::ALL {
         let clock = Clock::ahead_by(0);

@@ -119,6 +119,9 @@ fn a_shard_that_refuses_multi_is_named_in_the_log() {
     let shard = shards.servers()[0].address().to_string();
     let is_named = |line: &str| line.contains("lacks +multi") && line.contains(&shard);
     eventually(PATIENCE, "the missing right is logged", || weft.process().log().lines().any(is_named));
+    // The refusal has made weft ask for its rights again.
+    let call = ["EVAL", "return redis.call('INCR', KEYS[1])", "1", "k"];
+    eventually(PATIENCE, "the script runs without MULTI", || matches!(weft.client().call(&call), Reply::Integer(_)));
 }
 
 #[test]

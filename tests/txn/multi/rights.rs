@@ -53,7 +53,7 @@ const OF_STEPS: &str = "del eval evalsha exec exists get getrange hdel hexists h
     time type watch";
 
 /// The further rights that some of the kinds need. The lack of any other one refuses nothing.
-const OF_KINDS: &str = "dump echo lrange pexpiretime rename restore rpush script|load strlen unlink unwatch";
+const OF_KINDS: &str = "dump echo lrange pexpiretime pttl rename restore rpush script|load strlen unlink unwatch";
 
 fn is_needed(right: &str) -> bool {
     OF_STEPS.split(' ').chain(OF_KINDS.split(' ')).any(|needed| needed == right)
@@ -297,6 +297,101 @@ fn no_write_passes_a_participant_that_has_voted() {
         bench.direct[1].must_ok("CLIENT UNPAUSE");
         assert_eq!(client.receive() == Reply::ok(), is_prepared, "without {right}");
         bench.must_be_unlocked(right);
+    }
+}
+
+/// A transaction, what it changes, and the rule that takes one of its rights away.
+const DELAYED: [(&str, &str, &str); 8] = [
+    (TRANSFER, "C=2 B=2", "-incr"),
+    ("MULTI; INCR C; DECR C; INCR C; INCR B; EXEC", "C=2 B=2", "-incr"),
+    ("MULTI; INCR C; DECR C; INCR C; INCR B; EXEC", "C=2 B=2", "-decr"),
+    ("MULTI; MSET C 2 B 2 *; EXEC", "C=2 B=2", "resetkeys ~__weft:* ~many*"),
+    ("MULTI; INCR C; INCR B; MSET *; EXEC", "C=2 B=2", "resetkeys ~__weft:* ~many*"),
+    ("MULTI; INCR C; TTL C; INCR B; EXEC", "C=2 B=2", "-incr"),
+    ("MULTI; INCR C; TTL C; INCR B; EXEC", "C=2 B=2", "-multi"),
+    ("MULTI; EVAL redis.call('incr',KEYS[1])redis.call(ARGV[1],KEYS[1],5) 1 C incrby; INCR B; EXEC", "C=7 B=2", "-incrby"),
+];
+
+impl Bench {
+    fn send(&self, client: &mut Client, transaction: &str) {
+        client.send_raw(Vec::from_iter(transaction.split("; ").flat_map(|command| encode(&self.spelt(command)))));
+    }
+
+    /// Checks that `weft` logs a delayed commit, and that C is locked and unchanged. Then it grants all rights again.
+    fn grant_when_delayed(&mut self, weft: &mut Weft, what: &str) {
+        eventually(PATIENCE, &format!("{what} is logged"), || weft.process().log().contains("a commit waits for a right"));
+        assert_eq!(self.values()[&'C'], "1", "{what}");
+        assert!(self.is_locked('C'), "{what}");
+        self.direct[0].must_ok("ACL SETUSER weft +@all allkeys");
+    }
+
+    fn is_locked(&mut self, letter: char) -> bool {
+        self.direct[0].call(&["KEYS", &format!("__weft:*x:{}", self.keys[&letter])]) != Reply::Array(Vec::new())
+    }
+}
+
+#[test]
+fn a_right_that_goes_between_prepare_and_commit_only_delays_the_commit() {
+    for mode in Mode::ALL {
+        let mut bench = Bench::start(mode);
+        for (transaction, changes, rule) in DELAYED {
+            let what = format!("{transaction} after {rule}");
+            let mut expected = bench.reset();
+            let mut weft = bench.weft(20_000);
+            let mut client = weft.client();
+            bench.direct[1].must_ok("CLIENT PAUSE 600000 WRITE");
+            bench.send(&mut client, transaction);
+            eventually(PATIENCE, "the first participant has prepared", || bench.is_locked('C'));
+            bench.direct[0].must_ok(&format!("ACL SETUSER weft {rule}"));
+            bench.direct[1].must_ok("CLIENT UNPAUSE");
+            bench.grant_when_delayed(&mut weft, &what);
+            let reply = Vec::from_iter(transaction.split("; ").map(|_| client.receive())).pop().unwrap();
+            assert!(reply.items().is_some_and(|items| !items.iter().any(|item| matches!(item, Reply::Error(_)))), "{what}: {reply:?}");
+            let changes = changes.split(' ').filter_map(|change| change.split_once('='));
+            expected.extend(changes.map(|(letter, value)| (letter.parse().unwrap(), value.to_owned())));
+            assert_eq!(bench.values(), expected, "{what}");
+            bench.must_be_unlocked(&what);
+        }
+    }
+}
+
+#[test]
+fn a_resolver_waits_for_a_right_too() {
+    let mut bench = Bench::start(Mode::Static);
+    for (transaction, _, rule) in [DELAYED[0], DELAYED[7]] {
+        bench.reset();
+        let setup = || Weft::setup(&bench.shards).set("upstream.username", "weft").set("upstream.password", "password");
+        let mut doomed = setup().set("transactions.lease_ms", 100).env("WEFT_FAILPOINT", "before-commit").start();
+        bench.send(&mut doomed.client(), transaction);
+        doomed.process().must_exit();
+        bench.direct[0].must_ok(&format!("ACL SETUSER weft {rule}"));
+        let mut weft = bench.weft(20_000);
+        let mut client = weft.client();
+        client.send(&bench.spelt("GET C"));
+        bench.grant_when_delayed(&mut weft, transaction);
+        assert_eq!(client.receive(), if rule == "-incr" { "2" } else { "7" }.into());
+        client.must_bulk(&bench.spelt("GET B"), "2");
+    }
+}
+
+#[test]
+fn what_needs_a_missing_right_is_refused_by_its_name() {
+    let mut bench = Bench::start(Mode::Static);
+    for (right, transaction) in [
+        ("pttl", "WATCH A; MULTI; INCR C; EXEC"),
+        ("pttl", "XREADGROUP GROUP g c STREAMS Z B > >"),
+        ("incrby", DELAYED[7].0),
+        ("multi", "MULTI; INCR C; TTL C; EXEC"),
+        ("multi", "MULTI; INCR C; EVAL return(1) 1 C; EXEC"),
+    ] {
+        let expected = bench.reset();
+        bench.withdraw(right);
+        let weft = bench.weft(20_000);
+        let mut client = weft.client();
+        bench.send(&mut client, transaction);
+        let reply = Vec::from_iter(transaction.split("; ").map(|_| client.receive())).pop().unwrap();
+        assert!(matches!(&reply, Reply::Error(text) if text.contains(&format!("'{right}'"))), "{transaction}: {reply:?}");
+        assert_eq!(bench.values(), expected, "{transaction}");
     }
 }
 

@@ -185,6 +185,16 @@ impl Analysis {
         are_all.then_some(&self.commands)
     }
 
+    /// All commands that a call with these KEYS and ARGV may use. `None` if it may use any key.
+    pub fn commands_of_call(&self, keys: &[&[u8]], args: &[&[u8]]) -> Option<Vec<&'static CommandSpec>> {
+        self.names.as_ref().ok()?;
+        let mut commands = self.commands.clone();
+        for call in &self.dynamic_calls {
+            commands.extend(call.resolve(keys, args).ok()?);
+        }
+        Some(commands)
+    }
+
     /// The keys that a call with these KEYS and ARGV may write. `None` if it may be any key.
     pub fn written(&self, keys: &[&[u8]], args: &[&[u8]]) -> Option<KeySet> {
         self.commands().and_then(|_| self.written.fill_in(keys, args))

@@ -432,6 +432,11 @@ pub fn without_del(shard: &str) -> String {
     format!("TXNREFUSED shard '{shard}' does not let weft run DEL, which a transaction over several shards needs to release its locks")
 }
 
+/// A transaction that must wait for replicas at a shard that has renamed WAIT or forbids it to weft's user.
+pub fn without_wait(shard: &str) -> String {
+    format!("NOREPLICAS shard '{shard}' does not let weft run WAIT; grant +wait there, or set transactions.wait_replicas to 0")
+}
+
 /// A transaction over a shard whose absent replica may be promoted. Safe to retry.
 pub fn may_fail_over(shard: &str) -> String {
     format!(

@@ -3,6 +3,8 @@
 //! Some only save work. Without OBJECT, an EXEC after WATCH must assume hash fields that expire. Without those that touch a part of a
 //! value, such as SETRANGE or XPENDING, weft copies or saves it whole. ECHO is needed where a server that cannot save refuses PING.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 /// The rights of `docs/reference/access.md`. One subcommand stands for its container.
 pub const RIGHTS: &str = "asking bgsave client|setname cluster|slots command|info config|get dbsize del discard dump echo eval evalsha \
     exec exists flushall flushdb get getdel getrange hdel hexists hget hgetall hkeys hlen hrandfield hset \
@@ -19,6 +21,19 @@ pub const FIELD_EXPIRY_RIGHTS: [&str; 3] = ["hpexpireat", "hpexpiretime", "hpttl
 pub fn is_essential(name: &str) -> bool {
     "del exec exists get mset multi sadd set smove srem time watch".split(' ').any(|essential| essential == name)
 }
+
+/// Notes that a server has refused MULTI, and has run the commands behind it. Every server is then probed at its next refresh.
+#[cold]
+pub fn doubt() {
+    DOUBTS.fetch_add(1, Ordering::Relaxed);
+}
+
+/// How often [`doubt`] was called.
+pub fn doubts() -> u64 {
+    DOUBTS.load(Ordering::Relaxed)
+}
+
+static DOUBTS: AtomicU64 = AtomicU64::new(0);
 
 /// The rights to ask for. Only a server that `has_replicas` needs WAIT.
 pub(super) fn names(has_replicas: bool, expires_fields: bool) -> impl Iterator<Item = &'static str> {

@@ -56,6 +56,9 @@ impl Keyspace {
     /// The reply; `None` while a transaction is prepared.
     async fn try_swap(&self, shard: ShardId, request: &Request, databases: u16, proto: Proto) -> Result<Option<Bytes>, ExecError> {
         let node = self.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
+        if let Some(participant) = self.shards.first_participant(shard) {
+            self.shards.refuse_without_multi(&participant)?;
+        }
         let mut leased = node.lease(0, proto, self.shards.config.lock_wait_timeout).await.map_err(|_| ExecError::Unreachable)?;
         leased.set_watching(true);
         let seen = leased.call(&looks(databases)).await.map_err(|_| ExecError::Unreachable)?;

@@ -5,6 +5,7 @@ use std::hash::{Hash, Hasher};
 use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 use weft_metrics::Joined;
+use weft_redis::command;
 use weft_redis::resp::{FrameWriter, Proto, Request};
 
 use super::script::SCRIPT_ARGS_MAX;
@@ -265,6 +266,20 @@ impl Batch {
         positions
     }
 
+    /// Those of its `positions` whose command differs from all earlier ones.
+    pub(super) fn first_of_each_command(&self, positions: &[Position]) -> Positions {
+        let mut names = SmallVec::<&str, 8>::new();
+        let mut firsts = Positions::new();
+        for (staged, position) in Command::staged(&self.commands).zip(positions) {
+            let name = staged.name();
+            if !names.contains(&name) {
+                names.push(name);
+                firsts.push(*position);
+            }
+        }
+        firsts
+    }
+
     /// Whether it is staged as one SET without options, or as one MSET.
     pub(crate) fn is_one_set(&self) -> bool {
         self.has_only_sets() && Command::staged_len(&self.commands) == 1
@@ -295,6 +310,14 @@ enum StagedCommand<'a> {
 }
 
 impl StagedCommand<'_> {
+    /// Its name in the command table.
+    fn name(&self) -> &'static str {
+        match self {
+            Self::One(one) => command::lookup(&one.request).map_or("", |spec| spec.name),
+            Self::Sets(_) => "mset",
+        }
+    }
+
     fn argc(&self) -> usize {
         match self {
             Self::One(command) => command.request.argc(),

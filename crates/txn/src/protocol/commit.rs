@@ -13,6 +13,7 @@ use super::bundle::SLOT_BYTES;
 use super::fields::{Fields, VALUES_MAX};
 use super::lock_fields::Release;
 use super::packed::Packed;
+use super::prepare::Keys;
 use super::script::Locks;
 use super::{Batch, Command, KeyLock, LockMode, Participant, Refusal, Script, State, Terms, TxnId, batch, internal_keys};
 
@@ -26,7 +27,7 @@ pub fn request(terms: &Terms, batch: &Batch, batch_at: usize) -> Pieces {
     let lock_set_at = declared.is_empty().then_some(&batch.participant);
 
     let mut call = Script::Commit.declaring(declared, lock_set_at, 1, SLOT_BYTES);
-    Parameters::of_coordinator(terms, batch, batch_at, undeclared).write(&mut call);
+    Parameters::of_coordinator(terms, batch, batch_at, undeclared, Keys::Declared).write(&mut call);
     call.finish()
 }
 
@@ -34,7 +35,7 @@ pub fn request(terms: &Terms, batch: &Batch, batch_at: usize) -> Pieces {
 pub fn bundle(terms: &Terms, slots: &[(&Batch, usize)]) -> Pieces {
     let mut call = Script::Commits.begin(0, slots.len(), SLOT_BYTES * slots.len());
     for &(batch, batch_at) in slots {
-        Parameters::of_coordinator(terms, batch, batch_at, &[]).write(&mut call);
+        Parameters::of_coordinator(terms, batch, batch_at, &[], Keys::Undeclared).write(&mut call);
     }
     call.finish()
 }
@@ -62,7 +63,7 @@ struct Parameters<'a> {
 }
 
 impl<'a> Parameters<'a> {
-    fn of_coordinator(terms: &Terms, batch: &'a Batch, batch_at: usize, mset_args: &'a [KeyLock]) -> Self {
+    fn of_coordinator(terms: &Terms, batch: &'a Batch, batch_at: usize, mset_args: &'a [KeyLock], keys: Keys) -> Self {
         let kept_max = terms.kept_reply_bytes_max;
         let positions = batch.positions(batch_at);
         let way = match positions.len() {
@@ -70,7 +71,13 @@ impl<'a> Parameters<'a> {
             1 => CommitWay::One,
             _ => CommitWay::Each,
         };
-        let layout = Layout { length: batch_at + batch.packed_len(), batch_at, proto: terms.proto, positions };
+        // The server checks the rights to declared keys by itself, so one question serves all calls of a command.
+        let asked = match keys {
+            _ if positions.len() < 2 => Positions::new(),
+            Keys::Declared => batch.first_of_each_command(&positions).into_iter().skip(1).collect(),
+            Keys::Undeclared => positions.iter().copied().skip(1).collect(),
+        };
+        let layout = Layout { length: batch_at + batch.packed_len(), batch_at, proto: terms.proto, positions, asked };
         let release = Release { tid: terms.tid, participant: &batch.participant, keys: &batch.keys, are_declared: false };
         Self { plan: CommitPlan { way, kept_max, layout: Some(layout) }, mset_args, release }
     }
@@ -97,7 +104,7 @@ impl CommitPlan {
         let mut fields = Fields::default();
         fields.text(self.way.name());
         fields.number(self.kept_max.into());
-        if let Some(Layout { length, batch_at, proto, positions }) = &self.layout {
+        if let Some(Layout { length, batch_at, proto, positions, asked }) = &self.layout {
             fields.number(*length as u64);
             fields.number(*batch_at as u64);
             fields.text(batch::proto(*proto));
@@ -106,6 +113,9 @@ impl CommitPlan {
                 [Position { word_count, .. }] => fields.number(word_count.into()),
                 _ => fields.nil().positions(Some(positions)),
             };
+            if !asked.is_empty() {
+                fields.positions(Some(asked));
+            }
         }
         fields
     }
@@ -147,6 +157,8 @@ struct Layout {
     /// The RESP version of the replies.
     proto: Proto,
     positions: Positions,
+    /// The commands whose rights the script asks for before it runs any. The first command finds that out by running.
+    asked: Positions,
 }
 
 /// What a record needs to keep a lone OK.

@@ -15,6 +15,13 @@ pub fn is_denial(error: &[u8]) -> bool {
     NEVER_RAN.iter().chain([&WRONG_ARITY]).any(|start| text.starts_with(start))
 }
 
+/// Whether `error` says that weft's user lacks a right: for a request, for a command in a script, or for an EXEC.
+pub(crate) fn is_for_right(error: &[u8]) -> bool {
+    ["NOPERM ", "ACL failure in script", "The user executing the script"]
+        .iter()
+        .any(|words| memchr::memmem::find(error, words.as_bytes()).is_some())
+}
+
 /// The reply of a server that forbids the command `name`.
 pub(crate) fn of(name: &str) -> Bytes {
     format!("-NOPERM this user has no permissions to run the '{name}' command\r\n").into()

@@ -7,6 +7,7 @@ use weft_redis::resp::{FrameWriter, Pieces, Request};
 use super::answer::{self, Said};
 use super::batch::Positions;
 use super::bundle::SLOT_BYTES;
+use super::called::Called;
 use super::fields::{Fields, VALUES_MAX};
 use super::lock_fields::{self, PartFields};
 use super::{Batch, Locked, Refusal, Refused, Script, State, Terms, TxnId, Unmet, denial, memory, record};
@@ -55,6 +56,8 @@ pub struct Needs {
     pub is_native: bool,
     /// The probe has found the server without GET, which a request needs to wait for a lock.
     pub is_get_missing: bool,
+    /// The vote has to reach the server's replicas, which only WAIT can tell.
+    pub needs_wait: bool,
 }
 
 /// A call of `lua/prepare.lua`, or of `lua/prepares.lua`.
@@ -73,6 +76,7 @@ pub fn request(terms: &Terms, batch: &Batch, run_id: &str, requires: Requires, n
     let mut call = script.declaring(&batch.keys, Some(&batch.participant), 3, approximate_size(terms, batch));
     let mut fields = attempt(terms, requires, needs);
     fields.flag(needs.is_watched);
+    add_further_rights(&mut fields, needs, std::iter::once(batch));
     fields.write(&mut call);
     let batch_at = write_participant(&mut call, terms, batch, run_id, Keys::Declared);
     Call { script, request: call.finish(), batch_offsets: SmallVec::inline([batch_at]) }
@@ -89,6 +93,7 @@ pub fn bundle(slots: &[(&Terms, &Batch)], run_id: &str, requires: Requires, need
     let is_ordered = requires == Requires::Order;
     let mut fields = attempt(common_terms, requires, needs);
     fields.flag(is_ordered);
+    add_further_rights(&mut fields, needs, slots.iter().map(|(_, batch)| *batch));
     fields.write(&mut call);
 
     let mut batch_offsets = SmallVec::new();
@@ -121,7 +126,7 @@ pub fn answer(frame: &Bytes) -> Result<Answer, Refusal> {
 
 /// Whether a call declares the client's keys. A server checks the rights only to declared keys by itself.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Keys {
+pub(super) enum Keys {
     Declared,
     Undeclared,
 }
@@ -134,6 +139,18 @@ fn attempt(terms: &Terms, requires: Requires, needs: Needs) -> Fields {
     fields.flag(needs.is_native);
     fields.flag(needs.is_get_missing);
     fields
+}
+
+/// Adds the last fields of the attempt, for `rights.check_further`. The usual prepare has none.
+fn add_further_rights<'a>(fields: &mut Fields, needs: Needs, batches: impl Iterator<Item = &'a Batch>) {
+    if !needs.is_native && !needs.needs_wait {
+        return;
+    }
+    let called = Called::by(batches.flat_map(|batch| &batch.commands).map(|command| &command.request));
+    if needs.needs_wait || !called.is_empty() {
+        fields.flag(needs.needs_wait);
+        called.pack(fields);
+    }
 }
 
 /// Writes a participant's two arguments: its part, and the body of its record. Returns the offset of the batch in the record.

@@ -130,6 +130,8 @@ scripts! {
     Pop = "pop", "";
     /// Pop, also when memory is full.
     PopFull = "pop", "allow-oom";
+    /// Stops a native commit if a client's script would lack a right.
+    Recheck = "recheck", "allow-oom";
 }
 
 impl Script {
@@ -165,9 +167,14 @@ impl Script {
         Request::new(&["SCRIPT", "LOAD", self.text()])
     }
 
-    /// The first two words of its call. Only [`protect`](super::protect) travels as a text.
+    /// The first two words of its call.
     pub fn head(self) -> [&'static str; 2] {
-        self.head_by(self == Self::Protect)
+        self.head_by(self.travels_as_text())
+    }
+
+    /// Whether other requests rely on it in the same write, so that it must run even if the server has forgotten it.
+    fn travels_as_text(self) -> bool {
+        matches!(self, Self::Protect | Self::Recheck)
     }
 
     fn head_by(self, by_text: bool) -> [&'static str; 2] {
@@ -176,7 +183,7 @@ impl Script {
 
     /// Begins the call of this script. The caller then writes `keys` keys and `args` arguments, of about `size` bytes.
     pub(crate) fn begin(self, keys: usize, args: usize, size: usize) -> FrameWriter {
-        self.begin_by(self == Self::Protect, keys, args, size)
+        self.begin_by(self.travels_as_text(), keys, args, size)
     }
 
     /// Like [`begin`](Self::begin), by the script's text or by its digest.

@@ -51,7 +51,7 @@ use weft_redis::resp::{Request, ServerError, Value, error_reply};
 use weft_routing::route::Place;
 use weft_settings::config::{WaitConfig, WaitFsync};
 use weft_settings::threshold::Threshold;
-use weft_shards::topology::Clearance;
+use weft_shards::topology::{Clearance, Server, Standing};
 use weft_shards::upstream::{Confirmation, Node, UpstreamError};
 
 use super::Shards;
@@ -64,6 +64,16 @@ impl Shards {
     /// Whether a vote at `node` has anything to wait for.
     pub(crate) fn confirms_at(&self, node: &Node) -> bool {
         self.config.wait.is_required() || self.awaits_replicas(node)
+    }
+
+    /// Whether a vote at `participant` has to be confirmed by WAIT. A server that refuses WAIT has no replica in sync, so the others count too.
+    pub(crate) fn needs_wait(&self, participant: &Participant) -> bool {
+        let has_replicas = |server: &mut Server| {
+            let replicas = &server.replicas;
+            replicas.awaited() > 0 || replicas.is_unprotected() && replicas.count(Standing::Behind) > 0
+        };
+        self.config.wait.is_auto()
+            && self.node_of(participant).and_then(|node| self.topology.replication().with(node.address(), has_replicas)) == Some(true)
     }
 
     /// Waits until replicas have what `node` has answered until now. `participant` is any participant of that node.
@@ -134,6 +144,7 @@ impl Shards {
             (!is_sure.unwrap_or(!wait.is_required())).then_some((node, at))
         });
         let asked = doubtful.map(async |(node, at)| match self.confirm_unless_refused(&node, at).await? {
+            Confirmation::TooFew if wait.replicas > Some(0) && self.lacks_wait(at) => Err(self.refusal(&node, error_reply::without_wait)),
             Confirmation::TooFew => Err(self.refusal(&node, error_reply::unconfirmable)),
             Confirmation::Lost if wait.is_required() => Err(ExecError::Unreachable),
             // The transaction itself finds out what has become of the server.
@@ -159,6 +170,11 @@ impl Shards {
         } else {
             Ok(confirmation)
         }
+    }
+
+    /// Whether the last probe has found WAIT missing at the server of `at`.
+    fn lacks_wait(&self, at: &Participant) -> bool {
+        self.fact_at(at, |facts| facts.probed.missing.contains(&"wait")) == Some(true)
     }
 
     pub(super) fn node_of(&self, at: &Participant) -> Option<Rc<Node>> {

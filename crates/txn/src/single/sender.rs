@@ -60,7 +60,7 @@ impl<'a> Sender<'a> {
                 (attempt, _) => attempt,
             },
             // This path is rare. The box keeps it from enlarging the future of every transaction.
-            _ => Box::pin(one_phase::native(target, proto, batch, shards.config.lock_wait_timeout)).await,
+            _ => Box::pin(one_phase::native(shards, target, proto, batch)).await,
         }
     }
 

@@ -30,13 +30,15 @@ pub(crate) struct Watching {
     pub(crate) expiring: Vec<(Place, Bytes)>,
     /// A key may be a hash with fields that expire.
     pub(crate) may_lose_fields: bool,
+    /// The error with which the server has refused to tell when a key of the last WATCH expires.
+    pub(crate) denial: Option<Bytes>,
 }
 
 impl Watching {
     /// A connection to database `db` of `shard` that watches nothing yet.
     #[inline]
     pub(crate) fn new(shard: ShardId, db: u32, proto: Proto, leased: Leased) -> Self {
-        Self { shard, db, proto, leased, keys: Vec::new(), time_left: None, expiring: Vec::new(), may_lose_fields: false }
+        Self { shard, db, proto, leased, keys: Vec::new(), time_left: None, expiring: Vec::new(), may_lose_fields: false, denial: None }
     }
 
     /// Whether it watches keys of one participant only.

@@ -47,7 +47,7 @@ impl Watches {
             }
         }
         match watch.fate {
-            Fate::Unchanged => None,
+            Fate::Unchanged => watch.denial.take().map(|denial| Err(ExecError::Refused(denial))),
             Fate::Changed => Some(Ok(Executed::WatchBroken)),
             // A nil would report a write for no other reason than load.
             Fate::Lost if watch.is_in_doubt => Some(Err(ExecError::Rejected(error_reply::WATCH_IN_DOUBT.to_owned()))),

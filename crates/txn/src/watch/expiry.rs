@@ -75,8 +75,9 @@ pub(super) fn expiring(keys: &connection::Keys, replies: &[Bytes]) -> Vec<(Place
 impl Watching {
     /// Whether one of the `expiring` keys is gone here. If the connection fails instead, so does its watch.
     pub(crate) async fn has_expired(&mut self, expiring: &[(Place, Bytes)]) -> bool {
-        let questions = Vec::from_iter(expiring.iter().filter(|(place, _)| self.is_at(*place)).map(|(_, key)| question(key)));
-        !questions.is_empty() && self.leased.call(&questions).await.is_ok_and(|replies| replies.iter().any(|left| left == ":-2\r\n"))
+        let keys = expiring.iter().filter(|(place, _)| self.is_at(*place));
+        let questions = Vec::from_iter(keys.map(|(_, key)| Request::new(&[&b"EXISTS"[..], key])));
+        !questions.is_empty() && self.leased.call(&questions).await.is_ok_and(|replies| replies.iter().any(|found| found == ":0\r\n"))
     }
 }
 

@@ -19,6 +19,7 @@ use weft_routing::plan::{Placed, Way};
 use weft_routing::route::{Place, Reach, Routed};
 use weft_scripts::Search;
 use weft_txn::hold::Hold;
+use weft_txn::protocol::denial::is_denial;
 use weft_txn::watch::expiry::without_revivals;
 use weft_txn::{ExecError, Executed, KEYS_PER_CONNECTION, combine_writes, single};
 
@@ -81,6 +82,10 @@ impl Services {
                 Hold::of_keys(&self.engine.waits, keys.iter().map(|(key, place)| (*place, request.arg_bytes(key.index as usize), true)))
                     .await?;
             let Some(mut found) = hold.read(&looks).await? else { continue };
+            if let Some(denial) = found.iter().find(|reply| is_denial(reply)) {
+                hold.release().await;
+                return Err(ExecError::Refused(denial.clone()));
+            }
             let expiring = Vec::from_iter(streams().zip(&found).filter(|(_, left)| is_soon(left)).map(|(stream, _)| stream));
             let Some(revivals) = self.engine.watches.revivals_of(expiring.iter().copied()).await? else { continue };
             if revivals.len() < expiring.len() {

@@ -90,7 +90,8 @@ impl Sender<'_> {
             && overflow::limit() != OutputLimit::Tight
             && context.engine.shards.is_well(shard)
             && (is_behind_own || !cache.running.is_long_at(shard, Instant::now()));
-        if !may_share_conn {
+        // The call may go in a MULTI, and only the other routes ask whether its shard allows that.
+        if !may_share_conn || context.engine.shards.abilities().lacks_essential_right {
             return None;
         }
         cache.proven_call(routed, map.affinity(), restricted).filter(|_| context.blocking.lets_pass(routed))

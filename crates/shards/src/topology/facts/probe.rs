@@ -97,6 +97,8 @@ impl Probed {
 pub(in crate::topology) struct Probe {
     /// The run of the server that was found fit, and until when that counts.
     proven: Option<(String, Instant)>,
+    /// The [doubts](rights::doubts) before that try. A later one ends its proof.
+    doubts: u64,
     found: Probed,
     /// Whether the last try has failed because the server was loading its data.
     is_loading: bool,
@@ -106,14 +108,15 @@ impl Probe {
     /// Tries again on `connection`, unless the run of the server that has these `facts` was found fit of late.
     pub(in crate::topology) async fn renew(&mut self, connection: &MultiplexedConnection, facts: &ServerFacts) {
         let proof = self.proven.as_ref().filter(|(run, _)| *run == facts.run_id);
-        if proof.is_some_and(|(_, end)| Instant::now() < *end) {
+        let doubts = rights::doubts();
+        if proof.is_some_and(|(_, end)| Instant::now() < *end) && self.doubts == doubts {
             return;
         }
         // Otherwise the server is busy, loading or gone.
         if let Some(found) = ask(connection, facts, proof.map(|_| &self.found)).await {
             // Random, so that proxies which have started together do not stay in step.
             let end = Instant::now() + PROOF_AGE_MAX.mul_f64(1.0 - fastrand::f64() / 10.0);
-            *self = Self { proven: (!found.is_unfit()).then(|| (facts.run_id.clone(), end)), found, is_loading: false };
+            *self = Self { proven: (!found.is_unfit()).then(|| (facts.run_id.clone(), end)), doubts, found, is_loading: false };
             // A connection without a name whose last command is a script looks like a client that bypasses weft.
             let _ = redis::cmd("TIME").exec_async(&mut connection.clone()).await;
         } else if let Ok(info) = redis::cmd("INFO").arg("persistence").query_async::<String>(&mut connection.clone()).await {

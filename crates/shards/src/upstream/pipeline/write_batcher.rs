@@ -48,6 +48,7 @@ use super::batch::Batch;
 use super::flush_delay::FlushDelay;
 use super::lock_set_backoff::LockSetBackoff;
 use super::shared::{FlushPolicy, ReplyPart, ReplySink, SharedConn};
+use crate::topology::rights;
 use crate::upstream::conn::link::Link;
 use crate::upstream::contain::{CONNECTION, contained};
 use crate::upstream::error::UpstreamError;
@@ -329,7 +330,12 @@ impl WriteBatcher {
                 landed(state).deliver(replies, whole);
             }
             Heard::NotRun => landed(state).give_back(),
-            Heard::Unknown => landed(state).fail(UpstreamError::MaybeApplied),
+            Heard::Unknown => {
+                if state.flying.commands() > 0 {
+                    rights::doubt();
+                }
+                landed(state).fail(UpstreamError::MaybeApplied);
+            }
             Heard::Armed => {
                 if !state.gathered.is_empty() {
                     state.wake();

@@ -12,7 +12,7 @@ local locks, record, rights, staged = require('locks'), require('record'), requi
 -- - `...` are the exclusive locks, and `other_locks` those that one DEL cannot release. In a cluster, `...` ends with a name that no key
 --   has, so that the DEL fails while the slot moves.
 local function commit(may_mset, plan, mset_args, tid, prefix, other_locks, ...)
-  local way, kept_max, length, batch_at, proto, word_count, positions = cmsgpack.unpack(plan)
+  local way, kept_max, length, batch_at, proto, word_count, positions, asked = cmsgpack.unpack(plan)
   local key = prefix .. 't:' .. tid
 
   -- 1. Only a prepared record commits. A repeated commit answers the kept replies, and runs nothing.
@@ -28,13 +28,17 @@ local function commit(may_mset, plan, mset_args, tid, prefix, other_locks, ...)
 
   -- 2. Check that the commands can run. The plan says where they are if the record has the expected length. A resolver sends no length,
   -- and prepare may have added a RESTORE (`lib/expiry.lua`).
+  -- The rights may have changed since prepare. To ask is costly, so the first command finds that out by running.
   local decoded
   if #text ~= length then
     decoded = record.decode(text)
     local refusal = staged.check_decoded(decoded, way, key, prefix)
     if refusal then return refusal end
+  elseif asked then
+    local denial = staged.check_rights_at(text, asked)
+    if denial then return denial end
   end
-  -- The rights may have changed since prepare. Commands must not run unless an MSET can close the record: mark it as committed.
+  -- Commands must not run unless an MSET can close the record: mark it as committed.
   -- `may_mset` is already true if a bundle has asked for all of its records at once.
   if mset_args then
     may_mset = redis.acl_check_cmd('MSET', key, '', cmsgpack.unpack(mset_args))
@@ -62,6 +66,11 @@ local function commit(may_mset, plan, mset_args, tid, prefix, other_locks, ...)
     answer, size = staged.run_one(key, text, batch_at, word_count, proto, kept_max)
   else
     answer, size = staged.run_each(key, text, batch_at, positions, proto, kept_max)
+  end
+  if not size then
+    -- The server has forbidden the first command, so nothing has run.
+    staged.stay_prepared(key, text, tid, prefix, ...)
+    return answer
   end
 
   -- 5. Release the other locks, and move tid from the lock set to the record index.

@@ -7,7 +7,8 @@
 local clock, conditions, locks, parts = require('clock'), require('conditions'), require('locks'), require('parts')
 local record, rights, staged = require('record'), require('rights'), require('staged')
 
-local tid, start, lease, is_held, is_frequent, deadline, is_native, is_get_missing, is_watched = cmsgpack.unpack(ARGV[1])
+local tid, start, lease, is_held, is_frequent, deadline, is_native, is_get_missing, is_watched, needs_wait, called =
+  cmsgpack.unpack(ARGV[1])
 local part = { cmsgpack.unpack(ARGV[2]) }
 -- A part that is too long for Lua's stack comes as one list.
 if #part == 1 then part = part[1] end
@@ -20,6 +21,9 @@ end
 
 -- 1. Take no lock that commit or abort could not release.
 local denial = rights.check_attempt(is_held, is_native, is_get_missing, is_watched)
+if called and not denial then
+  denial = rights.check_further(needs_wait, called)
+end
 if denial then return denial end
 
 -- 2. Refuse if the server forbids a command, if the clocks are apart, or if a key is locked.

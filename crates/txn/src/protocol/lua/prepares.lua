@@ -5,13 +5,17 @@
 local clock, conditions, locks, parts = require('clock'), require('conditions'), require('locks'), require('parts')
 local record, rights, staged = require('record'), require('rights'), require('staged')
 
-local tid, start, lease, is_held, is_frequent, deadline, is_native, is_get_missing, is_ordered = cmsgpack.unpack(ARGV[1])
+local tid, start, lease, is_held, is_frequent, deadline, is_native, is_get_missing, is_ordered, needs_wait, called =
+  cmsgpack.unpack(ARGV[1])
 
 local now, now_text, clock_refusal = clock.read(start)
 if not now then
   return rights.check('TIME')
 end
 local denial = rights.check_attempt(is_held, is_native, is_get_missing)
+if called and not denial then
+  denial = rights.check_further(needs_wait, called)
+end
 if denial then return denial end
 
 local owner = string.format('%s %d', tid, now + lease)

@@ -34,6 +34,8 @@ if staged.is_native(decoded.batch) then
   return { 'prepared' }
 end
 
+local denial = staged.check_decoded_rights(decoded)
+if denial then return denial end
 local answer = staged.run_decoded(key, decoded, kept_max)
 -- Locks may have outlived the lost record.
 for i = parts.FIRST_PAIR, part[parts.LAST_PAIR], 2 do redis.call('DEL', part[i]) end

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use weft_redis::resp::{EXEC, MULTI, Request, is_error};
 
 use super::{Condition, Due, ReplyPart, ReplySink, SharedConn, State};
+use crate::topology::rights;
 use crate::upstream::error::UpstreamError;
 use crate::upstream::pipeline::batch::{Batch, array_of};
 use crate::upstream::reply_room::ReplyRoom;
@@ -93,7 +94,12 @@ impl Multi {
         match array_of(batch.replies(), frame) {
             Some(replies) => batch.deliver(replies, whole),
             None if is_error(frame) && !self.is_refused.get() => batch.give_back(),
-            None => batch.fail(UpstreamError::MaybeApplied),
+            None => {
+                if self.is_refused.get() {
+                    rights::doubt();
+                }
+                batch.fail(UpstreamError::MaybeApplied);
+            }
         }
     }
 }

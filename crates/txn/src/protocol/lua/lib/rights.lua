@@ -29,6 +29,31 @@ function rights.check(name, ...)
   return rights.forbidden(name)
 end
 
+-- The error if the server has this command and forbids it, or nil. A commit waits for such a right, but not for a command that is missing.
+function rights.check_known(name, ...)
+  local is_known, is_allowed = pcall(redis.acl_check_cmd, name, ...)
+  if is_known and not is_allowed then return rights.forbidden(name) end
+end
+
+-- The same for the commands that clients' scripts may call. `called.rs` lists for each its name, its number of words, and a key.
+function rights.check_called(called)
+  for at = 1, #called, 3 do
+    local words = { called[at] }
+    for word = 2, called[at + 1] do words[word] = called[at + 2] end
+    local denial = rights.check_known(unpack(words))
+    if denial then return denial end
+  end
+end
+
+-- Checks the rights that only some attempts need: WAIT if their votes have to reach replicas, and those for the `called` commands.
+function rights.check_further(needs_wait, called)
+  local denial = needs_wait and rights.check('WAIT', '0', '0')
+  if denial then
+    return { err = denial.err .. '; the shard has replicas, so grant +wait there, or set transactions.wait_replicas to 0' }
+  end
+  return rights.check_called(called)
+end
+
 -- Checks the rights that an attempt needs outside this script. `Needs` in `prepare.rs` explains the last three parameters.
 function rights.check_attempt(is_held, is_native, is_get_missing, is_watched)
   -- If the server has refused the MULTI before this call, the client's watch has not been checked.

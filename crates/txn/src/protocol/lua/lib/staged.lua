@@ -5,6 +5,7 @@
 --
 -- Each `run` function closes the record at `key`, and keeps the replies there if they fit into `kept_max` bytes. It returns commit's answer,
 -- and the size of the replies. `proto` is their RESP version, `text` the prepared record, and `batch_at` the offset of its batch.
+-- If the server forbids the first command, it returns only that error.
 local commands, parts, record, rights = require('commands'), require('parts'), require('record'), require('rights')
 local staged = {}
 
@@ -57,6 +58,42 @@ function staged.is_native(batch)
   return false
 end
 
+-- The error for the first command of a `decoded` record that the server forbids, or nil.
+function staged.check_decoded_rights(decoded)
+  for _, command in ipairs(decoded.batch) do
+    -- Lua cannot pass on all words of a very long command. The server has checked its keys, because the call declares them.
+    local denial = rights.check_known(unpack(command, 2, math.min(#command, 4002)))
+    if denial then return denial end
+  end
+end
+
+-- The same for the commands at `positions` in `text`.
+function staged.check_rights_at(text, positions)
+  for at = 1, #positions, staged.POSITION_BYTES do
+    local word_count, offset = struct.unpack(staged.POSITION_FORMAT, positions, at)
+    local _, verdict = pcall(redis.acl_check_cmd, select(2, cmsgpack.unpack_limit(text, word_count, offset)))
+    if not verdict then
+      return staged.denial_at(text, word_count, offset)
+    end
+  end
+end
+
+-- The same for the command whose words are at `offset`.
+function staged.denial_at(text, word_count, offset)
+  return rights.check_known(select(2, cmsgpack.unpack_limit(text, word_count, offset)))
+end
+
+-- Takes back what commit has written before its first command: it writes the prepared record `text`, and the exclusive locks `...`.
+function staged.stay_prepared(key, text, tid, prefix, ...)
+  local _, description = cmsgpack.unpack_one(text, record.HEAD_BYTES)
+  local lease, time = description[1], string.sub(text, record.TIME_AT, record.ABOUT_AT - 1)
+  local owner = string.format('%s %d', tid, time + lease)
+  redis.call('MSET', key, text)
+  for _, lock in ipairs({ ... }) do
+    if lock ~= prefix then redis.call('MSET', lock, owner) end
+  end
+end
+
 -- Commit's check that it can run the `decoded` record at `key`.
 function staged.check_decoded(decoded, way, key, prefix)
   local declares_all_keys = way == 'decode' or way == 'force'
@@ -70,6 +107,8 @@ function staged.check_decoded(decoded, way, key, prefix)
       if denial then return denial end
     end
   end
+  local denial = staged.check_decoded_rights(decoded)
+  if denial then return denial end
   -- While a slot moves key by key, its server refuses a command whose key an earlier command has deleted. It also refuses this EXISTS.
   if #decoded.batch > 1 and type(redis.pcall('EXISTS', key, prefix)) == 'table' then
     return { err = 'TRYAGAIN the slot moves' }
@@ -105,6 +144,12 @@ function staged.run_each(key, text, batch_at, positions, proto, kept_max)
     local reply = redis.pcall(select(2, cmsgpack.unpack_limit(text, word_count, offset))) or false
     if type(reply) == 'number' and (reply >= commands.INEXACT or reply <= -commands.INEXACT) then
       reply = staged.exact_reply(reply, text, word_count, offset)
+    elseif at == 1 and type(reply) == 'table' and reply.err then
+      local denial = staged.denial_at(text, word_count, offset)
+      if denial then
+        redis.setresp(2)
+        return denial
+      end
     end
     replies[#replies + 1] = reply
   end
@@ -129,6 +174,9 @@ function staged.run_one(key, text, batch_at, word_count, proto, kept_max)
   if is_integer and (reply >= commands.INEXACT or reply <= -commands.INEXACT) then
     reply = staged.exact_reply(reply, text, word_count, offset)
     is_integer = false
+  elseif not is_integer and type(reply) == 'table' and reply.err then
+    local denial = staged.denial_at(text, word_count, offset)
+    if denial then return denial end
   end
 
   local packed = cmsgpack.pack(reply)
