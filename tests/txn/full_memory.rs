@@ -191,6 +191,35 @@ fn a_reply_that_lua_would_change_is_the_usual_one() {
 }
 
 #[test]
+fn an_integer_that_lua_would_round_is_exact_or_refused() {
+    const WIDE: i64 = (1 << 62) + 1;
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 2);
+        let weft = Weft::start(&shards);
+        let mut client = weft.client();
+        let [key, other] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        let stream = format!("{{{key}}}s");
+        client.must_reply(&format!("BITFIELD {key} SET u63 0 {WIDE}"), Reply::array([0]));
+        client.must_int(&format!("PEXPIREAT {key} {WIDE}"), 1);
+        client.must_bulk(&format!("XADD {stream} 1-0 f 1"), "1-0");
+        client.must_ok(&format!("XSETID {stream} 1-0 ENTRIESADDED {WIDE}"));
+        for read in [format!("BITFIELD_RO {key} GET u63 0"), format!("PEXPIRETIME {key}"), format!("XINFO STREAM {stream}")] {
+            for (written, exec, bytes) in [(&stream, format!("EXEC XX {key}"), 0), (&stream, "EXEC".into(), 1), (&other, "EXEC".into(), 1)]
+            {
+                client.must_ok("MULTI");
+                client.must_queue(&read);
+                client.must_queue(&format!("PERSIST {written}"));
+                limit(&shards, bytes);
+                let reply = format!("{:?}", client.call(&exec));
+                limit(&shards, 0);
+                let is_refused = reply.contains("OOM") || reply.contains("cannot read its reply exactly");
+                assert!(reply.contains(&WIDE.to_string()) || bytes > 0 && is_refused, "{read}; {exec}: {reply}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_slot_that_moves_key_by_key_can_be_drained() {
     let shards = Shards::cluster(Flavor::main(), 2);
     let (weft, list) = (Weft::start(&shards), shards.key_on(0, "l"));

@@ -65,7 +65,7 @@ impl Link {
         let count = commands.iter().rposition(|command| is_unbounded_read(command.spec)).map_or(0, |last| last + 1);
         // Under a tight output limit, a server may close the connection even for replies that the script lets pass.
         let may_overflow = count > 0 && !writes && overflow::limit() == OutputLimit::Tight;
-        let can_check = !may_overflow && commands[..count].iter().all(is_exact_in_lua);
+        let can_check = !may_overflow && commands[..count].iter().all(part::is_reply_always_restorable);
         Self { commands, conditions, script: None, writes, reads_clock: false, checked_commands: can_check.then_some(count) }
     }
 
@@ -156,15 +156,13 @@ pub fn can_carry<'a>(commands: impl Iterator<Item = &'a Routed> + Clone, conditi
     let mut rest = commands.skip_while(|command| part::reply_survives_lua(command, proto));
     // The rest runs in Lua too if there are conditions or the server refuses MULTI, as it would outside a chain.
     rest.all(|command| {
-        let is_restorable = part::reply_survives_lua(command, proto) || part::is_reply_restorable(command);
-        is_restorable && (!command.writes() || !conditions.is_empty())
+        let survives_lua = part::reply_survives_lua(command, proto);
+        if conditions.is_empty() {
+            !command.writes() && (survives_lua || part::is_reply_restorable(command))
+        } else {
+            survives_lua || part::is_reply_always_restorable(command)
+        }
     })
-}
-
-/// Whether weft can restore the reply to `command` exactly after a script has run it. Lua would round a time of over 2^53.
-fn is_exact_in_lua(command: &Routed) -> bool {
-    let name = command.spec.name;
-    part::is_reply_restorable(command) && !name.ends_with("ttl") && !name.ends_with("expiretime")
 }
 
 /// How many of `links` fit in one chain. A link with a read whose size cannot be checked shares no chain with another link that writes.

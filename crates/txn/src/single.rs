@@ -123,7 +123,7 @@ pub(super) async fn exec_if(waits: &Waits, place: Place, part: &Part, proto: Pro
     let (shards, commands) = (&waits.shards, part.commands.iter().map(|(_, one)| (one.spec, &one.request)));
     shards.refuse_unconfirmable(std::iter::once(&place)).await?;
     // Only a script checks conditions in one round trip, so it also takes the commands whose replies weft can restore.
-    let is_scripted = part.commands.iter().all(|(_, one)| part::reply_survives_lua(one, proto) || part::is_reply_restorable(one))
+    let is_scripted = part.commands.iter().all(|(_, one)| part::reply_survives_lua(one, proto) || part::is_reply_always_restorable(one))
         && !needs_own_conn(commands.clone().map(|(_, request)| request))
         && !overflow::writes_alone(commands);
     let batch = shards.batch_of_part(place, part, proto)?;

@@ -437,6 +437,9 @@ pub fn without_wait(shard: &str) -> String {
     format!("NOREPLICAS shard '{shard}' does not let weft run WAIT; grant +wait there, or set transactions.wait_replicas to 0")
 }
 
+/// The reply of a module's command that had to run in a script, because its shard became full between prepare and commit.
+pub const REPLY_NOT_EXACT: &str = "ERR the command has run, but weft cannot read its reply exactly while the shard is full";
+
 /// A transaction over a shard whose absent replica may be promoted. Safe to retry.
 pub fn may_fail_over(shard: &str) -> String {
     format!(

@@ -3,13 +3,15 @@
 use weft_redis::command::{self, CommandSpec, Flags, Handling};
 use weft_redis::resp::Request;
 
-use super::batch::{Batch, Kind};
+use super::batch::{Batch, Command, Kind};
+use super::native_reply;
 use super::script::fits_script;
 
-/// Whether `batch` can run by a script while the server's memory is full.
+/// Whether `batch` can run by a script while the server's memory is full, and gets its usual replies that way.
 pub(crate) fn needs_no_memory(batch: &Batch) -> bool {
+    let is_lossy = |command: &Command| matches!(command.kind, Kind::Native(proto) if native_reply::is_lossy(&command.request, proto));
     let others = batch.commands.iter().filter(|command| command.kind != Kind::Lean);
-    can_run(others.map(|command| &command.request), |spec| !spec.flags.contains(Flags::DENYOOM))
+    can_run(others.map(|command| &command.request), |spec| !spec.flags.contains(Flags::DENYOOM)) && !batch.commands.iter().any(is_lossy)
 }
 
 /// Whether a script can carry out all of `commands`, and `suits` holds for each.

@@ -2,10 +2,28 @@
 //!
 //! A Lua table keeps no nulls of RESP3, and no order of a map or a set. So `lua/lib/commands.lua` calls the commands that answer such things in
 //! RESP2, whose replies Lua carries as they are, except that it has only one null. This module gives them the client's form.
+//!
+//! Nothing restores an integer beyond 2^53, or what a module answers in RESP3. A full shard refuses a command that is [known](is_lossy) to
+//! have such replies. If one occurs all the same, an error takes its place.
 
 use bytes::Bytes;
-use weft_redis::command;
-use weft_redis::resp::{Proto, Request, elements};
+use weft_redis::command::{self, Handling};
+use weft_redis::resp::{Proto, Request, elements, error_reply};
+
+/// Whether `request` is likely to have a reply that Lua changes for good, for a client of `proto`.
+pub(super) fn is_lossy(request: &Request, proto: Proto) -> bool {
+    let Ok(spec) = command::lookup(request) else { return true };
+    match spec.name {
+        "bitfield" | "bitfield_ro" => request.args_from(2).any(is_wide_field),
+        _ => proto == Proto::Resp3 && matches!(spec.handling, Handling::Learnt(_)),
+    }
+}
+
+/// Whether `word` is a type of BITFIELD with more bits than a Lua number holds.
+fn is_wide_field(word: &[u8]) -> bool {
+    let [b'i' | b'u' | b'I' | b'U', digits @ ..] = word else { return false };
+    str::from_utf8(digits).ok().and_then(|digits| digits.parse::<u8>().ok()).is_some_and(|bits| bits > 53)
+}
 
 /// The client's reply to `request`, from the one that a script has returned. A reply that has the client's form already stays.
 pub(super) fn restore(request: &Request, proto: Proto, reply: Bytes) -> Bytes {
@@ -15,6 +33,9 @@ pub(super) fn restore(request: &Request, proto: Proto, reply: Bytes) -> Bytes {
         // The summary of an empty list has two null IDs before its consumers.
         (Proto::Resp2, "xpending") => with_null_arrays(reply, 3),
         (Proto::Resp2, _) => with_own_null(request, reply),
+        (Proto::Resp3, _) if matches!(spec.handling, Handling::Learnt(_)) && matches!(reply.first(), Some(b'*' | b'%' | b'~')) => {
+            format!("-{}\r\n", error_reply::REPLY_NOT_EXACT).into()
+        }
         (Proto::Resp3, "hgetall" | "lcs") => recast(reply, b'%', |items| items),
         (Proto::Resp3, "sdiff" | "sinter" | "smembers" | "sunion") => recast(reply, b'~', |items| items),
         (Proto::Resp3, "xread" | "xreadgroup") => recast(reply, b'%', |streams| streams.iter().filter_map(items_of).flatten().collect()),

@@ -216,6 +216,14 @@ pub(crate) fn is_reply_restorable(Routed { spec, request, .. }: &Routed) -> bool
         && !spec.may_break_lines_of(request)
 }
 
+/// Whether the reply to `routed` is [restorable](is_reply_restorable) whatever its key holds. Lua would round the times and counters
+/// of over 2^53 that some commands can answer.
+pub(crate) fn is_reply_always_restorable(routed: &Routed) -> bool {
+    let name = routed.spec.name;
+    let may_be_wide = name.ends_with("ttl") || name.ends_with("expiretime") || name.starts_with("xinfo") || name == "xpending";
+    is_reply_restorable(routed) && !may_be_wide
+}
+
 pub(super) fn kind(routed: &Routed, proto: Proto) -> Kind {
     match routed.spec.script_reply {
         _ if !reply_survives_lua(routed, proto) => Kind::Native(proto),

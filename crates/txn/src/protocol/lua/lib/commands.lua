@@ -71,6 +71,16 @@ function commands.run_links(args, at, links, proto, replies)
   end
 end
 
+-- Whether `reply` is or contains an integer that may have lost digits.
+function commands.has_inexact(reply)
+  if type(reply) == 'number' then return reply >= commands.INEXACT or reply <= -commands.INEXACT end
+  if type(reply) ~= 'table' or reply.double then return false end
+  for _, element in pairs(reply) do
+    if commands.has_inexact(element) then return true end
+  end
+  return false
+end
+
 -- Commands that should run natively ('n') run here only when a full memory or a condition allows no other way in one step.
 function commands.run_native(args, first, last, proto)
   -- In RESP3 Lua would lose the nulls, the order or some digits of these commands' replies. native_reply.rs restores their types.
@@ -125,9 +135,14 @@ function commands.run_native(args, first, last, proto)
     end
     first, last = 1, #args
   end
-  if string.find(in_resp2, ' ' .. name .. ' ', 1, true) then redis.setresp(2) end
+  local is_resp3 = proto == '3' and not string.find(in_resp2, ' ' .. name .. ' ', 1, true)
+  if not is_resp3 then redis.setresp(2) end
   local reply = redis.pcall(unpack(args, first, last))
   if proto == '3' then redis.setresp(3) end
+  -- A boolean would reach the client as an integer or a null.
+  if commands.has_inexact(reply) or is_resp3 and type(reply) == 'boolean' then
+    return { err = 'ERR the command has run, but weft cannot read its reply exactly while the shard is full' }
+  end
   return reply
 end
 
