@@ -60,9 +60,6 @@ pub(super) struct RunArgs {
     /// Fail /readyz while a row has waited for longer
     #[arg(long, value_name = "MS", default_value_t = 60_000, value_parser = value_parser!(u64).range(1..))]
     lag_max_ms: u64,
-    /// Has no effect: the table refuses a row that is too large
-    #[arg(long, hide = true)]
-    row_bytes_max: Option<u64>,
 }
 
 #[derive(Debug, Args)]
@@ -170,9 +167,6 @@ impl OutboxCommand {
 
 impl RunArgs {
     fn options(&self) -> Result<relay::Options, ConfigError> {
-        if self.row_bytes_max.is_some() {
-            warn("--row-bytes-max has no effect; the table refuses a row of more than 64 MiB at INSERT");
-        }
         Ok(relay::Options {
             database: self.servers.database.address()?,
             redis: self.servers.redis.address()?,
