@@ -42,7 +42,7 @@ pub(crate) fn of_request(map: &SlotMap, spec: &CommandSpec, request: &Request, i
         _ if matches!(spec.handling, Handling::Script | Handling::PubSub | Handling::Local) => request.argc() * COPIED_ARGUMENT_BYTES,
         _ => request.argc() * ARGUMENT_BYTES,
     };
-    let plain = Weight { bytes: arguments + if is_queued { QUEUED_BYTES } else { 0 }, slots: 0 };
+    let plain = Weight { bytes: arguments + of_long_names(spec, request) + if is_queued { QUEUED_BYTES } else { 0 }, slots: 0 };
     let mut keys = Keys::new();
     if spec.name.is_empty() || command::keys(spec, request, &mut keys).is_err() {
         return plain;
@@ -63,6 +63,25 @@ pub(crate) fn of_request(map: &SlotMap, spec: &CommandSpec, request: &Request, i
     // Locks and records name each key again.
     let named = if each > ARGUMENT_BYTES { NAME_COPIES * names().map(<[u8]>::len).sum::<usize>() } else { 0 };
     Weight { bytes: plain.bytes + keys.len() * each + copy + named, slots: if is_together { 0 } else { slots(map, keys.len()) } }
+}
+
+/// What the keys or channels of `request` weigh beyond the other estimates, which were made with short names.
+#[cold]
+pub(crate) fn of_long_names(spec: &CommandSpec, request: &Request) -> usize {
+    let of_name = |name: &[u8]| LONG_NAME_COPIES * name.len().saturating_sub(SHORT_NAME_BYTES);
+    if request.bytes().len() <= SHORT_NAME_BYTES {
+        return 0;
+    }
+    match spec.name {
+        "" => 0,
+        "subscribe" | "psubscribe" | "ssubscribe" => request.args_from(1).map(of_name).sum(),
+        "publish" | "spublish" => request.args_from(1).take(1).map(of_name).sum(),
+        _ => {
+            let mut keys = Keys::new();
+            let is_found = command::keys(spec, request, &mut keys).is_ok();
+            if is_found { keys.iter().map(|key| of_name(request.arg(key.index as usize))).sum() } else { 0 }
+        }
+    }
 }
 
 /// Whether one participant has all keys of these `names`.
@@ -120,6 +139,10 @@ const QUEUED_BYTES: usize = 384;
 
 /// How often weft copies the name of a key.
 const NAME_COPIES: usize = 2;
+
+/// How often a long name is also in lock checks, and in the buffers that these pass.
+const LONG_NAME_COPIES: usize = 6;
+const SHORT_NAME_BYTES: usize = 256;
 
 /// A client's subscription, without its name.
 pub(crate) const LISTENER_BYTES: usize = 160;

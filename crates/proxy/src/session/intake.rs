@@ -22,6 +22,7 @@ use super::client::Client;
 use super::schedule::Scheduler;
 use super::socket::Socket;
 use super::transaction::Transaction;
+use crate::clients::budget::FREE_BYTES;
 use crate::clients::pause;
 use crate::pubsub::pending_subscribes::Subscribing;
 use crate::queue::{Queue, acts_at_once};
@@ -260,7 +261,10 @@ impl Intake {
 /// Whether `pending` has to claim its weight. All other requests fit into what a client may hold without being counted.
 #[inline(always)]
 fn is_heavy(transaction: &Transaction, pending: &Pending) -> bool {
-    pending.request.argc() > LIGHT_ARGS || transaction.queue().is_some_and(Queue::is_heavy)
+    let Pending { spec, request } = pending;
+    request.argc() > LIGHT_ARGS
+        || transaction.queue().is_some_and(Queue::is_heavy)
+        || request.bytes().len() > FREE_BYTES && weight::of_long_names(spec, request) > FREE_BYTES
 }
 
 fn weigh(client: &Client, transaction: &Transaction, pending: &Pending) -> Weight {
@@ -288,7 +292,7 @@ fn only_reads(client: &Client, transaction: &Transaction, pending: &Pending) -> 
     }
 }
 
-/// A request with so many arguments or fewer is not weighed, the command's name included.
+/// A request with so many arguments or fewer, the command's name included, is weighed only if it has long names.
 const LIGHT_ARGS: usize = 16;
 
 /// The room that a heavy request leaves for reading the next one.
