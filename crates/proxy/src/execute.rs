@@ -41,6 +41,7 @@ pub(crate) use self::older_proxies::OlderProxies;
 pub(crate) use self::run::Work;
 use crate::blocking::{Blocking, CrossShardRunner};
 use crate::clients::Users;
+use crate::clients::budget::Kept;
 use crate::monitor::Monitor;
 use crate::paused::Detours;
 use crate::pubsub::PubSub;
@@ -80,6 +81,8 @@ pub(crate) struct Services {
     pub(crate) transfers: TransferQueues,
     /// The scripts on copies that wait for their keys.
     pub(crate) script_groups: Rc<HoldGroups<Calls>>,
+    /// The memory of the requests that wait for a computation.
+    pub(crate) waiting_calls: Kept,
     /// Decides which cursors the SCAN of a script gets.
     pub(crate) older_proxies: OlderProxies,
     /// Reads from shards that have paused their writes.

@@ -17,7 +17,7 @@ mod client_scripts;
 mod commands;
 mod digest_map;
 mod functions;
-mod group_backoff;
+pub(crate) mod group_backoff;
 mod resent;
 pub(crate) mod running;
 mod store;

@@ -18,6 +18,8 @@ pub(crate) struct Effects {
     /// The greatest effect of a call.
     pub written: Effect,
     pub commands: Vec<Request>,
+    /// The commands of the run that may have written the key, in order.
+    pub writers: Vec<Writer>,
     /// The commands do not give the key its value.
     pub needs_value: bool,
     /// A call has set or removed its time to live.
@@ -32,6 +34,15 @@ pub(crate) struct Effects {
     pub trims_to: Option<i64>,
 }
 
+/// A command or script that may have written a key.
+#[derive(Clone, Copy)]
+pub(crate) struct Writer {
+    /// Its index among the commands of the run.
+    pub index: usize,
+    /// The position of its first effect among the key's [`Effects::commands`].
+    pub first: usize,
+}
+
 impl Effects {
     /// Adds `call`, which has run on the whole value of `key`.
     pub(super) fn add_on_whole(&mut self, call: &Call, key: &[u8]) {
@@ -42,12 +53,23 @@ impl Effects {
         self.needs_value |= !is_replayed || is_unsure && self.commands.len() > count;
     }
 
+    /// Notes that the command of `call` may have written the key.
+    pub(super) fn add_writer(&mut self, call: &Call) {
+        if self.writers.last().is_none_or(|last| last.index != call.id.0) {
+            self.writers.push(Writer { index: call.id.0, first: self.commands.len() });
+        }
+    }
+
     /// Adds what `call` has done to `key`. `None` if no command does the same.
     pub(super) fn add(&mut self, call: &Call, key: &[u8]) -> Option<()> {
         // A cut note stands for calls that may have answered other arrays.
         let least = if call.id.1 == CUT && call.frame.starts_with(b"*") { Effect::Perhaps } else { Effect::Nothing };
         let (effect, trims_to) = (command::effect(&call.request, &call.frame, key).max(least), self.trims_to.take());
+        let effect = if effect == Effect::Perhaps && is_refused_set(call) { Effect::Nothing } else { effect };
         self.written = self.written.max(effect);
+        if effect > Effect::Nothing {
+            self.add_writer(call);
+        }
         let mut record = |words: &[&[u8]]| self.commands.push(with_key(words, key));
         match (call.touch.kind, call.touch.part) {
             _ if effect == Effect::Nothing => {}
@@ -109,6 +131,11 @@ impl Effects {
         }
         Some(())
     }
+}
+
+/// Whether `call` is a SET whose condition has not held. A cut note has no name, so this one stands for no other call.
+fn is_refused_set(call: &Call) -> bool {
+    call.name == "set" && matches!(call.reply, Value::Null) && !(3..call.argc()).any(|at| call.is(at, "get"))
 }
 
 /// The members in `reply`, or the IDs of its entries.

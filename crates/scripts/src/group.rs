@@ -9,10 +9,19 @@
 //! | the compute shard's clock, which stands still in a MULTI | it may read the time |
 //! | an unknown outcome of the commit | it only reads |
 //! | a repeated run, in which the shard counts errors again | it may have errors that the sandbox cannot mute: those of [some commands](COUNTED_BY_SHARD), or [tables that it raises](Analysis::may_raise_table); if its reply has such an error, the group runs again without it |
-//! | the memory of the group | it is large |
 //! | the time of the run | it may call a [costly](COSTLY) command, or takes more than [`STEPS_MAX`] steps; the group then runs again without it |
+//! | the memory of the group | its request is large |
 //! | the wait for a shard | one of its shards is unhealthy; a group that is under way [gives up](unless_outage) |
-//! | the time of the shards | it may call a linear command, and reads [much of a large value](refuse_heavy) |
+//!
+//! What the calls take together shows only in their data. So a group ends with nothing applied, and tries again in parts, at three points:
+//!
+//! | Before | if |
+//! |---|---|
+//! | a run | its calls would [get too many bytes](refuse_large) |
+//! | each call of a run | the earlier ones have used up the compute shard's time or memory (`sandbox/lua/lib/group.lua`) |
+//! | the commit | that would hide some of their [`writes`] from a watch or a subscriber |
+
+pub(crate) mod writes;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -28,7 +37,7 @@ use weft_txn::{ExecError, Shards};
 
 use crate::copy::compute_shard::Worked;
 use crate::copy::image::{Image, Item};
-use crate::partial_copy::{Question, Wanted};
+use crate::partial_copy::{Question, Review, Wanted};
 use crate::{CrossShardCommand, Search};
 
 /// Why a call of a script joins no group, as WEFT SCRIPTS shows it.
@@ -50,6 +59,10 @@ pub enum Ungrouped {
     CountedErrors,
     /// Many of its calls in a recent group took too long.
     Slow,
+    /// Its calls in recent groups took too much time or memory together.
+    Heavy,
+    /// Recent groups of its calls would have hidden writes from a watch or a subscriber.
+    HiddenWrites,
 }
 
 impl Ungrouped {
@@ -76,6 +89,8 @@ impl fmt::Display for Ungrouped {
                 f.write_str("INFO could count its errors twice, as with error({}), metatables, RESTORE, PFADD or consumer groups")
             }
             Self::Slow => f.write_str("its calls take too long"),
+            Self::Heavy => f.write_str("together, its calls take too much time or memory"),
+            Self::HiddenWrites => f.write_str("a shared commit would hide writes from watches or keyspace notifications"),
         }
     }
 }
@@ -168,28 +183,35 @@ pub(crate) fn refuse_unfinished(search: &mut Search, worked: &Worked) -> Result<
             search.unfit.push((*index, Ungrouped::CountedErrors));
         }
     }
-    end_if_any_is_unfit(search)
+    if worked.notes.values().any(|notes| notes.was_skipped) {
+        return Err(refuse_excess(search, Ungrouped::Heavy));
+    }
+    if search.unfit.is_empty() { Ok(()) } else { Err(end_of_group()) }
 }
 
-/// Ends the computation of a group before its `commands` read much of large `items`. `search` then names those that may do so.
+/// Ends the computation of a group before its `commands` get too much of `items` and of the hints in `review`.
 ///
-/// The meter cannot interrupt one command, and does not count what the shard of a large value does for it.
-pub(crate) fn refuse_heavy(search: &mut Search, commands: &[CrossShardCommand], items: &[Item]) -> Result<(), ExecError> {
+/// Each call may read all that was fetched of its keys, and return it. No meter counts what the shard of a large value does for a fetch.
+pub(crate) fn refuse_large(search: &mut Search, commands: &[CrossShardCommand], items: &[Item], review: &Review) -> Result<(), ExecError> {
+    let sizes = items.iter().map(|item| (&item.key[..], readable_bytes(item, search.wants.of(item))));
+    let sizes = HashMap::<_, _>::from_iter(sizes);
+    let readable: usize = commands.iter().flat_map(CrossShardCommand::key_names).filter_map(|key| sizes.get(key)).sum();
     let passes = |item: &Item| linear_passes(item, search.wants.of(item));
     let count: usize = items.iter().map(passes).sum();
-    let bytes: usize = items.iter().map(|item| passes(item) * item.memory()).sum();
+    let passed: usize = items.iter().map(|item| passes(item) * item.memory()).sum();
     // Calls that make the same read share one pass, which each would also make alone.
-    let is_fetch_long = count > 1 && bytes > PASSED_BYTES_MAX;
-    let is_heavy = |item: &&Item| is_much_fetched(item) || is_fetch_long && passes(item) > 0;
-    let heavy = Vec::from_iter(items.iter().filter(is_heavy).map(|item| &item.key[..]));
-    let is_slow = |command: &CrossShardCommand| command.has_linear_command && command.key_names().any(|key| heavy.contains(&key));
-    search.unfit = (0..commands.len()).filter(|index| is_slow(&commands[*index])).map(|index| (index, Ungrouped::Slow)).collect();
-    end_if_any_is_unfit(search)
+    let is_fetch_long = count > 1 && passed > PASSED_BYTES_MAX;
+    if is_fetch_long || readable.max(review.answered_bytes()) > READABLE_BYTES_MAX {
+        return Err(refuse_excess(search, Ungrouped::Heavy));
+    }
+    Ok(())
 }
 
-fn is_much_fetched(item: &Item) -> bool {
+/// How much a call can read of `item`, once that has all that is `wanted`.
+fn readable_bytes(item: &Item, wanted: &Wanted) -> usize {
     // A DUMP may be compressed.
-    item.bytes().max(item.copy.as_ref().map_or(0, Image::memory)) > FETCHED_BYTES_MAX
+    let copied = if wanted.is_whole { item.memory() } else { item.copy.as_ref().map_or(0, Image::memory) };
+    item.bytes().max(copied)
 }
 
 /// How often the shard of a large `item` may go through its whole value for what is `wanted`.
@@ -202,17 +224,20 @@ fn linear_passes(item: &Item, wanted: &Wanted) -> usize {
 }
 
 /// Whether the command may go through a whole value and leave it for the next call, as SMEMBERS does.
-pub(crate) fn is_linear(spec: &CommandSpec) -> bool {
+fn is_linear(spec: &CommandSpec) -> bool {
     let is_slow_read = spec.flags.contains(Flags::READONLY) && !spec.flags.contains(Flags::FAST);
     is_slow_read || matches!(spec.name, "lrem" | "linsert")
 }
 
-fn end_if_any_is_unfit(search: &Search) -> Result<(), ExecError> {
-    if search.unfit.is_empty() {
-        return Ok(());
-    }
-    // No client gets this error: each call runs again.
-    Err(ExecError::Rejected("ERR a script is too slow for its group".to_owned()))
+/// Notes that the group of `search` has too many calls for this `reason`, and returns the error that ends it.
+fn refuse_excess(search: &mut Search, reason: Ungrouped) -> ExecError {
+    search.excess = Some(reason);
+    end_of_group()
+}
+
+/// No client gets this error: each call runs again.
+fn end_of_group() -> ExecError {
+    ExecError::Rejected("ERR these scripts cannot share a commit".to_owned())
 }
 
 /// The steps of one call in a group. That is about 250 commands, or 25 ms. A slower call gains little from a group.
@@ -241,8 +266,8 @@ const COSTLY: [&str; 14] = [
 const COUNTED_BY_SHARD: [&str; 10] =
     ["pfadd", "pfcount", "restore", "xautoclaim", "xclaim", "xgroup", "xinfo", "xnack", "xpending", "xreadgroup"];
 
-/// What a group may fetch of a key that gets linear commands. Each of its calls may go through that.
-const FETCHED_BYTES_MAX: usize = 16 * 1024;
+/// What all calls of a group may read together.
+const READABLE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The memory that the shards may go through for one fetch of a group.
 const PASSED_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -51,7 +51,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::time::Instant;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout};
 use weft_metrics::{Counter, Limit};
 use weft_redis::command::script::{Analysis, KeyName, KeySet};
 use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
@@ -68,6 +69,7 @@ use weft_txn::{Engine, ExecError, ExecStart, Executed, Shards};
 
 use self::copy::image::{Image, Item, Name};
 use self::copy::written::{self, Staged};
+use self::group::writes::{self, Heard};
 pub use self::group::{Ungrouped, share_keys};
 use self::runs::Job;
 use self::sandbox::Caller;
@@ -102,8 +104,6 @@ pub struct CrossShardCommand {
     opened: Option<Rc<KeySet>>,
     /// The keys that the script may write. `None` if it may be any key.
     writable: Option<Rc<KeySet>>,
-    /// The script may call a command whose time grows with the size of a value.
-    has_linear_command: bool,
     /// The script calls nothing but SET and the like, so no value decides what it writes.
     only_sets: bool,
     /// See [`Analysis::is_straight_line`].
@@ -134,7 +134,6 @@ impl CrossShardCommand {
             profile: Rc::default(),
             opened: None,
             writable: None,
-            has_linear_command: false,
             only_sets: false,
             is_straight_line: false,
             may_stop_early: false,
@@ -164,7 +163,6 @@ impl CrossShardCommand {
     pub fn narrow_by(&mut self, analysis: &Analysis) {
         let sets = |spec: &&CommandSpec| matches!(spec.name, "set" | "setex" | "psetex" | "mset");
         self.only_sets = analysis.commands().is_some_and(|commands| commands.iter().all(sets));
-        self.has_linear_command = analysis.commands().is_none_or(|commands| commands.iter().copied().any(group::is_linear));
         self.may_stop_early = analysis.may_stop_early();
         self.is_straight_line = analysis.is_straight_line();
         if !Optimization::Proofs.is_allowed() {
@@ -283,12 +281,20 @@ pub struct Computations {
     engine: Rc<Engine>,
     sent: SentScripts,
     loader: Loader,
+    /// A permit for each round that has its keys. Only these rounds have large futures, and they wait for no other request.
+    rounds: Semaphore,
 }
 
 impl Computations {
     /// Creates the computations of the worker that owns `engine`.
     pub fn new(engine: Rc<Engine>) -> Self {
-        Self { shards: Rc::clone(&engine.shards), engine, sent: SentScripts::default(), loader: Loader::default() }
+        Self {
+            shards: Rc::clone(&engine.shards),
+            engine,
+            sent: SentScripts::default(),
+            loader: Loader::default(),
+            rounds: Semaphore::new(room::ROUNDS_MAX),
+        }
     }
 
     /// Carries out `commands` in order as one transaction, if no key of `watch` has changed. Also returns the messages that their scripts
@@ -309,10 +315,11 @@ impl Computations {
         let (mut holds, mut tries, mut rounds) = (watch.is_some() || steps.write() || steps.search.needs_locks(), 0, 0);
         loop {
             reply_room::start_over();
-            if !reply_room::can_afford(steps.weight()) {
+            let weight = steps.weight() + steps.sent_bytes();
+            if !reply_room::can_afford(weight) {
                 // Those who have the memory may wait for these locks.
-                steps.search.release().await;
-                room::afford(steps.weight()).await?;
+                Box::pin(steps.search.release()).await;
+                room::afford(weight).await?;
             }
             let commands = steps.commands(self)?;
             give_way_after(commands.iter().map(|command| command.keys.len()).sum()).await;
@@ -348,29 +355,44 @@ impl Computations {
     }
 
     async fn compute_reading(&self, steps: &mut Steps<'_>, job: Job<'_>, mut items: Vec<Item>) -> Round<Executed> {
-        let (worked, _) = self.run(None, steps, job, &mut items).await?;
+        let _permit = self.begin_round().await?;
+        let (worked, _) = Box::pin(self.run(None, steps, job, &mut items)).await?;
         let replies = steps.replies(self, &worked, job.proto)?;
         self.count_muted_errors(&worked);
         Ok(Executed::Replies(replies))
     }
 
-    async fn compute_holding(
-        &self,
-        steps: &mut Steps<'_>,
-        job: Job<'_>,
-        mut items: Vec<Item>,
-        watch: &mut Option<Watch>,
-    ) -> Round<Executed> {
+    async fn compute_holding(&self, steps: &mut Steps<'_>, job: Job<'_>, items: Vec<Item>, watch: &mut Option<Watch>) -> Round<Executed> {
         let exec_start = watch.as_ref().map(ExecStart::of);
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
         let mut keys = Vec::from_iter(job.commands.iter().flat_map(CrossShardCommand::locked_keys));
         let checked = steps.search.conditions.iter().map(|condition| (condition.place, condition.key.clone(), false));
         keys.extend(watched.chain(checked));
         let group = steps.search.is_group.then_some(job.commands);
-        let holding = Hold::of_more_keys(&self.engine.waits, steps.search.hold.take(), keys);
-        let mut hold = group::unless_outage(group, &self.shards, holding).await??;
+        let holding = Box::pin(Hold::of_more_keys(&self.engine.waits, steps.search.hold.take(), keys));
+        let hold = group::unless_outage(group, &self.shards, holding).await??;
+        let _permit = self.begin_round().await?;
+        Box::pin(self.compute_held(hold, steps, job, items, (watch, exec_start))).await
+    }
+
+    /// Waits until this worker may run one more round.
+    async fn begin_round(&self) -> Result<SemaphorePermit<'_>, ExecError> {
+        let permit = timeout(self.shards.config.lock_wait_timeout, self.rounds.acquire()).await;
+        permit.ok().and_then(Result::ok).ok_or(ExecError::LockWait)
+    }
+
+    /// Computes and commits under `hold`. The client's watch comes with its state before the hold.
+    async fn compute_held(
+        &self,
+        mut hold: Hold,
+        steps: &mut Steps<'_>,
+        job: Job<'_>,
+        mut items: Vec<Item>,
+        (watch, exec_start): (&mut Option<Watch>, Option<ExecStart>),
+    ) -> Round<Executed> {
+        let group = steps.search.is_group.then_some(job.commands);
         hold.conditions.clone_from(&steps.search.conditions);
-        let computing = self.compute_under(&mut hold, steps, job, &mut items);
+        let computing = Box::pin(self.compute_under(&mut hold, steps, job, &mut items));
         let (staged, replies) = match group::unless_outage(group, &self.shards, computing).await? {
             Ok(computed) => computed,
             Err(setback) => {
@@ -413,16 +435,21 @@ impl Computations {
 
     /// Returns the commands that apply the result to the keys that `hold` holds, and the replies to those of `job`.
     async fn compute_under(&self, hold: &mut Hold, steps: &mut Steps<'_>, job: Job<'_>, items: &mut [Item]) -> Round<(Staged, Vec<Bytes>)> {
-        let (worked, review) = self.run(Some(hold), steps, job, items).await?;
+        let is_group = steps.search.is_group;
+        let asking = async { if is_group { Box::pin(Heard::ask(&self.shards, job.commands)).await } else { Heard::default() } };
+        let (ran, heard) = tokio::join!(Box::pin(self.run(Some(hold), steps, job, items)), asking);
+        let (worked, review) = ran?;
         hold.has_harmless_writes = !review.needs_locks;
         steps.search.writers = worked.notes.values().filter(|notes| !notes.calls.is_empty()).count();
         let replies = steps.replies(self, &worked, job.proto)?;
         give_way_after(items.len()).await;
         self.make_room(steps, worked.after.iter().flatten().flatten().map(Image::bytes))?;
+        let shared = if is_group { writes::shared(items, &review) } else { Vec::new() };
         let mut changes = written::changes(items, &worked, review, steps.search.by_value || self.shards.abilities().evicts).await;
+        writes::refuse_hidden(steps.search, job.commands, &shared, &changes, &heard)?;
         self.try_out(&mut changes, &worked).await?;
         self.make_room(steps, changes.iter().flat_map(|change| &change.after).map(Image::bytes))?;
-        let staged = written::stage(job.commands, changes).await?;
+        let staged = written::stage(job.commands, changes, is_group).await?;
         // This goes beside the commit, so that the shard has counted the errors when clients get them.
         self.count_muted_errors(&worked);
         Ok((staged, replies))

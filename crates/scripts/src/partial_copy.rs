@@ -72,6 +72,13 @@ pub(crate) struct Review {
     pub(super) needs_locks: bool,
 }
 
+impl Review {
+    /// The size of the answers in its hints.
+    pub(crate) fn answered_bytes(&self) -> usize {
+        self.hints.values().filter_map(|hint| hint.answer.as_ref()).map(Bytes::len).sum()
+    }
+}
+
 /// The run to review.
 #[derive(Clone, Copy)]
 pub(super) struct Run<'a> {
@@ -190,7 +197,9 @@ fn listing(run: Run<'_>, call: &Call, key: Bytes, items: &BTreeMap<Name, &Item>)
 /// Whether the runs or the calls so far have cost more than the whole value would. So a script that follows a chain of elements ends.
 fn is_cheaper_whole(trace: &Trace<'_>, misses: i64) -> bool {
     let bytes = trace.partial_copy.bytes.max(SMALL_BYTES_DEFAULT);
-    trace.calls > 0 && misses > MISSES_FREE && misses * misses * SMALL_BYTES_DEFAULT > bytes || trace.calls * CALL_BYTES > bytes
+    let has_costly_runs = trace.calls > 0 && misses > MISSES_FREE && misses * misses * SMALL_BYTES_DEFAULT > bytes;
+    let has_costly_answers = trace.calls > 1 && trace.answered > ANSWERED_VALUES_MAX * bytes;
+    has_costly_runs || has_costly_answers || trace.calls * CALL_BYTES > bytes
 }
 
 /// `number` as an argument.
@@ -203,6 +212,9 @@ pub(super) fn digits(number: impl ToString) -> Bytes {
 const SPARE: &[u8] = b"__weft:";
 
 const MISSES_FREE: i64 = 6;
+
+/// How many times the size of a value its calls may get as answers.
+const ANSWERED_VALUES_MAX: i64 = 4;
 
 /// Noting and following a call costs at least as much as copying so many bytes.
 const CALL_BYTES: i64 = 128;

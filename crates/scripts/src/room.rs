@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use weft_metrics::Limit;
+use weft_redis::command::Lookup;
 use weft_redis::resp::error_reply;
 use weft_shards::upstream::reply_room;
 use weft_txn::ExecError;
@@ -39,8 +40,24 @@ pub(super) fn length(reply: &[u8]) -> usize {
     digits.and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok()).unwrap_or(0)
 }
 
-/// A key that the request does not name, while it is routed, locked and read.
+/// What a key's `name` takes beyond one of usual length. Locks, records, reads and each command on its copy repeat it.
+pub(super) fn of_name(name: &[u8]) -> usize {
+    NAME_COPIES * name.len().saturating_sub(USUAL_NAME_BYTES)
+}
+
+/// What these `lookups` of a SORT take while they are routed, locked and read.
+pub(super) fn of_lookups<'a>(lookups: impl IntoIterator<Item = &'a Lookup>) -> usize {
+    let of_lookup = |lookup: &Lookup| FOUND_KEY_BYTES + of_name(&lookup.key) + COPIES * lookup.field.as_ref().map_or(0, Bytes::len);
+    lookups.into_iter().map(of_lookup).sum()
+}
+
+/// A key that the request does not name, while it is routed, locked and read, if its name has [`USUAL_NAME_BYTES`] at most.
 pub(super) const FOUND_KEY_BYTES: usize = 1536;
+const USUAL_NAME_BYTES: usize = 32;
+const NAME_COPIES: usize = 14;
+
+/// How many rounds a worker runs at once. The futures of each take some 20 KiB, which no client's budget counts.
+pub(super) const ROUNDS_MAX: usize = 512;
 
 /// A script's note of a key that it has lacked or written, while weft reads and follows it.
 pub(super) const KEY_NOTE_BYTES: usize = 512;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use weft_metrics::Counter;
 use weft_redis::resp::{Proto, ServerError};
 use weft_routing::route::Place;
-use weft_shards::upstream::{UpstreamError, give_way_after, read_node};
+use weft_shards::upstream::{UpstreamError, give_way_after, read_node, reply_room};
 use weft_txn::hold::Hold;
 use weft_txn::protocol::part;
 use weft_txn::{ExecError, Redirect};
@@ -20,7 +20,7 @@ use crate::copy::image::Item;
 use crate::copy::trial;
 use crate::partial_copy::{self, Hints, Review, Run};
 use crate::steps::Steps;
-use crate::{Computations, CrossShardCommand, Round, Search, Setback, group};
+use crate::{Computations, CrossShardCommand, Round, Search, Setback, group, room};
 
 /// What all runs of a round share.
 #[derive(Clone, Copy)]
@@ -55,7 +55,7 @@ impl Computations {
                 Run { commands: job.commands, proto: job.proto, worked: last.as_ref(), looks, is_current, misses: search.misses, soon_ms };
             let review = partial_copy::review(run, items, &mut search.wants).await?;
             if search.is_group {
-                group::refuse_heavy(search, job.commands, items)?;
+                group::refuse_large(search, job.commands, items, &review)?;
             }
             let is_stale = items.iter().any(|item| search.wants.is_stale(item));
             // A script that was stopped after a guess may have looped on it. It needs the keys, and no more steps.
@@ -87,6 +87,8 @@ impl Computations {
                     continue;
                 }
             }
+            // Each call of a script gets its own copy of an answer.
+            reply_room::can_afford(room::COPIES * review.answered_bytes()).ok_or(Setback::NoRoom)?;
             (runs, search.runs, search.misses) = (runs + 1, search.runs + 1, search.misses + i64::from(last.is_some()));
             let notes_use = search.stops == 0 && search.needs.is_profiling;
             let has_partial_copies = items.iter().any(|item| item.partial_copy.is_some());
@@ -99,7 +101,7 @@ impl Computations {
                 meters_straight_lines: has_partial_copies || !search.is_group,
                 steps_max: if search.is_group { group::STEPS_MAX } else { STEPS[(search.stops as usize).min(STEPS.len() - 1)] },
                 notes_use,
-                mutes_errors: search.is_group,
+                is_group: search.is_group,
                 limits: search.limits(job.commands, items),
             };
             let worked = match self.work(job, items, given).await {

@@ -55,6 +55,8 @@ pub struct Search {
     pub may_group: bool,
     /// After an error of a group: the index of each script that has to leave it, and why.
     pub unfit: Vec<(usize, Ungrouped)>,
+    /// After an error of a group: why it has too many calls.
+    pub excess: Option<Ungrouped>,
     /// How many scripts have written in the last run.
     pub(super) writers: usize,
     /// How many undeclared keys the scripts may use together.

@@ -56,7 +56,7 @@ impl Computations {
         let start = Instant::now();
         let mut wanted = BTreeSet::new();
         for round in 0.. {
-            room::begin_round(wanted.len() * room::FOUND_KEY_BYTES).await?;
+            room::begin_round(room::of_lookups(&wanted)).await?;
             give_way_after(wanted.len()).await;
             let reads = self.reads(&sort, &wanted, db)?;
             give_way_after(wanted.len()).await;
@@ -165,9 +165,12 @@ impl Computations {
     pub(super) fn arranged(&self, sort: &Sort, reads: &Reads, replies: &[Bytes], wanted: &mut Lookups) -> Round<Vec<Option<Bytes>>> {
         self.within_bytes(replies.iter().map(Bytes::len))?;
         let (about_source, values) = replies.split_at(replies.len().saturating_sub(reads.lookups.len()));
-        let lookups = about_source.iter().map(|reply| room::length(reply)).sum::<usize>() * sort.patterns().count();
-        let found = reads.lookups.len() * room::FOUND_KEY_BYTES + room::COPIES * values.iter().map(Bytes::len).sum::<usize>();
-        if !reply_room::can_afford(found.max(lookups * room::LOOKUP_BYTES) + room::of_elements(about_source)) {
+        let elements: usize = about_source.iter().map(|reply| room::length(reply)).sum();
+        let element_bytes: usize = about_source.iter().map(Bytes::len).sum();
+        let names: usize = sort.patterns().map(|pattern| elements * (room::LOOKUP_BYTES + pattern.key_bytes()) + element_bytes).sum();
+        let rows = elements * (sort.columns() - 1) * size_of::<Option<Bytes>>();
+        let found = room::of_lookups(&reads.lookups) + room::COPIES * values.iter().map(Bytes::len).sum::<usize>();
+        if !reply_room::can_afford(found.max(names) + rows + room::of_elements(about_source)) {
             return Err(Setback::NoRoom);
         }
         let source = sort.source(about_source).map_err(ExecError::Refused)?;
@@ -176,7 +179,12 @@ impl Computations {
             known.insert(lookup.clone(), value(reply)?);
         }
         match sort.arrange(source, &known) {
-            Arranged::Done(values) => Ok(values),
+            Arranged::Done(values) => {
+                // The reply may have an element or a value many times.
+                let bytes: usize = values.iter().flatten().map(Bytes::len).sum();
+                reply_room::can_afford(room::COPIES * bytes).ok_or(Setback::NoRoom)?;
+                Ok(values)
+            }
             Arranged::Wanting(lookups) => {
                 wanted.extend(lookups);
                 Err(Setback::More)

@@ -68,14 +68,29 @@ impl<'a> Steps<'a> {
         })
     }
 
-    /// The memory for the keys and names that they have found.
+    /// The memory for long names, and for the keys and names that they have found.
     pub(super) fn weight(&self) -> usize {
-        let of_name = |name: &Bytes| room::ELEMENT_BYTES + room::COPIES * name.len();
+        let of_listed = |name: &Bytes| room::ELEMENT_BYTES + room::COPIES * name.len();
         let of_step = |step: &Step| match step {
             Step::Plain(command) => {
-                command.hidden * room::FOUND_KEY_BYTES + command.views.iter().flat_map(|(_, view)| view.iter()).map(of_name).sum::<usize>()
+                let names: usize = command.key_names().map(room::of_name).sum();
+                let views: usize = command.views.iter().flat_map(|(_, view)| view.iter()).map(of_listed).sum();
+                command.hidden * room::FOUND_KEY_BYTES + names + views
             }
-            Step::Sort(sorting) => sorting.wanted.len() * room::FOUND_KEY_BYTES,
+            Step::Sort(sorting) => room::of_lookups(&sorting.wanted),
+        };
+        self.steps.iter().map(of_step).sum()
+    }
+
+    /// The memory for their arguments, other than keys, on the way to the compute shard.
+    pub(super) fn sent_bytes(&self) -> usize {
+        let of_step = |step: &Step| match step {
+            Step::Plain(command) => {
+                let words: usize = command.request.args_from(0).map(<[u8]>::len).sum();
+                let names: usize = command.key_names().map(<[u8]>::len).sum();
+                room::COPIES * words.saturating_sub(names)
+            }
+            Step::Sort(_) => 0,
         };
         self.steps.iter().map(of_step).sum()
     }

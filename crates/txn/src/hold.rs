@@ -32,7 +32,6 @@ mod several;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -174,7 +173,8 @@ impl Hold {
                 has_probed: false,
             };
             let taken = {
-                let mut taking = pin!(hold.take_all(deadline));
+                // Many requests may wait for the latches, and should not hold this future meanwhile.
+                let mut taking = Box::pin(hold.take_all(deadline));
                 tokio::select! {
                     biased;
                     taken = &mut taking => taken,

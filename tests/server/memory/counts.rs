@@ -4,7 +4,7 @@
 
 use std::thread;
 
-use super::MIB;
+use super::{MIB, allow_descriptors};
 use crate::support::{Client, Flavor, Mode, PATIENCE, Reply, Shards, Weft, encode, eventually};
 
 const MEMORY: u64 = 64 * MIB;
@@ -269,6 +269,51 @@ fn a_script_that_writes_many_undeclared_keys_is_applied_or_refused_whole() {
     client.must_int("DBSIZE", 0);
     client.must_int(&["EVAL", WRITE, "2", &here, &there, "20000", "some"], 1);
     client.must_int("DBSIZE", 20_000);
+}
+
+#[test]
+fn long_names_and_repeated_values_count_by_their_bytes() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = limited(&shards);
+    let (mut client, [list, large]) = (patient(&weft), [0, 1].map(|index| shards.key_on(index, "k")));
+    client.must_int(&format!("RPUSH {list} {}", names("", 2000)), 2000);
+    client.must_int(&["SETRANGE", &large, "999999", "x"], 1_000_000);
+    let on_each = |command: &str| format!("local tail = string.rep('x', 4000) for i = 1, 2000 do redis.call('{command}', i .. tail) end");
+    let pattern = format!("{}*", "x".repeat(40_000));
+    let columns = [&["SORT", &list, "BY", "weight*"][..], &["GET", "#"].repeat(2000)].concat();
+    for command in [
+        &["EVAL", &on_each("INCR"), "0"][..],
+        &["EVAL", &on_each("DEL"), "0"],
+        &["RENAME", &format!("{{{list}}}{}", "x".repeat(6_000_000)), &large],
+        &["SET", &"x".repeat(9_000_000), "value"],
+        &["SUBSCRIBE", &"x".repeat(13_000_000)],
+        &["SORT", &list, "BY", &pattern],
+        &columns,
+    ] {
+        client.must_err(command, TOO_LARGE);
+        client.must_int("DBSIZE", 2);
+    }
+    let reads = "local bytes = 0 for _ = 1, 200 do bytes = bytes + #redis.call('GET', KEYS[2]) end return bytes";
+    client.must_int(&["EVAL", reads, "2", &list, &large], 200_000_000);
+}
+
+#[test]
+fn calls_that_wait_for_one_key_are_refused_when_they_fill_the_room() {
+    const COUNT: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
+    allow_descriptors();
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let mut weft = limited(&shards);
+    let [here, there] = [0, 1].map(|index| shards.key_on(index, "k"));
+    let digest = weft.client().call(&["SCRIPT", "LOAD", COUNT]).text().unwrap();
+    let mut clients = Vec::from_iter((0..1400).map(|_| patient(&weft)));
+    weft.process().pause();
+    for client in &mut clients {
+        client.send(&["EVALSHA", &digest, "2", &here, &there, &"x".repeat(15_000)]);
+    }
+    weft.process().resume();
+    let served = clients.iter_mut().map(Client::receive).filter(|reply| *reply != Reply::Error(TOO_MUCH_KEPT.to_owned())).count();
+    assert!(served > 300, "{served}");
+    weft.client().must_bulk(&["GET", &there], &served.to_string());
 }
 
 #[test]

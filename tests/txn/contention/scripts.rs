@@ -501,8 +501,6 @@ fn a_pipeline_of_slow_calls_does_not_soon_try_a_group_again() {
         send_pipeline(steps);
     }
     let runs = send_pipeline("10000");
-    // A failed group also bars its script for one second and 256 calls. Only the charge for the slow calls lasts longer.
-    std::thread::sleep(Duration::from_secs(1));
     for round in 1..=8 {
         assert_eq!(send_pipeline("10000"), runs + 64 * round);
     }
@@ -539,15 +537,15 @@ fn slow_calls_of_clients_that_connect_for_each_call_soon_stop_wasting_runs() {
 }
 
 #[test]
-fn a_script_whose_error_cannot_be_muted_stops_trying_groups() {
+fn a_client_whose_error_cannot_be_muted_stops_trying_groups() {
     const COUNT: &str = "redis.call('INCR', KEYS[2]) local count = redis.call('INCR', KEYS[1]) \
-        if count % 10 == 5 then return setmetatable({ err = 'OWN object' }, {}) end return count";
+        if ARGV[1] == '5' then return setmetatable({ err = 'OWN object' }, {}) end return count";
     let sale = Sale::start(Mode::Static, 0);
-    let mut requests = Vec::from_iter((0..10).map(|buyer| (sale.client(), sale.call(COUNT, buyer, &[]))));
+    let mut requests = Vec::from_iter((0..10).map(|buyer| (sale.client(), sale.call(COUNT, buyer, &[&buyer.to_string()]))));
     sale.all_at_once(&mut requests);
-    let (groups, runs) = (sale.groups(), number(&sale.usage(COUNT, "runs")));
+    let runs = number(&sale.usage(COUNT, "runs"));
     sale.all_at_once(&mut requests);
-    assert_eq!((sale.groups(), number(&sale.usage(COUNT, "runs"))), (groups, runs + 10));
+    assert_eq!(number(&sale.usage(COUNT, "runs")), runs + 10);
     assert!(sale.usage(COUNT, "ungrouped-reason").text().unwrap().contains("metatables"));
     must_count_errors(&sale, "OWN", 2);
 }
@@ -671,6 +669,22 @@ fn a_script_that_reads_the_clock_joins_no_group_and_the_list_says_why() {
 }
 
 #[test]
+fn calls_that_turn_slow_without_a_loop_do_not_run_in_a_row() {
+    // The pattern takes time in the square of the length.
+    const SEARCH: &str = "redis.call('DECR', KEYS[1]) return string.find(redis.call('GET', KEYS[2]), '.-y') or 0";
+    let sale = Sale::patient(Mode::Static, 100);
+    let mut requests = Vec::from_iter((0..4).map(|_| (sale.client(), sale.call(SEARCH, 0, &[]))));
+    for length in [10, 7000] {
+        sale.client().must_ok(&["SET", &sale.buyer(0), &"x".repeat(length)]);
+        assert_eq!(sale.all_at_once(&mut requests), vec![Reply::Integer(0); 4]);
+        assert_eq!(sale.groups(), 1.0);
+    }
+    assert_eq!(sale.usage(SEARCH, "ungrouped-reason"), "together, its calls take too much time or memory".into());
+    sale.client().must_bulk(&["GET", &sale.stock], "92");
+    must_have_no_locks(&sale.shards);
+}
+
+#[test]
 fn calls_with_a_costly_command_join_no_group() {
     const COMPARE: &str = "redis.call('DECR', KEYS[1]) return redis.call('LCS', KEYS[2], KEYS[2], 'LEN')";
     let sale = Sale::start(Mode::Static, 100);
@@ -681,12 +695,12 @@ fn calls_with_a_costly_command_join_no_group() {
 }
 
 #[test]
-fn calls_that_read_a_large_value_whole_leave_their_group() {
+fn calls_that_read_a_large_value_whole_share_no_commit() {
     const COUNT: &str = "redis.call('DECR', KEYS[1]) return #redis.call('SMEMBERS', KEYS[2])";
     const ADD_AND_COUNT: &str = "redis.call('DECR', KEYS[1]) redis.call('SADD', KEYS[2], 'new') return #redis.call('SMEMBERS', KEYS[2])";
     const TEST: &str = "redis.call('DECR', KEYS[1]) return redis.call('SISMEMBER', KEYS[2], 'new')";
     let sale = Sale::start(Mode::Static, 100);
-    let members = Vec::from_iter((0..3000).map(|number| format!("member:{number}")));
+    let members = Vec::from_iter((0..3000).map(|number| format!("member:{number:0400}")));
     sale.client().must_int(&format!("SADD {} {}", sale.buyer(0), members.join(" ")), 3000);
     for (script, reply, groups) in [(COUNT, 3000, 0.0), (ADD_AND_COUNT, 3001, 0.0), (TEST, 1, 1.0)] {
         let mut requests = Vec::from_iter((0..6).map(|_| (sale.client(), sale.call(script, 0, &[]))));

@@ -11,3 +11,4 @@ pub(crate) mod compute;
 pub(crate) mod script_group;
 pub(crate) mod streams;
 pub(crate) mod transfer;
+mod waiting;

@@ -1,7 +1,7 @@
 //! What the calls of each script have cost, for `WEFT SCRIPTS`, `/metrics` and the console, and which of its keys they have used.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use foldhash::HashMap;
@@ -12,7 +12,7 @@ use weft_redis::resp::{ReplyWriter, Request};
 use weft_routing::slot_map::Mode;
 use weft_scripts::{CrossShardCommand, Profile, Search, Ungrouped};
 
-use super::group_backoff::GroupBackoff;
+use super::group_backoff::{CALLS_MAX, GroupBackoff};
 
 /// The usage of scripts by their digest, and of functions by their name.
 #[derive(Debug, Default)]
@@ -63,27 +63,33 @@ impl Usages {
     /// Notes the `obstacle` that keeps the call `request` of `client` out of groups. Returns it, or else one that earlier calls have shown.
     pub(crate) fn note_obstacle(&self, request: &Request, client: u64, mut obstacle: Option<Ungrouped>) -> Option<Ungrouped> {
         self.update(&name(request), |usage| {
-            obstacle = obstacle.or(usage.backoff.obstacle(client, Instant::now()));
+            obstacle = obstacle.or(usage.backoff.obstacle(client));
             usage.backoff.note_call(client);
             usage.ungrouped = obstacle.or(usage.ungrouped);
         });
         obstacle
     }
 
-    /// Keeps the next calls of the script of `request` out of groups, which its calls had to leave for this `reason`.
-    pub(crate) fn bar(&self, request: &Request, reason: Ungrouped) {
+    /// Notes that the call `request` had to leave its group for this `reason`. The next calls of its `client` run alone.
+    pub(crate) fn note_unfit(&self, request: &Request, client: Option<u64>, reason: Ungrouped) {
         self.update(&name(request), |usage| {
-            usage.backoff.bar(reason, Instant::now());
+            usage.backoff.note_unfit(client, reason);
             usage.ungrouped = Some(reason);
         });
     }
 
-    /// Notes that the call `request` was too slow for its group. The next calls of its `client` run alone.
-    pub(crate) fn note_slow(&self, request: &Request, client: Option<u64>) {
+    /// Notes that a group with so many `calls` of the script of `request` had too many, for this `reason`.
+    pub(crate) fn note_excess(&self, request: &Request, calls: usize, reason: Ungrouped) {
         self.update(&name(request), |usage| {
-            usage.backoff.note_slow(client);
-            usage.ungrouped = Some(Ungrouped::Slow);
+            usage.backoff.note_excess(calls, reason);
+            usage.ungrouped = Some(reason);
         });
+    }
+
+    /// The size of a group that the call `request` may still join.
+    pub(crate) fn group_calls_max(&self, request: &Request) -> usize {
+        let name = name(request);
+        self.lock().get(&name[..]).map_or(CALLS_MAX, |usage| usage.backoff.calls_max())
     }
 
     /// Notes that so many calls of the script of `request` have shared the commit of an earlier call.
@@ -94,7 +100,7 @@ impl Usages {
     /// Whether earlier calls keep the call `request` of `client` out of groups.
     pub(crate) fn is_barred(&self, request: &Request, client: u64) -> bool {
         let name = name(request);
-        self.lock().get(&name[..]).is_some_and(|usage| usage.backoff.obstacle(client, Instant::now()).is_some())
+        self.lock().get(&name[..]).is_some_and(|usage| usage.backoff.obstacle(client).is_some())
     }
 
     /// Notes a call that `search` has computed on copies.
@@ -107,6 +113,7 @@ impl Usages {
             usage.calls += 1;
             usage.runs += search.runs;
             usage.time += time;
+            usage.backoff.note_end();
             usage.profile.get_or_insert_default().add_call(command);
             if apart.is_some() {
                 usage.cross_shard_calls += 1;

@@ -37,6 +37,7 @@ use super::pulse::Pulse;
 use super::{Shared, Stop};
 use crate::barrier::Barrier;
 use crate::blocking::Blocking;
+use crate::clients::budget::Kept;
 use crate::clients::{ClientState, Clients, CommonRoom, Peer, Registration};
 use crate::commands::Commands;
 use crate::commands::all_shards::AllShardsCommands;
@@ -143,6 +144,7 @@ fn services(index: usize, shared: &Shared, engine: &Rc<Engine>) -> Rc<Services> 
         transfers: TransferQueues::default(),
         older_proxies: OlderProxies::default(),
         script_groups: HoldGroups::new(Rc::clone(&engine.waits)),
+        waiting_calls: Kept::new(&shared.budget),
         detours,
         scripts,
         tracker: Tracker::new(

@@ -151,6 +151,11 @@ impl Sort {
         weight.into_iter().chain(gets)
     }
 
+    /// How many values the reply has for each element.
+    pub fn columns(&self) -> usize {
+        self.gets.len().max(1)
+    }
+
     /// The requests that read the source; [`Self::source`] reads the replies.
     pub fn source_requests(&self) -> Vec<Request> {
         let mut words: Vec<&[u8]> = vec![b"SORT_RO", &self.source];
@@ -198,7 +203,7 @@ impl Sort {
             }
             elements = self.within_limit(elements);
         }
-        let mut values = Vec::with_capacity(elements.len() * self.gets.len().max(1));
+        let mut values = Vec::with_capacity(elements.len() * self.columns());
         for element in elements {
             if self.gets.is_empty() {
                 values.push(Some(element));
@@ -281,6 +286,11 @@ impl Pattern {
     /// What has to stand from the star on for a key to begin with `prefix`. `None` if no key of the pattern does.
     pub fn rest_of<'a>(&self, prefix: &'a [u8]) -> Option<&'a [u8]> {
         if self.before.starts_with(prefix) { Some(&[]) } else { prefix.strip_prefix(&self.before[..]) }
+    }
+
+    /// How much longer the name of a key is than its element.
+    pub fn key_bytes(&self) -> usize {
+        self.before.len() + self.after.len()
     }
 
     fn lookup(&self, element: &[u8]) -> Lookup {

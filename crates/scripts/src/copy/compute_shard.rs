@@ -58,8 +58,8 @@ pub(crate) struct Given<'a> {
     pub steps_max: usize,
     /// Scripts note what they need of their declared keys.
     pub notes_use: bool,
-    /// All errors of the scripts are [muted](crate::muted_errors), and not only those after a guess.
-    pub mutes_errors: bool,
+    /// The scripts are a [group](crate::group). They share a budget, and all of their errors are [muted](crate::muted_errors).
+    pub is_group: bool,
     pub limits: Limits,
     /// Scripts among these go by their digests, unless the compute shard `needs_texts`.
     pub sent: &'a SentScripts,
@@ -235,6 +235,11 @@ impl<'a> Script<'a> {
             let words = Vec::from_iter([Bytes::from_static(b"UNLINK")].into_iter().chain(alike.iter().map(|item| script.name(&item.key))));
             script.add(db, Role::Deleted(if must_exist { alike.len() } else { 0 }), &words);
         }
+        if let Some(first) = commands.first().filter(|_| given.is_group) {
+            // `group.lua` keeps the budget under this name.
+            let budget = [script.copies.strip_suffix(b":").unwrap_or_default(), b"+"].concat();
+            script.add(first.db, Role::Deleted(0), &[b"UNLINK", &budget[..]]);
+        }
         if has_partial_copies || items.iter().any(|item| (item.is_watched || item.is_opaque && item.write) && item.expires_ms().is_some()) {
             script.push(Role::Time, Request::new(&["TIME"]));
         }
@@ -390,7 +395,7 @@ impl<'a> Script<'a> {
 
     /// What `copies.lua` gets for the script with this index.
     fn terms(&self, index: usize) -> Terms {
-        let (command, Given { hints, sure, steps_max, notes_use, mutes_errors, limits, .. }) = (&self.commands[index], self.given);
+        let (command, Given { hints, sure, steps_max, notes_use, is_group, limits, .. }) = (&self.commands[index], self.given);
         let marks = command.keys.iter().filter_map(|key| {
             let mark = match self.item(command, key) {
                 None => "unread".into(),
@@ -410,8 +415,7 @@ impl<'a> Script<'a> {
             ("pages", command.keys.iter().filter_map(|key| self.item(command, key)).flat_map(|item| item.pages.clone()).collect()),
         ];
         let is_metered = index >= sure && (self.given.meters_straight_lines || !command.is_straight_line);
-        let letters =
-            [(is_metered, 'd'), (self.commands.len() > 1, 'o'), (notes_use, 'u'), (limits.stand_ins > 0, 's'), (mutes_errors, 'q')];
+        let letters = [(is_metered, 'd'), (self.commands.len() > 1, 'o'), (notes_use, 'u'), (limits.stand_ins > 0, 's'), (is_group, 'q')];
         // Lua's tables take several times the bytes of the values that a script reads and is given.
         let given = self.memory + command.request.bytes().len() + lists.iter().flat_map(|(_, list)| list).map(Bytes::len).sum::<usize>();
         let keys = command.keys.len().max(command.listed());
@@ -580,7 +584,7 @@ mod tests {
             meters_straight_lines: true,
             steps_max: 0,
             notes_use: false,
-            mutes_errors: false,
+            is_group: false,
             limits: crate::search::Limits::default(),
             sent: &SentScripts::default(),
             needs_texts: true,

@@ -68,7 +68,7 @@ impl Computations {
         };
         within_bulk_limit(&node, changes.iter().map(size)).await?;
         let (mut requests, mut tried, mut series) = (Vec::new(), Vec::new(), Vec::new());
-        for Change { item, after, effects } in changes {
+        for Change { item, after, effects, .. } in changes {
             give_way().await;
             if writes_series && is_series(item.copy.as_ref()) {
                 series.push(Request::new(&[&b"TS.INFO"[..], &item.key]));

@@ -5,14 +5,14 @@
 
 use weft_redis::command::{self, CommandSpec, Effect, Flags};
 use weft_redis::dump::{self, Format};
-use weft_redis::resp::Request;
+use weft_redis::resp::{Request, is_option};
 use weft_routing::route::Routed;
 use weft_shards::upstream::give_way;
 use weft_txn::ExecError;
 
 use super::compute_shard::Worked;
 use super::image::{self, HEAVY_BYTES, Image, Item, with_key};
-use crate::effects::Effects;
+use crate::effects::{Effects, Writer};
 use crate::partial_copy::Review;
 use crate::{CrossShardCommand, on_key};
 
@@ -23,9 +23,16 @@ pub(crate) struct Change<'a> {
     pub after: Option<Image>,
     /// What goes back in place of that copy.
     pub effects: Option<Effects>,
+    pub writers: Vec<Writer>,
 }
 
 impl Change<'_> {
+    /// Whether its shard gets just the commands of the calls, and so sends their keyspace notifications.
+    pub(crate) fn is_replayed(&self) -> bool {
+        let exists = self.item.copy.is_some() || self.after.is_some();
+        exists && self.effects.as_ref().is_some_and(|effects| !effects.sets_expiry && !effects.has_expiring_fields)
+    }
+
     /// How much more memory its shard needs, if the copy tells.
     pub(crate) fn growth(&self) -> Option<isize> {
         let is_whole = self.effects.is_none() || self.item.partial_copy.is_none();
@@ -34,7 +41,6 @@ impl Change<'_> {
 }
 
 /// The commands for commit.
-#[derive(Default)]
 pub(crate) struct Staged {
     pub commands: Vec<Routed>,
     /// For each, whether it is an effect on a key that may have expired by then. Its error is then no fault.
@@ -47,6 +53,7 @@ pub(crate) async fn changes<'a>(items: &'a [Item], worked: &Worked, mut review: 
     for (item, after) in items.iter().zip(&worked.after) {
         give_way().await;
         let (Some(after), Some(mut effects)) = (after, review.effects.remove(&item.name())) else { continue };
+        let writers = std::mem::take(&mut effects.writers);
         effects.has_expiring_fields |= !effects.fields.is_empty() && item.is(Format::has_expiring_fields, "HPEXPIREAT");
         let is_written = if item.partial_copy.is_some() {
             assert!(effects.needs_value || after.is_some() || effects.commands.is_empty(), "a partial copy outlives its calls");
@@ -64,29 +71,36 @@ pub(crate) async fn changes<'a>(items: &'a [Item], worked: &Worked, mut review: 
             effects.needs_value |= by_value || may_vanish || may_lose_elements || worked.version != Some(item.version);
             effects.reach = effects.reach.and_then(|_| after.as_ref().map(Image::memory));
             let before = worked.before.get(&item.name()).unwrap_or(&item.copy);
-            effects.written == Effect::Written || effects.written == Effect::Perhaps && !image::is_same(after.as_ref(), before.as_ref())
+            // One command may have undone another, and an LTRIM may count as a write although it removes nothing. The key's shard finds
+            // that out by running them.
+            let may_leave_no_trace = effects.commands.len() > 1 || effects.commands.iter().any(|own| is_option(own.arg(0), "ltrim"));
+            let is_left_to_shard = may_leave_no_trace && !effects.needs_value && after.is_some();
+            let may_be_changed = is_left_to_shard || !image::is_same(after.as_ref(), before.as_ref());
+            effects.written == Effect::Written || effects.written == Effect::Perhaps && may_be_changed
         };
-        changes.extend(is_written.then(|| Change { item, after: after.clone(), effects: Some(effects).filter(|own| !own.needs_value) }));
+        if is_written {
+            changes.push(Change { item, after: after.clone(), effects: Some(effects).filter(|own| !own.needs_value), writers });
+        }
     }
     changes
 }
 
-/// The commands that make `changes`, the result of `commands`.
-pub(crate) async fn stage(commands: &[CrossShardCommand], changes: Vec<Change<'_>>) -> Result<Staged, ExecError> {
+/// The commands that make `changes`, the result of `commands`. Those of a group keep the order of its calls, and so do their events.
+pub(crate) async fn stage(commands: &[CrossShardCommand], changes: Vec<Change<'_>>, is_group: bool) -> Result<Staged, ExecError> {
     // The compute shard's server has judged the commands by its own memory. A script may need memory at another server.
     let is_deniable = |spec: &CommandSpec| spec.flags.contains(Flags::DENYOOM);
     let needs_memory = commands.iter().any(|command| command.is_script() || is_deniable(command.spec));
     // Only errors matter among the replies, so each command counts as a RESTORE, whose reply survives Lua.
     let specs = [&command::RESTORE_THOUGH_FULL, command::named(b"restore").ok_or(ExecError::Unreachable)?];
-    let mut staged = Staged::default();
+    // Each command has the index of its writer, and whether it may fail.
+    let mut staged = Vec::new();
     // RESTORE loads a value before it drops the old one, and a value may move between two keys of one shard. So heavy ones go first.
     if changes.iter().flat_map(|change| &change.after).any(|after| after.memory() >= HEAVY_BYTES) {
         for Change { item, .. } in changes.iter().filter(|change| change.effects.is_none() && change.item.memory() >= HEAVY_BYTES) {
-            staged.commands.push(on_key(item, with_key(&["UNLINK"], &item.key))?);
-            staged.may_fail.push(false);
+            staged.push((0, on_key(item, with_key(&["UNLINK"], &item.key))?, false));
         }
     }
-    for Change { item, after, effects } in changes {
+    for Change { item, after, effects, writers } in changes {
         let (key, may_fail) = (&item.key[..], effects.is_some() && item.expires_ms().is_some());
         let grows = match &effects {
             // A full server judges a script by its first write.
@@ -106,22 +120,33 @@ pub(crate) async fn stage(commands: &[CrossShardCommand], changes: Vec<Change<'_
             (None, _) if item.copy.is_none() => vec![with_key(&["SET", ""], key), with_key(&["UNLINK"], key)],
             (None, _) => vec![with_key(&["UNLINK"], key)],
         };
-        for request in requests {
+        for (position, request) in requests.into_iter().enumerate() {
             give_way().await;
             let command = on_key(item, request)?;
-            staged.commands.push(Routed { spec: specs[usize::from(needs_memory && grows && is_deniable(command.spec))], ..command });
-            staged.may_fail.push(may_fail);
+            let spec = specs[usize::from(needs_memory && grows && is_deniable(command.spec))];
+            let effect = position.saturating_sub(usize::from(may_hide_fields(item)));
+            let begun = writers.partition_point(|writer| writer.first <= effect);
+            let writer = writers.get(begun.saturating_sub(1)).map_or(0, |writer| writer.index);
+            staged.push((writer, Routed { spec, ..command }, may_fail));
         }
     }
-    Ok(staged)
+    if is_group {
+        staged.sort_by_key(|(writer, ..)| *writer);
+    }
+    let (commands, may_fail) = staged.into_iter().map(|(_, command, may_fail)| (command, may_fail)).unzip();
+    Ok(Staged { commands, may_fail })
+}
+
+/// A key also counts as absent while Valkey keeps a hash whose fields have all expired.
+fn may_hide_fields(item: &Item) -> bool {
+    item.copy.is_none() && item.version[1] > 0
 }
 
 /// The commands that give `item` the `effects` that have left its copy as `after`.
 fn replay(item: &Item, after: &Image, effects: Effects) -> Vec<Request> {
     let Effects { mut commands, sets_expiry, mut fields, has_expiring_fields, .. } = effects;
     let key = &item.key[..];
-    if item.copy.is_none() && item.version[1] > 0 {
-        // A key also counts as absent while Valkey keeps a hash whose fields have all expired.
+    if may_hide_fields(item) {
         commands.insert(0, with_key(&["UNLINK"], key));
     }
     if has_expiring_fields {

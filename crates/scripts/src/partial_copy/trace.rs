@@ -25,6 +25,8 @@ pub(super) struct Trace<'a> {
     pub(super) wanted: Wanted,
     pub(super) effects: Effects,
     pub(super) calls: i64,
+    /// The bytes of the answers that these get from the key's shard.
+    pub(super) answered: i64,
     /// A call has deleted or overwritten the key. From then on its copy is its whole value.
     pub(super) is_replaced: bool,
     /// At most so many elements were added, and removed. A new score counts as both. For lists, sets and streams the numbers are exact.
@@ -51,6 +53,7 @@ impl<'a> Trace<'a> {
             wanted: wants.of(item).clone(),
             effects: Effects::default(),
             calls: 0,
+            answered: 0,
             is_replaced: false,
             added: 0,
             removed: 0,
@@ -66,6 +69,9 @@ impl<'a> Trace<'a> {
     pub(super) fn follow(&mut self, call: &Call) -> Option<Hint> {
         self.calls += 1;
         if self.is_replaced {
+            if call.written.contains(&self.item.name()) {
+                self.effects.add_writer(call);
+            }
             return Some(Hint { more: call.touch.answers_length().then_some(0), ..Hint::default() });
         }
         if self.wanted.is_whole || call.name.is_empty() {
@@ -162,6 +168,7 @@ impl<'a> Trace<'a> {
         }
         let answer = self
             .answer(Question { words: call.args(0).map(Bytes::copy_from_slice).collect(), number: if is_random { self.calls } else { 0 } });
+        self.answered += answer.as_ref().map_or(0, Bytes::len) as i64;
         let deleted = HashSet::from_iter(self.effects.commands.iter().flat_map(|effect| effect.args_from(2)));
         let is_stale = |answer: &Bytes| !deleted.is_empty() && Value::parse(answer).is_ok_and(|answer| has_any(&answer, &deleted));
         // The shard may lack or forbid the command. Its refusal is no reply: the compute shard decides then, as for a small value.

@@ -124,6 +124,7 @@ const LIBRARIES: &[&str] = &[
     include_str!("lua/lib/partial_copies.lua"),
     include_str!("lua/lib/general.lua"),
     include_str!("lua/lib/globals.lua"),
+    include_str!("lua/lib/group.lua"),
     include_str!("lua/lib/listing.lua"),
     MEMBERS,
     include_str!("lua/lib/meter.lua"),

@@ -38,6 +38,8 @@ pub struct Notes {
     pub(crate) muted_errors: Vec<Bytes>,
     /// It is in a group, and has withheld a reply whose errors cannot be muted.
     pub(crate) has_withheld_reply: bool,
+    /// It is in a group, and has not run because the earlier calls have used up the budget.
+    pub(crate) was_skipped: bool,
     /// The script's questions about all keys, as the sandbox names them.
     pub views: Vec<Bytes>,
     /// What others are to hear of, in order.
@@ -108,8 +110,15 @@ impl Notes {
 
     /// The memory for `reply`, and for [reading](Self::read) and following its notes.
     pub(crate) fn memory(reply: &[u8]) -> usize {
-        let kinds = Words::of_array(reply).step_by(3);
-        let notes: usize = kinds.map(|kind| if matches!(kind, b"need" | b"on") { room::KEY_NOTE_BYTES } else { room::NOTE_BYTES }).sum();
+        let mut words = Words::of_array(reply);
+        let mut notes = 0;
+        while let (Some(kind), Some(name), Some(_)) = (words.next(), words.next(), words.next()) {
+            notes += match kind {
+                b"need" => room::KEY_NOTE_BYTES + room::of_name(name),
+                b"on" => room::KEY_NOTE_BYTES,
+                _ => room::NOTE_BYTES,
+            };
+        }
         if notes == 0 { 0 } else { notes + reply.len() }
     }
 
@@ -136,6 +145,7 @@ impl Notes {
                 b"on" => notes.calls.push([name, text]),
                 b"muted" => notes.muted_errors.push(name),
                 b"unmuted" => notes.has_withheld_reply = true,
+                b"skip" => notes.was_skipped = true,
                 b"stop" => notes.was_stopped = true,
                 b"used" => notes.used.push((number(&name)?, Need::of(*text.first().ok_or(ExecError::Unreachable)?))),
                 b"view" => {

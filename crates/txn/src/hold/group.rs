@@ -10,7 +10,8 @@
 //! | that another latch of a member is taken | that member waits for it in another group, and in the end for all of its latches |
 //! | that members are unfit, such as slow scripts | they run alone, and the others try again |
 //! | the same in a later try | the order decides which are unfit, so those at all such positions run alone between the others, and no other request comes between the parts |
-//! | that one owner keeps a lock for long, or any other error with nothing applied | it tries again in four parts, down to single members |
+//! | that it has no room for all members any more | the later ones follow as a part of their own |
+//! | that its members take too much together, that one owner keeps a lock for long, or any other error with nothing applied | it tries again in four parts, down to single members |
 //! | an unhealthy shard | each member goes on alone |
 //!
 //! A member that is alone runs in its own task, with its own limits, and gets its own error.
@@ -44,7 +45,7 @@ pub trait HeldWork: 'static {
     /// Whether it consists of several requests, none of which should wait long for the keys of another.
     fn is_several(&self) -> bool;
 
-    /// Whether a group of the `earlier` members has room for it.
+    /// Whether a group of the `earlier` members has room for it. The answer may change while it waits.
     fn fits_behind<'a>(&self, earlier: impl Iterator<Item = &'a Self>) -> bool;
 
     /// Runs `members` in their order as one transaction under `hold`, and returns the output of each.
@@ -155,7 +156,7 @@ impl<W: HeldWork> HoldGroups<W> {
             }
         }
         let waiting = Waiting { deadline, latched, is_shared: work.is_several() };
-        let hold = self.acquire(batches, waiting).await?;
+        let hold = Box::pin(self.acquire(batches, waiting)).await?;
         Ok(Turn::Alone(Box::new(hold)))
     }
 
@@ -195,6 +196,9 @@ impl<W: HeldWork> HoldGroups<W> {
 
     /// Runs `members` under one hold. Those that have to try again go before the `later` parts of their group.
     async fn attempt(&self, mut members: Members<W>, latched: LatchGuard, later: &mut VecDeque<Members<W>>, is_retry: bool) {
+        if let Some(room) = (1..members.len()).find(|at| !members[*at].work.may_follow(&members[..*at])) {
+            later.push_front(members.split_off(room));
+        }
         if members.len() <= 1 {
             if let Some(member) = members.pop() {
                 member.tell(Told::Latched(latched));
@@ -204,7 +208,7 @@ impl<W: HeldWork> HoldGroups<W> {
         if self.waits.shards.is_unhealthy(members.iter().flat_map(|member| &member.work.places), Need::Votes) {
             return tell_unfit(members);
         }
-        let parts = match self.run(&members, latched).await {
+        let parts = match Box::pin(self.run(&members, latched)).await {
             Ok(outputs) => {
                 assert_eq!(outputs.len(), members.len(), "each member has its own output");
                 for (member, output) in members.into_iter().zip(outputs) {

@@ -21,6 +21,7 @@ use weft_txn::watch::Watch;
 use weft_txn::{ExecError, Executed};
 
 use super::script_group::Calls;
+use super::waiting::Waiting;
 use crate::catalogue;
 use crate::execute::{Executor, Services};
 use crate::scripts::running::Guard;
@@ -53,9 +54,10 @@ impl Services {
         watch: &mut Option<Watch>,
         executor: &Executor,
     ) -> Result<Executed, ExecError> {
+        let _waiting = Waiting::take(&self.waiting_calls, &commands)?;
         let mut may_group = !search.is_exec;
         for command in &mut commands {
-            may_group &= self.prepare(command, executor).await?;
+            may_group &= Box::pin(self.prepare(command, executor)).await?;
         }
         if !may_group && !search.is_exec && commands.len() > 1 {
             // A script has changed since the scheduler looked at it. Each call runs again.
@@ -66,20 +68,19 @@ impl Services {
         let evals = commands.iter().filter(|command| is_by_text(command.spec));
         let evals = Vec::from_iter(evals.map(|command| (command.spec, command.request.clone())));
         let run = async |commands: &mut Vec<_>| {
-            let (mut executed, notes) = self.compute_in_turn(search, commands, watch, executor).await?;
+            let (mut executed, notes) = self.compute_in_turn(&mut search, commands, watch, executor).await?;
             if let Executed::Replies(replies) = &mut executed {
-                executor.pass_on_or_defer(notes, replies).await;
+                Box::pin(executor.pass_on_or_defer(notes, replies)).await;
             }
-            self.share_new_scripts(commands, &executed).await;
+            Box::pin(self.share_new_scripts(commands, &executed)).await;
             Ok(executed)
         };
-        let (executed, unshared) = tokio::join!(
-            self.blocking.writing(&mut commands, run),
-            self.scripts.find_unshared(evals.iter().map(|(spec, request)| (*spec, request))),
-        );
+        // What does not last through the wait for the keys is boxed, because thousands of requests may wait.
+        let finding = async { Box::pin(self.scripts.find_unshared(evals.iter().map(|(spec, request)| (*spec, request)))).await };
+        let (executed, unshared) = tokio::join!(self.blocking.writing(&mut commands, run), finding);
         drop(running);
         if matches!(executed, Ok(Executed::Replies(_))) {
-            self.scripts.share_again(unshared).await;
+            Box::pin(self.scripts.share_again(unshared)).await;
         }
         executed
     }
@@ -118,7 +119,7 @@ impl Services {
     /// with them.
     async fn compute_in_turn(
         &self,
-        mut search: Search,
+        search: &mut Search,
         commands: &mut Vec<CrossShardCommand>,
         watch: &mut Option<Watch>,
         executor: &Executor,
@@ -145,13 +146,13 @@ impl Services {
                     Err(error) => break Err(error),
                 }
             }
-            if let Some(computed) = self.compute_finding_keys(&mut search, commands, watch, proto).await {
+            if let Some(computed) = Box::pin(self.compute_finding_keys(search, commands, watch, proto)).await {
                 break computed;
             }
         };
-        self.note_computed(commands, &search, &computed, begun);
+        self.note_computed(commands, search, &computed, begun);
         // A pipeline is a group even if no other client has joined it.
-        self.note_slow_calls(commands, &search, |_| None);
+        self.note_unfit_calls(commands, search, |_| None);
         computed
     }
 
@@ -167,6 +168,7 @@ impl Services {
         proto: Proto,
     ) -> Option<Computed> {
         let (begun, patience) = (Instant::now(), self.config.transactions.patience);
+        let _running = Waiting::run(&self.waiting_calls);
         let mut runs = 0;
         search.undeclared_max = self.hidden_keys_max(search, commands);
         let computed = loop {
@@ -191,14 +193,14 @@ impl Services {
                 commands.clone_from_slice(&unshared);
             }
             let has_found_keys = search.lacking.iter().any(|(_, lacking)| !lacking.keys.is_empty());
-            if let Err(error) = self.give_all(search, commands).await {
+            if let Err(error) = Box::pin(self.give_all(search, commands)).await {
                 break Some(Err(error));
             }
             if search.may_group && has_found_keys && !search.try_latch(commands).await {
                 break None;
             }
         };
-        search.release().await;
+        Box::pin(search.release()).await;
         computed
     }
 

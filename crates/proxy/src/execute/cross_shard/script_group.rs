@@ -11,7 +11,7 @@ use weft_metrics::Counter;
 use weft_redis::resp::Proto;
 use weft_routing::plan::Plan;
 use weft_routing::route::Place;
-use weft_scripts::{CrossShardCommand, Search, Ungrouped};
+use weft_scripts::{CrossShardCommand, Search};
 use weft_shards::upstream::reply_room;
 use weft_txn::hold::{GroupFailure, HeldWork, Hold};
 use weft_txn::{ExecError, Executed};
@@ -59,7 +59,7 @@ impl HeldWork for Calls {
             count += calls.commands.len();
             bytes += calls.bytes();
         }
-        count <= CALLS_MAX && bytes <= REQUEST_BYTES_MAX
+        bytes <= REQUEST_BYTES_MAX && self.services.admits(&self.commands, count)
     }
 
     async fn run_together(members: &[&Self], hold: Hold) -> Result<Vec<Outcome>, GroupFailure> {
@@ -85,7 +85,7 @@ impl HeldWork for Calls {
             Some(Ok((Executed::WatchBroken, _))) => return Err(GroupFailure::Error(ExecError::LockWait)),
             Some(Err(error)) if search.unfit.is_empty() => return Err(GroupFailure::Error(error)),
             Some(Err(_)) => {
-                services.note_slow_calls(&commands, &search, |index| {
+                services.note_unfit_calls(&commands, &search, |index| {
                     let member = members[owners[index]];
                     // A pipeline is split, so that its other calls can still share commits.
                     (!member.is_several()).then_some(member.client_id)
@@ -125,39 +125,48 @@ impl Executor {
 
     /// Runs the scripts of `plans`, which follow each other in a pipeline, as one group.
     pub(crate) async fn compute_pipelined(&self, plans: &[&Plan]) -> Result<Executed, ExecError> {
-        let commands = plans.iter().map(|plan| on_copies(plan)).collect::<Option<_>>().ok_or(ExecError::Unreachable)?;
+        let commands: Vec<_> = plans.iter().map(|plan| on_copies(plan)).collect::<Option<_>>().ok_or(ExecError::Unreachable)?;
+        if !self.services.admits(&commands, commands.len()) {
+            // The scheduler makes smaller units.
+            return Err(ExecError::LockWait);
+        }
         self.services.compute(Search::default(), commands, &mut None, self).await
     }
 }
 
 impl Services {
-    /// Records how a group of `commands` has fared. The next calls of a script run alone for a while if many of its calls were too slow
-    /// for the group, or if one had errors that cannot be muted.
+    /// Whether the back-off of their scripts lets `commands` into a group of so many `calls`.
+    fn admits(&self, commands: &[CrossShardCommand], calls: usize) -> bool {
+        by_script(commands).all(|alike| calls <= self.scripts.cache.usages.group_calls_max(&alike[0].request))
+    }
+
+    /// Records how a group of `commands` has fared. If it had too many calls, the next groups of their scripts are smaller.
     pub(super) fn note_group(&self, commands: &[CrossShardCommand], search: &Search, has_succeeded: bool) {
+        let usages = &self.scripts.cache.usages;
         if has_succeeded {
             self.counts.count(Counter::WayScriptGroup);
-            for calls in commands[1..].chunk_by(|one, next| one.source == next.source) {
-                self.scripts.cache.usages.note_saving(&calls[0].request, calls.len() as u32);
+            for calls in by_script(&commands[1..]) {
+                usages.note_saving(&calls[0].request, calls.len() as u32);
             }
-        }
-        let Some(&(first, reason)) = search.unfit.first() else { return };
-        let is_same_script = |index: &usize| commands[*index].source == commands[first].source;
-        let unfit = search.unfit.iter().filter(|(index, _)| is_same_script(index)).count();
-        let all = (0..commands.len()).filter(is_same_script).count();
-        // A slow client just leaves its group. A pipeline is split until its slow calls are alone, and runs them in vain at each split.
-        let is_many = if search.has_pipeline { 16 * unfit > all } else { 2 * unfit > all };
-        if is_many || reason == Ungrouped::CountedErrors {
-            self.scripts.cache.usages.bar(&commands[first].request, reason);
+        } else if let Some(reason) = search.excess {
+            for calls in by_script(commands) {
+                usages.note_excess(&calls[0].request, calls.len(), reason);
+            }
         }
     }
 
-    /// Charges the back-off of their scripts for those `commands` that were too slow for their group. `client_of` gives the client whose
-    /// next calls must run alone, by the index of its slow call.
-    pub(super) fn note_slow_calls(&self, commands: &[CrossShardCommand], search: &Search, client_of: impl Fn(usize) -> Option<u64>) {
-        for (index, _) in search.unfit.iter().filter(|(_, reason)| *reason == Ungrouped::Slow) {
-            self.scripts.cache.usages.note_slow(&commands[*index].request, client_of(*index));
+    /// Charges the back-off of their scripts for those `commands` that had to leave their group. `client_of` gives the client whose next
+    /// calls must run alone, by the index of such a call.
+    pub(super) fn note_unfit_calls(&self, commands: &[CrossShardCommand], search: &Search, client_of: impl Fn(usize) -> Option<u64>) {
+        for (index, reason) in &search.unfit {
+            self.scripts.cache.usages.note_unfit(&commands[*index].request, client_of(*index), *reason);
         }
     }
+}
+
+/// The stretches of `commands` that call one script.
+fn by_script(commands: &[CrossShardCommand]) -> impl Iterator<Item = &[CrossShardCommand]> {
+    commands.chunk_by(|one, next| one.source == next.source)
 }
 
 fn on_copies(plan: &Plan) -> Option<CrossShardCommand> {
@@ -183,8 +192,7 @@ fn share_out(owners: &[usize], replies: Vec<Bytes>, notes: Notes) -> Vec<Answers
     answers
 }
 
-/// A group's run must not block its shard for other clients for long.
-pub(crate) const CALLS_MAX: usize = 64;
+/// The requests of a group together.
 const REQUEST_BYTES_MAX: usize = 256 * 1024;
 
 /// The memory for a group's copies and replies. A call that needs more runs alone, with the memory of its own client.

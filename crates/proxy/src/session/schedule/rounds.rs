@@ -25,8 +25,8 @@ use super::retry;
 use super::unit::Unit;
 use crate::barrier::Running;
 use crate::clients::budget::Claim;
-use crate::execute::cross_shard::script_group;
 use crate::execute::{Executor, Services};
+use crate::scripts::group_backoff;
 use crate::session::client::Client;
 use crate::session::pace::{self, Pace};
 use crate::window::Window;
@@ -257,7 +257,7 @@ impl Schedule {
             order: context.config.pipeline_order,
             is_strict: context.is_strict(),
             group_max: context.contention.group_max(now),
-            script_group_max: script_group::CALLS_MAX,
+            script_group_max: group_backoff::CALLS_MAX,
         };
         policy.next(&self.candidates(client), |number| may_lock(&context.services, &context.contention, &self.jobs[number].job, now))
     }

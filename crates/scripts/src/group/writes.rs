@@ -1,0 +1,80 @@
+//! Keeps watches and keyspace notifications from showing that calls have shared a commit.
+//!
+//! A key that commits as commands gets those of all calls in their order, so its shard does what it would do for lone calls. Any other key
+//! gets only its last state. A group ends at such a key in two cases:
+//!
+//! - Several calls may have written it, and it is as before. No reply tells whether it has changed in between, and so must break a watch.
+//! - Several calls use it, and a client may get notifications from its shard. That client would miss those of the earlier calls. Even a
+//!   call that only reads the key may change how it commits, and so its event.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use weft_redis::resp::{Proto, Request};
+use weft_routing::slot_map::ShardId;
+use weft_shards::upstream::read_node;
+use weft_txn::{ExecError, Shards};
+
+use super::{Ungrouped, refuse_excess};
+use crate::copy::image::Item;
+use crate::copy::written::Change;
+use crate::partial_copy::Review;
+use crate::{CrossShardCommand, Search};
+
+/// The keys among `items` that several calls may have written, by their `review`.
+pub(crate) fn shared<'a>(items: &'a [Item], review: &Review) -> Vec<&'a Item> {
+    let is_shared = |item: &&Item| review.effects.get(&item.name()).is_some_and(|effects| effects.writers.len() > 1);
+    items.iter().filter(is_shared).collect()
+}
+
+/// Ends the computation of a group of `commands` if its `changes` hide a write of a [`shared`] key, or have other events than lone calls.
+pub(crate) fn refuse_hidden(
+    search: &mut Search,
+    commands: &[CrossShardCommand],
+    shared: &[&Item],
+    changes: &[Change<'_>],
+    heard: &Heard,
+) -> Result<(), ExecError> {
+    // If an absent key had existed in between, the reply to its deletion would have told.
+    let hides_write = |item: &&Item| item.copy.is_some() && !changes.iter().any(|change| change.item.key == item.key);
+    let users = |item: &Item| commands.iter().filter(|command| command.key_names().any(|name| item.key == name)).count();
+    let hides_event =
+        |change: &Change<'_>| heard.shards.contains(&change.item.place.shard) && !change.is_replayed() && users(change.item) > 1;
+    // The scheduler may have taken a call of one participant into this group, which has other events in place.
+    let is_misplaced = search.has_pipeline && heard.is_news;
+    if is_misplaced || shared.iter().any(hides_write) || changes.iter().any(hides_event) {
+        return Err(refuse_excess(search, Ungrouped::HiddenWrites));
+    }
+    Ok(())
+}
+
+/// The shards that may send keyspace notifications to a client.
+#[derive(Default)]
+pub(crate) struct Heard {
+    shards: Vec<ShardId>,
+    /// There are some, although the last probe has found notifications switched off.
+    is_news: bool,
+}
+
+impl Heard {
+    /// Asks the shards at which `commands` may write. A client may switch notifications on at any time, so no answer is kept.
+    pub(crate) async fn ask(shards: &Shards, commands: &[CrossShardCommand]) -> Self {
+        let may_notify = shards.abilities().may_notify;
+        let written = BTreeSet::from_iter(commands.iter().flat_map(CrossShardCommand::written).map(|(place, _)| place.shard));
+        let asked = written.into_iter().map(async |shard| (!is_silent(shards, shard, may_notify).await).then_some(shard));
+        let heard = Vec::from_iter(join_all(asked).await.into_iter().flatten());
+        Self { is_news: !may_notify && !heard.is_empty(), shards: heard }
+    }
+}
+
+/// Whether `shard` says that it notifies no client. If shards `may_notify`, they may also refuse CONFIG, so the subscribers decide.
+async fn is_silent(shards: &Shards, shard: ShardId, may_notify: bool) -> bool {
+    let Some(node) = shards.upstreams.primary(shard) else { return false };
+    if may_notify {
+        let requests = [Request::new(&["PUBSUB", "NUMPAT"]), Request::new(&["PUBSUB", "CHANNELS", "__*"])];
+        let replies = read_node(&node, 0, Proto::Resp2, &requests).await;
+        return replies.is_ok_and(|replies| replies == [":0\r\n", "*0\r\n"]);
+    }
+    let replies = read_node(&node, 0, Proto::Resp2, &[Request::new(&["CONFIG", "GET", "notify-keyspace-events"])]).await;
+    replies.is_ok_and(|replies| replies.iter().all(|reply| reply.ends_with(b"$0\r\n\r\n")))
+}
