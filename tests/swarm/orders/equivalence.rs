@@ -2,7 +2,10 @@
 //!
 //! The same generated [sessions](Session) go to a weft with all optimizations off, to one with all forced on, and to a plain server. Their
 //! replies, the final data and the messages that a subscriber hears must agree. A plain server cannot judge the conditions of EXEC, so
-//! rounds with conditions compare only the two wefts. `WEFT_SEED` chooses other requests.
+//! rounds with conditions compare only the two wefts. `WEFT_SEED` chooses other requests. [`side_effects`] compares watches, keyspace
+//! notifications and memory.
+
+mod side_effects;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
