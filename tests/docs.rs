@@ -301,7 +301,7 @@ fn how(spec: &CommandSpec) -> String {
         Handling::Keyed if spec.name == "xreadgroup" => "across shards, as one transaction".to_owned(),
         Handling::Keyed if spec.name == "msetex" => "across shards, as one transaction; with NX or XX, on copies".to_owned(),
         Handling::Keyed if takes_several_keys(spec) => "where its keys are; across shards, as one transaction on copies".to_owned(),
-        Handling::Keyed => "where its key is".to_owned(),
+        Handling::Keyed | Handling::Cursor => "where its key is".to_owned(),
         Handling::Split(SplitKind::Values | SplitKind::Count) if !spec.is_write() => "across shards, as one snapshot".to_owned(),
         Handling::Split(_) => "across shards, as one transaction".to_owned(),
         Handling::Move => "where its keys are; over two shards, as one transaction".to_owned(),

@@ -1,5 +1,8 @@
 //! The whole keyspace through weft: every key of every shard, and none of weft's internal keys.
 
+mod coverage;
+#[cfg(feature = "all-tests")]
+mod cursors;
 mod moves;
 
 use std::collections::BTreeSet;
@@ -73,7 +76,7 @@ fn a_scan_takes_the_options_of_redis_and_refuses_what_redis_refuses() {
     client.must_err("SCAN x", "ERR invalid cursor");
     client.must_err("SCAN 0 COUNT 0", "ERR syntax error");
     client.must_err("SCAN 0 NONSENSE", "ERR syntax error");
-    client.must_reply("SCAN 16383", Reply::Array(vec!["0".into(), Reply::Array(vec![])]));
+    client.must_reply("SCAN 16383 MATCH l0 COUNT 100", Reply::Array(vec!["0".into(), Reply::array(["l0"])]));
 }
 
 #[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]

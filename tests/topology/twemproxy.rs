@@ -232,6 +232,11 @@ fn pools_that_share_servers_serve_side_by_side() {
     let pools = [0, 1, 2].map(|at| pool(&shards, settings[at], &[(at + 1, 2), (at, 1)]));
     let wefts = Vec::from_iter(imported(&shards, &pools).into_iter().map(Setup::start));
     wefts.iter().zip(["one", "two", "three"]).for_each(|(weft, name)| must_serve(weft, name));
+    for command in ["FLUSHDB", "FLUSHALL", "KEYS *", "SCAN 0", "DBSIZE", "RANDOMKEY", "EVAL return(redis.call('KEYS','*')) 0"] {
+        let reply = wefts[0].client().call(command);
+        assert!(matches!(&reply, Reply::Error(text) if text.contains("other pools share")), "{command}: {reply:?}");
+    }
+    must_find_all(&mut wefts[1].client(), "a neighbour's flush");
     let mut reshard = crate::ops::reshard::begin(wefts[0].folder(), "--to-slots");
     assert!(!reshard.must_exit().success() && reshard.log().contains("several pools share"));
     let mut alone = imported(&shards, &pools[..1]).remove(0).begin();

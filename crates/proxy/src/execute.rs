@@ -6,9 +6,11 @@
 //! | `run`, `exec` | [`Executor::run`] starts a plan, and [`Executor::exec`] a transaction |
 //! | `script` | scripts and functions whose keys are at one participant |
 //! | `cross_shard` | commands and scripts that need the values of several participants |
+//! | `cursors` | SSCAN, HSCAN and ZSCAN |
 //! | `noloop`, `notes` | writes that must not invalidate their own client's cache; what a script has published |
 
 pub(crate) mod cross_shard;
+pub(crate) mod cursors;
 mod exec;
 mod noloop;
 pub(crate) mod notes;

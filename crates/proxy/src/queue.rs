@@ -39,6 +39,8 @@ pub(crate) struct Queue {
     pub(crate) placement: u64,
     /// The name of a queued FLUSHDB or FLUSHALL.
     pub(crate) flush: Option<&'static str>,
+    /// A command needs steps of its own before or after the transaction: it has no keys, or it has a cursor.
+    pub(crate) has_side_steps: bool,
     /// What was queued while a client monitored.
     pub(crate) shown: Vec<Shown>,
     /// The EXEC, once it has come with conditions.
@@ -69,6 +71,7 @@ impl Queue {
             proto,
             placement,
             flush: None,
+            has_side_steps: false,
             shown: Vec::new(),
             conditional: None,
         }
@@ -158,7 +161,7 @@ impl Queue {
     pub(crate) fn only_place(&self) -> Option<Place> {
         let first = self.singles().next()?.place;
         let is_plain = |plan: &Plan| matches!(plan, Plan::OneShard(routed) if routed.place == first);
-        (!self.is_aborted && self.plans.iter().all(is_plain)).then_some(first)
+        (!self.is_aborted && !self.has_side_steps && self.plans.iter().all(is_plain)).then_some(first)
     }
 
     /// The length of the replies to MULTI and to all queued commands together.

@@ -106,6 +106,8 @@ pub struct Moves {
     pub switches: u64,
     /// Shards may have copies of each other's keys.
     pub has_copies: bool,
+    /// A digest of the goal of the reshard that is under way. All proxies have the same one.
+    pub reshard: u64,
     /// What must not begin now.
     pub hold: Option<Hold>,
     /// A migration may have taken all keys elsewhere.

@@ -1,9 +1,12 @@
 //! Commands about all keys of a database. They name no keys whose locks they could check, so each finds its place between transactions
 //! in another way.
 
+pub(super) mod by_slot;
+mod claim;
 pub(super) mod flush;
 pub(super) mod listing;
 mod owners;
+pub mod scan;
 pub(super) mod settle;
 pub(super) mod swap;
 
@@ -12,6 +15,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use weft_redis::resp::error_reply;
+use weft_routing::slot_map::ShardId;
 
 use crate::outcome::ExecError;
 use crate::shards::Shards;
@@ -27,9 +32,10 @@ pub struct Keyspace {
     flushes: Questions<flush::Order, Result<Vec<Bytes>, ExecError>>,
     /// The waits for prepared transactions, and the counts of keys.
     settlings: ByDatabase<()>,
-    counts: ByDatabase<Rc<[settle::Count]>>,
+    estimates: ByDatabase<Rc<[settle::Count]>>,
+    counts: ByDatabase<Option<Rc<[settle::Count]>>>,
     /// Which slots the nodes have.
-    claims: Questions<(), Result<Vec<Bytes>, ExecError>>,
+    claims: Questions<ShardId, Result<claim::Claim, ExecError>>,
 }
 
 /// Questions about one database, or about all.
@@ -43,8 +49,20 @@ impl Keyspace {
             next_flush: Cell::new(Instant::now()),
             flushes: Questions::default(),
             settlings: Questions::default(),
+            estimates: Questions::default(),
             counts: Questions::default(),
             claims: Questions::default(),
         }
+    }
+
+    /// Refuses the command `name`, which is about all keys, if other twemproxy pools share the servers. No rule tells whose a key is.
+    ///
+    /// # Errors
+    /// [`ExecError::Rejected`] then.
+    pub fn refuse_shared(&self, name: &str) -> Result<(), ExecError> {
+        if self.shards.topology.register().is_some_and(|register| register.layout().is_shared()) {
+            return Err(ExecError::Rejected(error_reply::refused(name, error_reply::SHARED_SERVERS)));
+        }
+        Ok(())
     }
 }

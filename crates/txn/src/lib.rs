@@ -55,7 +55,9 @@ pub mod watch;
 
 pub use engine::{Engine, Transaction};
 pub use keyspace::Keyspace;
+pub use keyspace::by_slot::{Filter, SlotPage};
 pub use keyspace::listing::Listing;
+pub use keyspace::scan;
 pub use one_phase::{Look, guarded_answer, native_replies, native_transaction};
 pub use outcome::{ExecError, Executed, combine_writes};
 pub use protocol::NAMED_MAX;

@@ -12,7 +12,7 @@ use crate::support::Reply;
 use crate::swarm::histories::history::Outcome;
 use crate::swarm::stage::{HeldWire, Restart};
 use crate::swarm::told;
-use crate::swarm::world::Event::{Failover, FullMemory, Migration, Regroup, Reshard, ShardRestarted};
+use crate::swarm::world::Event::{Failover, FullMemory, Migration, Regroup, Reshard};
 use crate::swarm::world::Feature::{Cluster, Eviction, Mixed, TinyLimits, TinyTimeouts, With};
 use crate::swarm::world::World;
 
@@ -64,11 +64,6 @@ impl Circumstances<'_> {
             "UNBLOCKED" | "NOGROUP" => command.wait().is_some() && text.contains("no longer exists"),
             _ => false,
         }
-    }
-
-    /// "Commands for all shards", and "When a shard's server changes" in `docs/reference/failures.md`.
-    pub(super) fn may_miss(&self, key: &[u8], is_scan: bool) -> bool {
-        self.moved.contains(&Slot::of(key)) || is_scan && self.world.has_any(&[With(ShardRestarted), With(Failover)])
     }
 
     /// Whether a shard may count as unhealthy at `time`, because its wire has held bytes back for so long.

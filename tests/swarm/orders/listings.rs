@@ -24,18 +24,17 @@ pub(super) fn write_bystanders(stage: &Stage<'_>) -> Vec<Vec<u8>> {
 /// Checks that no listing shows weft's own keys or misses a bystander, and that DBSIZE is exact when nothing changes.
 pub(super) fn check(record: &Record, known: &Circumstances<'_>, stage: &Stage<'_>, rig: &Rig<'_>, is_certain: bool) -> Result<(), Finding> {
     let wrong = |gist: &str, evidence: String| Err(Finding::new(Kind::Unexplained, gist, evidence));
-    let staying: Vec<&Vec<u8>> =
-        record.bystanders.iter().filter(|key| record.flushes.is_empty() && !known.moved.contains(&Slot::of(key))).collect();
+    let staying: Vec<&Vec<u8>> = record.bystanders.iter().filter(|_| record.flushes.is_empty()).collect();
     // `docs/reference/differences.md` lets DBSIZE be wrong by some records after such a move.
     let counts_exactly = !known.world.has(With(MoveByKeys));
     for request in record.plays.iter().flat_map(|(_, requests)| requests) {
         let when = format!("from {:.3?} to {:.3?}, through weft {}", request.invoked, request.completed, request.weft_index);
         match (&request.what, &request.reply) {
-            (What::List { is_scan }, Some(Reply::Array(names))) => {
+            (What::List { .. }, Some(Reply::Array(names))) => {
                 if let Some(own) = names.iter().filter_map(Reply::text).find(|name| name.starts_with("__weft:")) {
                     return wrong("a listing shows a key of weft's", format!("{own}, {when}"));
                 }
-                let is_missed = |key: &&&Vec<u8>| !known.may_miss(key, *is_scan) && !names.contains(&Reply::Bulk(key.to_vec()));
+                let is_missed = |key: &&&Vec<u8>| !names.contains(&Reply::Bulk(key.to_vec()));
                 if let Some(key) = staying.iter().find(is_missed) {
                     return wrong("a listing misses a key", format!("{} of slot {}, {when}", key.escape_ascii(), Slot::of(key)));
                 }

@@ -99,7 +99,7 @@ impl<'a> Case<'a> {
                     }
                 }
                 (What::Exec(commands, watches), _) => case.add_transaction(step, commands, watches),
-                (What::List { is_scan }, Some(Reply::Array(names))) => case.add_listing(&step, names, *is_scan),
+                (What::List { .. }, Some(Reply::Array(names))) => case.add_listing(&step, names),
                 (What::Flush, reply) if reply.as_ref().is_none_or(|reply| *reply == Reply::ok()) => case.add_flush(&step),
                 (What::Count, Some(Reply::Integer(_))) | (_, None) => {}
                 // No plain server gives such a reply.
@@ -227,13 +227,11 @@ impl<'a> Case<'a> {
     }
 
     /// A listing sees each key at some moment of its own.
-    fn add_listing(&mut self, step: &Step, names: &[Reply], is_scan: bool) {
+    fn add_listing(&mut self, step: &Step, names: &[Reply]) {
         for (key, name) in self.program.keys.iter().enumerate() {
             let is_listed = names.iter().any(|listed| matches!(listed, Reply::Bulk(listed) if listed == name));
-            if is_listed || !self.known.may_miss(name, is_scan) {
-                let (commands, reply) = (vec![Command::of(&format!("EXISTS _{key}"))], Some(i64::from(is_listed).into()));
-                self.add(Step { commands, reply, ..step.clone() });
-            }
+            let (commands, reply) = (vec![Command::of(&format!("EXISTS _{key}"))], Some(i64::from(is_listed).into()));
+            self.add(Step { commands, reply, ..step.clone() });
         }
     }
 

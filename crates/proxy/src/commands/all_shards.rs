@@ -16,13 +16,14 @@
 //! | a shard answers an error | that error; others may have run the command |
 //! | a shard cannot be reached | `UNAVAILABLE … other shards may have carried the command out`; SCRIPT LOAD and EXISTS leave it out |
 //! | an earlier transaction does not finish | `LOCKWAIT` |
+//! | a flush or a listing cannot cover each key: a node has failed, or slots keep moving | `UNAVAILABLE` |
+//! | other twemproxy pools share the servers | flushes and listings are refused |
 //!
-//! All of these commands can be repeated. Between MULTI and EXEC, those that change data or wait are refused. The others are answered when
-//! the queued commands have run.
+//! All of these commands can be repeated. Between MULTI and EXEC, those that change data or wait are refused. The others are answered before
+//! or after the queued commands (`crates/proxy/src/session/exclusive/listings.rs`).
 
 mod acknowledge;
 pub(crate) mod config;
-mod cursor;
 mod keyspace;
 mod persistence;
 
@@ -31,7 +32,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_metrics::Metrics;
-use weft_redis::command::{Flags, Handling, Survey};
+use weft_redis::command::{Flags, Handling};
 use weft_redis::resp::{Proto, Request, error_reply};
 use weft_routing::plan::Pending;
 use weft_routing::route;
@@ -60,27 +61,20 @@ pub(crate) struct AllShardsCommands {
 
 impl AllShardsCommands {
     /// Runs a command for `client`, and returns the reply. WAIT waits for the client's `writes`.
-    pub(crate) async fn run(
-        &self,
-        Pending { spec, request }: &Pending,
-        client: &ClientState,
-        writes: &mut Writes,
-    ) -> Result<Bytes, ExecError> {
+    pub(crate) async fn run(&self, pending: &Pending, client: &ClientState, writes: &mut Writes) -> Result<Bytes, ExecError> {
         let Engine { shards, keyspace, .. } = &*self.engine;
+        let Pending { spec, request } = pending;
         let db = client.profile.db;
         let proto = client.proto();
-        if let Handling::Keyspace(survey) = spec.handling {
-            // KEYS and the first page of SCAN need a map with all nodes of a cluster. The commands that count check that themselves.
-            let lists = survey == Survey::Names || survey == Survey::Scan && request.arg(1) == b"0";
-            let commands = KeyspaceCommands { engine: &self.engine, db, proto };
-            let ask = || commands.survey(survey, request);
-            return if lists { keyspace.between_handovers(ask).await } else { ask().await };
+        if matches!(spec.handling, Handling::Keyspace(_)) {
+            return self.look(pending, db, proto).await;
         }
         // The shared connection to each shard copies the request.
         if !needs_own_conn([request]) {
             room::afford(request.bytes().len() * shards.upstreams.map().shards().len()).await?;
         }
         if matches!(spec.name, "flushall" | "flushdb" | "swapdb") {
+            keyspace.refuse_shared(spec.name)?;
             self.blocking.wait_for_first_reads().await;
         }
         let replies = match spec.name {
@@ -104,6 +98,18 @@ impl AllShardsCommands {
             Err(error @ (ExecError::Refused(_) | ExecError::Rejected(_) | ExecError::LockWait)) => Err(error),
             Err(_) => error(&errors::naming(error_reply::NOT_EVERYWHERE, &shards.upstreams.failing())),
         }
+    }
+
+    /// Runs a listing of database `db`, or SCRIPT EXISTS. These depend on nothing else of their client.
+    pub(crate) async fn look(&self, Pending { spec, request }: &Pending, db: u32, proto: Proto) -> Result<Bytes, ExecError> {
+        if let Handling::Keyspace(survey) = spec.handling {
+            self.engine.keyspace.refuse_shared(spec.name)?;
+            return KeyspaceCommands { engine: &self.engine, db, proto }.survey(survey, request).await;
+        }
+        let replies = self.scripts.command(spec, request, proto).await?;
+        let mut out = Vec::new();
+        route::merge(persistence::response_policy(spec), &replies, &mut out, proto);
+        Ok(out.into())
     }
 
     /// The reply to SWAPDB. If an argument is not a number, the server says so itself.

@@ -136,7 +136,7 @@ impl InfoCommand {
 pub(crate) fn is_counted(spec: &CommandSpec) -> bool {
     match spec.handling {
         Handling::Learnt(_) => false,
-        Handling::Keyed | Handling::Split(_) | Handling::Move => spec.flags.contains(Flags::BLOCKING),
+        Handling::Keyed | Handling::Cursor | Handling::Split(_) | Handling::Move => spec.flags.contains(Flags::BLOCKING),
         _ => true,
     }
 }

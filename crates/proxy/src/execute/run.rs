@@ -6,13 +6,14 @@
 use std::pin::{Pin, pin};
 
 use bytes::Bytes;
+use weft_redis::command::Handling;
 use weft_redis::resp::{ServerError, is_error};
 use weft_routing::plan::{Pending, Plan, Way};
 use weft_routing::route::{self, Routed};
 use weft_shards::upstream::give_way_after;
 use weft_txn::{Condition, ExecError, Executed, Transaction, single};
 
-use super::Executor;
+use super::{Executor, cursors};
 use crate::paused::{self, or_detour};
 use crate::tracking::sets_expiry;
 
@@ -53,6 +54,9 @@ impl Executor {
         let mut plans = work.plans;
         let reply = match work.plans {
             [Plan::OneShard(call)] if call.is_script() => Box::pin(self.script(call.clone())).await,
+            [Plan::OneShard(scan)] if matches!(scan.spec.handling, Handling::Cursor) => {
+                Box::pin(cursors::page(&services.engine.keyspace, scan, async |scan| self.read_one(scan).await)).await
+            }
             [Plan::Copies(command)] => Box::pin(self.compute(command.clone().into())).await,
             [Plan::Move(command)] => Box::pin(blocking.writing(&mut plans, async |_| services.transfer(command, *proto).await)).await,
             [Plan::Sort(way, command)] => {
@@ -64,6 +68,16 @@ impl Executor {
             _ => return blocking.writing(&mut plans, async |_| self.run_in_engine(work).await).await,
         };
         Ok(Executed::Replies(vec![reply?]))
+    }
+
+    /// Runs the `read` of one key exclusively.
+    async fn read_one(&self, read: Routed) -> Result<Bytes, ExecError> {
+        let plan = Plan::OneShard(read);
+        let work = Work { way: Way::OneShard, plans: &[&plan], is_scheduled: false };
+        match self.read_despite_pause(work.plans, false, pin!(self.run_in_engine(work))).await? {
+            Executed::Replies(mut replies) => replies.pop().ok_or(ExecError::Unreachable),
+            Executed::WatchBroken => Err(ExecError::Unreachable),
+        }
     }
 
     /// Hands commands that participants run by themselves to the engine.

@@ -81,12 +81,12 @@ impl Session {
     }
 
     fn plan_and_start(&mut self, pending: Pending) -> Dispatched {
-        if matches!(pending.spec.handling, Handling::Transaction) {
+        if matches!(pending.spec.handling, Handling::Transaction | Handling::Cursor) {
             if self.transaction.answer(&mut self.client, pending.spec) {
                 return Dispatched::Started;
             }
-            // WATCH leases connections.
-            if pending.spec.name == "watch" {
+            // WATCH leases connections, and a cursor has to be checked against its server.
+            if pending.spec.name == "watch" || matches!(pending.spec.handling, Handling::Cursor) {
                 return self.exclusive_or_wait(pending, Obstacle::NeedsSession);
             }
         }

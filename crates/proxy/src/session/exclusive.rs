@@ -5,6 +5,7 @@
 
 mod exec;
 mod keyless;
+mod listings;
 
 use std::pin::Pin;
 use std::rc::Rc;

@@ -2,7 +2,8 @@
 //!
 //! The queue holds what Redis would hold. A command over several participants is queued in parts, one for each participant, and the replies
 //! are merged again. weft answers some commands itself (PING, SELECT, CLIENT …), or asks all shards (KEYS, DBSIZE …). These run when EXEC
-//! comes, with their reply in its place. A queued SELECT takes effect on the routing of the commands after it.
+//! comes, before or after the others, with their reply in its place.
+//! A queued SELECT takes effect on the routing of the commands after it.
 //! FLUSHDB and FLUSHALL are queued only in transactions that neither name nor watch keys: together they would not be atomic.
 //!
 //! EXEC gets a route like any other request. That route [takes the queue](Transaction::take_queue), and runs it.
@@ -245,8 +246,10 @@ fn admit_to_queue(client: &Client, queue: &mut Queue, pending: Pending, is_watch
     if let Some(text) = client.denied_patterns(spec, request, queue.db) {
         return Ok(Plan::error(text));
     }
-    if matches!(spec.handling, Handling::Learnt(Scope::Keys)) && spec.flags.contains(Flags::NOSCRIPT) {
-        return Err(error_reply::learnt_in_multi(spec.name));
+    match spec.handling {
+        Handling::Learnt(Scope::Keys) if spec.flags.contains(Flags::NOSCRIPT) => return Err(error_reply::learnt_in_multi(spec.name)),
+        Handling::Cursor => queue.has_side_steps = true,
+        _ => {}
     }
     let plan = plan_queued(client, pending, queue.db)?;
     if plan.db().is_none() {
@@ -269,6 +272,7 @@ fn plan_queued(client: &Client, pending: Pending, db: u32) -> Result<Plan, Strin
 /// Checks that a command without keys can be part of the transaction, and notes what it changes for the commands after it.
 fn admit_keyless(client: &Client, queue: &mut Queue, plan: Plan, is_watching: bool) -> Result<Plan, String> {
     let Some((spec, request)) = plan.request() else { return Ok(plan) };
+    queue.has_side_steps = true;
     match spec.name {
         // By itself a flush is as atomic as outside of a transaction.
         "flushall" | "flushdb" if !is_watching && !queue.names_keys() => queue.flush = Some(spec.name),

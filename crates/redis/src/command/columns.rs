@@ -13,6 +13,8 @@ use crate::resp::{Proto, Request, error_reply, is_option};
 pub enum Handling {
     /// Goes to the participant that has its keys; they must all be in one.
     Keyed,
+    /// Like `Keyed`, with a cursor that is valid at only one server.
+    Cursor,
     /// Works on keys of several participants.
     Split(SplitKind),
     /// Takes an element from one key and adds it to another, which may be at another participant.
@@ -245,6 +247,7 @@ pub(super) const HANDLING: &[(Handling, &[&str])] = &[
     (Handling::Local, &["client|kill", "client|pause", "client|unpause"]),
     (Handling::AnyShard, &["lolwut", "pfselftest", "command|docs", "command|help", "client|help"]),
     (Handling::AnyShard, &["object", "object|help", "xgroup", "xgroup|help", "xinfo", "xinfo|help", "memory", "memory|help"]),
+    (Handling::Cursor, &["hscan", "sscan", "zscan"]),
     (Handling::Move, &["lmove", "rpoplpush"]),
     (Handling::Blocking, &["blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"]),
     (Handling::PubSub, &["publish", "subscribe", "unsubscribe", "psubscribe", "punsubscribe", "spublish", "ssubscribe", "sunsubscribe"]),
@@ -380,7 +383,7 @@ mod tests {
     fn no_script_is_asked_to_run_what_scripts_may_not() {
         for spec in all().filter(|spec| spec.script_reply != ScriptReply::Native) {
             assert!(!spec.flags.intersects(Flags::NOSCRIPT | Flags::BLOCKING), "{}", spec.name);
-            assert!(matches!(spec.handling, Handling::Keyed | Handling::Move | Handling::Split(_)), "{}", spec.name);
+            assert!(matches!(spec.handling, Handling::Keyed | Handling::Cursor | Handling::Move | Handling::Split(_)), "{}", spec.name);
         }
     }
 

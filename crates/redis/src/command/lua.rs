@@ -33,10 +33,11 @@ pub fn lua_rules() -> String {
 }
 
 /// A command whose first arguments are its keys, as a list of Lua values: the index of its last key in Lua, or 0 if all arguments are keys.
-/// For a write, its name and its [row](Touch::lua_values) follow. `None` for any other command, and for one that draws by chance.
+/// For a write, its name and its [row](Touch::lua_values) follow. `None` for any other command, and for one that draws by chance
+/// or has a cursor.
 pub fn lua_description(spec: &CommandSpec) -> Option<String> {
     let last = match rule(spec).trim_start_matches('~') {
-        _ if DRAWING.contains(&spec.name) => return None,
+        _ if DRAWING.contains(&spec.name) || spec.handling == Handling::Cursor => return None,
         "r1,0,1" => 2,
         "r1,0,1r2,0,1" => 3,
         "r1,-1,1" => 0,
@@ -99,7 +100,7 @@ pub(super) fn rule(spec: &CommandSpec) -> String {
         _ if matches!(spec.name, "publish" | "spublish") => "M",
         Handling::Keyspace(_) => "V",
         Handling::Keyed | Handling::Split(_) | Handling::Move | Handling::Blocking if spec.key_rule != KeyRule::Move => "",
-        Handling::Learnt(Scope::Keys) => "",
+        Handling::Cursor | Handling::Learnt(Scope::Keys) => "",
         _ if spec.flags.contains(Flags::NOSCRIPT) || spec.handling == Handling::AnyShard || HARMLESS.contains(&spec.name) => "-",
         Handling::Disabled(_) => "!",
         _ if spec.is_write() || spec.keys.iter().any(|key_spec| !key_spec.flags.contains(KeyFlags::NOT_KEY)) => "!",

@@ -152,6 +152,7 @@ impl Analysis {
         }
         for call in &self.dynamic_calls {
             let Some(spec) = call.resolve(keys, args)? else { continue };
+            refuse_cursor(spec)?;
             for name in call.words.keys(spec)?.into_iter().filter(|name| !is_declared(name)) {
                 fill_in(name, false, keys, args, &mut names)?;
             }
@@ -294,6 +295,7 @@ impl Analysis {
             }
         }
         let Ok(names) = &mut self.names else { return Ok(()) };
+        refuse_cursor(spec)?;
         let certain = if *is_unconditional && call.words.at(0).all().len() == 1 { words.certain_keys(spec) } else { Vec::new() };
         for name in words.keys(spec)?.into_iter().filter(|name| !is_declared(name)) {
             let is_certain = certain.iter().take(TEMPLATES_MAX).any(|other| *other == name);
@@ -322,6 +324,11 @@ impl Analysis {
         self.dynamic_calls.push(DynamicCall { command: name.pieces, words: Words::of(words) });
         Ok(())
     }
+}
+
+/// A script with a cursor needs the sandbox, which checks that against the server.
+fn refuse_cursor(spec: &CommandSpec) -> Result<(), Unproven> {
+    if spec.handling == Handling::Cursor { Err(Unproven::Cursor(spec.name)) } else { Ok(()) }
 }
 
 impl DynamicCall {

@@ -290,6 +290,12 @@ pub const MESSAGE_LOST: &str = "a script has run, but a message that it has publ
 pub const NOSCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 /// A command for all shards got no reply from one of them. All such commands may be repeated.
 pub const NOT_EVERYWHERE: &str = "UNAVAILABLE a shard cannot be reached; other shards may have carried the command out";
+/// A flush or a listing cannot cover each key exactly once. Nothing was applied.
+pub const SLOTS_MOVE: &str = "UNAVAILABLE the cluster is moving slots, or its nodes do not agree on them; try again when it has settled";
+/// The same because the cluster serves without one of its primaries.
+pub const MISSING_NODE: &str = "UNAVAILABLE some slots of the cluster have no reachable node, so the command would not cover all keys";
+/// Why a flush or a listing is [`refused`] with `shared: true`.
+pub const SHARED_SERVERS: &str = "other pools share the servers, and their keys cannot be told from this pool's";
 /// A shard's SCAN position does not fit into the cursor next to the number of the shard.
 pub const CURSOR_TOO_WIDE: &str = "ERR a shard's SCAN cursor is too large for weft";
 /// A command over several shards would replace or move a time series whose DUMP is not all of it. Nothing was applied.
@@ -407,6 +413,11 @@ pub fn learnt_in_multi(name: &str) -> String {
 /// A command that changes all shards, queued after MULTI.
 pub fn everywhere_in_multi(name: &str) -> String {
     format!("ERR '{name}' inside a transaction is refused by weft: it would not be atomic over all shards")
+}
+
+/// A command about all keys, queued between two writes.
+pub fn listing_between_writes(name: &str) -> String {
+    format!("ERR '{name}' between the writes of a transaction is refused by weft: queue it before the first or after the last")
 }
 
 /// A FLUSHALL or FLUSHDB in a transaction that also has commands with keys, or watches keys.

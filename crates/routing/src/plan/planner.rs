@@ -47,7 +47,7 @@ impl Planner<'_> {
             // Inside a transaction no command waits.
             Handling::Keyed => self.is_queued || !command::may_wait(pending.spec, &pending.request),
             Handling::Blocking => self.is_queued,
-            Handling::Split(_) | Handling::Move | Handling::Script | Handling::Learnt(Scope::Keys) => true,
+            Handling::Cursor | Handling::Split(_) | Handling::Move | Handling::Script | Handling::Learnt(Scope::Keys) => true,
             _ => false,
         };
         if runs_at_its_keys { self.by_keys(pending) } else { self.by_command(pending) }
@@ -59,7 +59,9 @@ impl Planner<'_> {
         let spec = pending.spec;
         match spec.handling {
             Handling::Keyed | Handling::Blocking => Ok(Plan::Blocking(pending)),
-            Handling::Split(_) | Handling::Move | Handling::Script | Handling::Learnt(Scope::Keys) => unreachable!("its keys decide"),
+            Handling::Cursor | Handling::Split(_) | Handling::Move | Handling::Script | Handling::Learnt(Scope::Keys) => {
+                unreachable!("its keys decide")
+            }
             Handling::Transaction if spec.name == "watch" => self.watch(pending),
             Handling::Transaction if spec.name == "exec" => Ok(Plan::Exec(pending)),
             Handling::Transaction | Handling::Local | Handling::PubSub => Ok(Plan::Proxy(pending)),

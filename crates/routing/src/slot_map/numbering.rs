@@ -16,6 +16,8 @@ use crate::slot_map::{ShardId, SlotMap};
 pub struct ScanOrder {
     /// A digest of these IDs, of 48 bits.
     pub digest: u64,
+    /// A digest of these IDs and of their slots.
+    pub slots_digest: u64,
     /// The shards.
     pub shards: Box<[ShardId]>,
 }
@@ -31,11 +33,14 @@ pub(super) fn numbers(map: &SlotMap, before: &SlotMap) -> Vec<ShardId> {
     numbers.into_iter().filter_map(|number| number.or_else(|| free.next())).collect()
 }
 
-/// The scan order of `map`. Its digest is part of cursors, so it must be the same in every build.
+/// The scan order of `map`. Its digests are part of cursors, so they must be the same in every build.
 pub(super) fn scan_order(map: &SlotMap) -> ScanOrder {
     let by_name: BTreeMap<&str, ShardId> = map.shards().iter().map(|shard| shard.name.as_str()).zip(map.ids()).collect();
     let names: Vec<&str> = by_name.keys().copied().collect();
-    ScanOrder { digest: digest(&names.join(" ")), shards: by_name.into_values().collect() }
+    let ranges = by_name.values().flat_map(|id| map.ranges(*id).into_iter().map(move |range| (*id, range)));
+    let owned = ranges.filter_map(|(id, range)| Some(format!(" {}:{}-{}", map.shard(id)?.name, range.start(), range.end())));
+    let slots_digest = digest(&(names.join(" ") + &String::from_iter(owned)));
+    ScanOrder { digest: digest(&names.join(" ")), slots_digest, shards: by_name.into_values().collect() }
 }
 
 #[cfg(test)]

@@ -6,12 +6,13 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use weft_redis::command::{self, Access, KeyRef, ValueType};
+use weft_redis::command::{self, Access, Handling, KeyRef, Keys, ValueType};
 use weft_redis::dump;
 use weft_redis::resp::{Proto, Request, ServerError, Value};
 use weft_routing::route::Routed;
 use weft_shards::upstream::{give_way, reply_room};
 use weft_txn::hold::Hold;
+use weft_txn::protocol::linker::{Linker, SCANS};
 use weft_txn::protocol::{Script, internal_keys};
 use weft_txn::{ExecError, KEYS_PER_CONNECTION, is_watchable};
 
@@ -79,11 +80,23 @@ fn reads(group: &[&mut Item], wants: &Wants, script: [&'static str; 2]) -> Resul
     let mut reads = vec![Routed::new(spec, Request::new(&words), group[0].place, keys)];
     for item in group {
         for question in unanswered(item, wants.of(item)) {
-            reads.push(on_key(item, Request::new(&question.words))?);
+            reads.push(ask(item, question)?);
         }
         reads.push(read_expiry(item)?);
     }
     Ok(reads)
+}
+
+/// The command that answers `question` about `item`. A scan goes through a script that checks and tags its cursor.
+fn ask(item: &Item, question: &Question) -> Result<Routed, ExecError> {
+    let read = on_key(item, Request::new(&question.words))?;
+    if read.spec.handling != Handling::Cursor {
+        return Ok(read);
+    }
+    let head = [&b"EVAL"[..], PAGE.as_bytes(), b"1", &item.key, internal_keys::PREFIX];
+    let words = Vec::from_iter(head.into_iter().chain(read.request.args_from(0)));
+    let spec = command::named(b"dump").ok_or(ExecError::Unreachable)?;
+    Ok(Routed::new(spec, Request::new(&words), item.place, Keys::inline([KeyRef { index: 3, access: Access::Read }])))
 }
 
 fn read_expiry(item: &Item) -> Result<Routed, ExecError> {
@@ -166,6 +179,8 @@ pub(crate) const SMALL_BYTES_DEFAULT: i64 = 8 * 1024;
 
 static SMALL_BYTES: LazyLock<i64> =
     LazyLock::new(|| std::env::var("WEFT_SMALL_BYTES").ok().and_then(|bytes| bytes.parse().ok()).unwrap_or(SMALL_BYTES_DEFAULT));
+
+static PAGE: LazyLock<String> = LazyLock::new(|| format!("#!lua flags=no-writes\n{}", Linker::new([SCANS]).link(include_str!("page.lua"))));
 
 /// The DUMP that stands in for an opaque value.
 static EMPTY_STRING: LazyLock<Bytes> = LazyLock::new(|| dump::of_string(b""));

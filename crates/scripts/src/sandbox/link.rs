@@ -6,7 +6,7 @@ use weft_redis::command::{self, Touch, Writes};
 use weft_redis::resp::error_reply::{self, acl};
 use weft_routing::slot_map::Mode;
 use weft_settings::affinity::Affinity;
-use weft_txn::protocol::linker::{Linker, MEMBERS};
+use weft_txn::protocol::linker::{Linker, MEMBERS, SCANS};
 use weft_txn::protocol::lua_text::code;
 
 /// Which keys a script may use. Each has a module in `lua/scope/`.
@@ -134,6 +134,7 @@ const LIBRARIES: &[&str] = &[
     include_str!("lua/lib/random.lua"),
     include_str!("lua/lib/replication.lua"),
     include_str!("lua/lib/rules.lua"),
+    SCANS,
     include_str!("lua/lib/search.lua"),
     include_str!("lua/lib/shard.lua"),
     include_str!("lua/lib/undo.lua"),

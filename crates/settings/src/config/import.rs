@@ -216,5 +216,5 @@ fn quoted(text: &str) -> String {
 }
 
 const SHARED: &str =
-    "    # Other pools share servers with this one, so their servers are listed too. FLUSHDB, FLUSHALL and SCAN reach all of them.
+    "    # Other pools share servers with this one, so their servers are listed too. Flushes and listings are refused.
     shared: true";

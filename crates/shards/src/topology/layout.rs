@@ -213,6 +213,13 @@ impl Layout {
         self.reshard.as_ref()?.step.as_ref()
     }
 
+    /// A digest of the reshard's goal, which its steps do not change; 0 without one. It is part of the cursors of scans.
+    pub fn reshard_digest(&self) -> u64 {
+        let Some(reshard) = &self.reshard else { return 0 };
+        let goals = Vec::from_iter(self.members.iter().map(|member| (member.id, &member.name, ranges_text(&member.goal))));
+        digest(&serde_json::json!([goals, reshard.slots, reshard.affinity]).to_string())
+    }
+
     /// See [`Reshard::mover`] and [`Migration::mover`].
     pub fn mover(&self) -> u64 {
         self.reshard.as_ref().map(|reshard| reshard.mover).or(self.migration.as_ref().map(|migration| migration.mover)).unwrap_or(0)

@@ -26,11 +26,13 @@
 //! | a shard is unreachable, or refuses | the flush releases the flush locks of the others, and the client is told |
 //! | a shard lacks its flush locks: it has restarted, or its cluster was down | no shard flushes, and the flush begins again |
 //! | the lease was over when a shard was to flush | the flush repeats everything until all shards have flushed |
+//! | a slot moves key by key, so that it cannot be closed | the flush waits for three seconds, and is then refused |
+//! | the cluster serves without a failed node | the flush is refused |
 //! | a slot has moved, before the flush or during it | the flush waits for the new map, or [repeats everything](Keyspace::again_after_moves) |
 //!
 //! Plain commands and snapshots check no flush lock: between the flushes of two shards they may see one of them empty and the other not. A
 //! weft version that knows no flush locks prepares all the same. While such a proxy serves the shards, a flush may still delete a part of
-//! its transactions. Slots are not closed while they move key by key.
+//! its transactions.
 
 use std::cell::Cell;
 use std::time::Duration;

@@ -14,11 +14,12 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_redis::command::{self, Access, KeyRef, Keys};
 use weft_redis::glob;
-use weft_redis::resp::{Proto, Request, Value, elements, is_option};
+use weft_redis::resp::{Proto, Request, Value, elements};
 use weft_routing::route::{Place, Routed, is_error, is_internal};
 use weft_routing::slot_map::{Mode, ShardId};
 
 use super::Keyspace;
+use super::scan::option;
 use crate::outcome::ExecError;
 use crate::protocol::Script;
 use crate::single;
@@ -100,12 +101,6 @@ impl Keyspace {
 pub(super) fn names_in(absent: &Bytes) -> Vec<Bytes> {
     let Ok(Value::Array(names)) = Value::parse(absent) else { return Vec::new() };
     names.iter().filter_map(Value::text).filter(|name| !is_internal(name)).cloned().collect()
-}
-
-/// The value of SCAN's option `name`. As at a server, the last one counts.
-fn option<'a>(request: &'a Request, name: &[u8]) -> Option<&'a [u8]> {
-    let at = (3..request.argc()).step_by(2).rfind(|at| is_option(request.arg(at - 1), name))?;
-    Some(request.arg(at))
 }
 
 /// A node of a cluster finds its locks by a search through all of its keys. With more keys, that would slow a whole SCAN down too much.

@@ -25,7 +25,9 @@ use weft_redis::resp::{Info, Proto, Request, Value, elements, is_error};
 use weft_routing::route::is_hidden;
 use weft_routing::slot_map::ShardId;
 
+use super::by_slot::Filter;
 use super::listing::names_in;
+use super::owners::slots_move;
 use super::{ByDatabase, Keyspace};
 use crate::one_phase;
 use crate::outcome::ExecError;
@@ -40,6 +42,15 @@ pub(super) struct Count {
     text: String,
     /// The keys that were [locked and absent](super::listing).
     absent: Vec<Bytes>,
+}
+
+/// A shard's count, and the transactions that were prepared there.
+type Counted = (Count, Vec<Standing>);
+
+impl Count {
+    fn present(&self, db: u32) -> i64 {
+        Info::new(&self.text).databases().find(|(other, _)| *other == db).map_or(0, |(_, size)| size)
+    }
 }
 
 impl Keyspace {
@@ -66,30 +77,61 @@ impl Keyspace {
     }
 
     /// INFO's keyspace section of each shard, without internal keys, for database `db` or for all. Transactions that were prepared before
-    /// are finished by then.
+    /// are finished by then. While slots move, it is an [estimate](Self::estimate).
     ///
     /// # Errors
     /// As [`settle`](Self::settle).
     pub async fn keyspaces(&self, db: Option<u32>) -> Result<Rc<[String]>, ExecError> {
-        Ok(self.count(db).await?.iter().map(|count| count.text.clone()).collect())
+        Ok(self.estimated_counts(db).await?.iter().map(|count| count.text.clone()).collect())
     }
 
-    /// How many keys each shard has in database `db`. It may wait at locks, so its caller must hold none.
+    /// How many keys each shard has in database `db`, likewise. It may wait at locks, so its caller must hold none.
     ///
     /// # Errors
     /// As [`settle`](Self::settle).
     pub async fn sizes(&self, db: u32) -> Result<Vec<i64>, ExecError> {
-        let counts = self.count(Some(db)).await?;
-        let all = counts.iter().map(async |count| {
-            let present = Info::new(&count.text).databases().find(|(other, _)| *other == db).map_or(0, |(_, size)| size);
-            let returned = self.existing(db, &count.absent, None).await?;
-            Ok(present.saturating_add(returned.len() as i64))
-        });
-        try_join_all(all).await
+        let counts = self.estimated_counts(Some(db)).await?;
+        try_join_all(counts.iter().map(|count| self.size_of(count, db))).await
     }
 
-    async fn count(&self, db: Option<u32>) -> Result<Rc<[Count]>, ExecError> {
-        self.together(&self.counts, db, |deadline| self.keyspaces_by(db, deadline)).await
+    /// The exact number of keys in database `db`. Unless its caller `holds_locks`, it waits for keys that are [absent](super::listing)
+    /// under a lock.
+    ///
+    /// # Errors
+    /// As [`settle`](Self::settle). [`ExecError::Rejected`] if slots are moving, and there are too many keys to list them.
+    pub async fn size(&self, db: u32, holds_locks: bool) -> Result<i64, ExecError> {
+        let count = |deadline| self.counts_by(deadline, async move || self.while_still(|| self.count_each(Some(db))).await);
+        let Some(counts) = self.together(&self.counts, Some(db), count).await? else {
+            return Box::pin(self.size_by_slot(db)).await;
+        };
+        if holds_locks {
+            return Ok(counts.iter().map(|count| count.present(db)).sum());
+        }
+        Ok(try_join_all(counts.iter().map(|count| self.size_of(count, db))).await?.into_iter().sum())
+    }
+
+    async fn size_by_slot(&self, db: u32) -> Result<i64, ExecError> {
+        let stored = self.shards.every_shard(&Request::new(&["DBSIZE"]), db, Proto::Resp2).await?;
+        let number = |reply: &Bytes| if let Ok(Value::Integer(size)) = Value::parse(reply) { size } else { 0 };
+        if stored.iter().map(number).sum::<i64>() > COUNTED_BY_SLOT_MAX {
+            return Err(slots_move());
+        }
+        self.settle(Some(db)).await?;
+        let names = self.names_by_slot(Filter { db, pattern: b"*", kind: b"" }, async |_| Ok(())).await?;
+        Ok(names.len() as i64)
+    }
+
+    async fn size_of(&self, count: &Count, db: u32) -> Result<i64, ExecError> {
+        let returned = self.existing(db, &count.absent, None).await?;
+        Ok(count.present(db).saturating_add(returned.len() as i64))
+    }
+
+    async fn estimated_counts(&self, db: Option<u32>) -> Result<Rc<[Count]>, ExecError> {
+        let count = |deadline| async move {
+            let counts = self.counts_by(deadline, async || self.estimate(|| self.count_each(db)).await.map(Some)).await?;
+            Ok(counts.unwrap_or_default())
+        };
+        self.together(&self.estimates, db, count).await
     }
 
     /// The result of `ask` about `db`, or that of another caller. It gets the deadline for locks.
@@ -109,22 +151,29 @@ impl Keyspace {
         }
     }
 
-    async fn keyspaces_by(&self, db: Option<u32>, deadline: Instant) -> Result<Rc<[Count]>, ExecError> {
-        let ask =
-            || self.between_handovers(async || try_join_all(self.shards.upstreams.map().ids().map(|shard| self.keyspace(shard, db))).await);
-        let (mut keyspaces, standing): (Vec<_>, Vec<_>) = ask().await?.into_iter().unzip();
-        let standing = standing.concat();
+    /// The counts that `ask` gets when the transactions are finished that its first call finds. `None` if it gets none.
+    async fn counts_by(
+        &self,
+        deadline: Instant,
+        ask: impl AsyncFn() -> Result<Option<Vec<Counted>>, ExecError>,
+    ) -> Result<Option<Rc<[Count]>>, ExecError> {
+        let mut counted = ask().await?;
+        let standing = Vec::from_iter(counted.iter().flatten().flat_map(|(_, standing)| standing).cloned());
         if !standing.is_empty() {
             self.outlast(standing, deadline).await?;
             // Later transactions were not answered when this began.
-            keyspaces = ask().await?.into_iter().map(|(count, _)| count).collect();
+            counted = ask().await?;
         }
-        Ok(keyspaces.into())
+        Ok(counted.map(|counted| counted.into_iter().map(|(count, _)| count).collect()))
+    }
+
+    async fn count_each(&self, db: Option<u32>) -> Result<Vec<Counted>, ExecError> {
+        try_join_all(self.shards.upstreams.map().ids().map(|shard| self.keyspace(shard, db))).await
     }
 
     /// INFO's keyspace section of `shard`, and the transactions that are prepared there. The count of a large database includes locks
     /// that neither a record nor the list of holds names. While there may be any, this counts again for a short time.
-    async fn keyspace(&self, shard: ShardId, db: Option<u32>) -> Result<(Count, Vec<Standing>), ExecError> {
+    async fn keyspace(&self, shard: ShardId, db: Option<u32>) -> Result<Counted, ExecError> {
         let Some(ground) = self.shards.ground(shard, db) else { return Ok((Count::default(), Vec::new())) };
         let (end, mut tries) = (Instant::now() + self.shards.config.lease / COUNTINGS_PER_LEASE, 0);
         loop {
@@ -220,6 +269,9 @@ impl Keyspace {
 
 /// Listing more keys would block a server for too long.
 const LISTED_MAX: i64 = 20_000;
+
+/// While slots move, a count has to list the keys. More would take seconds.
+const COUNTED_BY_SLOT_MAX: i64 = 200_000;
 
 /// Counting again goes on for this part of a lease.
 const COUNTINGS_PER_LEASE: u32 = 20;

@@ -114,13 +114,17 @@ pub(super) fn squeezed(code: &str) -> String {
 /// The library for members of a set that expire, which the sandbox links too.
 pub const MEMBERS: &str = include_str!("lua/lib/members.lua");
 
-const LIBRARIES: [&str; 13] = [
+/// The library for the cursors of SSCAN, HSCAN and ZSCAN, which the sandbox links too.
+pub const SCANS: &str = include_str!("lua/lib/scans.lua");
+
+const LIBRARIES: [&str; 14] = [
     include_str!("lua/lib/clock.lua"),
     include_str!("lua/lib/commands.lua"),
     include_str!("lua/lib/conditions.lua"),
     include_str!("lua/lib/expiry.lua"),
     include_str!("lua/lib/locks.lua"),
     MEMBERS,
+    SCANS,
     include_str!("lua/lib/participants.lua"),
     include_str!("lua/lib/parts.lua"),
     include_str!("lua/lib/record.lua"),

@@ -209,7 +209,7 @@ pub fn reply_survives_lua(routed: &Routed, proto: Proto) -> bool {
 
 /// Whether a script can call `routed`, and `native_reply` can undo what Lua does to its reply.
 pub(crate) fn is_reply_restorable(Routed { spec, request, .. }: &Routed) -> bool {
-    matches!(spec.handling, Handling::Keyed | Handling::Split(_))
+    matches!(spec.handling, Handling::Keyed | Handling::Cursor | Handling::Split(_))
         && !spec.flags.intersects(Flags::NOSCRIPT | Flags::BLOCKING)
         && !["bitfield", "sort"].iter().any(|name| spec.name.starts_with(name))
         && fits_script(request)

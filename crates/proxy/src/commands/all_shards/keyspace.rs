@@ -1,15 +1,15 @@
 //! DBSIZE, KEYS, RANDOMKEY and SCAN: all keys of all shards, except weft's own.
 //!
 //! **KEYS and SCAN** remove weft's keys from what the shards answer. So a page of SCAN may be shorter than COUNT, or empty, which also
-//! happens with Redis. SCAN keeps Redis's promise: it returns every key that exists from the start of the scan to its end. Each shard keeps
-//! that promise, and the scan visits every shard. A page that ends a shard with fewer than COUNT keys goes on at the next one, because
-//! clients expect a large COUNT to bring all keys of a small database.
+//! happens with Redis. SCAN keeps Redis's promise: it returns every key that exists from the start of the scan to its end, also while
+//! keys move ([`weft_txn::scan`]). A page that ends a shard with fewer than COUNT keys goes on at the next one, because clients expect a large
+//! COUNT to bring all keys of a small database. While a cluster moves slots, KEYS and DBSIZE list them one by one.
 //!
 //! **DBSIZE and INFO** subtract weft's own keys. Each shard counts these in the same step, by the lock sets and record indexes of its
 //! participants ([`Keyspace::keyspaces`](weft_txn::Keyspace::keyspaces)). The result may include a few of weft's keys in three cases:
 //!
 //! - copies, while `weft reshard` moves the keys of a large database;
-//! - while a slot moves key by key;
+//! - after a slot has moved key by key;
 //! - while a weft version without record indexes serves the same shards.
 //!
 //! **All of these commands** see every transaction that any weft has acknowledged. They wait for the transactions that are prepared when
@@ -18,8 +18,6 @@
 //!
 //! **RANDOMKEY** picks a shard by its size, then a key there. It repeats that while the key is one of weft's own.
 
-use std::collections::HashMap;
-
 use bytes::Bytes;
 use futures::future::try_join_all;
 use weft_redis::command::Survey;
@@ -27,9 +25,9 @@ use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply
 use weft_routing::route;
 use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_scripts::room;
-use weft_txn::{Engine, ExecError, Listing};
+use weft_txn::scan::{Holder, Scan, Step, option};
+use weft_txn::{Engine, ExecError, Filter, Listing};
 
-use super::cursor::{Cursor, Format};
 use super::error;
 use crate::window::written;
 
@@ -38,6 +36,17 @@ pub(super) struct KeyspaceCommands<'a> {
     pub(super) engine: &'a Engine,
     pub(super) db: u32,
     pub(super) proto: Proto,
+}
+
+/// What one SCAN has found so far.
+#[derive(Default)]
+struct Found {
+    /// The frames of the names, each after the position of its shard in the map.
+    names: Vec<(Option<usize>, Bytes)>,
+    /// How many keys count towards COUNT.
+    visited: usize,
+    /// The memory that they take.
+    bytes: usize,
 }
 
 impl KeyspaceCommands<'_> {
@@ -56,16 +65,21 @@ impl KeyspaceCommands<'_> {
     }
 
     async fn db_size(&self) -> Result<Bytes, ExecError> {
-        let sizes = self.sizes().await?;
-        Ok(written(self.proto, |writer| writer.integer(sizes.iter().sum())))
-    }
-
-    /// How many keys each shard has.
-    async fn sizes(&self) -> Result<Vec<i64>, ExecError> {
-        self.engine.keyspace.sizes(self.db).await
+        let size = self.engine.keyspace.size(self.db, false).await?;
+        Ok(written(self.proto, |writer| writer.integer(size)))
     }
 
     async fn names(&self, request: &Request) -> Result<Bytes, ExecError> {
+        let keyspace = &self.engine.keyspace;
+        if let Some(reply) = keyspace.while_still(|| self.names_by_shard(request)).await? {
+            return Ok(reply);
+        }
+        let filter = Filter { db: self.db, pattern: request.arg(1), kind: b"" };
+        let names = keyspace.names_by_slot(filter, async |count| room::afford(2 * count * room::ELEMENT_BYTES).await).await?;
+        Ok(self.write_names(Vec::new(), &Vec::from_iter(self.frames(&names))))
+    }
+
+    async fn names_by_shard(&self, request: &Request) -> Result<Bytes, ExecError> {
         let map = self.engine.shards.upstreams.map();
         let listings = try_join_all(map.ids().map(|shard| self.listing_at(shard, request))).await?;
         let replies = Vec::from_iter(listings.iter().map(|listing| listing.reply.clone()));
@@ -74,7 +88,7 @@ impl KeyspaceCommands<'_> {
         }
         room::afford(room::of_elements(&replies)).await?;
         let mut names: Vec<Bytes> = map.ids().zip(&replies).flat_map(|(shard, reply)| users_own(&map, shard, reply)).collect();
-        names.extend(listings.iter().flat_map(|listing| self.missed_frames(listing)));
+        names.extend(listings.iter().flat_map(|listing| self.frames(&listing.missed)));
         Ok(self.write_names(Vec::new(), &names))
     }
 
@@ -82,15 +96,15 @@ impl KeyspaceCommands<'_> {
         self.engine.keyspace.list(shard, request, self.db, self.proto).await
     }
 
-    fn missed_frames(&self, listing: &Listing) -> impl Iterator<Item = Bytes> {
-        listing.missed.iter().map(|key| written(self.proto, |writer| writer.bulk(key)))
+    fn frames(&self, names: &[Bytes]) -> impl Iterator<Item = Bytes> {
+        names.iter().map(|key| written(self.proto, |writer| writer.bulk(key)))
     }
 
     async fn random_key(&self) -> Result<Bytes, ExecError> {
         let (engine, db, proto) = (&self.engine, self.db, self.proto);
         let request = Request::new(if engine.shards.abilities().keep_to_one_slot() { &["RANDOMKEY"] } else { &["EVAL", RANDOM, "0"][..] });
         for _ in 0..RANDOM_ATTEMPTS_MAX {
-            let sizes = self.sizes().await?;
+            let sizes = engine.keyspace.sizes(db).await?;
             let total: i64 = sizes.iter().sum();
             if total <= 0 {
                 break;
@@ -110,51 +124,60 @@ impl KeyspaceCommands<'_> {
     async fn scan(&self, request: &Request) -> Result<Bytes, ExecError> {
         let given = str::from_utf8(request.arg(1)).ok().and_then(|text| text.parse::<u64>().ok());
         let Some(given) = given else { return error(error_reply::INVALID_CURSOR) };
-        let map = self.engine.shards.upstreams.map();
-        let format = Format::of(&map);
-        let cursor = format.decode(given);
-        if cursor.is_none() && matches!(format, Format::Cluster { .. }) {
-            // The weft that made the cursor may have a newer map. A client that alternates between the two begins again until they agree.
-            self.engine.shards.topology.request_refresh();
-        }
-        let cursor = cursor.unwrap_or_default();
-        let shards = format.shards(&map);
-        if cursor.shard >= shards.len() {
-            return Ok(self.page(0, &[]));
-        }
-        let mut next = cursor;
-        let mut pages = Vec::new();
-        let mut names = HashMap::new();
-        let mut found = 0;
+        let mut scan = self.engine.keyspace.scan(Holder::Client, Some(given).filter(|cursor| *cursor != 0)).await?;
+        let mut found = Found::default();
+        let count = option(request, b"COUNT").and_then(|count| str::from_utf8(count).ok()?.parse().ok()).unwrap_or(10);
         loop {
-            let shard = shards[next.shard];
-            if let Some(visited) = map.shard(shard) {
-                self.engine.shards.counts.add_shard_requests(&visited.name, 1);
-            }
-            let (position, page) = match self.scan_at(shard, next.position, request).await {
-                Ok(found) => found,
+            let cursor = scan.cursor()?;
+            match self.take_step(&mut scan, request, count, &mut found).await {
+                Ok(true) => {}
+                Ok(false) => return Ok(self.page(scan.cursor()?, found)),
                 // The client gets the keys of the earlier shards, and this error with its next call.
-                Err(_) if next != cursor => break,
+                Err(_) if !found.names.is_empty() => return Ok(self.page(cursor, found)),
                 Err(ExecError::Refused(reply)) => return Ok(reply),
                 Err(error) => return Err(error),
-            };
-            pages.push(page.reply.clone());
-            room::afford(room::of_elements(&pages)).await?;
-            let mut of_shard = Vec::from_iter(users_own(&map, shard, &page.reply));
-            of_shard.extend(self.missed_frames(&page));
-            found += of_shard.len();
-            names.insert(shard, of_shard);
-            next = next.advance(position, shards.len());
-            if position != 0 || next == Cursor::default() || found >= count(request) {
-                break;
             }
         }
-        // A page that covers several shards lists them in the same order as KEYS.
-        let names: Vec<Bytes> = map.ids().filter_map(|shard| names.remove(&shard)).flatten().collect();
-        match format.encode(next) {
-            Some(next) => Ok(self.page(next, &names)),
-            None => error(error_reply::CURSOR_TOO_WIDE),
-        }
+    }
+
+    /// Adds the next page of `scan` to `found`. Returns whether the reply is to include a further one.
+    async fn take_step(&self, scan: &mut Scan<'_>, request: &Request, count: usize, found: &mut Found) -> Result<bool, ExecError> {
+        let map = self.engine.shards.upstreams.map();
+        let is_inside_shard = match scan.step() {
+            Step::End => return Ok(false),
+            Step::Slots => {
+                // A server reports what is wrong with the options.
+                if let Some(shard) = map.ids().next().filter(|_| request.arg(1) == b"0" && found.visited == 0) {
+                    self.scan_at(shard, 0, request).await?;
+                }
+                let pattern = option(request, b"MATCH").unwrap_or(b"*");
+                let filter = Filter { db: self.db, pattern, kind: option(request, b"TYPE").unwrap_or_default() };
+                let page = scan.slot_page(filter, count.saturating_sub(found.visited)).await?;
+                found.bytes += page.names.iter().map(|name| 2 * name.len() + room::ELEMENT_BYTES).sum::<usize>();
+                room::afford(found.bytes).await?;
+                found.visited += page.visited;
+                found.names.extend(self.frames(&page.names).map(|name| (None, name)));
+                false
+            }
+            Step::Shard(shard, position) => {
+                if let Some(visited) = map.shard(shard) {
+                    self.engine.shards.counts.add_shard_requests(&visited.name, 1);
+                }
+                let (next, page) = self.scan_at(shard, position, request).await?;
+                if !scan.confirm(shard).await? {
+                    *found = Found::default();
+                    return Ok(true);
+                }
+                found.bytes += room::of_elements(std::slice::from_ref(&page.reply));
+                room::afford(found.bytes).await?;
+                scan.advance(next);
+                let names = users_own(&map, shard, &page.reply).chain(self.frames(&page.missed));
+                found.names.extend(names.map(|name| (map.position(shard), name)));
+                found.visited = found.names.len();
+                next != 0
+            }
+        };
+        Ok(!is_inside_shard && found.visited < count)
     }
 
     /// The next position and the array of names that `shard` answers to the SCAN `request` at `position`.
@@ -173,12 +196,15 @@ impl KeyspaceCommands<'_> {
     }
 
     /// SCAN's reply.
-    fn page(&self, next: u64, names: &[Bytes]) -> Bytes {
+    fn page(&self, next: u64, mut found: Found) -> Bytes {
+        // A page that covers several shards lists them in the same order as KEYS.
+        found.names.sort_by_key(|(shard, _)| *shard);
+        let names = Vec::from_iter(found.names.into_iter().map(|(_, name)| name));
         let mut out = Vec::new();
         let mut writer = ReplyWriter::new(&mut out, self.proto);
         writer.array(2);
         writer.bulk(next.to_string().as_bytes());
-        self.write_names(out, names)
+        self.write_names(out, &names)
     }
 
     fn write_names(&self, mut out: Vec<u8>, names: &[Bytes]) -> Bytes {
@@ -187,12 +213,6 @@ impl KeyspaceCommands<'_> {
         names.iter().for_each(|name| out.extend_from_slice(name));
         out.into()
     }
-}
-
-/// The COUNT of a SCAN that a server has accepted.
-fn count(request: &Request) -> usize {
-    let at = (3..request.argc()).step_by(2).rfind(|at| request.arg(at - 1).eq_ignore_ascii_case(b"COUNT"));
-    at.and_then(|at| std::str::from_utf8(request.arg(at)).ok()?.parse().ok()).unwrap_or(10)
 }
 
 const RANDOM: &str = "#!lua flags=no-writes\n\

@@ -1,127 +1,123 @@
 //! SCAN inside a script that runs on copies: the pages that the sandbox asks for (`crates/scripts/src/sandbox/lua/lib/listing.lua`).
 //!
-//! A scan visits one shard after the other, with their own cursors. A script that takes one page in a call gets one page. A script that
-//! scans in a loop gets many, and sixteen times as many whenever it has used them up. So it takes few runs, and may still stop early.
-//!
-//! # The cursor
-//!
-//! It is [`FIRST_CURSOR`] plus `position * shards + shard`, with a checksum of the shards in ten more bits. Scripts turn cursors into
-//! numbers, which Lua prints with 14 digits, so the wider cursor of a plain SCAN would not do. If the checksum differs, a scan restarts.
+//! A scan goes as a client's does ([`weft_txn::scan`]), with a shorter cursor. A script that takes one page in a call gets one page. A script
+//! that scans in a loop gets many, and sixteen times as many whenever it has used them up. So it takes few runs, and may still stop early.
 //!
 //! Version 0.6.0 lists all names for each page, and its cursor is the digest of the next name. It would take a cursor of this module for the
 //! end of the scan. So if such a proxy may exist when a scan begins, the sandbox gets all names for each page, and answers as 0.6.0 does.
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use weft_redis::resp::{Proto, Request, Value};
-use weft_routing::slot_map::{ShardId, SlotMap};
+use weft_routing::slot_map::ShardId;
 use weft_scripts::room;
-use weft_txn::ExecError;
+use weft_txn::scan::{FIRST_SCRIPT_CURSOR, Holder, Step};
+use weft_txn::{ExecError, Filter};
 
 use super::views::users_own;
 use crate::execute::Services;
 
 /// What a script scans for.
 #[derive(Clone, Copy)]
-pub(super) struct Scan<'a> {
-    pub(super) db: u32,
-    /// The type of the values, unless this is empty.
-    pub(super) kind: &'a [u8],
-    pub(super) pattern: &'a [u8],
+struct Scan<'a> {
+    filter: Filter<'a>,
     /// The names in a page.
-    pub(super) count: usize,
+    count: usize,
 }
 
-/// A scan of a shard pauses when it has found so many names, or has visited so many keys.
+/// A scan pauses when it has found so many names, or has visited so many keys at one shard.
 #[derive(Clone, Copy)]
 struct Budget {
     names: usize,
     visits: usize,
 }
 
-/// Some names of one shard, and its cursor after them.
+/// Some names, and the cursor after them.
 struct Page {
     names: Vec<Bytes>,
     next: u64,
 }
 
 impl Services {
-    /// The pages from `cursor` on, as the sandbox reads them. `round` is 0 for one page, and rises with each view of a loop.
-    pub(super) async fn scan_view(&self, scan: Scan<'_>, cursor: &[u8], round: u32) -> Result<Vec<Bytes>, ExecError> {
-        let map = self.upstreams.map();
-        let order = Order::of(&map);
-        let (first, position) = order.decode(cursor).unwrap_or_default();
+    /// The pages of `count` names from `cursor` on, as the sandbox reads them. `round` is 0 for one page, and rises with each view of a loop.
+    pub(super) async fn scan_view(&self, filter: Filter<'_>, count: usize, cursor: &[u8], round: u32) -> Result<Vec<Bytes>, ExecError> {
         let growth = GROWTH.saturating_pow(round);
         let budget = Budget {
-            names: if round == 0 { scan.count } else { (scan.count / 4).max(GROWTH).saturating_mul(growth) },
-            visits: scan.count.saturating_mul(4).max(VISITS_MIN).saturating_mul(growth),
+            names: if round == 0 { count } else { (count / 4).max(GROWTH).saturating_mul(growth) },
+            visits: count.saturating_mul(4).max(VISITS_MIN).saturating_mul(growth),
         };
-        let pages = self.pages(*order.shards.get(first).ok_or(ExecError::Unreachable)?, scan, position, budget).await?;
-        let found: usize = pages.iter().map(|page| page.names.len()).sum();
-        let mut of_shards = vec![pages];
-        if found < budget.names && has_ended(&of_shards[0]) {
-            let rest = Budget { names: budget.names - found, ..budget };
-            of_shards.extend(try_join_all(order.shards[first + 1..].iter().map(|shard| self.pages(*shard, scan, 0, rest))).await?);
-        }
+        let given = number(cursor).filter(|cursor| *cursor != FIRST_SCRIPT_CURSOR);
         let mut view = vec![Bytes::copy_from_slice(cursor)];
-        for (shard, pages) in (first..).zip(of_shards) {
-            let is_last = !has_ended(&pages);
-            for Page { names, next } in pages {
-                let next = order.encode(if next == 0 { shard + 1 } else { shard }, next);
-                view.extend([next, names.len().to_string().into()]);
-                view.extend(names);
-            }
-            if is_last {
-                break;
-            }
+        for Page { names, next } in self.pages(Scan { filter, count }, given, budget).await? {
+            view.extend([next.to_string().into(), names.len().to_string().into()]);
+            view.extend(names);
         }
         Ok(view)
     }
 
     /// Whether the scan at `cursor` goes in the order of digests. Its first page decides that.
     pub(super) async fn scans_by_digest(&self, cursor: &[u8]) -> Result<bool, ExecError> {
-        match number::<u128>(cursor) {
-            Some(FIRST_CURSOR) => self.older_proxies.may_exist(&self.engine.shards).await,
-            other => Ok(other.is_some_and(|cursor| cursor < FIRST_CURSOR)),
+        match number::<u64>(cursor) {
+            Some(FIRST_SCRIPT_CURSOR) => self.older_proxies.may_exist(&self.engine.shards).await,
+            other => Ok(other.is_some_and(|cursor| cursor < FIRST_SCRIPT_CURSOR)),
         }
     }
 
-    /// All names that `scan` finds.
-    pub(super) async fn scan_all(&self, scan: Scan<'_>) -> Result<Vec<Bytes>, ExecError> {
-        let mut names = Vec::new();
-        for shard in self.upstreams.map().ids() {
-            let pages = self.pages(shard, scan, 0, Budget { names: usize::MAX, visits: usize::MAX }).await?;
-            names.extend(pages.into_iter().flat_map(|page| page.names));
-        }
+    /// All names that pass `filter`.
+    pub(super) async fn scan_all(&self, filter: Filter<'_>) -> Result<Vec<Bytes>, ExecError> {
+        let pages = self.pages(Scan { filter, count: 1000 }, None, Budget { names: usize::MAX, visits: usize::MAX }).await?;
+        let mut names = Vec::from_iter(pages.into_iter().flat_map(|page| page.names));
         // SCAN may return a key twice.
         names.sort_unstable();
         names.dedup();
         Ok(names)
     }
 
-    /// The pages of `shard` from `position` on, at least one.
-    async fn pages(&self, shard: ShardId, scan: Scan<'_>, mut position: u64, mut budget: Budget) -> Result<Vec<Page>, ExecError> {
+    /// The pages from `cursor` on, at least one.
+    async fn pages(&self, scan: Scan<'_>, cursor: Option<u64>, mut budget: Budget) -> Result<Vec<Page>, ExecError> {
+        let mut progress = self.engine.keyspace.scan(Holder::Script, cursor).await?;
+        let visits_per_shard = budget.visits;
         let mut pages = Vec::new();
         let mut bytes = 0;
-        loop {
-            let (reply, visits) = self.scan_at(shard, scan, position, budget).await?;
-            let value = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
-            let Some(pairs) = value.items().filter(|pairs| pairs.len() >= 2) else { return Err(ExecError::Refused(reply)) };
-            let map = self.upstreams.map();
-            for pair in pairs.as_chunks::<2>().0 {
-                position = pair[0].text().and_then(|next| number(next)).ok_or(ExecError::Unreachable)?;
-                let names = Vec::from_iter(users_own(&map, shard, &pair[1]));
-                budget.names = budget.names.saturating_sub(names.len());
-                bytes += names.len() * room::ELEMENT_BYTES;
-                pages.push(Page { names, next: position });
+        while pages.is_empty() || budget.names > 0 && budget.visits > 0 {
+            let known = pages.len();
+            match progress.step() {
+                Step::End if pages.is_empty() => pages.push(Page { names: Vec::new(), next: 0 }),
+                Step::End => break,
+                Step::Slots => {
+                    let page = progress.slot_page(scan.filter, scan.count.max(budget.names.min(VISITS_MIN))).await?;
+                    budget.visits = budget.visits.saturating_sub(page.visited);
+                    pages.push(Page { names: page.names, next: progress.cursor()? });
+                }
+                Step::Shard(shard, position) => {
+                    let (reply, visits) = self.scan_at(shard, scan, position, budget).await?;
+                    let of_shard = self.pages_in(shard, reply)?;
+                    if !progress.confirm(shard).await? {
+                        continue;
+                    }
+                    let has_ended = of_shard.last().is_some_and(|page| page.next == 0);
+                    budget.visits = if has_ended { visits_per_shard } else { budget.visits.saturating_sub(visits) };
+                    for Page { names, next } in of_shard {
+                        progress.advance(next);
+                        pages.push(Page { names, next: progress.cursor()? });
+                    }
+                }
             }
-            bytes += reply.len();
+            for name in pages[known..].iter().flat_map(|page| &page.names) {
+                budget.names = budget.names.saturating_sub(1);
+                bytes += name.len() + room::ELEMENT_BYTES;
+            }
             room::afford(bytes).await?;
-            budget.visits = budget.visits.saturating_sub(visits);
-            if position == 0 || budget.names == 0 || budget.visits == 0 {
-                return Ok(pages);
-            }
         }
+        Ok(pages)
+    }
+
+    /// The pages in the `reply` of `shard`, with its own cursors.
+    fn pages_in(&self, shard: ShardId, reply: Bytes) -> Result<Vec<Page>, ExecError> {
+        let value = Value::parse(&reply).map_err(|_| ExecError::Unreachable)?;
+        let Some(pairs) = value.items().filter(|pairs| pairs.len() >= 2) else { return Err(ExecError::Refused(reply)) };
+        let map = self.upstreams.map();
+        let page = |[next, names]: &[Value; 2]| Some(Page { names: users_own(&map, shard, names).collect(), next: number(next.text()?)? });
+        pairs.as_chunks::<2>().0.iter().map(page).collect::<Option<_>>().ok_or(ExecError::Unreachable)
     }
 
     /// One request for pages. Returns the reply, in which the names of each page follow its cursor, and the visits that it may have made.
@@ -137,58 +133,18 @@ impl Services {
             let limits = [scan.count, budget.names.min(visits), visits].map(digits);
             (Vec::from_iter(["EVAL".into(), PAGES.into(), "0".into(), position].into_iter().chain(limits)), visits)
         };
-        words.extend(["MATCH".into(), Bytes::copy_from_slice(scan.pattern)]);
-        if !scan.kind.is_empty() {
-            words.extend(["TYPE".into(), Bytes::copy_from_slice(scan.kind)]);
+        words.extend(["MATCH".into(), Bytes::copy_from_slice(scan.filter.pattern)]);
+        if !scan.filter.kind.is_empty() {
+            words.extend(["TYPE".into(), Bytes::copy_from_slice(scan.filter.kind)]);
         }
-        let reply = self.engine.shards.one_shard(shard, &Request::new(&words), scan.db, Proto::Resp2).await?;
+        let reply = self.engine.shards.one_shard(shard, &Request::new(&words), scan.filter.db, Proto::Resp2).await?;
         Ok((reply, visits))
     }
-}
-
-/// The shards in the order of a scan, on which all proxies agree.
-struct Order {
-    shards: Vec<ShardId>,
-    checksum: u128,
-}
-
-impl Order {
-    fn of(map: &SlotMap) -> Self {
-        let order = map.scan_order();
-        let shards = if order.shards.is_empty() { map.ids().collect() } else { order.shards.to_vec() };
-        Self { shards, checksum: (u128::from(order.digest) + u128::from(map.moves().switches)) % CHECKSUMS }
-    }
-
-    /// The shard and the position in `cursor`. `None` if the scan has to begin again.
-    fn decode(&self, cursor: &[u8]) -> Option<(usize, u64)> {
-        let number = number::<u128>(cursor)?.checked_sub(FIRST_CURSOR).filter(|number| number % CHECKSUMS == self.checksum)?;
-        let shards = self.shards.len() as u128;
-        let offset = number / CHECKSUMS;
-        Some((offset.checked_rem(shards)? as usize, (offset / shards).try_into().ok()?))
-    }
-
-    /// The cursor for `position` at `shard`; 0 after the last shard.
-    fn encode(&self, shard: usize, position: u64) -> Bytes {
-        if shard == self.shards.len() {
-            return "0".into();
-        }
-        let offset = u128::from(position) * self.shards.len() as u128 + shard as u128;
-        (FIRST_CURSOR + offset * CHECKSUMS + self.checksum).to_string().into()
-    }
-}
-
-fn has_ended(pages: &[Page]) -> bool {
-    pages.last().is_some_and(|page| page.next == 0)
 }
 
 pub(super) fn number<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
-
-/// Lower cursors are digests, or the sandbox's own, which it does not pass on.
-const FIRST_CURSOR: u128 = 1 << 29;
-
-const CHECKSUMS: u128 = 1 << 10;
 
 const GROWTH: usize = 16;
 

@@ -4,13 +4,13 @@
 //! again with it. As outside scripts, the shards do not answer at the same instant, and weft's own keys are hidden.
 
 use bytes::Bytes;
-use weft_redis::resp::{Info, Proto, Request, Value};
+use weft_redis::resp::{Proto, Request, Value};
 use weft_routing::route;
 use weft_routing::slot_map::{ShardId, SlotMap};
 use weft_scripts::room;
-use weft_txn::ExecError;
+use weft_txn::{ExecError, Filter};
 
-use super::scan::{Scan, number};
+use super::scan::number;
 use crate::execute::Services;
 
 impl Services {
@@ -19,18 +19,17 @@ impl Services {
     pub(crate) async fn view(&self, db: u32, name: &[u8]) -> Result<Vec<Bytes>, ExecError> {
         let words: Vec<&[u8]> = name.splitn(3, |byte| *byte == b' ').collect();
         let [command, kind, pattern] = words[..] else { return Err(ExecError::Unreachable) };
+        let keyspace = &self.engine.keyspace;
+        keyspace.refuse_shared(&String::from_utf8_lossy(command.split(|byte| *byte == b':').next().unwrap_or_default()))?;
         // Every shard gets the question, and the sample of the clients' commands does not include it.
         for shard in self.upstreams.map().shards() {
             self.counts.add_shard_requests(&shard.name, 1);
         }
         match command {
-            b"dbsize" => {
-                let keyspaces = self.engine.keyspace.keyspaces(Some(db)).await?;
-                let counts = keyspaces.iter().flat_map(|keyspace| Info::new(keyspace).databases()).filter(|(other, _)| *other == db);
-                Ok(vec![counts.map(|(_, count)| count).sum::<i64>().to_string().into()])
-            }
+            b"dbsize" => Ok(vec![keyspace.size(db, true).await?.to_string().into()]),
             b"randomkey" => {
-                let mut names = self.names_of_all_shards(db, &Request::new(&["EVAL", SAMPLE, "0"])).await?;
+                let sample = Request::new(&["EVAL", SAMPLE, "0"]);
+                let mut names = keyspace.estimate(|| self.names_of_all_shards(db, &sample)).await?;
                 fastrand::shuffle(&mut names);
                 Ok(names)
             }
@@ -44,8 +43,7 @@ impl Services {
                     return Ok(view);
                 }
                 let (count, round) = number(count).zip(number(round)).ok_or(ExecError::Unreachable)?;
-                let scan = Scan { db, kind, pattern, count };
-                self.engine.keyspace.between_handovers(|| self.scan_view(scan, cursor, round)).await
+                self.scan_view(Filter { db, pattern, kind }, count, cursor, round).await
             }
         }
     }
@@ -53,18 +51,20 @@ impl Services {
     /// The names that match `pattern`, of values of this `kind` unless that is empty.
     async fn all_names(&self, db: u32, kind: &[u8], pattern: &[u8]) -> Result<Vec<Bytes>, ExecError> {
         if kind.is_empty() {
-            let names = self.names_of_all_shards(db, &Request::new(&[&b"KEYS"[..], pattern])).await;
-            // KEYS may be renamed.
-            if !matches!(names, Err(ExecError::Refused(_))) {
-                return names;
+            let request = Request::new(&[&b"KEYS"[..], pattern]);
+            match self.engine.keyspace.while_still(|| self.names_of_all_shards(db, &request)).await {
+                Ok(Some(names)) => return Ok(names),
+                // Slots are moving, or KEYS is renamed.
+                Ok(None) | Err(ExecError::Refused(_)) => {}
+                Err(error) => return Err(error),
             }
         }
-        self.scan_all(Scan { db, kind, pattern, count: 1000 }).await
+        self.scan_all(Filter { db, pattern, kind }).await
     }
 
     /// The names with which the shards answer `request`.
     async fn names_of_all_shards(&self, db: u32, request: &Request) -> Result<Vec<Bytes>, ExecError> {
-        let replies = self.engine.keyspace.between_handovers(|| self.engine.shards.every_shard(request, db, Proto::Resp2)).await?;
+        let replies = self.engine.shards.every_shard(request, db, Proto::Resp2).await?;
         room::afford(room::of_elements(&replies)).await?;
         let told = |reply: &Bytes| Value::parse(reply).ok().filter(|value| value.error().is_none());
         let replies = replies.iter().map(|reply| told(reply).ok_or_else(|| ExecError::Refused(reply.clone())));

@@ -6,14 +6,16 @@ use std::time::Instant;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use weft_metrics::Counter;
+use weft_redis::command::Handling;
 use weft_redis::resp::{Request, error_reply};
 use weft_routing::plan::{Plan, Way};
 use weft_routing::route;
 use weft_txn::watch::Watch;
 use weft_txn::{Condition, ExecError, Executed};
 
-use super::Exclusive;
+use super::{Exclusive, listings};
 use crate::errors;
+use crate::execute::cursors::QueuedScans;
 use crate::execute::{Exec, Executor, Work};
 use crate::queue::{Queue, vet};
 use crate::session::transaction;
@@ -42,7 +44,7 @@ impl Exclusive<'_> {
     pub(super) async fn exec_queue(&mut self, mut queue: Queue, mut watch: Option<Watch>) -> bool {
         let begun = Instant::now();
         let context = Rc::clone(&self.client.context);
-        let (way, conditions) = match self.check(&mut queue, watch.as_ref()).await {
+        let (way, conditions, scans) = match self.check(&mut queue, watch.as_ref()).await {
             Ok(checked) => checked,
             Err(refusal) => {
                 self.client.reply(|reply| match refusal {
@@ -82,7 +84,7 @@ impl Exclusive<'_> {
         let is_slow = context.clients.slow_log.is_slow(begun.elapsed());
         let slow_words = is_slow.then(|| queue.words());
         match executed {
-            Ok(Executed::Replies(replies)) => self.exec_replies(queue, replies, &executor).await,
+            Ok(Executed::Replies(replies)) => self.exec_replies(queue, replies, &executor, &scans).await,
             Ok(Executed::WatchBroken) => {
                 context.counts.count(Counter::WatchAborts);
                 self.client.reply(|reply| reply.null_array());
@@ -98,8 +100,9 @@ impl Exclusive<'_> {
         has_run
     }
 
-    /// Checks that `queue` can run. Returns its way, and the conditions of its EXEC.
-    async fn check(&self, queue: &mut Queue, watch: Option<&Watch>) -> Result<(Way, Vec<Condition>), ExecRefusal> {
+    /// Checks that `queue` can run. Returns its way, the conditions of its EXEC, and its scans.
+    /// The listings that come before its writes have run then.
+    async fn check(&self, queue: &mut Queue, watch: Option<&Watch>) -> Result<(Way, Vec<Condition>, QueuedScans), ExecRefusal> {
         let context = &self.client.context;
         transaction::replan(self.client, queue).map_err(ExecRefusal::abort)?;
         let shards = queue.plans.iter().flat_map(Plan::places).map(|place| place.shard);
@@ -115,14 +118,22 @@ impl Exclusive<'_> {
         let checked = SmallVec::<_, 8>::from_iter(conditions.iter().map(|condition| &condition.place).chain(watched).copied());
         let way = Way::of_transaction(&queue.plans, &checked);
         // A command without keys has a place too, but does not count as crossing shards.
-        let places_of_keys = queue.plans.iter().flat_map(Plan::keys).map(|(place, _)| place);
-        if way != Way::OneShard && route::are_several(places_of_keys.chain(&checked)) {
+        let places_of_keys = || queue.plans.iter().flat_map(Plan::keys).map(|(place, _)| place);
+        if way != Way::OneShard && route::are_several(places_of_keys().chain(&checked)) {
             context.counts.count_cross_shard("exec");
         }
         if queue.keyless().next().is_some() {
             Box::pin(vet(&context.engine.shards, queue.keyless())).await.map_err(ExecRefusal::Shard)?;
         }
-        Ok((way, conditions))
+        let scans = if queue.has_side_steps { Box::pin(self.take_side_steps(queue)).await? } else { QueuedScans::default() };
+        Ok((way, conditions, scans))
+    }
+
+    /// Does what the listings and the cursors in `queue` need before it runs.
+    async fn take_side_steps(&self, queue: &mut Queue) -> Result<QueuedScans, ExecRefusal> {
+        listings::check(&queue.plans).map_err(ExecRefusal::abort)?;
+        listings::run_early(self.client, &mut queue.plans).await.map_err(ExecRefusal::Shard)?;
+        QueuedScans::prepare(&self.client.context.engine.keyspace, &mut queue.plans).await.map_err(ExecRefusal::Shard)
     }
 
     /// Keeps the messages of the scripts in `queue` from overtaking an earlier PUBLISH.
@@ -141,13 +152,13 @@ impl Exclusive<'_> {
     }
 
     /// Writes EXEC's array. `replies` are those of the shards' commands, in the order of the plans.
-    async fn exec_replies(&mut self, queue: Queue, replies: Vec<Bytes>, executor: &Executor) {
+    async fn exec_replies(&mut self, queue: Queue, replies: Vec<Bytes>, executor: &Executor, scans: &QueuedScans) {
         let reply_count = replies.len();
         let mut replies = replies.into_iter();
         // Messages that arrive meanwhile go after the array.
         let _messages = self.client.window.withhold();
         self.client.reply(|reply| reply.array(queue.plans.len()));
-        for plan in queue.plans {
+        for (index, plan) in queue.plans.into_iter().enumerate() {
             match plan {
                 Plan::Reply(reply) => self.client.window.reply_with([reply]),
                 Plan::Parts(_, parts) => {
@@ -163,6 +174,11 @@ impl Exclusive<'_> {
                 Plan::OneShard(message) if matches!(message.spec.name, "publish" | "spublish") => {
                     let uncounted = Box::pin(executor.services.pubsub.uncounted_receivers(&message.request, message.place.shard)).await;
                     self.client.window.reply_with(replies.next().map(|reply| add_receivers(&reply, uncounted)));
+                }
+                Plan::OneShard(scan) if matches!(scan.spec.handling, Handling::Cursor) => {
+                    let reply = replies.next().unwrap_or_default();
+                    let page = Box::pin(scans.finish(&executor.services.engine.keyspace, index, &scan, reply)).await;
+                    self.client.window.reply_with([page]);
                 }
                 _ if executor.deferred_notes.is_some() => {
                     let reply = replies.next();

@@ -153,7 +153,7 @@ pub(super) fn for_each_key(plans: &[Plan], mut visit: impl FnMut(&[u8])) {
 /// Whether `plan` runs without the session, and its keys tell which requests must keep their order with it.
 fn can_be_scheduled(plan: &Plan) -> bool {
     match plan {
-        Plan::OneShard(command) => !command.keys.is_empty(),
+        Plan::OneShard(command) => !command.keys.is_empty() && !matches!(command.spec.handling, Handling::Cursor),
         Plan::Parts(..) | Plan::Streams(..) | Plan::Move(_) | Plan::Copies(_) => true,
         // Only the session counts the errors inside the reply to an EXEC.
         Plan::Reply(reply) => !is_error(reply),

@@ -253,6 +253,7 @@ impl Follower {
                 placement: before.moves().placement + u64::from(!map.places_like(before) || before.moves().switches != layout.switches),
                 switches: layout.switches,
                 has_copies: layout.reshard.is_some(),
+                reshard: layout.reshard_digest(),
                 hold,
                 is_in_doubt: false,
                 databases: layout.cluster.as_ref().map(|cluster| cluster.databases),

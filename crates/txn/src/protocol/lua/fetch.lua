@@ -3,7 +3,7 @@
 -- the partial copy, the size of the value, the members that were drawn, and the nodes of a stream. Pages of scans may follow any other value.
 -- KEYS: the keys. ARGV: a word that hides the script from clients' MONITOR, the size of a small value, and for each key what
 -- `scripts/copy/fetch.rs` wants of it. That is one empty word at first.
-local values = require('values')
+local scans, values = require('scans'), require('values')
 
 local at, small = 2, tonumber(ARGV[2])
 
@@ -23,7 +23,7 @@ local function fetch(key, size, wanted)
   part.names = list(word)
   part.drawn = list(word)
   part.ranges = list(function() return list(word) end)
-  local scans = list(word)
+  local paged = list(word)
 
   local function partial_copy(bytes)
     local kind = redis.call('TYPE', key).ok
@@ -45,22 +45,22 @@ local function fetch(key, size, wanted)
   end
 
   -- Each scan gets all pages from its cursor on, for `scripts/sandbox/lua/lib/cursors.lua`.
-  for index, packed in ipairs(scans) do
-    local pages, scan, cursor, count = {}, cmsgpack.unpack(packed)
+  for index, packed in ipairs(paged) do
+    local server, pages, scan, cursor, count = {}, {}, cmsgpack.unpack(packed)
     local name, _, pattern, options = cmsgpack.unpack(scan)
     repeat
-      local page = redis.pcall(name, key, cursor, 'MATCH', pattern, 'COUNT', count, unpack(options))
+      local page = scans.page({ name, key, cursor, 'MATCH', pattern, 'COUNT', count, unpack(options) }, 7 + #options, server)
       if page.err and not string.find(page.err, '^WRONGTYPE') then return { page } end
       pages[cursor] = page.err and { '0', {} } or page
       cursor = pages[cursor][1]
     until cursor == '0'
-    scans[index] = cmsgpack.pack(scan, pages)
+    paged[index] = cmsgpack.pack(scan, pages)
   end
   if string.find(letters, 'c') then
     local is_spelt, commands = pcall(values.spell, key, redis.call('TYPE', key).ok)
-    if is_spelt then return { commands, scans } end
+    if is_spelt then return { commands, paged } end
   end
-  return { redis.pcall('DUMP', key), scans }
+  return { redis.pcall('DUMP', key), paged }
 end
 
 -- The size of a long hash or set, by a sample; nil for any other value, or without the rights.

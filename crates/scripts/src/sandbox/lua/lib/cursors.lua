@@ -19,9 +19,11 @@ function cursors.open(run, state, stop)
   -- Adds the pages of `all` from `cursor` on, in the order of the digests. An element has `width` words.
   local function add_pages(pages, all, width, cursor, count)
     local buckets, order, page = {}, {}, {}
+    -- A server's cursor tells nothing about this order.
+    local first = tonumber(cursor) % UNIT == 0 and tonumber(cursor) or 0
     for at = 1, #all, width do
       local place = tonumber(sub(redis.sha1hex(all[at]), 1, 4), 16) * UNIT
-      if place >= tonumber(cursor) then
+      if place >= first then
         if not buckets[place] then buckets[place], order[#order + 1] = {}, place end
         for index = at, at + width - 1 do table.insert(buckets[place], all[index]) end
       end

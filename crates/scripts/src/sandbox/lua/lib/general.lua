@@ -1,7 +1,7 @@
 -- Checks and carries out any command, by the rules of all commands. A scope opens it when a call first needs it.
 local acl, argument, calls = require('acl'), require('argument'), require('calls')
 local chance, constant, notes = require('chance'), require('constant'), require('notes')
-local rules = require('rules')
+local rules, scans = require('rules'), require('scans')
 local general = {}
 
 -- The `policy` of the scope has these fields. A command is its name in lower case, and its `n` words in `args`.
@@ -163,6 +163,9 @@ function general.open(run, policy)
     if answer ~= nil then return answer end
     if not constant.is_single_server and drawing[name] then
       reply = with_chance().perform(name, args, n, writes, key)
+    elseif is_in_place and (name == 'sscan' or name == 'hscan' or name == 'zscan') then
+      run.server = run.server or {}
+      reply = scans.page(args, n, run.server)
     else
       reply = policy.perform(name, args, n, writes)
     end

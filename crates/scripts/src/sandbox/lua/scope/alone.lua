@@ -1,7 +1,7 @@
 -- For a script on the only server of a deployment. It may do whatever a server allows, but it neither sees nor uses weft's internal keys.
 -- ARGV holds weft's argument, then the client's.
 local argument, constant, general = require('argument'), require('constant'), require('general')
-local shard = require('shard')
+local scans, shard = require('scans'), require('shard')
 local scope = {}
 
 -- The policy for `general.lua`. It sets `run.selected` if the script selects a database.
@@ -19,7 +19,7 @@ function scope.policy(run)
     return true
   end
   function policy.survey(command, args, n)
-    local reply = redis.pcall(unpack(args, 1, n))
+    local reply = command == 'scan' and scans.page(args, n, {}) or redis.pcall(unpack(args, 1, n))
     if type(reply) == 'table' and reply.err then return reply end
     if command == 'dbsize' then return reply - #redis.call('KEYS', constant.internal .. '*') end
     if command == 'randomkey' then
