@@ -64,7 +64,7 @@ topology:
     default_database: 0
     # slots, or as twemproxy places keys: ketama or modula. These take its `hash: fnv1a_64` and `hash_tag: "{}"` (none by default), and for
     # each shard `weight: 1` and `server_name: a` (by default its name). `weft check --import nutcracker.yml` writes all of that.
-    # It adds `shared: true` for pools that share a server.
+    # It adds `shared: true` for pools that share a server. `hash_char: unsigned` places keys as twemproxy does on ARM, `signed` as on x86.
     distribution: slots
     # The 16384 slots are divided evenly in this order, or as the shards say (all of them): `slots: ["0-5460", 5461]`.
     # An address may be a unix socket, as unix:/run/redis.sock.

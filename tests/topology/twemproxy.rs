@@ -67,6 +67,30 @@ fn every_key_is_found_with_every_hash_and_distribution() {
 }
 
 #[test]
+fn the_file_says_how_bytes_above_127_are_hashed() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let servers =
+        shards.servers().iter().zip(["a", "b"]).map(|(server, name)| format!("{{name: {name}, address: '{}'}}", server.address()));
+    let servers = Vec::from_iter(servers).join(", ");
+    let setup = |char: &str| {
+        Weft::setup(&shards).before(&format!(" {{static: {{distribution: ketama, hash_char: {char}, shards: [{servers}]}}}}\n"))
+    };
+    let weft = setup("unsigned").start();
+    let mut client = weft.client();
+    keys().iter().for_each(|key| client.must_ok(&[b"SET", &key[..], b"v"]));
+    eventually(PATIENCE, "the layout is stored", || shards.servers().iter().all(|server| crate::ops::reshard::layout_at(server).is_some()));
+    let mut other = setup("signed").begin();
+    assert!(other.process().must_exit().code() == Some(64) && other.process().log().contains("hash_char: unsigned"));
+
+    // Version 0.7.0 stores the layout without it.
+    for mut server in shards.servers().iter().map(|server| server.client()) {
+        let stored = server.call("GET __weft:m").text().unwrap();
+        server.must_ok(&["SET", "__weft:m", &stored.replace("\"hash_char\":\"unsigned\",", "")]);
+    }
+    must_find_all(&mut setup("unsigned").start().client(), "unsigned");
+}
+
+#[test]
 fn a_script_finds_keys_whose_hash_tag_has_not_kept_them_together() {
     let shards = Shards::fixed(Flavor::main(), 3);
     let weft = take_over(&shards, "  hash: md5\n", ["a", "b", "c"]);

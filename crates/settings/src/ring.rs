@@ -7,7 +7,7 @@ mod hash;
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize};
 
-pub use self::hash::Hash;
+pub use self::hash::{Char, Hash};
 
 /// How keys find their static shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +28,9 @@ pub struct Pool {
     pub distribution: Distribution,
     /// The hash of keys.
     pub hash: Hash,
+    /// How that hash reads the bytes above 127. It is no part of a layout's origin, because version 0.7.0 goes by its own machine.
+    #[serde(default, skip_serializing_if = "Char::is_signed")]
+    pub hash_char: Char,
     /// Only the part of a key between these two bytes is hashed, if it has one.
     pub hash_tag: Option<[u8; 2]>,
     /// The name and the weight of each server. One with the weight 0 has only keys of other pools.
@@ -43,6 +46,12 @@ pub struct Ring {
 }
 
 impl Pool {
+    /// The same pool with another `hash_char`.
+    #[must_use]
+    pub fn with_char(&self, hash_char: Char) -> Self {
+        Self { hash_char, ..self.clone() }
+    }
+
     /// Whether keys with the same `{tag}` have the same server.
     pub fn keeps_tags_together(&self) -> bool {
         self.hash_tag == Some(*b"{}")
@@ -73,7 +82,7 @@ impl Ring {
 
     /// The position among the pool's servers of the one that has `key`.
     pub fn server(&self, key: &[u8]) -> Option<u16> {
-        let mut value = self.pool.hash.of(self.tag(key).unwrap_or(key));
+        let mut value = self.pool.hash.of(self.tag(key).unwrap_or(key), self.pool.hash_char);
         if self.pool.distribution == Distribution::Modula {
             value %= self.points.last()?.0 + 1;
         }

@@ -10,6 +10,7 @@ use serde::de::IgnoredAny;
 
 use super::{Config, ConfigError, StaticConfig, raw};
 use crate::encoding::decode;
+use crate::ring::Char;
 
 /// The keys of a pool that decide where data is and how it is reached. The others tune twemproxy itself.
 #[derive(Default, Deserialize)]
@@ -143,6 +144,9 @@ impl RawPool {
             lines.push(format!("    default_database: {}", self.redis_db));
         }
         lines.extend(self.placement());
+        if Char::NATIVE == Char::Unsigned {
+            lines.push("    # As twemproxy hashes on this machine. Write `signed` if it has run on x86.\n    hash_char: unsigned".into());
+        }
         lines
     }
 
@@ -215,6 +219,5 @@ fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-const SHARED: &str =
-    "    # Other pools share servers with this one, so their servers are listed too. Flushes and listings are refused.
+const SHARED: &str = "    # Other pools share servers with this one, so their servers are listed too. Flushes and listings are refused.
     shared: true";

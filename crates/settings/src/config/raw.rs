@@ -16,7 +16,7 @@ use super::value::{Loose, Text};
 use super::{
     Isolation, LogFormat, LogLevel, MultiKey, PipelineOrder, RawLimits, RawSweep, RawTransactions, RawUpstream, ReadFrom, Secret, Spread,
 };
-use crate::ring::{Distribution, Hash};
+use crate::ring::{Char, Distribution, Hash};
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -74,6 +74,7 @@ pub(super) struct RawStatic {
     pub(super) shared: Option<Loose<bool>>,
     pub(super) distribution: Option<Loose<Distribution>>,
     pub(super) hash: Option<Loose<Hash>>,
+    pub(super) hash_char: Option<Loose<Char>>,
     pub(super) hash_tag: Option<String>,
     pub(super) shards: Option<Vec<RawShard>>,
 }

@@ -27,13 +27,43 @@ pub enum Hash {
     Jenkins,
 }
 
+/// C's `char` on the machine where twemproxy has placed the keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Char {
+    /// As on x86.
+    #[default]
+    Signed,
+    /// As on ARM with Linux.
+    Unsigned,
+}
+
+impl Char {
+    /// That of this machine. It decides no placement, only whether a file has to name one.
+    pub const NATIVE: Self = if c_char::MIN == 0 { Self::Unsigned } else { Self::Signed };
+
+    pub(super) fn is_signed(&self) -> bool {
+        *self == Self::Signed
+    }
+
+    fn extend(self, byte: u8) -> u32 {
+        if self.is_signed() { byte as i8 as u32 } else { byte.into() }
+    }
+}
+
 impl Hash {
-    pub(super) fn of(self, key: &[u8]) -> u32 {
+    /// Whether its values depend on [`Char`].
+    pub fn depends_on_char(self) -> bool {
+        matches!(self, Self::One_at_a_time | Self::Fnv1_64 | Self::Fnv1a_64 | Self::Fnv1_32 | Self::Fnv1a_32 | Self::Hsieh)
+    }
+
+    pub(super) fn of(self, key: &[u8], char: Char) -> u32 {
+        let extended = |byte| char.extend(byte);
         let fnv1 = |(basis, prime)| key.iter().fold(basis, |hash: u32, byte| hash.wrapping_mul(prime) ^ extended(*byte));
         let fnv1a = |(basis, prime)| key.iter().fold(basis, |hash: u32, byte| (hash ^ extended(*byte)).wrapping_mul(prime));
         match self {
             _ if key.is_empty() => 0,
-            Self::One_at_a_time => one_at_a_time(key),
+            Self::One_at_a_time => one_at_a_time(key, char),
             Self::Md5 => word(&Md5::digest(key)[..4]),
             // The bits that leave the sixteen stay.
             Self::Crc16 => key.iter().fold(0, |crc, byte| (crc << 8) ^ u32::from(CRC16.checksum(&[(crc >> 8) as u8 ^ byte]))),
@@ -43,7 +73,7 @@ impl Hash {
             Self::Fnv1a_64 => fnv1a(FNV_64),
             Self::Fnv1_32 => fnv1(FNV_32),
             Self::Fnv1a_32 => fnv1a(FNV_32),
-            Self::Hsieh => hsieh(key),
+            Self::Hsieh => hsieh(key, char),
             Self::Murmur => murmur(key),
             Self::Jenkins => jenkins(key),
         }
@@ -55,22 +85,17 @@ pub(super) fn word(bytes: &[u8]) -> u32 {
     bytes.iter().rev().fold(0, |word, byte| word << 8 | u32::from(*byte))
 }
 
-/// `byte` as C's `char`, which has a sign on x86 and none on ARM. So twemproxy itself places such keys differently there.
-fn extended(byte: u8) -> u32 {
-    byte as c_char as u32
-}
-
-fn one_at_a_time(key: &[u8]) -> u32 {
+fn one_at_a_time(key: &[u8], char: Char) -> u32 {
     let stir = |hash: u32, left: u32, right: u32| {
         let hash = hash.wrapping_add(hash << left);
         hash ^ (hash >> right)
     };
-    let hash = stir(key.iter().fold(0, |hash, byte| stir(hash.wrapping_add(extended(*byte)), 10, 6)), 3, 11);
+    let hash = stir(key.iter().fold(0, |hash, byte| stir(hash.wrapping_add(char.extend(*byte)), 10, 6)), 3, 11);
     hash.wrapping_add(hash << 15)
 }
 
 /// Paul Hsieh's SuperFastHash.
-fn hsieh(key: &[u8]) -> u32 {
+fn hsieh(key: &[u8], char: Char) -> u32 {
     let stir = |hash: u32, more: u32, left: u32, right: u32| {
         let hash = hash ^ (hash << left) ^ more;
         hash.wrapping_add(hash >> right)
@@ -81,7 +106,7 @@ fn hsieh(key: &[u8]) -> u32 {
         match chunk {
             [_] => stir(hash, 0, 10, 1),
             [_, _] => stir(hash, 0, 11, 17),
-            [_, _, last] => stir(hash, extended(*last) << 18, 16, 11),
+            [_, _, last] => stir(hash, char.extend(*last) << 18, 16, 11),
             _ => stir(hash, word(high) << 11, 16, 11),
         }
     });

@@ -25,7 +25,7 @@ use weft_routing::slot_map::{Mode, Shard, SlotMap, share};
 use weft_settings::affinity::{Affinity, Rule};
 use weft_settings::config::{StaticConfig, StaticShard};
 use weft_settings::node_addr::NodeAddr;
-use weft_settings::ring::Pool;
+use weft_settings::ring::{Char, Pool};
 
 pub use self::location::Location;
 pub use self::migration::{CLUSTER, Cluster, Migration, Side, Standing};
@@ -158,7 +158,7 @@ impl Layout {
         let origin = match config.is_shared {
             // Records name their participants, so all pools have to agree on the names.
             true => SHARED | digest(&Vec::from_iter(members.iter().map(|member| &*member.name)).join(" ")),
-            false => digest(&serde_json::json!([placement, config.pool]).to_string()),
+            false => digest(&serde_json::json!([placement, config.pool.as_ref().map(|pool| pool.with_char(Char::Signed))]).to_string()),
         };
         let pool = config.pool.clone().map(|pool| (pool, 0));
         let layout = Self {
@@ -191,6 +191,21 @@ impl Layout {
     #[must_use]
     pub fn or_rules(&self, rules: &[Rule]) -> Self {
         Self { affinity: Some(self.affinity.as_deref().unwrap_or(rules).to_vec()), ..self.clone() }
+    }
+
+    /// The same with the `hash_char` of the `file`, wherever it has that pool. Version 0.7.0 stores none. `None` if it has another one.
+    pub fn with_char_of(mut self, file: &StaticConfig) -> Option<Self> {
+        let Some(own) = &file.pool else { return Some(self) };
+        let standby = self.migration.as_mut().map(|migration| &mut migration.standby.pool);
+        for (pool, _) in [&mut self.pool].into_iter().chain(standby).flatten() {
+            if pool.with_char(own.hash_char) == *own {
+                if pool.hash_char == Char::Unsigned && own.hash_char == Char::Signed {
+                    return None;
+                }
+                pool.hash_char = own.hash_char;
+            }
+        }
+        Some(self)
     }
 
     /// Whether several pools place keys on its members.

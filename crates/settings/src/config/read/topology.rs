@@ -9,7 +9,7 @@ use crate::config::slots::{self, Flaw};
 use crate::config::value::Text;
 use crate::config::{ClusterConfig, ConfigError, Endpoint, Login, SentinelConfig, StaticConfig, StaticShard, TopologyConfig};
 use crate::node_addr::NodeAddr;
-use crate::ring::{Distribution, Hash, Pool};
+use crate::ring::{Char, Distribution, Hash, Pool};
 
 impl Reader<'_> {
     pub(super) fn affinity(&self, raw: &RawConfig) -> Result<Vec<Rule>, ConfigError> {
@@ -114,6 +114,7 @@ impl Reader<'_> {
         let find = |key: &str, has: fn(&RawShard) -> bool| shards.iter().position(has).map(|index| of_shard(index, key));
         if distribution == Distribution::Slots {
             let idle = (raw.hash.map(|_| "hash").or(raw.hash_tag.as_ref().map(|_| "hash_tag")).map(|key| format!("topology.static.{key}")))
+                .or_else(|| raw.hash_char.map(|_| "topology.static.hash_char".to_owned()))
                 .or_else(|| is_shared.then(|| "topology.static.shared".to_owned()))
                 .or_else(|| find("weight", |shard| shard.weight.is_some()))
                 .or_else(|| find("server_name", |shard| shard.server_name.is_some()));
@@ -140,7 +141,21 @@ impl Reader<'_> {
             let remedy = format!("make that 1 to {}", u32::MAX);
             return Err(self.fail("topology.static.shards", format!("the weights add up to {total}"), remedy));
         }
-        Ok(Some(Pool { distribution, hash: given(raw.hash, Hash::Fnv1a_64), hash_tag, servers }))
+        let hash = given(raw.hash, Hash::Fnv1a_64);
+        Ok(Some(Pool { distribution, hash, hash_char: self.hash_char(raw, hash)?, hash_tag, servers }))
+    }
+
+    /// The default is the same on all machines. Where it is not the machine's own, the keys may have been placed by either.
+    fn hash_char(&self, raw: &RawStatic, hash: Hash) -> Result<Char, ConfigError> {
+        if !hash.depends_on_char() {
+            return Ok(Char::Signed);
+        }
+        if raw.hash_char.is_none() && Char::NATIVE != Char::Signed {
+            let problem = "this hash places keys with bytes above 127 differently on x86 and on ARM".into();
+            let remedy = "add `topology.static.hash_char: unsigned` if the keys were placed on ARM, or `signed` if on x86";
+            return Err(self.fail("topology.static.hash", problem, remedy.into()));
+        }
+        Ok(given(raw.hash_char, Char::Signed))
     }
 
     fn shard(&self, key: &str, raw: &RawShard) -> Result<StaticShard, ConfigError> {

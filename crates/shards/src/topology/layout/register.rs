@@ -175,6 +175,10 @@ impl Register {
         }
         if is_first {
             self.ensure_original(shard, &stored, server, false).await?;
+            // The head does not show the `hash_char`.
+            if Layout::parse(&stored).is_some_and(|theirs| theirs.with_char_of(&self.file).is_none()) {
+                return self.learn(shard, &stored, server).await;
+            }
             self.provenance().read.insert(shard.to_owned());
         }
         let head = Head::parse(&stored);
@@ -205,7 +209,8 @@ impl Register {
             () if is_behind => Some(Layout::clone(&known)),
             // A stamp neither records rules nor drops them.
             () if lacks_stamp => {
-                Layout::parse(&stored).filter(|theirs| theirs.or_rules(&self.file.affinity) == known.or_rules(&self.file.affinity))
+                let theirs = Layout::parse(&stored).and_then(|theirs| theirs.with_char_of(&self.file));
+                theirs.filter(|theirs| theirs.or_rules(&self.file.affinity) == known.or_rules(&self.file.affinity))
             }
             () => None,
         };
@@ -258,6 +263,9 @@ impl Register {
         };
         let (Some(head), Some(theirs)) = (Head::parse(stored), Layout::parse(stored)) else {
             return refuse(shard, format!("its server has `{KEY}` in an unknown format"), "use the version of weft that has written it");
+        };
+        let Some(theirs) = theirs.with_char_of(&self.file) else {
+            return refuse(shard, "its keys were placed as on ARM".to_owned(), "set `topology.static.hash_char: unsigned`");
         };
         let known = self.layout();
         let follows_rules = theirs.rules_epoch.or(known.rules_epoch).is_some();
