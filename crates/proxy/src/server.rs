@@ -215,11 +215,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
     anonymous.decide(&running, &users, &topology).await;
     users.warn_of_other_passwords();
     let workers = config.listen.worker_count().get();
-    let possible = allowance::clients_possible(workers * topology.current().shards().len());
-    registry.set_clients_possible(possible);
-    registry.set_clients_max(allowance::clients_max(config.limits.clients_max, possible));
-    registry.times().set_idle_timeout(config.limits.client_idle_timeout);
-    registry.times().set_keepalive(config.limits.client_keepalive);
+    limit_clients(&registry, config, workers * topology.current().shards().len());
     let Startup { mut sockets, mut admin, replaces } = startup;
     let predecessor = match &replaces {
         Some(path) => Predecessor::ask(path, &mut sockets).await?,
@@ -295,6 +291,15 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
     let last_probes = if first == Stop::HandedOver { admin.give_way() } else { None };
     let probes = OptionFuture::from(last_probes.map(|task| tokio::time::timeout(NEWCOMERS, task)));
     end_workers(threads, &stop, first, stopped, probes).await
+}
+
+/// Applies the limits on clients. `links` is the number of workers times that of the shards.
+fn limit_clients(registry: &ClientRegistry, config: &Config, links: usize) {
+    let possible = allowance::clients_possible(links);
+    registry.set_clients_possible(possible);
+    registry.set_clients_max(allowance::clients_max(config.limits.clients_max, possible));
+    registry.times().set_idle_timeout(config.limits.client_idle_timeout);
+    registry.times().set_keepalive(config.limits.client_keepalive);
 }
 
 fn log_passwords_from_environment(config: &Config) {
