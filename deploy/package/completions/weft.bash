@@ -218,7 +218,7 @@ _weft() {
             return 0
             ;;
         weft__subcmd__backup)
-            opts="-h --config --upstream --listen --admin --to --verify --rate --hold-ms --read --help"
+            opts="-h --config --upstream --listen --admin --to --verify --rate --hold-ms --read --accept --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -258,6 +258,10 @@ _weft() {
                     ;;
                 --read)
                     COMPREPLY=($(compgen -W "auto stream replicas scan" -- "${cur}"))
+                    return 0
+                    ;;
+                --accept)
+                    COMPREPLY=($(compgen -W "compactions indexes" -- "${cur}"))
                     return 0
                     ;;
                 *)
@@ -713,7 +717,7 @@ _weft() {
                     return 0
                     ;;
                 --accept)
-                    COMPREPLY=($(compgen -W "affinity databases deletions room strays writers" -- "${cur}"))
+                    COMPREPLY=($(compgen -W "affinity compactions databases deletions indexes room strays writers" -- "${cur}"))
                     return 0
                     ;;
                 --read)
@@ -958,7 +962,7 @@ _weft() {
             return 0
             ;;
         weft__subcmd__outbox__subcmd__run)
-            opts="-h --database --database-password-file --redis --redis-password-file --redis-ca-cert-file --redis-cert-file --redis-key-file --admin --replay --keep-hours --poll-ms --lag-max-ms --row-bytes-max --help"
+            opts="-h --database --database-password-file --redis --redis-password-file --redis-ca-cert-file --redis-cert-file --redis-key-file --admin --replay --keep-hours --poll-ms --lag-max-ms --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1005,10 +1009,6 @@ _weft() {
                     return 0
                     ;;
                 --lag-max-ms)
-                    COMPREPLY=($(compgen -f "${cur}"))
-                    return 0
-                    ;;
-                --row-bytes-max)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
@@ -1098,7 +1098,7 @@ _weft() {
             return 0
             ;;
         weft__subcmd__reshard)
-            opts="-h --config --upstream --listen --admin --add --remove --weights --affinity --remove-affinity --to-slots --status --pause --resume --cancel --forget --rate --hold-ms --delete-strays --help"
+            opts="-h --config --upstream --listen --admin --add --remove --weights --affinity --remove-affinity --to-slots --status --pause --resume --cancel --forget --rate --hold-ms --delete-strays --accept --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1148,6 +1148,10 @@ _weft() {
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
+                --accept)
+                    COMPREPLY=($(compgen -W "compactions indexes room" -- "${cur}"))
+                    return 0
+                    ;;
                 *)
                     COMPREPLY=()
                     ;;
@@ -1156,7 +1160,7 @@ _weft() {
             return 0
             ;;
         weft__subcmd__restore)
-            opts="-h --config --upstream --listen --admin --from --match --db --live --dry-run --rate --help"
+            opts="-h --config --upstream --listen --admin --from --match --db --live --dry-run --rate --accept --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1192,6 +1196,10 @@ _weft() {
                     ;;
                 --rate)
                     COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --accept)
+                    COMPREPLY=($(compgen -W "compactions indexes room" -- "${cur}"))
                     return 0
                     ;;
                 *)

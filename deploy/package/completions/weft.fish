@@ -85,6 +85,9 @@ complete -c weft -n "__fish_weft_using_subcommand reshard" -l affinity -d 'Add a
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l remove-affinity -d 'Remove an affinity rule or a preset, and spread its keys again' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l rate -d 'Maximum keys to copy or delete per second [default: 0, no limit]' -r
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l hold-ms -d 'Abort and retry a switch that pauses clients for longer than this [default: 1000]' -r
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l accept -d 'Continue even if these checks fail, and lose what they protect' -r -f -a "compactions\t''
+indexes\t''
+room\t''"
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l to-slots -d 'Convert twemproxy\'s key distribution to slots; any other change does that too'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l status -d 'Print the layout and the progress'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l pause -d 'Pause the running reshard, from any machine'
@@ -103,8 +106,10 @@ complete -c weft -n "__fish_weft_using_subcommand migrate" -l remove-affinity -d
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l rate -d 'Maximum keys to copy or compare per second, not counting those that clients change [default: 0, no limit]' -r
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l hold-ms -d 'Abort and retry a switch that pauses clients for longer than this' -r
 complete -c weft -n "__fish_weft_using_subcommand migrate" -l accept -d 'Continue even if these checks fail' -r -f -a "affinity\t''
+compactions\t''
 databases\t''
 deletions\t''
+indexes\t''
 room\t''
 strays\t''
 writers\t''"
@@ -132,6 +137,8 @@ complete -c weft -n "__fish_weft_using_subcommand backup" -l read -d 'How to rea
 stream\t'The replication stream of the primaries'
 replicas\t'The replication stream of replicas where there are any, so that the primaries do not fork'
 scan\t'SCAN and DUMP; a key that changes is read again whole'"
+complete -c weft -n "__fish_weft_using_subcommand backup" -l accept -d 'Continue even if these checks fail, and leave out what they protect' -r -f -a "compactions\t''
+indexes\t''"
 complete -c weft -n "__fish_weft_using_subcommand backup" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c weft -n "__fish_weft_using_subcommand restore" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
 complete -c weft -n "__fish_weft_using_subcommand restore" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
@@ -141,6 +148,9 @@ complete -c weft -n "__fish_weft_using_subcommand restore" -l from -d 'The folde
 complete -c weft -n "__fish_weft_using_subcommand restore" -l match -d 'Restore only the keys that match this pattern, as in SCAN; can be repeated' -r
 complete -c weft -n "__fish_weft_using_subcommand restore" -l db -d 'Restore only the keys of these databases' -r
 complete -c weft -n "__fish_weft_using_subcommand restore" -l rate -d 'Maximum keys to write per second [default: 0, no limit]' -r
+complete -c weft -n "__fish_weft_using_subcommand restore" -l accept -d 'Continue even if these checks fail, and lose what they protect; `room` counts only with --live' -r -f -a "compactions\t''
+indexes\t''
+room\t''"
 complete -c weft -n "__fish_weft_using_subcommand restore" -l live -d 'Restore into shards that serve clients, and replace keys of the same names. Without it the shards must be empty'
 complete -c weft -n "__fish_weft_using_subcommand restore" -l dry-run -d 'Check the target, and list each key that would be replaced or created; write nothing'
 complete -c weft -n "__fish_weft_using_subcommand restore" -s h -l help -d 'Print help'
@@ -172,7 +182,6 @@ complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcom
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l keep-hours -d 'How long applied rows stay, for a replay' -r
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l poll-ms -d 'The pause of an idle relay between two looks for rows' -r
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l lag-max-ms -d 'Fail /readyz while a row has waited for longer' -r
-complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l row-bytes-max -d 'Has no effect: the table refuses a row that is too large' -r
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -l replay -d 'If the cursor has gone back, apply the rows after it again without asking. Shards that have not gone back get them twice'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from run" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from status" -l database -d 'PostgreSQL, as postgres://user@host/name or as key=value pairs [default: WEFT_OUTBOX_DATABASE]' -r
