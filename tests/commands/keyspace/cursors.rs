@@ -4,9 +4,12 @@ use super::*;
 use crate::ops::reshard::must_reshard;
 use crate::support::Move;
 
+/// Fetches the page at a cursor.
+type Pages<'a> = dyn Fn(&mut Client, &str) -> Reply + 'a;
+
 /// A scan in progress, whose pages come from `page`.
 struct Walk<'a> {
-    page: Box<dyn Fn(&mut Client, &str) -> Reply + 'a>,
+    page: Box<Pages<'a>>,
     cursor: String,
     found: BTreeSet<String>,
     is_over: bool,

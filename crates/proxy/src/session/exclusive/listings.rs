@@ -39,7 +39,7 @@ pub(super) async fn run_early(client: &Client, plans: &mut [Plan]) -> Result<(),
             db = client.selected_by(select).unwrap_or(db);
         }
         let early = match &*plan {
-            Plan::AllShards(pending) if pending.spec.name == "script|exists" => Some(pending).filter(|_| index < first_script),
+            Plan::AllShards(pending) if pending.spec.name == "script|exists" => (index < first_script).then_some(pending),
             plan => listing(plan).filter(|_| index < first_write),
         };
         if let Some(pending) = early {
