@@ -131,7 +131,7 @@ fn a_muted_request_that_weft_cannot_serve_ends_the_connection() {
     shards.server(2).process().kill();
     let requests = [
         format!("OFF\r\nSET {dead} 1"),
-        format!("SKIP\r\nSET {dead} 1"),
+        format!("SKIP\r\nSET {dead} 1\r\nCLIENT REPLY SKIP"),
         format!("OFF\r\nINCR {free}\r\nSET {refusing} 1"),
         format!("OFF\r\nINCR {locked}"),
         format!("OFF\r\nMSET {free} 1 {dead} 1"),
@@ -147,6 +147,36 @@ fn a_muted_request_that_weft_cannot_serve_ends_the_connection() {
         let later = || weft.client().call(&format!("GET {{{free}}}later"));
         eventually(PATIENCE, "the later write has run", || later().text() == Some(number.to_string()));
     }
+}
+
+#[test]
+fn no_job_is_taken_behind_a_muted_request_that_fails() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let [jobs, refusing] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let mut producer = weft.client();
+    producer.must_int(&format!("RPUSH {jobs} job"), 1);
+    shards.servers()[1].client().must_ok("CONFIG SET min-replicas-to-write 1");
+    for muted in ["SKIP\r\nINCR @", "OFF\r\nINCR @\r\nCLIENT REPLY ON", "OFF\r\nINCR @\r\nRESET"] {
+        for pop in ["LPOP @", "BLPOP @ 0", "MULTI\r\nLPOP @\r\nEXEC", "EVAL return(redis.call('LPOP',KEYS[1])) 1 @"] {
+            let mut worker = weft.client();
+            worker.send_raw(format!("CLIENT REPLY {}\r\n{}\r\n", muted.replace('@', &refusing), pop.replace('@', &jobs)));
+            worker.must_be_closed();
+            producer.must_int(&format!("LLEN {jobs}"), 1);
+        }
+    }
+}
+
+#[test]
+fn a_full_shard_refuses_a_muted_write_in_silence() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let [jobs, full] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let mut worker = weft.client();
+    worker.must_int(&format!("RPUSH {jobs} job"), 1);
+    shards.servers()[1].client().must_ok("CONFIG SET maxmemory 1");
+    worker.send_raw(format!("CLIENT REPLY SKIP\r\nINCR {full}\r\nLPOP {jobs}\r\n"));
+    assert_eq!(worker.receive(), "job".into());
 }
 
 #[test]

@@ -133,10 +133,11 @@ fn begin(
     stream: TcpStream,
     state: SessionState,
 ) -> impl Future<Output = ()> {
-    let SessionState { socket, waiting, contention_hint, writes, has_past } = state;
+    let SessionState { socket, waiting, contention_hint, writes, has_past, has_failed_muted } = state;
     // A span costs each poll of its task, so it exists only where the log asks for details.
     let span = tracing::debug_span!("client", id = client.id());
     let client = Client::new(context, client, writes, has_past);
+    client.window.writer_mut().has_failed_muted = has_failed_muted;
     let session = Box::new(Session {
         socket: Socket::new(stream, socket, &client.window),
         intake: Intake::new(waiting),
@@ -271,6 +272,7 @@ impl Session {
                     Dispatched::Waits => return Stop::Wait(Wait::EarlierReplies),
                 },
                 Next::Refused => {}
+                Next::Unanswerable => self.shed_input(),
                 Next::Waits(wait) => return Stop::Wait(wait),
                 Next::Incomplete if self.socket.has_ended() => break,
                 Next::Incomplete => return Stop::NoInput,

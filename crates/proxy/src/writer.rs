@@ -43,6 +43,8 @@ pub(crate) struct Writer {
     messages: Messages,
     /// The client's share of the memory budget, as long as its session lasts.
     claim: Weak<Claim>,
+    /// weft has failed to serve a muted request, so no later request may be answered.
+    pub(crate) has_failed_muted: bool,
 }
 
 impl Writer {
@@ -55,6 +57,7 @@ impl Writer {
             flow: Flow::default(),
             messages: Messages::default(),
             claim: Weak::new(),
+            has_failed_muted: false,
         }
     }
 
@@ -160,12 +163,14 @@ impl Writer {
     /// Drops the `reply` to a request that CLIENT REPLY has muted.
     ///
     /// If it says that weft has failed to serve the request, this ends the output. That is the only way to tell the client, which would
-    /// take any later reply as proof that its requests have run.
+    /// take any later reply as proof that its requests have run. If earlier replies are still unwritten, the output ends with the session.
     #[inline(never)]
     pub(crate) fn drop_muted(&mut self, reply: &[u8]) {
         if error_reply::is_failure_to_serve(reply) {
-            self.try_write();
-            self.shut_down();
+            self.has_failed_muted = true;
+            if self.try_write() {
+                self.shut_down();
+            }
         }
     }
 

@@ -51,6 +51,8 @@ pub(super) struct Client {
     pub(super) replica_reads: Option<Box<ReplicaReads>>,
     /// The session takes no more requests, and ends when all replies are written.
     pub(super) is_closing: bool,
+    /// A muted request may have started since the last one that gets a reply.
+    pub(super) follows_muted: bool,
     /// Its user, database, name and other settings.
     pub(super) state: ClientState,
     /// What WAIT has to know about the client's writes.
@@ -83,6 +85,7 @@ impl Client {
             monitoring: None,
             replica_reads,
             is_closing: false,
+            follows_muted: has_past,
             state,
             writes,
             tracked,
@@ -204,6 +207,7 @@ impl Client {
     #[inline(always)]
     pub(super) fn advance_reply_mode(&mut self) {
         if self.state.reply_mode != ReplyMode::On {
+            self.follows_muted = true;
             self.state.reply_mode = self.state.reply_mode.next();
             self.follow_reply_mode();
         }

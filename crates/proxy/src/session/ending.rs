@@ -10,6 +10,7 @@
 //! | the process stops | runs; when the stop is overdue, the session takes no further input |
 //! | the client leaves while a blocking command waits | is shed: it was to run after a reply that never comes |
 //! | the client leaves, or the stop is overdue, during a CLIENT PAUSE | is shed, as by a server: a client that times out sends it again |
+//! | weft fails to serve a muted request | is shed from the first request on that would get a reply |
 //! | the client is killed | is shed |
 //! | [departed clients](crate::departed) exceed their budget | is shed if it is among the newest, and has stopped moving |
 //!
@@ -190,12 +191,14 @@ impl Session {
     fn into_migrant(self: Box<Self>) -> Option<MigratingClient> {
         let Self { socket, mut intake, client, transaction, registration, .. } = *self;
         let (stream, socket) = socket.into_parts()?;
+        let has_failed_muted = client.window.writer().has_failed_muted;
         let state = SessionState {
             socket,
             waiting: intake.take_waiting(),
             contention_hint: transaction.contention_hint,
             writes: client.writes,
             has_past: true,
+            has_failed_muted,
         };
         Some(MigratingClient { client: client.state, registration, stream, state })
     }

@@ -13,7 +13,7 @@ use std::task::{Context, Poll, ready};
 use futures::future::OptionFuture;
 use weft_metrics::Limit;
 use weft_redis::command::Handling;
-use weft_redis::resp::error_reply;
+use weft_redis::resp::{error_reply, is_option};
 use weft_routing::order::route::Obstacle;
 use weft_routing::plan::Pending;
 
@@ -49,6 +49,8 @@ pub(super) enum Next {
     Refused,
     /// The intake keeps it.
     Waits(Wait),
+    /// Its reply could not be delivered, because a muted request has failed. The intake keeps it.
+    Unanswerable,
     /// It has not arrived completely.
     Incomplete,
 }
@@ -124,6 +126,18 @@ impl Intake {
         if client.context.barrier.holds_back(pending.spec, || !transaction.is_watching(), cx) {
             self.keep(pending);
             return Next::Waits(Wait::Reshard);
+        }
+        if client.follows_muted && gets_reply(client, &pending) {
+            // A muted request that fails ends the output. What this request takes, such as a job, would then be lost.
+            if client.window.writer().has_failed_muted {
+                self.keep(pending);
+                return Next::Unanswerable;
+            }
+            if !client.window.is_empty() {
+                self.keep(pending);
+                return Next::Waits(Wait::EarlierReplies);
+            }
+            client.follows_muted = false;
         }
         if is_heavy {
             match self.poll_afford(client, transaction, &pending, socket.input_len() + scheduler.weight(), cx) {
@@ -255,6 +269,16 @@ impl Intake {
             queue.weight = queue.weight.and(std::mem::take(&mut self.weight));
         }
         Poll::Ready(true)
+    }
+}
+
+/// Whether the client expects a reply to `pending`, under its present CLIENT REPLY.
+#[inline(never)]
+fn gets_reply(client: &Client, pending: &Pending) -> bool {
+    match pending.spec.name {
+        "client|reply" => !pending.request.args_from(2).any(|mode| is_option(mode, "OFF") || is_option(mode, "SKIP")),
+        "reset" => true,
+        _ => !client.state.reply_mode.mutes(),
     }
 }
 

@@ -69,6 +69,8 @@ pub(crate) struct MigratingClient {
 pub(crate) struct SessionState {
     /// Whether a worker has served the client before.
     pub(crate) has_past: bool,
+    /// Whether weft has failed to serve one of its muted requests.
+    pub(crate) has_failed_muted: bool,
     pub(crate) socket: SocketState,
     /// A request that was admitted, and has not started.
     pub(crate) waiting: Option<Box<Pending>>,

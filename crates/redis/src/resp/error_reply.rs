@@ -507,7 +507,7 @@ pub fn undeclared_time_limit(patience: Duration) -> String {
 }
 
 /// Whether the frame `reply` is an error that comes from a limit of weft or from the state of a shard. A healthy server would have run the
-/// request.
+/// request. A shard's `maxmemory` does not count: it is the operator's limit, and applies to a single server in the same way.
 pub fn is_failure_to_serve(reply: &[u8]) -> bool {
     const CODES: &str = "BUSY CLUSTERDOWN CROSSSLOT LOADING LOCKWAIT MASTERDOWN MISCONF NOREPLICAS OOM READONLY TRYAGAIN TXNLOST \
                          TXNREFUSED TXNTORN TXNUNCONFIRMED TXNUNKNOWN UNAVAILABLE UNKNOWN";
@@ -515,6 +515,9 @@ pub fn is_failure_to_serve(reply: &[u8]) -> bool {
     const PHRASES: [&str; 6] = [" by weft", " for weft", "; weft's log", "; nothing was applied", "_max is ", "_ms is "];
     let Some(text) = reply.strip_prefix(b"-").map(String::from_utf8_lossy) else { return false };
     let cause = text.strip_prefix(&exec_abort("")).unwrap_or(&text);
+    if cause.starts_with("OOM command not allowed when used memory") {
+        return false;
+    }
     CODES.split(' ').any(|code| cause.split(' ').next() == Some(code)) || PHRASES.iter().any(|phrase| cause.contains(phrase))
 }
 
