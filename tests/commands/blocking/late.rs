@@ -79,7 +79,9 @@ fn what_is_popped_for_a_client_that_has_left_is_given_back() {
     let (mut operator, mut direct) = (weft.client(), shards.servers()[1].client());
     let list = ("RPUSH @ job1 job2 job3", "LRANGE @ 0 -1");
     let set = ("ZADD @ -inf job1 0.1 job2 1e100 job3", "ZRANGE @ 0 -1 WITHSCORES");
+    let long = format!("RPUSH @{}", String::from_iter((0..9000).map(|number| format!(" job{number}"))));
     let forms = [
+        ((long.as_str(), list.1), "BLMPOP 0 1 @ LEFT COUNT 9000"),
         (list, "BLPOP @ 0"),
         (list, "BRPOP ! @ 0"),
         (list, "BLMPOP 0 2 {@}empty @ LEFT COUNT 2"),

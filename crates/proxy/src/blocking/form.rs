@@ -10,6 +10,9 @@ use weft_redis::resp::{Proto, ReplyWriter, Request, Value, elements, error_reply
 
 use crate::blocking::waiters::{Family, QueueName};
 
+/// A push of so many words fits into a script, which alone restores the key's expiry. It is even, because scores and members are pairs.
+const UNDO_WORDS_MAX: usize = 7_800;
+
 /// A parsed blocking command.
 #[derive(Debug)]
 pub(super) struct Form {
@@ -93,20 +96,20 @@ impl Pop {
         Try { request: Request::new(&args), answer: if self.single.is_some() { Answer::Nested } else { Answer::Same } }
     }
 
-    /// The command that puts the elements in `reply`, that of the blocking command, back where they were.
-    pub(super) fn undo(&self, reply: &Bytes) -> Option<Request> {
+    /// The commands that put the elements in `reply`, that of the blocking command, back where they were.
+    pub(super) fn undo(&self, reply: &Bytes) -> Option<Vec<Request>> {
         let frames = items(reply.clone()).into_iter().flat_map(items).flat_map(items);
         let words: Vec<Bytes> = frames.map(|frame| word(&frame)).collect::<Option<_>>()?;
         let (key, taken) = words.split_first()?;
-        let mut args: Vec<&[u8]> = match self.options.first()? {
+        let head: Vec<&[u8]> = match self.options.first()? {
             side if is_option(side, "LEFT") => vec![b"LPUSH", key],
             side if is_option(side, "RIGHT") => vec![b"RPUSH", key],
             // A member that has been added again keeps its new score.
             _ => vec![b"ZADD", key, b"NX"],
         };
         // In reverse, the first element of a list ends up outermost again, and each score comes before its member.
-        args.extend(taken.iter().rev().map(|word| &word[..]));
-        Some(Request::new(&args))
+        let reversed: Vec<&[u8]> = taken.iter().rev().map(|word| &word[..]).collect();
+        Some(reversed.chunks(UNDO_WORDS_MAX).map(|chunk| Request::new(&[&head[..], chunk].concat())).collect())
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
-use weft_redis::resp::is_error;
+use weft_redis::resp::{Request, is_error};
 use weft_txn::ExecError;
 
 use super::attempt::Attempt;
@@ -23,16 +23,23 @@ impl Attempt<'_> {
         if is_error(reply) || !self.is_abandoned() {
             return false;
         }
-        let Some(push) = pop.undo(reply) else { return false };
+        let Some(pushes) = pop.undo(reply) else { return false };
         let deadline = Instant::now() + self.blocking.config.transactions.patience;
-        while let Err(error) = Box::pin(self.store.give_back(&push, self.expiry_ms.get())).await {
+        for push in &pushes {
+            self.push_back(push, deadline).await;
+        }
+        true
+    }
+
+    /// Runs `push`, and repeats it until `deadline` while it fails for a reason that may pass.
+    async fn push_back(&self, push: &Request, deadline: Instant) {
+        while let Err(error) = Box::pin(self.store.give_back(push, self.expiry_ms.get())).await {
             if !may_pass(&error) || Instant::now() >= deadline {
                 tracing::warn!(%error, "an element may be lost: its client has left, and it could not be given back");
                 break;
             }
             sleep(RETRY_PAUSE).await;
         }
-        true
     }
 }
 
