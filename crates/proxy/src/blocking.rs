@@ -10,7 +10,7 @@
 //!
 //! A pop takes an element only while weft waits for its reply ([`Pop`](weft_txn::pop::Pop)). If the client has left by then, weft gives
 //! the element back. If the reply is lost, the command fails with an error that says so, because another attempt could take a second
-//! element. A client gets nil only if its last attempt has found all keys empty.
+//! element. A client gets nil only if all of its keys were found empty at its timeout.
 //!
 //! | module | its job |
 //! |---|---|
@@ -20,6 +20,7 @@
 //! | `attempt` | runs one attempt, by `take` for lists and sorted sets, or by `streams` |
 //! | `store` | sends the requests of an attempt, and knows which shards are healthy |
 //! | `deliveries` | the keys that have just delivered, and so need no probe |
+//! | `emptiness` | finds out by reads alone whether the keys are empty, for a shard that has paused writes |
 //! | `give_back` | undoes a pop whose client has left |
 //! | `wake` | orders the writes of this process with the attempts that they affect |
 //! | `alarm` | wakes clients after the writes of other processes |
@@ -28,6 +29,7 @@ mod alarm;
 mod attempt;
 mod blocked;
 mod deliveries;
+mod emptiness;
 mod form;
 mod give_back;
 mod store;
@@ -59,6 +61,7 @@ use self::deliveries::Deliveries;
 use self::store::Store;
 use self::streams::Moment;
 use self::waiters::WaitingRoom;
+use crate::paused::Detours;
 
 /// Runs the blocking commands of one worker's clients.
 pub(crate) struct Blocking {
@@ -67,6 +70,7 @@ pub(crate) struct Blocking {
     deliveries: Deliveries,
     config: Current<Config>,
     engine: Rc<Engine>,
+    detours: Rc<Detours>,
     upstreams: Rc<Upstreams>,
     topology: Topology,
     /// Tells which shards any worker finds unhealthy.
@@ -89,11 +93,12 @@ impl Blocking {
         waiting: Arc<WaitingRoom>,
         config: &'static Config,
         engine: Rc<Engine>,
-        upstreams: Rc<Upstreams>,
+        detours: Rc<Detours>,
         topology: Topology,
         metrics: Arc<Metrics>,
         counts: Arc<WorkerMetrics>,
     ) -> Rc<Self> {
+        let upstreams = Rc::clone(&engine.shards.upstreams);
         let alarm = Alarm::new(Rc::clone(&upstreams), Arc::clone(&waiting));
         Rc::new(Self {
             waiting,
@@ -101,6 +106,7 @@ impl Blocking {
             deliveries: Deliveries::default(),
             config: Current::new(config),
             engine,
+            detours,
             upstreams,
             topology,
             metrics,

@@ -184,6 +184,42 @@ fn no_pop_goes_to_a_shard_that_has_paused_writes_a_moment_ago() {
     }
 }
 
+#[test]
+fn idle_clients_get_nil_while_a_shard_has_paused_writes() {
+    for mode in Mode::ALL {
+        let shards = Shards::start_with(mode, Flavor::main(), 3, &["--cluster-node-timeout", "600000"]);
+        let weft = Weft::setup(&shards).set("workers", 1).start();
+        let [list, stream] = ["list", "stream"].map(|name| shards.key_on(2, name));
+        let other = shards.key_on(0, "list");
+        let mut writer = weft.client();
+        writer.must_bulk(&format!("XADD {stream} 1 job 1"), "1-0");
+        writer.must_ok(&format!("XGROUP CREATE {stream} behind 0"));
+        writer.must_ok(&format!("XGROUP CREATE {stream} idle $"));
+        let calls = [
+            (format!("BLPOP {other} {list} 0.01"), true),
+            (format!("BZPOPMIN {list} 0.01"), true),
+            (format!("BLMOVE {other} {list} LEFT LEFT 0.01"), true),
+            (format!("XREAD BLOCK 10 STREAMS {stream} $"), true),
+            (format!("XREADGROUP GROUP idle me BLOCK 10 STREAMS {stream} >"), true),
+            (format!("XREADGROUP GROUP behind me BLOCK 10 STREAMS {stream} >"), false),
+            (format!("XREAD BLOCK 10 STREAMS {stream} 0"), false),
+        ];
+        let mut clients = calls.each_ref().map(|_| weft.client());
+        shards.servers()[2].client().must_ok("CLIENT PAUSE 600000 WRITE");
+        // The first round comes before weft knows of the pause.
+        for _ in 0..2 {
+            for (client, (command, _)) in clients.iter_mut().zip(&calls) {
+                client.send(command);
+            }
+            for (client, (command, is_idle)) in clients.iter_mut().zip(&calls) {
+                let reply = client.receive();
+                assert_eq!(reply == Reply::NilArray, *is_idle, "{mode:?}: {command}: {reply:?}");
+            }
+        }
+        shards.servers()[2].client().must_ok("CLIENT UNPAUSE");
+    }
+}
+
 /// Sends each kind of blocking write right after `stop`, before weft can know of it. All are answered before `resume`, and take nothing
 /// from the stopped shard.
 fn must_avoid_the_last_shard(mode: Mode, stop: fn(&mut Server), resume: fn(&mut Server)) {

@@ -1,7 +1,7 @@
 //! One attempt of a blocked client: which keys take part, and whether the result ends the wait.
 //!
 //! An attempt skips the keys of an unhealthy shard, so that the other keys serve the client and its timeout holds. But they are not known
-//! to be empty, so the client then gets an error at its timeout, not nil.
+//! to be empty, so the client then gets an error at its timeout, unless a [read](super::emptiness) shows that they are.
 
 use std::cell::Cell;
 
@@ -12,6 +12,7 @@ use weft_redis::resp::{Proto, Request, ServerError, error_reply, is_error};
 use weft_settings::threshold::Threshold;
 use weft_txn::ExecError;
 
+use super::emptiness::are_keys_empty;
 use super::form::Operation;
 use super::store::{Store, is_transient};
 use super::waiters::{Release, Tokens, WakeToken};
@@ -61,6 +62,7 @@ impl<'a> Attempt<'a> {
     pub(super) async fn run(mut self, denied: Option<String>) -> Option<Result<Bytes, ExecError>> {
         let mut moving = self.client.form.destination().map(|key| self.blocking.waiting.begin_write([(self.client.db, key)]));
         let is_last = self.client.is_timed_out();
+        let mut has_skipped_keys = false;
         let result = match self.client.ticket.released() {
             Some(Release::Error) => Err(ExecError::Rejected(error_reply::UNBLOCKED.to_owned())),
             Some(Release::TimedOut) => Ok(timeout_reply(self.client.proto)),
@@ -73,6 +75,7 @@ impl<'a> Attempt<'a> {
                     if !self.client.is_inconclusive {
                         self.tokens = Tokens::default();
                     }
+                    has_skipped_keys = matches!(self.failure, Some(ExecError::Unreachable));
                     match self.failure.take() {
                         Some(error) => Err(error),
                         None => Ok(timeout_reply(self.client.proto)),
@@ -82,6 +85,10 @@ impl<'a> Attempt<'a> {
             },
         };
         self.client.ticket.leave(moving.as_ref(), self.tokens);
+        // The client has left its queues, so nobody waits for this read.
+        if has_skipped_keys && Box::pin(are_keys_empty(self.store, &self.client.form)).await {
+            return Some(Ok(timeout_reply(self.client.proto)));
+        }
         Some(result)
     }
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use tokio::time::timeout;
 use weft_metrics::Health;
 use weft_redis::command;
 use weft_redis::resp::{Proto, Request, ServerError, error_reply, is_error};
@@ -29,6 +30,7 @@ use weft_txn::{Condition, ExecError, Executed, Transaction, single};
 use super::form::is_nothing;
 use super::{Blocking, CrossShardRunner};
 use crate::errors;
+use crate::paused::or_detour;
 use crate::weight::LOOKS_AT_ONCE;
 
 /// One database, over all shards.
@@ -119,21 +121,11 @@ impl<'a> Store<'a> {
 
     /// The replies to TYPE for all `keys` at one instant.
     pub(super) async fn type_snapshot(self, keys: &[Bytes]) -> Result<Vec<Bytes>, ExecError> {
-        let engine = &self.blocking.engine;
         let mut reads = Vec::with_capacity(keys.len());
         for key in keys {
             reads.push(self.route_to_one(&Request::new(&[b"TYPE", &key[..]]))?);
         }
-        let snapshot = pin!(async move {
-            if reads.windows(2).all(|pair| pair[0].place == pair[1].place) {
-                single::batch(&engine.waits, &reads, Proto::Resp2).await
-            } else if engine.shards.may_lock(reads.iter().map(|read| &read.place)) {
-                engine.snapshots.read(reads, Proto::Resp2).await
-            } else {
-                // Without transactions over these shards, nothing can fill two keys at once.
-                single::scatter(&engine.waits, reads, Proto::Resp2).await
-            }
-        });
+        let snapshot = pin!(self.snapshot(reads));
         let types = self.unless_stalled(keys, snapshot).await?;
         match types.iter().find(|reply| is_error(reply)) {
             Some(error) => Err(ExecError::Refused(error.clone())),
@@ -141,9 +133,46 @@ impl<'a> Store<'a> {
         }
     }
 
+    /// The replies to `requests` at one instant, also if one of their shards has paused writes. `None` if they do not come soon.
+    pub(super) async fn read_despite_pause(self, requests: &[Request]) -> Option<Vec<Bytes>> {
+        let reads: Vec<Routed> = requests.iter().map(|request| self.route_to_one(request).ok()).collect::<Option<_>>()?;
+        let read = async {
+            match self.blocking.detours.read(&reads, Proto::Resp2).await {
+                Some(replies) => Some(replies),
+                // The pause may have ended just now.
+                None => self.snapshot(reads).await.ok(),
+            }
+        };
+        timeout(DETOUR_MAX, read).await.ok()?
+    }
+
+    async fn snapshot(self, reads: Vec<Routed>) -> Result<Vec<Bytes>, ExecError> {
+        let engine = &self.blocking.engine;
+        if reads.windows(2).all(|pair| pair[0].place == pair[1].place) {
+            single::batch(&engine.waits, &reads, Proto::Resp2).await
+        } else if engine.shards.may_lock(reads.iter().map(|read| &read.place)) {
+            engine.snapshots.read(reads, Proto::Resp2).await
+        } else {
+            // Without transactions over these shards, nothing can fill two keys at once.
+            single::scatter(&engine.waits, reads, Proto::Resp2).await
+        }
+    }
+
     /// The last entry of the stream `key`, as XREVRANGE returns it.
     pub(super) async fn last_entry(self, key: &Bytes, checks_locks: bool) -> Result<Bytes, ExecError> {
-        self.read(key, &Request::new(&[b"XREVRANGE", &key[..], b"+", b"-", b"COUNT", b"1"]), checks_locks).await
+        self.read(key, &last_entry_request(key), checks_locks).await
+    }
+
+    /// Like [`last_entry`](Self::last_entry), also if the stream's shard has paused writes.
+    pub(super) async fn last_entry_despite_pause(self, key: &Bytes) -> Result<Bytes, ExecError> {
+        let requests = [last_entry_request(key)];
+        // Such a server holds its shared connections back, while it answers on others.
+        if self.primary(key).is_some_and(|node| node.is_stalled() && node.health() == Health::Unable) {
+            let replies = Box::pin(self.read_despite_pause(&requests)).await;
+            return replies.and_then(|mut replies| replies.pop()).ok_or(ExecError::Unreachable);
+        }
+        let detour = async || self.blocking.detours.read(&[self.route_to_one(&requests[0]).ok()?], Proto::Resp2).await?.pop().map(Ok);
+        or_detour(pin!(self.read(key, &requests[0], self.is_strict())), detour).await
     }
 
     async fn read(self, key: &Bytes, request: &Request, checks_locks: bool) -> Result<Bytes, ExecError> {
@@ -302,6 +331,10 @@ pub(super) fn is_transient(reply: &[u8]) -> bool {
     ServerError::of(reply).is_some_and(ServerError::is_transient)
 }
 
+fn last_entry_request(key: &[u8]) -> Request {
+    Request::new(&[&b"XREVRANGE"[..], key, b"+", b"-", b"COUNT", b"1"])
+}
+
 /// Returns the result of `work`, or `None` once `condition` holds.
 async fn cancel_if<T>(condition: impl Fn() -> bool, work: impl Future<Output = T>) -> Option<T> {
     let cancelled = async {
@@ -315,6 +348,9 @@ async fn cancel_if<T>(condition: impl Fn() -> bool, work: impl Future<Output = T
         result = work => Some(result),
     }
 }
+
+/// The longest wait for a read from a shard that may be paused. It may as well be frozen.
+const DETOUR_MAX: Duration = Duration::from_secs(1);
 
 /// The worker updates the health of its servers at this interval.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(100);

@@ -211,7 +211,11 @@ pub(super) async fn resolve_last_ids(store: Store<'_>, form: &mut Form, moment: 
     }
     let first_id = request.argc() - form.keys.len();
     let keys: Vec<Bytes> = unresolved.iter().map(|index| form.keys[*index].clone()).collect();
-    let replies = read_each(&keys, async |key| Some(store.last_entry(key, store.is_strict()).await)).await;
+    let last_entry = async |key: &Bytes| match moment {
+        Moment::Request => Some(store.last_entry_despite_pause(key).await),
+        Moment::Later => Some(store.last_entry(key, store.is_strict()).await),
+    };
+    let replies = read_each(&keys, last_entry).await;
     let mut args: Vec<Bytes> = (0..request.argc()).map(|index| request.arg_bytes(index)).collect();
     let mut result = Ok(false);
     for (index, reply) in unresolved.into_iter().zip(replies) {

@@ -255,4 +255,4 @@ impl Attempt<'_> {
 }
 
 /// The reply to TYPE for a key that does not exist.
-const ABSENT: &[u8] = b"+none\r\n";
+pub(super) const ABSENT: &[u8] = b"+none\r\n";

@@ -145,7 +145,7 @@ fn services(index: usize, shared: &Shared, engine: &Rc<Engine>) -> Rc<Services> 
         older_proxies: OlderProxies::default(),
         script_groups: HoldGroups::new(Rc::clone(&engine.waits)),
         waiting_calls: Kept::new(&shared.budget),
-        detours,
+        detours: Rc::clone(&detours),
         scripts,
         tracker: Tracker::new(
             Rc::clone(engine),
@@ -159,7 +159,7 @@ fn services(index: usize, shared: &Shared, engine: &Rc<Engine>) -> Rc<Services> 
             Arc::clone(&shared.waiting),
             shared.config,
             Rc::clone(engine),
-            Rc::clone(upstreams),
+            detours,
             shared.topology.clone(),
             Arc::clone(&shared.metrics),
             Arc::clone(&shared.counts[index]),
