@@ -268,6 +268,29 @@ fn pools_that_share_servers_serve_side_by_side() {
 }
 
 #[test]
+fn scripts_neither_flush_nor_list_a_single_shared_server() {
+    let shards = Shards::fixed(Flavor::main(), 1);
+    let server = &shards.servers()[0];
+    let topology = format!(" {{static: {{distribution: ketama, shared: true, shards: [{{name: a, address: '{}'}}]}}}}\n", server.address());
+    let wefts = [(); 2].map(|()| Weft::setup(&shards).before(&topology).start());
+    let [mut loader, mut client] = wefts.each_ref().map(Weft::client);
+    server.client().must_ok("SET neighbour 1");
+    let script = "return redis.call(unpack(ARGV))";
+    let digest = loader.call(&["SCRIPT", "LOAD", script]).text().unwrap();
+    let library = "#!lua name=pool\nredis.register_function('run', function(_, args) return redis.call(unpack(args)) end)";
+    loader.must_bulk(&["FUNCTION", "LOAD", library], "pool");
+    for call in [format!("EVALSHA {digest} 0"), "EVAL return(redis.call(unpack(ARGV))) 1 k".to_owned(), "FCALL run 0".to_owned()] {
+        for command in ["FLUSHDB", "flushall", "SWAPDB 0 1", "KEYS *", "SCAN 0", "DBSIZE", "RANDOMKEY"] {
+            let reply = client.call(&format!("{call} {command}"));
+            assert!(matches!(&reply, Reply::Error(text) if text.contains("other pools share")), "{call} {command}: {reply:?}");
+        }
+        client.must_ok(&format!("{call} SET undeclared 1"));
+    }
+    client.must_err("EVAL return(redis.call('FLUSHDB')) 0", "ERR");
+    server.client().must_int("EXISTS neighbour", 1);
+}
+
+#[test]
 fn a_pool_finishes_the_transaction_of_another_one() {
     let shards = Shards::fixed(Flavor::main(), 3);
     let setups = imported(&shards, &[0, 1].map(|at| pool(&shards, "  hash: md5\n", &[(at, 1), (at + 1, 1)])));

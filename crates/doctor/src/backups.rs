@@ -10,7 +10,7 @@ use super::{Finding, problems};
 pub(super) async fn of(config: &Config, topology: &Topology, shard: &Shard) -> Option<Finding> {
     let problem = if topology.facts().get(&shard.address)?.probed.kind == Some(ServerKind::Endpoint) {
         "the service hides its servers"
-    } else if topology.register().is_some_and(|register| register.layout().is_shared()) {
+    } else if topology.is_shared() {
         "several pools share it"
     } else {
         let (mut server, _) = introduce(&config.upstream, &shard.address).await.ok()?;

@@ -235,7 +235,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
     let budget = Arc::new(budget(config));
     let shared = Shared {
         placement: Arc::new(Placement::new(config.listen.spread, workers)),
-        scripts: Arc::new(ScriptCache::new(&topology.current())),
+        scripts: Arc::new(ScriptCache::new(&topology.current(), topology.is_shared())),
         pending_subscribes: Arc::new(PendingSubscribes::new(Arc::clone(&registry))),
         invalidations: Arc::new(InvalidationQueues::new(workers, Arc::clone(&registry))),
         registry,

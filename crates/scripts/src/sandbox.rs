@@ -14,7 +14,7 @@
 //!   names replace the keys' names. In the first run other keys count as absent, and questions about all keys stay unanswered. Then weft
 //!   fetches what the script has [noted](self::notes).
 //! - **A single server.** The sandbox only keeps the script from weft's internal keys, and only if the script may reach them
-//!   (`sandbox/lua/scope/alone.lua`).
+//!   (`sandbox/lua/scope/alone.lua`). If other pools share the server, it also refuses to list or flush all keys.
 //!
 //! A call that [provably](proven_reach) keeps to its keys and their groups needs no sandbox. If it gets one for its messages or its
 //! caller's rights, that one keeps no undo log.
@@ -102,6 +102,11 @@ impl Sandbox {
     /// For a single server, which has all keys: it only keeps scripts from weft's internal keys.
     pub fn alone() -> Self {
         Self { scope: Scope::Alone, mode: Mode::Static, affinity: Affinity::none() }
+    }
+
+    /// For a single server that other pools share: it also refuses the commands that are about all keys.
+    pub fn shared() -> Self {
+        Self { scope: Scope::Shared, ..Self::alone() }
     }
 
     fn code(&self, is_checked: bool) -> Bytes {
@@ -516,8 +521,9 @@ mod tests {
         let by_rule = Sandbox::new(&Affinity::new(vec!["bull:{queue}:*".parse().unwrap()]), Mode::Static);
         let by_tag = Sandbox::new(&Affinity::default(), Mode::Cluster);
         let on_copies = Sandbox { scope: Scope::Copies, ..Sandbox::alone() };
-        for sandbox_code in
-            [by_rule, by_tag, on_copies, Sandbox::alone()].iter().flat_map(|sandbox| [sandbox.code(false), sandbox.code(true)])
+        for sandbox_code in [by_rule, by_tag, on_copies, Sandbox::alone(), Sandbox::shared()]
+            .iter()
+            .flat_map(|sandbox| [sandbox.code(false), sandbox.code(true)])
         {
             let text = std::str::from_utf8(&sandbox_code).unwrap();
             assert!(!text.contains('\n') && !text.contains("constant.") && !text.contains("--"), "{text}");

@@ -60,7 +60,7 @@ impl Keyspace {
     /// # Errors
     /// [`ExecError::Rejected`] then.
     pub fn refuse_shared(&self, name: &str) -> Result<(), ExecError> {
-        if self.shards.topology.register().is_some_and(|register| register.layout().is_shared()) {
+        if self.shards.topology.is_shared() {
             return Err(ExecError::Rejected(error_reply::refused(name, error_reply::SHARED_SERVERS)));
         }
         Ok(())

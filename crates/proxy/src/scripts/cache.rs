@@ -46,8 +46,10 @@ pub(crate) struct ScriptCache {
     guarded_sandboxes: DigestMap<Guarded>,
     /// Confines a script to its keys and their groups. `None` in front of a single server, which has all keys.
     sharded_sandbox: RwLock<Option<Sandbox>>,
-    /// Only hides weft's internal keys.
+    /// Only hides weft's internal keys, and refuses to list or flush a shared server.
     single_server_sandbox: Sandbox,
+    /// Other twemproxy pools have keys at the same servers.
+    is_shared: bool,
 }
 
 /// A call that needs only a check of its locks.
@@ -67,8 +69,8 @@ pub(crate) enum CallMode {
 }
 
 impl ScriptCache {
-    /// An empty cache for the shards of `map`.
-    pub(crate) fn new(map: &SlotMap) -> Self {
+    /// An empty cache for the shards of `map`. `is_shared` says whether other pools use them too.
+    pub(crate) fn new(map: &SlotMap, is_shared: bool) -> Self {
         Self {
             texts: Texts::default(),
             running: Arc::default(),
@@ -80,7 +82,8 @@ impl ScriptCache {
             sandboxed: Default::default(),
             guarded_sandboxes: DigestMap::default(),
             sharded_sandbox: RwLock::new(sharded_sandbox_for(map)),
-            single_server_sandbox: Sandbox::alone(),
+            single_server_sandbox: if is_shared { Sandbox::shared() } else { Sandbox::alone() },
+            is_shared,
         }
     }
 
@@ -97,6 +100,11 @@ impl ScriptCache {
     /// Whether keys may be on several servers. A cluster of one node counts, because it may grow at any moment.
     pub(crate) fn is_sharded(&self) -> bool {
         self.sharded_sandbox().is_some()
+    }
+
+    /// Whether every script may need a sandbox, so that no server may run one whose text weft has not seen.
+    pub(crate) fn needs_all_texts(&self) -> bool {
+        self.is_shared || self.is_sharded()
     }
 
     /// The digest and the text of the script that `request` calls, if a server has compiled it for this process before.
@@ -128,7 +136,7 @@ impl ScriptCache {
         }
         let mut reach = proven_reach(analysis, request, affinity).ok()?;
         if !self.is_sharded() {
-            reach = single_server_reach(analysis, request)?;
+            reach = self.single_server_reach(analysis, request)?;
         }
         Some(ProvenCall { digest, script, reach })
     }
@@ -138,10 +146,10 @@ impl ScriptCache {
         is_by_digest(spec) && self.texts.get(request.arg(1)).is_none()
     }
 
-    /// Whether weft needs the text to run the call `request`. A single server runs an unrestricted user's call by name, and any server
-    /// rejects a call with a wrong number of keys.
+    /// Whether weft needs the text to run the call `request`. A single server that is not shared runs an unrestricted user's call by
+    /// name, and any server rejects a call with a wrong number of keys.
     pub(crate) fn needs_text(&self, request: &Request, checks_acl: bool) -> bool {
-        (self.is_sharded() || checks_acl) && keys_of(request).is_some()
+        (self.needs_all_texts() || checks_acl) && keys_of(request).is_some()
     }
 
     /// Chooses how to run `call` of `source`, whose text has this `digest`. Only a restricted user has a `caller`.
@@ -160,7 +168,7 @@ impl ScriptCache {
             Some(sandbox) => proven_reach(analysis, request, sandbox.affinity()).ok(),
             // A restricted user who could write weft's records could have any command committed.
             None if checks_acl && may_name_internal_key(analysis, request) => None,
-            None => single_server_reach(analysis, request),
+            None => self.single_server_reach(analysis, request),
         };
         match direct {
             Some(reach) => CallMode::Direct(script, reach),
@@ -216,6 +224,15 @@ impl ScriptCache {
         self.clear_sandboxed();
     }
 
+    /// The reach of a `call` without a sandbox at a single server. `None` if the call could see weft's internal keys, or flush those of
+    /// other pools.
+    fn single_server_reach(&self, analysis: &Analysis, call: &Request) -> Option<Reach> {
+        let needs_sandbox = analysis.may_look_around(Some(call))
+            || memmem::find(call.bytes(), internal_keys::PREFIX).is_some()
+            || self.is_shared && analysis.may_cover_all_keys(call);
+        (!needs_sandbox).then_some(Reach::Groups)
+    }
+
     fn clear_sandboxed(&self) {
         for scripts in &self.sandboxed {
             scripts.clear();
@@ -260,12 +277,6 @@ impl ScriptCache {
 /// Whether only the sandbox can keep `call` within the rights of `user`.
 fn needs_acl_check(user: &User, analysis: &Analysis, call: &Routed) -> bool {
     analysis.may_call() && !(Optimization::Proofs.is_allowed() && user.may_run_script(analysis, &call.request, call.place.db))
-}
-
-/// The reach of a `call` without a sandbox at a single server. `None` if the call could see weft's internal keys.
-fn single_server_reach(analysis: &Analysis, call: &Request) -> Option<Reach> {
-    let needs_sandbox = analysis.may_look_around(Some(call)) || memmem::find(call.bytes(), internal_keys::PREFIX).is_some();
-    (!needs_sandbox).then_some(Reach::Groups)
 }
 
 /// Whether `call` may build the name of one of weft's internal keys.

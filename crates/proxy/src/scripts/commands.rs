@@ -83,7 +83,7 @@ impl Scripts {
         let mut reply = ReplyWriter::new(&mut out, proto);
         reply.array(request.argc() - 2);
         for (index, digest) in request.args_from(2).enumerate() {
-            let exists = if self.cache.is_sharded() {
+            let exists = if self.cache.needs_all_texts() {
                 self.exists(digest).await
             } else {
                 at_server.get(index).is_some_and(|found| found == ":1\r\n") || self.cache.texts.get(digest).is_some()

@@ -7,8 +7,8 @@
 //! digest notices the flush, because its shard answers NOSCRIPT ([`Scripts::may_reload`]). Every other EVAL checks the store
 //! ([`Scripts::find_unshared`]).
 //!
-//! In front of a single server no proxy reads the store, because that server runs any script by its digest. Loaded scripts are still
-//! written there, for backups and for shards that may be added later.
+//! In front of a single server no proxy reads the store, unless pools share that server: it runs any script by its digest. Loaded scripts
+//! are still written there, for backups and for shards that may be added later.
 //!
 //! No call waits for the store while its shard is known to be down. New texts stay pending, and a background task writes them later. An
 //! EVALSHA outside MULTI whose text only the store has gets NOSCRIPT, to which clients respond by sending the text.
@@ -78,7 +78,7 @@ impl Scripts {
     pub(crate) async fn find_unshared<'a>(&self, calls: impl Iterator<Item = (&'static CommandSpec, &'a Request)>) -> Vec<Unshared> {
         let mut evals = BTreeMap::new();
         for (spec, request) in calls {
-            let is_stored = is_by_text(spec) && request.arg(1).len() <= EVAL_BYTES_MAX && self.cache.is_sharded();
+            let is_stored = is_by_text(spec) && request.arg(1).len() <= EVAL_BYTES_MAX && self.cache.needs_all_texts();
             if is_stored && let Some((digest, _)) = self.cache.known_text(spec, request) {
                 evals.insert(digest, spec);
             }
@@ -173,7 +173,7 @@ impl Scripts {
 
     /// Stores the text of an EVAL. That is a write, so a read-only call does not wait for it while the store's shard is paused.
     async fn store_evaluated(&self, spec: &CommandSpec, digest: &Bytes, text: &[u8]) {
-        if !self.cache.is_sharded() || text.len() > EVAL_BYTES_MAX {
+        if !self.cache.needs_all_texts() || text.len() > EVAL_BYTES_MAX {
             return;
         }
         let is_read_only = spec.flags.contains(Flags::READONLY) || pause::says_no_writes(text);
@@ -218,7 +218,7 @@ impl Scripts {
     }
 
     async fn read_text(&self, digest: &[u8]) -> Result<Option<Bytes>, ExecError> {
-        if !self.cache.is_sharded() || digest.len() != DIGEST_BYTES {
+        if !self.cache.needs_all_texts() || digest.len() != DIGEST_BYTES {
             return Ok(None);
         }
         let digest = digest.to_ascii_lowercase();

@@ -31,6 +31,9 @@ use self::value::{List, Piece, Value};
 use super::{CommandSpec, Flags, Handling, IGNORING_CONTENT, LookupError, lookup, named, question};
 use crate::resp::Request;
 
+/// The commands that list, count, delete or swap all keys of a database.
+pub const ABOUT_ALL_KEYS: &[&str] = &["dbsize", "flushall", "flushdb", "keys", "randomkey", "scan", "swapdb"];
+
 /// What a script may do.
 #[derive(Debug)]
 pub struct Analysis {
@@ -220,6 +223,11 @@ impl Analysis {
     /// Whether `call`, an EVAL or EVALSHA of the script, may find keys that it has not named. `None` stands for any call.
     pub fn may_look_around(&self, call: Option<&Request>) -> bool {
         self.may_call_one_of(&["keys", "scan", "randomkey", "dbsize", "sort", "sort_ro"], call)
+    }
+
+    /// Whether `call` may call one of [`ABOUT_ALL_KEYS`].
+    pub fn may_cover_all_keys(&self, call: &Request) -> bool {
+        self.may_call_one_of(ABOUT_ALL_KEYS, Some(call))
     }
 
     /// Whether `call` may publish a message. `None` stands for any call.

@@ -18,6 +18,8 @@ pub enum Scope {
     Copies,
     /// All keys of a single server, except weft's own.
     Alone,
+    /// The same at a server that other pools share. The script may neither list nor flush its keys.
+    Shared,
 }
 
 impl Scope {
@@ -26,7 +28,7 @@ impl Scope {
         let scope = match self {
             Self::Declared => include_str!("lua/scope/declared.lua"),
             Self::Copies => include_str!("lua/scope/copies.lua"),
-            Self::Alone => include_str!("lua/scope/alone.lua"),
+            Self::Alone | Self::Shared => include_str!("lua/scope/alone.lua"),
         };
         let acl = if is_checked { include_str!("lua/acl/checked.lua") } else { include_str!("lua/acl/unchecked.lua") };
         Linker::new(LIBRARIES.iter().copied().chain([scope, acl])).link(include_str!("lua/sandbox.lua"))
@@ -34,7 +36,7 @@ impl Scope {
 
     /// The sandbox's code, on one line. Only [`AFFINITY`] has no value yet.
     pub(super) fn code(self, is_checked: bool) -> &'static str {
-        static CODE: [[OnceLock<String>; 2]; 3] = [const { [const { OnceLock::new() }; 2] }; 3];
+        static CODE: [[OnceLock<String>; 2]; 4] = [const { [const { OnceLock::new() }; 2] }; 4];
         let make = || format!("{HEAD}(function(...) {}end) ", self.with_constants(&code(&self.linked(is_checked))));
         CODE[self as usize][usize::from(is_checked)].get_or_init(make)
     }
@@ -56,7 +58,10 @@ impl Scope {
             "affinity" => AFFINITY.to_owned(),
             // weft hides script calls that spell this prefix out from MONITOR.
             "internal" => r"'\95_weft:'".to_owned(),
-            "is_single_server" => (self == Self::Alone).to_string(),
+            "is_single_server" => matches!(self, Self::Alone | Self::Shared).to_string(),
+            "is_shared" => (self == Self::Shared).to_string(),
+            "about_all_keys" => set_of(command::script::ABOUT_ALL_KEYS),
+            "shared_server" => quoted(&error_reply::refused("%s", error_reply::SHARED_SERVERS)),
             // A refusal does not tell a longer key, so the script cannot run again with it.
             "longest_key" => "1024".to_owned(),
             "corrected" => format!("{{ {} }}", command::lua_corrections()),

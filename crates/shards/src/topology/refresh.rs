@@ -191,6 +191,11 @@ impl Topology {
         self.register.as_ref()
     }
 
+    /// Whether other twemproxy pools share the servers.
+    pub fn is_shared(&self) -> bool {
+        self.register().is_some_and(|register| register.layout().is_shared())
+    }
+
     /// Reports that `worker` has drained under the hold of the map of `epoch`. A worker reports epoch 0 before it takes its first map.
     pub fn report_drained(&self, worker: usize, epoch: u64) {
         self.drained.send_modify(|workers| *workers.entry(worker).or_default() = epoch);

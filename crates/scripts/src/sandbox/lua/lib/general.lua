@@ -12,10 +12,10 @@ local general = {}
 -- - `note(name, args, n, keys)`: is called before a write to `keys`, and returns what `note` in `undo.lua` does
 -- - `take_back()`: undoes those writes
 -- - `perform(name, args, n, writes)`: carries a command out
+-- - `admit(args, n)`, if present: is called before each command, and returns an error in place of its reply
 --
 -- A run on copies also has:
 -- - `prefix` and `clients`: the beginning of the copies' names, and the client's name for each copy
--- - `admit(args, n)`: is called before each command, and returns an error if the run has to end
 -- - `drew()`: is called after each new draw
 -- - `is_on_partial_copy()`: whether the present command uses a partial copy
 function general.open(run, policy)

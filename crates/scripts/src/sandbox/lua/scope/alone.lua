@@ -8,6 +8,13 @@ local scope = {}
 function scope.policy(run)
   local sub, format = string.sub, string.format
   local policy, is_internal = {}, argument.is_internal
+  if constant.is_shared then
+    local about_all_keys = constant.about_all_keys
+    function policy.admit(args)
+      local name = string.lower(args[1])
+      if about_all_keys[name] then return { err = format(constant.shared_server, name) } end
+    end
+  end
   function policy.known_as(name) return not is_internal(name) and name end
   function policy.may_look_by(args, index)
     local before, after = string.match(args[index], '^(.-)%*(.*)$')
