@@ -235,6 +235,7 @@ fn the_file_of_a_promoted_replica_proves_nothing() {
         servers.replica.restart_with(&[&["--appendonly", "yes"], role].concat());
         weft.process().resume();
         if mode == Mode::Static {
+            eventually(PATIENCE, "weft has met the empty server", || weft.process().log().contains("declare-lost s0"));
             Operator::begin_in(weft.folder(), "declare-lost s0 --apply --config proxy.yaml").must_succeed(PATIENCE);
         }
         eventually(PATIENCE, "the span is listed", || spans(&weft).is_some());

@@ -98,7 +98,7 @@ fn another_database_breaks_no_watch() {
     let shards = Shards::fixed(Flavor::main(), 2);
     let mut direct = shards.servers()[0].client();
     direct.must_ok("SELECT 1");
-    direct.must_ok("SET used 1");
+    direct.must_ok(&["SET", &shards.key_on(0, "used"), "1"]);
     let mut scene = Scene::new(shards, "parking=on");
     let asked = || direct.call("INFO commandstats").text().unwrap().contains(&format!("client|info:calls={CLIENTS},"));
     eventually(PATIENCE, "weft has tried to park each watch", asked);
