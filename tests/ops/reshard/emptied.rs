@@ -21,7 +21,7 @@ fn a_shard_that_restarts_empty_or_is_flushed_serves_when_it_is_declared_lost() {
     let mut shards = Shards::fixed(Flavor::main(), 3);
     let mut weft = impatient(&shards).start();
     let [kept, lost] = [0, 1].map(|shard| shards.key_on(shard, "k"));
-    for (losses, restarts) in [(1, true), (2, false)] {
+    for restarts in [true, false] {
         weft.client().must_ok(&format!("MSET {kept} v {lost} v"));
         if restarts {
             shards.server(1).restart()
@@ -29,9 +29,8 @@ fn a_shard_that_restarts_empty_or_is_flushed_serves_when_it_is_declared_lost() {
             shards.servers()[1].client().must_ok("FLUSHALL")
         }
         let named = "`weft declare-lost s1 --apply`";
-        eventually(PATIENCE, "weft names the command", || {
-            weft.client().call(&format!("GET {lost}"));
-            weft.process().log().lines().filter(|line| line.contains(named) && !line.contains("no usable answer")).count() == losses
+        eventually(PATIENCE, "weft refuses the server, and names the command", || {
+            matches!(weft.client().call(&format!("GET {lost}")), Reply::Error(_)) && weft.process().log().contains(named)
         });
         must_not_start(Weft::setup(&shards), named);
         weft.client().must_err(&format!("GET {lost}"), "UNAVAILABLE");
@@ -44,6 +43,18 @@ fn a_shard_that_restarts_empty_or_is_flushed_serves_when_it_is_declared_lost() {
         shards.declare_lost(1);
         weft.client().must_nil(&format!("GET {lost}"));
     }
+}
+
+#[test]
+fn the_error_names_one_command_for_all_empty_shards() {
+    let mut shards = Shards::fixed(Flavor::main(), 3);
+    let kept = shards.key_on(2, "k");
+    Weft::start(&shards).client().must_ok(&["SET", &kept, "v"]);
+    shards.server(0).restart();
+    shards.server(1).restart();
+    must_not_start(Weft::setup(&shards), "`weft declare-lost s0 s1 --apply`");
+    Operator::of(&shards).must_run("declare-lost s0 s1 --apply");
+    Weft::start(&shards).client().must_bulk(&["GET", &kept], "v");
 }
 
 #[test]

@@ -103,7 +103,8 @@ impl<'a> Visits<'a> {
             return Outcome::Ready;
         }
         if newest_epoch.is_some() && self.all.iter().any(|other| other.shard != visit.shard && other.has_keys) {
-            return Outcome::Refused(Disagreement::of_loss(&visit.shard));
+            let lost = Vec::from_iter(self.without_layout().filter(|(_, other)| !other.is_cache).map(|(_, other)| other.shard.as_str()));
+            return Outcome::Refused(Disagreement::of_loss(&visit.shard, &lost.join(" ")));
         }
         if have_all_answered { Outcome::Ready } else { Outcome::Unknown }
     }
@@ -143,10 +144,11 @@ async fn read_layout(server: &mut MultiplexedConnection) -> Result<Vec<u8>, AskE
 }
 
 impl Disagreement {
-    fn of_loss(shard: &str) -> Self {
+    /// `lost` names all shards in that state, because they can only be declared together.
+    fn of_loss(shard: &str, lost: &str) -> Self {
         let problem = "its server lacks the layout that the other shards have, so it has lost its data or is the wrong server".to_owned();
         let remedy = format!(
-            "check its address, or start it with its data. To go on without that data, run `weft declare-lost {shard} --apply` with this \
+            "check its address, or start it with its data. To go on without that data, run `weft declare-lost {lost} --apply` with this \
              configuration"
         );
         Self { shard: shard.into(), problem, remedy }
