@@ -38,6 +38,18 @@ fn a_reshard_does_not_begin_without_room_unless_the_shard_is_a_cache() {
 }
 
 #[test]
+fn a_server_that_does_not_evict_needs_no_room_for_the_peak_of_a_large_value() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let (weft, large) = (Weft::start(&shards), shards.key_on(1, "large"));
+    let mut random = fastrand::Rng::with_seed(1);
+    let value = String::from_iter((0..4_000_000).map(|_| random.alphanumeric()));
+    weft.client().must_ok(&["SET", &large, &value]);
+    limit(&shards.servers()[0], 14_000_000);
+    Operator::of(&shards).must_run("reshard --remove s1");
+    weft.client().must_int(&["STRLEN", &large], 4_000_000);
+}
+
+#[test]
 fn a_migration_switches_to_a_cache_that_is_too_small() {
     let source = evicting(1);
     let target = Shards::fixed_with(Flavor::main(), 1, &["--maxmemory-policy", "allkeys-lru"]);

@@ -3,7 +3,7 @@
 //! | when | check |
 //! |---|---|
 //! | before the first copy | an estimate of all copies must fit |
-//! | before each batch, if the target has clients' keys | the batch must fit with a reserve, so that it evicts none of these |
+//! | before each batch, if the target evicts and has clients' keys | the batch must fit with a reserve, so that it evicts none of these |
 //! | after the last copy | the target must not have evicted anything |
 //!
 //! A *cache*, which has an `allkeys-*` policy, may lose any key at any time. A copy to one only warns.
@@ -83,10 +83,14 @@ impl Memory {
         self.policy.starts_with("allkeys-")
     }
 
+    fn evicts(&self) -> bool {
+        self.policy != "noeviction"
+    }
+
     /// What a copy leaves free for clients' writes and for its own requests. A server that does not evict loses nothing when it is full.
     pub(crate) fn reserve(&self) -> u64 {
         match self.limit {
-            Some((_, limit)) if self.policy != "noeviction" => (limit / RESERVE_DIVISOR).max(RESERVE_BYTES_MIN),
+            Some((_, limit)) if self.evicts() => (limit / RESERVE_DIVISOR).max(RESERVE_BYTES_MIN),
             _ => 0,
         }
     }
@@ -121,6 +125,9 @@ impl Room {
     pub(crate) async fn ensure_spare(&mut self, server: &mut Server, needed: u64) -> Result<()> {
         let memory = server.ask_memory().await?;
         self.ensure_kept(&memory)?;
+        if !memory.evicts() {
+            return Ok(());
+        }
         self.ensure_fits(&memory, needed.saturating_add(memory.reserve()))
     }
 
