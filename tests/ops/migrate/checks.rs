@@ -31,6 +31,17 @@ fn it_does_not_begin_if_the_target_cannot_take_the_keys() {
 }
 
 #[test]
+fn it_does_not_begin_beside_one_stray_among_many_keys() {
+    let (source, target) = (Shards::fixed(Flavor::main(), 2), Shards::fixed(Flavor::main(), 1));
+    drop(Weft::start(&source));
+    let mut direct = source.servers()[0].client();
+    let fill = "for number = 1, 100000 do redis.call('SET', ARGV[1] .. number, 1) end";
+    direct.must_nil(&["EVAL", fill, "0", &format!("{{{}}}", source.key_on(0, "tag"))]);
+    direct.must_ok(&["SET", &source.key_on(1, "stray"), "1"]);
+    Operator::of(&source).must_fail(&to(&target), "failed: strays");
+}
+
+#[test]
 fn a_database_that_only_the_sweeper_has_visited_is_not_in_use() {
     let source = Shards::fixed(Flavor::main(), 1);
     let target = Shards::cluster(Flavor::main(), 3);

@@ -10,7 +10,7 @@ use weft_routing::route::is_internal;
 use weft_routing::slot_map::Mode;
 use weft_settings::config::{ClusterConfig, Config, StaticConfig, StaticShard, TopologyConfig};
 use weft_shards::topology::layout::{Cluster, KEY, Layout, Member, SEAL, Side, key_in};
-use weft_shards::topology::{ServerFacts, Topology, cluster_map, introduce};
+use weft_shards::topology::{Extent, ServerFacts, Topology, cluster_map, introduce};
 
 use super::mover::run_of;
 use super::{Terms, migration};
@@ -86,6 +86,23 @@ pub(super) async fn before_switch(fleet: &Fleet, terms: &Terms) -> Result<()> {
     judge(writers.chain(selected), terms).context("clients stay where they are")
 }
 
+/// Scans all keys of static shards for strays. The doctor only samples them.
+async fn strays(fleet: &Fleet, layout: &Layout) -> Result<Vec<Finding>> {
+    let mut findings = Vec::new();
+    if layout.cluster.is_some() || layout.members.len() == 1 {
+        return Ok(findings);
+    }
+    for member in &layout.members {
+        let mut server = fleet.control(&member.name).await?;
+        let sample = fleet.register.search(layout, &member.name, Extent::AllKeys, &mut server).await?;
+        if let Some(problem) = sample.finding() {
+            let remedy = "see `weft check --shards`, or pass --accept strays";
+            findings.push(Fatal.of("strays", format!("`{}`: {problem}", member.name), "they are not copied", remedy));
+        }
+    }
+    Ok(findings)
+}
+
 /// The target of `terms`, if it can take the keys of `layout`.
 async fn check(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<Side> {
     let (mut side, topology) = find(fleet, layout, terms).await?;
@@ -105,6 +122,9 @@ async fn check(fleet: &Fleet, layout: &Layout, terms: &Terms) -> Result<Side> {
     findings.iter_mut().filter(|finding| ["undeclared", "scripts"].contains(&finding.check)).for_each(|finding| finding.severity = Fatal);
     let of_source = weft_doctor::report(fleet.config, &fleet.topology).await.findings.into_iter();
     findings.extend(of_source.filter(|finding| finding.severity == Fatal || ["writers", "strays", "clock"].contains(&finding.check)));
+    if findings.iter().all(|finding| finding.check != "strays") {
+        findings.extend(strays(fleet, layout).await?);
+    }
     let modules = modules(&source, &target);
     let needs_trial = modules.is_some() || !is_upwards(&fleet.topology, &topology);
     findings.extend([selected(&mut source, &side).await?, affinity(fleet, &side), room(&source, &target), modules].into_iter().flatten());
