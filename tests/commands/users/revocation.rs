@@ -25,6 +25,7 @@ fn only_a_weft_that_is_alone_revokes() {
         for rules in ["app off", "app <secret", "app -get", "app resetkeys ~a", "app resetchannels", "default >first", "unknown off"] {
             admin.must_err(&format!("ACL SETUSER {rules}"), REFUSED);
         }
+        admin.must_err("ACL SETUSER app resetpass >secret", REFUSED);
         for command in ["ACL DELUSER app", "ACL DELUSER unknown", "CONFIG SET requirepass first"] {
             admin.must_err(command, REFUSED);
         }

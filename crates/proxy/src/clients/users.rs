@@ -262,10 +262,12 @@ impl Users {
         if others.sum::<usize>() + user.size() > ALL_BYTES_MAX {
             return Err(too_many_users());
         }
+        // Another weft may have granted what such a rule takes away, even if this one has not.
+        let restricts = rules.iter().any(|rule| acl::is_restrictive(rule));
         let revokes = match &former {
-            Some(account) => !self.covers(&user, account),
+            Some(account) => restricts || !self.covers(&user, account),
             // Such rules are meant for a user that exists, so another weft may have it.
-            None => !user.is_on() && rules.iter().any(|rule| acl::is_restrictive(rule)),
+            None => restricts && !user.is_on(),
         };
         if revokes && !may_revoke {
             return Ok(Change::WouldRevoke);
