@@ -116,6 +116,27 @@ fn a_failed_command_is_reported_with_its_row_and_lost_replies_are_too() {
 }
 
 #[test]
+fn a_user_without_its_password_does_not_get_the_rights_of_default() {
+    let server = Server::start(Flavor::main(), &[]);
+    server.client().must_ok("ACL SETUSER relay on >secret ~weft-outbox:* +@all");
+    let mut outbox = Outbox::before(server.address());
+    outbox.redis = format!("redis://relay@{}", server.address());
+    outbox.insert(r#"[["SET", "forbidden", "1"]]"#);
+    outbox.relay("").must_log("WRONGPASS");
+    server.client().must_nil("GET forbidden");
+}
+
+#[test]
+fn a_script_cannot_pass_its_own_error_off_as_a_refusal() {
+    let server = Server::start(Flavor::main(), &[]);
+    let outbox = Outbox::before(server.address());
+    let script = "redis.call('INCR', KEYS[1]) return redis.error_reply('ERR sold out; nothing was applied')";
+    let id = outbox.insert(&format!(r#"[["EVAL", "{script}", 1, "count"]]"#));
+    outbox.relay("").must_log("a command has failed");
+    outbox.sql.must_become(&format!("SELECT state FROM weft_outbox_log WHERE id = {id}"), "failed");
+}
+
+#[test]
 fn a_refusal_that_may_pass_makes_the_relay_wait() {
     let server = Server::start(Flavor::main(), &[]);
     let mut client = server.client();
@@ -205,15 +226,25 @@ fn an_outbox_that_only_deletes_keeps_its_connection_in_use_and_serves_a_full_ser
 }
 
 #[test]
-fn a_command_that_the_server_lacks_is_skipped_whatever_bytes_its_error_repeats() {
+fn a_row_waits_if_a_shard_lacks_a_command_that_only_weft_needs() {
     let shards = Shards::start_with(Mode::Static, Flavor::main(), 2, &["--rename-command", "sadd", "other"]);
-    let server = Server::start(Flavor::main(), &["--rename-command", "sadd", "other"]);
+    let weft = Weft::start(&shards);
+    let outbox = Outbox::before(weft.address());
+    let [here, there] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let id = outbox.insert(&format!(r#"[["INCR", "{here}"], ["INCR", "{there}"]]"#));
+    outbox.relay("").must_answer("/readyz", 503, &format!("waiting: row {id}: Redis: EXECABORT"));
+}
+
+#[test]
+fn a_command_that_the_server_lacks_is_skipped_whatever_bytes_its_error_repeats() {
+    let shards = Shards::start_with(Mode::Static, Flavor::main(), 2, &["--rename-command", "pfadd", "other"]);
+    let server = Server::start(Flavor::main(), &["--rename-command", "pfadd", "other"]);
     let weft = Weft::start(&shards);
     let mut outbox = Outbox::before(server.address());
     for (redis, mut client) in [(server.address(), server.client()), (weft.address(), weft.client())] {
         outbox.redis = redis.to_string();
         outbox.sql.run("TRUNCATE weft_outbox_log, weft_outbox_state");
-        let bad = outbox.insert(r#"[["SADD", "secret", {"base64": "/w=="}]]"#);
+        let bad = outbox.insert(r#"[["PFADD", "secret", {"base64": "/w=="}]]"#);
         outbox.insert(r#"[["SET", "k", "v"]]"#);
         let _relay = outbox.relay("");
         outbox.must_drain();

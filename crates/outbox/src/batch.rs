@@ -100,7 +100,7 @@ impl Batch {
                 let more = if own.len() > 1 { format!(" and {} more", own.len() - 1) } else { String::new() };
                 let error = printable(&format!("command {}{more}: {error}", index - first + 1));
                 let writes = row.commands.iter().filter(|words| row::selected(words).is_none()).count();
-                let is_refused = own.len() == writes && own.iter().all(|(_, error)| is_refusal(error));
+                let is_refused = own.len() == writes && own.iter().all(|(index, error)| is_refusal(&row.commands[index - first], error));
                 failures.push(Failure { position: row.position, error, is_refused });
             }
             errors = later;
@@ -117,8 +117,11 @@ impl Batch {
 }
 
 /// Whether `error` is one by which weft says that nothing of a command is applied.
-fn is_refusal(error: &str) -> bool {
-    error.starts_with("CROSSSLOT a script") || error.ends_with("; nothing was applied")
+///
+/// A script words its own errors, and keeps the writes before them.
+fn is_refusal(words: &Words, error: &str) -> bool {
+    let is_script = words[0].eq_ignore_ascii_case(b"eval") || words[0].eq_ignore_ascii_case(b"fcall");
+    error.starts_with("CROSSSLOT a script") || !is_script && error.ends_with("; nothing was applied")
 }
 
 /// Turns the rows of one batch into commands.

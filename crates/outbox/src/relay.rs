@@ -26,6 +26,7 @@ use crate::batch::{Batch, Reader};
 use crate::cursor::{Cursor, Stop};
 use crate::database::{Database, DatabaseAddress, Failure, ROWS_MAX, State};
 use crate::locate::{Location, Verdict, locate};
+use crate::row::Words;
 use crate::target::{Outcome, RedisAddress, Swap, Target};
 
 /// The settings of a relay.
@@ -255,7 +256,7 @@ impl Relay {
                     target.delete_singly(&commands).await.map_err(|error| waiting(&batch, &format!("{error:#}")))?;
                     break Some(Vec::new());
                 }
-                Outcome::Failed(error) if batch.lone_row().is_some() && is_unknown_command(&error) => {
+                Outcome::Failed(error) if batch.lone_row().is_some() && is_unknown_command(&error, &commands) => {
                     batch.skip_last(&error);
                     continue;
                 }
@@ -339,9 +340,11 @@ fn is_permanent(error: &str, is_own: bool) -> bool {
     error.starts_with("ERR transaction is too long") || is_own && error.starts_with("ERR ")
 }
 
-/// Whether a shard lacks a command of the transaction. weft finds that out only at EXEC.
-fn is_unknown_command(error: &str) -> bool {
-    error.starts_with("EXECABORT Transaction discarded because of: unknown command")
+/// Whether a shard lacks one of `commands`, which weft finds out only at EXEC. It may also lack one that only weft needs.
+fn is_unknown_command(error: &str, commands: &[&Words]) -> bool {
+    let Some(quoted) = error.strip_prefix("EXECABORT Transaction discarded because of: unknown command '") else { return false };
+    let name = quoted.trim_end_matches('\'').as_bytes();
+    commands.iter().any(|words| words[0].eq_ignore_ascii_case(name))
 }
 
 /// The error for a transaction that has to be repeated, with the operator's choices.

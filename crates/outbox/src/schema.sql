@@ -69,7 +69,13 @@ CREATE TABLE IF NOT EXISTS weft_outbox_unanswered (first bigint NOT NULL, last b
 -- With a single table, a unique name would make one application wait for another, and SERIALIZABLE would make one of them fail.
 CREATE TABLE IF NOT EXISTS weft_outbox_scripts (name text PRIMARY KEY, body text NOT NULL);
 CREATE TABLE IF NOT EXISTS weft_outbox_new_scripts (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), name text NOT NULL, body text NOT NULL);
-CREATE INDEX IF NOT EXISTS weft_outbox_new_scripts_name ON weft_outbox_new_scripts (name);
+-- IF NOT EXISTS would lock the table, and could deadlock with an application.
+DO $$
+BEGIN
+    IF to_regclass(format('%I.weft_outbox_new_scripts_name', current_schema())) IS NULL THEN
+        CREATE INDEX weft_outbox_new_scripts_name ON weft_outbox_new_scripts (name);
+    END IF;
+END $$;
 
 -- The size of a stored script, or null. A SERIALIZABLE transaction does not look among the new ones, because others insert there.
 CREATE OR REPLACE FUNCTION weft_outbox_script_bytes(wanted text) RETURNS integer LANGUAGE plpgsql STABLE AS $$
@@ -358,11 +364,15 @@ BEGIN
     END LOOP;
     -- A dump of the schema keeps this default and the trigger's argument.
     EXECUTE format('ALTER TABLE weft_outbox_state ALTER deletes_only SET DEFAULT %L', only_deletes);
-    IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'weft_outbox'::regclass AND tgname = 'weft_outbox_check') THEN
-        DROP TRIGGER weft_outbox_check ON weft_outbox;
+    -- A change of the trigger makes all inserts wait.
+    IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'weft_outbox'::regclass AND tgname = 'weft_outbox_check'
+            AND encode(tgargs, 'escape') = only_deletes::text || $z$\000$z$) THEN
+        IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'weft_outbox'::regclass AND tgname = 'weft_outbox_check') THEN
+            DROP TRIGGER weft_outbox_check ON weft_outbox;
+        END IF;
+        EXECUTE format('CREATE TRIGGER weft_outbox_check BEFORE INSERT OR UPDATE OF commands ON weft_outbox
+            FOR EACH ROW EXECUTE FUNCTION weft_outbox_check(%L)', only_deletes::text);
     END IF;
-    EXECUTE format('CREATE TRIGGER weft_outbox_check BEFORE INSERT OR UPDATE OF commands ON weft_outbox
-        FOR EACH ROW EXECUTE FUNCTION weft_outbox_check(%L)', only_deletes::text);
     PERFORM weft_outbox_start();
     UPDATE weft_outbox_state SET format = 2;
 END $$;

@@ -61,14 +61,14 @@ impl RedisAddress {
         self.password = Some(password);
     }
 
-    /// The AUTH command, if there is a password.
+    /// The AUTH command, if there is a user or a password. Without it, a named user would get the rights of `default`.
     fn login(&self) -> Option<Cmd> {
         let settings = self.info.redis_settings();
         let mut auth = cmd("AUTH");
         auth.arg(settings.username());
         match &self.password {
             Some(password) => auth.arg(&*password.expose()),
-            None => auth.arg(settings.password()?),
+            None => auth.arg(settings.password().or(settings.username().map(|_| ""))?),
         };
         Some(auth)
     }
