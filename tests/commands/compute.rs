@@ -123,7 +123,7 @@ fn nothing_is_left_where_it_was_computed_and_too_much_is_refused() {
         let long: String = (1..400_u32).map(|n| format!("{:08x}", n.wrapping_mul(2_654_435_761))).collect();
         client.must_int(&format!("DEL {x}"), 1);
         client.must_ok(&format!("SET {x} {long}"));
-        client.must_err(&format!("RENAME {x} {z}"), "ERR the keys lie on several shards and hold too many bytes");
+        client.must_err(&format!("RENAME {x} {z}"), "ERR the keys hold too many bytes");
         client.must_int(&format!("STRLEN {x}"), long.len() as i64);
         client.must_int(&format!("SCARD {z}"), 3);
         let reject = Weft::setup(stage.shards()).set("transactions.multi_key", "reject").start();

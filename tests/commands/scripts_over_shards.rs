@@ -278,7 +278,7 @@ fn what_is_not_declared_is_refused_and_nothing_is_applied() {
             let script = format!("redis.call('SET', KEYS[1], 1)\n{way}");
             let reply = client.call(&["EVAL", script.as_str(), "2", &x, &y]);
             let Reply::Error(error) = &reply else { panic!("{way}: {reply:?}") };
-            let named = format!("CROSSSLOT a script over several shards cannot use '{z}', which is not among the keys that it declares");
+            let named = format!("CROSSSLOT a script on copies cannot use '{z}', which is not among the keys that it declares");
             // A call that fails in Lua itself never reaches weft's check. It is a plain Lua error, and the writes before it stay.
             if way.starts_with("getmetatable") {
                 client.must_int(&format!("DEL {x}"), 1);
@@ -289,23 +289,23 @@ fn what_is_not_declared_is_refused_and_nothing_is_applied() {
         }
         for command in ["'FLUSHALL'", "'SELECT', 1", "'MOVE', KEYS[1], 1"] {
             let script = format!("redis.call('SET', KEYS[1], 1)\nredis.call({command})");
-            client.must_err(&["EVAL", script.as_str(), "2", &x, &y], "CROSSSLOT a script over several shards cannot call '");
+            client.must_err(&["EVAL", script.as_str(), "2", &x, &y], "CROSSSLOT a script on copies cannot call '");
             client.must_int(&format!("EXISTS {x} {y} {z}"), 0);
         }
         let pattern = "redis.call('RPUSH', KEYS[1], 1)\nreturn redis.call('SORT', KEYS[1], 'BY', 'w_*')";
-        client.must_err(&["EVAL", pattern, "2", &x, &y], "CROSSSLOT a script over several shards cannot call 'sort'");
+        client.must_err(&["EVAL", pattern, "2", &x, &y], "CROSSSLOT a script on copies cannot call 'sort'");
         must_have_no_copies(stage);
 
         // A script that catches the refusal does not continue either.
         let caught = format!("redis.call('SET', KEYS[1], 1); return redis.pcall('GET', '{z}').err ~= nil and redis.call('INCR', KEYS[2])");
-        client.must_err(&["EVAL", caught.as_str(), "2", &x, &y], "CROSSSLOT a script over several shards cannot use");
+        client.must_err(&["EVAL", caught.as_str(), "2", &x, &y], "CROSSSLOT a script on copies cannot use");
         client.must_int(&format!("EXISTS {x} {y}"), 0);
 
         // In a transaction, the refusal aborts the transaction.
         client.must_ok("MULTI");
         client.must_queue(&format!("SET {z} 1"));
         client.must_queue(&["EVAL", "return redis.call('DEL', KEYS[1], 'other')", "2", &x, &y]);
-        client.must_err("EXEC", "CROSSSLOT a script over several shards cannot use 'other'");
+        client.must_err("EXEC", "CROSSSLOT a script on copies cannot use 'other'");
         client.must_int(&format!("EXISTS {x} {y} {z}"), 0);
     });
 }
@@ -434,7 +434,7 @@ fn what_is_too_large_or_forbidden_is_refused() {
         let script = "redis.call('SET', KEYS[1], 1); redis.call('SET', KEYS[2], string.rep(redis.sha1hex('a'), 9) .. ARGV[1]); return 1";
         let long: String = (1..400_u32).map(|n| format!("{:08x}", n.wrapping_mul(2_654_435_761))).collect();
         client.must_int(&["EVAL", script, "2", &x, &y, "short"], 1);
-        client.must_err(&["EVAL", script, "2", &x, &y, &long], "ERR the keys lie on several shards and hold too many bytes");
+        client.must_err(&["EVAL", script, "2", &x, &y, &long], "ERR the keys hold too many bytes");
         client.must_int(&format!("STRLEN {y}"), 365);
         let reject = Weft::setup(stage.shards()).set("transactions.multi_key", "reject").start();
         reject.client().must_err(&["EVAL", script, "2", &x, &y, "short"], "CROSSSLOT Keys in request");

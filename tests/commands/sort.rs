@@ -265,7 +265,7 @@ fn it_is_refused_where_it_cannot_be_carried_out() {
         client.must_err(&format!("SORT __weft:a GET {p}*"), "ERR keys that begin with '__weft:'");
         client.must_reply(&format!("SORT {x} BY nosort GET *"), Reply::Array(vec![Reply::Nil, Reply::Nil]));
         let small = Weft::setup(stage.shards()).set("transactions.compute_bytes_max", 1024).start();
-        let too_many = "ERR the keys lie on several shards and hold too many bytes";
+        let too_many = "ERR the keys hold too many bytes";
         small.client().must_err(&format!("SORT {x} BY nosort GET {p}*"), too_many);
         small.client().must_err(&format!("SORT {x} BY nosort GET {p}* STORE {y}"), too_many);
         let reject = Weft::setup(stage.shards()).set("transactions.multi_key", "reject").start();

@@ -71,12 +71,15 @@ fn abandon(shards: &Shards, failpoint: &str, before: &[String], commands: &[Stri
 fn a_prepared_transaction_is_finished_from_the_backup_where_its_keys_lie_apart() {
     let (shards, target) = (Shards::fixed(Flavor::Redis8, 2), Shards::cluster(Flavor::Valkey, 3));
     let ([from, to, brief, tag], far) = (["from", "to", "brief", "tag"].map(|name| shards.key_on(0, name)), shards.key_on(1, "far"));
-    // It computes the name of its key, so it is staged by the digest of its sandbox.
+    // It computes the name of its key, so it runs on copies, and its write is staged among the other commands.
     let script = "return(redis.call('INCRBY',tostring(KEYS[1])..':n',ARGV[1]))";
     let call = format!("EVALSHA {} 1 {{{tag}}} 5", sha1_smol::Sha1::from(script).digest());
     let before = [format!("SCRIPT LOAD {script}"), call.clone(), format!("SET {from} v"), format!("SET {brief} 1 PX 600000")];
     let commands = [format!("RENAME {from} {to}"), call, format!("INCR {brief}"), format!("INCR {far}"), format!("BLPOP {{{far}}}list 0")];
     abandon(&shards, "before-commit", &before, &commands);
+    // This script has a proof, so it is staged itself.
+    let proven = format!("EVAL return(redis.call('INCRBY',KEYS[1]..':m',ARGV[1])) 1 {{{from}}} 7");
+    abandon(&shards, "before-commit", &[], &[proven, format!("INCR {}", shards.key_on(1, "other"))]);
     // This one stages a DUMP that the target cannot read.
     let [here, there] = [0, 1].map(|shard| shards.key_on(shard, "list"));
     abandon(&shards, "before-commit", &[format!("RPUSH {here} a b")], &[format!("RENAME {here} {there}")]);
@@ -86,7 +89,7 @@ fn a_prepared_transaction_is_finished_from_the_backup_where_its_keys_lie_apart()
     eventually(PATIENCE, "it expires", || server.call(&format!("EXISTS {brief}")) == 0.into());
 
     let weft = restored(&operator.path("b"), &target);
-    weft.client().must_reply(&format!("MGET {to} {{{tag}}}:n {far}"), Reply::array(["v", "10", "1"]));
+    weft.client().must_reply(&format!("MGET {to} {{{tag}}}:n {{{from}}}:m {far}"), Reply::array(["v", "10", "7", "1"]));
     weft.client().must_reply(&format!("LRANGE {there} 0 -1"), Reply::array(["a", "b"]));
     weft.client().must_int(&format!("EXISTS {from} {brief} {here}"), 0);
 }

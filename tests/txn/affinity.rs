@@ -1,6 +1,7 @@
 //! Scripts that build key names themselves, before several shards: which keys they may use, where these are, and which lock each script
 //! waits for.
 
+mod as_sent;
 mod cluster;
 mod computed;
 mod functions;

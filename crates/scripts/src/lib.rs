@@ -17,6 +17,7 @@
 //! reply are replaced by the client's names.
 //!
 //! `written` tells which keys go back, by what the commands have done. `trial` has their servers try these values before the decision.
+//! `as_sent` tells which plain commands of a transaction with scripts need no copies.
 //!
 //! `compute_shard` builds that MULTI and reads its result. It also handles a server with full memory, which accepts the commands but no
 //! MULTI. [`sandbox`] shows a script the clients' names of the keys, and confines the script to them. [`Search`] finds out what to
@@ -30,6 +31,7 @@
 //! Each copy travels to the proxy and to the compute shard, and a written one travels back; `compute_bytes_max` bounds that. A computation
 //! that writes takes five round trips, a read-only one three. A partial copy that lacks something adds a fetch, and perhaps a run.
 
+mod as_sent;
 mod call;
 pub mod computed;
 mod copy;
@@ -67,8 +69,9 @@ use weft_txn::protocol::lua_text::ARGUMENTS;
 use weft_txn::watch::Watch;
 use weft_txn::{Engine, ExecError, ExecStart, Executed, Shards};
 
+use self::as_sent::AsSent;
 use self::copy::image::{Image, Item, Name};
-use self::copy::written::{self, Staged};
+use self::copy::written::{self, Outcome, Staged};
 use self::group::writes::{self, Heard};
 pub use self::group::{Ungrouped, share_keys};
 use self::runs::Job;
@@ -312,6 +315,9 @@ impl Computations {
     ) -> Result<(Executed, Vec<(usize, Message)>), ExecError> {
         let start = Instant::now();
         let mut steps = Steps::of(commands, search)?;
+        if steps.search.is_for_scripts {
+            steps.spare_copies(watch.as_ref(), self.shards.abilities().evicts);
+        }
         let (mut holds, mut tries, mut rounds) = (watch.is_some() || steps.write() || steps.search.needs_locks(), 0, 0);
         loop {
             reply_room::start_over();
@@ -326,7 +332,7 @@ impl Computations {
             let (items, job) = (items(&commands, watch.as_ref(), steps.search), Job { commands: &commands, proto, tries: tries as usize });
             give_way_after(items.len()).await;
             // Without keys there is nothing to hold.
-            let has_keys = watch.is_some() || commands.iter().any(|command| !command.keys.is_empty());
+            let has_keys = watch.is_some() || !steps.as_sent.is_empty() || commands.iter().any(|command| !command.keys.is_empty());
             let round = match holds && has_keys || !steps.search.conditions.is_empty() {
                 true => self.compute_holding(&mut steps, job, items, watch).await,
                 false => self.compute_reading(&mut steps, job, items).await,
@@ -366,6 +372,7 @@ impl Computations {
         let exec_start = watch.as_ref().map(ExecStart::of);
         let watched = watch.iter().flat_map(Watch::places).flat_map(|(place, keys)| keys.iter().map(|key| (*place, key.clone(), false)));
         let mut keys = Vec::from_iter(job.commands.iter().flat_map(CrossShardCommand::locked_keys));
+        keys.extend(steps.as_sent.iter().flat_map(AsSent::locked_keys));
         let checked = steps.search.conditions.iter().map(|condition| (condition.place, condition.key.clone(), false));
         keys.extend(watched.chain(checked));
         let group = steps.search.is_group.then_some(job.commands);
@@ -393,7 +400,7 @@ impl Computations {
         let group = steps.search.is_group.then_some(job.commands);
         hold.conditions.clone_from(&steps.search.conditions);
         let computing = Box::pin(self.compute_under(&mut hold, steps, job, &mut items));
-        let (staged, replies) = match group::unless_outage(group, &self.shards, computing).await? {
+        let (staged, mut replies) = match group::unless_outage(group, &self.shards, computing).await? {
             Ok(computed) => computed,
             Err(setback) => {
                 match setback {
@@ -422,13 +429,17 @@ impl Computations {
                     // The coordinator has counted one of them.
                     self.shards.counts.add(Counter::TwoPhaseCommitted, steps.search.writers.saturating_sub(1) as u64);
                 }
-                match applied.into_iter().zip(staged.may_fail).find(|(reply, may_fail)| is_error(reply) && !may_fail) {
-                    None => Ok(Executed::Replies(replies)),
-                    Some((error, _)) => {
-                        tracing::error!(error = %String::from_utf8_lossy(&error), "a shard did not take over a computed value");
-                        Err(ExecError::ValueNotStored.into())
+                for (reply, outcome) in applied.into_iter().zip(staged.outcomes) {
+                    match outcome {
+                        Outcome::Reply(index) => replies[index] = reply,
+                        Outcome::MustSucceed if is_error(&reply) => {
+                            tracing::error!(error = %String::from_utf8_lossy(&reply), "a shard did not take over a computed value");
+                            return Err(ExecError::ValueNotStored.into());
+                        }
+                        Outcome::MustSucceed | Outcome::MayFail => {}
                     }
                 }
+                Ok(Executed::Replies(replies))
             }
         }
     }
@@ -439,7 +450,8 @@ impl Computations {
         let asking = async { if is_group { Box::pin(Heard::ask(&self.shards, job.commands)).await } else { Heard::default() } };
         let (ran, heard) = tokio::join!(Box::pin(self.run(Some(hold), steps, job, items)), asking);
         let (worked, review) = ran?;
-        hold.has_harmless_writes = !review.needs_locks;
+        hold.has_harmless_writes = !review.needs_locks && steps.as_sent.is_empty();
+        hold.has_client_commands = !steps.as_sent.is_empty();
         steps.search.writers = worked.notes.values().filter(|notes| !notes.calls.is_empty()).count();
         let replies = steps.replies(self, &worked, job.proto)?;
         give_way_after(items.len()).await;
@@ -447,9 +459,10 @@ impl Computations {
         let shared = if is_group { writes::shared(items, &review) } else { Vec::new() };
         let mut changes = written::changes(items, &worked, review, steps.search.by_value || self.shards.abilities().evicts).await;
         writes::refuse_hidden(steps.search, job.commands, &shared, &changes, &heard)?;
+        self.refuse_eviction(steps.search, changes.iter().map(|change| (change.item.place, change.staged_bytes()))).await?;
         self.try_out(&mut changes, &worked).await?;
         self.make_room(steps, changes.iter().flat_map(|change| &change.after).map(Image::bytes))?;
-        let staged = written::stage(job.commands, changes, is_group).await?;
+        let staged = written::stage(job.commands, changes, &steps.as_sent, is_group || steps.search.is_for_scripts).await?;
         // This goes beside the commit, so that the shard has counted the errors when clients get them.
         self.count_muted_errors(&worked);
         Ok((staged, replies))

@@ -16,9 +16,10 @@ use weft_txn::protocol::part;
 use weft_txn::{ExecError, Redirect};
 
 use crate::copy::compute_shard::{self, Given, Worked};
-use crate::copy::image::Item;
+use crate::copy::fetch::SMALL_BYTES_DEFAULT;
+use crate::copy::image::{Image, Item};
 use crate::copy::trial;
-use crate::partial_copy::{self, Hints, Review, Run};
+use crate::partial_copy::{self, Hints, Review, Run, Wants};
 use crate::steps::Steps;
 use crate::{Computations, CrossShardCommand, Round, Search, Setback, group, room};
 
@@ -43,6 +44,7 @@ impl Computations {
     ) -> Round<(Worked, Review)> {
         let (config, start) = (&self.shards.config, Instant::now());
         let soon_ms = config.latest_commit().as_millis() as i64;
+        self.refuse_eviction(steps.search, sizes_to_fetch(items, &steps.search.wants)).await?;
         self.fetch(hold, items, &mut steps.search.wants).await?;
         let mut last = steps.search.confirm(job.commands, items);
         let (mut is_current, mut runs, mut foreseen) = (last.is_some(), 0, BTreeMap::new());
@@ -57,6 +59,8 @@ impl Computations {
             if search.is_group {
                 group::refuse_large(search, job.commands, items, &review)?;
             }
+            // This comes before any other round, whose first fetch would not know the sizes.
+            self.refuse_eviction(search, sizes_to_fetch(items, &search.wants)).await?;
             let is_stale = items.iter().any(|item| search.wants.is_stale(item));
             // A script that was stopped after a guess may have looped on it. It needs the keys, and no more steps.
             let is_over = |last: &Worked| !last.was_stopped() || last.has_guessed();
@@ -87,6 +91,7 @@ impl Computations {
                     continue;
                 }
             }
+            self.refuse_eviction(search, sizes_to_copy(items)).await?;
             // Each call of a script gets its own copy of an answer.
             reply_room::can_afford(room::COPIES * review.answered_bytes()).ok_or(Setback::NoRoom)?;
             (runs, search.runs, search.misses) = (runs + 1, search.runs + 1, search.misses + i64::from(last.is_some()));
@@ -253,6 +258,19 @@ impl Search {
             items.iter().filter(|item| item.partial_copy.is_some()).for_each(|item| self.wants.of_mut(item).whole());
         }
     }
+}
+
+/// How much the next fetch may read of each of `items`. A value of unknown size counts as a small one, because a large one stays behind.
+fn sizes_to_fetch(items: &[Item], wants: &Wants) -> impl Iterator<Item = (Place, usize)> {
+    let stale = items.iter().filter(|item| !item.is_opaque && wants.is_stale(item));
+    stale.map(|item| (item.place, if item.revision.is_some() { item.memory() } else { SMALL_BYTES_DEFAULT as usize }))
+}
+
+/// The size of all copies of `items`, once for each of their shards. Any of these may be the compute shard.
+fn sizes_to_copy(items: &[Item]) -> impl Iterator<Item = (Place, usize)> {
+    let bytes: usize = items.iter().filter_map(|item| item.copy.as_ref()).map(Image::memory).sum();
+    let shards = BTreeMap::from_iter(items.iter().map(|item| (item.place.shard, item.place)));
+    shards.into_values().map(move |place| (place, bytes))
 }
 
 /// By how much weft may misjudge the clock of a shard in the same network.

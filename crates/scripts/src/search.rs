@@ -47,6 +47,11 @@ pub struct Search {
     pub watched: Vec<Place>,
     /// The commands are those of one EXEC. Otherwise each is a request of its own.
     pub is_exec: bool,
+    /// That EXEC runs on copies only for the sake of its scripts. Its other commands avoid copies if they can (`as_sent.rs`), and heavy
+    /// copies must not make a shard evict keys.
+    pub(super) is_for_scripts: bool,
+    /// How many of its commands have avoided copies in the last round.
+    pub(super) as_sent: usize,
     /// The commands are the scripts of a group (`group.rs`).
     pub is_group: bool,
     /// Several calls of that group come from one pipeline.
@@ -110,8 +115,8 @@ type Change = (Option<Image>, Option<i64>, Option<Option<Image>>);
 
 impl Search {
     /// For the commands of an EXEC, which run only if `conditions` hold.
-    pub fn on(conditions: Vec<Condition>) -> Self {
-        Self { conditions, is_exec: true, ..Self::default() }
+    pub fn on(conditions: Vec<Condition>, is_for_scripts: bool) -> Self {
+        Self { conditions, is_exec: true, is_for_scripts, ..Self::default() }
     }
 
     /// Lets the first round use `hold`, which has the keys of the commands.

@@ -14,7 +14,9 @@ use bytes::Bytes;
 use weft_redis::command::{self, KeyError, Keys, Lookup, Sort};
 use weft_redis::resp::{Proto, is_error};
 use weft_txn::ExecError;
+use weft_txn::watch::Watch;
 
+use crate::as_sent::{self, AsSent};
 use crate::copy::compute_shard::Worked;
 use crate::sandbox::notes::Message;
 use crate::sort::{Reads, array};
@@ -26,11 +28,15 @@ pub(super) struct Steps<'a> {
     pub(super) search: &'a mut Search,
     /// The messages that the scripts have published in the last round, each with the index of the client's command.
     pub(super) messages: Vec<(usize, Message)>,
+    /// The commands that this round does not run on copies, in order.
+    pub(super) as_sent: Vec<AsSent>,
 }
 
 enum Step {
     /// A command that a server carries out.
     Plain(Box<CrossShardCommand>),
+    /// A command that commits [as it is](crate::as_sent).
+    AsSent(Box<CrossShardCommand>),
     Sort(Box<Sorting>),
 }
 
@@ -57,13 +63,29 @@ impl<'a> Steps<'a> {
             let (wanted, reads) = (BTreeSet::new(), Reads::default());
             Ok(Step::Sort(Box::new(Sorting { sort, db: command.db, wanted, values: None, reads, commands: 0 })))
         };
-        commands.into_iter().map(step).collect::<Result<_, _>>().map(|steps| Self { steps, search, messages: Vec::new() })
+        let steps = commands.into_iter().map(step).collect::<Result<_, _>>()?;
+        Ok(Self { steps, search, messages: Vec::new(), as_sent: Vec::new() })
+    }
+
+    /// Takes the commands that [need no copies](as_sent::choose) out of the runs.
+    pub(super) fn spare_copies(&mut self, watch: Option<&Watch>, evicts: bool) {
+        // Only a run shows which keys a SORT reads.
+        let commands: Option<Vec<_>> = self.steps.iter().map(Step::command).collect();
+        let chosen = commands.map(|commands| as_sent::choose(&commands, self.search, watch, evicts)).unwrap_or_default();
+        if std::mem::replace(&mut self.search.as_sent, chosen.len()) != chosen.len() {
+            self.search.forget();
+        }
+        let mark = |(index, step)| match step {
+            Step::Plain(command) if chosen.contains(&index) => Step::AsSent(command),
+            step => step,
+        };
+        self.steps = std::mem::take(&mut self.steps).into_iter().enumerate().map(mark).collect();
     }
 
     /// Whether one of them may change data.
     pub(super) fn write(&self) -> bool {
         self.steps.iter().any(|step| match step {
-            Step::Plain(command) => command.writes(),
+            Step::Plain(command) | Step::AsSent(command) => command.writes(),
             Step::Sort(sorting) => sorting.sort.destination().is_some(),
         })
     }
@@ -72,7 +94,7 @@ impl<'a> Steps<'a> {
     pub(super) fn weight(&self) -> usize {
         let of_listed = |name: &Bytes| room::ELEMENT_BYTES + room::COPIES * name.len();
         let of_step = |step: &Step| match step {
-            Step::Plain(command) => {
+            Step::Plain(command) | Step::AsSent(command) => {
                 let names: usize = command.key_names().map(room::of_name).sum();
                 let views: usize = command.views.iter().flat_map(|(_, view)| view.iter()).map(of_listed).sum();
                 command.hidden * room::FOUND_KEY_BYTES + names + views
@@ -90,7 +112,7 @@ impl<'a> Steps<'a> {
                 let names: usize = command.key_names().map(<[u8]>::len).sum();
                 room::COPIES * words.saturating_sub(names)
             }
-            Step::Sort(_) => 0,
+            Step::AsSent(_) | Step::Sort(_) => 0,
         };
         self.steps.iter().map(of_step).sum()
     }
@@ -103,11 +125,16 @@ impl<'a> Steps<'a> {
     /// The commands that a server has to carry out in this round.
     pub(super) fn commands(&mut self, computations: &Computations) -> Result<Vec<CrossShardCommand>, ExecError> {
         let (mut commands, map) = (Vec::with_capacity(self.steps.len()), computations.shards.upstreams.map());
-        for step in &mut self.steps {
+        self.as_sent.clear();
+        for (index, step) in self.steps.iter_mut().enumerate() {
             match step {
                 Step::Plain(command) => {
                     command.keys.iter_mut().for_each(|(_, place)| *place = place.followed(&map));
                     commands.push(CrossShardCommand::clone(command));
+                }
+                Step::AsSent(command) => {
+                    command.keys.iter_mut().for_each(|(_, place)| *place = place.followed(&map));
+                    self.as_sent.push(AsSent::new(index, commands.len(), command));
                 }
                 Step::Sort(sorting) => {
                     self.search.forget();
@@ -129,7 +156,8 @@ impl<'a> Steps<'a> {
         error
     }
 
-    /// The replies to the client's commands, unless another round is needed. Keeps the messages of `worked`.
+    /// The replies to the client's commands, unless another round is needed. Keeps the messages of `worked`. A command that commits as it
+    /// is has an empty reply until then.
     pub(super) fn replies(&mut self, computations: &Computations, worked: &Worked, proto: Proto) -> Round<Vec<Bytes>> {
         self.messages.clear();
         let (mut rest, mut own) = (&worked.replies[..], Vec::with_capacity(self.steps.len()));
@@ -141,17 +169,29 @@ impl<'a> Steps<'a> {
                 self.messages.extend(notes.messages.iter().map(|message| (index, message.clone())));
             }
             let some = rest.split_off(..step.commands()).ok_or(ExecError::Unreachable)?;
-            own.extend(if let Step::Sort(sorting) = step { sorting.end(computations, some, proto)? } else { some.first().cloned() });
+            own.extend(match step {
+                Step::Plain(_) => some.first().cloned(),
+                Step::AsSent(_) => Some(Bytes::new()),
+                Step::Sort(sorting) => sorting.end(computations, some, proto)?,
+            });
         }
         if own.len() == self.steps.len() { Ok(own) } else { Err(Setback::More) }
     }
 }
 
 impl Step {
+    fn command(&self) -> Option<&CrossShardCommand> {
+        match self {
+            Self::Plain(command) | Self::AsSent(command) => Some(command),
+            Self::Sort(_) => None,
+        }
+    }
+
     /// The number of its commands in this round.
     fn commands(&self) -> usize {
         match self {
             Self::Plain(_) => 1,
+            Self::AsSent(_) => 0,
             Self::Sort(sorting) => sorting.commands,
         }
     }

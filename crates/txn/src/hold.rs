@@ -87,6 +87,8 @@ pub struct Hold {
     pub conditions: Vec<Condition>,
     /// All of its writes are [harmless](weft_redis::command::is_harmless_write) if a shard evicts their locks.
     pub has_harmless_writes: bool,
+    /// Some of its commands are as a client has sent them. One participant then runs them without a record, as it would without the hold.
+    pub has_client_commands: bool,
     /// It has [probed](Self::probe) the conditions of its prepare.
     has_probed: bool,
 }
@@ -170,6 +172,7 @@ impl Hold {
                 refusal: refusal.clone(),
                 conditions: Vec::new(),
                 has_harmless_writes: false,
+                has_client_commands: false,
                 has_probed: false,
             };
             let taken = {
@@ -545,7 +548,7 @@ impl Hold {
     ///
     /// This ends the watch. Only after `None` it may still watch all of its keys, for another attempt; otherwise it is empty.
     pub async fn exec(self, commands: Vec<Routed>, watch: Option<&mut Watch>, proto: Proto) -> Result<Option<Executed>, ExecError> {
-        if self.must_do_without_record(&commands) {
+        if self.does_without_record(&commands) {
             return Box::pin(self.exec_in_one_phase(&commands, watch, proto)).await;
         }
         self.exec_parts(&part::divide(commands), watch, proto).await

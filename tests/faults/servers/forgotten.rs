@@ -85,21 +85,29 @@ fn a_function_in_a_transaction_goes_by_its_digest_and_all_commands_run_or_none()
         // The first calls share the runner, and bring their text.
         for _ in 0..10 {
             exec(&mixed);
+            exec(&[add]);
         }
         server.must_ok("CONFIG RESETSTAT");
         for _ in 0..10 {
             let Reply::Array(mut replies) = exec(&mixed) else { panic!("no array") };
             assert!(matches!(replies.remove(3), Reply::Error(text) if text.starts_with("WRONGTYPE ")));
             assert_eq!(replies, [Reply::ok(), 1.into(), 1.into(), 2.into()]);
-            assert_eq!(exec(&[add]), integers([3]));
+        }
+        // These run on copies.
+        assert!(!server.call("INFO commandstats").text().unwrap().contains("cmdstat_eval:"), "{mode:?}");
+        server.must_ok("CONFIG RESETSTAT");
+        for count in 3..13 {
+            assert_eq!(exec(&[add]), integers([count]));
         }
         let stats = server.call("INFO stats").text().unwrap();
         let bytes: usize = stats.lines().find_map(|line| line.strip_prefix("total_net_input_bytes:")).unwrap().parse().unwrap();
-        assert!(bytes < 40 * 2000, "{mode:?}: {bytes} bytes for 40 calls");
+        assert!(bytes < 10 * 2000, "{mode:?}: {bytes} bytes for 10 calls");
 
         server.must_ok("ACL SETUSER default -append");
-        assert!(matches!(exec(&[add, "APPEND {k} 0"]), Reply::Error(text) if text.starts_with("EXECABORT ")));
-        server.must_bulk("GET {k}", "3");
+        for denied in ["APPEND {k} 0", "APPEND {k}other 0"] {
+            assert!(matches!(exec(&[add, denied]), Reply::Error(text) if text.starts_with("EXECABORT ")), "{denied}");
+            server.must_bulk("GET {k}", "12");
+        }
     }
 }
 

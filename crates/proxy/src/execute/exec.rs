@@ -33,7 +33,7 @@ impl Executor {
     pub(crate) async fn exec(&self, exec: &mut Exec<'_>) -> Result<Executed, ExecError> {
         let mut plans = exec.work.plans;
         if exec.work.way == Way::Copies {
-            Box::pin(self.exec_on_copies(exec)).await
+            Box::pin(self.exec_on_copies(exec, false)).await
         } else if plans.iter().filter_map(|plan| plan.routed()).any(Routed::is_script) {
             Box::pin(self.exec_with_scripts(exec)).await
         } else if exec.is_unconditional() && exec.work.may_bypass_pause() {
@@ -58,8 +58,8 @@ impl Executor {
         self.services.engine.execute(exec.take_transaction(commands), self.proto).await
     }
 
-    /// Runs a whole transaction at one shard, on copies of its keys.
-    pub(super) async fn exec_on_copies(&self, exec: &mut Exec<'_>) -> Result<Executed, ExecError> {
+    /// Runs a whole transaction at one shard, on copies of its keys. If `is_for_scripts`, its other commands would not need them.
+    pub(super) async fn exec_on_copies(&self, exec: &mut Exec<'_>, is_for_scripts: bool) -> Result<Executed, ExecError> {
         let mut commands = Vec::new();
         for plan in exec.work.plans {
             match plan {
@@ -68,7 +68,7 @@ impl Executor {
                 _ => commands.extend(plan.commands().iter().cloned().map(CrossShardCommand::from)),
             }
         }
-        let search = Search::on(exec.conditions.clone());
+        let search = Search::on(exec.conditions.clone(), is_for_scripts);
         self.services.compute(search, commands, &mut exec.watch, self).await
     }
 }

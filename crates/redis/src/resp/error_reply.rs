@@ -306,10 +306,13 @@ pub const COMPUTED_NOT_TAKEN: &str =
     "ERR a shard did not accept a value that another shard has computed, and has its old one; weft's log has the shard's error";
 /// A computation would take a shard far beyond its limit.
 pub const NO_ROOM_FOR_VALUE: &str = "OOM a shard has no room below its 'maxmemory' for a value of this command; nothing was applied";
+/// The copies for the scripts of a transaction would make a shard evict keys.
+pub const NO_ROOM_FOR_COPIES: &str =
+    "OOM a shard has no room below its 'maxmemory' for copies of the keys that this transaction's scripts use; nothing was applied";
 /// The prefix of the errors below when weft makes a script end with one. The token of the call follows.
 pub const SCRIPT_REFUSED: &str = "WEFTREFUSED ";
-/// A script over several shards uses the key `%s`, which it has not declared.
-pub const SCRIPT_KEY: &str = "CROSSSLOT a script over several shards cannot use '%s', which is not among the keys that it declares";
+/// A script on copies uses the key `%s`, which it has not declared.
+pub const SCRIPT_KEY: &str = "CROSSSLOT a script on copies cannot use '%s', which is not among the keys that it declares";
 /// A script uses the key `%s`, which it has not declared and which is or may be on another shard. A rule that begins with `%s` would keep
 /// it on the shard of the script's first key.
 pub const SCRIPT_KEY_RULE: &str = "CROSSSLOT a script cannot use '%s', which it does not declare and which may be on another shard; \
@@ -323,8 +326,8 @@ pub const SCRIPT_KEY_HASH_TAG: &str = "CROSSSLOT a script cannot use '%s', which
 /// The same for keys whose names have nothing in common.
 pub const SCRIPT_KEY_NO_TAG: &str = "CROSSSLOT a script cannot use '%s', which it does not declare and which may be on another shard; \
      declare it, or keep it together with a key that is declared, by a hash tag in both names";
-/// A script over several shards calls the command `%s` in a way that touches more than its keys.
-pub const SCRIPT_COMMAND: &str = "CROSSSLOT a script over several shards cannot call '%s', which reaches beyond the keys that it declares";
+/// A script on copies calls the command `%s` in a way that touches more than its keys.
+pub const SCRIPT_COMMAND: &str = "CROSSSLOT a script on copies cannot call '%s', which reaches beyond the keys that it declares";
 /// A script calls the command `%s`, which concerns whole databases or moves a key to another.
 pub const SCRIPT_COMMAND_HERE: &str = "CROSSSLOT a script cannot call '%s', which reaches beyond its keys and this shard";
 /// A script uses the key `%s`, which is one of weft's own.
@@ -477,9 +480,9 @@ pub fn watch_limit(limit: &str, max: usize) -> String {
     limited("too many watched keys", limit, max)
 }
 
-/// A command over several shards whose keys hold more bytes than the configuration allows to move. Nothing was applied.
+/// A command or transaction on copies whose keys hold more bytes than the configuration allows to move. Nothing was applied.
 pub fn compute_limit(max: usize) -> String {
-    limited("the keys lie on several shards and hold too many bytes to be computed on one", "compute_bytes_max", max)
+    limited("the keys hold too many bytes to be computed on copies", "compute_bytes_max", max)
 }
 
 /// A server has answered `error` to a value of another shard. Nothing was applied.

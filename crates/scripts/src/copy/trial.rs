@@ -37,7 +37,7 @@ use super::compute_shard::{Worked, forced};
 use super::image::{Content, HEAVY_BYTES, Image};
 use super::written::Change;
 use crate::sandbox::{Setting, Token};
-use crate::{Computations, Round, Setback};
+use crate::{Computations, Round, Search, Setback};
 
 impl Computations {
     /// Asks the servers of `changes` whether they can make them, and spells the values that they cannot read. Changes nothing there.
@@ -116,6 +116,27 @@ impl Computations {
         Ok(())
     }
 
+    /// Checks that values of these `sizes` can travel to or from their places without making a server evict keys. That matters if `search`
+    /// has copies only for the sake of its scripts: a single server would have needed no memory for them.
+    ///
+    /// # Errors
+    /// [`ExecError::Rejected`] if a server that evicts has no room for them.
+    pub(crate) async fn refuse_eviction(&self, search: &Search, sizes: impl Iterator<Item = (Place, usize)>) -> Result<(), ExecError> {
+        if !search.is_for_scripts {
+            return Ok(());
+        }
+        let mut shards: BTreeMap<ShardId, usize> = BTreeMap::new();
+        sizes.for_each(|(place, bytes)| *shards.entry(place.shard).or_default() += bytes);
+        for (shard, bytes) in shards.into_iter().filter(|(_, bytes)| *bytes >= UNCHECKED_BYTES) {
+            let node = self.shards.upstreams.primary(shard).ok_or(ExecError::Unreachable)?;
+            let memory = Box::pin(Memory::of(&node)).await;
+            if memory.evicts && memory.limit > 0 && FORMS * bytes > memory.free {
+                return Err(ExecError::Rejected(error_reply::NO_ROOM_FOR_COPIES.to_owned()));
+            }
+        }
+        Ok(())
+    }
+
     /// An internal name at `place` that no key has.
     fn unused_name(&self, place: Place) -> Result<Bytes, ExecError> {
         let participant = part::participant(&self.shards.upstreams.map(), place).ok_or(ExecError::Unreachable)?;
@@ -169,11 +190,27 @@ pub(crate) async fn within_memory(node: &Rc<Node>, bytes: usize) -> Result<(), E
     if bytes < HEAVY_BYTES {
         return Ok(());
     }
-    let info = read_node(node, 0, Proto::Resp2, &[Request::new(&["INFO", "memory"])]).await.unwrap_or_default().concat();
-    let number = |name| Info::new(&info).number::<usize>(name).unwrap_or(0);
-    let (limit, used) = (number("maxmemory"), number("used_memory").saturating_sub(number("mem_not_counted_for_evict")));
-    let room = if Info::new(&info).has("maxmemory_policy", "noeviction") { limit.saturating_sub(used).max(limit / 16) } else { limit };
+    let Memory { limit, free, evicts } = Memory::of(node).await;
+    let room = if evicts { limit } else { free.max(limit / 16) };
     if limit == 0 || bytes <= room { Ok(()) } else { Err(ExecError::Rejected(error_reply::NO_ROOM_FOR_VALUE.to_owned())) }
+}
+
+/// What a server tells of its memory.
+struct Memory {
+    /// 0 if it has none, or does not tell.
+    limit: usize,
+    free: usize,
+    evicts: bool,
+}
+
+impl Memory {
+    async fn of(node: &Rc<Node>) -> Self {
+        let info = read_node(node, 0, Proto::Resp2, &[Request::new(&["INFO", "memory"])]).await.unwrap_or_default().concat();
+        let number = |name| Info::new(&info).number::<usize>(name).unwrap_or(0);
+        let limit = number("maxmemory");
+        let used = number("used_memory").saturating_sub(number("mem_not_counted_for_evict"));
+        Self { limit, free: limit.saturating_sub(used), evicts: !Info::new(&info).has("maxmemory_policy", "noeviction") }
+    }
 }
 
 /// Whether `info`, the reply to TS.INFO, shows a series that neither has compaction rules nor is the destination of one.
@@ -183,6 +220,12 @@ fn is_without_rules(info: &Bytes) -> bool {
     let fact = |name: &str| facts.as_chunks().0.iter().find(|[key, _]| key.text().is_some_and(|text| text == name)).map(|[_, value]| value);
     matches!(fact("sourceKey"), Some(Value::Null)) && fact("rules").and_then(Value::items).is_some_and(<[Value]>::is_empty)
 }
+
+/// A full cache has no room for any copy or lock. It would serve no transaction with a script if it could not evict for smaller values.
+const UNCHECKED_BYTES: usize = 256 * 1024;
+
+/// A server may have a value as an argument, as a copy or in a record, and as a reply at the same time.
+const FORMS: usize = 3;
 
 /// The lowest `proto-max-bulk-len` that a server accepts.
 const BULK_LIMIT_MIN: usize = 1024 * 1024;

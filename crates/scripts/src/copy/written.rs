@@ -12,6 +12,7 @@ use weft_txn::ExecError;
 
 use super::compute_shard::Worked;
 use super::image::{self, HEAVY_BYTES, Image, Item, with_key};
+use crate::as_sent::AsSent;
 use crate::effects::{Effects, Writer};
 use crate::partial_copy::Review;
 use crate::{CrossShardCommand, on_key};
@@ -33,6 +34,14 @@ impl Change<'_> {
         exists && self.effects.as_ref().is_some_and(|effects| !effects.sets_expiry && !effects.has_expiring_fields)
     }
 
+    /// The size of what goes back to its shard.
+    pub(crate) fn staged_bytes(&self) -> usize {
+        match &self.effects {
+            Some(effects) => effects.commands.iter().map(|command| command.bytes().len()).sum(),
+            None => self.after.as_ref().map_or(0, Image::memory),
+        }
+    }
+
     /// How much more memory its shard needs, if the copy tells.
     pub(crate) fn growth(&self) -> Option<isize> {
         let is_whole = self.effects.is_none() || self.item.partial_copy.is_none();
@@ -43,8 +52,19 @@ impl Change<'_> {
 /// The commands for commit.
 pub(crate) struct Staged {
     pub commands: Vec<Routed>,
-    /// For each, whether it is an effect on a key that may have expired by then. Its error is then no fault.
-    pub may_fail: Vec<bool>,
+    /// What the reply to each one means.
+    pub outcomes: Vec<Outcome>,
+}
+
+/// What the reply to a staged command means.
+#[derive(Clone, Copy)]
+pub(crate) enum Outcome {
+    /// An error is a fault.
+    MustSucceed,
+    /// It is an effect on a key that may have expired by then, so an error is no fault.
+    MayFail,
+    /// It is the reply to the client's command with this index.
+    Reply(usize),
 }
 
 /// The keys among `items` that the run `worked` has written. If `by_value`, each whole copy goes back as it is.
@@ -85,23 +105,30 @@ pub(crate) async fn changes<'a>(items: &'a [Item], worked: &Worked, mut review: 
     changes
 }
 
-/// The commands that make `changes`, the result of `commands`. Those of a group keep the order of its calls, and so do their events.
-pub(crate) async fn stage(commands: &[CrossShardCommand], changes: Vec<Change<'_>>, is_group: bool) -> Result<Staged, ExecError> {
+/// The commands that make `changes`, the result of `commands`, and those `as_sent`. If `keeps_order`, they have the order of the client's
+/// commands, and so do their events.
+pub(crate) async fn stage(
+    commands: &[CrossShardCommand],
+    changes: Vec<Change<'_>>,
+    as_sent: &[AsSent],
+    keeps_order: bool,
+) -> Result<Staged, ExecError> {
     // The compute shard's server has judged the commands by its own memory. A script may need memory at another server.
     let is_deniable = |spec: &CommandSpec| spec.flags.contains(Flags::DENYOOM);
     let needs_memory = commands.iter().any(|command| command.is_script() || is_deniable(command.spec));
     // Only errors matter among the replies, so each command counts as a RESTORE, whose reply survives Lua.
     let specs = [&command::RESTORE_THOUGH_FULL, command::named(b"restore").ok_or(ExecError::Unreachable)?];
-    // Each command has the index of its writer, and whether it may fail.
-    let mut staged = Vec::new();
+    // Each command has the index of its writer. One that the client has sent goes before the effects of the next writer.
+    let mut staged = Vec::from_iter(as_sent.iter().map(|own| (own.position, own.command.clone(), Outcome::Reply(own.index))));
     // RESTORE loads a value before it drops the old one, and a value may move between two keys of one shard. So heavy ones go first.
     if changes.iter().flat_map(|change| &change.after).any(|after| after.memory() >= HEAVY_BYTES) {
         for Change { item, .. } in changes.iter().filter(|change| change.effects.is_none() && change.item.memory() >= HEAVY_BYTES) {
-            staged.push((0, on_key(item, with_key(&["UNLINK"], &item.key))?, false));
+            staged.push((0, on_key(item, with_key(&["UNLINK"], &item.key))?, Outcome::MustSucceed));
         }
     }
     for Change { item, after, effects, writers } in changes {
-        let (key, may_fail) = (&item.key[..], effects.is_some() && item.expires_ms().is_some());
+        let key = &item.key[..];
+        let outcome = if effects.is_some() && item.expires_ms().is_some() { Outcome::MayFail } else { Outcome::MustSucceed };
         let grows = match &effects {
             // A full server judges a script by its first write.
             Some(effects) if item.partial_copy.is_some() => effects.commands.iter().take(1).flat_map(command::lookup).any(is_deniable),
@@ -127,14 +154,14 @@ pub(crate) async fn stage(commands: &[CrossShardCommand], changes: Vec<Change<'_
             let effect = position.saturating_sub(usize::from(may_hide_fields(item)));
             let begun = writers.partition_point(|writer| writer.first <= effect);
             let writer = writers.get(begun.saturating_sub(1)).map_or(0, |writer| writer.index);
-            staged.push((writer, Routed { spec, ..command }, may_fail));
+            staged.push((writer, Routed { spec, ..command }, outcome));
         }
     }
-    if is_group {
+    if keeps_order {
         staged.sort_by_key(|(writer, ..)| *writer);
     }
-    let (commands, may_fail) = staged.into_iter().map(|(_, command, may_fail)| (command, may_fail)).unzip();
-    Ok(Staged { commands, may_fail })
+    let (commands, outcomes) = staged.into_iter().map(|(_, command, outcome)| (command, outcome)).unzip();
+    Ok(Staged { commands, outcomes })
 }
 
 /// A key also counts as absent while Valkey keeps a hash whose fields have all expired.

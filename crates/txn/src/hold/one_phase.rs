@@ -1,4 +1,5 @@
-//! Applies the commands of a hold without a record, where its only participant may evict one (protocol §4).
+//! Applies the commands of a hold without a record, where its only participant may evict one (protocol §4) or would have
+//! needed none without the hold.
 //!
 //! A connection watches the hold's locks and checks them. Then it runs the commands in a MULTI. So they run only if no lock was evicted or
 //! taken away, and they run at most once.
@@ -22,15 +23,12 @@ use crate::single;
 use crate::watch::Watch;
 
 impl Hold {
-    /// Whether `commands` write at its only participant, and only that server's eviction would refuse them a record.
-    pub(super) fn must_do_without_record(&self, commands: &[Routed]) -> bool {
+    /// Whether `commands` run at its only participant, and either are a client's, or only that server's eviction would refuse them a record.
+    pub(super) fn does_without_record(&self, commands: &[Routed]) -> bool {
         let shards = &self.waits.shards;
         let places = || self.batches.iter().map(|(place, _)| place);
-        shards.abilities().evicts
-            && self.batches.len() == 1
-            && commands.iter().any(Routed::writes)
-            && !shards.may_lock(places())
-            && shards.refuse_unfit(places(), || false).is_ok()
+        let may_lose_record = || shards.abilities().evicts && commands.iter().any(Routed::writes) && !shards.may_lock(places());
+        self.batches.len() == 1 && (self.has_client_commands || may_lose_record()) && shards.refuse_unfit(places(), || false).is_ok()
     }
 
     /// Like [`exec`](Self::exec), in one step.

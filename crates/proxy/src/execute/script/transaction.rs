@@ -6,6 +6,7 @@
 //!
 //! A script cannot start again either: the other commands have run, and the sandbox's refusal would be its reply. So the whole transaction
 //! runs on copies unless each call is certain to keep to its keys and their groups. Earlier calls of a script prove nothing about this one.
+//! Plain commands that share no key with a script commit as they are, together with the result.
 //! Only a script that is the whole transaction can start again, as it does outside MULTI.
 
 use std::collections::BTreeSet;
@@ -75,7 +76,7 @@ impl Executor {
         if !may_start_again && self.needs_copies(&members, exec.work.way) {
             let is_watching = exec.watch.is_some();
             let may_tear = may_tear(&members, exec);
-            match Box::pin(self.exec_on_copies(exec)).await {
+            match Box::pin(self.exec_on_copies(exec, true)).await {
                 // The computation may have used the watch up.
                 Err(error) if may_work_in_place(&error) && !may_tear && exec.watch.is_some() == is_watching => {}
                 Err(error @ (ExecError::Rejected(_) | ExecError::LockWait)) => {

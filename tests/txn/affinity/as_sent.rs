@@ -1,0 +1,89 @@
+//! A transaction that runs on copies for its scripts copies only what they use, and makes no shard evict keys for that.
+
+use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft};
+
+/// A function never has a proof. This one calls its arguments.
+const LIBRARY: &str = "#!lua name=lib\nredis.register_function('run', function(keys, words) return redis.call(unpack(words)) end)";
+
+fn client_of(weft: &Weft) -> Client {
+    let mut client = weft.client();
+    client.must_bulk(&["FUNCTION", "LOAD", LIBRARY], "lib");
+    client
+}
+
+fn exec(client: &mut Client, commands: &[&str]) -> Reply {
+    client.must_ok("MULTI");
+    commands.iter().for_each(|command| client.must_queue(*command));
+    client.call("EXEC")
+}
+
+#[test]
+fn plain_commands_beside_a_script_have_their_own_replies_and_events() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 2);
+        let server = &shards.servers()[shards.shard_of("{t}")];
+        server.client().must_ok("CONFIG SET notify-keyspace-events EA");
+        let weft = Weft::start(&shards);
+        let mut client = client_of(&weft);
+        let mut listener = server.client();
+        listener.call("PSUBSCRIBE __keyevent@0__:*");
+        let near = "{t}near".to_owned();
+        let far = shards.key_on(1 - shards.shard_of("{t}"), "far");
+        for (other, count) in [(near, 1), (far, 2)] {
+            let commands =
+                ["SET {t}z v EX 100", "FCALL run 1 {t}n INCR {t}n", "RENAME {t}z {t}a", "LPOP {t}a", "GET {t}a", &format!("GET {other}")];
+            let Reply::Array(mut replies) = exec(&mut client, &commands) else { panic!("no array") };
+            assert!(matches!(replies.remove(3), Reply::Error(text) if text.starts_with("WRONGTYPE ")));
+            assert_eq!(replies, [Reply::ok(), count.into(), Reply::ok(), "v".into(), Reply::Nil]);
+            let messages = std::iter::repeat_with(|| Vec::from_iter(listener.receive().items().unwrap().iter().filter_map(Reply::text)));
+            let events = messages.filter(|words| words[3].starts_with("{t}")).map(|words| words[2].replace("__keyevent@0__:", ""));
+            assert_eq!(Vec::from_iter(events.take(5)), ["set", "expire", "incrby", "rename_from", "rename_to"], "{mode:?} {other}");
+        }
+    }
+}
+
+#[test]
+fn a_script_sees_the_plain_commands_whose_keys_it_turns_out_to_use() {
+    for mode in Mode::ALL {
+        let shards = Shards::start(mode, Flavor::main(), 2);
+        let weft = Weft::start(&shards);
+        let mut client = client_of(&weft);
+        let commands =
+            ["SET {t}a 5", "RENAME {t}a {t}b", "INCR {t}c", "FCALL run 1 {t} INCR {t}b", "INCR {t}b", "FCALL run 1 {t} EXISTS {t}a"];
+        assert_eq!(exec(&mut client, &commands), Reply::array([Reply::ok(), Reply::ok(), 1.into(), 6.into(), 7.into(), 0.into()]));
+        client.must_reply("MGET {t}b {t}c", Reply::array(["7", "1"]));
+        assert_eq!(exec(&mut client, &["INCR {t}d", "FCALL run 1 {t} KEYS *d"]), Reply::array([1.into(), Reply::array(["{t}d"])]));
+        let refused = exec(&mut client, &["INCR {t}c", "FCALL run 1 {t} FLUSHALL"]);
+        assert!(matches!(&refused, Reply::Error(text) if text.starts_with("CROSSSLOT ")), "{refused:?}");
+        client.must_bulk("GET {t}c", "1");
+    }
+}
+
+#[test]
+fn copies_for_a_script_make_no_shard_evict_keys() {
+    let noise = String::from_iter((0..50_000_u32).map(|number| sha1_smol::Sha1::from(number.to_be_bytes()).digest().to_string()));
+    for policy in ["allkeys-lru", "volatile-lru"] {
+        let shards = Shards::fixed_with(Flavor::main(), 2, &["--maxmemory-policy", policy]);
+        let weft = Weft::start(&shards);
+        let mut client = client_of(&weft);
+        let mut server = shards.servers()[shards.shard_of("{t}")].client();
+        client.must_ok("SET {t}cached v EX 1000");
+        // Small pieces leave no large buffer behind.
+        for piece in noise.as_bytes().chunks(20_000) {
+            client.call(&["APPEND", "{t}new", str::from_utf8(piece).unwrap()]);
+        }
+        exec(&mut client, &["INCR {t}a", "FCALL run 1 {t}n INCR {t}n"]);
+        let info = server.call("INFO memory").text().unwrap();
+        let used: usize = info.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap().parse().unwrap();
+        server.must_ok(&format!("CONFIG SET maxmemory {}", used + noise.len() / 2));
+
+        assert_eq!(exec(&mut client, &["RENAME {t}new {t}doc", "FCALL run 1 {t}n INCR {t}n"]), Reply::array([Reply::ok(), 2.into()]));
+        for call in ["FCALL run 1 {t}doc RENAME {t}doc {t}old", "FCALL run 1 {t} GET {t}doc"] {
+            let refused = exec(&mut client, &["INCR {t}a", call]);
+            assert!(matches!(&refused, Reply::Error(text) if text.starts_with("OOM ")), "{policy}: {call}");
+        }
+        client.must_reply("MGET {t}a {t}cached", Reply::array(["1", "v"]));
+        client.must_int("STRLEN {t}doc", noise.len() as i64);
+        assert!(server.call("INFO stats").text().unwrap().contains("evicted_keys:0\r"), "{policy}");
+    }
+}
