@@ -1,6 +1,6 @@
 //! Lists a cluster's keys slot by slot. A key keeps its slot wherever it moves, so this is exact while slots move.
 //!
-//! A node lists slots and tells its [claim](super::claim) in one step. Of a slot that moves key by key, the source is asked first and the
+//! A node lists slots and tells its [claim] in one step. Of a slot that moves key by key, the source is asked first and the
 //! target then, so a key that moves in between is seen twice and not missed. A server cannot list a part of a slot, so each comes whole.
 
 use bytes::Bytes;

@@ -94,7 +94,7 @@ impl Keyspace {
         try_join_all(counts.iter().map(|count| self.size_of(count, db))).await
     }
 
-    /// The exact number of keys in database `db`. Unless its caller `holds_locks`, it waits for keys that are [absent](super::listing)
+    /// The exact number of keys in database `db`. Unless its caller `holds_locks`, it waits for keys that are absent
     /// under a lock.
     ///
     /// # Errors
