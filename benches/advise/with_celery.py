@@ -4,7 +4,7 @@ import subprocess
 import sys
 import warnings
 
-from celery import Celery  # type: ignore[import-not-found]
+from celery import Celery
 
 URL = f"redis://127.0.0.1:{sys.argv[1]}"
 AT_ONCE = 3
@@ -16,7 +16,7 @@ def square(number: int) -> int:
     return number * number
 
 
-task = app.task(square, name="square")
+task = app.task(name="square")(square)
 
 if sys.argv[2] == "worker":
     warnings.filterwarnings("ignore", "You're running the worker with superuser privileges")

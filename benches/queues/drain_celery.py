@@ -4,7 +4,7 @@ import os
 import sys
 import warnings
 
-from celery import Celery  # type: ignore[import-not-found]
+from celery import Celery
 
 app = Celery("jobs", broker=f"redis://127.0.0.1:{sys.argv[2]}")
 app.conf.task_default_queue = "{jobs}default"
@@ -14,7 +14,7 @@ def report(number: int) -> None:
     os.write(1, b"%d\n" % number)
 
 
-task = app.task(report, name="report")
+task = app.task(name="report")(report)
 
 if sys.argv[1] == "fill":
     for number in range(int(sys.argv[3])):
