@@ -1,6 +1,6 @@
 //! The calls of a run that write or use a partial copy, from its scripts or as commands of their own, and what their words mean.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use weft_redis::command::{self, Flags, Keys, Part, Touch, Writes, is_harmless_write};
@@ -10,8 +10,8 @@ use weft_txn::ExecError;
 use weft_txn::protocol::packed::Packed;
 
 use crate::CrossShardCommand;
+use crate::copy::compute_shard::Worked;
 use crate::copy::image::{Name, Words};
-use crate::partial_copy::Run;
 
 /// The index of a command, and for a call of its script the name that `partial_copies.lua` gives it.
 pub(super) type CallId = (usize, Bytes);
@@ -43,7 +43,9 @@ pub(super) struct Call {
 
 /// The calls of a run in their order. They are read one at a time, because a [`Call`] takes several times the memory of its note.
 pub(super) struct Calls<'a> {
-    run: Run<'a>,
+    commands: &'a [CrossShardCommand],
+    worked: Option<&'a Worked>,
+    looks: &'a BTreeMap<usize, Bytes>,
     /// The index of the next command.
     index: usize,
     /// The unread notes of the script before that command.
@@ -52,24 +54,29 @@ pub(super) struct Calls<'a> {
 }
 
 impl<'a> Calls<'a> {
-    pub(super) fn of(run: Run<'a>) -> Self {
-        Self { run, index: 0, notes: &[], proto: run.proto }
+    /// The calls of `commands` in the run that has `worked`. The other arguments are as in [`Run`](crate::partial_copy::Run).
+    pub(super) fn of(
+        commands: &'a [CrossShardCommand],
+        proto: Proto,
+        worked: Option<&'a Worked>,
+        looks: &'a BTreeMap<usize, Bytes>,
+    ) -> Self {
+        Self { commands, worked, looks, index: 0, notes: &[], proto }
     }
 
     /// The next call that writes, or uses a key for which `is_partial_copy` holds.
     pub(super) async fn next(&mut self, is_partial_copy: impl Fn(&Name) -> bool) -> Result<Option<Call>, ExecError> {
-        let run = self.run;
         loop {
             give_way().await;
             if let Some([id, note]) = self.notes.split_off_first() {
                 let script = self.index - 1;
-                return Call::noted((script, id.clone()), run.commands[script].db, note).map(Some).ok_or(ExecError::Unreachable);
+                return Call::noted((script, id.clone()), self.commands[script].db, note).map(Some).ok_or(ExecError::Unreachable);
             }
             let index = self.index;
-            let Some(command) = run.commands.get(index) else { return Ok(None) };
+            let Some(command) = self.commands.get(index) else { return Ok(None) };
             self.index += 1;
             if command.is_script() {
-                self.notes = run.worked.and_then(|worked| worked.notes.get(&index)).map_or(&[], |notes| &notes.calls);
+                self.notes = self.worked.and_then(|worked| worked.notes.get(&index)).map_or(&[], |notes| &notes.calls);
                 continue;
             }
             let request = &command.request;
@@ -80,8 +87,8 @@ impl<'a> Calls<'a> {
             let touched = BTreeSet::from_iter(names.filter(&is_partial_copy));
             if !touched.is_empty() || command.writes() {
                 let written = command.written().map(|(place, key)| (place.db, request.bytes().slice_ref(key))).collect();
-                let reply = run.worked.filter(|_| command.writes()).and_then(|worked| worked.replies.get(index));
-                let replies = [reply, run.looks.get(&index)];
+                let reply = self.worked.filter(|_| command.writes()).and_then(|worked| worked.replies.get(index));
+                let replies = [reply, self.looks.get(&index)];
                 return Ok(Some(Call::new((index, Bytes::new()), request.clone(), command.db, self.proto, [touched, written], replies)));
             }
         }

@@ -3,13 +3,13 @@
 //! That is the same for a whole copy and for a [partial copy](crate::partial_copy). If a call overwrites the key, or has no such command,
 //! the key gets the value of its copy instead.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use weft_redis::command::{self, Effect, Part, ValueType, Writes};
 use weft_redis::resp::{Request, Value};
 
-use crate::call::{CUT, Call};
+use crate::call::{CUT, Call, CallId};
 use crate::copy::image::{Words, with_key};
 use crate::partial_copy::digits;
 
@@ -30,8 +30,10 @@ pub(crate) struct Effects {
     pub fields: BTreeSet<Bytes>,
     /// Some of them may expire before commit. So they get their last state, in place of the commands.
     pub has_expiring_fields: bool,
-    /// The length that the present call's trim leaves, if that is known.
-    pub trims_to: Option<i64>,
+    /// The lengths that the trims of a partial copy leave.
+    pub trims_to: BTreeMap<CallId, i64>,
+    /// A trim with `~` commits as it is, because the copy has the very nodes of the stream.
+    pub keeps_rough_trims: bool,
 }
 
 /// A command or script that may have written a key.
@@ -44,6 +46,19 @@ pub(crate) struct Writer {
 }
 
 impl Effects {
+    /// The commands that do to `key` what `call` alone has done. `trims_to` is the length that its trim has left, unless the copy
+    /// `is_whole`.
+    pub(super) fn of_call(call: &Call, key: &[u8], trims_to: Option<i64>, is_whole: bool) -> Option<Vec<Request>> {
+        let trims_to = trims_to.map(|length| (call.id.clone(), length)).into_iter().collect();
+        let mut effects = Self { trims_to, keeps_rough_trims: is_whole, ..Self::default() };
+        if is_whole {
+            effects.add_on_whole(call, key);
+        } else {
+            effects.add(call, key)?;
+        }
+        (!effects.needs_value && !effects.has_expiring_fields).then_some(effects.commands)
+    }
+
     /// Adds `call`, which has run on the whole value of `key`.
     pub(super) fn add_on_whole(&mut self, call: &Call, key: &[u8]) {
         let (count, is_replayed) = (self.commands.len(), self.add(call, key).is_some());
@@ -64,7 +79,7 @@ impl Effects {
     pub(super) fn add(&mut self, call: &Call, key: &[u8]) -> Option<()> {
         // A cut note stands for calls that may have answered other arrays.
         let least = if call.id.1 == CUT && call.frame.starts_with(b"*") { Effect::Perhaps } else { Effect::Nothing };
-        let (effect, trims_to) = (command::effect(&call.request, &call.frame, key).max(least), self.trims_to.take());
+        let effect = command::effect(&call.request, &call.frame, key).max(least);
         let effect = if effect == Effect::Perhaps && is_refused_set(call) { Effect::Nothing } else { effect };
         self.written = self.written.max(effect);
         if effect > Effect::Nothing {
@@ -107,8 +122,8 @@ impl Effects {
             (_, Part::Trim) => {
                 let [first, _, end] = call.trim()?;
                 // With `~` a server trims by its own nodes.
-                let trim: Words = match call.is(first + 1, "~") && end > first {
-                    true => vec!["MAXLEN".into(), digits(trims_to?)],
+                let trim: Words = match call.is(first + 1, "~") && end > first && !self.keeps_rough_trims {
+                    true => vec!["MAXLEN".into(), digits(self.trims_to.get(&call.id)?)],
                     false => (first..end).map(|at| call.request.arg_bytes(at)).collect(),
                 };
                 let head = [call.arg(0)].into_iter().chain(trim.iter().chain(call.reply.text()).map(Bytes::as_ref));

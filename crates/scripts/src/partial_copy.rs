@@ -105,7 +105,7 @@ pub(super) async fn review(run: Run<'_>, items: &[Item], wants: &mut Wants) -> R
     }
     let named = BTreeMap::from_iter(items.iter().filter(|_| !traces.is_empty()).map(|item| (item.name(), item)));
     let (mut is_sound, mut foreseen) = (run.is_current, BTreeSet::new());
-    let mut calls = Calls::of(run);
+    let mut calls = Calls::of(run.commands, run.proto, run.worked, run.looks);
     while let Some(mut call) = calls.next(|name| traces.contains_key(name)).await? {
         review.needs_locks = review.needs_locks || !call.is_harmless(&run.commands[call.id.0]);
         for name in call.written.iter().filter(|name| !traces.contains_key(name)) {

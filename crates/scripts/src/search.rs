@@ -50,6 +50,8 @@ pub struct Search {
     /// That EXEC runs on copies only for the sake of its scripts. Its other commands avoid copies if they can (`as_sent.rs`), and heavy
     /// copies must not make a shard evict keys.
     pub(super) is_for_scripts: bool,
+    /// A run has written more than it has noted, and subscribers should hear of each write (`replay.rs`).
+    pub(super) notes_all_writes: bool,
     /// How many of its commands have avoided copies in the last round.
     pub(super) as_sent: usize,
     /// The commands are the scripts of a group (`group.rs`).

@@ -60,6 +60,10 @@ pub(crate) struct Given<'a> {
     pub notes_use: bool,
     /// The scripts are a [group](crate::group). They share a budget, and all of their errors are [muted](crate::muted_errors).
     pub is_group: bool,
+    /// The run may be [replayed](crate::replay), which needs its times.
+    pub is_timed: bool,
+    /// Scripts note many more of their writes than usual.
+    pub notes_all_writes: bool,
     pub limits: Limits,
     /// Scripts among these go by their digests, unless the compute shard `needs_texts`.
     pub sent: &'a SentScripts,
@@ -91,8 +95,9 @@ pub(crate) struct Worked {
     /// The error of a script after which nothing may be applied.
     pub final_error: Option<ExecError>,
     /// The compute shard's clock at the end, if there is a partial copy, or a key with a time to live that is watched, or written without
-    /// its value.
+    /// its value. A [timed](Given::is_timed) run has it in any case, and also the clock at its start.
     pub now_ms: Option<i64>,
+    pub began_ms: Option<i64>,
 }
 
 impl Worked {
@@ -104,6 +109,11 @@ impl Worked {
     /// Whether a script has taken something for absent that may exist.
     pub(crate) fn has_guessed(&self) -> bool {
         self.notes.values().any(Notes::lacks_any)
+    }
+
+    /// Whether a script has written more than it has noted.
+    pub(crate) fn has_cut_notes(&self) -> bool {
+        self.notes.values().flat_map(|notes| &notes.calls).any(|[id, _]| id == CUT)
     }
 
     /// The memory for reviewing its scripts' calls on partial copies.
@@ -172,7 +182,8 @@ enum Role {
     Before(usize),
     After(usize),
     Expiry,
-    /// The compute shard's clock.
+    /// The compute shard's clock, at the start and at the end.
+    Start,
     Time,
 }
 
@@ -196,6 +207,9 @@ impl<'a> Script<'a> {
             token,
             copies,
         };
+        if given.is_timed {
+            script.push(Role::Start, Request::new(&["TIME"]));
+        }
         let is_blind = commands.iter().all(|command| Touch::of(command.spec.name.as_bytes()).kind == ValueType::Any);
         for (index, item) in items.iter().enumerate() {
             give_way().await;
@@ -240,7 +254,8 @@ impl<'a> Script<'a> {
             let budget = [script.copies.strip_suffix(b":").unwrap_or_default(), b"+"].concat();
             script.add(first.db, Role::Deleted(0), &[b"UNLINK", &budget[..]]);
         }
-        if has_partial_copies || items.iter().any(|item| (item.is_watched || item.is_opaque && item.write) && item.expires_ms().is_some()) {
+        let has_timed_key = items.iter().any(|item| (item.is_watched || item.is_opaque && item.write) && item.expires_ms().is_some());
+        if given.is_timed || has_partial_copies || has_timed_key {
             script.push(Role::Time, Request::new(&["TIME"]));
         }
         script.select(db);
@@ -357,6 +372,7 @@ impl<'a> Script<'a> {
                     let omitted = command.keys.first().and_then(|key| self.item(command, key)?.omitted());
                     worked.replies.push(self.hint(*index).reply(command.spec.name, omitted, self.unnamed(command, reply)));
                 }
+                Role::Start => worked.began_ms = unix_ms(reply),
                 Role::Time => worked.now_ms = Some(unix_ms(reply).ok_or_else(|| ExecError::Refused(reply.clone()))?),
                 Role::Notes => _ = worked.notes.insert(worked.replies.len() - 1, Notes::read(reply)?),
                 Role::Before(index) => _ = worked.before.insert(self.items[*index].name(), image(at)?),
@@ -415,7 +431,14 @@ impl<'a> Script<'a> {
             ("pages", command.keys.iter().filter_map(|key| self.item(command, key)).flat_map(|item| item.pages.clone()).collect()),
         ];
         let is_metered = index >= sure && (self.given.meters_straight_lines || !command.is_straight_line);
-        let letters = [(is_metered, 'd'), (self.commands.len() > 1, 'o'), (notes_use, 'u'), (limits.stand_ins > 0, 's'), (is_group, 'q')];
+        let letters = [
+            (is_metered, 'd'),
+            (self.commands.len() > 1, 'o'),
+            (notes_use, 'u'),
+            (limits.stand_ins > 0, 's'),
+            (is_group, 'q'),
+            (self.given.notes_all_writes, 'e'),
+        ];
         // Lua's tables take several times the bytes of the values that a script reads and is given.
         let given = self.memory + command.request.bytes().len() + lists.iter().flat_map(|(_, list)| list).map(Bytes::len).sum::<usize>();
         let keys = command.keys.len().max(command.listed());
@@ -585,6 +608,8 @@ mod tests {
             steps_max: 0,
             notes_use: false,
             is_group: false,
+            is_timed: false,
+            notes_all_writes: false,
             limits: crate::search::Limits::default(),
             sent: &SentScripts::default(),
             needs_texts: true,

@@ -15,6 +15,7 @@ use super::image::{self, HEAVY_BYTES, Image, Item, with_key};
 use crate::as_sent::AsSent;
 use crate::effects::{Effects, Writer};
 use crate::partial_copy::Review;
+use crate::replay::Replay;
 use crate::{CrossShardCommand, on_key};
 
 /// A key that was written.
@@ -105,21 +106,22 @@ pub(crate) async fn changes<'a>(items: &'a [Item], worked: &Worked, mut review: 
     changes
 }
 
-/// The commands that make `changes`, the result of `commands`, and those `as_sent`. If `keeps_order`, they have the order of the client's
-/// commands, and so do their events.
+/// The commands that make `changes`, the result of `commands`, and those `as_sent`. The `replay` makes the changes of its keys. If
+/// `keeps_order`, they have the order of the client's commands, and so do their events.
 pub(crate) async fn stage(
     commands: &[CrossShardCommand],
-    changes: Vec<Change<'_>>,
+    mut changes: Vec<Change<'_>>,
     as_sent: &[AsSent],
+    replay: Replay,
     keeps_order: bool,
 ) -> Result<Staged, ExecError> {
     // The compute shard's server has judged the commands by its own memory. A script may need memory at another server.
     let is_deniable = |spec: &CommandSpec| spec.flags.contains(Flags::DENYOOM);
     let needs_memory = commands.iter().any(|command| command.is_script() || is_deniable(command.spec));
-    // Only errors matter among the replies, so each command counts as a RESTORE, whose reply survives Lua.
-    let specs = [&command::RESTORE_THOUGH_FULL, command::named(b"restore").ok_or(ExecError::Unreachable)?];
     // Each command has the index of its writer. One that the client has sent goes before the effects of the next writer.
     let mut staged = Vec::from_iter(as_sent.iter().map(|own| (own.position, own.command.clone(), Outcome::Reply(own.index))));
+    changes.retain(|change| !replay.keys.contains(&change.item.name()));
+    staged.extend(replay.commands);
     // RESTORE loads a value before it drops the old one, and a value may move between two keys of one shard. So heavy ones go first.
     if changes.iter().flat_map(|change| &change.after).any(|after| after.memory() >= HEAVY_BYTES) {
         for Change { item, .. } in changes.iter().filter(|change| change.effects.is_none() && change.item.memory() >= HEAVY_BYTES) {
@@ -135,7 +137,7 @@ pub(crate) async fn stage(
             _ => item.copy.as_ref().map(Image::memory) < after.as_ref().map(Image::memory),
         };
         let requests = match (after, effects) {
-            (Some(after), Some(effects)) => replay(item, &after, effects),
+            (Some(after), Some(effects)) => apply(item, &after, effects),
             (None, Some(effects)) if item.copy.is_some() => effects.commands,
             // RESTORE with an expiry that has passed by then would not touch an absent key, and so would break none of its watches.
             (Some(after), None) if item.copy.is_none() && after.expires_ms > 0 => {
@@ -150,11 +152,11 @@ pub(crate) async fn stage(
         for (position, request) in requests.into_iter().enumerate() {
             give_way().await;
             let command = on_key(item, request)?;
-            let spec = specs[usize::from(needs_memory && grows && is_deniable(command.spec))];
+            let is_refusable = needs_memory && grows && is_deniable(command.spec);
             let effect = position.saturating_sub(usize::from(may_hide_fields(item)));
             let begun = writers.partition_point(|writer| writer.first <= effect);
             let writer = writers.get(begun.saturating_sub(1)).map_or(0, |writer| writer.index);
-            staged.push((writer, Routed { spec, ..command }, outcome));
+            staged.push((writer, with_reply_ignored(command, is_refusable)?, outcome));
         }
     }
     if keeps_order {
@@ -164,13 +166,20 @@ pub(crate) async fn stage(
     Ok(Staged { commands, outcomes })
 }
 
+/// `command`, of whose reply only an error matters. It counts as a RESTORE, whose reply survives Lua. A full server refuses it if it
+/// `needs_memory`.
+pub(crate) fn with_reply_ignored(command: Routed, needs_memory: bool) -> Result<Routed, ExecError> {
+    let spec = if needs_memory { command::named(b"restore").ok_or(ExecError::Unreachable)? } else { &command::RESTORE_THOUGH_FULL };
+    Ok(Routed { spec, ..command })
+}
+
 /// A key also counts as absent while Valkey keeps a hash whose fields have all expired.
-fn may_hide_fields(item: &Item) -> bool {
+pub(crate) fn may_hide_fields(item: &Item) -> bool {
     item.copy.is_none() && item.version[1] > 0
 }
 
 /// The commands that give `item` the `effects` that have left its copy as `after`.
-fn replay(item: &Item, after: &Image, effects: Effects) -> Vec<Request> {
+fn apply(item: &Item, after: &Image, effects: Effects) -> Vec<Request> {
     let Effects { mut commands, sets_expiry, mut fields, has_expiring_fields, .. } = effects;
     let key = &item.key[..];
     if may_hide_fields(item) {
@@ -198,7 +207,7 @@ fn replay(item: &Item, after: &Image, effects: Effects) -> Vec<Request> {
 }
 
 /// A time in the year 5138.
-const FAR_MS: &str = "99999999999999";
+pub(crate) const FAR_MS: &str = "99999999999999";
 
 #[cfg(test)]
 mod tests {

@@ -61,7 +61,7 @@ fn add_and_trim(trace: &mut Trace<'_>, call: &Call) -> Option<Hint> {
         hint.head = Some((exactly(length - trimmed - trace.partial_copy.omitted), end));
     }
     if call.reply.error().is_none() {
-        trace.effects.trims_to = Some(length - trimmed);
+        trace.effects.trims_to.insert(call.id.clone(), length - trimmed);
         trace.added += i64::from(adds);
         trace.remove(trimmed);
     }

@@ -4,8 +4,8 @@
 -- its elements. A key that weft has not fetched counts as absent, and a view that is not among the lists counts as empty. The script notes
 -- both, and weft fetches them for the next round. It may find `limit` undeclared keys.
 -- Further letters in weft's argument say that the data may be made up from the start (`d`), that another command may make this one run
--- again (`o`), that weft wants to hear what it needs of its declared keys (`u`), that it may use stand-ins (`s`), and that it is in a
--- group, which has a common budget and mutes all errors (`q`).
+-- again (`o`), that weft wants to hear what it needs of its declared keys (`u`), that it may use stand-ins (`s`), that it has more room
+-- for notes of its writes (`e`), and that it is in a group, which has a common budget and mutes all errors (`q`).
 -- luacheck: globals KEYS
 local calls, copies, general = require('calls'), require('copies'), require('general')
 local group, muted_errors, notes = require('group'), require('muted_errors'), require('notes')
@@ -49,7 +49,7 @@ function scope.open(run, described)
     -- The position of each declared key in KEYS, which the script may change.
     positions = positions,
     -- The bytes that are left for notes of writes to whole copies.
-    room = 65536,
+    room = string.find(run.letters, 'e', 1, true) and 2 ^ 24 or 2 ^ 16,
   }
 
   local checks

@@ -1,0 +1,336 @@
+//! Commits the writes of a run as they were called, so that subscribers get the keyspace notifications of one server.
+//!
+//! A key that gets the value of its copy causes only a `restore` or a `del`. That is cheapest, and no client can tell unless it has
+//! subscribed. If one has, each key instead gets all of its writes, in the order of the calls. They find the value that the run began with,
+//! because the key is locked. Only an expiry or an eviction can change that, so these commands surround the writes:
+//!
+//! - Before them, a RESTORE without REPLACE brings back a small value that has vanished. It fails while the key exists.
+//! - After them, a PEXPIREAT with NX gives such a key its expiry. It changes nothing if the key has one.
+//!
+//! Neither causes a notification unless the key has vanished. A key whose writes might have another result at commit is left out, and
+//! [commits as usual](crate::copy::written). So are the keys that are computed from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use weft_redis::command::{self, Effect, Flags, Part, ValueType};
+use weft_redis::dump::Format;
+use weft_redis::resp::Request;
+use weft_routing::route::Routed;
+use weft_shards::upstream::give_way;
+use weft_txn::{ExecError, Shards};
+
+use crate::call::{Call, Calls};
+use crate::copy::compute_shard::Worked;
+use crate::copy::image::{Image, Item, Name, with_key};
+use crate::copy::written::{FAR_MS, Outcome, may_hide_fields, with_reply_ignored};
+use crate::effects::Effects;
+use crate::partial_copy::Review;
+use crate::runs::Job;
+use crate::{Round, Setback, on_key};
+
+/// The keys that commit as they were called, and their commands.
+#[derive(Default)]
+pub(crate) struct Replay {
+    pub keys: BTreeSet<Name>,
+    /// Each command has the index of the client's command that it stands for.
+    pub commands: Vec<(usize, Routed, Outcome)>,
+}
+
+/// A run, and what its calls have written.
+struct Log<'a> {
+    /// Each key with its copy after the run.
+    keys: BTreeMap<Name, (&'a Item, Option<&'a Image>)>,
+    /// The compute shard's clock during the run.
+    period: RangeInclusive<i64>,
+    /// A shard may evict any key.
+    evicts: bool,
+    writes: Vec<Write>,
+    left_out: BTreeSet<Name>,
+}
+
+/// One command at commit.
+struct Write {
+    /// The index of the client's command.
+    writer: usize,
+    action: Action,
+    /// The keys that it writes, and those that it only reads.
+    written: Vec<Name>,
+    read: Vec<Name>,
+}
+
+enum Action {
+    Run(Request),
+    /// Sets a time to live that has outlasted the run. It has the milliseconds, unless the call has named a point in time.
+    Expire(Option<i64>),
+}
+
+impl Replay {
+    /// Replays `worked`, the run of `job` on `items`.
+    ///
+    /// # Errors
+    /// [`Setback::Again`] if a key has expired during the first run. The next one finds it absent.
+    pub(crate) async fn of(job: Job<'_>, items: &[Item], worked: &Worked, review: &Review, shards: &Shards) -> Round<Self> {
+        let Some((began_ms, now_ms)) = worked.began_ms.zip(worked.now_ms) else { return Ok(Self::default()) };
+        let evicts = shards.abilities().evicts;
+        let has_one_version = has_one_version(shards);
+        let mut log = Log { keys: BTreeMap::new(), period: began_ms..=now_ms, evicts, writes: Vec::new(), left_out: BTreeSet::new() };
+        for (item, after) in items.iter().zip(&worked.after) {
+            let has_expired = item.expires_ms().is_some_and(|expires_ms| expires_ms <= now_ms);
+            if has_expired && job.tries == 0 {
+                return Err(Setback::Again);
+            }
+            // Another version may lack an option, or compute other digits.
+            let has_other_version = !has_one_version && !item.is_opaque && worked.version != Some(item.version);
+            if has_expired || has_other_version || may_lose_elements(item) {
+                log.left_out.insert(item.name());
+            }
+            log.keys.insert(item.name(), (item, after.as_ref().and_then(Option::as_ref)));
+        }
+        let mut calls = Calls::of(job.commands, job.proto, Some(worked), &worked.looks);
+        while let Some(call) = calls.next(|_| false).await? {
+            if log.add(&call, review).is_none() {
+                log.left_out.extend(call.written);
+            }
+        }
+        log.leave_out_dependents();
+        Ok(log.replay().await?)
+    }
+}
+
+impl Log<'_> {
+    /// Adds the writes of `call`. `None` if no commands do the same.
+    fn add(&mut self, call: &Call, review: &Review) -> Option<()> {
+        let writer = call.id.0;
+        let is_write = |name: &Name| command::effect(&call.request, &call.frame, &name.1) > Effect::Nothing;
+        let mut keys = Vec::from_iter(call.keys.iter().map(|at| (*at, (call.db, call.request.arg_bytes(*at)))));
+        // weft may not know where the keys of a call are, or one may be in another database.
+        if !call.written.is_subset(&keys.iter().map(|(_, name)| name.clone()).collect()) {
+            return None;
+        }
+        if computes_from_keys(call) {
+            if call.written.iter().any(is_write) {
+                let (written, read) = keys.into_iter().map(|(_, name)| name).partition(|name| call.written.contains(name));
+                self.writes.push(Write { writer, action: Action::Run(call.request.clone()), written, read });
+            }
+            return Some(());
+        }
+        if (call.touch.kind, call.touch.part) == (ValueType::List, Part::Move) {
+            // A server notifies of the push first.
+            keys.reverse();
+        }
+        let mut seen = BTreeSet::new();
+        for (at, name) in keys {
+            // Only MSET does more for a key that it names twice.
+            let is_new = seen.insert(name.clone()) || call.is_among("mset msetnx");
+            if is_new && call.written.contains(&name) && is_write(&name) {
+                let actions = self.actions(call, at, &name, review)?;
+                let write = |action| Write { writer, action, written: vec![name.clone()], read: Vec::new() };
+                self.writes.extend(actions.into_iter().map(write));
+            }
+        }
+        Some(())
+    }
+
+    /// What `call` has done to the key `name`, which is its word number `at`.
+    fn actions(&self, call: &Call, at: usize, name: &Name, review: &Review) -> Option<Vec<Action>> {
+        let key = &name.1[..];
+        let run = |words: &[&[u8]]| Action::Run(with_key(words, key));
+        let action = match call.name {
+            "del" | "unlink" => run(&[call.arg(0)]),
+            "mset" | "msetnx" => run(&[b"SET", call.arg(at + 1)]),
+            "set" => return self.set(call, key),
+            "setex" => return Some(vec![run(&[b"SET", call.arg(3)]), self.expiry(call, key, b"ex", 2)?]),
+            "psetex" => return Some(vec![run(&[b"SET", call.arg(3)]), self.expiry(call, key, b"px", 2)?]),
+            "getex" if call.is(2, "persist") => run(&[b"PERSIST"]),
+            "getex" => self.expiry(call, key, call.arg(2), 3)?,
+            "expire" => self.expiry(call, key, b"ex", 2)?,
+            "pexpire" => self.expiry(call, key, b"px", 2)?,
+            "expireat" => self.expiry(call, key, b"exat", 2)?,
+            "pexpireat" => self.expiry(call, key, b"pxat", 2)?,
+            _ if call.is_among(REPEATABLE) => Action::Run(call.request.clone()),
+            _ => {
+                let trims_to = review.effects.get(name).and_then(|effects| effects.trims_to.get(&call.id));
+                let is_whole = self.keys.get(name)?.0.partial_copy.is_none();
+                let commands = Effects::of_call(call, key, trims_to.copied(), is_whole)?;
+                return Some(commands.into_iter().map(Action::Run).collect());
+            }
+        };
+        Some(vec![action])
+    }
+
+    /// What `call`, a SET, has done to `key`.
+    fn set(&self, call: &Call, key: &[u8]) -> Option<Vec<Action>> {
+        let is_stored = command::effect(&call.request, &call.frame, key) == Effect::Written;
+        if !is_stored {
+            // With GET, the reply does not tell whether a comparison of values has succeeded.
+            let has = |options| (3..call.argc()).any(|at| call.is(at, options));
+            return (!has("get") || !has(COMPARISONS)).then(Vec::new);
+        }
+        let mut words = vec![&b"SET"[..], call.arg(2)];
+        let mut expiry = None;
+        let mut at = 3;
+        while at < call.argc() {
+            if call.is(at, "keepttl") {
+                words.push(call.arg(at));
+            } else if call.is(at, "ex px exat pxat") {
+                expiry = Some(self.expiry(call, key, call.arg(at), at + 1)?);
+                at += 1;
+            } else if call.is(at, COMPARISONS) {
+                at += 1;
+            } else if !call.is(at, "get nx xx") {
+                return None;
+            }
+            at += 1;
+        }
+        Some([Action::Run(with_key(&words, key))].into_iter().chain(expiry).collect())
+    }
+
+    /// The expiry that `call` has given `key` by its word number `at`. `unit` is as in the options of SET. `None` if the key may have
+    /// expired during the run.
+    fn expiry(&self, call: &Call, key: &[u8], unit: &[u8], at: usize) -> Option<Action> {
+        let unit = unit.to_ascii_lowercase();
+        let number: i64 = str::from_utf8(call.arg(at)).ok()?.parse().ok()?;
+        let time_ms = number.checked_mul(if unit.starts_with(b"p") { 1 } else { 1000 })?;
+        if unit.ends_with(b"at") {
+            return (time_ms > *self.period.end()).then_some(Action::Expire(None));
+        }
+        if time_ms <= 0 {
+            return Some(Action::Run(with_key(&["PEXPIRE", "0"], key)));
+        }
+        (time_ms > self.period.end() - self.period.start()).then_some(Action::Expire(Some(time_ms)))
+    }
+
+    /// The keys of the commands that have several.
+    fn joined(&self) -> BTreeSet<Name> {
+        self.writes.iter().filter(|write| write.keys().count() > 1).flat_map(Write::keys).cloned().collect()
+    }
+
+    /// Leaves out the keys that a command computes from others, unless it will find those as in the run.
+    fn leave_out_dependents(&mut self) {
+        let joined = self.joined();
+        let mut users: BTreeMap<&Name, Vec<&Write>> = BTreeMap::new();
+        let mut pending = Vec::from_iter(&self.left_out);
+        for write in &self.writes {
+            write.keys().filter(|name| joined.contains(name)).for_each(|name| users.entry(name).or_default().push(write));
+            if !self.is_repeatable(write, &joined) {
+                pending.extend(&write.written);
+            }
+        }
+        let mut left_out = BTreeSet::new();
+        while let Some(name) = pending.pop() {
+            left_out.insert(name.clone());
+            pending.extend(users.remove(name).into_iter().flatten().flat_map(|write| &write.written));
+        }
+        self.left_out = left_out;
+    }
+
+    /// Whether `write` can run at commit, if all writes of its keys do.
+    fn is_repeatable(&self, write: &Write, joined: &BTreeSet<Name>) -> bool {
+        let items: Option<Vec<&Item>> = write.keys().map(|name| Some(self.keys.get(name)?.0)).collect();
+        let Some(items) = items else { return false };
+        let is_writable = write.written.iter().all(|name| self.keys[name].0.write);
+        if !is_writable || items.iter().any(|item| item.place != items[0].place) {
+            return false;
+        }
+        if !write.keys().any(|name| joined.contains(name)) {
+            // A large value that vanishes before commit stays gone, as it does without subscribers.
+            let is_whole = items[0].partial_copy.is_none() && !items[0].is_opaque;
+            return !is_whole || self.is_there_at_commit(items[0]);
+        }
+        // A point in time may pass before commit, and another key would then be computed from an absent one.
+        !matches!(write.action, Action::Expire(None)) && items.iter().all(|item| self.is_there_at_commit(item))
+    }
+
+    fn is_there_at_commit(&self, item: &Item) -> bool {
+        !self.may_vanish(item) || revival(item).is_some()
+    }
+
+    fn may_vanish(&self, item: &Item) -> bool {
+        item.copy.is_some() && (self.evicts || item.expires_ms().is_some())
+    }
+
+    /// The commands for the keys that are not left out.
+    async fn replay(mut self) -> Result<Replay, ExecError> {
+        let joined = self.joined();
+        self.writes.retain(|write| !write.written.iter().any(|name| self.left_out.contains(name)));
+        let mut replay = Replay { keys: self.writes.iter().flat_map(Write::keys).cloned().collect(), commands: Vec::new() };
+        for name in &replay.keys {
+            give_way().await;
+            let (item, after) = self.keys[name];
+            let key = &item.key[..];
+            if let Some(request) = revival(item).filter(|_| self.may_vanish(item)) {
+                replay.commands.push((0, staged(item, request, false)?, Outcome::MayFail));
+            }
+            if item.write && may_hide_fields(item) {
+                replay.commands.push((0, staged(item, with_key(&["UNLINK"], key), false)?, Outcome::MustSucceed));
+            }
+            if let Some(after) = after.filter(|after| after.expires_ms > 0) {
+                let request = with_key(&["PEXPIREAT", &after.expires_ms.to_string(), "NX"], key);
+                replay.commands.push((usize::MAX, staged(item, request, false)?, Outcome::MustSucceed));
+            }
+        }
+        let mut last_writer = None;
+        for Write { writer, action, written, .. } in self.writes {
+            give_way().await;
+            let (item, after) = self.keys[&written[0]];
+            let expires_ms = after.map_or(0, |after| after.expires_ms);
+            let request = match action {
+                Action::Run(request) => request,
+                Action::Expire(Some(time_ms)) if joined.contains(&written[0]) => with_key(&["PEXPIRE", &time_ms.to_string()], &item.key),
+                // Only the last expiry lasts, and the scripts may have read it.
+                Action::Expire(_) if expires_ms > 0 => with_key(&["PEXPIREAT", &expires_ms.to_string()], &item.key),
+                Action::Expire(_) => with_key(&["PEXPIREAT", FAR_MS], &item.key),
+            };
+            // A full server judges a script by its first write.
+            let is_first = last_writer.replace(writer) != Some(writer);
+            let may_expire = expires_ms > 0 || item.expires_ms().is_some();
+            replay.commands.push((
+                writer,
+                staged(item, request, is_first)?,
+                if may_expire { Outcome::MayFail } else { Outcome::MustSucceed },
+            ));
+        }
+        Ok(replay)
+    }
+}
+
+impl Write {
+    fn keys(&self) -> impl Iterator<Item = &Name> {
+        self.written.iter().chain(&self.read)
+    }
+}
+
+fn has_one_version(shards: &Shards) -> bool {
+    let facts = shards.topology.facts();
+    BTreeSet::from_iter(facts.values().map(|facts| (facts.version, facts.valkey_version))).len() == 1
+}
+
+/// Whether `call` gives a key a value that depends on other keys.
+fn computes_from_keys(call: &Call) -> bool {
+    call.touch.destination().is_some() && call.name != "restore" || call.is_among("georadius georadiusbymember pfmerge sort")
+}
+
+/// Whether the value of `item` may have elements that expire.
+fn may_lose_elements(item: &Item) -> bool {
+    item.is(|format| Format::has_expiring_fields(format) || format.is_unknown(), "HPEXPIREAT")
+}
+
+/// The command that brings `item` back without its expiry, if weft has the whole value and may write the key.
+fn revival(item: &Item) -> Option<Request> {
+    let payload = item.copy.as_ref()?.dump().filter(|_| item.write && item.partial_copy.is_none() && !item.is_opaque)?;
+    Some(with_key(&[&b"RESTORE"[..], b"0", payload], &item.key))
+}
+
+/// `request` as a command at the place of `item`. A full server refuses it only if it `is_first` and needs memory.
+fn staged(item: &Item, request: Request, is_first: bool) -> Result<Routed, ExecError> {
+    let command = on_key(item, request)?;
+    let needs_memory = is_first && command.spec.flags.contains(Flags::DENYOOM);
+    with_reply_ignored(command, needs_memory)
+}
+
+/// Further commands of one key whose result depends only on its value.
+const REPEATABLE: &str = "delex delifeq getdel getset incrbyfloat persist pfadd setnx xackdel xdelex xsetid";
+
+/// The options of SET that compare the value.
+const COMPARISONS: &str = "ifeq ifne ifdeq ifdne";

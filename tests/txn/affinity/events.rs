@@ -1,0 +1,160 @@
+//! A transaction that runs on copies for its scripts sends the keyspace notifications of one server.
+
+use weft_txn::Script;
+
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, STATE, Server, Shards, Way, Weft, eventually};
+
+/// A function never has a proof. This one calls each of its arguments, which is a command with blanks between its words.
+const LIBRARY: &str = "#!lua name=lib
+redis.register_function('run', function(_, commands)
+  local replies = {}
+  for at, command in ipairs(commands) do
+    local words = {}
+    for word in string.gmatch(command, '%S+') do words[#words + 1] = word end
+    local reply = redis.pcall(unpack(words))
+    replies[at] = type(reply) == 'table' and reply.err and 'error' or reply
+  end
+  return replies
+end)";
+
+/// `@` and `#` stand for two keys with one hash tag.
+const WRITES: &str = "SET @ 1|SET @ 2 EX 1000|SET @ 3 NX PX 2000000|SET @ 4 XX KEEPTTL|SET @ 5 GET|SETEX @ 3000 6|PSETEX @ 4000000 7|\
+    SETNX @ 8|MSET @ 9 # 10 @ 11|MSETNX @ 12 # 13|GETSET @ 14|GETDEL @|GETEX @ EX 5000|GETEX @ PERSIST|INCR @|INCRBYFLOAT @ 0.5|APPEND @ 0|\
+    DEL @ #|UNLINK @|EXPIRE @ 6000|EXPIRE @ 7000 NX|PEXPIRE @ 8000000 XX|EXPIRE @ -1|PERSIST @|RENAME @ #|RENAMENX @ #|COPY @ # REPLACE|\
+    RPUSH @ a b c|LPOP @|LMOVE @ # LEFT RIGHT|LTRIM @ 1 -1|LMPOP 2 @ # RIGHT COUNT 2|HSET @ f 1|HINCRBY @ g 2|HDEL @ f|SADD @ a b|SREM @ a|\
+    SMOVE @ # b|SUNIONSTORE @ @ #|ZADD @ 1 a 2 b|ZPOPMIN @|ZUNIONSTORE @ 1 #|SORT @ ALPHA STORE #|XADD @ MAXLEN ~ 1 7-* f v|\
+    XGROUP CREATE @ g 0|PFADD @ a|PFMERGE @ #|BITOP NOT @ #";
+
+/// A client, and a subscriber to the events of its keys.
+struct Side {
+    client: Client,
+    listener: Client,
+}
+
+impl Side {
+    fn new(mut client: Client, mut listener: Client) -> Self {
+        client.must_bulk(&["FUNCTION", "LOAD", LIBRARY], "lib");
+        listener.call("PSUBSCRIBE __keyspace@0__:*");
+        Self { client, listener }
+    }
+
+    /// Sends a MULTI with a call of the function for each of `calls`. The key `{tag}` is its only declared one.
+    fn send(&mut self, calls: &[(&str, Vec<String>)]) {
+        self.client.must_ok("MULTI");
+        self.client.must_queue("PING");
+        for (tag, commands) in calls {
+            let head = ["FCALL".to_owned(), "run".to_owned(), "1".to_owned(), format!("{{{tag}}}")];
+            self.client.must_queue(&[&head[..], commands].concat()[..]);
+        }
+        self.client.send("EXEC");
+    }
+
+    /// The events since the last call, as key and event, in their order at the shard of each tag.
+    fn events(&mut self, tags: &[&str]) -> Vec<String> {
+        for tag in tags {
+            self.client.must_ok(&format!("SET {{{tag}}}end 1"));
+        }
+        let (mut events, mut ends) = (Vec::new(), 0);
+        while ends < tags.len() {
+            let words = Vec::from_iter(self.listener.receive().items().unwrap().iter().filter_map(Reply::text));
+            let key = words[2].replace("__keyspace@0__:", "");
+            if key.ends_with("end") { ends += 1 } else { events.push(format!("{key} {}", words[3])) }
+        }
+        events.sort_by_key(|event| event.split('}').next().map(str::to_owned));
+        events
+    }
+
+    fn state(&mut self, keys: &[String]) -> Reply {
+        let script = STATE.replace("redis.call('PEXPIRETIME', key)", "math.floor(redis.call('TTL', key) / 1000 + 0.5)");
+        let head = ["EVAL_RO".to_owned(), script, keys.len().to_string()];
+        self.client.call(&[&head[..], keys].concat()[..])
+    }
+}
+
+const EVENTS: [&str; 2] = ["--notify-keyspace-events", "KA"];
+
+#[test]
+fn random_writes_have_the_replies_the_events_and_the_result_of_one_server() {
+    let writes = Vec::from_iter(WRITES.split('|'));
+    for (seed, (mode, policy)) in
+        [(Mode::Static, "noeviction"), (Mode::Cluster, "volatile-lru"), (Mode::Static, "allkeys-lru")].iter().enumerate()
+    {
+        let shards = Shards::start_with(*mode, Flavor::main(), 2, &[&EVENTS[..], &["--maxmemory-policy", policy]].concat());
+        let (weft, plain) = (Weft::start(&shards), Server::start(Flavor::main(), &EVENTS));
+        let mut sides = [Side::new(weft.client(), weft.client()), Side::new(plain.client(), plain.client())];
+        let tags = [0, 1].map(|shard| shards.key_on(shard, "t"));
+        // A cache runs no such transaction across shards.
+        let tags = Vec::from_iter(tags.iter().map(String::as_str).take(if *policy == "allkeys-lru" { 1 } else { 2 }));
+        let keys_of = |tag: &str| ["a", "b", "c", "d"].map(|name| format!("{{{tag}}}{name}"));
+        let mut random = fastrand::Rng::with_seed(seed as u64);
+        for _ in 0..150 {
+            let mut calls = Vec::new();
+            for _ in 0..random.usize(1..3) {
+                let tag = *random.choice(&tags).unwrap();
+                let mut keys = keys_of(tag);
+                let commands = (0..random.usize(1..6)).map(|_| {
+                    random.shuffle(&mut keys);
+                    random.choice(&writes).unwrap().replace('@', &keys[0]).replace('#', &keys[1])
+                });
+                calls.push((tag, commands.collect()));
+            }
+            let [through_weft, expected] = sides.each_mut().map(|side| {
+                side.send(&calls);
+                (side.client.receive(), side.events(&tags), Vec::from_iter(tags.iter().map(|tag| side.state(&keys_of(tag)))))
+            });
+            assert_eq!(through_weft.1, expected.1, "{mode:?} {policy}: {calls:?}");
+            assert_eq!(through_weft, expected, "{mode:?} {policy}: {calls:?}");
+        }
+    }
+}
+
+#[test]
+fn large_values_and_many_writes_have_the_events_of_one_server() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
+    let (weft, plain) = (Weft::start(&shards), Server::start(Flavor::main(), &EVENTS));
+    let mut sides = [Side::new(weft.client(), weft.client()), Side::new(plain.client(), plain.client())];
+    let keys = ["list", "hash", "stream", "text"].map(|name| format!("{{t}}{name}"));
+    let many = |template: &str| Vec::from_iter((0..1000).map(|number| template.replace('#', &number.to_string())));
+    let few = |commands: &str| Vec::from_iter(commands.split('|').map(str::to_owned));
+    for commands in [
+        many("RPUSH {t}list a-long-element-#"),
+        many("HSET {t}hash a-long-field-# #"),
+        many("XADD {t}stream 1-* a-long-field-# #"),
+        vec![format!("SET {{t}}text {} EX 1000", "x".repeat(100_000))],
+        few("LPOP {t}list|EXPIRE {t}list 2000|HINCRBY {t}hash f 1|XADD {t}stream MAXLEN 900 2-* f v|APPEND {t}text y|PERSIST {t}text"),
+        few("DEL {t}list|SADD {t}list a|SET {t}hash 1|INCR {t}hash|RENAME {t}text {t}stream"),
+    ] {
+        let [through_weft, expected] = sides.each_mut().map(|side| {
+            side.send(&[("t", commands.clone())]);
+            (side.client.receive(), side.events(&["t"]), side.state(&keys))
+        });
+        assert!(through_weft == expected, "{}: {:?}", commands[0], through_weft.1.first_chunk::<5>());
+    }
+}
+
+#[test]
+fn writes_find_a_key_that_has_expired_since_their_script_has_read_it() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
+    let server = &shards.servers()[shards.shard_of("{t}")];
+    let wire = FaultProxy::start(server.address());
+    let weft = Weft::setup(&shards).through(&wire, server).start();
+    let (mut side, mut direct) = (Side::new(weft.client(), server.client()), server.client());
+    for key in ["{t}kept", "{t}prolonged", "{t}moved"] {
+        side.client.must_ok(&["SET", key, "5", "EXAT", "9000000000"]);
+    }
+    wire.set(Way::Requests, Script::Commit.head()[1], Fault::Hold);
+    let commands = ["INCR {t}kept", "INCR {t}prolonged", "EXPIRE {t}prolonged 1000", "PEXPIRETIME {t}prolonged", "RENAME {t}moved {t}new"];
+    side.send(&[("t", commands.map(str::to_owned).to_vec())]);
+    wire.must_spring();
+    for key in ["{t}kept", "{t}prolonged", "{t}moved"] {
+        direct.must_int(&["PEXPIRE", key, "1"], 1);
+    }
+    eventually(PATIENCE, "the keys expire", || direct.call("EXISTS {t}kept {t}prolonged {t}moved") == 0.into());
+    wire.release();
+    let expiry = side.client.receive().items().unwrap()[1].items().unwrap()[3].clone();
+    side.client.must_reply("MGET {t}kept {t}prolonged {t}moved {t}new", Reply::array(["6".into(), "6".into(), Reply::Nil, "5".into()]));
+    side.client.must_reply("PEXPIRETIME {t}prolonged", expiry);
+    for key in ["{t}kept", "{t}new"] {
+        side.client.must_int(&["EXPIRETIME", key], 9_000_000_000);
+    }
+}
