@@ -7,6 +7,9 @@
 //! weft [holds](crate::hold) the others under shared locks, and reads them before the step. So they are still empty when the step runs,
 //! which is the pop's place in the order. A hold decides nothing, so their shards can neither delay the reply nor put it in doubt.
 //!
+//! Such a pop also leaves its answer in a committed record, its *receipt*. If the connection breaks, weft finds the element there. It deletes
+//! the receipt as soon as it has the answer. A pop from one participant has none: like a client of that server, it loses a cut reply.
+//!
 //! The step may have to wait for a lock while it has that hold, and so out of the global order. To break a cycle of such waits, it soon
 //! releases the hold. The caller then starts again.
 
@@ -17,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
-use weft_redis::resp::{Proto, Request};
+use weft_redis::resp::{Proto, Request, is_error};
 use weft_routing::route::{Place, Routed};
 use weft_shards::upstream::{UpstreamError, by_text, call_dedicated, overflow};
 
@@ -25,9 +28,10 @@ use crate::hold::Hold;
 use crate::one_phase;
 use crate::outcome::{ExecError, require};
 use crate::protocol::condition::Unmet;
+use crate::protocol::forget::{self, Age};
 use crate::protocol::part::{self, Part};
 use crate::protocol::pop::{self, Call, Purpose};
-use crate::protocol::{Batch, Condition, Script, fits_script};
+use crate::protocol::{Batch, Condition, Script, Terms, fits_script, participants_text};
 use crate::shards::Shards;
 use crate::shards::health::Need;
 use crate::shards::target::{Attempt, Redirect, Target};
@@ -112,7 +116,7 @@ impl<'a> Step<'a> {
     }
 
     async fn run(&self, waits: &Waits) -> Result<Option<Popped>, ExecError> {
-        waits.persist(&self.batch, async |target| self.attempt(&target).await).await
+        waits.persist(&self.batch, async |target| self.attempt(&target, None).await).await
     }
 
     /// Runs the step while it holds the keys of `absent`, which are at other participants.
@@ -129,7 +133,7 @@ impl<'a> Step<'a> {
         let idle = Cell::new(Some(hold));
         let attempt = async |target: Target| {
             let Some(hold) = idle.take() else { return Attempt::Failed(CHECK_AGAIN) };
-            let mut attempt = pin!(self.attempt(&target));
+            let mut attempt = pin!(self.attempt_with_receipt(waits, &target));
             if let Ok(result) = timeout(self.shards.upstreams.config().reply_timeout, &mut attempt).await {
                 idle.set(Some(hold));
                 return result;
@@ -148,7 +152,21 @@ impl<'a> Step<'a> {
         }
     }
 
-    async fn attempt(&self, target: &Target) -> Attempt<Option<Popped>> {
+    async fn attempt_with_receipt(&self, waits: &Waits, target: &Target) -> Attempt<Option<Popped>> {
+        let participant = &self.batch.participant;
+        let terms = Terms { participants: participants_text([participant]).into(), ..self.shards.terms(self.call.proto) };
+        let attempt = self.attempt(target, Some(&terms)).await;
+        if let Attempt::Done(Some(_)) = attempt
+            && let Some(target) = self.shards.target(participant, None)
+        {
+            let request = forget::request(&[(participant.clone(), terms.tid)], false, Age::CommittedEverywhere);
+            // If this fails, the sweeper deletes the receipt.
+            waits.shards.spawn(async move { _ = target.eval(Proto::Resp2, Script::Forget, &request).await });
+        }
+        attempt
+    }
+
+    async fn attempt(&self, target: &Target, receipt: Option<&Terms>) -> Attempt<Option<Popped>> {
         let time = self.shards.upstreams.config().reply_timeout * 4 / 5;
         let ahead_ms = self.shards.fact_at(&self.batch.participant, |facts| facts.probed.clock_ahead_ms).unwrap_or(0);
         let mut shard_ms = self.shards.unix_ms().saturating_add_signed(ahead_ms);
@@ -156,9 +174,10 @@ impl<'a> Step<'a> {
         for _ in 0..2 {
             let sent = Instant::now();
             let due_ms = shard_ms.saturating_add(time.as_millis() as u64);
-            let (script, request) = pop::request(&self.batch, due_ms, self.call);
+            let (script, request) = pop::request(&self.batch, due_ms, self.call, receipt);
             let answer = match self.send(target, script, request).await {
                 Ok(answer) => answer,
+                Err(UpstreamError::MaybeApplied) if let Some(receipt) = receipt => return Box::pin(self.recover(receipt, due_ms)).await,
                 Err(error) => return one_phase::lost(error, true),
             };
             match pop::late_at(&answer) {
@@ -168,6 +187,29 @@ impl<'a> Step<'a> {
             }
         }
         Attempt::Failed(ExecError::Late)
+    }
+
+    /// Finds out what has become of a call whose answer was lost. Without a `receipt` after its deadline, it has taken nothing.
+    async fn recover(&self, receipt: &Terms, due_ms: u64) -> Attempt<Option<Popped>> {
+        let end = Instant::now() + self.shards.config.patience;
+        // This call is late in any case, so it only reads.
+        let (script, request) = pop::request(&self.batch, 0, self.call, Some(receipt));
+        let mut tries = 0;
+        while Instant::now() < end {
+            if let Some(target) = self.shards.target(&self.batch.participant, None)
+                && let Ok(answer) = self.send(&target, script, request.clone()).await
+            {
+                match pop::late_at(&answer) {
+                    Some(time_ms) if time_ms > due_ms => return Attempt::Failed(ExecError::Late),
+                    Some(_) => {}
+                    None if is_error(&answer) => self.shards.topology.request_refresh(),
+                    None => return self.read(answer),
+                }
+            }
+            self.shards.pause(tries).await;
+            tries += 1;
+        }
+        Attempt::Failed(ExecError::OutcomeUnknown)
     }
 
     async fn send(&self, target: &Target, script: Script, request: Request) -> Result<Bytes, UpstreamError> {

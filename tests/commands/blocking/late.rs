@@ -151,6 +151,31 @@ fn the_shard_of_an_empty_key_may_freeze_at_any_step_of_a_pop() {
 }
 
 #[test]
+fn a_pop_from_a_later_queue_outlasts_a_cut_connection() {
+    let (shards, wire, weft) = behind_a_wire(2000);
+    let [urgent, usual] = [0, 1].map(|shard| shards.key_on(shard, "jobs"));
+    let (mut direct, mut workers) = (shards.servers()[1].client(), [weft.client(), weft.client_resp3()]);
+    let forms = [("RPUSH @ a b", "BRPOP ! @ 0", "RPOP", "LLEN @"), ("ZADD @ 0.1 b 2 a", "BZPOPMIN ! @ 0", "ZPOPMIN", "ZCARD @")];
+    for (fault, worker, (fill, pop, step, count)) in
+        [(Fault::CutAnswer, 0, forms[0]), (Fault::CutAnswer, 1, forms[1]), (Fault::Cut, 0, forms[0])]
+    {
+        let [fill, pop, count] = [fill, pop, count].map(|command| command.replace('@', &usual).replace('!', &urgent));
+        let worker = &mut workers[worker];
+        worker.must_int(&fill, 2);
+        let expected = worker.call(&pop);
+        worker.must_int(&format!("DEL {usual}"), 1);
+        worker.must_int(&fill, 2);
+        wire.set(Way::Requests, step, fault);
+        assert_eq!(worker.call(&pop), expected);
+        wire.must_spring();
+        worker.must_int(&count, 1);
+        worker.must_int("DBSIZE", 1);
+        eventually(PATIENCE, "the receipt is deleted", || direct.call("KEYS __weft:[tr]*") == Reply::Array(Vec::new()));
+        worker.must_int(&format!("DEL {usual}"), 1);
+    }
+}
+
+#[test]
 fn a_pop_that_waits_for_a_lock_lets_an_earlier_key_be_filled() {
     let (shards, _wire, weft) = behind_a_wire(20_000);
     let [urgent, usual] = [0, 1].map(|shard| shards.key_on(shard, "jobs"));

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use weft_redis::resp::{Proto, Request, Value, elements};
 
 use super::fields::Fields;
-use super::{Batch, Script, batch, guarded, internal_keys, memory};
+use super::{Batch, Script, Terms, batch, guarded, internal_keys, memory, record};
 
 /// How the script runs its command.
 #[derive(Clone, Copy)]
@@ -26,8 +26,9 @@ pub(crate) enum Purpose {
     },
 }
 
-/// The script, and its call, that runs the one command of `batch` unless the shard's clock is past `due_ms`.
-pub(crate) fn request(batch: &Batch, due_ms: u64, call: Call) -> (Script, Request) {
+/// The script, and its call, that runs the one command of `batch` unless the shard's clock is past `due_ms`. With the terms of a
+/// `receipt`, it keeps its answer in a record, and a late call gets that answer again.
+pub(crate) fn request(batch: &Batch, due_ms: u64, call: Call, receipt: Option<&Terms>) -> (Script, Request) {
     let mut keys = vec![internal_keys::lock_set(&batch.participant)];
     if call.checks_locks {
         keys.extend(guarded::locks(&batch.participant, &batch.keys));
@@ -39,7 +40,12 @@ pub(crate) fn request(batch: &Batch, due_ms: u64, call: Call) -> (Script, Reques
         Purpose::Take => None,
         Purpose::GiveBack { expiry_ms } => expiry_ms,
     };
-    head.number(former_expiry_ms.unwrap_or(0)).conditions(&batch.conditions);
+    head.number(former_expiry_ms.unwrap_or(0));
+    match receipt {
+        Some(terms) => head.list(2).text(&internal_keys::record(&batch.participant, terms.tid)).text(&record::about(terms, batch, "")),
+        None => head.flag(false),
+    };
+    head.conditions(&batch.conditions);
     keys.extend(batch.keys.iter().map(|lock| lock.key.clone()));
 
     let command = &batch.commands[0];

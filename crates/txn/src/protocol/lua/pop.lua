@@ -3,11 +3,20 @@
 -- KEYS: the lock set; up to number `last_lock`, the locks that must be free; then the client's keys.
 -- ARGV: the packed fields below; then the number of the command's words, its kind, and its words.
 -- Answers like `guarded.lua`, or with the pair of that answer and the key's expiry. After the deadline it answers the time, as a string.
+-- With a `receipt`, it keeps the answer of a pop in a committed record, and gives it again to a call that comes after its deadline.
 local clock, commands, conditions, locks = require('clock'), require('commands'), require('conditions'), require('locks')
-local last_lock, proto, due, first_key, last_key, former_expiry, checks = cmsgpack.unpack(ARGV[1])
+local record, rights = require('record'), require('rights')
+local last_lock, proto, due, first_key, last_key, former_expiry, receipt, checks = cmsgpack.unpack(ARGV[1])
 
 local now = clock.now()
-if now > due then return string.format('%d', now) end
+if now > due then
+  local kept = receipt and record.kept_answer(receipt[1])
+  return kept or string.format('%d', now)
+end
+if receipt then
+  local denial = rights.check('MSET', receipt[1], '')
+  if denial then return denial end
+end
 if last_lock > 1 and redis.call('EXISTS', KEYS[1]) == 1 then
   local conflict = locks.conflict(KEYS, 2, last_lock)
   if conflict then return conflict end
@@ -31,5 +40,8 @@ if denial then return denial end
 if former_expiry > 0 and expiry == -2 then
   redis.pcall('PEXPIREAT', ARGV[first_key], string.format('%d', former_expiry))
 end
-if type(expiry) == 'number' and expiry > 0 then return { replies, expiry } end
-return replies
+local answer = type(expiry) == 'number' and expiry > 0 and { replies, expiry } or replies
+if receipt then
+  record.keep_answer(receipt[1], now, receipt[2], answer)
+end
+return answer

@@ -82,6 +82,19 @@ function record.outcome(text)
   return { 'committed', cmsgpack.unpack(packed_replies) }
 end
 
+-- Writes the committed record of a step that has needed no prepare, with its `answer` in place of the replies.
+function record.keep_answer(key, now, about, answer)
+  redis.call('MSET', key, string.format('%s%013d', record.COMMITTED, now) .. about .. cmsgpack.pack(answer))
+  record.enlist(key)
+end
+
+-- The answer in such a record, or the server's error. Nil if there is none.
+function record.kept_answer(key)
+  local text = redis.pcall('GET', key) or ''
+  if text.err then return text end
+  return record.outcome(text)[2]
+end
+
 -- The number of keys of the prepared record at `key`.
 function record.count_at(key)
   return tonumber(rights.read(key, '16', '23'))
