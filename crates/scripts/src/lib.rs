@@ -62,7 +62,7 @@ use weft_redis::command::script::{Analysis, KeyName, KeySet};
 use weft_redis::command::{self, Access, CommandSpec, Flags, Handling, KeyRef, Keys};
 use weft_redis::resp::{Proto, Request, Value, error_reply, is_error};
 use weft_routing::plan::Placed;
-use weft_routing::route::{self, Place, Reach, Routed};
+use weft_routing::route::{Place, Reach, Routed};
 use weft_settings::ways::Optimization;
 use weft_shards::upstream::{give_way_after, reply_room};
 use weft_txn::hold::Hold;
@@ -72,13 +72,11 @@ use weft_txn::watch::Watch;
 use weft_txn::{Engine, ExecError, ExecStart, Executed, Shards};
 
 use self::as_sent::AsSent;
-use self::copy::compute_shard::Worked;
 use self::copy::image::{Image, Item, Name};
 use self::copy::written::{self, Outcome, Staged};
 use self::group::writes;
 pub use self::group::{Ungrouped, share_keys};
 use self::heard::Heard;
-use self::partial_copy::Review;
 use self::replay::Replay;
 use self::runs::Job;
 use self::sandbox::Caller;
@@ -453,12 +451,13 @@ impl Computations {
     /// Returns the commands that apply the result to the keys that `hold` holds, and the replies to those of `job`.
     async fn compute_under(&self, hold: &mut Hold, steps: &mut Steps<'_>, job: Job<'_>, items: &mut [Item]) -> Round<(Staged, Vec<Bytes>)> {
         let is_group = steps.search.is_group;
-        let keeps_events = is_group || steps.search.is_for_scripts;
-        let asking = async { if keeps_events { Box::pin(Heard::ask(&self.shards, job.commands)).await } else { Heard::default() } };
+        let may_replay = self.may_replay(steps.search, job);
+        let asking =
+            async { if is_group || may_replay { Box::pin(Heard::ask(&self.shards, job.commands)).await } else { Heard::default() } };
         let (ran, heard) = tokio::join!(Box::pin(self.run(Some(hold), steps, job, items)), asking);
         let (worked, review) = ran?;
         let mut replay = Replay::default();
-        if steps.search.is_for_scripts && !heard.shards.is_empty() {
+        if may_replay && !heard.shards.is_empty() {
             replay = Box::pin(self.replay(steps.search, job, items, &worked, &review)).await?;
         }
         hold.has_harmless_writes = !review.needs_locks && steps.as_sent.is_empty();
@@ -470,28 +469,16 @@ impl Computations {
         let shared = if is_group { writes::shared(items, &review) } else { Vec::new() };
         let mut changes = written::changes(items, &worked, review, steps.search.by_value || self.shards.abilities().evicts).await;
         if is_group {
-            writes::refuse_hidden(steps.search, job.commands, &shared, &changes, &heard)?;
+            writes::refuse_hidden(steps.search, job.commands, &shared, &changes, &heard, &replay)?;
         }
         self.refuse_eviction(steps.search, changes.iter().map(|change| (change.item.place, change.staged_bytes()))).await?;
         self.try_out(&mut changes, &worked).await?;
         self.make_room(steps, changes.iter().flat_map(|change| &change.after).map(Image::bytes))?;
-        let staged = written::stage(job.commands, changes, &steps.as_sent, replay, keeps_events).await?;
+        let keeps_order = is_group || steps.search.is_for_scripts || !replay.keys.is_empty();
+        let staged = written::stage(job.commands, changes, &steps.as_sent, replay, keeps_order).await?;
         // This goes beside the commit, so that the shard has counted the errors when clients get them.
         self.count_muted_errors(&worked);
         Ok((staged, replies))
-    }
-
-    /// The writes of `worked` that commit as they were called.
-    async fn replay(&self, search: &mut Search, job: Job<'_>, items: &[Item], worked: &Worked, review: &Review) -> Round<Replay> {
-        let places = items.iter().map(|item| &item.place).chain(&search.watched);
-        // Only whole values can commit across the shards of a cache, which may evict the locks.
-        if search.by_value || self.shards.abilities().evicts && route::are_several(places) {
-            return Ok(Replay::default());
-        }
-        if worked.has_cut_notes() && !replace(&mut search.notes_all_writes, true) {
-            return Err(Setback::More);
-        }
-        Replay::of(job, items, worked, review, &self.shards).await
     }
 
     /// Takes the memory for computing `steps` on copies of these `sizes`. If there is none now, the next round waits for it.

@@ -11,12 +11,13 @@
 //! [commits as usual](crate::copy::written). So are the keys that are computed from it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::replace;
 use std::ops::RangeInclusive;
 
 use weft_redis::command::{self, Effect, Flags, Part, ValueType};
 use weft_redis::dump::Format;
 use weft_redis::resp::Request;
-use weft_routing::route::Routed;
+use weft_routing::route::{self, Routed};
 use weft_shards::upstream::give_way;
 use weft_txn::{ExecError, Shards};
 
@@ -27,7 +28,7 @@ use crate::copy::written::{FAR_MS, Outcome, may_hide_fields, with_reply_ignored}
 use crate::effects::Effects;
 use crate::partial_copy::Review;
 use crate::runs::Job;
-use crate::{Round, Setback, on_key};
+use crate::{Computations, CrossShardCommand, Round, Search, Setback, on_key};
 
 /// The keys that commit as they were called, and their commands.
 #[derive(Default)]
@@ -65,15 +66,40 @@ enum Action {
     Expire(Option<i64>),
 }
 
-impl Replay {
-    /// Replays `worked`, the run of `job` on `items`.
+impl Computations {
+    /// Whether it is worth asking the shards of `job` for subscribers. Scripts that need no other participant must have the events that
+    /// they would have in place, also if notifications were switched on since the last probe.
+    pub(super) fn may_replay(&self, search: &Search, job: Job<'_>) -> bool {
+        if !job.commands.iter().any(CrossShardCommand::is_script) {
+            return false;
+        }
+        let places = job.commands.iter().flat_map(CrossShardCommand::places);
+        search.is_for_scripts || self.shards.abilities().may_notify || !route::are_several(places)
+    }
+
+    /// The writes that commit as they were called, of the run of `job` on `items` that has `worked`.
     ///
     /// # Errors
-    /// [`Setback::Again`] if a key has expired during the first run. The next one finds it absent.
-    pub(crate) async fn of(job: Job<'_>, items: &[Item], worked: &Worked, review: &Review, shards: &Shards) -> Round<Self> {
-        let Some((began_ms, now_ms)) = worked.began_ms.zip(worked.now_ms) else { return Ok(Self::default()) };
-        let evicts = shards.abilities().evicts;
-        let has_one_version = has_one_version(shards);
+    /// A [`Setback`] if another run can do better: one with complete notes, or one that finds a key absent which has expired during this one.
+    pub(super) async fn replay(
+        &self,
+        search: &mut Search,
+        job: Job<'_>,
+        items: &[Item],
+        worked: &Worked,
+        review: &Review,
+    ) -> Round<Replay> {
+        let evicts = self.shards.abilities().evicts;
+        let places = items.iter().map(|item| &item.place).chain(&search.watched);
+        // Only whole values can commit across the shards of a cache, which may evict the locks.
+        if search.by_value || evicts && route::are_several(places) {
+            return Ok(Replay::default());
+        }
+        let Some((began_ms, now_ms)) = worked.began_ms.zip(worked.now_ms) else { return Ok(Replay::default()) };
+        if search.is_for_scripts && worked.has_cut_notes() && !replace(&mut search.notes_all_writes, true) {
+            return Err(Setback::More);
+        }
+        let has_one_version = has_one_version(&self.shards);
         let mut log = Log { keys: BTreeMap::new(), period: began_ms..=now_ms, evicts, writes: Vec::new(), left_out: BTreeSet::new() };
         for (item, after) in items.iter().zip(&worked.after) {
             let has_expired = item.expires_ms().is_some_and(|expires_ms| expires_ms <= now_ms);

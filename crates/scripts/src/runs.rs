@@ -107,7 +107,7 @@ impl Computations {
                 steps_max: if search.is_group { group::STEPS_MAX } else { STEPS[(search.stops as usize).min(STEPS.len() - 1)] },
                 notes_use,
                 is_group: search.is_group,
-                is_timed: search.is_for_scripts,
+                is_timed: hold.is_some() && self.may_replay(search, job),
                 notes_all_writes: search.notes_all_writes,
                 limits: search.limits(job.commands, items),
             };

@@ -1,4 +1,4 @@
-//! A transaction that runs on copies for its scripts sends the keyspace notifications of one server.
+//! Scripts that run on copies send the keyspace notifications of one server.
 
 use weft_txn::Script;
 
@@ -60,7 +60,7 @@ impl Side {
             let key = words[2].replace("__keyspace@0__:", "");
             if key.ends_with("end") { ends += 1 } else { events.push(format!("{key} {}", words[3])) }
         }
-        events.sort_by_key(|event| event.split('}').next().map(str::to_owned));
+        events.sort_by_key(|event| event.split(['}', ' ']).next().map(str::to_owned));
         events
     }
 
@@ -105,6 +105,21 @@ fn random_writes_have_the_replies_the_events_and_the_result_of_one_server() {
             assert_eq!(through_weft.1, expected.1, "{mode:?} {policy}: {calls:?}");
             assert_eq!(through_weft, expected, "{mode:?} {policy}: {calls:?}");
         }
+    }
+}
+
+#[test]
+fn a_lone_script_has_its_own_events_across_shards_and_wherever_earlier_calls_have_run() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &EVENTS);
+    let weft = Weft::start(&shards);
+    let mut side = Side::new(weft.client(), weft.client());
+    let [near, far] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+    let tags = [near.as_str(), far.as_str()];
+    let script = "local key = cjson.decode(ARGV[1]) redis.call('GET', key) redis.call('SETEX', key, 100, 1) return redis.call('DEL', key)";
+    // The first call needs copies, so the second one begins on copies too.
+    for key in [&far, &near] {
+        side.client.must_int(&["EVAL", script, "1", &near, &format!("{key:?}")], 1);
+        assert_eq!(side.events(&tags), ["set", "expire", "del"].map(|event| format!("{key} {event}")));
     }
 }
 

@@ -14,6 +14,7 @@ use crate::copy::image::Item;
 use crate::copy::written::Change;
 use crate::heard::Heard;
 use crate::partial_copy::Review;
+use crate::replay::Replay;
 use crate::{CrossShardCommand, Search};
 
 /// The keys among `items` that several calls may have written, by their `review`.
@@ -29,12 +30,14 @@ pub(crate) fn refuse_hidden(
     shared: &[&Item],
     changes: &[Change<'_>],
     heard: &Heard,
+    replay: &Replay,
 ) -> Result<(), ExecError> {
     // If an absent key had existed in between, the reply to its deletion would have told.
     let hides_write = |item: &&Item| item.copy.is_some() && !changes.iter().any(|change| change.item.key == item.key);
     let users = |item: &Item| commands.iter().filter(|command| command.key_names().any(|name| item.key == name)).count();
+    let has_own_events = |change: &Change<'_>| change.is_replayed() || replay.keys.contains(&change.item.name());
     let hides_event =
-        |change: &Change<'_>| heard.shards.contains(&change.item.place.shard) && !change.is_replayed() && users(change.item) > 1;
+        |change: &Change<'_>| heard.shards.contains(&change.item.place.shard) && !has_own_events(change) && users(change.item) > 1;
     // The scheduler may have taken a call of one participant into this group, which has other events in place.
     let is_misplaced = search.has_pipeline && heard.is_news;
     if is_misplaced || shared.iter().any(hides_write) || changes.iter().any(hides_event) {
