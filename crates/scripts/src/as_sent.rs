@@ -5,6 +5,9 @@
 //! together with the result of the run. So its values do not travel, and its reply and its keyspace notifications are the server's own.
 //!
 //! A script may turn out to use such a key. The next round then runs those commands on copies too.
+//!
+//! These commands see the time of the commit, and the others that of the run. On one server, no key expires between two commands of a
+//! transaction. So all commands run on copies if a copied key may expire before commit.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -43,7 +46,7 @@ pub(crate) fn choose(commands: &[&CrossShardCommand], search: &Search, watch: Op
     // A listing has to show what all commands have done, and HELLO changes the later replies.
     let concerns_all = |command: &&CrossShardCommand| !command.views.is_empty() || command.keys.is_empty() && !command.is_script();
     // A transaction that only reads may take no locks.
-    if commands.iter().any(concerns_all) || !commands.iter().any(|command| command.writes()) {
+    if search.has_expiring_copies || commands.iter().any(concerns_all) || !commands.iter().any(|command| command.writes()) {
         return BTreeSet::new();
     }
     // Across the shards of a cache, only the run can show that the writes are harmless.

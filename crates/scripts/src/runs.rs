@@ -71,6 +71,7 @@ impl Computations {
                 // Without a new run, it is the one that the search has confirmed.
                 let worked = if runs == 0 { worked } else { search.judge(job.commands, items, worked)? };
                 search.check_expiries(job.commands, items, &worked, soon_ms)?;
+                search.check_one_instant(items, &worked, soon_ms)?;
                 self.outlast_last_millisecond(items).await;
                 return Ok((worked, review));
             }

@@ -54,6 +54,8 @@ pub struct Search {
     pub(super) notes_all_writes: bool,
     /// How many of its commands have avoided copies in the last round.
     pub(super) as_sent: usize,
+    /// A key that it has copied may expire before commit, so none of its commands can avoid copies.
+    pub(super) has_expiring_copies: bool,
     /// The commands are the scripts of a group (`group.rs`).
     pub is_group: bool,
     /// Several calls of that group come from one pipeline.
@@ -238,6 +240,19 @@ impl Search {
             return Ok(());
         }
         self.needs.require_values(commands, &names);
+        Err(Setback::Failed(ExecError::Undeclared))
+    }
+
+    /// Checks that the commands which avoid copies could not find a key expired that expires with one of `items`.
+    ///
+    /// # Errors
+    /// [`ExecError::Undeclared`] if they could. The next round runs them on copies too.
+    pub(super) fn check_one_instant(&mut self, items: &[Item], worked: &Worked, soon_ms: i64) -> Round<()> {
+        let expires_soon = |expires_ms: i64| worked.now_ms.is_none_or(|now| expires_ms < now + soon_ms);
+        if self.as_sent == 0 || !items.iter().filter_map(Item::expires_ms).any(expires_soon) {
+            return Ok(());
+        }
+        self.has_expiring_copies = true;
         Err(Setback::Failed(ExecError::Undeclared))
     }
 

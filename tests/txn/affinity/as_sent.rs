@@ -1,6 +1,6 @@
 //! A transaction that runs on copies for its scripts copies only what they use, and makes no shard evict keys for that.
 
-use crate::support::{Client, Flavor, Mode, Reply, Shards, Weft};
+use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, Shards, Way, Weft, eventually};
 
 /// A function never has a proof. This one calls its arguments.
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('run', function(keys, words) return redis.call(unpack(words)) end)";
@@ -57,6 +57,29 @@ fn a_script_sees_the_plain_commands_whose_keys_it_turns_out_to_use() {
         assert!(matches!(&refused, Reply::Error(text) if text.starts_with("CROSSSLOT ")), "{refused:?}");
         client.must_bulk("GET {t}c", "1");
     }
+}
+
+#[test]
+fn keys_that_expire_together_are_alive_for_all_commands_or_for_none() {
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let server = &shards.servers()[shards.shard_of("{t}")];
+    let wire = FaultProxy::start(server.address());
+    // The commit may then come so late that these keys have expired.
+    let weft = Weft::setup(&shards).through(&wire, server).set("transactions.patience_ms", 200_000).start();
+    let (mut client, mut direct) = (client_of(&weft), server.client());
+    client.must_ok("SET {t}session alive EX 100");
+    client.must_ok("SET {t}count 10 EX 100");
+    wire.set(Way::Requests, "INCRBY", Fault::Hold);
+    client.must_ok("MULTI");
+    client.must_queue("INCRBY {t}count 1");
+    client.must_queue("FCALL run 1 {t}session GET {t}session");
+    client.send("EXEC");
+    wire.must_spring();
+    direct.must_int("PEXPIRE {t}session 1", 1);
+    direct.must_int("PEXPIRE {t}count 1", 1);
+    eventually(PATIENCE, "the keys expire", || direct.call("EXISTS {t}session {t}count") == 0.into());
+    wire.release();
+    assert_eq!(client.receive(), Reply::array([Reply::from(11), "alive".into()]));
 }
 
 #[test]
