@@ -8,7 +8,8 @@
 //! which is the pop's place in the order. A hold decides nothing, so their shards can neither delay the reply nor put it in doubt.
 //!
 //! Such a pop also leaves its answer in a committed record, its *receipt*. If the connection breaks, weft finds the element there. It deletes
-//! the receipt as soon as it has the answer. A pop from one participant has none: like a client of that server, it loses a cut reply.
+//! the receipt as soon as it has the answer. The push that gives an element back has one too. A pop from one participant has none:
+//! like a client of that server, it loses a cut reply.
 //!
 //! The step may have to wait for a lock while it has that hold, and so out of the global order. To break a cycle of such waits, it soon
 //! releases the hold. The caller then starts again.
@@ -84,7 +85,8 @@ impl Pop {
     pub async fn give_back(waits: &Waits, push: &Routed, expiry_ms: Option<u64>) -> Result<Option<Bytes>, ExecError> {
         let purpose = Purpose::GiveBack { expiry_ms };
         let Some(step) = Step::new(&waits.shards, push, Vec::new(), true, Proto::Resp2, purpose)? else { return Ok(None) };
-        Ok(step.run(waits).await?.map(|pushed| pushed.reply))
+        let pushed = waits.persist(&step.batch, async |target| step.attempt_with_receipt(&target).await).await?;
+        Ok(pushed.map(|pushed| pushed.reply))
     }
 }
 
@@ -133,7 +135,7 @@ impl<'a> Step<'a> {
         let idle = Cell::new(Some(hold));
         let attempt = async |target: Target| {
             let Some(hold) = idle.take() else { return Attempt::Failed(CHECK_AGAIN) };
-            let mut attempt = pin!(self.attempt_with_receipt(waits, &target));
+            let mut attempt = pin!(self.attempt_with_receipt(&target));
             if let Ok(result) = timeout(self.shards.upstreams.config().reply_timeout, &mut attempt).await {
                 idle.set(Some(hold));
                 return result;
@@ -152,7 +154,7 @@ impl<'a> Step<'a> {
         }
     }
 
-    async fn attempt_with_receipt(&self, waits: &Waits, target: &Target) -> Attempt<Option<Popped>> {
+    async fn attempt_with_receipt(&self, target: &Target) -> Attempt<Option<Popped>> {
         let participant = &self.batch.participant;
         let terms = Terms { participants: participants_text([participant]).into(), ..self.shards.terms(self.call.proto) };
         let attempt = self.attempt(target, Some(&terms)).await;
@@ -161,7 +163,7 @@ impl<'a> Step<'a> {
         {
             let request = forget::request(&[(participant.clone(), terms.tid)], false, Age::CommittedEverywhere);
             // If this fails, the sweeper deletes the receipt.
-            waits.shards.spawn(async move { _ = target.eval(Proto::Resp2, Script::Forget, &request).await });
+            self.shards.spawn(async move { _ = target.eval(Proto::Resp2, Script::Forget, &request).await });
         }
         attempt
     }

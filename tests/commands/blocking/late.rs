@@ -120,6 +120,27 @@ fn what_is_popped_for_a_client_that_has_left_is_given_back() {
 }
 
 #[test]
+fn an_element_is_given_back_once_although_the_connection_is_cut() {
+    let (shards, wire, weft) = behind_a_wire(3000);
+    let (jobs, mut operator, mut direct) = (shards.key_on(1, "k"), weft.client(), shards.servers()[1].client());
+    for fault in [Fault::Cut, Fault::CutAnswer] {
+        let mut worker = weft.client();
+        worker.send(&format!("BLPOP {jobs} 0"));
+        until_blocked(&mut operator, 1);
+        wire.set(Way::Replies, "parcel", Fault::Hold);
+        direct.must_int(&format!("RPUSH {jobs} parcel"), 1);
+        wire.must_spring();
+        operator.must_int("CLIENT KILL TYPE normal", 1);
+        wire.set(Way::Requests, "LPUSH", fault);
+        wire.release();
+        wire.must_spring();
+        eventually(PATIENCE, "the element is back", || direct.call(&format!("EXISTS {jobs}")) == 1.into());
+        worker.must_be_closed();
+        direct.must_reply(&format!("LPOP {jobs} 2"), Reply::array(["parcel"]));
+    }
+}
+
+#[test]
 fn a_client_that_closes_its_sending_half_gets_an_element_that_is_there() {
     let (_shards, _wire, weft) = behind_a_wire(20_000);
     let mut worker = weft.client();
