@@ -18,7 +18,7 @@ use weft_redis::command::{self, Effect, Flags, Part, ValueType};
 use weft_redis::dump::Format;
 use weft_redis::resp::Request;
 use weft_routing::route::{self, Routed};
-use weft_shards::upstream::give_way;
+use weft_shards::upstream::{give_way, reply_room};
 use weft_txn::{ExecError, Shards};
 
 use crate::call::{Call, Calls};
@@ -28,7 +28,7 @@ use crate::copy::written::{FAR_MS, Outcome, may_hide_fields, with_reply_ignored}
 use crate::effects::Effects;
 use crate::partial_copy::Review;
 use crate::runs::Job;
-use crate::{Computations, CrossShardCommand, Round, Search, Setback, on_key};
+use crate::{Computations, CrossShardCommand, Round, Search, Setback, on_key, room};
 
 /// The keys that commit as they were called, and their commands.
 #[derive(Default)]
@@ -99,6 +99,9 @@ impl Computations {
         if search.is_for_scripts && worked.has_cut_notes() && !replace(&mut search.notes_all_writes, true) {
             return Err(Setback::More);
         }
+        // The notes and the values are in memory once already.
+        let bytes = worked.written_bytes() + items.iter().map(Item::bytes).sum::<usize>();
+        reply_room::can_afford((1 + room::COPIES) * bytes).ok_or(Setback::NoRoom)?;
         let has_one_version = has_one_version(&self.shards);
         let mut log = Log { keys: BTreeMap::new(), period: began_ms..=now_ms, evicts, writes: Vec::new(), left_out: BTreeSet::new() };
         for (item, after) in items.iter().zip(&worked.after) {
@@ -174,6 +177,7 @@ impl Log<'_> {
             "pexpire" => self.expiry(call, key, b"px", 2)?,
             "expireat" => self.expiry(call, key, b"exat", 2)?,
             "pexpireat" => self.expiry(call, key, b"pxat", 2)?,
+            "hsetex" if call.is(call.behind(2, "fnx fxx keepttl"), "fields") => Action::Run(call.request.clone()),
             _ if call.is_among(REPEATABLE) => Action::Run(call.request.clone()),
             _ => {
                 let trims_to = review.effects.get(name).and_then(|effects| effects.trims_to.get(&call.id));
@@ -218,11 +222,14 @@ impl Log<'_> {
         let unit = unit.to_ascii_lowercase();
         let number: i64 = str::from_utf8(call.arg(at)).ok()?.parse().ok()?;
         let time_ms = number.checked_mul(if unit.starts_with(b"p") { 1 } else { 1000 })?;
-        if unit.ends_with(b"at") {
-            return (time_ms > *self.period.end()).then_some(Action::Expire(None));
-        }
-        if time_ms <= 0 {
+        let is_absolute = unit.ends_with(b"at");
+        let has_passed = if is_absolute { time_ms < *self.period.start() } else { time_ms <= 0 };
+        // A SET leaves such a key to expire later, where the other commands delete it.
+        if has_passed && call.name != "set" {
             return Some(Action::Run(with_key(&["PEXPIRE", "0"], key)));
+        }
+        if is_absolute {
+            return (time_ms > *self.period.end()).then_some(Action::Expire(None));
         }
         (time_ms > self.period.end() - self.period.start()).then_some(Action::Expire(Some(time_ms)))
     }
@@ -301,9 +308,13 @@ impl Log<'_> {
             give_way().await;
             let (item, after) = self.keys[&written[0]];
             let expires_ms = after.map_or(0, |after| after.expires_ms);
+            // A time that has passed by commit would delete the key, which then never sends `expired`.
+            let is_imminent = (1..self.period.end() + IMMINENT_MS).contains(&expires_ms);
             let request = match action {
                 Action::Run(request) => request,
-                Action::Expire(Some(time_ms)) if joined.contains(&written[0]) => with_key(&["PEXPIRE", &time_ms.to_string()], &item.key),
+                Action::Expire(Some(time_ms)) if is_imminent || joined.contains(&written[0]) => {
+                    with_key(&["PEXPIRE", &time_ms.to_string()], &item.key)
+                }
                 // Only the last expiry lasts, and the scripts may have read it.
                 Action::Expire(_) if expires_ms > 0 => with_key(&["PEXPIREAT", &expires_ms.to_string()], &item.key),
                 Action::Expire(_) => with_key(&["PEXPIREAT", FAR_MS], &item.key),
@@ -354,6 +365,9 @@ fn staged(item: &Item, request: Request, is_first: bool) -> Result<Routed, ExecE
     let needs_memory = is_first && command.spec.flags.contains(Flags::DENYOOM);
     with_reply_ignored(command, needs_memory)
 }
+
+/// A shorter time to live counts from the commit.
+const IMMINENT_MS: i64 = 1000;
 
 /// Further commands of one key whose result depends only on its value.
 const REPEATABLE: &str = "delex delifeq getdel getset incrbyfloat persist pfadd setnx xackdel xdelex xsetid";

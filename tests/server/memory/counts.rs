@@ -54,6 +54,25 @@ fn subscribes(client: &mut Client, command: &str, prefix: &str, count: usize) ->
 }
 
 #[test]
+fn writes_that_commit_as_they_were_called_stay_within_the_memory() {
+    let shards = Shards::fixed_with(Flavor::main(), 2, &["--notify-keyspace-events", "KA"]);
+    let weft = limited(&shards);
+    let mut listener = weft.client();
+    listener.call("SUBSCRIBE __keyspace@0__:other");
+    let script = "for _ = 1, 16 do redis.call('SET', cjson.decode(ARGV[1]), string.rep('x', 1000000)) end return 1";
+    let mut clients = ["a", "b", "c", "d"].map(|tag| (tag, patient(&weft)));
+    for (tag, client) in &mut clients {
+        client.must_ok("MULTI");
+        client.must_queue(&format!("INCR {{{tag}}}n"));
+        client.must_queue(&["EVAL", script, "1", &format!("{{{tag}}}"), &format!("\"{{{tag}}}text\"")]);
+    }
+    clients.iter_mut().for_each(|(_, client)| client.send("EXEC"));
+    for (_, client) in &mut clients {
+        assert_eq!(client.receive(), Reply::array([1, 1]));
+    }
+}
+
+#[test]
 fn a_command_of_too_many_keys_is_refused_and_changes_nothing() {
     let (many, some) = (names("k", 100_000), names("k", 40_000));
     let commands = [

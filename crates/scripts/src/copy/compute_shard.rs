@@ -116,6 +116,11 @@ impl Worked {
         self.notes.values().flat_map(|notes| &notes.calls).any(|[id, _]| id == CUT)
     }
 
+    /// The size of its scripts' notes of their calls.
+    pub(crate) fn written_bytes(&self) -> usize {
+        self.notes.values().flat_map(|notes| &notes.calls).flatten().map(|text| room::ELEMENT_BYTES + text.len()).sum()
+    }
+
     /// The memory for reviewing its scripts' calls on partial copies.
     pub(crate) fn noted_bytes(&self) -> usize {
         let calls = self.notes.values().flat_map(|notes| &notes.calls).filter(|[id, _]| id.len() > CUT.len());
