@@ -111,20 +111,56 @@ fn a_replica_that_has_just_joined_is_waited_for() {
     [&second, &first].into_iter().for_each(|lag| must_wait_for(lag, &mut client, &keys));
 }
 
-/// Returns what `start` does, once its weft has asked `replica` who it is. Only then does a closed port show that replica's death.
-fn meeting<T>(replica: &Server, start: impl FnOnce() -> T) -> T {
-    let mut monitor = replica.client();
-    monitor.must_ok("MONITOR");
-    let started = start();
-    while !monitor.receive().text().unwrap().contains("\"INFO\" \"replication\"") {}
-    started
+#[test]
+fn a_replica_that_dies_as_soon_as_weft_serves_is_known_to_be_dead() {
+    let shards = unreplicated();
+    let (_lag, mut replica) = replica(&shards, &[]);
+    let weft = Weft::start(&shards);
+    replica.process().kill();
+    transfer(&mut weft.client(), &keys(&shards, 2, "k"));
+}
+
+#[test]
+fn a_replica_that_was_loading_when_weft_first_asked_it_is_known_to_be_dead() {
+    let shards = unreplicated();
+    let (primary, keys) = (&shards.servers()[0], keys(&shards, 2, "k"));
+    let filler = "for n = 1, 5000 do redis.call('SET', '{' .. ARGV[1] .. '}' .. n, string.rep('x', 1024)) end";
+    primary.client().must_ok("CONFIG SET rdbcompression no");
+    primary.client().must_nil(&["EVAL", filler, "0", &keys[0]]);
+    let weft = Weft::start(&shards);
+    let slow = ["--key-load-delay", "20000", "--loading-process-events-interval-bytes", "1024"];
+    let mut replica = Server::start(Flavor::main(), &slow);
+    let mut direct = replica.client();
+    direct.must_ok(&format!("REPLICAOF 127.0.0.1 {}", primary.address().port()));
+    // The count of INFO is itself read by INFO.
+    let mut own_calls = 0;
+    let mut await_questions = |count: usize| {
+        eventually(PATIENCE, "weft has asked the replica", || {
+            weft.client().must_ok(&["SET", &keys[0], "0"]);
+            let questions = replica.calls("info") - own_calls;
+            own_calls += 1;
+            questions >= count
+        });
+    };
+    await_questions(1);
+    direct.must_ok("CONFIG SET key-load-delay 0");
+    eventually(PATIENCE, "the replica has a write", || {
+        let mut writer = primary.client();
+        writer.call(&["INCR", &keys[0]]);
+        writer.call("WAIT 1 100") == 1.into()
+    });
+    await_questions(2);
+    // The server has counted the question, and may not have sent its answer yet.
+    direct.call("PING");
+    replica.process().kill();
+    transfer(&mut weft.client(), &keys);
 }
 
 #[test]
 fn a_dead_replica_is_left_out_until_it_has_caught_up() {
     let shards = unreplicated();
     let (lag, mut replica) = replica(&shards, &[]);
-    let mut admin = meeting(&replica, || Administered::with(Weft::setup(&shards).set("transactions.wait_lag_ms", 1000)));
+    let mut admin = Administered::with(Weft::setup(&shards).set("transactions.wait_lag_ms", 1000));
     let (keys, mut client) = (keys(&shards, 2, "k"), admin.weft.client());
     assert!(!is_unprotected(&admin));
     replica.process().kill();
@@ -199,7 +235,7 @@ fn a_replica_that_is_never_promoted_is_not_waited_for_and_stands_in_for_none() {
 fn a_replica_that_is_detached_counts_as_a_successor_until_it_is_stopped() {
     let shards = unreplicated();
     let (_lag, mut replica) = replica(&shards, &[]);
-    let mut weft = meeting(&replica, || Weft::start(&shards));
+    let mut weft = Weft::start(&shards);
     replica.client().must_ok("REPLICAOF NO ONE");
     let mut first = must_come_to_refuse(&mut weft, &shards);
     replica.process().kill();

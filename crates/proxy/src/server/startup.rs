@@ -55,6 +55,9 @@ impl Startup {
             self.admin.enter(Stage::Starting(format!("sentinels: {late}")));
             tokio::time::sleep(SENTINEL_PAUSE).await;
         };
+        if config.transactions.wait.is_auto() && topology.register().is_some() {
+            topology.replication().identify_without_voters(&upstream).await;
+        }
         if config.listen.acl_file.is_some() {
             self.admin.enter(Stage::Starting("all shards, to check the commands that `acl_file` names".to_owned()));
         }

@@ -258,8 +258,9 @@ struct Due {
     promotion: Option<(Instant, Listing)>,
 }
 
-/// Where a primary's replicas are; how many its voters have reached, and how many addresses they tell.
-type Listing = (Vec<NodeAddr>, Option<(usize, usize)>);
+/// Where a primary's replicas are, and how many have loaded their copy, before which they cannot show its history; how many its voters
+/// have reached, and how many addresses they tell.
+type Listing = (Vec<NodeAddr>, usize, Option<(usize, usize)>);
 
 impl Shards {
     pub(super) fn primary_at(&self, node: &Node) -> Primary {
@@ -357,6 +358,7 @@ impl Shards {
         let listing = self.topology.replication().with(node.address(), |server| {
             (
                 server.replicas.addresses(),
+                server.replicas.having(1),
                 server.roll.as_ref().map(|roll| (roll.replicas.saturating_sub(roll.unreached), roll.addresses.len())),
             )
         });

@@ -51,6 +51,12 @@ impl Replication {
         });
     }
 
+    /// The same at all shards without voters. Only a replica that has answered can be found dead there, so a proxy asks before it serves.
+    pub async fn identify_without_voters(&self, upstream: &UpstreamConfig) {
+        let primaries = Vec::from_iter(self.lock().servers.iter().filter(|(_, server)| server.roll.is_none()).map(|(at, _)| at.clone()));
+        join_all(primaries.iter().map(|primary| self.identify_replicas(primary, upstream))).await;
+    }
+
     /// Asks the replicas that have just left `primary` whether they were promoted. Each has so long a `limit` to answer.
     pub async fn ask_departed(&self, primary: &NodeAddr, upstream: &UpstreamConfig, limit: Duration) {
         let known = self.with(primary, |server| (Examiner::of(server, upstream), server.replicas.unasked()));

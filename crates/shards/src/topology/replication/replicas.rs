@@ -78,6 +78,8 @@ struct Replica {
     is_promotable: bool,
     /// Who has last answered at its address.
     identity: Identity,
+    /// Whether it has ever answered there itself. Only then does a closed port show its death.
+    has_answered: bool,
     /// It is away, and its shard's voters would not promote it. Without voters, it has been replaced.
     is_written_off: bool,
     offset: u64,
@@ -207,6 +209,7 @@ impl Replicas {
 
     /// Notes who answers at `address`. If several replicas announce it, the answer speaks for none of them.
     pub(super) fn identify(&mut self, address: &NodeAddr, identity: Identity) {
+        let has_voters = self.has_voters();
         let named = Vec::from_iter(self.all.iter_mut().filter(|replica| replica.address.as_ref() == Some(address)));
         let is_shared = named.len() > 1;
         for replica in named {
@@ -216,6 +219,15 @@ impl Replicas {
                 (known @ Identity::Replica { .. }, Identity::Nobody | Identity::Tool) => known,
                 (Identity::Guarded, Identity::Nobody) => Identity::Guarded,
                 _ => identity,
+            };
+            replica.has_answered = match replica.identity {
+                Identity::Replica { .. } => true,
+                // Without voters it gets no password, so it can tell no more.
+                Identity::Guarded => !has_voters,
+                // It may hang, or be dying.
+                Identity::Unknown | Identity::Nobody => replica.has_answered && !is_shared,
+                Identity::Successor => !is_shared,
+                Identity::Tool => false,
             };
             replica.is_promotable = !matches!(replica.identity, Identity::Tool | Identity::Replica { is_promotable: false, .. });
         }
@@ -260,13 +272,7 @@ impl Replicas {
     /// Where the absent replicas have answered before they went away.
     pub(super) fn last_addresses(&self) -> Vec<NodeAddr> {
         let away = self.all.iter().filter(|replica| replica.is_absent() && replica.standing == Standing::Away);
-        let has_answered = |replica: &&Replica| match replica.identity {
-            Identity::Replica { .. } => true,
-            // Without voters it gets no password, so it can tell no more.
-            Identity::Guarded => !self.has_voters(),
-            _ => false,
-        };
-        away.filter(has_answered).filter_map(|replica| replica.address.clone()).collect()
+        away.filter(|replica| replica.has_answered).filter_map(|replica| replica.address.clone()).collect()
     }
 
     fn has_voters(&self) -> bool {
@@ -346,6 +352,7 @@ impl Replicas {
                 standing,
                 is_promotable: true,
                 identity: Identity::Unknown,
+                has_answered: false,
                 is_written_off: false,
                 offset: 0,
                 has_until: None,
@@ -525,6 +532,16 @@ mod tests {
         scene.hear(4, 10, &[]);
         scene.0.set_promoted(&"h:2".parse().unwrap(), true);
         assert_eq!([4, 5].map(|second| scene.0.have_taken_over(scene.at(second))), [true, false]);
+    }
+
+    #[test]
+    fn a_question_that_a_dying_replica_misses_does_not_undo_its_answer() {
+        let (mut scene, address) = (Scene::new(), "h:1".parse().unwrap());
+        scene.hear(1, 10, &[(1, 10)]);
+        scene.0.identify(&address, Identity::Replica { is_promotable: true, is_writable: false });
+        scene.0.identify(&address, Identity::Unknown);
+        scene.hear(2, 10, &[]);
+        assert_eq!(scene.0.last_addresses(), [address]);
     }
 
     #[test]
