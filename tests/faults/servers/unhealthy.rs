@@ -133,6 +133,7 @@ fn a_shard_in_doubt_is_prepared_first() {
     assert_eq!(client.receive(), integers([1, 1]));
     must_have_no_locks(&shards);
 
+    shards.servers()[1].save();
     shards.server(1).process().kill();
     must_find(&admin, "refused", 1);
     let before = shards.servers()[0].calls("sadd");

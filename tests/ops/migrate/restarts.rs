@@ -122,10 +122,17 @@ fn a_server_of_the_target_that_has_forgotten_the_switch_too_does_not_tell_for_th
     begin_loading(target.server(1));
     target.servers()[0].client().must_ok("FLUSHALL");
     source.server(0).restart();
-    let weft = Weft::start(&source);
-    let mut client = weft.client();
+    let mut weft = Weft::start(&source);
+    let (mut client, emptied) = (weft.client(), &target.servers()[0]);
     client.must_err("INCR n", "UNAVAILABLE");
+    let looks = emptied.calls("getrange");
+    eventually(PATIENCE, "weft has looked at the empty server", || emptied.calls("getrange") >= looks + 2);
+    // The layout of before the switch would hide that this server has lost its keys.
+    emptied.client().must_nil("GET __weft:m");
     finish_loading(&target.servers()[1]);
+    let declare = format!("declare-lost {} --apply", emptied.address().to_string().replace(':', "-"));
+    eventually(PATIENCE, "weft names the command", || weft.process().log().contains(&declare));
+    Operator::of(&source).must_run(&declare);
     count_once(&mut client);
     assert_eq!([&source, &target].map(|side| directly(side, "GET n")), [Reply::Nil, "1".into()]);
 }

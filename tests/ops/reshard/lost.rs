@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use super::layout_at;
 use crate::support::{Flavor, Lagging, Mode, PATIENCE, Process, Reply, Shards, Weft, binary, eventually, in_tests};
 use crate::txn::operators::leave;
 
@@ -49,9 +50,12 @@ fn a_lost_node_of_a_cluster_frees_the_other_keys() {
 fn a_lost_deciding_shard_is_replaced_and_removed() {
     let (mut shards, weft) = declared(Mode::Static);
     let set = format!("SET {} 1", shards.key_on(0, "new"));
+    let epoch = |shards: &Shards, shard: usize| layout_at(&shards.servers()[shard]).unwrap().epoch;
+    let vacant = epoch(&shards, 1);
     shards.server(0).restart();
     eventually(PATIENCE, "the empty server serves", || weft.client().call(&set) == Reply::ok());
     // The declaration covers no second loss.
+    eventually(PATIENCE, "the declaration has ended", || (0..3).all(|shard| epoch(&shards, shard) > vacant));
     weft.client().must_ok(&format!("SET {} 1", shards.key_on(1, "other")));
     shards.server(0).restart();
     super::emptied::must_not_start(Weft::setup(&shards), "declare-lost s0 --apply");

@@ -218,6 +218,7 @@ impl Register {
             && self.spreads.load(Ordering::Relaxed)
             && self.is_confirmed()
             && !self.is_renamed(shard, &known)
+            && (head.is_some() || self.may_give_layout(shard, &known).await)
         {
             match self.store(shard, known.epoch - u64::from(is_behind), &due, server).await {
                 Ok(_) | Err(AskError::Redis(_)) => {}

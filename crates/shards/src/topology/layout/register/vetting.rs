@@ -22,10 +22,10 @@ use tracing::warn;
 
 use self::visits::{Outcome, Visit, Visits};
 use super::strays::{Extent, alone, has_layout};
-use super::{Disagreement, Register};
+use super::{Disagreement, Register, key, query};
 use crate::topology::facts::Unfit;
 use crate::topology::inquiry::AskError;
-use crate::topology::layout::{Layout, Member};
+use crate::topology::layout::{Head, Layout, Member};
 
 /// What this process knows of the servers that lack the layout, by the names of their shards.
 #[derive(Debug, Default)]
@@ -117,6 +117,23 @@ impl Register {
         }
     }
 
+    /// Whether the server of `shard`, which was just found without a layout and is vetted, may get `layout`.
+    ///
+    /// A standby or a shard without slots is not judged, because it has no keys to lose. But a layout that this process has yet to learn may
+    /// have given it some, and an older one would hide their loss.
+    pub(super) async fn may_give_layout(&self, shard: &str, layout: &Layout) -> bool {
+        let decider = layout.decider();
+        if shard == decider || has_slots(layout, shard) {
+            return true;
+        }
+        if !self.testimony().suffices(false, layout.epoch) {
+            return false;
+        }
+        let Ok(mut server) = self.connect(decider).await else { return false };
+        let stored: Result<Vec<u8>, _> = query(decider, redis::cmd("GET").arg(key(decider)), &mut server).await;
+        stored.ok().and_then(|stored| Head::parse(&stored)).is_some_and(|head| head.epoch == layout.epoch)
+    }
+
     /// Waits for the verdicts that a look has lacked. Returns whether there were any.
     pub(in crate::topology) async fn await_vetting(&self) -> bool {
         let was_open = std::mem::take(&mut self.vetting().was_open);
@@ -163,8 +180,7 @@ impl Register {
     /// A single server cannot contradict another, and one without slots has no keys to lose. A restore checks the servers itself.
     fn needs_vetting(&self, shard: &str) -> bool {
         let layout = self.layout();
-        let has_slots = layout.member(shard).is_some_and(|member| !member.slots.is_empty());
-        has_slots && layout.members.len() > 1 && !self.upstream.passes_seal
+        has_slots(&layout, shard) && layout.members.len() > 1 && !self.upstream.passes_seal
     }
 
     /// The outcome of the verdict on `shard`, and whether that is old.
@@ -312,6 +328,10 @@ impl Register {
     fn vetting(&self) -> MutexGuard<'_, Vetting> {
         self.vetting.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn has_slots(layout: &Layout, shard: &str) -> bool {
+    layout.member(shard).is_some_and(|member| !member.slots.is_empty())
 }
 
 /// A running proxy asks a server that it cannot use several times a second. It asks the other shards again only after these times.
