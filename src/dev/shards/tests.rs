@@ -82,10 +82,12 @@ async fn static_shards_are_a_topology_with_facts() {
 
 #[tokio::test]
 async fn a_static_shard_that_does_not_answer_is_no_obstacle() {
-    let mut shards = must_start(3, Mode::Static).await;
+    let mut shards = must_start(2, Mode::Static).await;
+    // The first start needs all of them.
+    started(&shards).await.unwrap();
     shards.kill(1).unwrap();
     let topology = started(&shards).await.unwrap();
-    assert_eq!((topology.current().shards().len(), topology.facts().len()), (3, 2));
+    assert_eq!((topology.current().shards().len(), topology.facts().len()), (2, 1));
 }
 
 #[tokio::test]

@@ -2,7 +2,9 @@
 
 use super::layout::listing;
 use super::*;
-use crate::support::Setup;
+use crate::support::{Mode, Setup};
+
+const CACHE: [&str; 2] = ["--maxmemory-policy", "allkeys-lru"];
 
 #[track_caller]
 pub(super) fn must_not_start(setup: Setup, why: &str) -> Weft {
@@ -76,8 +78,7 @@ fn declaring_an_empty_server_lost_settles_its_transactions() {
 
 #[test]
 fn a_wrong_address_is_refused_also_if_the_shards_are_empty_caches() {
-    let cache = ["--maxmemory-policy", "allkeys-lru"];
-    let (shards, wrong) = (Shards::fixed_with(Flavor::main(), 2, &cache), Server::start(Flavor::main(), &cache));
+    let (shards, wrong) = (Shards::fixed_with(Flavor::main(), 2, &CACHE), Server::start(Flavor::main(), &CACHE));
     let _right = Weft::start(&shards);
     let why = format!("the server at {} has it", shards.servers()[1].address());
     let refused = must_not_start(Weft::setup(&shards).before(&listing(&[("s0", &shards.servers()[0]), ("s1", &wrong)])), &why);
@@ -101,16 +102,33 @@ fn a_cache_and_shards_that_are_all_empty_recover_by_themselves() {
 }
 
 #[test]
-fn an_empty_server_waits_for_the_only_other_shard() {
-    let mut shards = Shards::fixed(Flavor::main(), 2);
-    let [kept, lost] = [0, 1].map(|shard| shards.key_on(shard, "k"));
-    Weft::start(&shards).client().must_ok(&format!("MSET {kept} v {lost} v"));
-    shards.servers()[0].save();
-    shards.server(0).process().kill();
-    shards.server(1).restart();
+fn a_cache_takes_the_place_only_of_a_cache() {
+    let mut shards = Shards::mixed(Mode::Static, &[(Flavor::main(), &[]), (Flavor::main(), &[]), (Flavor::main(), &CACHE)]);
     let mut weft = impatient(&shards).start();
+    let [kept, lost, cached] = [0, 1, 2].map(|shard| shards.key_on(shard, "k"));
+    weft.client().must_ok(&["SET", &kept, "v"]);
+    shards.server(2).restart();
+    eventually(PATIENCE, "the cache serves", || weft.client().call(&["SET", &cached, "v"]) == Reply::ok());
+    shards.server(1).restart_with(&CACHE);
+    let named = "`weft declare-lost s1 --apply`";
+    must_not_start(Weft::setup(&shards), named);
+    eventually(PATIENCE, "weft names the command", || weft.process().log().contains(named));
     weft.client().must_err(&format!("GET {lost}"), "UNAVAILABLE");
-    shards.server(0).restart();
-    eventually(PATIENCE, "weft names the command", || weft.process().log().contains("declare-lost s1"));
-    weft.client().must_err(&format!("GET {lost}"), "UNAVAILABLE");
+}
+
+#[test]
+fn empty_servers_wait_for_the_only_shard_with_data() {
+    for count in [2, 3] {
+        let mut shards = Shards::fixed(Flavor::main(), count);
+        let [kept, lost] = [0, 1].map(|shard| shards.key_on(shard, "k"));
+        Weft::start(&shards).client().must_ok(&format!("MSET {kept} v {lost} v"));
+        shards.servers()[0].save();
+        shards.server(0).process().kill();
+        (1..count).for_each(|shard| shards.server(shard).restart());
+        let mut weft = impatient(&shards).start();
+        weft.client().must_err(&format!("GET {lost}"), "UNAVAILABLE");
+        shards.server(0).restart();
+        eventually(PATIENCE, "weft names the command", || weft.process().log().contains("declare-lost s1"));
+        weft.client().must_err(&format!("GET {lost}"), "UNAVAILABLE");
+    }
 }

@@ -132,9 +132,9 @@ fn no_command_stores_the_rules_of_a_file_that_lacks_one() {
 #[test]
 fn doubtful_rules_do_not_reach_a_server_that_has_lost_the_layout() {
     let (shards, _stopped) = without_stored_rules("['g:*']");
-    let _wrong = Weft::start(&shards);
     let server = &shards.servers()[0];
     server.client().must_ok("CONFIG SET maxmemory-policy allkeys-lru");
+    let _wrong = Weft::start(&shards);
     server.client().must_int("DEL __weft:m", 1);
     eventually(PATIENCE, "the layout is back", || layout_at(server).is_some());
     must_store_no_rules(&shards);

@@ -178,6 +178,7 @@ impl Primary {
         match found {
             Ok((_, facts)) => {
                 self.published.answers(&self.address);
+                self.register.note_facts(&self.name, &facts);
                 self.publish_facts(facts).await;
                 Ok(())
             }

@@ -23,7 +23,7 @@ use tracing::warn;
 use self::visits::{Outcome, Visit, Visits};
 use super::strays::{Extent, alone, has_layout};
 use super::{Disagreement, Register, key, query};
-use crate::topology::facts::Unfit;
+use crate::topology::facts::{ServerFacts, Unfit};
 use crate::topology::inquiry::AskError;
 use crate::topology::layout::{Head, Layout, Member};
 
@@ -39,6 +39,8 @@ pub(super) struct Vetting {
     runs: HashMap<String, String>,
     /// The ID of the member that this server was.
     ids: HashMap<String, u64>,
+    /// Whether this server was a cache.
+    caches: HashMap<String, bool>,
     /// The names or addresses of the shards that this process is about to declare lost.
     declared: HashSet<String>,
 }
@@ -152,6 +154,15 @@ impl Register {
         vetting.ids.insert(shard.to_owned(), id);
         if !run.is_empty() {
             vetting.runs.insert(shard.to_owned(), run.to_owned());
+        }
+    }
+
+    /// Notes the `facts` of the server of `shard`, if that is the one which has shown the layout.
+    pub(in crate::topology) fn note_facts(&self, shard: &str, facts: &ServerFacts) {
+        let mut vetting = self.vetting();
+        // A server that has just got the layout is not known by its run yet.
+        if vetting.ids.contains_key(shard) && vetting.runs.get(shard).is_none_or(|run| *run == facts.run_id) {
+            vetting.caches.insert(shard.to_owned(), facts.may_evict_records());
         }
     }
 

@@ -5,11 +5,13 @@
 //! | if | that server |
 //! |---|---|
 //! | the layout has its shard at another address, where a server has the layout | is refused |
-//! | it is a cache, or an operator has declared its shard lost | serves |
+//! | nobody knows of a layout, and a shard is silent | serves for the time being if it is a cache or has keys, and otherwise waits |
+//! | it is a cache in place of one, or an operator has declared its shard lost | serves |
 //! | another shard has the layout, and another has keys | is refused |
 //! | all shards answer | serves |
-//! | nobody knows of a layout, and it has keys or most shards answer | serves for the time being, as at a first start |
 //! | otherwise | waits for the silent shards |
+//!
+//! If this process has not met the shard's former server, that counts as a cache unless another shard with the layout is none.
 
 use futures::future::join_all;
 use redis::aio::MultiplexedConnection;
@@ -46,6 +48,8 @@ pub(super) struct Visit {
     /// Whether any of them is a client's.
     pub(super) has_keys: bool,
     is_cache: bool,
+    /// Whether the last server of its shard that had the layout was a cache, if this process has met one.
+    was_cache: Option<bool>,
     /// Its layout; empty if it has none.
     stored: Vec<u8>,
     /// If it has none: the address at which another server has the layout of its shard.
@@ -96,17 +100,25 @@ impl<'a> Visits<'a> {
         let is_first = newest_epoch.is_none() && !is_confirmed;
         let have_all_answered = self.all.len() == self.layout.members.len();
         if is_first && !have_all_answered {
-            let is_likely_new = visit.is_cache || visit.has_keys || 2 * self.all.len() > self.layout.members.len();
-            return if is_likely_new { Outcome::Provisional } else { Outcome::Unknown };
+            // New shards look the same as those that have lost their data while the silent one has kept its own.
+            let may_serve = self.is_lasting_cache(visit) || visit.has_keys;
+            return if may_serve { Outcome::Provisional } else { Outcome::Unknown };
         }
-        if visit.is_cache || is_declared {
+        if self.is_lasting_cache(visit) || is_declared {
             return Outcome::Ready;
         }
         if newest_epoch.is_some() && self.all.iter().any(|other| other.shard != visit.shard && other.has_keys) {
-            let lost = Vec::from_iter(self.without_layout().filter(|(_, other)| !other.is_cache).map(|(_, other)| other.shard.as_str()));
+            let lost = self.without_layout().filter(|(_, other)| !self.is_lasting_cache(other));
+            let lost = Vec::from_iter(lost.map(|(_, other)| other.shard.as_str()));
             return Outcome::Refused(Disagreement::of_loss(&visit.shard, &lost.join(" ")));
         }
         if have_all_answered { Outcome::Ready } else { Outcome::Unknown }
+    }
+
+    /// Whether the server of `visit` is a cache, and its shard was one before.
+    fn is_lasting_cache(&self, visit: &Visit) -> bool {
+        let are_all_caches = self.all.iter().all(|other| other.is_cache || other.stored.is_empty());
+        visit.is_cache && visit.was_cache.unwrap_or(are_all_caches)
     }
 }
 
@@ -124,7 +136,8 @@ impl Visit {
         // A server that does not tell is assumed to have some.
         let has_keys = may_have_keys && register.has_client_keys(&mut connection).await.unwrap_or(true);
         let is_cache = facts.may_evict_records();
-        Ok(Self { shard: shard.to_owned(), connection, run: facts.run_id, size, has_keys, is_cache, stored, rival: None })
+        let was_cache = register.vetting().caches.get(shard).copied();
+        Ok(Self { shard: shard.to_owned(), connection, run: facts.run_id, size, has_keys, is_cache, was_cache, stored, rival: None })
     }
 }
 
