@@ -411,7 +411,7 @@ fn one_newer_shard_is_enough_for_rules_and_questions_about_its_commands() {
     let mut client = weft.client();
     client.must_ok("ACL SETUSER default -@write");
     client.must_err("DELEX k", "NOPERM");
-    start().client().must_ok("ACL SETUSER u on -delex -@array");
+    start().client().must_ok("ACL SETUSER u on +delex +@array");
     start().client().must_ok("ACL DRYRUN default DELEX k");
     let weft = start();
     assert!(weft.client().call("ACL CAT write").items().unwrap().contains(&"increx".into()));
@@ -458,7 +458,10 @@ fn a_file_of_users_may_name_what_only_the_shards_know() {
     let file = folder.path().join("users.acl");
     std::fs::write(&file, "").unwrap();
     let start = || Weft::setup(&shards).set("acl_file", file.display()).start();
-    let [reloaded, loaded] = [start(), start()];
+    let reloaded = start();
+    // ACL LOAD needs a weft that is alone.
+    let own_shards = Shards::fixed(Flavor::Redis8, 1);
+    let loaded = Weft::setup(&own_shards).set("acl_file", file.display()).start();
     std::fs::write(&file, "user app on nopass ~* +@all -@array -delex -@stream +xnack\n").unwrap();
     assert!(!matches!(reloaded.client().call("WEFT RELOAD"), Reply::Error(_)));
     loaded.client().must_ok("ACL LOAD");

@@ -19,7 +19,7 @@ mod user;
 
 pub use commands::{categories, in_category};
 pub use compare::is_restrictive;
-pub use file::{USERS_MAX, has_unknown_names, only_unknown_names, parse, warnings, write};
+pub use file::{USERS_MAX, has_unknown_names, only_unknown_names, parse, warnings, with_line, write};
 pub use log::{Context, Entry, Log, Reason};
 pub use rule::{RuleError, has_spaces, merged, names_unknown};
 pub use selector::{Denial, Selector};

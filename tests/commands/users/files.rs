@@ -30,7 +30,9 @@ fn valkeys_rules_about_databases_hold() {
         }
         client.must_ok("MULTI");
         ["SELECT 1", "DEL b"].iter().for_each(|command| client.must_queue(*command));
+        let saved = std::fs::read(&file).unwrap();
         weft.client().must_ok("ACL SETUSER u db=2");
+        std::fs::write(&file, saved).unwrap();
         let reply = client.call("EXEC");
         assert!(matches!(reply.items(), Some([Reply::Error(_), Reply::Error(_)])), "{reply:?}");
     }

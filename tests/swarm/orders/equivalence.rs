@@ -85,13 +85,23 @@ fn must_agree(mode: Mode, own_batches: &[&str]) {
 /// A weft with the same `switch` for every optimization. It has one worker, so that all clients can share a batch.
 fn start(shards: &Shards, order: &str, switch: &str) -> Administered {
     let ways = Vec::from_iter(Optimization::ALL.iter().map(|way| format!("{}={switch}", way.name())));
-    let admin = Administered::with(Weft::setup(shards).set("workers", 1).set("pipeline_order", order).env("WEFT_WAYS", &ways.join(",")));
-    set_up(admin.weft.client());
+    // Beside another weft, ACL SETUSER takes no rule that denies a command.
+    let users = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&users, format!("user {RESTRICTED}")).unwrap();
+    let setup = Weft::setup(shards).set("acl_file", users.path().display()).set("workers", 1).set("pipeline_order", order);
+    let admin = Administered::with(setup.env("WEFT_WAYS", &ways.join(",")));
+    load_code(admin.weft.client());
     admin
 }
 
+const RESTRICTED: &str = "restricted on nopass ~* &* +@all -append -lpush -hdel -srem -zincrby -mset -echo";
+
 pub(super) fn set_up(mut client: Client) {
-    client.must_ok("ACL SETUSER restricted on nopass ~* &* +@all -append -lpush -hdel -srem -zincrby -mset -echo");
+    client.must_ok(&format!("ACL SETUSER {RESTRICTED}"));
+    load_code(client);
+}
+
+fn load_code(mut client: Client) {
     client.must_bulk(&["FUNCTION", "LOAD", "REPLACE", LIBRARY], "swarm");
     assert!(matches!(client.call(&["SCRIPT", "LOAD", GENERIC]), Reply::Bulk(_)));
 }

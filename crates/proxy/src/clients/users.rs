@@ -10,12 +10,14 @@
 //! So a password that is also among the rules outlasts a change of the setting. That is how clients keep the old one for a while, but it
 //! must not go unnoticed: see [`Users::warn_of_other_passwords`].
 //!
+//! A revocation is written to the file of users before it takes effect, so that neither a restart nor a weft that starts later undoes it.
+//!
 //! If neither gives the default user a password, it takes that of the shards, unless anonymous clients are allowed: see
 //! `server/anonymous.rs`. The name of weft's user at the shards then stands for the default user, so a URL for the shards fits weft too.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -64,6 +66,13 @@ pub(crate) enum Change {
     Made,
     /// Nothing has changed, because it would take something away.
     WouldRevoke,
+}
+
+/// The permission to take a password or a right away, which only a weft has that is alone.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Permit {
+    /// Whether the settings have the configured password, so that the file of users needs no rule for it.
+    pub(crate) has_written_password: bool,
 }
 
 impl Account {
@@ -154,6 +163,19 @@ impl Users {
         self.registry.note_user_change();
     }
 
+    /// Writes to the file what [`require_password`](Self::require_password) is about to do with `password`.
+    ///
+    /// # Errors
+    /// The error to answer with.
+    pub(crate) fn record_password(&self, password: &str) -> Result<(), String> {
+        let accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
+        let mut user = accounts.get(DEFAULT).map_or_else(User::default_user, |account| User::clone(account));
+        // Such rules fail only after they have taken effect.
+        let _ = user.apply(b"resetpass");
+        let _ = user.apply(format!(">{password}").as_bytes());
+        self.record(&[DEFAULT], Some(&user.line(false)))
+    }
+
     /// Warns if rules let the default user log in with other passwords than the configured one. Warns again only after a change of that
     /// password, or of the number of others. Blocks while it reads the password's file, which it does only if rules have added a password.
     pub(crate) fn warn_of_other_passwords(&self) {
@@ -233,11 +255,11 @@ impl Users {
         !account.is_open() || account.name() == DEFAULT && !self.needs_no_password()
     }
 
-    /// Changes the user `name` by `rules`, or creates it. Nothing changes if a rule is wrong, or takes something away without `may_revoke`.
+    /// Changes the user `name` by `rules`, or creates it. Nothing changes if a rule is wrong, or takes something away without a `permit`.
     ///
     /// # Errors
     /// The error to answer with.
-    pub(crate) fn set(&self, name: &[u8], rules: &[&[u8]], may_revoke: bool) -> Result<Change, String> {
+    pub(crate) fn set(&self, name: &[u8], rules: &[&[u8]], permit: Option<Permit>) -> Result<Change, String> {
         if acl::has_spaces(name) {
             return Err(texts::USER_NAME.to_owned());
         }
@@ -262,15 +284,11 @@ impl Users {
         if others.sum::<usize>() + user.size() > ALL_BYTES_MAX {
             return Err(too_many_users());
         }
-        // Another weft may have granted what such a rule takes away, even if this one has not.
+        // Another weft may have granted what such a rule takes away, even if this one has not, or lacks the user.
         let restricts = rules.iter().any(|rule| acl::is_restrictive(rule));
-        let revokes = match &former {
-            Some(account) => restricts || !self.covers(&user, account),
-            // Such rules are meant for a user that exists, so another weft may have it.
-            None => restricts && !user.is_on(),
-        };
-        if revokes && !may_revoke {
-            return Ok(Change::WouldRevoke);
+        if restricts || former.is_some_and(|account| !self.covers(&user, &account)) {
+            let Some(permit) = permit else { return Ok(Change::WouldRevoke) };
+            self.record(&[name], Some(&self.saved_line(&user, permit.has_written_password)))?;
         }
         accounts.insert(user.name().clone(), Account::new(user));
         drop(accounts);
@@ -300,19 +318,42 @@ impl Users {
         user.covers(&former)
     }
 
-    /// Whether [`replace`](Self::replace) with `users` would take nothing away.
-    pub(crate) fn are_covered_by(&self, users: &BTreeMap<Bytes, User>) -> bool {
-        self.all().iter().all(|account| users.get(account.name()).is_some_and(|user| self.covers(user, account)))
-    }
-
-    /// Deletes the user `name`, and disconnects its clients except `own`. Returns whether there was one, and whether `own` is its client.
-    pub(crate) fn delete(&self, name: &[u8], own: u64) -> (bool, bool) {
-        let before = self.accounts.write().unwrap_or_else(PoisonError::into_inner).remove(name);
-        let Some(account) = before else { return (false, false) };
-        let is_own = self.registry.kill(&[Criterion::User(account.name().clone())], own, Instant::now()).1;
+    /// Deletes the users with these `names`, and disconnects their clients except `own`. Returns how many there were, and whether `own` is
+    /// a client of one.
+    ///
+    /// # Errors
+    /// The error to answer with. Then nothing has changed.
+    pub(crate) fn delete(&self, names: &[&[u8]], own: u64) -> Result<(usize, bool), String> {
+        let mut accounts = self.accounts.write().unwrap_or_else(PoisonError::into_inner);
+        self.record(names, None)?;
+        let deleted = Vec::from_iter(names.iter().filter_map(|name| accounts.remove(*name)));
+        drop(accounts);
+        let mut is_own = false;
+        for account in &deleted {
+            is_own |= self.registry.kill(&[Criterion::User(account.name().clone())], own, Instant::now()).1;
+        }
         // A client may have authenticated meanwhile.
         self.registry.note_user_change();
-        (true, is_own)
+        Ok((deleted.len(), is_own))
+    }
+
+    /// Replaces the file's lines for the users with these `names` by `line`, or removes them. The caller has locked the accounts, so the
+    /// file gets changes in their order. Like ACL SAVE at a server, this blocks while it writes.
+    fn record(&self, names: &[&[u8]], line: Option<&[u8]>) -> Result<(), String> {
+        let Some(file) = &self.file else { return Ok(()) };
+        let rewrite = || {
+            let bytes = fs::read(file)?;
+            let before = encoding::normalize(&bytes).map_err(|(problem, _)| io::Error::other(problem))?;
+            let after = acl::with_line(&before, names, line);
+            if after == *before {
+                return Ok(());
+            }
+            if fs::metadata(file)?.permissions().readonly() {
+                return Err(io::ErrorKind::PermissionDenied.into());
+            }
+            write_atomically(file, &after)
+        };
+        rewrite().map_err(|error: io::Error| texts::not_recorded(&error.to_string()))
     }
 
     /// Whether there is a file of users.
@@ -372,17 +413,9 @@ impl Users {
     /// The file is as before.
     pub(crate) fn save(&self, has_written_password: bool) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
-        let text = acl::write(self.all().iter().map(|account| self.saved_line(account, has_written_password)));
-        // The new file is only for weft's own eyes, unless the old one was for others too.
-        let mut new =
-            tempfile::NamedTempFile::new_in(file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(".".as_ref()))?;
-        io::Write::write_all(&mut new, &text)?;
-        if let Ok(old) = fs::metadata(file) {
-            new.as_file().set_permissions(old.permissions())?;
-        }
-        new.as_file().sync_all()?;
-        new.persist(file)?;
-        Ok(())
+        // A revocation must not be recorded in between.
+        let accounts = self.read();
+        write_atomically(file, &acl::write(accounts.values().map(|account| self.saved_line(account, has_written_password))))
     }
 
     fn saved_line(&self, user: &User, has_written_password: bool) -> Vec<u8> {
@@ -443,6 +476,19 @@ impl Users {
 fn with_default(mut users: BTreeMap<Bytes, User>) -> BTreeMap<Bytes, User> {
     users.entry(Bytes::from_static(DEFAULT)).or_insert_with(User::default_user);
     users
+}
+
+/// Replaces the `file` of users by `text`. Whatever happens, it is as before or complete.
+fn write_atomically(file: &Path, text: &[u8]) -> io::Result<()> {
+    // The new file is only for weft's own eyes, unless the old one was for others too.
+    let mut new = tempfile::NamedTempFile::new_in(file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(".".as_ref()))?;
+    io::Write::write_all(&mut new, text)?;
+    if let Ok(old) = fs::metadata(file) {
+        new.as_file().set_permissions(old.permissions())?;
+    }
+    new.as_file().sync_all()?;
+    new.persist(file)?;
+    Ok(())
 }
 
 /// Logs that a user does not fit, and returns the error.

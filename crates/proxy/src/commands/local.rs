@@ -34,7 +34,7 @@ use crate::clients::registry::ClientRegistry;
 use crate::clients::slow_log::SlowLog;
 use crate::clients::state::ClientState;
 use crate::clients::tracking_options::TrackingRequest;
-use crate::clients::users::Users;
+use crate::clients::users::{Permit, Users};
 
 /// One command to answer, with all that it may read and change.
 #[derive(Debug)]
@@ -66,8 +66,8 @@ pub(crate) struct LocalContext<'a> {
     pub(crate) waiting: &'a WaitingRoom,
     /// The users that clients may be.
     pub(crate) users: &'a Users,
-    /// Whether the command may take a password or a right away. If not, it returns [`LocalOutcome::Revocation`] instead.
-    pub(crate) may_revoke: bool,
+    /// Lets the command take a password or a right away. Without it, it returns [`LocalOutcome::Revocation`] instead.
+    pub(crate) permit: Option<Permit>,
     /// The commands that took long.
     pub(crate) slow_log: &'a SlowLog,
 }

@@ -80,9 +80,8 @@ impl OperatorCommands {
         let read = move || users.read_file(has_password).inspect(|_| users.warn_of_invisible_characters());
         let read = tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(error.to_string()));
         let wanted = read.map_err(|problems| error_reply::acl::not_loaded(&problems))?;
-        if !self.users.are_covered_by(&wanted) {
-            self.revocation.ensure_alone().await?;
-        }
+        // Another weft may have what the file takes away, even if this one has not.
+        self.revocation.ensure_alone().await?;
         self.users.replace(wanted);
         Ok(())
     }

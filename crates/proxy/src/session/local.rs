@@ -9,6 +9,7 @@ use weft_txn::ContentionHint;
 
 use super::client::Client;
 use super::transaction::Transaction;
+use crate::clients::users::Permit;
 use crate::commands::info::unix_time;
 use crate::commands::local::{self, Call, LocalContext, LocalOutcome};
 use crate::pubsub;
@@ -20,7 +21,7 @@ pub(super) fn try_answer(client: &mut Client, transaction: &mut Transaction, pen
     if may_be_busy || ends_subscriptions(client, pending) {
         return Err(Obstacle::NeedsSession);
     }
-    match answer(client, transaction, pending, false) {
+    match answer(client, transaction, pending, None) {
         LocalOutcome::Replied | LocalOutcome::Close | LocalOutcome::Reset => Ok(()),
         LocalOutcome::Info(_)
         | LocalOutcome::Config
@@ -37,7 +38,7 @@ pub(super) fn ends_subscriptions(client: &Client, pending: &Pending) -> bool {
 }
 
 /// Passes `pending` to its handler. If that has not answered it, the outcome says what remains to be done.
-pub(super) fn answer(client: &mut Client, transaction: &mut Transaction, pending: &Pending, may_revoke: bool) -> LocalOutcome {
+pub(super) fn answer(client: &mut Client, transaction: &mut Transaction, pending: &Pending, permit: Option<Permit>) -> LocalOutcome {
     let context = Rc::clone(&client.context);
     // A listing shows its own client in its present state, including the command that it is running.
     client.state.profile.buffered_input = pending.request.bytes().len();
@@ -54,7 +55,7 @@ pub(super) fn answer(client: &mut Client, transaction: &mut Transaction, pending
         clients: &context.clients.registry,
         waiting: context.blocking.waiting(),
         users: &context.clients.users,
-        may_revoke,
+        permit,
         slow_log: &context.clients.slow_log,
     };
     let reply_mode = client.state.reply_mode;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::rule::{RuleError, has_spaces, merged};
-use super::user::User;
+use super::user::{DEFAULT, User};
 use crate::invisible;
 
 /// The users in `text`, by name. Errors call the file `file`, and repeat no rule that may hold a password.
@@ -111,6 +111,27 @@ const KEYWORDS: &str = "on off nopass resetpass reset allkeys resetkeys allchann
 /// The text of the file with these lines.
 pub fn write(lines: impl IntoIterator<Item = Vec<u8>>) -> Vec<u8> {
     lines.into_iter().flat_map(|line| line.into_iter().chain(*b"\n")).collect()
+}
+
+/// The file `text` with `line` in place of those for the users with these `names`, or without them. All other lines stay as they are.
+/// Only the default user gets a line that it lacks, because it exists without one.
+pub fn with_line(text: &[u8], names: &[&[u8]], line: Option<&[u8]>) -> Vec<u8> {
+    let new = write(line.map(<[u8]>::to_vec));
+    let mut changed = Vec::new();
+    let mut is_found = false;
+    for old in text.split_inclusive(|byte| *byte == b'\n') {
+        let mut words = old.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+        let is_named = words.next() == Some(b"user") && words.next().is_some_and(|name| names.contains(&name));
+        changed.extend_from_slice(if is_named { &new } else { old });
+        is_found |= is_named;
+    }
+    if !is_found && names.contains(&DEFAULT) {
+        if changed.last().is_some_and(|byte| *byte != b'\n') {
+            changed.push(b'\n');
+        }
+        changed.extend(new);
+    }
+    changed
 }
 
 #[cfg(test)]

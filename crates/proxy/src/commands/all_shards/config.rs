@@ -133,6 +133,7 @@ impl ConfigCommands {
                     check(self, &value).map_err(|reason| error_reply::config_set(parameter, &reason))?;
                     if own.name == "requirepass" && !value.is_empty() {
                         self.revocation.ensure_alone().await?;
+                        settings.password = Some(value.clone());
                     }
                     settings.of_weft.push((make, value));
                 }
@@ -145,6 +146,9 @@ impl ConfigCommands {
         let reply = self.set_everywhere(&settings.of_shards).await?;
         if !route::is_error(&reply) {
             self.slow_log.set(settings.of_shards.iter().map(|[name, value]| (&name[..], &value[..])));
+            if let Some(Err(text)) = settings.password.map(|password| self.users.record_password(&password)) {
+                return error(&text);
+            }
             settings.of_weft.iter().for_each(|(make, value)| make(self, value));
         }
         Ok(reply)
@@ -238,6 +242,8 @@ struct Settings {
     of_shards: Vec<[Bytes; 2]>,
     /// What changes weft's own parameters, and their values.
     of_weft: Vec<(Setter, String)>,
+    /// The clients' new password, if one of these is that.
+    password: Option<String>,
 }
 
 /// Names of parameters and their values.

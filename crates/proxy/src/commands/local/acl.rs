@@ -86,7 +86,7 @@ fn describe(reply: &mut ReplyWriter<'_>, selector: &Selector) {
 /// `ACL SETUSER name [rule …]`
 pub(super) fn set(mut call: Call<'_>) -> LocalOutcome {
     let rules: Vec<&[u8]> = call.request.args_from(3).collect();
-    match call.context.users.set(call.request.arg(2), &rules, call.context.may_revoke) {
+    match call.context.users.set(call.request.arg(2), &rules, call.context.permit) {
         Ok(Change::Made) => call.ok(),
         Ok(Change::WouldRevoke) => LocalOutcome::Revocation,
         Err(text) => call.error(&text),
@@ -100,16 +100,14 @@ pub(super) fn remove(mut call: Call<'_>) -> LocalOutcome {
         return call.error(texts::DEFAULT_USER);
     }
     // Another weft may have a user that this one lacks.
-    if !call.context.may_revoke {
+    if call.context.permit.is_none() {
         return LocalOutcome::Revocation;
     }
-    let (mut deleted, mut closes) = (0, false);
-    for name in request.args_from(2) {
-        let (existed, is_own) = call.context.users.delete(name, call.client.id());
-        deleted += i64::from(existed);
-        closes |= is_own;
-    }
-    call.reply().integer(deleted);
+    let (deleted, closes) = match call.context.users.delete(&Vec::from_iter(request.args_from(2)), call.client.id()) {
+        Ok(outcome) => outcome,
+        Err(text) => return call.error(&text),
+    };
+    call.reply().integer(deleted as i64);
     LocalOutcome::Replied.closing_if(closes)
 }
 

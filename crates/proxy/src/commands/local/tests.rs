@@ -65,7 +65,7 @@ impl Connection {
             clients: &self.clients,
             waiting: &WaitingRoom::default(),
             users: &self.users,
-            may_revoke: true,
+            permit: Some(Permit { has_written_password: false }),
             slow_log: &SlowLog::default(),
         };
         self.client.begin(spec.name, self.now);

@@ -27,7 +27,7 @@ impl Exclusive<'_> {
         if local::ends_subscriptions(self.client, &pending) {
             self.client.subscriptions.see_off_all().await;
         }
-        let outcome = local::answer(self.client, self.transaction, &pending, false);
+        let outcome = local::answer(self.client, self.transaction, &pending, None);
         let commands = &self.client.context.commands;
         match outcome {
             LocalOutcome::Replied | LocalOutcome::Close | LocalOutcome::Reset => {}
@@ -42,7 +42,7 @@ impl Exclusive<'_> {
             },
             LocalOutcome::Monitor => self.monitor().await,
             LocalOutcome::Revocation => match Box::pin(commands.revocation.ensure_alone()).await {
-                Ok(()) => _ = local::answer(self.client, self.transaction, &pending, true),
+                Ok(permit) => _ = local::answer(self.client, self.transaction, &pending, Some(permit)),
                 Err(text) => self.client.reply_error(&text),
             },
             LocalOutcome::Inquiry(Inquiry::Explain) => {

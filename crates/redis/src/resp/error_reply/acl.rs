@@ -56,8 +56,16 @@ pub fn noperm(name: &str) -> String {
 /// A change that takes rights away, and that other wefts would not get. `reason` says what is known about those.
 pub fn not_revoked(reason: &str) -> String {
     format!(
-        "ERR nothing was changed, because {reason}, and this would revoke access only here; change `acl_file` or the configured password \
+        "ERR nothing was changed, because {reason}, and this could revoke access only here; change `acl_file` or the configured password \
          instead, and send WEFT RELOAD or SIGHUP to every weft. Without a file, restart them"
+    )
+}
+
+/// A revocation that a restart would undo, because the file of users cannot be changed for this `reason`.
+pub fn not_recorded(reason: &str) -> String {
+    format!(
+        "ERR nothing was changed, because weft cannot write `acl_file` ({reason}), and a restart would give the access back; change that \
+         file instead, and send WEFT RELOAD or SIGHUP"
     )
 }
 
