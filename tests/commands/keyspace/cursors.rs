@@ -96,6 +96,28 @@ fn elements_are_found_after_their_key_has_moved() {
 }
 
 #[test]
+fn each_bit_of_a_long_tag_counts_and_clients_and_scripts_continue_each_others_scans() {
+    const PAGE: &str = "return redis.call('SSCAN', KEYS[1], tonumber(ARGV[1]), 'COUNT', 100)";
+    let shards = Shards::fixed(Flavor::main(), 2);
+    let weft = Weft::start(&shards);
+    let mut client = weft.client();
+    client.must_int(&format!("SADD set{}", String::from_iter((0..LENGTH).map(|number| format!(" e{number}")))), LENGTH as i64);
+    // A table that is being resized gives other pages from one call to the next.
+    let mut direct = shards.servers()[shards.shard_of("set")].client();
+    (0..LENGTH).for_each(|_| direct.must_int("SISMEMBER set e0", 1));
+    let cursor_of = |page: &Reply| page.items().unwrap()[0].text().unwrap().parse::<u64>().unwrap();
+    let first = client.call("SSCAN set 0 COUNT 100");
+    for bit in 46..52 {
+        client.must_reply(&format!("SSCAN set {} COUNT 100", cursor_of(&first) ^ 1 << bit), first.clone());
+    }
+
+    let second = client.call(&format!("SSCAN set {} COUNT 100", cursor_of(&first)));
+    let third = client.call(&format!("SSCAN set {} COUNT 100", cursor_of(&second)));
+    let of_script = client.call(&["EVAL", PAGE, "1", "set", &cursor_of(&first).to_string()]);
+    client.must_reply(&format!("SSCAN set {} COUNT 100", cursor_of(&of_script)), third);
+}
+
+#[test]
 fn keys_and_elements_are_found_after_a_restart() {
     for mode in Mode::ALL {
         let mut shards = Shards::start(mode, Flavor::main(), 2);

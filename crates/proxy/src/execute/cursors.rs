@@ -8,10 +8,12 @@
 //! |---|---|
 //! | 0 to 29 | the position |
 //! | 30 to 45 | the tag; without one, the position is taken as it is |
-//! | from 46 | the rest of a larger position |
+//! | 46 to 51 | more of the tag if bit 52 is set, and otherwise the rest of a larger position |
 //!
-//! A server ignores the bits that are beyond its table, so such a cursor also works where nothing checks the tag. It has at most 14 digits,
-//! which Lua prints. Scripts have the same format in `crates/txn/src/protocol/lua/lib/scans.lua`.
+//! A server ignores the bits that are beyond its table, so such a cursor also works where nothing checks the tag. JavaScript keeps all 53
+//! bits. Lua prints only 14 digits, so scripts get the short tag (`crates/txn/src/protocol/lua/lib/scans.lua`). Each accepts the other's.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use weft_redis::command::Handling;
@@ -34,7 +36,7 @@ pub(super) async fn page(
         // Most values have a single page, which is right at any server.
         let Some(page) = Page::parse(&reply).filter(|page| cursor.position != 0 || page.next != 0) else { return Ok(reply) };
         let tag = server_tag(keyspace, command).await?;
-        if cursor.tag == Some(tag) {
+        if cursor.tag.is_some_and(|own| is_same_server(own, tag)) {
             return Ok(page.with(Cursor { position: page.next, tag: Some(tag) }));
         }
         // Without a tag from before the page, the key may have moved right after it. So it is read again.
@@ -91,21 +93,25 @@ impl Cursor {
     /// The cursor of `command`. `None` if it is no number, which the server reports.
     fn of(command: &Routed) -> Option<Self> {
         let number: u64 = str::from_utf8(command.request.arg(2)).ok()?.parse().ok()?;
-        let position = (number >> REST_SHIFT) << TAG_SHIFT | number & POSITION_MASK;
-        let tag = number >> TAG_SHIFT & TAGS;
+        let is_long = number >> TAG_SHIFT & LONG != 0;
+        let rest = if is_long { 0 } else { number >> REST_SHIFT };
+        let position = rest << TAG_SHIFT | number & POSITION_MASK;
+        let tag = number >> TAG_SHIFT & if is_long { 2 * LONG - 1 } else { TAGS };
         Some(Self { position, tag: (tag != 0 && position != 0).then_some(tag) })
     }
 
     /// Where the scan continues at the server with `tag`.
     fn position_at(self, tag: u64) -> u64 {
-        if self.tag.is_none_or(|own| own == tag) { self.position } else { 0 }
+        if self.tag.is_none_or(|own| is_same_server(own, tag)) { self.position } else { 0 }
     }
 
     fn number(self) -> u64 {
         if self.position == 0 {
             return 0;
         }
-        (self.position >> TAG_SHIFT) << REST_SHIFT | self.tag.unwrap_or(0) << TAG_SHIFT | self.position & POSITION_MASK
+        let rest = self.position >> TAG_SHIFT;
+        let tag = self.tag.map_or(0, |tag| if rest == 0 { tag } else { tag & TAGS });
+        rest << REST_SHIFT | tag << TAG_SHIFT | self.position & POSITION_MASK
     }
 }
 
@@ -143,17 +149,27 @@ fn at_position(command: &Routed, position: u64) -> Routed {
     Routed { request: Request::new(&words), ..command.clone() }
 }
 
-/// The tag of the server that has the key of `command` now. A run ID is random, so its first digits serve.
+/// The long tag of the server that has the key of `command` now. A run ID is random, so its first digits serve.
 async fn server_tag(keyspace: &Keyspace, command: &Routed) -> Result<u64, ExecError> {
     let run = keyspace.run_with(command.place, command.request.arg(1)).await?;
-    let digits = run.get(..4).and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    Ok(digits.unwrap_or(0) % TAGS + 1)
+    let number = |at: Range<usize>| run.get(at).and_then(|digits| u64::from_str_radix(digits, 16).ok()).unwrap_or(0);
+    let short = number(0..4) % TAGS + 1;
+    let more = (number(4..6) << (REST_SHIFT - TAG_SHIFT)) % LONG;
+    Ok(LONG | more | short)
+}
+
+/// Whether a cursor with the tag `own`, short or long, is from the server with the long `tag`.
+fn is_same_server(own: u64, tag: u64) -> bool {
+    own == tag || own == tag & TAGS
 }
 
 const TAG_SHIFT: u32 = 30;
 const REST_SHIFT: u32 = 46;
 const POSITION_MASK: u64 = (1 << TAG_SHIFT) - 1;
 const TAGS: u64 = 0xffff;
+
+/// The highest bit of a long tag.
+const LONG: u64 = 1 << 22;
 
 /// A cursor that does not end a scan, and has the position 0.
 const BEGIN_AGAIN: u64 = 1 << TAG_SHIFT;

@@ -69,7 +69,7 @@ impl Keyspace {
     pub async fn scan(&self, holder: Holder, cursor: Option<u64>) -> Result<Scan<'_>, ExecError> {
         let map = self.shards.upstreams.map();
         let has_claims = self.has_claims()?;
-        let format = Format::of(holder, &map, cursor);
+        let format = Format::of(holder, &map);
         let mut scan =
             Scan { keyspace: self, holder, format, map, has_claims, spot: Spot::default(), given: None, run: String::new(), restarts: 0 };
         let Some(cursor) = cursor else {
@@ -180,7 +180,7 @@ impl Scan<'_> {
             route = Route::Steady;
         }
         self.map = self.keyspace.shards.upstreams.map();
-        self.format = Format::of(self.holder, &self.map, None);
+        self.format = Format::of(self.holder, &self.map);
         if self.format == Format::Unmoved {
             route = Route::First;
         }

@@ -17,6 +17,8 @@ function scans.page(args, n, server)
   given = type(given) == 'string' and #given <= 16 and tonumber(string.match(given, '^%d+$') or '')
   if given and given >= TAG then
     server.tag = server.tag or scans.tag()
+    -- Of a client's long tag, only the short one counts.
+    if given >= 2 ^ 52 then given = given % REST end
     local tag = math.floor(given % REST / TAG)
     args[at] = string.format('%.0f', (tag == 0 or tag == server.tag) and math.floor(given / REST) * TAG + given % TAG or 0)
   end
