@@ -5,13 +5,14 @@ use weft_settings::node_addr::NodeAddr;
 use weft_shards::topology::{AskError, Unfit, UnfitShards};
 
 use super::Finding;
-use super::problems::UNREACHABLE;
+use super::problems::{BUSY_SCRIPT, Problem, UNREACHABLE};
 
 /// A failure to use a server, which carries its remedy to the doctor's report.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 pub struct AccessError {
     text: String,
+    problem: &'static Problem,
     remedy: &'static str,
 }
 
@@ -19,13 +20,22 @@ impl AccessError {
     /// `text` describes the `error` that an attempt to use `server` has had.
     pub fn new(text: String, error: &AskError, upstream: &UpstreamConfig, server: &NodeAddr) -> Self {
         let remedy = for_answer(error).unwrap_or_else(|| for_connection(error, upstream.at(server).tls.is_some()));
-        Self { text, remedy }
+        Self { text, problem: problem(error), remedy }
     }
 
     pub(super) fn finding(&self) -> Finding {
-        Finding { remedy: self.remedy, ..UNREACHABLE.found(&self.text) }
+        Finding { remedy: self.remedy, ..self.problem.found(&self.text) }
     }
 }
+
+/// The problem of a server whose answer is this `error`.
+pub(super) fn problem(error: &AskError) -> &'static Problem {
+    if error.is_busy() { &BUSY_SCRIPT } else { &UNREACHABLE }
+}
+
+/// The remedy for a server that weft has been using, and from which nothing comes in time.
+pub const STALLED_REMEDY: &str = "check whether its process is frozen or swapping, or the network is cut; a long command or script also keeps \
+    it from answering, and its SLOWLOG shows that afterwards";
 
 /// The findings in an `error` that has kept the doctor from finding the shards.
 pub(super) fn findings(error: &anyhow::Error) -> Vec<Finding> {
@@ -35,7 +45,7 @@ pub(super) fn findings(error: &anyhow::Error) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (server, error) in unfit.errors() {
         let remedy = for_answer(error).unwrap_or(UNREACHABLE.remedy);
-        findings.push(AccessError { text: error.to_string(), remedy }.finding().at(server));
+        findings.push(AccessError { text: error.to_string(), problem: problem(error), remedy }.finding().at(server));
     }
     findings
 }
@@ -43,6 +53,7 @@ pub(super) fn findings(error: &anyhow::Error) -> Vec<Finding> {
 /// The remedy for an `error` that is not one of the connection to the shard.
 fn for_answer(error: &AskError) -> Option<&'static str> {
     Some(match error {
+        _ if error.is_busy() => BUSY_SCRIPT.remedy,
         _ if error.is_login_refused() => {
             "put the server's password in `upstream.password` or `upstream.password_file`, and an ACL user in `upstream.username`; \
              unset them if the server needs none"

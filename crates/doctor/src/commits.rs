@@ -13,12 +13,12 @@ use weft_routing::slot_map::Shard;
 use weft_settings::config::{Config, WaitConfig, WaitFsync};
 use weft_shards::topology::{AskError, ServerFacts, Version, introduce, set_name};
 
-use super::{Finding, problems};
+use super::{Finding, access, problems};
 
 /// The findings at `shard`, whose primary has these `facts`.
 pub(super) async fn of(config: &Config, shard: &Shard, facts: Option<&ServerFacts>) -> Vec<Finding> {
     let Some(facts) = facts else { return Vec::new() };
-    let findings = ask(config, shard, facts).await.unwrap_or_else(|error| vec![problems::UNREACHABLE.found(error.to_string())]);
+    let findings = ask(config, shard, facts).await.unwrap_or_else(|error| vec![access::problem(&error).found(error.to_string())]);
     findings.into_iter().map(|finding| finding.at(&shard.address)).collect()
 }
 

@@ -6,7 +6,7 @@ use std::fmt::{self, Display, Formatter};
 use serde::Serialize;
 use weft_settings::node_addr::NodeAddr;
 
-use super::access;
+use super::{access, problems};
 
 /// How much a finding matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -66,6 +66,11 @@ impl Finding {
     pub fn in_full(&self) -> String {
         let severity = self.severity.label();
         format!("{severity}: {self}\n  meaning: {}\n  remedy:  {}\n", self.meaning, self.remedy)
+    }
+
+    /// Whether it says that a server has not answered a check. The other findings at that server are then unknown.
+    pub fn is_unanswered(&self) -> bool {
+        [problems::UNREACHABLE.name, problems::BUSY_SCRIPT.name].contains(&self.name)
     }
 
     /// The same finding at `server`.

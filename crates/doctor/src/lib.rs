@@ -35,7 +35,7 @@ use weft_routing::slot_map::Mode;
 use weft_settings::config::{Config, StaticConfig, TopologyConfig};
 use weft_shards::topology::{ServerFacts, ServerKind, Topology, introduce};
 
-pub use self::access::AccessError;
+pub use self::access::{AccessError, STALLED_REMEDY};
 pub use self::finding::{Finding, Report, Severity, merged};
 pub use self::functions::{library_counts_differ, log_function_differences};
 pub use self::jobs::{Job, JobStatus, RESTORE_PREFIX, live_restore_key, reshard_name};
@@ -64,7 +64,7 @@ pub async fn failure_report(config: &Config, error: &anyhow::Error) -> Report {
 pub async fn full_report(config: &Config, topology: &Topology) -> Report {
     let mut findings = thorough(config, topology).await;
     // The thorough checks have reported the shards that do not answer.
-    findings.extend(commits(config, topology).await.into_iter().filter(|finding| finding.name != problems::UNREACHABLE.name));
+    findings.extend(commits(config, topology).await.into_iter().filter(|finding| !finding.is_unanswered()));
     if let Some(job) = Job::of(topology) {
         findings.extend(job.check(config, topology).await.unwrap_or_default().stopped);
     }

@@ -81,6 +81,10 @@ problems! {
         "A restore has stopped",
         "no weft serves the shards that it has sealed",
         "run `weft restore` again";
+    BUSY_SCRIPT = "busy_script", "access", Fatal, Incident,
+        "A shard is busy with a script",
+        "its keys get BUSY until the script ends",
+        "send SCRIPT KILL, or FUNCTION KILL for a function; a script that has written ends only by itself, or by SHUTDOWN NOSAVE at the shard";
     UNREACHABLE = "unreachable", "access", Fatal, Incident,
         "A shard does not answer",
         "weft cannot serve the keys there",

@@ -32,7 +32,7 @@ pub use layout::register::sides::cluster_map;
 pub use layout::register::strays::Extent;
 pub use output_limit::OutputLimit;
 pub use proxy_id::ProxyId;
-pub use published::{Facts, is_cluster_down};
+pub use published::{Facts, Silence, is_cluster_down};
 pub use refresh::{Topology, UnfitShards};
 pub use replication::{Clearance, Identity, Need, Replication, Report, Roll, Server, Standing};
 pub use standalone::lookup::connect_shard;

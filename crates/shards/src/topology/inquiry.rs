@@ -104,6 +104,16 @@ impl AskError {
         matches!(self, Self::Unfit(Unfit::Replica))
     }
 
+    /// Whether the server has answered that a script keeps it busy.
+    pub fn is_busy(&self) -> bool {
+        matches!(self, Self::Redis(error) if error.code() == Some("BUSY"))
+    }
+
+    /// Whether the server has neither answered nor refused.
+    pub(super) fn is_timeout(&self) -> bool {
+        matches!(self, Self::TimedOut(_)) || matches!(self, Self::Redis(error) if error.is_timeout())
+    }
+
     /// Whether the server asks for a password, or rejects the one that it got.
     pub fn is_login_refused(&self) -> bool {
         matches!(self, Self::Redis(error) if error.kind() == ErrorKind::AuthenticationFailed || error.code() == Some("NOAUTH"))

@@ -1,6 +1,6 @@
 //! What the control plane tells the workers, and when that is news for the log.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -22,12 +22,25 @@ pub fn is_cluster_down(facts: &Facts, silent: &HashSet<NodeAddr>) -> bool {
     facts.iter().all(|(node, facts)| !facts.serves_slots || facts.is_loading || silent.contains(node))
 }
 
+/// Why a node gives no usable answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Silence {
+    /// It answers that it runs a script.
+    Busy,
+    /// Nothing comes from it in time.
+    Stalled,
+    /// It refuses the connection or the login, or is unfit.
+    Refused,
+}
+
 /// The sending side of everything that a [`Topology`](super::Topology) receives.
 pub(super) struct Published {
     pub(super) map: watch::Sender<Arc<SlotMap>>,
     pub(super) facts: watch::Sender<Arc<Facts>>,
     /// Nodes without a usable answer when they were last asked, so that each failure is logged once.
     pub(super) silent: watch::Sender<HashSet<NodeAddr>>,
+    /// Why each node was last silent.
+    pub(super) silences: watch::Sender<HashMap<NodeAddr, Silence>>,
     /// For each worker, the epoch of the last map under whose hold it has drained.
     pub(super) drained: watch::Sender<BTreeMap<usize, u64>>,
     /// When a client has last used a shard.
@@ -44,6 +57,7 @@ impl Published {
             facts: watch::Sender::default(),
             drained: watch::Sender::default(),
             silent: watch::Sender::default(),
+            silences: watch::Sender::default(),
             used: watch::Sender::new(Instant::now()),
         })
     }
@@ -66,6 +80,15 @@ impl Published {
         if self.silent.send_if_modified(|silent| silent.insert(node.clone())) {
             warn!(%node, %error, "the server gives no usable answer");
         }
+        let silence = match error {
+            _ if error.is_busy() => Silence::Busy,
+            _ if error.is_timeout() => Silence::Stalled,
+            _ => Silence::Refused,
+        };
+        self.silences.send_modify(|silences| {
+            silences.retain(|node, _| self.silent.borrow().contains(node));
+            silences.insert(node.clone(), silence);
+        });
     }
 
     /// Forgets the server at `address`, which is no shard's primary any more.

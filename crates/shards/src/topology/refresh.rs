@@ -20,7 +20,7 @@ use super::layout::follower::Follower;
 use super::layout::register::Register;
 use super::layout::register::sides::connect_cluster;
 use super::layout::{CLUSTER, Mark, placement};
-use super::published::{Facts, Published};
+use super::published::{Facts, Published, Silence};
 use super::replication::Replication;
 use super::replication::inquest::hold_inquests;
 
@@ -30,6 +30,7 @@ pub struct Topology {
     map: watch::Receiver<Arc<SlotMap>>,
     facts: watch::Receiver<Arc<Facts>>,
     silent: watch::Receiver<HashSet<NodeAddr>>,
+    silences: watch::Receiver<HashMap<NodeAddr, Silence>>,
     drained: watch::Sender<BTreeMap<usize, u64>>,
     used: watch::Sender<Instant>,
     register: Option<Arc<Register>>,
@@ -141,11 +142,12 @@ impl Topology {
     }
 
     fn of(published: &Published, wake: Arc<Notify>, tasks: JoinSet<()>) -> Self {
-        let Published { map, facts, silent, drained, used, replication } = published;
+        let Published { map, facts, silent, silences, drained, used, replication } = published;
         Self {
             map: map.subscribe(),
             facts: facts.subscribe(),
             silent: silent.subscribe(),
+            silences: silences.subscribe(),
             drained: drained.clone(),
             used: used.clone(),
             register: None,
@@ -219,6 +221,12 @@ impl Topology {
     /// The nodes that gave no usable answer in the last round.
     pub fn silent(&self) -> HashSet<NodeAddr> {
         self.silent.borrow().clone()
+    }
+
+    /// Why `node` is [silent](Self::silent). `None` if it answers.
+    pub fn silence(&self, node: &NodeAddr) -> Option<Silence> {
+        let is_silent = self.silent.borrow().contains(node);
+        is_silent.then(|| self.silences.borrow().get(node).copied().unwrap_or(Silence::Refused))
     }
 }
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
-use weft_doctor::problems::{self, Kind, UNREACHABLE};
+use weft_doctor::problems::{self, Kind};
 use weft_doctor::{Finding, Job, JobStatus, Severity};
 use weft_metrics::{Counter, Losses};
 
@@ -201,7 +201,7 @@ fn has_alert(findings: &[Finding]) -> bool {
 /// Replaces the `kept` findings by the `new` ones, except at the shards that have not answered.
 fn renew(kept: &watch::Sender<Vec<Finding>>, new: Vec<Finding>) {
     // The control plane reports such a shard, and notices much sooner when it is back.
-    let (failures, new): (Vec<_>, Vec<_>) = new.into_iter().partition(|finding| finding.name == UNREACHABLE.name);
+    let (failures, new): (Vec<_>, Vec<_>) = new.into_iter().partition(Finding::is_unanswered);
     kept.send_modify(|findings| {
         findings.retain(|old| failures.iter().any(|failure| failure.servers == old.servers) && !new.contains(old));
         findings.extend(new);
