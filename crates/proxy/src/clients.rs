@@ -10,9 +10,12 @@
 //! | `budget` | how much memory they may hold together |
 //! | `pause` | whose commands wait during CLIENT PAUSE |
 //! | `slow_log` | their commands that took long |
+//! | `long_requests`, `call` | their requests that take long now, and what operators see of these |
 
 pub(crate) mod budget;
+pub(crate) mod call;
 pub(crate) mod filter;
+pub(crate) mod long_requests;
 pub(crate) mod pause;
 pub(crate) mod registry;
 pub(crate) mod silence;
@@ -24,6 +27,7 @@ pub(crate) mod users;
 use std::sync::Arc;
 
 pub(crate) use budget::{Budget, CommonRoom};
+pub(crate) use long_requests::LongRequests;
 pub(crate) use registry::{ClientRegistry, Registration};
 pub(crate) use slow_log::SlowLog;
 pub(crate) use state::{ClientState, Peer, PeerAddr};

@@ -5,7 +5,7 @@ use weft_redis::command::{KeyError, LookupError};
 use weft_redis::resp::{ProtocolError, ReplyWriter, Request, error_reply};
 use weft_routing::plan::Plan;
 use weft_shards::upstream::{UpstreamError, Upstreams};
-use weft_txn::ExecError;
+use weft_txn::{ExecError, lock_owner};
 
 /// A request whose command cannot be looked up.
 pub(crate) fn lookup(reply: &mut ReplyWriter<'_>, error: &LookupError, request: &Request) {
@@ -54,7 +54,7 @@ fn exec_text(error: &ExecError, upstreams: &Upstreams) -> String {
         // `Undeclared` is rare: other clients kept changing what a script reads, until it was too late to give it the keys that it lacks.
         ExecError::LockWait | ExecError::Late | ExecError::Undeclared => {
             Limit::LockWait.log();
-            error_reply::LOCK_WAIT.to_owned()
+            lock_owner().map_or_else(|| error_reply::LOCK_WAIT.to_owned(), |owner| error_reply::lock_wait_for(&owner.to_string()))
         }
         ExecError::Unreachable => naming(error_reply::UPSTREAM_UNAVAILABLE, &upstreams.failing()),
         ExecError::OutcomeUnknown => error_reply::OUTCOME_UNKNOWN.to_owned(),

@@ -27,7 +27,6 @@ pub(crate) mod usage;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use weft_redis::command::script::Unproven;
 use weft_redis::command::{self, CommandSpec, Flags, Handling};
 use weft_redis::resp::Request;
@@ -39,6 +38,7 @@ use weft_shards::upstream::Upstreams;
 use weft_txn::{Engine, ExecError};
 
 pub(crate) use self::cache::{CallMode, ProvenCall, ScriptCache};
+pub(crate) use crate::clients::call::digest_of;
 use crate::clients::pause;
 use crate::paused::Detours;
 
@@ -124,11 +124,6 @@ pub(crate) fn is_loaded_by(reply: &[u8]) -> bool {
     ];
     let Some(error) = reply.strip_prefix(b"-ERR ") else { return true };
     !REJECTIONS.iter().any(|rejection| error.starts_with(rejection))
-}
-
-/// The SHA-1 of `text` in lower-case hexadecimal, which is how Redis names a script.
-pub(crate) fn digest_of(text: &[u8]) -> Bytes {
-    sha1_smol::Sha1::from(text).digest().to_string().into()
 }
 
 /// Addresses one of weft's own requests to `place`. It has no client's keys, so it gets no lock check.

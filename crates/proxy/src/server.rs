@@ -46,7 +46,7 @@ use self::signals::Signals;
 use self::sockets::ListeningSockets;
 use self::startup::Startup;
 use crate::blocking::waiters::WaitingRoom;
-use crate::clients::{Budget, ClientRegistry, SlowLog, Users};
+use crate::clients::{Budget, ClientRegistry, LongRequests, SlowLog, Users};
 use crate::commands::info::KeyspaceCache;
 use crate::commands::local::info::ServerIdentity;
 use crate::commands::operator::console::Question;
@@ -77,6 +77,7 @@ pub(crate) struct Shared {
     pub(crate) tracking: Arc<TrackingTotals>,
     pub(crate) invalidations: Arc<InvalidationQueues>,
     pub(crate) slow_log: Arc<SlowLog>,
+    pub(crate) long_requests: Arc<LongRequests>,
     pub(crate) identity: Arc<ServerIdentity>,
     pub(crate) keyspace_cache: Arc<KeyspaceCache>,
     pub(crate) latches: Arc<Latches>,
@@ -248,6 +249,7 @@ async fn serve(running: Arc<Running>, startup: Startup, mut stopped: impl AsyncF
         keyspace_cache: Arc::default(),
         latches: Arc::default(),
         slow_log: Arc::default(),
+        long_requests: Arc::default(),
         identity: Arc::new(identity(&running, proxy_id, workers)),
         counts: (0..workers).map(|_| metrics.worker()).collect(),
         metrics,

@@ -224,6 +224,7 @@ impl Session {
             let is_tracker_waiting = self.client.tell_tracker();
             match stop {
                 Stop::Closing => {
+                    self.show_wait();
                     ready!(self.poll_last_replies(cx));
                     return Poll::Ready(Event::End);
                 }
@@ -236,12 +237,10 @@ impl Session {
                 Stop::Full if self.migration_due().is_some() || self.has_room(cx) => {}
                 Stop::Full if self.client.window.writer_mut().widen(|| self.socket.is_filled()) => {}
                 Stop::Full if self.disconnect_if_stuck() => return Poll::Ready(Event::End),
-                Stop::Full => {
-                    self.client.window.note_wait_for_reader(&self.client.context.sockets.idle_buffers);
-                    break;
-                }
+                Stop::Full => break,
             }
         }
+        self.show_wait();
         self.note_undispatched(0);
         Poll::Pending
     }
@@ -355,6 +354,7 @@ impl Session {
     /// The same before the task handles `event`.
     fn prepare_to_await(&mut self, event: &Event) {
         self.scheduler.suspend();
+        self.show_wait();
         let running = match event {
             Event::Exclusive(pending) => self.intake.memory_of(&self.transaction, pending),
             _ => 0,
@@ -364,6 +364,12 @@ impl Session {
         self.client.claim.set(held + running);
         self.client.claim.works();
         self.note_undispatched(running);
+    }
+
+    /// Lets CLIENT LIST and the worker's periodic check see a session that waits in the middle of its input.
+    fn show_wait(&mut self) {
+        self.client.state.publish();
+        self.client.window.note_wait(&self.client.context.sockets.idle_buffers);
     }
 
     /// Tells the budget that weft waits for the client to send or read. One that does neither may lose its memory to others.

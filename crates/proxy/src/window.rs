@@ -21,6 +21,7 @@ mod early;
 mod entry;
 mod frames;
 mod idle_buffers;
+mod long_request;
 mod messages;
 mod timing;
 mod traffic;
@@ -30,7 +31,6 @@ use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Context, Waker};
-use std::time::Instant;
 
 use bytes::Bytes;
 use weft_metrics::{ONE_IN, WorkerMetrics, is_sampled};
@@ -46,6 +46,8 @@ use self::entry::{Entry, State};
 pub(crate) use self::entry::{ScriptReader, Sent, Shape};
 pub(crate) use self::frames::add_receivers;
 pub(crate) use self::idle_buffers::IdleBuffers;
+pub(crate) use self::long_request::LongRequestSampler;
+use self::long_request::Progress;
 use self::timing::Timing;
 pub(crate) use self::traffic::RequestClass;
 use self::traffic::Traffic;
@@ -93,6 +95,7 @@ struct Inner {
     delayed_by: usize,
     traffic: Traffic,
     timing: Timing,
+    progress: Progress,
     /// Has the names of the shards, for errors.
     upstreams: Weak<Upstreams>,
 }
@@ -113,6 +116,7 @@ impl Window {
                 has_retries: false,
                 traffic: Traffic::default(),
                 timing: Timing::default(),
+                progress: Progress::default(),
                 writes: 0,
                 sent: 0,
                 upstreams,
@@ -166,8 +170,8 @@ impl Window {
 
     /// Adds the entry of a job. Jobs stand behind all direct requests.
     pub(crate) fn push_scheduled(&self, sent: Sent) {
-        let ticket = self.inner.borrow_mut().push(State::Scheduled, RequestClass::Read, None, Some(sent));
-        self.time(ticket, Instant::now());
+        self.inner.borrow_mut().push(State::Scheduled, RequestClass::Read, None, Some(sent));
+        self.note_costly();
     }
 
     /// Adds the entry of an exclusive request. Until [`end_exclusive`](Self::end_exclusive), whatever the session passes to
@@ -198,7 +202,7 @@ impl Window {
     pub(crate) fn end_exclusive(&self) {
         let inner = &mut *self.inner.borrow_mut();
         assert!(matches!(inner.entries[0].state, State::Exclusive), "the exclusive entry stays at the head");
-        inner.note_answered(inner.head_ticket, 0);
+        inner.note_answered(0, 0);
         inner.entries.pop_front();
         inner.head_ticket += 1;
         inner.advance();
@@ -222,7 +226,7 @@ impl Window {
         } else {
             inner.writer.flow.expect(reply.len());
         }
-        inner.note_answered(ticket, reply.len());
+        inner.note_answered(index, reply.len());
         inner.buffered += reply.len();
         inner.entries[index].state = State::Done(reply.into());
         inner.advance();
@@ -401,6 +405,7 @@ impl Window {
     pub(crate) fn register(&self, cx: &Context<'_>) -> bool {
         let mut inner = self.inner.borrow_mut();
         inner.resting = false;
+        inner.timing.forget_clock();
         let is_news = !inner.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker()));
         if is_news {
             inner.waker = Some(cx.waker().clone());
@@ -456,9 +461,10 @@ impl Inner {
         if is_sampled(ticket)
             && let Some(sent) = &sent
         {
-            self.timing.begin(ticket, sent.name());
+            self.timing.sample(ticket, sent.name());
         }
-        self.entries.push_back(Entry { state, class, place, is_muted: self.mutes, sent });
+        let begun = if sent.is_some() { Some(self.timing.start()) } else { None };
+        self.entries.push_back(Entry { state, class, place, is_muted: self.mutes, is_costly: false, begun, sent });
         ticket
     }
 

@@ -33,15 +33,7 @@ pub fn sample(spec: &CommandSpec, request: &Request, upstreams: &Upstreams, coun
 /// That is the shard whose slow reply explains much of the time. If none does, they are all shards that have a key of the requests.
 pub fn awaited_shards(requests: &[Request], begun: Instant, upstreams: &Upstreams) -> Vec<String> {
     let map = upstreams.map();
-    let mut shards: SmallVec<ShardId, 8> = SmallVec::new();
-    for request in requests {
-        let Ok(spec) = command::lookup(request) else { continue };
-        for_each_key(spec, request, &map, |_, shard| {
-            if let Err(index) = shards.binary_search(&shard) {
-                shards.insert(index, shard);
-            }
-        });
-    }
+    let mut shards = shards_of(requests, &map);
     if shards.len() != 1 {
         // A command without keys may have gone to any shard.
         let candidates = map.ids().filter(|shard| shards.is_empty() || shards.contains(shard));
@@ -53,6 +45,20 @@ pub fn awaited_shards(requests: &[Request], begun: Instant, upstreams: &Upstream
         }
     }
     shards.into_iter().filter_map(|shard| Some(map.shard(shard)?.name.clone())).collect()
+}
+
+/// The shards that have a key of `requests`, in their order.
+pub fn shards_of(requests: &[Request], map: &SlotMap) -> SmallVec<ShardId, 8> {
+    let mut shards = SmallVec::new();
+    for request in requests {
+        let Ok(spec) = command::lookup(request) else { continue };
+        for_each_key(spec, request, map, |_, shard| {
+            if let Err(index) = shards.binary_search(&shard) {
+                shards.insert(index, shard);
+            }
+        });
+    }
+    shards
 }
 
 fn for_each_key<'a>(spec: &CommandSpec, request: &'a Request, map: &SlotMap, mut visit: impl FnMut(&'a [u8], ShardId)) {

@@ -31,6 +31,7 @@ pub(crate) mod queue;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -50,6 +51,7 @@ use crate::protocol::Condition;
 use crate::protocol::part::{Parts, conditions, reply_survives_lua};
 use crate::shards::Shards;
 use crate::shards::health::Need;
+use crate::shards::requesters::for_clients;
 use crate::wait::latch::LatchRequest;
 use crate::wait::permits::{Permit, Permits};
 use crate::wait::{Admission, BRIEFLY, GiveUp, Waits};
@@ -202,7 +204,10 @@ impl Groups {
             return members.into_iter().for_each(Member::dismiss);
         }
         let deadline = if key.awaited == Awaited::Permit { Instant::now() + BRIEFLY.duration() } else { deadline };
-        let result = Attempts::new(&self.waits, &parts, key.proto, Admission::new(latched, permit), deadline).of_group().run().await;
+        let result = {
+            let mut attempts = Attempts::new(&self.waits, &parts, key.proto, Admission::new(latched, permit), deadline).of_group();
+            for_clients(queue::clients(&members), pin!(attempts.run())).await
+        };
         let Ok(Executed::Replies(replies)) = result else {
             let is_own = match result {
                 Err(ExecError::Unmet(_)) if have_same_conditions(&members) => {

@@ -73,6 +73,6 @@ pub use shards::durable::{TRACE, trace};
 pub use shards::target::{Attempt, Redirect};
 pub use snapshot::{KEYS_PER_CONNECTION, Snapshots, is_watchable};
 pub use wait::latch::Latches;
-pub use wait::lock_time::{lock_time, with_lock_time};
+pub use wait::lock_time::{lock_owner, lock_time, with_lock_time};
 pub use watch::exec_start::ExecStart;
 pub use watch::queue::ContentionHint;

@@ -7,6 +7,7 @@ pub(super) mod ground;
 pub(super) mod health;
 pub(super) mod questions;
 mod replica_count;
+pub(super) mod requesters;
 mod semi_sync;
 pub(super) mod target;
 
@@ -111,6 +112,7 @@ impl Shards {
     /// The terms of a transaction that begins now and has no record yet.
     pub(super) fn terms(&self, proto: Proto) -> Terms {
         let tid = self.ids.borrow_mut().next(self.unix_ms());
+        requesters::note_transaction(tid);
         let lease_ms = u32::try_from(self.config.lease.as_millis()).unwrap_or(u32::MAX);
         Terms {
             tid,

@@ -15,7 +15,7 @@
 //! | [`admission`] | the latches and the permit that a running transaction holds |
 //! | [`convoy`] | lets queued commands of one participant pass together |
 //! | [`turnstile`] | lets a request pass transactions whose locks overlap without a gap |
-//! | [`lock_time`] | adds up how long a command has waited |
+//! | [`lock_time`] | adds up how long a command has waited, and notes for whom |
 //! | [`key_timer`] | adds up how long requests have waited for each key |
 
 mod admission;
@@ -32,19 +32,24 @@ mod waiter;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use tokio::time::Instant;
+use bytes::Bytes;
+use tokio::time::{Instant, timeout};
 use weft_metrics::Counter;
+use weft_routing::route::Place;
 use weft_settings::threshold::Threshold;
+use weft_shards::upstream::overload::Unserved;
 
 pub(super) use self::admission::Admission;
 use self::convoy::Position;
+use self::driver::LockedKeys as _;
 pub(super) use self::driver::Wait;
 use self::key_timer::LatchedKeys;
 use self::latch::{LatchGuard, LatchRequest, Latches};
+use self::lock_time::{lock_owner, note_lock_owner};
 use self::shard_keys::{Conflicts, ShardKeys};
 pub(super) use self::waiter::{GiveUp, Poll, Stake};
 use crate::outcome::ExecError;
-use crate::protocol::{Batch, Locked, TxnId};
+use crate::protocol::{Batch, KeyLock, LockMode, Locked, TxnId, part};
 use crate::recovery::Recovery;
 use crate::shards::Shards;
 use crate::shards::health::{Need, Places};
@@ -77,12 +82,16 @@ impl Waits {
             };
             // Boxed, so that free latches cost no room for the timers.
             let queued = Box::pin(async {
-                let _timer = self.time_latch(keys, taken);
-                tokio::select! {
+                let timer = self.time_latch(keys, taken);
+                let queued = tokio::select! {
                     biased;
                     latched = self.latches.take_by(wanted, *deadline) => latched.map(Some),
                     () = self.shards.until_unhealthy(places.clone(), need) => Ok(None),
+                };
+                if let Err(unserved) = &queued {
+                    Box::pin(self.find_owner(timer.key(), *unserved)).await;
                 }
+                queued
             });
             match queued.await.map_err(|unserved| self.unserved(unserved))? {
                 Some(latched) if !self.shards.is_unhealthy(places.clone(), need) => return Ok(latched),
@@ -117,6 +126,19 @@ impl Waits {
         let keys = ShardKeys { waits: self, batch, conflicts: Conflicts::Shared };
         let mut wait = self.begin(Stake::Borrowed, Poll::Probe, deadline);
         wait.until_retry(&keys, None).await.map_err(|reason| self.unserved(reason))
+    }
+
+    /// Asks the shard who locks the `awaited` key, so that the error can name it. A request that times out at a latch may have met no lock.
+    pub(super) async fn find_owner(&self, awaited: Option<(Place, Bytes)>, unserved: Unserved) {
+        // A request is shed to relieve the shards.
+        let (Some((place, key)), Unserved::TimedOut, None) = (awaited, unserved, lock_owner()) else { return };
+        let participant = part::participant(&self.shards.upstreams.map(), place);
+        let Some(participant) = participant.filter(|_| self.shards.is_well(place.shard)) else { return };
+        let batch = Batch::new(participant, vec![KeyLock { key, mode: LockMode::Exclusive }], Vec::new());
+        let keys = ShardKeys { waits: self, batch: &batch, conflicts: Conflicts::All };
+        if let Ok(Some(locked)) = timeout(BRIEFLY.duration(), Box::pin(keys.probe())).await {
+            note_lock_owner(locked.owner);
+        }
     }
 
     /// Counts a request that has stopped waiting for good, and returns its error.

@@ -2,18 +2,13 @@
 //!
 //! A command's time runs from its dispatch until the client's socket has taken the reply. A last argument of weft's own says what took most of
 //! it: `... (11200 us for a lock)`. Redis's clients read it as it is, because Redis adds such an argument where it cuts a long command.
-//! A wait for a shard names it: `... (shard b) (11200 us for a shard)`.
+//! A wait for a shard names it, as in `... (shard b) (11200 us for a shard)`, and a wait for a lock names the last owner that it has met.
 //!
-//! | command | how its time is known |
-//! |---|---|
-//! | one that runs exclusively: EXEC over shards, scripts, commands over several participants | the clock is read before and after it |
-//! | another one that Redis does not call fast, except SET without options | the same |
-//! | GET, SET and other fast ones | the clock is read for one in 32; a few others are noticed when a shard is silent for a tenth of a second |
-//!
-//! So a fast command pays one branch for the log. If `slowlog-log-slower-than` is below its default, the clock is read for all.
+//! Every command is timed. But in an overload all of them are slow, so each worker logs only so many fast ones a second, such as GET and
+//! SET (`window/timing.rs`). If `slowlog-log-slower-than` is below its default, there is no such limit.
 //! Commands that wait on purpose, such as BLPOP and WAIT, are not logged.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -25,7 +20,9 @@ use weft_redis::resp::{ReplyWriter, Request};
 use weft_routing::route::Routed;
 use weft_shards::sampler::awaited_shards;
 use weft_shards::upstream::Upstreams;
+use weft_txn::{TxnId, lock_owner, lock_time};
 
+use crate::clients::call::{Caller, script_of};
 use crate::clients::state::{ClientShared, PeerAddr};
 
 /// The slow log of the process.
@@ -33,7 +30,7 @@ use crate::clients::state::{ClientShared, PeerAddr};
 pub(crate) struct SlowLog {
     /// In microseconds. Negative if nothing is logged.
     slower_than: AtomicI64,
-    /// The flags of commands that are too fast to be timed each.
+    /// The flags of commands that are so fast that an overload need not log each.
     quick: AtomicU32,
     changes: AtomicU32,
     log: Mutex<Log>,
@@ -45,6 +42,16 @@ struct Log {
     entries: VecDeque<Entry>,
     max: usize,
     next_id: i64,
+    /// The slowest call of each script, by its name. These outlast their entries, which other commands soon push out.
+    scripts: BTreeMap<String, SlowCall>,
+}
+
+/// The slowest logged call of a script.
+#[derive(Clone, Debug)]
+pub(crate) struct SlowCall {
+    pub(crate) took: Duration,
+    pub(crate) ended: Instant,
+    pub(crate) caller: Caller,
 }
 
 #[derive(Debug)]
@@ -65,16 +72,19 @@ struct LongestWait {
     time: Duration,
     reason: &'static str,
     shards: Vec<String>,
+    /// The transaction whose lock it has met last.
+    owner: Option<TxnId>,
 }
 
 impl LongestWait {
     fn text(&self) -> String {
-        let shards = match &self.shards[..] {
-            [] => String::new(),
-            [shard] => format!("(shard {shard}) "),
-            shards => format!("(shards {}) ", shards.join(", ")),
+        let cause = match (self.owner, &self.shards[..]) {
+            (Some(owner), _) => format!("(owner {owner}) "),
+            (None, []) => String::new(),
+            (None, [shard]) => format!("(shard {shard}) "),
+            (None, shards) => format!("(shards {}) ", shards.join(", ")),
         };
-        format!("... {shards}({} us for {})", micros(self.time), self.reason)
+        format!("... {cause}({} us for {})", micros(self.time), self.reason)
     }
 }
 
@@ -145,7 +155,7 @@ impl SlowLog {
         }
     }
 
-    /// Whether `commands` are so fast by themselves that a sample of their times must do.
+    /// Whether `commands` are so fast by themselves that an overload need not log each.
     #[inline]
     pub(crate) fn is_quick<'a>(&self, commands: impl IntoIterator<Item = &'a Routed>) -> bool {
         let quick = Flags::from_bits_retain(self.quick.load(Ordering::Relaxed));
@@ -161,7 +171,14 @@ impl SlowLog {
 
     /// Removes all entries. Their numbers are not used again.
     pub(crate) fn reset(&self) {
-        self.lock().entries.clear();
+        let mut log = self.lock();
+        log.entries.clear();
+        log.scripts.clear();
+    }
+
+    /// The slowest logged call of the script with this digest, or of the function with this name.
+    pub(crate) fn slowest_call(&self, script: &str) -> Option<SlowCall> {
+        self.lock().scripts.get(script).cloned()
     }
 
     /// Writes the reply to SLOWLOG GET with the `count` newest entries.
@@ -183,8 +200,27 @@ impl SlowLog {
 
     /// Whether a command that took so long is logged.
     pub(crate) fn is_slow(&self, took: Duration) -> bool {
-        let slower_than = self.slower_than.load(Ordering::Relaxed);
-        slower_than >= 0 && micros(took) >= slower_than
+        self.threshold().is_some_and(|threshold| took >= threshold)
+    }
+
+    /// From which duration on commands are logged. `None` if the log is off.
+    #[inline]
+    pub(crate) fn threshold(&self) -> Option<Duration> {
+        u64::try_from(self.slower_than.load(Ordering::Relaxed)).ok().map(Duration::from_micros)
+    }
+
+    /// Keeps a call of `script` if it is the slowest one. A full table forgets its fastest script.
+    fn note_script(&self, script: String, took: Duration, client: &ClientShared) {
+        let scripts = &mut self.lock().scripts;
+        if scripts.get(&script).is_some_and(|known| known.took >= took) {
+            return;
+        }
+        scripts.insert(script, SlowCall { took, ended: Instant::now(), caller: Caller::of(client) });
+        if scripts.len() > SCRIPTS_MAX
+            && let Some(fastest) = scripts.iter().min_by_key(|(_, call)| call.took).map(|(name, _)| name.clone())
+        {
+            scripts.remove(&fastest);
+        }
     }
 
     fn add(&self, took: Duration, args: CutArgs, wait: LongestWait, client: &ClientShared) {
@@ -225,14 +261,31 @@ pub(crate) struct Answered {
     begun: Instant,
     answered: Instant,
     for_locks: Duration,
+    owner: Option<TxnId>,
+    /// The scripts that it calls.
+    scripts: Vec<String>,
     /// The names of the shards that it has waited for.
     shards: Vec<String>,
 }
 
 impl Answered {
-    /// A command of `client` that began at `begun` and is answered now. It has waited `for_locks`.
-    pub(crate) fn new(log: &Arc<SlowLog>, client: &Arc<ClientShared>, words: Words, begun: Instant, for_locks: Duration) -> Self {
-        Self { log: Arc::clone(log), client: Arc::clone(client), words, begun, answered: Instant::now(), for_locks, shards: Vec::new() }
+    /// A command of `client` that began at `begun` and is answered now.
+    pub(crate) fn new(log: &Arc<SlowLog>, client: &Arc<ClientShared>, words: Words, begun: Instant) -> Self {
+        let requests = match &words {
+            Words::Command(request) => std::slice::from_ref(request),
+            Words::Transaction { queued, .. } => queued,
+        };
+        Self {
+            log: Arc::clone(log),
+            client: Arc::clone(client),
+            scripts: requests.iter().take(ARGS_MAX).filter_map(script_of).collect(),
+            words,
+            begun,
+            answered: Instant::now(),
+            for_locks: lock_time(),
+            owner: lock_owner(),
+            shards: Vec::new(),
+        }
     }
 
     /// Finds out which shards the command has waited for.
@@ -262,18 +315,21 @@ impl Drop for Answered {
         let for_shards = until_answer - for_locks;
         let for_client = took.saturating_sub(until_answer);
         let wait = if for_locks >= for_shards.max(for_client) {
-            LongestWait { time: for_locks, reason: "a lock", shards: Vec::new() }
+            LongestWait { time: for_locks, reason: "a lock", shards: Vec::new(), owner: self.owner }
         } else if for_shards >= for_client {
             let shards = if self.shards.len() <= SHARDS_MAX { std::mem::take(&mut self.shards) } else { Vec::new() };
-            LongestWait { time: for_shards, reason: "a shard", shards }
+            LongestWait { time: for_shards, reason: "a shard", shards, owner: None }
         } else {
-            LongestWait { time: for_client, reason: "the client", shards: Vec::new() }
+            LongestWait { time: for_client, reason: "the client", shards: Vec::new(), owner: None }
         };
         let args = match &mut self.words {
             Words::Command(request) => cut(std::iter::once(&*request)),
             Words::Transaction { args, .. } => std::mem::take(args),
         };
         self.log.add(took, args, wait, &self.client);
+        for script in self.scripts.drain(..) {
+            self.log.note_script(script, until_answer, &self.client);
+        }
     }
 }
 
@@ -304,6 +360,9 @@ const SLOWER_THAN: i64 = 10_000;
 
 /// An entry has about 4 KiB at most. A shard may be configured to keep more than this process has memory for.
 const ENTRIES_MAX: usize = 16 * 1024;
+
+/// As many as WEFT SCRIPTS lists.
+const SCRIPTS_MAX: usize = 100;
 
 /// A longer list of shards would not help to find the slow one.
 const SHARDS_MAX: usize = 4;

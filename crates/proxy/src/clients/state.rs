@@ -1,7 +1,7 @@
 //! The state that a connection keeps between commands, and the part of it that other connections may see.
 //!
 //! `CLIENT LIST` on one worker shows the clients of all workers. Redis gets this for free from its single thread. Here a session keeps its
-//! state to itself, and *publishes* a copy of the [`Profile`] whenever it is about to wait for input. That costs one uncontended lock for
+//! state to itself, and *publishes* a copy of the [`Profile`] whenever it is about to wait. That costs one uncontended lock for
 //! each wake-up, and none for a command. If a reader holds the lock at that moment, the session skips the publication instead of waiting.
 //!
 //! So a listing shows each client as of its last pause. A session publishes before it lists, so that it always sees its own present state.

@@ -5,6 +5,8 @@
 pub(crate) mod console;
 pub(crate) mod explain;
 pub(crate) mod hot_keys;
+pub(crate) mod notices;
+pub(crate) mod owners;
 pub(crate) mod sight;
 
 use std::rc::Rc;
@@ -13,14 +15,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use weft_metrics::Metrics;
 use weft_redis::resp::{ReplyWriter, Request, error_reply};
-use weft_routing::route::{self, Place};
 use weft_settings::config::{Reloaded, Running};
-use weft_txn::{Decision, Engine, ExecError, KeyLock, LockMode, LockOwner, Overview, ParticipantView, Resolution, State, TxnView};
+use weft_shards::topology::ProxyId;
+use weft_txn::{Decision, Engine, ExecError, KeyLock, LockMode, Overview, ParticipantView, Resolution, State, TxnId, TxnView};
 
+use self::owners::OwnerView;
 use self::sight::Sight;
 use super::local::weft::Inquiry;
 use super::revocation::RevocationGuard;
-use crate::clients::{ClientState, Users};
+use crate::clients::long_requests::unix_ms;
+use crate::clients::{ClientState, LongRequests, Users};
 use crate::scripts::ScriptCache;
 
 /// Runs the WEFT commands, ACL LOAD and ACL SAVE.
@@ -31,6 +35,8 @@ pub(crate) struct OperatorCommands {
     pub(crate) revocation: RevocationGuard,
     pub(crate) scripts: Arc<ScriptCache>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) proxy: ProxyId,
+    pub(crate) long_requests: Arc<LongRequests>,
 }
 
 impl OperatorCommands {
@@ -53,25 +59,59 @@ impl OperatorCommands {
                 let shows_keys = client.is_unrestricted || sight.has_keys_of_scripts();
                 self.scripts.usages.write(reply, self.engine.shards.upstreams.map().mode(), shows_keys);
             }
-            Inquiry::Locks => locks(reply, &self.lock_owners(&request.arg_bytes(3), client.profile.db, &sight).await?),
+            Inquiry::Locks if !sight.has_key(request.arg(3), Some(client.profile.db)) => {
+                return Err(ExecError::Rejected(error_reply::acl::NOPERM_KEY.to_owned()));
+            }
+            Inquiry::Locks => {
+                let owners = self.lock_owners(&request.arg_bytes(3), client.profile.db).await?;
+                OwnerView { sight: &sight, scripts: &self.scripts }.locks(reply, &owners);
+            }
             Inquiry::LoadUsers => confirm(reply, self.load_users().await),
             Inquiry::SaveUsers => confirm(reply, self.save_users().await),
-            Inquiry::List { .. } | Inquiry::Show(_) | Inquiry::Resolve(_) => transactions(&self.engine, inquiry, &sight, reply).await,
+            Inquiry::List { .. } | Inquiry::Show(_) | Inquiry::Resolve(_) => self.transactions(inquiry, &sight, reply).await,
             Inquiry::Explain => reply.null(),
         }
         Ok(out.into())
     }
 
-    async fn lock_owners(&self, key: &Bytes, db: u32, sight: &Sight) -> Result<Vec<LockOwner>, ExecError> {
-        let refusal = |text: &str| ExecError::Rejected(text.to_owned());
-        if !sight.has_key(key, Some(db)) {
-            return Err(refusal(error_reply::acl::NOPERM_KEY));
+    /// Writes the reply to a WEFT TXN.
+    async fn transactions(&self, inquiry: Inquiry, sight: &Sight, reply: &mut ReplyWriter<'_>) {
+        let operator = &self.engine.recovery.operator;
+        match inquiry {
+            Inquiry::List { scope, count, least_age } => list(reply, &operator.overview(scope, count, least_age).await, sight),
+            Inquiry::Show(tid) => self.show(tid, sight, reply).await,
+            Inquiry::Resolve(tid) => reply.simple(outcome(operator.resolve_on_request(tid).await)),
+            // Only a session answers these.
+            Inquiry::Explain
+            | Inquiry::HotKeys(_)
+            | Inquiry::Locks
+            | Inquiry::Reload
+            | Inquiry::Scripts
+            | Inquiry::LoadUsers
+            | Inquiry::SaveUsers => reply.null(),
         }
-        if route::is_internal(key) {
-            return Err(refusal(error_reply::INTERNAL_KEY));
+    }
+
+    async fn show(&self, tid: TxnId, sight: &Sight, reply: &mut ReplyWriter<'_>) {
+        let operator = &self.engine.recovery.operator;
+        let sighting = operator.sighting(tid).await;
+        let requests = self.requests_of(&[tid], None).await.concat();
+        if sighting.is_none() && requests.is_empty() {
+            return reply.null();
         }
-        let place = Place::of(&self.engine.shards.upstreams.map(), db, key).ok_or_else(|| refusal(error_reply::CLUSTERDOWN_SLOT))?;
-        self.engine.recovery.operator.lock_owners(place, key).await
+        // A hold has no record, so only its weft knows of it.
+        let sighting = sighting.unwrap_or_else(|| TxnView { tid, age_ms: unix_ms().saturating_sub(tid.start_ms), standings: Vec::new() });
+        let host = operator.coordinator_host(&sighting).await;
+        reply.map(8);
+        head(reply, &sighting);
+        reply.bulk(b"participants");
+        reply.array(sighting.standings.len());
+        for standing in &sighting.standings {
+            show_standing(reply, standing, sight);
+        }
+        field_or_null(reply, "host", host.as_deref().map(str::as_bytes));
+        reply.bulk(b"clients");
+        OwnerView { sight, scripts: &self.scripts }.clients(reply, &requests);
     }
 
     async fn load_users(&self) -> Result<(), String> {
@@ -101,29 +141,6 @@ fn confirm(reply: &mut ReplyWriter<'_>, result: Result<(), String>) {
     match result {
         Ok(()) => reply.simple("OK"),
         Err(text) => reply.error(&text),
-    }
-}
-
-/// Writes the reply to a WEFT TXN.
-pub(crate) async fn transactions(engine: &Engine, inquiry: Inquiry, sight: &Sight, reply: &mut ReplyWriter<'_>) {
-    match inquiry {
-        Inquiry::List { scope, count, least_age } => list(reply, &engine.recovery.operator.overview(scope, count, least_age).await, sight),
-        Inquiry::Show(tid) => match engine.recovery.operator.sighting(tid).await {
-            Some(sighting) => {
-                let host = engine.recovery.operator.coordinator_host(&sighting).await;
-                show(reply, &sighting, host.as_deref(), sight);
-            }
-            None => reply.null(),
-        },
-        Inquiry::Resolve(tid) => reply.simple(outcome(engine.recovery.operator.resolve_on_request(tid).await)),
-        // Only a session answers these.
-        Inquiry::Explain
-        | Inquiry::HotKeys(_)
-        | Inquiry::Locks
-        | Inquiry::Reload
-        | Inquiry::Scripts
-        | Inquiry::LoadUsers
-        | Inquiry::SaveUsers => reply.null(),
     }
 }
 
@@ -195,32 +212,6 @@ fn hidden_keys(reply: &mut ReplyWriter<'_>, hidden: i64) {
     }
 }
 
-fn show(reply: &mut ReplyWriter<'_>, sighting: &TxnView, host: Option<&str>, sight: &Sight) {
-    reply.map(7);
-    head(reply, sighting);
-    reply.bulk(b"participants");
-    reply.array(sighting.standings.len());
-    sighting.standings.iter().for_each(|standing| show_standing(reply, standing, sight));
-    field_or_null(reply, "host", host.map(str::as_bytes));
-}
-
-fn locks(reply: &mut ReplyWriter<'_>, owners: &[LockOwner]) {
-    reply.array(owners.len());
-    for owner in owners {
-        reply.map(7);
-        field(reply, "tid", &owner.tid.to_string());
-        field(reply, "proxy", &format!("{:x}", owner.tid.proxy));
-        field_or_null(reply, "host", owner.host.as_deref().map(str::as_bytes));
-        reply.bulk(b"age-ms");
-        reply.integer(owner.age_ms.try_into().unwrap_or(i64::MAX));
-        reply.bulk(b"lease-left-ms");
-        reply.integer(owner.lease_left_ms);
-        field(reply, "mode", if owner.lock.is_exclusive() { "exclusive" } else { "shared" });
-        reply.bulk(b"on");
-        reply.bulk(&owner.lock.key);
-    }
-}
-
 /// The fields that a listed transaction and a shown one have in common.
 fn head(reply: &mut ReplyWriter<'_>, sighting: &TxnView) {
     field(reply, "tid", &sighting.tid.to_string());
@@ -233,6 +224,7 @@ fn head(reply: &mut ReplyWriter<'_>, sighting: &TxnView) {
         reply,
         "decision",
         match sighting.decision() {
+            _ if sighting.standings.is_empty() => "unknown",
             Decision::Committed => "committed",
             Decision::Aborted => "aborted",
             Decision::Torn => "torn",

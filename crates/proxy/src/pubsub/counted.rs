@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Instant;
 
 use weft_shards::upstream::{ReplySink, UpstreamError};
 
@@ -34,10 +33,6 @@ impl ReplySink for Counted {
     fn failed(&self, ticket: u64, error: UpstreamError) {
         self.excess.set(None);
         self.window.failed(ticket, error);
-    }
-
-    fn note_late(&self, ticket: u64, since: Instant) {
-        self.window.note_late(ticket, since);
     }
 
     fn declined(&self, ticket: u64) {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use smallvec::SmallVec;
 use weft_advise::ScriptCalls;
 use weft_redis::command::script::Unproven;
 use weft_redis::resp::{ReplyWriter, Request};
@@ -13,6 +12,7 @@ use weft_routing::slot_map::Mode;
 use weft_scripts::{CrossShardCommand, Profile, Search, Ungrouped};
 
 use super::group_backoff::{CALLS_MAX, GroupBackoff};
+use crate::clients::call::script_name as name;
 
 /// The usage of scripts by their digest, and of functions by their name.
 #[derive(Debug, Default)]
@@ -129,10 +129,15 @@ impl Usages {
         self.lock().get(&name[..])?.profile.clone()
     }
 
-    /// The scripts that have taken most time, in that order.
+    /// The scripts that have taken most time, in that order. The last places go to the slowest of the others, however seldom they run.
     pub(crate) fn costliest(&self) -> Vec<(String, Usage)> {
         let mut all = Vec::from_iter(self.lock().clone());
         all.sort_unstable_by_key(|(_, usage)| std::cmp::Reverse(usage.time));
+        if all.len() > SHOWN_MAX {
+            let others = &mut all[SHOWN_MAX - SLOWEST_MAX..];
+            others.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.time.as_micros() / u128::from(usage.calls.max(1))));
+            others[..SLOWEST_MAX].sort_by_key(|(_, usage)| std::cmp::Reverse(usage.time));
+        }
         all.into_iter().take(SHOWN_MAX).map(|(name, usage)| (name.escape_ascii().to_string(), usage)).collect()
     }
 
@@ -205,22 +210,11 @@ pub(crate) fn write_proof(reply: &mut ReplyWriter<'_>, unproven: Option<Unproven
     }
 }
 
-/// The digest of the script that `request` calls, or the name of its function.
-fn name(request: &Request) -> SmallVec<u8, 64> {
-    let verb = request.arg(0);
-    let script = request.arg(1);
-    if verb.eq_ignore_ascii_case(b"eval") || verb.eq_ignore_ascii_case(b"eval_ro") {
-        return SmallVec::from(&super::digest_of(script)[..]);
-    }
-    let mut name = SmallVec::<u8, 64>::from(&script[..script.len().min(NAME_BYTES_MAX)]);
-    name.make_ascii_lowercase();
-    name
-}
-
 const KEPT_MAX: usize = 1_000;
 
 /// Each has four series in `/metrics`.
 const SHOWN_MAX: usize = 100;
+const SLOWEST_MAX: usize = 10;
 
 const NAME_BYTES_MAX: usize = 128;
 

@@ -47,6 +47,7 @@ use crate::commands::learnt::LearntCommands;
 use crate::commands::local::{Databases, LocalSettings};
 use crate::commands::operator::OperatorCommands;
 use crate::commands::operator::console::{Question, answer_questions};
+use crate::commands::operator::notices::NoticePoster;
 use crate::commands::revocation::RevocationGuard;
 use crate::execute::cross_shard::transfer::TransferQueues;
 use crate::execute::{OlderProxies, Services};
@@ -56,6 +57,7 @@ use crate::pubsub::PubSub;
 use crate::scripts::Scripts;
 use crate::session::{self, ActiveClients, ClientSockets, Context, MigratingClient, Warnings};
 use crate::tracking::tracker::Tracker;
+use crate::window::LongRequestSampler;
 
 /// Runs worker `index` until the process stops. If it gets `questions`, it answers them.
 ///
@@ -274,6 +276,8 @@ fn commands(shared: &Shared, services: &Services, settings: &Rc<LocalSettings>) 
             users: Arc::clone(&shared.users),
             scripts: Arc::clone(&shared.scripts),
             revocation: revocation.clone(),
+            proxy: shared.identity.proxy_id,
+            long_requests: Arc::clone(&shared.long_requests),
         },
         revocation,
     }
@@ -434,6 +438,9 @@ async fn housekeeping(index: usize, context: &Context, metrics: &Metrics, pulse:
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + TICK, TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut meter = Meter::start();
+    let operator = &context.commands.operator;
+    let sampler = LongRequestSampler { windows: &context.sockets.idle_buffers, worker: index as u32 };
+    let mut notices = NoticePoster::new(operator.proxy);
     loop {
         ticks.tick().await;
         let now = Instant::now();
@@ -461,6 +468,10 @@ async fn housekeeping(index: usize, context: &Context, metrics: &Metrics, pulse:
         }
         context.services.tracker.check_timeouts(now, context.config.upstream.reply_timeout);
         context.blocking.check_timeouts(now);
+        operator.long_requests.set(sampler.worker, sampler.look(now).await);
+        if index == 0 {
+            notices.update(&operator.long_requests, &context.engine.shards);
+        }
     }
 }
 

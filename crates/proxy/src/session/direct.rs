@@ -16,7 +16,6 @@ mod script;
 use std::iter::once;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
 
 use smallvec::SmallVec;
 use weft_redis::command::{self, Handling};
@@ -308,12 +307,12 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Adds the entry of a request to the window. Unless it `is_quick` by its kind, it is timed for the slow log.
+    /// Adds the entry of a request to the window. The slow log has to know whether it `is_quick` by its kind.
     #[inline(always)]
     fn add_entry(&self, shape: Shape, place: Place, class: RequestClass, sent: Sent, is_quick: bool) {
-        let ticket = self.client.window.push_direct(shape, place, class, sent);
+        self.client.window.push_direct(shape, place, class, sent);
         if !is_quick {
-            self.client.window.time(ticket, Instant::now());
+            self.client.window.note_costly();
         }
     }
 

@@ -66,7 +66,7 @@ impl Session {
             if self.disconnect_if_stuck() {
                 return Poll::Ready(());
             }
-            self.client.window.note_wait_for_reader(&self.client.context.sockets.idle_buffers);
+            self.client.window.note_wait(&self.client.context.sockets.idle_buffers);
         }
         if self.client.window.is_flushed() { Poll::Ready(()) } else { Poll::Pending }
     }

@@ -7,7 +7,7 @@ mod exec;
 mod keyless;
 mod listings;
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -115,7 +115,7 @@ impl Exclusive<'_> {
         let name = sent.name();
         match sent {
             Sent::Command(pending) => {
-                let begun = Instant::now();
+                let begun = self.client.window.head_begun().unwrap_or_else(Instant::now);
                 let words = Words::Command(pending.request.clone());
                 let plan = self.client.planner(&self.client.context.upstreams.map()).plan(pending);
                 let blocked = self.run_plan(plan).await;
@@ -207,7 +207,10 @@ impl Exclusive<'_> {
         if let Some((spec, _)) = plan.request().filter(|_| plan.crosses_shards()) {
             context.counts.count_cross_shard(spec.name);
         }
-        let executed = self.client.executor().run(Work { way: plan.way(), plans: &[plan], is_scheduled: false }).await;
+        let executor = self.client.executor();
+        let work = Work { way: plan.way(), plans: &[plan], is_scheduled: false };
+        let request = || plan.request().map(|(_, request)| request).into_iter();
+        let executed = self.client.window.showing(executor.begun, request, pin!(executor.run(work))).await;
         match (executed, plan) {
             (Ok(Executed::Replies(replies)), Plan::Parts(_, parts)) => {
                 self.client.window.reply_in_pieces(parts.merge(&replies, self.client.proto()))
@@ -255,7 +258,13 @@ impl Exclusive<'_> {
         let denied = checks.then(|| self.client.denied(blocked.sent.spec, &blocked.sent.request, self.client.db())).flatten();
         let client = &*self.client;
         let is_connected = || !client.window.has_left() && !client.state.is_killed();
-        let Some(result) = client.context.blocking.attempt(blocked, denied, &client.executor(), &is_connected).await else { return false };
+        let executor = client.executor();
+        let request = blocked.sent.request.clone();
+        let result = {
+            let attempt = pin!(client.context.blocking.attempt(blocked, denied, &executor, &is_connected));
+            client.window.showing(executor.begun, || std::iter::once(&request), attempt).await
+        };
+        let Some(result) = result else { return false };
         self.client.deliver(if blocked.sent.spec.is_write() { result } else { result.map_err(ExecError::of_read) });
         true
     }
@@ -273,7 +282,7 @@ impl Exclusive<'_> {
         let Client { context, window, state, .. } = &*self.client;
         let log = &context.clients.slow_log;
         if log.is_slow(begun.elapsed()) || window.writer().out.has_large() {
-            let answered = Answered::new(log, state.shared(), words, begun, lock_time()).with_shards(&context.upstreams);
+            let answered = Answered::new(log, state.shared(), words, begun).with_shards(&context.upstreams);
             window.writer_mut().out.note_written(answered);
         }
     }

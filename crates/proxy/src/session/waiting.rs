@@ -68,7 +68,7 @@ impl Session {
             return Poll::Ready(true);
         }
         self.note_wait_for_client();
-        self.client.window.note_wait_for_reader(&self.client.context.sockets.idle_buffers);
+        self.client.window.note_wait(&self.client.context.sockets.idle_buffers);
         Poll::Pending
     }
 

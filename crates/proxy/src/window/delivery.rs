@@ -18,6 +18,10 @@ impl Requester for Window {
     fn is_shed(&self) -> bool {
         self.writer().is_shed()
     }
+
+    fn note_transaction(&self, sequence: u64) {
+        self.inner.borrow_mut().note_transaction(sequence);
+    }
 }
 
 /// With more bytes of replies, the session's task has to count them in the clients' budget.
@@ -26,6 +30,7 @@ const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
 impl Inner {
     /// Writes the output to the client if the session rests. Wakes the session's task if anything is left for it to do.
     pub(super) fn deliver(&mut self) {
+        self.timing.forget_clock();
         let all_answered = self.entries.is_empty();
         let awaits_shards = self.direct_count > 0 && self.writer.out.len() + self.buffered <= UNCOUNTED_BYTES_MAX;
         if !self.resting || self.has_retries || !(all_answered || awaits_shards) {

@@ -1,5 +1,7 @@
 //! What the window keeps of one request, from its start until its reply moves to the output.
 
+use std::time::Instant;
+
 use weft_redis::command::Flags;
 use weft_routing::plan::{Pending, Plan};
 use weft_routing::route::Place;
@@ -18,6 +20,10 @@ pub(super) struct Entry {
     pub(super) place: Option<Place>,
     /// The client does not get the reply.
     pub(super) is_muted: bool,
+    /// It is not of a quick kind, so the slow log takes it even in an overload.
+    pub(super) is_costly: bool,
+    /// When it started. `None` for a new exclusive request, which the session times.
+    pub(super) begun: Option<Instant>,
     /// The request, for a retry and for the slow log. `None` for an exclusive request, which the session holds.
     pub(super) sent: Option<Sent>,
 }
@@ -73,7 +79,15 @@ pub(crate) enum Sent {
 impl Entry {
     /// The entry for a `frame` that waits only for the replies before it.
     pub(super) fn done(frame: impl Into<EarlyReply>) -> Self {
-        Self { state: State::Done(frame.into()), class: RequestClass::Read, is_muted: false, place: None, sent: None }
+        Self {
+            state: State::Done(frame.into()),
+            class: RequestClass::Read,
+            is_muted: false,
+            is_costly: false,
+            begun: None,
+            place: None,
+            sent: None,
+        }
     }
 
     /// Its participant, if it waits for a retry and keeps its order by that participant.

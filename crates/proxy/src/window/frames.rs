@@ -1,7 +1,6 @@
 //! Hot path: handles the frames that shards send for the entries of a window.
 
 use std::rc::Rc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use weft_metrics::{Counter, Limit};
@@ -195,7 +194,7 @@ impl Inner {
             return false;
         }
         errors::count(&self.counts, reply);
-        self.note_answered(self.head_ticket + index as u64, reply.len());
+        self.note_answered(index, reply.len());
         true
     }
 
@@ -324,13 +323,6 @@ impl ReplySink for Window {
 
     fn settled(&self) {
         self.inner.borrow_mut().deliver();
-    }
-
-    fn note_late(&self, ticket: u64, since: Instant) {
-        let is_waiting = self.inner.borrow().index(ticket).is_some();
-        if is_waiting {
-            self.time(ticket, since);
-        }
     }
 
     fn note_delayed(&self, ticket: u64, largest: usize) {

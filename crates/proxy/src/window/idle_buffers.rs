@@ -3,7 +3,7 @@
 //! Buffers are kept from one burst to the next, because growing them again costs time. So a client would keep for ever what its largest
 //! burst has needed, and ten thousand clients would keep a gigabyte. When a session pauses and its window holds memory, the window joins
 //! its worker's list. A periodic check frees the buffers of windows that have done nothing since the last one. The same check finds clients
-//! that do not read what they are sent; see `writer/flow.rs`.
+//! that do not read what they are sent; see `writer/flow.rs`. The list also leads to the requests that [take long](super::long_request).
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -16,6 +16,11 @@ use super::{Inner, Window};
 pub(crate) struct IdleBuffers(RefCell<Vec<Weak<Window>>>);
 
 impl IdleBuffers {
+    /// The listed windows. Each that has a request in flight is among them.
+    pub(super) fn windows(&self) -> Vec<Rc<Window>> {
+        self.0.borrow().iter().filter_map(Weak::upgrade).collect()
+    }
+
     /// Frees the buffers of windows that have done nothing since the last call. Call it periodically.
     pub(crate) fn look(&self) {
         self.0.borrow_mut().retain(|window| window.upgrade().is_some_and(|window| window.stays_listed()));
@@ -39,8 +44,8 @@ impl Window {
         self.inner.borrow().resting
     }
 
-    /// Notes that the session waits for its client to read. The periodic check then finds out whether the client does.
-    pub(crate) fn note_wait_for_reader(self: &Rc<Self>, resting: &IdleBuffers) {
+    /// Notes that the session waits, for its client to read or for a request to end. The periodic check finds out whether that takes long.
+    pub(crate) fn note_wait(self: &Rc<Self>, resting: &IdleBuffers) {
         let mut inner = self.inner.borrow_mut();
         inner.turns = inner.turns.wrapping_add(1);
         if !std::mem::replace(&mut inner.listed, true) {
@@ -60,6 +65,7 @@ impl Window {
             return true;
         }
         inner.entries = VecDeque::new();
+        inner.progress.reset();
         inner.writer.out.rest();
         inner.listed = false;
         false

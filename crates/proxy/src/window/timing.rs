@@ -1,48 +1,62 @@
-//! Times some of the requests in flight, from the moment when they are sent until the client gets the reply.
+//! Hot path: times the requests in flight, from the moment when they are sent until the client gets the reply.
 //!
-//! One request in [`ONE_IN`](weft_metrics::ONE_IN) is timed for the histograms and the slow log, and others for the slow log alone.
+//! Requests that start in one turn of the session share one reading of the clock, and so do replies that arrive in one read. That is enough
+//! for the slow log. For the histograms, one request in [`ONE_IN`](weft_metrics::ONE_IN) has readings of its own.
 
-use std::collections::VecDeque;
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
-use weft_metrics::{Timed, WorkerMetrics, is_sampled};
+use weft_metrics::{Timed, is_sampled};
 
 use super::{Inner, Sent, Window};
 use crate::clients::slow_log::{Answered, SlowLog, Words};
 use crate::clients::state::ClientShared;
 use crate::writer::PIECE_BYTES_MIN;
 
-/// The requests that are timed.
+/// The times of a client's requests.
 #[derive(Default)]
 pub(super) struct Timing {
+    /// When the session has started the first request of its present turn.
+    turn_begun: Option<Instant>,
+    /// While replies arrive together: a request is slow if it began by this time.
+    slow_before: Option<Instant>,
     /// For the histograms: the tickets, the commands' names, and when they began.
     sampled: SmallVec<(u64, &'static str, Instant), 1>,
-    /// For the slow log alone: the tickets, which ascend, and when the requests began.
-    watched: VecDeque<(u64, Instant)>,
     /// A request whose large reply is about to go to the output.
     answered: Option<Answered>,
     /// Where slow requests are noted, and whose they are.
-    log: Option<(Arc<SlowLog>, Arc<ClientShared>)>,
+    pub(super) log: Option<(Arc<SlowLog>, Arc<ClientShared>)>,
 }
 
 impl Timing {
-    /// A request with the command `name` begins, with `ticket`.
+    /// The start of a request that begins now.
+    #[inline(always)]
+    pub(super) fn start(&mut self) -> Instant {
+        *self.turn_begun.get_or_insert_with(Instant::now)
+    }
+
+    /// A request with the command `name` begins, and its `ticket` is sampled.
     #[cold]
-    pub(super) fn begin(&mut self, ticket: u64, name: &'static str) {
+    pub(super) fn sample(&mut self, ticket: u64, name: &'static str) {
         self.sampled.push((ticket, name, Instant::now()));
     }
 
-    /// When the request with `ticket` began, if it is timed. It no longer is.
-    fn end(&mut self, ticket: u64, counts: &WorkerMetrics) -> Option<Instant> {
-        if let Some(index) = self.sampled.iter().position(|(other, ..)| *other == ticket) {
-            let (_, name, begun) = self.sampled.swap_remove(index);
-            counts.time(Timed::Command, name, begun.elapsed());
-            return Some(begun);
+    /// Makes the next request and the next reply read the clock again.
+    #[inline(always)]
+    pub(super) fn forget_clock(&mut self) {
+        self.turn_begun = None;
+        self.slow_before = None;
+    }
+
+    #[inline(always)]
+    fn is_slow(&mut self, begun: Instant) -> bool {
+        if self.slow_before.is_none() {
+            let threshold = self.log.as_ref().and_then(|(log, _)| log.threshold());
+            self.slow_before = threshold.and_then(|threshold| Instant::now().checked_sub(threshold));
         }
-        let index = self.watched.binary_search_by_key(&ticket, |(other, _)| *other).ok()?;
-        self.watched.remove(index).map(|(_, begun)| begun)
+        self.slow_before.is_some_and(|before| begun <= before)
     }
 }
 
@@ -52,42 +66,47 @@ impl Window {
         self.inner.borrow_mut().timing.log = Some((Arc::clone(log), Arc::clone(client)));
     }
 
-    /// Times the request with `ticket` for the slow log. It began at `begun`.
-    #[cold]
-    pub(crate) fn time(&self, ticket: u64, begun: Instant) {
-        let timing = &mut self.inner.borrow_mut().timing;
-        if !is_sampled(ticket)
-            && let Err(index) = timing.watched.binary_search_by_key(&ticket, |(other, _)| *other)
-        {
-            timing.watched.insert(index, (ticket, begun));
+    /// Notes that the latest request is not of a [quick](SlowLog::is_quick) kind.
+    pub(crate) fn note_costly(&self) {
+        if let Some(entry) = self.inner.borrow_mut().entries.back_mut() {
+            entry.is_costly = true;
         }
+    }
+
+    /// When the request at the head began. An exclusive request has a start only if it is a retry.
+    pub(crate) fn head_begun(&self) -> Option<Instant> {
+        self.inner.borrow().entries.front()?.begun
     }
 }
 
 impl Inner {
-    /// The client gets the reply for `ticket`, which has `len` bytes.
-    pub(super) fn note_answered(&mut self, ticket: u64, len: usize) {
-        if is_sampled(ticket) | !self.timing.watched.is_empty() {
-            self.note_time(ticket, len);
+    /// The client gets the reply for the entry at `index`, which has `len` bytes.
+    #[inline(always)]
+    pub(super) fn note_answered(&mut self, index: usize, len: usize) {
+        let is_slow = self.entries[index].begun.is_some_and(|begun| self.timing.is_slow(begun));
+        if is_slow | is_sampled(self.head_ticket + index as u64) | (len >= PIECE_BYTES_MIN) {
+            self.note_time(index, len, is_slow);
         }
     }
 
     #[cold]
-    fn note_time(&mut self, ticket: u64, len: usize) {
-        let Some(begun) = self.timing.end(ticket, &self.counts) else { return };
-        let Some((log, client)) = &self.timing.log else { return };
-        let is_large = len >= PIECE_BYTES_MIN;
-        if !is_large && !log.is_slow(begun.elapsed()) {
-            return;
+    fn note_time(&mut self, index: usize, len: usize, is_slow: bool) {
+        let ticket = self.head_ticket + index as u64;
+        if let Some(position) = self.timing.sampled.iter().position(|(other, ..)| *other == ticket) {
+            let (_, name, begun) = self.timing.sampled.swap_remove(position);
+            self.counts.time(Timed::Command, name, begun.elapsed());
         }
-        let words = match self.index(ticket).and_then(|index| self.entries[index].sent.as_ref()) {
-            Some(Sent::Command(pending)) => Words::Command(pending.request.clone()),
-            Some(Sent::Transaction(queue)) => queue.words(),
-            // It ran exclusively, and the session has timed that.
-            None => return,
+        let entry = &self.entries[index];
+        // Without its request it has run exclusively, and the session has timed that.
+        let (Some(begun), Some(sent), Some((log, client))) = (entry.begun, &entry.sent, &self.timing.log) else { return };
+        let is_large = len >= PIECE_BYTES_MIN;
+        let is_logged = if entry.is_costly || is_sampled(ticket) { is_slow || is_large } else { is_slow && take_quota(begun) };
+        let Some(upstreams) = self.upstreams.upgrade().filter(|_| is_logged) else { return };
+        let words = match sent {
+            Sent::Command(pending) => Words::Command(pending.request.clone()),
+            Sent::Transaction(queue) => queue.words(),
         };
-        let Some(upstreams) = self.upstreams.upgrade() else { return };
-        let answered = Answered::new(log, client, words, begun, Duration::ZERO).with_shards(&upstreams);
+        let answered = Answered::new(log, client, words, begun).with_shards(&upstreams);
         self.timing.answered = is_large.then_some(answered);
     }
 
@@ -98,3 +117,28 @@ impl Inner {
         }
     }
 }
+
+thread_local! {
+    /// The start of the worker's present second, and how many quick requests it has logged since.
+    static QUOTA: Cell<Option<(Instant, u32)>> = const { Cell::new(None) };
+}
+
+/// Whether the worker may log one more quick request, which has been slow since `begun`.
+///
+/// An entry costs about as much as a GET. In an overload every request is slow, and the entries would only push each other out of the log.
+fn take_quota(begun: Instant) -> bool {
+    let now = Instant::now();
+    let (second, count) = QUOTA.get().filter(|(second, _)| now - *second < Duration::from_secs(1)).unwrap_or((now, 0));
+    let count_max = if now - begun >= LONG { LONG_PER_SECOND_MAX } else { SHORT_PER_SECOND_MAX };
+    let has_room = count < count_max;
+    QUOTA.set(Some((second, count + u32::from(has_room))));
+    has_room
+}
+
+/// A full pipeline or a busy machine seldom causes a longer wait.
+const LONG: Duration = Duration::from_millis(100);
+
+const SHORT_PER_SECOND_MAX: u32 = 16;
+
+/// Eight times the default of `slowlog-max-len`.
+const LONG_PER_SECOND_MAX: u32 = 1024;

@@ -203,6 +203,11 @@ pub fn client_attribute_value(attribute: &str) -> String {
 
 /// A key stayed locked by other transactions for longer than `lock_wait_timeout_ms`. Safe to retry.
 pub const LOCK_WAIT: &str = "LOCKWAIT timed out waiting for a transaction that holds a key of this command; nothing was applied";
+
+/// [`LOCK_WAIT`] with the id of the transaction that is the lock's `owner`. Clients match the beginning and the end, so those stay.
+pub fn lock_wait_for(owner: &str) -> String {
+    LOCK_WAIT.replace(';', &format!(" (owner: {owner});"))
+}
 /// The connection broke between a write and its reply. Not safe to retry unless the command is idempotent.
 pub const OUTCOME_UNKNOWN: &str = "UNKNOWN the connection to the shard was lost before it answered; the command may have been applied";
 

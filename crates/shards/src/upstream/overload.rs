@@ -27,6 +27,9 @@ pub trait Requester {
 
     /// Whether its requests are to leave every queue, because departed clients have used up their budget.
     fn is_shed(&self) -> bool;
+
+    /// Notes that its request has begun the transaction with this `sequence` number, for operators who ask whose that is.
+    fn note_transaction(&self, sequence: u64);
 }
 
 /// Why a request has left its queue without its turn.
@@ -41,6 +44,12 @@ pub enum Unserved {
 /// Runs the `request` of `client`. Work without a client finishes what has begun, and is never shed.
 pub fn on_behalf_of<F: Future>(client: Rc<dyn Requester>, request: F) -> impl Future<Output = F::Output> {
     CLIENT.scope(client, request)
+}
+
+/// Calls `visit` with the client of the running request. `None` if it has none.
+#[inline]
+pub fn with_requester<T>(visit: impl FnOnce(&Rc<dyn Requester>) -> T) -> Option<T> {
+    CLIENT.try_with(visit).ok()
 }
 
 /// Waits for `turn` in the queue that has this `number`.

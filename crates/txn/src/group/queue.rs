@@ -11,7 +11,7 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 use weft_redis::resp::Proto;
 use weft_routing::route::Place;
-use weft_shards::upstream::overload;
+use weft_shards::upstream::overload::{self, Requester, with_requester};
 
 use crate::outcome::ExecError;
 use crate::policy::Databases;
@@ -63,6 +63,7 @@ pub(crate) struct Member<W: Work> {
     pub(crate) wanted: LatchRequest,
     pub(crate) deadline: Instant,
     timer: Option<KeyTimer>,
+    client: Option<Rc<dyn Requester>>,
     tell: oneshot::Sender<Option<W::Outcome>>,
 }
 
@@ -103,10 +104,14 @@ impl<W: Work> OpenGroups<W> {
         let (tell, mut told) = oneshot::channel();
         let joined = Instant::now();
         let queue = waits.latches.number_of(&key);
-        let group = self.join(key, Member { work, wanted, deadline, timer, tell }, spawn);
+        let client = with_requester(Rc::clone);
+        let group = self.join(key, Member { work, wanted, deadline, timer, client, tell }, spawn);
         let outcome = match overload::queue(queue, deadline, &mut told).await {
             Err(unserved) if group.started.get().is_none() => {
                 add_lock_time(joined.elapsed());
+                // All members wait for the same latch.
+                let awaited = group.members.borrow().iter().find_map(|member| member.timer.as_ref()?.key());
+                Box::pin(waits.find_owner(awaited, unserved)).await;
                 return Err(waits.unserved(unserved));
             }
             Err(_) => told.await,
@@ -154,6 +159,13 @@ impl<W: Work> OpenGroups<W> {
         spawn(key, Rc::clone(&group));
         group
     }
+}
+
+/// The clients of `members`.
+pub(crate) fn clients<W: Work>(members: &[Member<W>]) -> Vec<Rc<dyn Requester>> {
+    let mut clients = Vec::with_capacity(members.len());
+    clients.extend(members.iter().filter_map(|member| member.client.clone()));
+    clients
 }
 
 impl<W: Work> Group<W> {

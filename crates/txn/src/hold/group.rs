@@ -27,10 +27,12 @@ use weft_routing::route::Place;
 
 use super::bundles::Bundling;
 use super::{Hold, Waiting, batches, locks_by_place};
+use crate::group::queue::clients;
 use crate::group::queue::{Awaited, Candidate, Group, GroupKey, Member, OpenGroups, Work, add_latches, databases};
 use crate::outcome::ExecError;
 use crate::protocol::Batch;
 use crate::shards::health::Need;
+use crate::shards::requesters::for_clients;
 use crate::wait::Waits;
 use crate::wait::latch::{LatchGuard, LatchRequest};
 
@@ -208,7 +210,8 @@ impl<W: HeldWork> HoldGroups<W> {
         if self.waits.shards.is_unhealthy(members.iter().flat_map(|member| &member.work.places), Need::Votes) {
             return tell_unfit(members);
         }
-        let parts = match Box::pin(self.run(&members, latched)).await {
+        let result = for_clients(clients(&members), Box::pin(self.run(&members, latched)).as_mut()).await;
+        let parts = match result {
             Ok(outputs) => {
                 assert_eq!(outputs.len(), members.len(), "each member has its own output");
                 for (member, output) in members.into_iter().zip(outputs) {

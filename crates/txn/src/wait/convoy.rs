@@ -10,6 +10,7 @@ use weft_metrics::Counter;
 use weft_settings::ways::Optimization;
 
 use super::latch::{Grant, LatchGuard};
+use super::lock_time::note_lock_owner;
 use super::turnstile::Turnstile;
 use super::waiter::Rivals;
 use super::{GiveUp, Poll, Stake, Wait, Waits};
@@ -64,6 +65,9 @@ impl Position {
     async fn queue(&mut self, waits: &Waits, batch: &Batch, locked: Option<Locked>, deadline: Instant) -> Result<(), ExecError> {
         let convoys = if let Self::Follower { convoys, .. } = self { *convoys } else { 0 };
         *self = Self::Outside;
+        if let Some(locked) = locked {
+            note_lock_owner(locked.owner);
+        }
         if Instant::now() >= deadline {
             return Err(waits.unserved(GiveUp::TimedOut));
         }
@@ -72,8 +76,11 @@ impl Position {
         waits.shards.counts.count(Counter::LockWaits);
         let wanted = waits.latches.wanted_at(&place, &batch.keys);
         let may_follow = convoys < CONVOYS_MAX && Optimization::Convoys.is_allowed();
-        let _timer = waits.time_batch(batch);
+        let timer = waits.time_batch(batch);
         let taken = waits.latches.take_or_follow(&wanted, deadline, may_follow).await;
+        if let Err(unserved) = &taken {
+            waits.find_owner(timer.key(), *unserved).await;
+        }
         let (latched, grant) = taken.map_err(|unserved| waits.unserved(unserved))?;
         *self = match grant {
             Grant::Convoy(turnstile) => {

@@ -8,7 +8,7 @@ use weft_settings::threshold::Threshold;
 use weft_shards::upstream::overload::Unserved;
 
 use super::latch::Latches;
-use super::lock_time::{LockWait, add_lock_time};
+use super::lock_time::{LockWait, add_lock_time, note_lock_owner};
 use super::turnstile::Turnstile;
 use super::waiter::{Action, Event, GiveUp, Poll, Rivals, Stake, Waiter};
 use crate::protocol::{Locked, TxnId};
@@ -58,6 +58,9 @@ impl Wait {
             if matches!(event, Event::Refused(_) | Event::Probed(Some(_))) {
                 keys.count_poll();
             }
+            if let Event::Refused(Some(locked)) | Event::Probed(Some(locked)) = &event {
+                note_lock_owner(locked.owner);
+            }
             event = match self.waiter.on(event, self.start.elapsed()) {
                 Action::Retry => {
                     self.retried = Some(Instant::now());
@@ -101,6 +104,7 @@ impl From<Unserved> for GiveUp {
 
 /// Waits until `owner`, whose lease is over, no longer blocks `keys`. Of all its waiters in this process, one at a time asks the shards.
 pub(super) async fn await_resolution(keys: &impl LockedKeys, owner: TxnId, deadline: Instant) -> Result<(), GiveUp> {
+    note_lock_owner(owner);
     let latches = keys.latches();
     let _first = latches.take_by(&latches.behind(owner), deadline).await?;
     within(deadline, resolve_while_blocked(keys, owner)).await.ok_or(GiveUp::TimedOut)

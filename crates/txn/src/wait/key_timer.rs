@@ -53,6 +53,13 @@ impl Waits {
     }
 }
 
+impl KeyTimer {
+    /// The first of its keys.
+    pub(crate) fn key(&self) -> Option<(Place, Bytes)> {
+        self.keys.first().cloned()
+    }
+}
+
 impl Drop for KeyTimer {
     fn drop(&mut self) {
         let map = self.shards.upstreams.map();

@@ -1,4 +1,4 @@
-//! How long a command has waited for locks and latches, for the slow log.
+//! How long a command has waited for locks and latches, and for whose, for the slow log and for errors.
 //!
 //! A command may run in several tasks. They share one total, in which waits at the same time count several times.
 
@@ -6,8 +6,16 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use crate::protocol::TxnId;
+
 tokio::task_local! {
-    static WAITED: Rc<Cell<Duration>>;
+    static WAITED: Rc<Waited>;
+}
+
+#[derive(Default)]
+struct Waited {
+    time: Cell<Duration>,
+    owner: Cell<Option<TxnId>>,
 }
 
 /// Runs `command`, which [`lock_time`] then measures.
@@ -18,7 +26,17 @@ pub fn with_lock_time<F: Future>(command: F) -> impl Future<Output = F::Output> 
 /// How long the running command has waited for locks so far.
 #[inline]
 pub fn lock_time() -> Duration {
-    WAITED.try_with(|waited| waited.get()).unwrap_or_default()
+    WAITED.try_with(|waited| waited.time.get()).unwrap_or_default()
+}
+
+/// The transaction whose lock the running command has met last.
+pub fn lock_owner() -> Option<TxnId> {
+    WAITED.try_with(|waited| waited.owner.get()).ok()?
+}
+
+/// Notes that the running command has met a lock of `owner`.
+pub(super) fn note_lock_owner(owner: TxnId) {
+    let _ = WAITED.try_with(|waited| waited.owner.set(Some(owner)));
 }
 
 /// Prepares `part` of the running command for a task of its own.
@@ -29,7 +47,7 @@ pub(crate) fn part_of_command<F: Future>(part: F) -> impl Future<Output = F::Out
 /// Notes that the running command has waited for locks for so long.
 pub(crate) fn add_lock_time(time: Duration) {
     // Other tasks wait for no client.
-    let _ = WAITED.try_with(|waited| waited.set(waited.get() + time));
+    let _ = WAITED.try_with(|waited| waited.time.update(|total| total + time));
 }
 
 /// A wait for a lock, which ends when this is dropped.

@@ -51,6 +51,16 @@ impl ClientShared {
         self.label(Label::Name)
     }
 
+    /// The name of the client's latest command.
+    pub(crate) fn command(&self) -> Option<&'static str> {
+        self.published().command
+    }
+
+    /// The database that the client has selected.
+    pub(crate) fn db(&self) -> u32 {
+        self.published().db
+    }
+
     pub(in crate::clients) fn label(&self, label: Label) -> Bytes {
         self.labels.lock().unwrap_or_else(PoisonError::into_inner).slot(label).clone()
     }

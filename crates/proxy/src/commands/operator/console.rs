@@ -18,11 +18,11 @@ use weft_routing::slot_map::ShardId;
 use weft_shards::topology::Report;
 
 use super::OperatorCommands;
+use super::owners::Owner;
 use super::sight::Sight;
 use crate::clients::registry::ClientRegistry;
 use crate::clients::users::Users;
 use crate::commands::local::weft::Inquiry;
-use crate::commands::operator;
 
 /// A question to a worker, and where the answer goes.
 #[derive(Debug)]
@@ -33,6 +33,16 @@ pub(crate) enum Question {
     Losses(oneshot::Sender<Losses>),
     /// The reply to a WEFT TXN, in RESP3.
     Transactions(Inquiry, Sight, oneshot::Sender<Bytes>),
+    /// Which of these keys, each with its database, are locked, and by whom.
+    Locks(Vec<(u32, Bytes)>, oneshot::Sender<Vec<LockedKey>>),
+}
+
+/// A key, and the transactions that lock it.
+#[derive(Debug)]
+pub(crate) struct LockedKey {
+    pub(crate) db: u32,
+    pub(crate) key: Bytes,
+    pub(crate) owners: Vec<Owner>,
 }
 
 /// What a shard says about itself.
@@ -67,12 +77,22 @@ impl OperatorCommands {
             Question::Losses(answer) => {
                 let _ = answer.send(self.engine.recovery.operator.losses().await);
             }
+            Question::Locks(keys, answer) => {
+                let locked = join_all(keys.into_iter().map(|(db, key)| self.locked_key(db, key))).await;
+                let _ = answer.send(locked.into_iter().flatten().collect());
+            }
             Question::Transactions(inquiry, sight, answer) => {
                 let mut out = Vec::new();
-                operator::transactions(&self.engine, inquiry, &sight, &mut ReplyWriter::new(&mut out, Proto::Resp3)).await;
+                self.transactions(inquiry, &sight, &mut ReplyWriter::new(&mut out, Proto::Resp3)).await;
                 let _ = answer.send(out.into());
             }
         }
+    }
+
+    /// `None` if `key` is free, or its shard does not tell soon.
+    async fn locked_key(&self, db: u32, key: Bytes) -> Option<LockedKey> {
+        let owners = timeout(LOCKS_TIME_MAX, self.lock_owners(&key, db)).await.ok()?.ok()?;
+        (!owners.is_empty()).then_some(LockedKey { db, key, owners })
     }
 
     async fn report(&self, shard: ShardId) -> Option<ShardReport> {
@@ -176,6 +196,9 @@ const REPORTED: [&str; 3] = ["used_memory", "maxmemory", "instantaneous_ops_per_
 
 /// A shard that takes longer has no time for its clients either.
 const REPORT_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Enough for the wait for a notice, and for a shard that does not show it.
+const LOCKS_TIME_MAX: Duration = Duration::from_secs(3);
 
 const QUESTIONS_AT_ONCE: usize = 16;
 

@@ -34,7 +34,7 @@ fn write(reply: &mut ReplyWriter<'_>, metrics: &Metrics, sight: &Sight, count: u
         reply.bulk(title.as_bytes());
         reply.array(keys.len());
         for key in keys {
-            reply.map(if ranking == Ranking::LockWaits { 4 } else { 5 });
+            reply.map(if ranking == Ranking::LockWaits { 4 } else { 5 } + usize::from(key.may_be_cut()));
             text(reply, noun, &key.name);
             integer(reply, "pattern", u64::from(key.is_pattern));
             text(reply, "shard", key.shard.as_bytes());
@@ -45,6 +45,9 @@ fn write(reply: &mut ReplyWriter<'_>, metrics: &Metrics, sight: &Sight, count: u
                 let samples = key.weight.min(hot.samples);
                 integer(reply, "requests", samples * ONE_IN);
                 text(reply, "share", format!("{:.4}", samples as f64 / hot.samples as f64).as_bytes());
+            }
+            if key.may_be_cut() {
+                integer(reply, "cut", 1);
             }
         }
     }

@@ -29,6 +29,12 @@ impl Sight {
         self.selectors().any(|selector| selector.reads_all_keys() && selector.database_rule().is_none())
     }
 
+    /// Whether the user may run the command with these `words`.
+    pub(crate) fn may_run(&self, words: &[&str]) -> bool {
+        let request = Request::new(words);
+        self.0.as_ref().zip(command::lookup(&request).ok()).is_some_and(|(user, spec)| user.check(spec, &request, 0).is_ok())
+    }
+
     /// Whether WEFT SCRIPTS shows names of keys. Its advice rests on all keys of a call, so that takes the right to read all keys.
     pub(crate) fn has_keys_of_scripts(&self) -> bool {
         let request = Request::new(&["WEFT", "SCRIPTS"]);

@@ -32,10 +32,9 @@ impl Sender<'_> {
         match self.send_call(&mut script, map) {
             Ok(in_flight) => {
                 let place = in_flight.place;
-                let begun = in_flight.sent;
                 let window = &self.client.window;
-                let ticket = window.push_direct(Shape::Script(in_flight), place, RequestClass::Script, Sent::Command(script.into()));
-                window.time(ticket, begun);
+                window.push_direct(Shape::Script(in_flight), place, RequestClass::Script, Sent::Command(script.into()));
+                window.note_costly();
                 Ok(())
             }
             Err(obstacle) => Err(Declined { plan: Plan::OneShard(script), obstacle }),

@@ -23,7 +23,7 @@ pub(super) struct ScriptInFlight {
     is_by_text: bool,
     has_undeclared_keys: bool,
     pub(super) place: Place,
-    pub(super) sent: Instant,
+    sent: Instant,
     /// Only a script in a pipeline needs one.
     permit: Option<Permit>,
     _running: Guard,

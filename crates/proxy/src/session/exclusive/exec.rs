@@ -1,5 +1,6 @@
 //! Runs an EXEC exclusively: checks that its queue can run, gives it to the executor, and puts the reply together.
 
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Instant;
 
@@ -42,7 +43,7 @@ impl Exclusive<'_> {
 
     /// Runs the queued commands and answers EXEC. Returns whether the commands ran.
     pub(super) async fn exec_queue(&mut self, mut queue: Queue, mut watch: Option<Watch>) -> bool {
-        let begun = Instant::now();
+        let begun = self.client.window.head_begun().unwrap_or_else(Instant::now);
         let context = Rc::clone(&self.client.context);
         let (way, conditions, scans) = match self.check(&mut queue, watch.as_ref()).await {
             Ok(checked) => checked,
@@ -71,7 +72,9 @@ impl Exclusive<'_> {
             decided
         } else {
             let plans = SmallVec::<&Plan, 8>::from_iter(&queue.plans);
-            executor.exec(&mut Exec { work: Work { way, plans: &plans, is_scheduled: false }, conditions, watch }).await
+            let mut exec = Exec { work: Work { way, plans: &plans, is_scheduled: false }, conditions, watch };
+            let requests = || queue.commands().map(|(_, request)| request);
+            self.client.window.showing(begun, requests, pin!(executor.exec(&mut exec))).await
         };
 
         if is_watching {

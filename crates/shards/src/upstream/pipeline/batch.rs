@@ -70,11 +70,6 @@ impl Batch {
         self.bytes.len() + self.large_len
     }
 
-    /// The senders of its first commands, with their tickets.
-    pub(in crate::upstream) fn first_senders(&self) -> Vec<(Rc<dyn ReplySink>, u64)> {
-        self.members.iter().take(FIRST).map(|member| (Rc::clone(&member.sink), member.ticket)).collect()
-    }
-
     /// Whether it has as many commands as should be sent together.
     pub(in crate::upstream) fn is_full(&self) -> bool {
         self.commands >= COMMANDS_MAX || self.size() >= BYTES_MAX
@@ -228,9 +223,6 @@ pub(in crate::upstream) fn array_of(count: usize, frame: &[u8]) -> Option<&[u8]>
 
 /// Copying a shorter command twice costs less than keeping it apart.
 const LARGE_BYTES: usize = 2 * 1024;
-
-/// How many senders are told that their replies are late.
-pub(in crate::upstream) const FIRST: usize = 16;
 
 /// The shard answers a batch only after it has run all of it, and serves no other client meanwhile. Small batches are answered sooner, and
 /// at this size the overhead per batch is small. With short values this is about what Redis reads at once (`PROTO_IOBUF_LEN` in its

@@ -386,7 +386,8 @@ impl SharedConn {
     pub fn check_timeouts(&self, now: Instant, is_lost: impl FnOnce(Instant) -> bool) {
         let mut state = self.state.borrow_mut();
         state.look_at_partial(now, self.overdue);
-        let ((answered, since), mut late, mut stuck) = (state.seen, Vec::new(), Vec::new());
+        let (answered, since) = state.seen;
+        let mut stuck = Vec::new();
         let has_nudged = since.is_some() && answered == state.answered && state.nudge();
         if answered != state.answered {
             self.meter.breaker.note_reply();
@@ -400,7 +401,7 @@ impl SharedConn {
             Some(since) if answered == state.answered => {
                 self.meter.breaker.note_silence(now.saturating_duration_since(since), true);
                 state.stalled |= is_lost(since);
-                (late, stuck) = (state.first_senders(), state.senders());
+                stuck = state.senders();
             }
             _ => state.seen = (state.answered, Some(now)),
         }
@@ -409,7 +410,6 @@ impl SharedConn {
         let waker = if state.doubts(now) || state.stalled || has_renewed || has_nudged { state.waker.take() } else { None };
         drop(state);
         waker.into_iter().for_each(Waker::wake);
-        late.iter().for_each(|(sink, ticket)| sink.note_late(*ticket, since.unwrap_or(now)));
         stuck.iter().for_each(|(sink, ticket)| sink.note_stuck(*ticket));
     }
 

@@ -35,7 +35,6 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Instant;
 
 use bytes::Bytes;
 use weft_metrics::{Counter, WorkerMetrics};
@@ -295,11 +294,6 @@ impl ReplySink for WriteBatcher {
 
     fn declined(&self, ticket: u64) {
         self.failed(ticket, UpstreamError::NotSent);
-    }
-
-    fn note_late(&self, _ticket: u64, since: Instant) {
-        let senders = self.state.borrow().flying.first_senders();
-        senders.iter().for_each(|(sink, ticket)| sink.note_late(*ticket, since));
     }
 }
 

@@ -71,7 +71,10 @@ impl Operator {
     pub async fn coordinator_host(&self, transaction: &TxnView) -> Option<String> {
         let map = self.shards.upstreams.map();
         let answering = transaction.standings.iter().filter(|standing| standing.found.is_some());
-        let shards: HashSet<ShardId> = answering.filter_map(|standing| Some(part::place(&map, &standing.participant)?.shard)).collect();
+        let mut shards: HashSet<ShardId> = answering.filter_map(|standing| Some(part::place(&map, &standing.participant)?.shard)).collect();
+        if transaction.standings.is_empty() {
+            shards.extend(map.ids().find(|shard| self.shards.is_well(*shard)));
+        }
         for shard in shards {
             if let Some(host) = self.proxy_hosts(shard).await.and_then(|mut hosts| hosts.remove(&transaction.tid.proxy)) {
                 return Some(host);
@@ -80,12 +83,16 @@ impl Operator {
         None
     }
 
-    /// The hosts of the proxies that are connected to `shard`, by their IDs. `None` if it does not tell, as some services do not.
-    async fn proxy_hosts(&self, shard: ShardId) -> Option<HashMap<u64, String>> {
+    /// The CLIENT LIST of `shard`. `None` if it does not tell, as some services do not.
+    pub async fn client_list(&self, shard: ShardId) -> Option<String> {
         let request = Request::new(&["CLIENT", "LIST"]);
         let reply = self.shards.unless_silent(shard, self.shards.one_shard(shard, &request, 0, Proto::Resp2)).await.ok()?;
-        let list = Value::parse(&reply).ok()?;
-        let list = String::from_utf8_lossy(list.text()?);
+        Some(String::from_utf8_lossy(Value::parse(&reply).ok()?.text()?).into_owned())
+    }
+
+    /// The hosts of the proxies that are connected to `shard`, by their IDs.
+    async fn proxy_hosts(&self, shard: ShardId) -> Option<HashMap<u64, String>> {
+        let list = self.client_list(shard).await?;
         let hosts = list.lines().filter_map(|line| {
             let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name));
             let ProxyId(proxy) = ProxyId::of_connection(field("name=")?)?;

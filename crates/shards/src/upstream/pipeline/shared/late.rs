@@ -3,8 +3,6 @@
 //! Each part of a reply puts the time-out off, because a large one takes its time. But a length that is wrong would take the replies to all
 //! later requests for parts, for as long as clients send. So while one reply is overdue, later requests are not written. They would wait
 //! behind it anyway. Then only so many bytes can come, and the reply ends or times out.
-//!
-//! The slow log gets the first senders that wait, although their requests were not timed.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -73,15 +71,5 @@ impl State {
     pub(super) fn senders(&self) -> Vec<(Rc<dyn ReplySink>, u64)> {
         let sender = |due: &Due| if let Due::Frame { sink, ticket, .. } = due { Some((Rc::clone(sink), *ticket)) } else { None };
         self.pending.iter().filter_map(|pending| sender(&pending.due)).collect()
-    }
-
-    /// A few of those that have waited longest for a reply, with their tickets.
-    pub(super) fn first_senders(&self) -> Vec<(Rc<dyn ReplySink>, u64)> {
-        let senders = |due: &Due| match due {
-            Due::Frame { sink, ticket, .. } | Due::Doubtful { sink, ticket, .. } => Some(vec![(Rc::clone(sink), *ticket)]),
-            Due::Sets(sets) => Some(sets.first_senders()),
-            Due::LockSet | Due::Role | Due::Life | Due::Login => None,
-        };
-        self.pending.iter().find_map(|pending| senders(&pending.due)).unwrap_or_default()
     }
 }

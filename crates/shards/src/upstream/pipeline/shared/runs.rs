@@ -12,7 +12,6 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use weft_metrics::{Counter, WorkerMetrics};
@@ -21,7 +20,7 @@ use weft_settings::ways::Optimization;
 
 use super::{Condition, Due, LARGE_FRAME_BYTES, ReplyPart, ReplySink, SharedConn, State};
 use crate::upstream::error::UpstreamError;
-use crate::upstream::pipeline::batch::{BYTES_MAX, COMMANDS_MAX, FIRST, KEPT_BYTES, array_of};
+use crate::upstream::pipeline::batch::{BYTES_MAX, COMMANDS_MAX, KEPT_BYTES, array_of};
 use crate::upstream::reply_room::{CommonFrame, ReplyRoom};
 
 /// The script that carries out runs.
@@ -243,10 +242,6 @@ impl ReplySink for Call {
 
     fn failed(&self, _ticket: u64, error: UpstreamError) {
         senders(&self.commands).for_each(|sender| sender.sink.failed(sender.ticket, error));
-    }
-
-    fn note_late(&self, _ticket: u64, since: Instant) {
-        senders(&self.commands).take(FIRST).for_each(|sender| sender.sink.note_late(sender.ticket, since));
     }
 
     fn declined(&self, _ticket: u64) {

@@ -1,7 +1,6 @@
 //! What a shared connection tells the senders of requests.
 
 use std::rc::Rc;
-use std::time::Instant;
 
 use bytes::Bytes;
 
@@ -41,8 +40,6 @@ pub trait ReplySink {
     fn settled(&self) {}
     /// No further frame will come for `ticket`.
     fn failed(&self, ticket: u64, error: UpstreamError);
-    /// The reply to the request sent with `ticket` has been due since `since`, which is longer than usual. Called for a few requests only.
-    fn note_late(&self, _ticket: u64, _since: Instant) {}
     /// The request sent with `ticket` waits behind replies of up to `largest` bytes. Called once at most.
     fn note_delayed(&self, _ticket: u64, _largest: usize) {}
     /// The connection of the request sent with `ticket` has heard nothing since the last time-out check. Called at each such check.
