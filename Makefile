@@ -68,8 +68,8 @@ test-compose: ## Run tests against the cluster of docker-compose.yml; BINARY=tar
 	@tests/compose/run.sh $(BINARY)
 
 test-console: ## Use the console in Chromium; leaves screenshots in target/tmp/console
-	@deploy/need.sh cargo cc redis-server python3 chromium chromedriver
-	cargo test $(OPTIMIZED) --test main admin::browser -- --ignored
+	@deploy/need.sh cargo cc redis-server python3 openssl chromium chromedriver
+	cargo test $(OPTIMIZED) --test main admin::browser -- --ignored --test-threads 2
 
 redis-suite: ## Run the test suites of Redis, Valkey and redis-py through weft; ARGS='--of redis-8 --static --only sort' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli python3 tclsh
@@ -264,7 +264,7 @@ lua: ## Write each script as a shard gets it to target/lua; the names have the d
 	rm -rf $(TARGET_DIR)/lua
 	cargo run --example lua $(TARGET_DIR)/lua
 
-lint: ## Check formatting, clippy, the documentation's links, the shell and Lua scripts, the Python programs and the outbox's adapters
+lint: ## Check formatting, clippy, the documentation's links, the shell and Lua scripts, the Python programs, the console and the outbox's adapters
 	@deploy/need.sh cargo cc shellcheck luacheck node npm ruby
 	cargo fmt --all --check
 	cargo clippy --all-targets --features all-tests -- --deny warnings
@@ -277,6 +277,7 @@ lint: ## Check formatting, clippy, the documentation's links, the shell and Lua 
 	@# A module finds packages only in the folders above its own file.
 	cp examples/outbox/bullmq_outbox.mjs $(TARGET_DIR)/tsc
 	cd $(TARGET_DIR)/tsc && npx tsc --noEmit --allowJs --checkJs --strict --skipLibCheck --module nodenext --types node bullmq_outbox.mjs
+	$(TARGET_DIR)/tsc/node_modules/.bin/tsc --noEmit --allowJs --checkJs --strict --noUnusedLocals --noUnusedParameters --module preserve --target esnext crates/proxy/src/server/admin/console/main.js
 	ruby -wc examples/outbox/sidekiq_outbox.rb
 	@$(MAKE) --silent lua
 	@# A linked function stands inside its caller, so its lines are longer, and its names may shadow the caller's.

@@ -12,6 +12,7 @@ mod browser;
 mod console;
 mod crossing;
 mod hot_keys;
+mod incidents;
 mod probes;
 mod problems;
 mod shards;

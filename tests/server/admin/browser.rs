@@ -1,10 +1,11 @@
-//! The console in a real browser. `tests/server/admin/browser.py` drives Chromium as an operator would.
+//! The console in a real browser. `tests/server/admin/browser.py` drives Chromium as an operator would, and
+//! `tests/server/admin/browser_incidents.py` also causes the incidents.
 
 use std::path::Path;
 use std::process::Command;
 
 use super::Administered;
-use crate::support::{Flavor, PATIENCE, Process, Shards, Weft, eventually, in_tests, reserved_port};
+use crate::support::{Flavor, PATIENCE, Process, Shards, Weft, binary, eventually, in_tests};
 use crate::txn::operators::leave;
 
 #[test]
@@ -19,9 +20,10 @@ fn an_operator_logs_in_and_resolves_a_transaction() {
     client.must_ok("AUTH sesame");
     client.must_ok("CLIENT SETNAME <b>name</b>");
 
-    let ((port, _reservation), folder) = (reserved_port(), tempfile::tempdir().unwrap());
+    let folder = tempfile::tempdir().unwrap();
     let mut command = Command::new("python3");
-    command.arg(in_tests("server/admin/browser.py")).args([administered.address.to_string(), port.to_string()]);
+    command.arg("-B").arg(in_tests("server/admin/browser.py")).arg(administered.address.to_string());
+    command.env("PYTHONPATH", in_tests("support"));
     command.arg(Path::new(env!("CARGO_TARGET_TMPDIR")).join("console"));
     let mut browser = Process::start("browser.py", command, folder.path().join("log"));
     eventually(9 * PATIENCE, "the browser is done", || {
@@ -31,4 +33,35 @@ fn an_operator_logs_in_and_resolves_a_transaction() {
     });
     browser.must_succeed(PATIENCE);
     shards.servers()[0].client().must_bulk(&["GET", &keys[0]], "secret");
+}
+
+/// Declares a test for each of these functions of `tests/server/admin/browser_incidents.py`.
+macro_rules! incidents {
+    ($($name:ident),* $(,)?) => {$(
+        #[test]
+        #[ignore = "make test-console"]
+        fn $name() {
+            run_incident(stringify!($name));
+        }
+    )*};
+}
+
+incidents! {
+    a_frozen_weft_has_no_current_figures,
+    a_login_behind_tls_lasts_until_its_password_changes,
+    the_form_stays_where_no_password_is_needed,
+    a_slow_script_stays_listed_with_its_caller,
+    commands_shares_and_odd_keys_are_shown_as_they_are,
+    a_reshard_is_shown_from_its_start_to_its_end,
+    a_stalled_transaction_counts_once_and_its_client_is_named,
+    a_starting_weft_says_what_it_waits_for,
+    a_shard_without_its_replica_fits_a_phone,
+}
+
+fn run_incident(name: &str) {
+    let folder = tempfile::tempdir().unwrap();
+    let mut command = Command::new("python3");
+    command.arg("-B").arg(in_tests("server/admin/browser_incidents.py")).arg(name).arg(binary());
+    command.arg(Path::new(env!("CARGO_TARGET_TMPDIR")).join("console")).env("PYTHONPATH", in_tests("support"));
+    Process::start(name, command, folder.path().join("log")).must_succeed(12 * PATIENCE);
 }

@@ -34,23 +34,32 @@ impl Administered {
 fn its_page_is_whole_and_loads_nothing_from_elsewhere() {
     let shards = Shards::start(Mode::Static, Flavor::main(), 1);
     let administered = Administered::start(&shards);
-    let [page, style, script] = ["/", "/console.css", "/console.js"].map(|path| {
+    let load = |path: &str| {
         let (status, head, text) = administered.answer_to(&format!("GET {path}"), "Host: weft\r\n");
         assert_eq!(status, 200, "{path}");
         assert!(head.contains("content-security-policy: default-src 'none';") && head.contains("frame-ancestors 'none'"), "{head}");
         assert!(head.contains("x-content-type-options: nosniff") && head.contains("cache-control: no-store"), "{head}");
         text
-    });
-    assert!(page.contains("href=\"console.css\"") && page.contains("src=\"console.js\""));
+    };
+    let quoted = |text: &str, before: &str, after: char| -> BTreeSet<String> {
+        text.split(before).skip(1).filter_map(|rest| rest.split_once(after)).map(|(name, _)| name.to_owned()).collect()
+    };
+    let [page, style, mut script] = ["/", "/console.css", "/console/main.js"].map(load);
+    assert!(page.contains("href=\"console.css\"") && page.contains("src=\"console/main.js\""));
+    // Only the type checker reads `types`.
+    let mut loaded = BTreeSet::from(["types.js".to_owned()]);
+    while let Some(module) = quoted(&script, " from './", '\'').difference(&loaded).next().cloned() {
+        script += &load(&format!("/console/{module}"));
+        loaded.insert(module);
+    }
     for text in [&page, &style, &script] {
         let addresses = text.split("://").skip(1).filter(|rest| !rest.starts_with("www.w3.org/2000/svg"));
         assert_eq!(addresses.count(), 0);
         assert!(!text.contains("innerHTML") && !text.contains("style=") && !text.contains("onclick"));
     }
-    let quoted = |text: &str, before: &str, after: char| -> BTreeSet<String> {
-        text.split(before).skip(1).filter_map(|rest| rest.split_once(after)).map(|(name, _)| name.to_owned()).collect()
-    };
-    let (there, used) = (quoted(&page, " id=\"", '"'), quoted(&script, "byId('", '\''));
+    let there = quoted(&page, " id=\"", '"');
+    let used =
+        BTreeSet::from_iter(["byId('", "write('", "showRows('", "showList('"].into_iter().flat_map(|call| quoted(&script, call, '\'')));
     assert!(used.is_subset(&there) && used.len() > 20, "{:?}", used.difference(&there));
 }
 
@@ -239,7 +248,7 @@ fn a_user_sees_the_names_of_the_keys_that_it_may_read() {
 }
 
 /// All texts in `reply`.
-fn words(reply: &Reply) -> String {
+pub(super) fn words(reply: &Reply) -> String {
     reply.items().map_or_else(|| reply.text().unwrap_or_default(), |items| items.iter().map(words).collect())
 }
 

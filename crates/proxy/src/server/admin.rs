@@ -38,7 +38,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use weft_metrics::Health;
 use weft_routing::slot_map::{Mode, Shard};
-use weft_shards::topology::is_cluster_down;
+use weft_shards::topology::{Silence, is_cluster_down};
 
 use self::console::Console;
 use self::guard::Caller;
@@ -95,7 +95,7 @@ impl AdminPort {
     /// Looks for problems, if the port is open to report them. It never returns.
     pub(super) async fn follow_problems(&self, shared: &Shared) {
         if self.task.is_some() {
-            self.console.status.follow(shared).await;
+            self.console.follow(shared).await;
         }
         std::future::pending().await
     }
@@ -152,13 +152,18 @@ async fn serve_connection(
     let _ = connection.await;
 }
 
-async fn answer(stage: &Stage, console: &Arc<Console>, caller: Caller<'_>, method: &Method, path: &str) -> Response<Full<Bytes>> {
+async fn answer(stage: &Stage, console: &Console, caller: Caller<'_>, method: &Method, path: &str) -> Response<Full<Bytes>> {
     let changes = method == Method::POST && path.starts_with(CHANGEABLE);
     let (status, kind, text) = match (path, stage) {
         _ if ![Method::GET, Method::HEAD].contains(method) && !changes => {
             (StatusCode::METHOD_NOT_ALLOWED, TEXT, "only GET and HEAD\n".to_owned())
         }
         ("/livez" | "/healthz", Stage::Starting(_)) => probe(Ok("alive".to_owned())),
+        _ if let Some((kind, text)) = console::file(path) => (StatusCode::OK, kind, text.to_owned()),
+        ("/console.json", Stage::Starting(awaited)) => {
+            let answer = serde_json::json!({ "error": format!("starting: waiting for {awaited}"), "awaited": awaited });
+            (StatusCode::SERVICE_UNAVAILABLE, JSON, answer.to_string())
+        }
         (_, Stage::Starting(awaited)) => probe(Err(format!("starting: waiting for {awaited}"))),
         ("/readyz", Stage::Stopping(shared)) if is_accepting(shared) => {
             probe(Err("stopping: clients are served until `shutdown_delay_ms` has passed".to_owned()))
@@ -170,13 +175,10 @@ async fn answer(stage: &Stage, console: &Arc<Console>, caller: Caller<'_>, metho
             }
             "/livez" | "/healthz" => probe(liveness(shared)),
             "/readyz" => probe(readiness(shared)),
-            _ => match console::file(path) {
-                Some((kind, text)) => (StatusCode::OK, kind, text.to_owned()),
-                None => match console.answer(shared, caller, method, path).await {
-                    Some(Ok(data)) => (StatusCode::OK, JSON, data.to_string()),
-                    Some(Err((status, reason))) => (status, JSON, serde_json::json!({ "error": reason }).to_string()),
-                    None => (StatusCode::NOT_FOUND, TEXT, "there are /, /metrics, /livez and /readyz\n".to_owned()),
-                },
+            _ => match console.answer(shared, caller, method, path).await {
+                Some(Ok(data)) => (StatusCode::OK, JSON, data.to_string()),
+                Some(Err((status, reason))) => (status, JSON, serde_json::json!({ "error": reason }).to_string()),
+                None => (StatusCode::NOT_FOUND, TEXT, "there are /, /metrics, /livez and /readyz\n".to_owned()),
             },
         },
     };
@@ -237,7 +239,7 @@ fn readiness(shared: &Shared) -> Result<String, String> {
             Health::Refused => Some("has refused a connection"),
             Health::Silent => Some("is silent"),
         };
-        let states = silent.contains(&shard.address).then_some("does not answer").into_iter().chain(state);
+        let states = shared.topology.silence(&shard.address).map(describe_silence).into_iter().chain(state);
         states.map(|state| format!("\nshard {} at {} {state}", shard.name, shard.address)).collect::<String>()
     };
     let lines: String = map.shards().iter().map(lines).collect();
@@ -255,6 +257,10 @@ fn readiness(shared: &Shared) -> Result<String, String> {
         return Err(format!("the cluster is down{lines}"));
     }
     Ok(format!("ready{lines}"))
+}
+
+fn describe_silence(silence: Silence) -> &'static str {
+    if silence == Silence::Busy { "is busy with a script" } else { "does not answer" }
 }
 
 const TEXT: &str = "text/plain; charset=utf-8";

@@ -11,6 +11,7 @@ use weft_doctor::problems::{self, Problem};
 use weft_doctor::{Finding, Severity};
 use weft_metrics::{Counter, FAILED_ASSERTIONS, Health, Losses, Snapshot};
 use weft_settings::threshold::Threshold;
+use weft_shards::topology::Silence;
 use weft_txn::TORN_AGE;
 
 use super::checks::Checks;
@@ -73,7 +74,12 @@ impl Status {
         let gap_max = Threshold::new(shared.config.transactions.lease / 2).duration() + GAP_MARGIN;
         let present = of_shards(shared);
         let mut sightings = self.sightings.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_present = |old: &Finding| present.iter().any(|new| new.name == old.name && new.servers == old.servers);
+        let is_present = |old: &Finding| {
+            present.iter().any(|new| {
+                // A busy shard is silent until its script has run for `busy-reply-threshold`.
+                (new.name == old.name || new.name == problems::BUSY_SCRIPT.name) && new.servers == old.servers
+            })
+        };
         sightings.retain(|(old, seen)| seen.elapsed() < gap_max && !is_present(old));
         sightings.extend(present.into_iter().map(|finding| (finding, Instant::now())));
         sightings.iter().map(|(finding, _)| finding.clone()).collect()
@@ -86,27 +92,57 @@ impl Status {
 
 /// What the control plane and the workers have noticed about each shard.
 fn of_shards(shared: &Shared) -> Vec<Finding> {
-    let silent = shared.topology.silent();
     let mut findings = Vec::new();
     for shard in shared.topology.current().shards() {
+        if let Some(silence) = shared.topology.silence(&shard.address) {
+            findings.push(of_silence(shared, &shard.name, silence).at(&shard.address));
+            continue;
+        }
         let mut report = |problem: &Problem, state: &str| {
             findings.push(problem.found(format!("shard {} {state}", shard.name)).at(&shard.address));
         };
-        if silent.contains(&shard.address) {
-            report(&problems::UNREACHABLE, "does not answer");
-            continue;
-        }
         match shared.metrics.health(&shard.name) {
             Health::Healthy => {}
-            Health::Unable => report(&problems::UNHEALTHY, "is unable to commit"),
+            Health::Unable => report(&problems::UNHEALTHY, &format!("is unable to commit{}", suspect(shared, &shard.name))),
             Health::Refused => report(&problems::UNHEALTHY, "refuses connections"),
-            Health::Silent => report(&problems::UNHEALTHY, "is silent"),
+            Health::Silent => report(&problems::UNHEALTHY, &format!("is silent{}", suspect(shared, &shard.name))),
         }
         if shared.topology.replication().is_unprotected(&shard.address) {
             report(&problems::UNPROTECTED, "has no replica in sync");
         }
     }
     findings
+}
+
+fn of_silence(shared: &Shared, shard: &str, silence: Silence) -> Finding {
+    match silence {
+        Silence::Refused => problems::UNREACHABLE.found(format!("shard {shard} does not answer")),
+        Silence::Stalled => {
+            let finding = problems::UNREACHABLE.found(format!("shard {shard} does not answer{}", suspect(shared, shard)));
+            Finding { remedy: weft_doctor::STALLED_REMEDY, ..finding }
+        }
+        Silence::Busy => {
+            // A busy shard refuses later calls at once, so they do not stay among the long requests.
+            let which = match scripts_at(shared, shard).flatten().next() {
+                Some(script) => format!("; the oldest call that this weft has there is of {script}"),
+                None => ", which may have come through another weft".to_owned(),
+            };
+            problems::BUSY_SCRIPT.found(format!("shard {shard} is busy with a script{which}"))
+        }
+    }
+}
+
+/// A clause that names the script for which `shard` has owed a reply longest. Until `busy-reply-threshold`, a script looks like a stall.
+fn suspect(shared: &Shared, shard: &str) -> String {
+    let script = scripts_at(shared, shard).next().flatten();
+    script.map(|script| format!("; it may be busy with the script {script}, which SCRIPT KILL would end")).unwrap_or_default()
+}
+
+/// For each long request that may wait for `shard`, the oldest first: its script, if it calls one.
+fn scripts_at(shared: &Shared, shard: &str) -> impl Iterator<Item = Option<String>> {
+    let requests = shared.long_requests.running().into_iter();
+    let there = requests.filter(move |request| request.shards.is_empty() || request.shards.iter().any(|name| name == shard));
+    there.map(|request| request.calls.into_iter().find_map(|call| call.script))
 }
 
 fn of_process(shared: &Shared) -> Vec<Finding> {
