@@ -18,7 +18,7 @@ VERSION = $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 WITH_TOOLS = PATH="$(CURDIR)/tests/.venv/bin:$$PATH"
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all check-platforms test-build test-compose test-console redis-suite applications versions versions-previous model soak bench sweep scale bench-capacity bench-advise bench-forecast bench-queues bench-outbox bench-scripts bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
+.PHONY: help run test test-all check-platforms test-build test-compose test-console redis-suite applications versions versions-previous model soak bench sweep scale bench-capacity bench-advise bench-replay bench-forecast bench-queues bench-outbox bench-scripts bench-idle bench-reshard bench-migrate bench-replicas bench-ways cost fuzz dist image test-dist lua lint clean
 .PHONY: manifests test-chart dist-image checksums draft-release toolchain lint-workflows previous-release compare-release
 
 ##@ First steps
@@ -26,7 +26,7 @@ WITH_TOOLS = PATH="$(CURDIR)/tests/.venv/bin:$$PATH"
 help: ## Print this list
 	@awk -F ': ## ' '/^##@ / { printf "%s%s\n", gap, substr($$0, 5); gap = "\n" } /^[a-z-]*: ## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-# A build without optimisation, TLS and the outbox takes a fraction of the time that a release takes. The same with a release:
+# A build without optimisation, TLS, the outbox and `weft replay` takes a fraction of the time that a release takes. The same with a release:
 #   cargo build --release && target/release/weft dev --shards 3 --listen 127.0.0.1:6380 --demo
 run: ## Start three shards and weft in front of them, show a transfer across shards, serve on PORT=6380 until Ctrl-C
 	@deploy/need.sh cargo cc server
@@ -78,7 +78,7 @@ redis-suite: ## Run the test suites of Redis, Valkey and redis-py through weft; 
 	cargo build
 	@tests/redis_suite/run.py --weft $(TARGET_DIR)/debug/weft --suite $(TARGET_DIR)/redis-suite $(ARGS)
 
-applications: ## Run queues, caches and locks of five languages through two wefts; ARGS='--static --only bull' narrows it
+applications: ## Run queues, caches and locks of five languages through two wefts; ARGS='--static --only bull' narrows it, ARGS=--replay replays them
 	@deploy/need.sh cargo cc redis-server redis-cli
 	@tests/applications/setup.sh $(TARGET_DIR)/applications
 	cargo build
@@ -161,6 +161,11 @@ bench-advise: ## Hold the time and memory of `weft advise` for ten million lines
 	@deploy/need.sh cargo cc python3
 	cargo build --release --bin weft
 	@benches/advise/speed.py --weft $(TARGET_DIR)/release/weft $(ARGS)
+
+bench-replay: ## Hold the rate of `weft replay`, and its memory for one and ten million requests, against their limits; ARGS='--requests 100000' is a short run
+	@deploy/need.sh cargo cc redis-server python3
+	cargo build --release --bin weft
+	@benches/replay/rate.py --weft $(TARGET_DIR)/release/weft $(ARGS)
 
 bench-forecast: ## Follow `weft advise` for nine applications, and hold its forecast against a measurement; ARGS='--only bank' narrows it
 	@deploy/need.sh cargo cc redis-server redis-cli
@@ -273,7 +278,7 @@ lint: ## Check formatting, clippy, the documentation's links, the shell and Lua 
 	luacheck --quiet crates/txn/src/protocol/lua crates/txn/src/chain crates/txn/src/keyspace crates/scripts/src/copy/page.lua crates/proxy/src/execute crates/proxy/src/tracking $(addprefix crates/scripts/src/sandbox/lua/,sandbox.lua notes.lua acl lib scope)
 	@$(MAKE) --silent $(RUFF) $(TARGET_DIR)/mypy/bin/mypy $(TARGET_DIR)/tsc/package-lock.json
 	$(RUFF) check
-	MYPYPATH=tests/support:tests/applications $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/advise benches/migrate benches/outbox benches/queues benches/scripts examples
+	MYPYPATH=tests/support:tests/applications:benches/advise $(TARGET_DIR)/mypy/bin/mypy --strict --allow-untyped-calls --follow-imports silent --cache-dir $(TARGET_DIR)/mypy/cache benches/advise benches/migrate benches/outbox benches/queues benches/replay benches/scripts examples tests/applications/replayed.py
 	@# A module finds packages only in the folders above its own file.
 	cp examples/outbox/bullmq_outbox.mjs $(TARGET_DIR)/tsc
 	cd $(TARGET_DIR)/tsc && npx tsc --noEmit --allowJs --checkJs --strict --skipLibCheck --module nodenext --types node bullmq_outbox.mjs

@@ -9,6 +9,8 @@ mod migrate;
 mod outbox;
 mod passwords;
 mod paths;
+#[cfg(feature = "replay")]
+mod replay;
 mod reshard;
 mod signals;
 mod source;
@@ -55,6 +57,10 @@ enum Command {
     /// Tell from a server's traffic what sharding will cost, and how to make it cheaper. Writes nothing
     #[command(after_help = help::ADVISE)]
     Advise(advise::AdviseArgs),
+    /// Run recorded traffic on one server and on shards behind weft, and compare all replies and keys
+    #[cfg(feature = "replay")]
+    #[command(after_help = help::REPLAY)]
+    Replay(replay::ReplayArgs),
     /// Validate a configuration, and print it with all defaults
     #[command(after_help = help::CHECK)]
     Check(check::CheckArgs),
@@ -132,6 +138,8 @@ impl Command {
             Self::Dev(_) => Vec::new(),
             #[cfg(feature = "outbox")]
             Self::Outbox(command) if matches!(**command, outbox::OutboxCommand::Run(_)) => Vec::new(),
+            #[cfg(feature = "replay")]
+            Self::Replay(_) => Vec::new(),
             Self::Advise(args) if args.from.is_none() => vec![SignalKind::terminate()],
             _ => vec![SignalKind::terminate(), SignalKind::interrupt()],
         }
@@ -145,6 +153,8 @@ impl Cli {
         signals::exit_on(&command.fatal_signals())?;
         match command {
             Command::Advise(args) => args.run(),
+            #[cfg(feature = "replay")]
+            Command::Replay(args) => args.run(),
             Command::Check(args) => args.run(),
             Command::Doctor(args) => args.run(),
             Command::Dev(args) => {
@@ -264,8 +274,12 @@ impl From<DevArgs> for DevOptions {
     }
 }
 
-/// The exit code for `error`: one for a bad configuration, one for anything else.
+/// The exit code for `error`: one for a bad configuration, those of a replay's verdicts, and one for anything else.
 pub fn exit_code(error: &anyhow::Error) -> u8 {
+    #[cfg(feature = "replay")]
+    if let Some(replay::Failed(code, _)) = error.downcast_ref() {
+        return *code;
+    }
     if error.is::<ConfigError>() { EXIT_USAGE } else { 1 }
 }
 

@@ -3,7 +3,7 @@
 //! The integration tests use [`Shards`] too. This is a tool around the proxy, not a part of it: only the command line imports it.
 
 mod demo;
-mod locate;
+pub(crate) mod locate;
 mod process;
 mod shards;
 

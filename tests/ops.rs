@@ -7,4 +7,6 @@ mod doctor;
 mod dumps;
 mod jobs;
 pub(crate) mod migrate;
+#[cfg(feature = "replay")]
+mod replay;
 pub(crate) mod reshard;

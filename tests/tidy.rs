@@ -35,6 +35,8 @@ const FOLDERS: [&str; 4] = ["src", "crates", "tests", "benches"];
 const PURE: &[&str] = &[
     "crates/redis/",
     "crates/advise/",
+    "crates/ops/src/replay/compare.rs",
+    "crates/ops/src/replay/step.rs",
     "crates/outbox/src/cursor.rs",
     "crates/outbox/src/row.rs",
     "crates/settings/src/affinity.rs",
@@ -80,7 +82,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("crates/routing/src/", "digest primary_term slot_map route plan order"),
     ("crates/shards/src/", "transport topology upstream sampler"),
     ("crates/outbox/src/", "cursor row schema database target batch locate admin operator relay"),
-    ("crates/ops/src/", "job listen copier fleet diagnose reshard declare_lost migrate backup"),
+    ("crates/ops/src/", "job listen copier fleet diagnose reshard declare_lost migrate backup replay"),
     (
         "crates/shards/src/topology/",
         "proxy_id rights output_limit layout cluster::discovery replication::report facts inquiry anonymous replication \

@@ -9,7 +9,8 @@ use anyhow::{Context as _, Result};
 use clap::{Args, value_parser};
 use weft_advise::{Log, Report};
 use weft_routing::slot_map::Mode;
-use weft_settings::config::{Options, Sidecar, UPSTREAM_VARIABLE, variables};
+use weft_settings::config::{Options, Sidecar, UPSTREAM_VARIABLE, UpstreamConfig, variables};
+use weft_settings::node_addr::NodeAddr;
 
 use super::{paths, print, warn, warn_all};
 
@@ -54,23 +55,10 @@ impl AdviseArgs {
     }
 
     fn listen(&self) -> Result<Report> {
-        warn_all(&variables::unused_without_file(&Options::default(), self.upstream.is_some()));
-        let sidecar = Sidecar::read(self.upstream.as_slice(), &[], None)?;
-        let [server] = &sidecar.servers[..] else { return Err(sidecar.error("several servers", "name one Redis, or one weft").into()) };
-        let config = sidecar.config(false)?;
-        for warning in config.password_warnings() {
-            warn(&Sidecar::reword(&warning));
-        }
-        let upstream = config.upstream;
-        // A closed output has no reader to warn.
-        let _ = writeln!(
-            std::io::stderr(),
-            "MONITOR costs the server CPU time, and can halve the throughput of a busy one.\n\
-             Listening to {server} for {} s, and writing nothing. Ctrl-C ends it sooner.\n",
-            self.seconds
-        );
+        let (server, upstream) = server_to_hear(self.upstream.as_ref())?;
+        announce(&server, self.seconds);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let listening = weft_ops::listen(server, &upstream, Duration::from_secs(self.seconds));
+        let listening = weft_ops::listen(&server, &upstream, Duration::from_secs(self.seconds), std::io::sink());
         let log = runtime.block_on(listening).with_context(|| format!("cannot listen to {server}"))?;
         self.report(log).with_context(|| server.to_string())
     }
@@ -78,4 +66,26 @@ impl AdviseArgs {
     fn report(&self, log: Log) -> Result<Report> {
         Ok(log.report(if self.cluster { Mode::Cluster } else { Mode::Static }, self.shards)?)
     }
+}
+
+/// The server that `url` or else the environment names, and how to connect to it.
+pub(super) fn server_to_hear(url: Option<&String>) -> Result<(NodeAddr, UpstreamConfig)> {
+    warn_all(&variables::unused_without_file(&Options::default(), url.is_some()));
+    let sidecar = Sidecar::read(url.cloned().as_slice(), &[], None)?;
+    let [server] = &sidecar.servers[..] else { return Err(sidecar.error("several servers", "name one Redis, or one weft").into()) };
+    let config = sidecar.config(false)?;
+    for warning in config.password_warnings() {
+        warn(&Sidecar::reword(&warning));
+    }
+    Ok((server.clone(), config.upstream))
+}
+
+/// Tells what it costs to listen to `server`.
+pub(super) fn announce(server: &NodeAddr, seconds: u64) {
+    // A closed output has no reader to warn.
+    let _ = writeln!(
+        std::io::stderr(),
+        "MONITOR costs the server CPU time, and can halve the throughput of a busy one.\n\
+         Listening to {server} for {seconds} s, and writing nothing. Ctrl-C ends it sooner.\n"
+    );
 }

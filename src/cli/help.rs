@@ -37,6 +37,12 @@ pub(super) const ADVISE: &str = "Examples:
   weft advise --upstream redis://127.0.0.1:6379
   weft advise --from monitor.log --shards 6 --cluster";
 
+#[cfg(feature = "replay")]
+pub(super) const REPLAY: &str = "Examples:
+  weft replay --upstream redis://127.0.0.1:6379
+  weft replay --from monitor.log --rdb dump.rdb --config proxy.yaml
+  weft replay --from monitor.log --against redis://staging:6380";
+
 pub(super) const CHECK: &str = "Examples:
   weft check --config proxy.yaml
   weft check --import nutcracker.yml > proxy.yaml";

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 
 /// The executable to run: `wanted`, or the first of `redis-server` and `valkey-server` in PATH.
-pub(super) fn server(wanted: Option<&Path>) -> anyhow::Result<PathBuf> {
+pub(crate) fn server(wanted: Option<&Path>) -> anyhow::Result<PathBuf> {
     match wanted {
         Some(path) if path.components().count() > 1 => {
             if path.is_file() {

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs applications of Redis, unchanged, through two wefts that have the default settings.
 
-    run.py --weft PROGRAM [--packages FOLDER] [--server PROGRAM] [--static] [--cluster] [--only APPLICATION]... [--jobs NUMBER]
+    run.py --weft PROGRAM [--packages FOLDER] [--server PROGRAM] [--static] [--cluster] [--only APPLICATION]... [--jobs NUMBER] [--replay]
 
 FOLDER is what `setup.sh` filled. A *target* is what an application talks to: `direct`, one plain server; `static`, two wefts before three
 single servers; `cluster`, two wefts before a Redis Cluster of three nodes. The direct run is the control: what fails there too is no fault
@@ -13,6 +13,8 @@ and wefts of its own, and a folder under FOLDER/log with the logs of all. Any fa
 stands the CPU time of the servers, as a multiple of the direct run's.
 
 Then `aged.py` compares the cost of a job in fresh and aged queues. `--only aged` selects all of those, `--only aged-bullmq` one.
+
+With `--replay`, `replayed.py` instead records each direct run, and has `weft replay` repeat it on static shards or, if asked, a cluster.
 
 Debian, PyPI and npm have neither message_bus nor Redisson. They run if RUBYLIB and CLASSPATH lead to them, and count as skipped otherwise.
 """
@@ -28,6 +30,7 @@ from collections import Counter, namedtuple
 from pathlib import Path
 
 import aged
+import replayed
 from targets import TARGETS, cpu_seconds, drive, emptied, output_of, start
 
 HERE = Path(__file__).resolve().parent
@@ -91,7 +94,7 @@ def main():
     os.environ["WEFT"] = options.weft
     outcomes, failures = Counter(), []
     print(" ".join(output_of([options.server, "--version"]).split()[:3]))
-    if options.applications:
+    if options.applications and not options.replay:
         print(line("application", "version", options.targets), flush=True)
     for name, application in options.applications.items():
         version = output_of(application.version)
@@ -99,6 +102,14 @@ def main():
         if not version and application.found_by and application.found_by not in os.environ and not options.only:
             outcomes["skipped"] += len(options.targets)
             print(line(name, "", [f"skipped: not installed; set {application.found_by}"]), flush=True)
+            continue
+        if options.replay:
+            folder = options.packages / "log" / name / "replay"
+            problem, summary = replayed.check(options, application.driver, application.server_options, application.affinity, folder)
+            outcomes["failed" if problem else "passed"] += 1
+            print(line(name, version or "?", [summary]), flush=True)
+            if problem:
+                failures.append(described(problem, folder))
             continue
         cells = []
         cpu = {}
@@ -136,6 +147,7 @@ def arguments():
     for target in TARGETS[1:]:
         parser.add_argument(f"--{target}", dest="targets", action="append_const", const=target)
     parser.add_argument("--only", action="append", default=[], choices=[*applications(Path()), "aged", *aged.QUEUES])
+    parser.add_argument("--replay", action="store_true")
     parser.add_argument("--jobs", type=int, default=10, metavar="NUMBER", help=f"in each of the {aged.ROUNDS} rounds of an aged queue")
     parser.add_argument("--timeout", type=int, default=HUNG_AFTER_S, metavar="SECONDS", help="after which a driver is given up")
     options = parser.parse_args()
@@ -145,6 +157,8 @@ def arguments():
         parser.error(f"the applications are not installed: {HERE}/setup.sh {options.packages}")
     options.applications = {name: it for name, it in applications(options.packages).items() if name in options.only or not options.only}
     options.aged = [name for name in aged.QUEUES if name in options.only or "aged" in options.only or not options.only]
+    if options.replay:
+        options.aged = []
     if options.jobs < 1:
         parser.error("--jobs must be at least 1")
     return options

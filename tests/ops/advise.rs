@@ -21,7 +21,7 @@ use weft_routing::slot_map::Mode;
 use crate::support::{Flavor, Operator, PATIENCE, Server, Shards, Weft, binary, eventually, without_test_variables};
 
 /// The log of `commands`, which semicolons separate. One that begins with `@name` is of that client.
-fn log(commands: &str) -> String {
+pub(super) fn log(commands: &str) -> String {
     let mut text = String::new();
     for (number, command) in commands.split(';').map(str::trim).filter(|command| !command.is_empty()).enumerate() {
         let (client, command) = command.strip_prefix('@').and_then(|rest| rest.split_once(' ')).unwrap_or(("[::1]:5000", command));

@@ -249,7 +249,8 @@ impl Key {
     }
 }
 
-pub(super) fn keys_of(spec: &CommandSpec, request: &Request) -> Keys {
+/// The keys of `request`, as far as they can be found.
+pub fn keys_of(spec: &CommandSpec, request: &Request) -> Keys {
     let mut keys = Keys::new();
     // The keys of MIGRATE follow its password, and a word of that could pass for one.
     if !matches!(spec.handling, Handling::Refused(_) | Handling::Later(_)) {
@@ -260,12 +261,12 @@ pub(super) fn keys_of(spec: &CommandSpec, request: &Request) -> Keys {
 }
 
 /// The name of a command or a function, as text.
-pub(super) fn printable(name: &[u8]) -> String {
+pub fn printable(name: &[u8]) -> String {
     name.iter().flat_map(|byte| byte.to_ascii_lowercase().escape_ascii()).take(NAME_BYTES_MAX).map(char::from).collect()
 }
 
 /// A command's name as the manual spells it. A description stays as it is.
-pub(super) fn spelt(name: &str) -> String {
+pub fn spelt(name: &str) -> String {
     if name.contains(' ') { name.to_owned() } else { name.to_uppercase().replace('|', " ") }
 }
 
@@ -277,7 +278,8 @@ fn script_name(spec: &CommandSpec, request: &Request) -> String {
     }
 }
 
-fn digest(text: &[u8]) -> String {
+/// The name of the script `text` in EVALSHA.
+pub fn digest(text: &[u8]) -> String {
     sha1_smol::Sha1::from(text).digest().to_string()
 }
 

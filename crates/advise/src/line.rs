@@ -6,17 +6,22 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use weft_redis::resp::Request;
 
-pub(super) struct Line<'a> {
+/// One command that a server has run.
+pub struct Line<'a> {
+    /// Its place in the log, from 1.
+    pub number: u64,
     /// By the server's clock.
-    pub(super) time: Duration,
+    pub time: Duration,
     /// Whether the time has microseconds. Some tools show only milliseconds.
     pub(super) has_exact_time: bool,
-    pub(super) db: u32,
+    /// The client's database after the command.
+    pub db: u32,
     /// An address, or [`SCRIPT_CLIENT`]. It is empty if the server shows none.
-    pub(super) client: &'a [u8],
-    pub(super) request: Request,
+    pub client: &'a [u8],
+    /// The command with its arguments.
+    pub request: Request,
     /// Whether the text ended inside the last argument.
-    pub(super) is_cut: bool,
+    pub is_cut: bool,
 }
 
 impl Line<'_> {
@@ -65,7 +70,7 @@ pub(super) fn parse<'a>(text: &'a [u8], words: &mut Vec<u8>) -> Result<Line<'a>,
         rest = after.unwrap_or_default().trim_ascii_start();
     }
     let args: SmallVec<&[u8], 16> = ranges.into_iter().map(|range| &words[range]).collect();
-    Ok(Line { time, has_exact_time: fraction.len() >= MICROS_DIGITS, db, client, request: Request::new(&args), is_cut })
+    Ok(Line { number: 0, time, has_exact_time: fraction.len() >= MICROS_DIGITS, db, client, request: Request::new(&args), is_cut })
 }
 
 /// Appends the argument at the start of `text` to `out`. Returns what follows its closing quote, if it has one.
@@ -106,7 +111,7 @@ fn split(text: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
 }
 
 /// The client of the commands that a script calls.
-pub(super) const SCRIPT_CLIENT: &[u8] = b"lua";
+pub const SCRIPT_CLIENT: &[u8] = b"lua";
 
 /// The time that a fast server takes to escape one byte.
 const ESCAPE_TIME: Duration = Duration::from_nanos(20);

@@ -1,4 +1,4 @@
-//! Cuts the output of MONITOR into lines, as a server sends it or as people save it.
+//! Collects the lines of MONITOR for a report.
 //!
 //! A line that cannot be read is skipped, and the report says how many were. The input is refused only if they are the majority. No message
 //! repeats a line, because it may hold a value.
@@ -9,24 +9,18 @@ use weft_redis::command;
 use weft_routing::slot_map::Mode;
 
 use crate::call::keys_of;
-use crate::line::{self, Line};
+use crate::line::Line;
+use crate::lines::Lines;
 use crate::report::{Report, ReportError};
 use crate::source::Source;
 use crate::traffic::Traffic;
-use crate::unwrap;
 
 /// What has been read of MONITOR's output.
-#[derive(Default)]
 pub struct Log {
     /// Where the lines come from. The reader may add to it until it asks for the report.
     pub source: Source,
     traffic: Traffic,
-    /// The present line, up to [`LINE_BYTES_MAX`].
-    text: Vec<u8>,
-    words: Vec<u8>,
-    /// Whether a carriage return has ended the last line, so that a line feed ends no other.
-    is_after_return: bool,
-    ended_lines: u64,
+    lines: Lines,
     read_lines: u64,
     /// The read lines that end inside a value.
     cut_lines: u64,
@@ -45,23 +39,23 @@ pub struct LogError {
     expected: &'static str,
 }
 
+impl Default for Log {
+    fn default() -> Self {
+        Self::of(Source::default())
+    }
+}
+
 impl Log {
     /// An empty log of `source`.
     pub fn of(source: Source) -> Self {
-        Self { source, ..Self::default() }
+        Self { source, traffic: Traffic::default(), lines: Lines::new(LINE_BYTES_MAX), read_lines: 0, cut_lines: 0, skipped: None }
     }
 
     /// Reads the next `bytes`, which may end anywhere. Fails early if a long input has no line of MONITOR at all.
     pub fn read(&mut self, mut bytes: &[u8]) -> Result<(), LogError> {
-        while let Some(end) = memchr::memchr2(b'\r', b'\n', bytes) {
-            self.append(&bytes[..end]);
-            if !(self.is_after_return && self.text.is_empty() && bytes[end] == b'\n') {
-                self.end_line();
-            }
-            self.is_after_return = bytes[end] == b'\r';
-            bytes = &bytes[end + 1..];
+        while self.lines.fill(&mut bytes) {
+            self.end_line();
         }
-        self.append(bytes);
         match self.skipped {
             Some(skipped) if self.read_lines == 0 && skipped.count > LEADING_SKIPS_MAX => Err(skipped),
             _ => Ok(()),
@@ -75,7 +69,7 @@ impl Log {
 
     /// Drops the incomplete last line, for a listener that stops in the middle of one.
     pub fn drop_partial_line(&mut self) {
-        self.text.clear();
+        self.lines.advance();
     }
 
     /// Ends the log, and analyses it for so many `shards`. Without a number, the report proposes one.
@@ -102,38 +96,17 @@ impl Log {
         Ok(report)
     }
 
-    fn append(&mut self, bytes: &[u8]) {
-        let room = LINE_BYTES_MAX - self.text.len();
-        if memchr::memchr(0, bytes).is_none() {
-            self.text.extend_from_slice(&bytes[..bytes.len().min(room)]);
-        } else {
-            // MONITOR writes only printable ASCII. So dropping the zero bytes decodes UTF-16, in either byte order.
-            self.text.extend(bytes.iter().filter(|byte| **byte != 0).take(room));
-        }
-    }
-
     fn end_line(&mut self) {
-        self.ended_lines += 1;
         if let Err(expected) = self.take_line() {
-            self.skipped.get_or_insert(LogError { count: 0, first: self.ended_lines, expected }).count += 1;
+            self.skipped.get_or_insert(LogError { count: 0, first: self.lines.number(), expected }).count += 1;
         }
-        self.text.clear();
+        self.lines.advance();
     }
 
     fn take_line(&mut self) -> Result<(), &'static str> {
-        let unwrapped;
-        let line = match line::parse(self.text.trim_ascii(), &mut self.words) {
-            // `grep --color` puts its escape sequences inside the quotes, where they would pass for text.
-            Ok(line) if memchr::memchr(b'\x1b', &self.text).is_none() => line,
-            _ => {
-                unwrapped = unwrap::line(&self.text);
-                if unwrap::is_remark(&unwrapped) {
-                    return Ok(());
-                }
-                line::parse(&unwrapped, &mut self.words)?
-            }
-        };
-        if line.is_cut && self.text.len() < LINE_BYTES_MAX && !is_cut_after_keys(&line) {
+        let is_full = self.lines.is_full();
+        let Some(line) = self.lines.parse()? else { return Ok(()) };
+        if line.is_cut && !is_full && !is_cut_after_keys(&line) {
             return Err("a closing quote");
         }
         self.cut_lines += u64::from(line.is_cut);

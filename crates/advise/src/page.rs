@@ -158,7 +158,7 @@ fn title(advice: &Advice) -> String {
 }
 
 /// Writes `text` after `lead`, and goes on below it where a line is full.
-fn wrapped(f: &mut Formatter<'_>, lead: &str, text: &str) -> Result {
+pub fn wrapped(f: &mut Formatter<'_>, lead: &str, text: &str) -> Result {
     let mut line = lead.to_owned();
     for word in text.split(' ') {
         if line.len() + word.len() > COLUMNS && line.len() > lead.len() {
@@ -184,16 +184,25 @@ fn visible(name: &str) -> &str {
     if name.is_empty() { "\"\"" } else { name }
 }
 
-pub(super) fn percent(share: f64) -> String {
+/// A `share` from 0 to 1, in whole percent.
+pub fn percent(share: f64) -> String {
     if share > 0.0 && share < 0.01 { "<1%".to_owned() } else { format!("{:.0}%", share * 100.0) }
 }
 
-fn times(factor: f64) -> String {
+/// A `factor` such as `2.5x`.
+pub fn times(factor: f64) -> String {
     let decimals = usize::from(factor < 10.0) + usize::from(factor < 0.1);
     format!("{factor:.decimals$}x")
 }
 
-fn counted(count: u64, thing: &str) -> String {
+/// A number of `bytes` in a unit that leaves few digits.
+pub fn size(bytes: u64) -> String {
+    let exponent = (bytes.max(1).ilog(1024) as usize).clamp(1, 4);
+    format!("{:.1} {}", bytes as f64 / 1024_f64.powi(exponent as i32), ["KiB", "MiB", "GiB", "TiB"][exponent - 1])
+}
+
+/// So many of `thing`, such as `1,000 keys`.
+pub fn counted(count: u64, thing: &str) -> String {
     let mut digits = count.to_string();
     for at in (1..digits.len().saturating_sub(2)).rev().step_by(3) {
         digits.insert(at, ',');

@@ -76,6 +76,11 @@ impl<'a> Cursor<'a> {
     }
 }
 
+/// The pattern of each of `names`, as a report shows it.
+pub fn shapes_of(names: &[&[u8]]) -> Vec<String> {
+    learn(names).iter().map(|pattern| printable(&pattern.text)).collect()
+}
+
 /// The pattern of each of `names`.
 pub(super) fn learn(names: &[&[u8]]) -> Vec<Pattern> {
     let mut patterns = vec![Pattern::default(); names.len()];

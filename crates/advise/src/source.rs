@@ -13,6 +13,8 @@ pub struct Source {
     pub evicts_any_key: Option<bool>,
     /// A uniform sample of the names of its keys. It is empty if the server was not asked.
     pub keyspace: Vec<Box<[u8]>>,
+    /// Why the listener has stopped before its time, if it has. It is also the first of the notes.
+    pub early_end: Option<&'static str>,
     /// What the reader of the input could not hear or find out. The report begins with these sentences.
     pub notes: Vec<&'static str>,
 }

@@ -14,7 +14,7 @@ use foldhash::HashMap;
 use weft_redis::command::{self, CommandSpec, Handling, LookupError};
 use weft_redis::slot::hash_tag;
 
-use self::anonymous::AnonymousClients;
+pub use self::anonymous::AnonymousClients;
 use self::arguments::Arguments;
 use self::pipeline::{BURST_CALLS_MAX, Pipeline};
 use crate::call::{Call, Key, Kind, keys_of, printable};

@@ -6,11 +6,11 @@
 
 mod baseline;
 mod cut;
-mod file;
+pub(crate) mod file;
 mod log;
 mod pause;
 mod pending;
-mod restore;
+pub(crate) mod restore;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -23,6 +23,7 @@ use weft_shards::topology::{ServerKind, Topology, cluster_map};
 use self::baseline::Baseline;
 use self::cut::Backup;
 use self::file::Folder;
+pub use self::restore::proxy::Serve;
 pub use self::restore::{Order, Selection, restore, verify};
 use crate::copier::{Accepted, Method, Reading, Servers};
 use crate::job::{self, Lasting, Retries, say};

@@ -8,6 +8,8 @@ mod fleet;
 mod job;
 mod listen;
 pub mod migrate;
+#[cfg(feature = "replay")]
+pub mod replay;
 pub mod reshard;
 
 pub use copier::{Accepted, Reading};

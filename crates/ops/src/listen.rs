@@ -1,11 +1,12 @@
-//! The input of `weft advise`: a server's MONITOR, or a saved log. All commands that it sends are read-only.
+//! The input of `weft advise` and `weft replay`: a server's MONITOR, or a saved log. All commands that it sends are read-only.
 //!
 //! A server keeps what its monitor has not read, by default without a limit. So the listener leaves as soon as it falls behind.
 
-mod connection;
-mod saved;
-mod survey;
+pub(crate) mod connection;
+pub(crate) mod saved;
+pub(crate) mod survey;
 
+use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -21,8 +22,8 @@ use self::connection::Connection;
 pub use self::saved::read_log;
 use self::survey::Survey;
 
-/// Listens to `server` for `duration`, or until Ctrl-C.
-pub async fn listen(server: &NodeAddr, upstream: &UpstreamConfig, duration: Duration) -> Result<Log> {
+/// Listens to `server` for `duration`, or until Ctrl-C. `copy` gets all that it hears, which may end inside a line.
+pub async fn listen(server: &NodeAddr, upstream: &UpstreamConfig, duration: Duration, copy: impl Write) -> Result<Log> {
     dns::prefetch(std::slice::from_ref(server)).await;
     let mut interrupts = signal(SignalKind::interrupt())?;
     let patience = upstream.connect_timeout + upstream.reply_timeout;
@@ -32,11 +33,12 @@ pub async fn listen(server: &NodeAddr, upstream: &UpstreamConfig, duration: Dura
     let mut log = Log::of(survey.describe().await);
     let stream = timeout(patience, connection.monitor()).await.ok().context(SILENT)??;
     let early_end = tokio::select! {
-        reason = follow(stream, &mut log) => Some(reason?),
+        reason = follow(stream, &mut log, copy) => Some(reason?),
         () = sleep(duration) => None,
         _ = interrupts.recv() => None,
     };
     log.drop_partial_line();
+    log.source.early_end = early_end;
     if let Some(reason) = early_end {
         log.source.notes.insert(0, reason);
     }
@@ -45,7 +47,7 @@ pub async fn listen(server: &NodeAddr, upstream: &UpstreamConfig, duration: Dura
 }
 
 /// Reads `stream` into `log` for as long as it can, and returns why it has stopped.
-async fn follow(mut stream: impl AsyncBufRead + Unpin, log: &mut Log) -> Result<&'static str> {
+async fn follow(mut stream: impl AsyncBufRead + Unpin, log: &mut Log, mut copy: impl Write) -> Result<&'static str> {
     let start = Instant::now();
     // The two clocks differ by an unknown amount. The line that came quickest shows it best.
     let mut least_delay = f64::INFINITY;
@@ -63,13 +65,14 @@ async fn follow(mut stream: impl AsyncBufRead + Unpin, log: &mut Log) -> Result<
         let time_before = log.time();
         let len = bytes.len();
         log.read(bytes)?;
+        copy.write_all(bytes).context("cannot keep the recording; set TMPDIR")?;
         stream.consume(len);
         if let Some(time) = log.time().filter(|time| Some(*time) != time_before) {
             let delay = start.elapsed().as_secs_f64() - time.as_secs_f64();
             let is_clock_set_back = Some(time + SILENCE) < time_before;
             least_delay = if is_clock_set_back { delay } else { least_delay.min(delay) };
             if delay - least_delay > LAG_MAX.as_secs_f64() {
-                return Ok("weft advise fell behind the server, and left early to spare its memory.");
+                return Ok("weft fell behind the server, and left early to spare its memory.");
             }
         }
         // The runtime looks at its timers and signals only between tasks.

@@ -13,7 +13,7 @@ use crate::line::{Line, SCRIPT_CLIENT};
 
 /// The state that all anonymous clients share.
 #[derive(Default)]
-pub(super) struct AnonymousClients {
+pub struct AnonymousClients {
     /// The latest lines, which belong to a transaction if an EXEC follows.
     held: Vec<Line<'static>>,
     held_bytes: usize,
@@ -25,12 +25,12 @@ pub(super) struct AnonymousClients {
 
 impl AnonymousClients {
     /// Whether `line` is from an anonymous client, or from its script.
-    pub(super) fn owns(&self, line: &Line<'_>) -> bool {
+    pub fn owns(&self, line: &Line<'_>) -> bool {
         line.is_anonymous() || line.client == SCRIPT_CLIENT && !self.held.is_empty()
     }
 
     /// Takes `line`, and returns the lines whose place is now known, as one client would have sent them.
-    pub(super) fn add(&mut self, line: Line<'_>) -> Vec<Line<'static>> {
+    pub fn add(&mut self, line: Line<'_>) -> Vec<Line<'static>> {
         let line = line.with_client(if line.is_anonymous() { b"" } else { SCRIPT_CLIENT });
         let is = |name: &str| line.request.arg(0).eq_ignore_ascii_case(name.as_bytes());
         if is("multi") {
@@ -51,7 +51,7 @@ impl AnonymousClients {
     }
 
     /// Returns the held lines, which no later EXEC can belong to.
-    pub(super) fn release(&mut self) -> Vec<Line<'static>> {
+    pub fn release(&mut self) -> Vec<Line<'static>> {
         self.held_bytes = 0;
         self.multi_time = None;
         std::mem::take(&mut self.held)

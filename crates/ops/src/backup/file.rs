@@ -51,7 +51,7 @@ use crate::job::{Lasting, leave_stdout, unix_ms};
 
 /// One fact of a backup. A number before the others is a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Record {
+pub(crate) enum Record {
     /// The state of a key. It replaces what earlier records say of it.
     Key(u32, Entry),
     /// The words of a command that a server has passed on to its replicas.
@@ -264,7 +264,7 @@ impl Writer<'_> {
 }
 
 /// Reads records.
-pub(super) struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     name: &'a str,
     file: &'a File,
     /// `None` for format 1.

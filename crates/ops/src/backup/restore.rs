@@ -8,13 +8,13 @@
 //! Empty shards are written behind a `seal`, and shards that serve through a `proxy`.
 
 mod conflicts;
-mod input;
+pub(crate) mod input;
 mod log;
 mod needs;
 mod output;
 mod plan;
 mod preview;
-mod proxy;
+pub(crate) mod proxy;
 mod replay;
 mod scratch;
 mod seal;

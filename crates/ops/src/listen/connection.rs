@@ -7,10 +7,10 @@ use weft_settings::config::UpstreamConfig;
 use weft_settings::node_addr::NodeAddr;
 use weft_shards::transport::{ShardStream, dial};
 
-pub(super) struct Connection(BufReader<ShardStream>);
+pub(crate) struct Connection(pub(crate) BufReader<ShardStream>);
 
 impl Connection {
-    pub(super) async fn open(server: &NodeAddr, upstream: &UpstreamConfig) -> Result<Self> {
+    pub(crate) async fn open(server: &NodeAddr, upstream: &UpstreamConfig) -> Result<Self> {
         let stream = dial(server, upstream).await?.secure().await?;
         let mut this = Self(BufReader::with_capacity(READ_BYTES, stream));
         if let Some(login) = upstream.credentials.login() {

@@ -1,30 +1,31 @@
 //! Reads a saved log, which may be compressed. Its first bytes tell the format, so this also works for a pipe.
 
-use std::io::{BufRead as _, BufReader, ErrorKind, Read};
+use std::io::{BufRead as _, BufReader, Cursor, ErrorKind, Read};
 
 use anyhow::{Result, bail};
 use flate2::read::MultiGzDecoder;
 use weft_advise::Log;
 
-/// Reads what `redis-cli monitor` has written, as text or compressed with gzip or zstd.
-pub fn read_log(mut input: impl Read) -> Result<Log> {
+/// The text of `input`, which may be compressed with gzip or zstd.
+pub(crate) fn unpacked<'a>(mut input: impl Read + 'a) -> Result<Box<dyn Read + 'a>> {
     let mut start = Vec::new();
     input.by_ref().take(MAGIC_BYTES_MAX).read_to_end(&mut start)?;
     if let Some((_, format, command)) = OTHER_FORMATS.iter().find(|(magic, ..)| start.starts_with(magic)) {
-        bail!("it is compressed with {format}; use `{command} FILE | weft advise --from -`");
+        bail!("it is compressed with {format}; use `{command} FILE | weft … --from -`");
     }
-    let input = start.as_slice().chain(input);
-    if start.starts_with(GZIP) {
-        read_text(MultiGzDecoder::new(input))
+    let input = Cursor::new(start.clone()).chain(input);
+    Ok(if start.starts_with(GZIP) {
+        Box::new(MultiGzDecoder::new(input))
     } else if start.starts_with(ZSTD) {
-        read_text(zstd::Decoder::new(input)?)
+        Box::new(zstd::Decoder::new(input)?)
     } else {
-        read_text(input)
-    }
+        Box::new(input)
+    })
 }
 
-fn read_text(input: impl Read) -> Result<Log> {
-    let mut input = BufReader::new(input);
+/// Reads what `redis-cli monitor` has written, as text or compressed.
+pub fn read_log(input: impl Read) -> Result<Log> {
+    let mut input = BufReader::new(unpacked(input)?);
     let mut log = Log::default();
     loop {
         let bytes = match input.fill_buf() {

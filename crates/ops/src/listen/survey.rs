@@ -125,7 +125,7 @@ fn parse_rules(text: &str) -> Option<Vec<Rule>> {
 }
 
 /// Learns the commands in the reply to COMMAND. Before 7.0 a row has no key specs, and its command would seem to have no keys.
-fn learn(rows: &Value) {
+pub(crate) fn learn(rows: &Value) {
     let first = rows.items().and_then(<[Value]>::first).and_then(Value::items);
     if first.is_some_and(|columns| columns.len() > KEY_SPECS_COLUMN) {
         command::learn(rows);

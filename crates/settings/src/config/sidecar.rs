@@ -54,6 +54,18 @@ impl Sidecar {
         Ok(this)
     }
 
+    /// The one server that `option` names by `url`. Of the environment it takes only its password, from `password_variable`.
+    pub fn of_option(option: &'static str, url: &str, password_variable: &str) -> Result<Self, ConfigError> {
+        let options = BTreeMap::from([("upstream", option)]);
+        let mut this = Self { servers: Vec::new(), settings: json!({}), options, has_password_in_url: false };
+        if std::env::var_os(password_variable).is_some() {
+            this.settings["upstream"]["password"] = json!(format!("${{{password_variable}}}"));
+        }
+        let reword = |remedy: &str| if remedy.contains("_PASSWORD") { format!("set {password_variable}") } else { remedy.to_owned() };
+        this.add(url).map_err(|(problem, remedy)| this.error(problem, &reword(remedy)))?;
+        Ok(this)
+    }
+
     /// The configuration for a cluster with these seeds, or else for the one server.
     pub fn config(&self, is_cluster: bool) -> Result<Config, ConfigError> {
         let mut settings = self.settings.clone();

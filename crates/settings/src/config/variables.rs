@@ -13,6 +13,9 @@ use crate::encoding;
 /// The variables that tests and benchmarks use to steer weft. They also work beside a file.
 pub const TEST_SWITCHES: &[&str] = &["WEFT_FAILPOINT", "WEFT_ROVING", "WEFT_SMALL_BYTES", "WEFT_THRESHOLD_MIN_MS", "WEFT_WAYS"];
 
+/// The password of the target of `weft replay --against`.
+pub const AGAINST_PASSWORD: &str = "WEFT_AGAINST_PASSWORD";
+
 /// The warnings for a command that takes its settings from variables. `has_upstream` says whether `--upstream` is given.
 pub fn unused_without_file(options: &Options, has_upstream: bool) -> Vec<String> {
     warnings(|name| {
@@ -56,7 +59,8 @@ fn warnings(reason: impl Fn(&str) -> Option<String>) -> Vec<String> {
 pub(super) fn names() -> impl Iterator<Item = String> {
     std::env::vars_os().filter_map(|(name, value)| {
         let name = name.into_string().ok().filter(|name| name.starts_with(PREFIX))?;
-        let is_other = TEST_SWITCHES.contains(&name.as_str()) || is_service_variable(&name, &value.to_string_lossy());
+        let is_other =
+            TEST_SWITCHES.contains(&name.as_str()) || name == AGAINST_PASSWORD || is_service_variable(&name, &value.to_string_lossy());
         (!is_other).then_some(name)
     })
 }

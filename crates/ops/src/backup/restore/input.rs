@@ -15,23 +15,23 @@ use crate::backup::file::{self, Reader, Record};
 use crate::copier::Entry;
 
 /// The files to restore.
-pub(super) struct Input {
+pub(crate) struct Input {
     /// Each with what to call it.
     files: Vec<(String, File)>,
     /// Their bytes together.
-    pub(super) len: u64,
-    pub(super) is_rdb: bool,
+    pub(crate) len: u64,
+    pub(crate) is_rdb: bool,
 }
 
 /// One pass over an [`Input`].
-pub(super) enum Records<'a> {
+pub(crate) enum Records<'a> {
     Backup(Reader<'a>),
     Rdb(Snapshots<'a>),
 }
 
 /// A position in RDB files.
 #[derive(Default)]
-pub(super) struct Snapshots<'a> {
+pub(crate) struct Snapshots<'a> {
     /// The present one first.
     files: &'a [(String, File)],
     snapshot: Snapshot,
@@ -44,7 +44,7 @@ pub(super) struct Snapshots<'a> {
 }
 
 impl Input {
-    pub(super) fn open(paths: &[PathBuf]) -> Result<Self> {
+    pub(crate) fn open(paths: &[PathBuf]) -> Result<Self> {
         let files = paths.iter().map(|path| open(path)).collect::<Result<Vec<_>>>()?;
         let other = files.iter().find(|(_, file)| {
             let mut header = [0; 9];
@@ -57,7 +57,7 @@ impl Input {
         Ok(Self { is_rdb: other.is_none(), files, len })
     }
 
-    pub(super) fn records(&self) -> Result<Records<'_>> {
+    pub(crate) fn records(&self) -> Result<Records<'_>> {
         self.files.iter().map(|(_, file)| file).try_for_each(|mut file| file.rewind())?;
         Ok(match &self.files[..] {
             [(name, file)] if !self.is_rdb => Records::Backup(Reader::new(name, file)?),
@@ -76,7 +76,7 @@ impl<'a> Records<'a> {
     }
 
     /// The next record. It gives [`Record::End`] only if all files are whole.
-    pub(super) fn next(&mut self) -> Result<Record> {
+    pub(crate) fn next(&mut self) -> Result<Record> {
         match self {
             Self::Backup(reader) => reader.next(),
             Self::Rdb(snapshots) => snapshots.next(),
@@ -84,7 +84,7 @@ impl<'a> Records<'a> {
     }
 
     /// How many bytes are read.
-    pub(super) fn position(&self) -> u64 {
+    pub(crate) fn position(&self) -> u64 {
         match self {
             Self::Backup(reader) => reader.position,
             Self::Rdb(snapshots) => snapshots.position,

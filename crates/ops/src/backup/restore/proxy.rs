@@ -20,7 +20,7 @@ use crate::copier::{Entry, is_refusal_of_dump};
 use crate::job::PATIENCE;
 
 /// Runs a proxy with the given settings until it is notified. The program supplies it, so this crate does not depend on the client side.
-pub(super) type Serve = fn(Config, &Notify) -> LocalBoxFuture<'_, Result<()>>;
+pub type Serve = fn(Config, &Notify) -> LocalBoxFuture<'_, Result<()>>;
 
 /// Where the proxy listens.
 pub(super) struct Socket {
@@ -46,13 +46,22 @@ pub(super) async fn through<T>(
     config: &Config,
     work: impl AsyncFnOnce(&mut MultiplexedConnection) -> Result<T>,
 ) -> Result<T> {
-    let Socket { path, address, _folder } = Socket::reserve()?;
     let mut own = Config { upstream: config.upstream.clone(), ..Config::with_topology(config.topology.clone()) };
-    (own.listen.endpoints, own.listen.workers) = (vec![Endpoint::Unix(path)], Some(NonZeroUsize::MIN));
-    own.listen.allows_anonymous = true;
     own.transactions.wait = config.transactions.wait;
     own.transactions.lock_wait_timeout = own.transactions.lock_wait_timeout.max(config.transactions.lock_wait_timeout);
     (own.transactions.allow_eviction, own.transactions.compute_bytes_max) = (true, COMPUTE_BYTES_MAX);
+    beside(serve, own, async |_, proxy| work(proxy).await).await
+}
+
+/// Does `work` while a proxy with the settings `own` serves. `work` gets its address, and a connection to it.
+pub(crate) async fn beside<T>(
+    serve: Serve,
+    mut own: Config,
+    work: impl AsyncFnOnce(&NodeAddr, &mut MultiplexedConnection) -> Result<T>,
+) -> Result<T> {
+    let Socket { path, address, _folder } = Socket::reserve()?;
+    (own.listen.endpoints, own.listen.workers) = (vec![Endpoint::Unix(path)], Some(NonZeroUsize::MIN));
+    own.listen.allows_anonymous = true;
     let (stop, patient) = (Notify::new(), UpstreamConfig { reply_timeout: PATIENCE, ..UpstreamConfig::default() });
     let client = async {
         let mut proxy = None;
@@ -64,7 +73,7 @@ pub(super) async fn through<T>(
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let worked = match proxy {
-            Some((mut proxy, _)) => work(&mut proxy).await,
+            Some((mut proxy, _)) => work(&address, &mut proxy).await,
             None => Err(anyhow!("the shards do not answer")),
         };
         stop.notify_one();

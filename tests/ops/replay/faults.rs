@@ -1,0 +1,93 @@
+//! A replay finds planted faults, and treats a target of the user's with care.
+
+use std::net::SocketAddr;
+use std::process::Command;
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+
+use super::{Recorded, counts, repeated};
+use crate::support::{Client, Fault, FaultProxy, Flavor, PATIENCE, Process, Server, Way, encode, eventually, reserved_port};
+
+fn relayed() -> (Server, FaultProxy, String) {
+    let server = Server::start(Flavor::main(), &[]);
+    let relay = FaultProxy::start(server.address());
+    let option = format!("--against redis://{}", relay.address());
+    (server, relay, option)
+}
+
+/// The subject, command, shape, problem and line of each difference.
+fn found(report: &Value) -> Value {
+    let brief = |it: &Value| json!([it["subject"], it["command"], it["shape"], it["problem"], it["line"]]);
+    report["differences"].as_array().unwrap().iter().map(brief).collect()
+}
+
+#[test]
+fn it_finds_a_changed_reply_and_a_changed_message() {
+    let (server, relay, against) = relayed();
+    relay.mangle(|bytes| match str::from_utf8(bytes) {
+        Ok(text) => text.replace(":4242\r", ":4243\r").replace("\nhello\r", "\nhallo\r").into(),
+        Err(_) => bytes.to_vec(),
+    });
+    let recorded = Recorded::of("SET n:1 4240; INCR n:1; INCR n:1; INCR n:1; @s SUBSCRIBE news; PUBLISH news hello; PUBLISH news bye");
+    let report = recorded.report(&against, 2);
+    assert_eq!(found(&report), json!([["request", "INCR", "n:{id}", "reply", 3], ["message", "", "news", "value", 5]]));
+    assert_eq!([&report["requests"], &report["messages"], &report["keys"]], [&counts(6, 1, 0), &counts(1, 1, 0), &counts(1, 0, 0)]);
+    server.client().must_int("DBSIZE", 0);
+}
+
+#[test]
+fn it_finds_a_dropped_write_a_dropped_expiry_and_a_stray_key() {
+    let (_server, relay, against) = relayed();
+    relay.set(Way::Requests, encode("SET user:7 1"), Fault::Append(b"CLIENT REPLY SKIP\r\nDEL user:7\r\n"));
+    relay.set(Way::Requests, encode("EXPIRE user:3 1000"), Fault::Append(b"CLIENT REPLY SKIP\r\nPERSIST user:3\r\n"));
+    relay.set(Way::Requests, encode("DEL user:4"), Fault::Append(b"CLIENT REPLY SKIP\r\nSET user:4 1\r\n"));
+    let report = Recorded::of(&(repeated(10, "SET user:# 1") + "EXPIRE user:3 1000; DEL user:4")).report(&against, 2);
+    let expected = [("missing", 8), ("expiry", 11), ("extra", 12)].map(|(problem, line)| json!(["key", "", "user:{id}", problem, line]));
+    assert_eq!((found(&report), &report["requests"], &report["keys"]), (json!(expected), &counts(12, 0, 0), &counts(7, 3, 0)));
+}
+
+#[test]
+fn it_finds_what_twemproxy_lacks_and_spares_the_keys_behind_it() {
+    let servers = [(); 2].map(|()| Server::start(Flavor::main(), &[]));
+    let ((port, _held), (stats, _also_held)) = (reserved_port(), reserved_port());
+    let recorded = Recorded::of("SET a 1; MULTI; INCR a; INCR b; EXEC; GET a; GET b");
+    let list = String::from_iter(servers.iter().map(|server| format!("   - {}:1\n", server.address())));
+    recorded.write("nutcracker.yml", format!("p:\n  listen: 127.0.0.1:{port}\n  redis: true\n  servers:\n{list}"));
+    let mut command = Command::new("nutcracker");
+    command.env("PATH", format!("{}:/usr/sbin", std::env::var("PATH").unwrap()));
+    command.args(["-a", "127.0.0.1", "-s", &stats.to_string(), "-c"]).arg(recorded.0.path().join("nutcracker.yml"));
+    let _twemproxy = Process::start("twemproxy", command, recorded.0.path().join("log"));
+    let address = SocketAddr::from(([127, 0, 0, 1], port));
+    eventually(PATIENCE, "twemproxy listens", || Client::try_connect(address).is_ok());
+
+    let report = recorded.report(&format!("--against {address}"), 2);
+    assert_eq!(found(&report)[0], json!(["request", "MULTI", "a", "connection", 2]));
+    assert_eq!(report["requests"], counts(3, 4, 0), "{report:#}");
+    Client::connect(address).must_ok("SET b mine");
+    assert!(recorded.printed(&format!("--against {address}"), 1).contains("has keys"));
+    Client::connect(address).must_bulk("GET b", "mine");
+}
+
+#[test]
+fn it_refuses_a_target_with_a_key_in_any_database() {
+    let (server, _relay, against) = relayed();
+    let mut client = server.client();
+    client.must_ok("SELECT 5");
+    client.must_ok("SET mine 1");
+    assert!(Recorded::of("FLUSHALL").printed(&against, 1).contains("has keys"));
+    client.must_bulk("GET mine", "1");
+}
+
+#[test]
+fn ctrl_c_ends_it_with_a_report_and_leaves_no_key() {
+    let (server, relay, against) = relayed();
+    relay.set(Way::Replies, ":4242\r\n", Fault::Hold);
+    let recorded = Recorded::of("SET a 1; INCRBY b 4242; GET a");
+    let replay = recorded.begin(&format!("--from monitor.log {against}"));
+    relay.must_spring();
+    kill_process(Pid::from_child(&replay), Signal::INT).unwrap();
+    let [page, _] = recorded.end(replay, 130);
+    assert!(page.starts_with("VERDICT: no difference until the replay was stopped\n  1 request: 1 equal"), "{page}");
+    server.client().must_int("DBSIZE", 0);
+}
