@@ -119,9 +119,11 @@ fn chance_orders_cursors_and_stream_ids_leave_later_requests_judged() {
     let fill = repeated(200, "SADD s m#; HSET h f# long-enough-for-a-table-long-enough-for-a-table-long-enough-for-a-table");
     let draws =
         repeated(10, "SPOP s 3; SMEMBERS s; EVAL return_redis.call('XADD',KEYS[1],'*','f','#') 1 x; @lua XADD x * f #; XRANGE x - +");
-    let recorded = Recorded::of(&format!("{fill} {draws} HGETALL h; KEYS *; SSCAN s 0; SCAN 0 COUNT 1; EXPIRE h 1000; PTTL h; TIME"));
+    let recorded = Recorded::of(&format!(
+        "{fill} {draws} EVAL return{{1,redis.call('HGETALL',KEYS[1])}} 1 h; @lua HGETALL h; HGETALL h; KEYS *; SSCAN s 0; SCAN 0 COUNT 1; EXPIRE h 1000; PTTL h; TIME"
+    ));
     let report = recorded.report("", 0);
-    assert_eq!((&report["requests"], &report["keys"]), (&counts(447, 0, 0), &counts(3, 0, 0)), "{report:#}");
+    assert_eq!((&report["requests"], &report["keys"]), (&counts(448, 0, 0), &counts(3, 0, 0)), "{report:#}");
 
     let script = "EVAL return_redis.call('SET',KEYS[1],table.concat(redis.call('TIME'))) 1 t; @lua TIME; @lua SET t 1; GET t";
     let recorded =
@@ -129,6 +131,13 @@ fn chance_orders_cursors_and_stream_ids_leave_later_requests_judged() {
     let report = recorded.report("", 0);
     assert_eq!((&report["requests"], &report["keys"]), (&counts(402, 0, 8), &counts(3, 0, 0)), "{report:#}");
     assert_eq!(reasons(&report), ["clock", "cursor", "not_sent", "random", "server_state"]);
+}
+
+#[test]
+fn a_script_that_draws_the_name_of_its_key_raises_no_alarm() {
+    let script = "EVAL local_n=redis.call('SPOP',KEYS[1])return_n..redis.call('INCR','job:'..n) 1 s; @lua SPOP s; @lua INCR job:1";
+    let report = Recorded::of(&(repeated(600, "SADD s #") + &repeated(5, script))).report("", 0);
+    assert_eq!((&report["differences"], reasons(&report)), (&json!([]), vec!["earlier_script", "random"]));
 }
 
 #[test]

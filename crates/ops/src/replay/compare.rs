@@ -3,6 +3,8 @@
 //! Two things count as equal only if all that is certain about them is. So a TTL may differ by the time between the two runs, but a script's
 //! result that might depend on one is left unjudged.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::Serialize;
 use weft_redis::command::Output;
@@ -38,13 +40,15 @@ pub(super) struct State {
     pub(super) dump: Value,
 }
 
-/// How far the clocks of the two sides can set them apart.
+/// How far two correct servers can be apart.
 #[derive(Clone, Copy)]
 pub(super) struct Allowance {
     /// When the replay began, in milliseconds since 1970. Earlier stream IDs are data.
     pub(super) start_ms: u64,
     /// The longest time that has passed between a request's run on one side and on the other.
     pub(super) lag_ms: u64,
+    /// Whether the reply is a script's that may contain those to HGETALL.
+    pub(super) has_hashes: bool,
 }
 
 impl Allowance {
@@ -81,7 +85,6 @@ impl Allowance {
             // Chance decides which elements these return, but not how many.
             Some(Doubt::Random) if leaves(expected).len() != leaves(found).len() => Outcome::Different(Problem::Reply),
             Some(doubt) => Outcome::Unjudged(doubt),
-            None if call.inner.iter().any(lists_fields) && sorted(expected, 1) == sorted(found, 1) => Outcome::Unjudged(Doubt::Order),
             None => Outcome::Different(Problem::Reply),
         }
     }
@@ -112,6 +115,11 @@ impl Allowance {
     /// Whether two values are the same, apart from new stream IDs, and from integers that are both near one of `ttls`.
     pub(super) fn is_same(self, one: &Value, other: &Value, ttls: &[i64]) -> bool {
         match (one, other) {
+            (Value::Array(items), Value::Array(others))
+                if self.has_hashes && may_be_hash(items) && may_be_hash(others) && sorted(one, 2) == sorted(other, 2) =>
+            {
+                true
+            }
             (Value::Bulk(one), Value::Bulk(other)) => self.is_same_text(one, other),
             (Value::Integer(one), Value::Integer(other)) if one != other => {
                 // A short TTL could pass for any small counter.
@@ -205,8 +213,10 @@ fn sorted(value: &Value, width: usize) -> (std::mem::Discriminant<Value>, Vec<Ve
     (std::mem::discriminant(value), groups)
 }
 
-fn lists_fields(call: &Call) -> bool {
-    matches!(call.name(), "hgetall" | "hkeys" | "hvals")
+/// Whether `items` may be a reply to HGETALL: strings in pairs, with each field once.
+fn may_be_hash(items: &[Value]) -> bool {
+    let fields = BTreeSet::from_iter(items.iter().step_by(2).filter_map(Value::text));
+    items.len() == 2 * fields.len() && items.iter().all(|item| matches!(item, Value::Bulk(_)))
 }
 
 /// The value of the field `name` in a map.

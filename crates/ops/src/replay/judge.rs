@@ -10,7 +10,7 @@ use weft_redis::command::Categories;
 use weft_redis::resp::{Request, Value};
 
 use super::clients::Clients;
-use super::compare::{Outcome, Problem, leaves};
+use super::compare::{Allowance, Outcome, Problem, leaves};
 use super::scripts::Scripts;
 use super::sides::{DUMPS_MAX, REFERENCE, Sides, TARGET};
 use super::step::{Call, Doubt, Key, Step};
@@ -41,10 +41,14 @@ impl Judge<'_> {
 
         let mut outcomes = Vec::with_capacity(replies.len());
         for (call, [expected, found]) in step.calls.iter().zip(&replies) {
-            if !step.is_transaction() && doubt.is_none() && let Some(outcome) = self.follow_spop(call, expected, found).await? {
+            if !step.is_transaction()
+                && doubt.is_none()
+                && let Some(outcome) = self.follow_spop(call, expected, found).await?
+            {
                 outcomes.push(outcome);
                 continue;
             }
+            let allowance = Allowance { has_hashes: self.scripts.reads_hashes(call), ..allowance };
             let outcome = allowance.replies(call, expected, found, &ttls);
             outcomes.push(self.excused(call, outcome, doubt).await?);
             doubt = doubt.or(call.varying_write()).or(self.scripts.chance(call));
@@ -59,6 +63,12 @@ impl Judge<'_> {
             self.clients.message_doubt = self.clients.message_doubt.or(doubt).or(of_scripts);
         }
         self.align(step, &mut outcomes, doubt).await?;
+        for (call, outcome) in step.calls.iter().zip(&outcomes) {
+            // The two runs of the script may have found other names than the recorded one.
+            if matches!(outcome, Outcome::Unjudged(Doubt::Expiry | Doubt::Clock | Doubt::Random | Doubt::Order | Doubt::EarlierScript)) {
+                self.sides.parted_stems.extend(self.scripts.undeclared(call).cloned());
+            }
+        }
         for ((call, outcome), replies) in step.calls.iter().zip(outcomes).zip(&replies) {
             if step.is_recorded || matches!(outcome, Outcome::Different(_)) {
                 self.tally.request(step, call, outcome, replies);
@@ -104,7 +114,7 @@ impl Judge<'_> {
         let is_different = outcomes.iter().any(|outcome| matches!(outcome, Outcome::Different(_)));
         for (call, outcome) in step.calls.iter().zip(&*outcomes) {
             if let Outcome::Unjudged(reason) = outcome
-                && (call.is_write() || call.script.is_some() || *reason == Doubt::Trimming)
+                && (call.is_write() || call.script.is_some() || matches!(reason, Doubt::Trimming | Doubt::EarlierScript))
             {
                 doubt = doubt.or(Some(*reason));
             }

@@ -68,6 +68,7 @@ impl Report {
     pub(super) fn new(findings: Findings, target: String, is_complete: bool) -> Self {
         let Findings { mut tally, mut differences, seconds, measured, mut notes } = findings;
         differences.extend(tally.take_differences());
+        differences.sort_by_key(|difference| difference.line.unwrap_or(u64::MAX));
         let is_much = |part: u64, counts: Counts| part as f64 > UNJUDGED_SHARE_MAX * counts.total() as f64;
         let unreadable = tally.unjudged.get(&(Subject::Key, Doubt::Unreadable)).map_or(0, |keys| keys.count);
         let verdict = if !differences.is_empty() {
@@ -232,6 +233,7 @@ fn explanation(doubt: Doubt) -> &'static str {
         Doubt::UnknownCommand => "the temporary server cannot run the command; name another one with --server",
         Doubt::Incomplete => "the log lacks the other end of the transaction",
         Doubt::Unreadable => "DUMP failed, or its two results cannot be compared, as for the values of modules",
+        Doubt::EarlierScript => "a clock or chance has sent an earlier script another way, and it writes such keys without declaring them",
         Doubt::EarlierDifference => "the result follows from another difference",
     }
 }

@@ -37,6 +37,9 @@ struct Script {
     /// What can make its result vary, by all its calls in the log.
     doubt: Option<Doubt>,
     draws_numbers: bool,
+    reads_hashes: bool,
+    /// How the names begin that it writes without declaring them.
+    undeclared: BTreeSet<Bytes>,
 }
 
 /// What a call needs before it can be sent.
@@ -63,6 +66,12 @@ impl Scripts {
         let Some(name) = &call.script else { return };
         let Some(script) = self.entry(name) else { return };
         script.doubt = script.doubt.or_else(|| call.inner.iter().find_map(Call::varying_result));
+        script.reads_hashes |= call.inner.iter().any(|command| command.name() == "hgetall");
+        for (key, _) in call.inner.iter().filter(|command| command.is_write()).flat_map(|command| &command.keys) {
+            if script.undeclared.len() < STEMS_MAX && !call.keys.iter().any(|(declared, _)| declared == key) {
+                script.undeclared.insert(Bytes::copy_from_slice(stem(&key.1)));
+            }
+        }
         if call.name().starts_with("evalsha") {
             self.called.insert(name.clone());
         }
@@ -138,6 +147,17 @@ impl Scripts {
         script.draws_numbers.then_some(Doubt::Random)
     }
 
+    /// Whether `call` is a script that has called HGETALL somewhere in the log.
+    pub(super) fn reads_hashes(&self, call: &Call) -> bool {
+        call.script.as_ref().and_then(|name| self.known.get(name)).is_some_and(|script| script.reads_hashes)
+    }
+
+    /// How the names begin that `call` may write without declaring them, if it is a script.
+    pub(super) fn undeclared(&self, call: &Call) -> impl Iterator<Item = &Bytes> {
+        let script = call.script.as_ref().and_then(|name| self.known.get(name));
+        script.into_iter().flat_map(|script| &script.undeclared)
+    }
+
     /// Notes the functions of `libraries`, which the reference has now.
     pub(super) fn set_functions(&mut self, libraries: &[Library]) {
         self.functions.clear();
@@ -194,10 +214,18 @@ fn loaded_text(call: &Call) -> Option<&[u8]> {
     }
 }
 
+/// The part of a key's `name` that is likely the same for its relatives: that before its first digit and its last word.
+fn stem(name: &[u8]) -> &[u8] {
+    let name = &name[..name.len().min(NAME_BYTES_MAX)];
+    let before_word = name.iter().rposition(|byte| *byte == b':').map_or(name.len(), |colon| colon + 1);
+    &name[..name.iter().position(u8::is_ascii_digit).unwrap_or(name.len()).min(before_word)]
+}
+
 fn draws_numbers(text: &[u8]) -> bool {
     memmem::find(text, b"math.random").is_some()
 }
 
 const SCRIPTS_MAX: usize = 20_000;
 const TEXT_BYTES_MAX: usize = 32 << 20;
+const STEMS_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 256;

@@ -1,6 +1,6 @@
 //! The replay's own connections to the reference and to the target. They load, compare, copy and delete keys.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,8 @@ pub(super) struct Sides {
     pub(super) allowance: Allowance,
     /// The keys that may differ from now on without a fault.
     marks: HashMap<Key, Mark>,
+    /// How the names begin that a script may have written on one side only, unseen.
+    pub(super) parted_stems: BTreeSet<Bytes>,
 }
 
 #[derive(Clone, Copy)]
@@ -55,8 +57,8 @@ pub(super) struct Listing {
 
 impl Sides {
     pub(super) fn new(endpoints: [Rc<Endpoint>; 2]) -> Self {
-        let allowance = Allowance { start_ms: unix_ms(), lag_ms: 0 };
-        Self { links: endpoints.each_ref().map(Link::new), endpoints, allowance, marks: HashMap::new() }
+        let allowance = Allowance { start_ms: unix_ms(), lag_ms: 0, has_hashes: false };
+        Self { links: endpoints.each_ref().map(Link::new), endpoints, allowance, marks: HashMap::new(), parted_stems: BTreeSet::new() }
     }
 
     /// Allows for a target whose clock is not that of this machine.
@@ -65,8 +67,8 @@ impl Sides {
         let numbers = time.items().unwrap_or_default().iter().filter_map(|part| str::from_utf8(part.text()?).ok()?.parse().ok());
         if let [seconds, micros] = Vec::<u64>::from_iter(numbers)[..] {
             let its_ms = seconds.saturating_mul(1000).saturating_add(micros / 1000);
-            self.allowance =
-                Allowance { start_ms: self.allowance.start_ms.min(its_ms), lag_ms: its_ms.abs_diff(unix_ms()).min(SKEW_MS_MAX) };
+            self.allowance.start_ms = self.allowance.start_ms.min(its_ms);
+            self.allowance.lag_ms = its_ms.abs_diff(unix_ms()).min(SKEW_MS_MAX);
         }
         Ok(())
     }
@@ -86,6 +88,9 @@ impl Sides {
 
     /// Why `key` may differ without a fault. Trimming counts only for what `reads_streams`.
     pub(super) async fn lasting_doubt(&mut self, key: &Key, reads_streams: bool) -> Result<Option<Doubt>> {
+        if self.parted_stems.iter().any(|stem| key.1.starts_with(stem)) {
+            return Ok(Some(Doubt::EarlierScript));
+        }
         Ok(match self.marks.get(key).copied() {
             Some(Mark::ExpiringFields) => Some(Doubt::Expiry),
             Some(Mark::Stale) => Some(Doubt::EarlierDifference),

@@ -56,6 +56,7 @@ pub(super) enum Doubt {
     UnknownCommand,
     Incomplete,
     Unreadable,
+    EarlierScript,
     EarlierDifference,
 }
 
@@ -195,7 +196,7 @@ impl Call {
     /// What can make the result of a script vary if it calls this command.
     pub(super) fn varying_result(&self) -> Option<Doubt> {
         match self.name() {
-            "smembers" | "sinter" | "sunion" | "sdiff" | "keys" => Some(Doubt::Order),
+            "smembers" | "sinter" | "sunion" | "sdiff" | "keys" | "hkeys" | "hvals" => Some(Doubt::Order),
             "time" => Some(Doubt::Clock),
             _ if self.reads_expiry() => Some(Doubt::Clock),
             _ => self.varying_reply(),
