@@ -26,9 +26,12 @@ pub(super) struct AdviseArgs {
     /// Instead of listening, read what `redis-cli monitor` has saved. `-` is the standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["upstream", "seconds"], value_parser = paths::local())]
     pub(super) from: Option<PathBuf>,
-    /// The number of shards to plan for [default: as the load needs, and at least 3]
+    /// The number of shards to plan for [default: as load and memory need, and at least 3]
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u16).range(1..=1024))]
     shards: Option<u16>,
+    /// The memory of each shard to plan for, such as 4gb [default: the server's `maxmemory`]
+    #[arg(long, value_name = "SIZE", conflicts_with = "from", value_parser = bytes)]
+    maxmemory: Option<u64>,
     /// Plan for a Redis Cluster instead of static shards
     #[arg(long)]
     cluster: bool,
@@ -58,14 +61,21 @@ impl AdviseArgs {
         let (server, upstream) = server_to_hear(self.upstream.as_ref())?;
         announce(&server, self.seconds);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let listening = weft_ops::listen(&server, &upstream, Duration::from_secs(self.seconds), std::io::sink());
+        let listening = weft_ops::listen(&server, &upstream, Duration::from_secs(self.seconds));
         let log = runtime.block_on(listening).with_context(|| format!("cannot listen to {server}"))?;
         self.report(log).with_context(|| server.to_string())
     }
 
-    fn report(&self, log: Log) -> Result<Report> {
+    fn report(&self, mut log: Log) -> Result<Report> {
+        log.source.stored.shard_maxmemory = self.maxmemory;
         Ok(log.report(if self.cluster { Mode::Cluster } else { Mode::Static }, self.shards)?)
     }
+}
+
+fn bytes(text: &str) -> Result<u64, &'static str> {
+    let text = text.to_ascii_lowercase();
+    let in_unit = |(unit, shift): (&str, u32)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(1 << shift);
+    [("gb", 30), ("mb", 20), ("", 0)].into_iter().find_map(in_unit).filter(|bytes| *bytes >= 1 << 20).ok_or("write it as 512mb or 4gb")
 }
 
 /// The server that `url` or else the environment names, and how to connect to it.

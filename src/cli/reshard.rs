@@ -34,6 +34,9 @@ pub(super) struct ReshardArgs {
     /// Convert twemproxy's key distribution to slots; any other change does that too
     #[arg(long, groups = ["change", "order"])]
     to_slots: bool,
+    /// Print what the change would move, and the room that each shard would have left; write nothing
+    #[arg(long, conflicts_with = "control")]
+    dry_run: bool,
     /// Print the layout and the progress
     #[arg(long, groups = ["control", "order"])]
     status: bool,
@@ -70,18 +73,16 @@ impl ReshardArgs {
             let sentinels = self.add.iter_mut().filter_map(|shard| shard.sentinel.as_mut());
             sentinels.for_each(|sentinel| *sentinel = file.other_sentinels(sentinel.master.clone(), sentinel.sentinels.clone()));
         }
+        let change =
+            Change { add: self.add, remove: self.remove, weights: self.weights, affinity: Edit::new(self.affinity, self.remove_affinity) };
         let order = match () {
             () if self.status => Order::Status,
             () if self.pause => Order::Pause,
             () if self.resume => Order::Resume,
             () if self.cancel => Order::Cancel,
             () if self.forget => Order::Forget,
-            () => Order::Begin(Change {
-                add: self.add,
-                remove: self.remove,
-                weights: self.weights,
-                affinity: Edit::new(self.affinity, self.remove_affinity),
-            }),
+            () if self.dry_run => Order::Preview(change),
+            () => Order::Begin(change),
         };
         let accepted = Accepted::of(&self.accept);
         weft_ops::reshard::run(config, order, Pace { rate: self.rate, hold_ms: self.hold_ms, deletes_strays: self.delete_strays, accepted })

@@ -1,6 +1,7 @@
 //! `weft advise`: what it finds in logs, and how it listens.
 
 mod eviction;
+mod memory;
 mod next_steps;
 mod prices;
 mod rules;

@@ -4,7 +4,7 @@
 //! 2. `workload` numbers the keys of the sample, and `pattern` finds their IDs.
 //! 3. `forecast` places the keys by the proxy's own routing, and prices each call by the instruction counts in `cost`.
 //! 4. `grouping` proposes groups of keys, and `rules` writes their rules. `cure` keeps those that save time and cause no `crowding`.
-//! 5. [`Report`] is the result, with its `caveats`, `verdict` and `next_steps`. `page` prints it.
+//! 5. [`Report`] is the result, with its `memory`, `caveats`, `verdict` and `next_steps`. `page` prints it.
 //!
 //! Only names of commands and keys get past the first step, so no later one can show a value or a password. The same input always gives
 //! the same report. `weft replay` reads its lines and words its report with the same parts.
@@ -21,6 +21,7 @@ mod grouping;
 mod line;
 mod lines;
 mod log;
+mod memory;
 mod next_steps;
 mod page;
 mod pattern;
@@ -42,5 +43,5 @@ pub use page::{counted, percent, size, times, wrapped};
 pub use pattern::shapes_of;
 pub use report::{Report, ReportError};
 pub use script::{ScriptAdvice, ScriptCalls};
-pub use source::{Source, SourceKind};
+pub use source::{Source, SourceKind, Stored};
 pub use traffic::AnonymousClients;

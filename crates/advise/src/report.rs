@@ -16,6 +16,7 @@ use crate::eviction::Refusals;
 use crate::forecast::{Forecast, Placement, Plan, Target, Total, distinct};
 use crate::grouping::Bond;
 use crate::log::LogError;
+use crate::memory::Memory;
 use crate::next_steps::{self, NextStep};
 use crate::page::percent;
 use crate::pattern::{TOKEN_BYTES, printable};
@@ -33,6 +34,9 @@ pub struct Report {
     pub(super) shards_proposed: bool,
     pub(super) cluster: bool,
     pub(super) verdict: Verdict,
+    /// Only a live server tells.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) memory: Option<Memory>,
     pub(super) shapes: Vec<Shape>,
     pub(super) differences: Vec<Difference>,
     pub(super) cures: Vec<Advice>,
@@ -131,7 +135,8 @@ impl Report {
             let for_load = cores(cure.forecast.total.sharded.sidecars).unwrap_or(0.0) / SHARD_LOAD;
             let for_relief = multiple(cure.forecast.total).tier / SHARD_LOAD;
             let useful = busiest(&workload, &cure.forecast).map_or(0.0, |busiest| busiest.share.recip());
-            let needed = (for_load.max(for_relief).ceil().min(useful) as u16).min(PROPOSED_SHARDS_MAX);
+            let for_cpu = (for_load.max(for_relief).ceil().min(useful) as u16).clamp(shards.min(PROPOSED_SHARDS_MAX), PROPOSED_SHARDS_MAX);
+            let needed = Memory::shards_needed(&source.stored, mode, for_cpu, PROPOSED_SHARDS_MAX, &cure.plan.rules);
             if wanted_shards.is_some() || needed <= shards {
                 break;
             }
@@ -143,7 +148,9 @@ impl Report {
         let uncured = Forecast::new(&workload, &target, &in_force, Placement::Real);
         let cured = Forecast::new(&workload, &target, &cure.plan, Placement::Real);
         let cures = Vec::from_iter(cure.taken.iter().map(Advice::of));
-        let findings = Findings { workload: &workload, differences: &traffic.differences, cure: &cure, source, mode };
+        let memory = Memory::new(&source.stored, mode, shards, &cure.plan.rules);
+        let findings =
+            Findings { workload: &workload, differences: &traffic.differences, cure: &cure, source, memory: memory.as_ref(), mode };
         let (choice, mut reason) = findings.choose();
         let refused = findings.refused_for_eviction().map(Refusals::into_difference);
         reason.extend(remark_on_chance(&cure, &uncured, &cured));
@@ -169,6 +176,7 @@ impl Report {
             shards_proposed: wanted_shards.is_none(),
             cluster: mode == Mode::Cluster,
             verdict,
+            memory,
             shapes: shapes(&workload, &uncured),
             differences: refused.into_iter().chain(traffic.differences.list(mode)).chain(pipelines(&workload)).collect(),
             config: config(&cures, &cure.plan),

@@ -13,10 +13,29 @@ pub struct Source {
     pub evicts_any_key: Option<bool>,
     /// A uniform sample of the names of its keys. It is empty if the server was not asked.
     pub keyspace: Vec<Box<[u8]>>,
+    /// Its data.
+    pub stored: Stored,
     /// Why the listener has stopped before its time, if it has. It is also the first of the notes.
     pub early_end: Option<&'static str>,
     /// What the reader of the input could not hear or find out. The report begins with these sentences.
     pub notes: Vec<&'static str>,
+}
+
+/// What a server stores. Sizes are in bytes.
+#[derive(Debug, Default)]
+pub struct Stored {
+    /// What counts towards its `maxmemory`.
+    pub used: u64,
+    /// The part of that which its keys take.
+    pub data: u64,
+    /// `None` if it has no limit, or only a part of the data.
+    pub maxmemory: Option<u64>,
+    /// That of each planned shard, if it is another.
+    pub shard_maxmemory: Option<u64>,
+    /// How many keys it has.
+    pub keys: u64,
+    /// A uniform sample of them, each with its size. It is empty if the server was not asked.
+    pub sizes: Vec<(Box<[u8]>, u64)>,
 }
 
 /// The role of a server, which decides how much of the traffic it sees.

@@ -1,4 +1,5 @@
-//! Chooses between weft, one server and a plain cluster. A choice must first be able to run the requests, and then share their load.
+//! Chooses between weft, one server and a plain cluster. A choice must first be able to run the requests, and then share their load,
+//! unless the server is short of memory.
 
 use serde::Serialize;
 use weft_routing::slot_map::Mode;
@@ -7,6 +8,7 @@ use crate::call::Kind;
 use crate::cure::{Cure, Remedy};
 use crate::differences::Differences;
 use crate::eviction::Refusals;
+use crate::memory::Memory;
 use crate::page::percent;
 use crate::source::Source;
 use crate::workload::Workload;
@@ -25,18 +27,26 @@ pub(super) struct Findings<'a> {
     pub(super) differences: &'a Differences,
     pub(super) cure: &'a Cure<'a>,
     pub(super) source: &'a Source,
+    pub(super) memory: Option<&'a Memory>,
     pub(super) mode: Mode,
 }
 
 impl Findings<'_> {
     /// What suits the workload after its cure, and why.
     pub(super) fn choose(&self) -> (Choice, String) {
-        if let Some(reason) = self.against_any_shards() {
-            return (Choice::OneServer, reason);
+        let mut sentences = self.memory.map(Memory::remarks).unwrap_or_default();
+        let needs_room = self.memory.is_some_and(Memory::calls_for_shards);
+        let (against_any, against_speed) = (self.against_any_shards(), self.against_speed_of_weft());
+        sentences.extend(against_any.clone());
+        if against_any.is_some() && !needs_room {
+            return (Choice::OneServer, sentences.join(" "));
         }
+        let against_weft = self.against_weft().or(against_speed.clone().filter(|_| !needs_room));
         let has_rules = self.mode == Mode::Static && !self.cure.plan.rules.is_empty();
-        let (choice, reason) = match (self.against_weft(), self.against_cluster()) {
+        let (choice, reason) = match (against_weft, self.against_cluster()) {
             (Some(weft), Some(cluster)) => (Choice::OneServer, format!("{weft} {cluster}")),
+            (None, Some(cluster)) if against_any.is_some() => (Choice::Weft, cluster),
+            (None, Some(cluster)) if let Some(slow) = &against_speed => (Choice::Weft, format!("{slow} {cluster}")),
             (None, Some(cluster)) => (Choice::Weft, format!("The shards share the load. {cluster}")),
             (Some(weft), None) if has_rules => {
                 (Choice::ClusterWithTags, format!("{weft} If you can rename keys, --cluster shows the tags."))
@@ -52,7 +62,7 @@ impl Findings<'_> {
                 (Choice::ClusterWithTags, reason.to_owned())
             }
         };
-        let mut sentences = vec![reason];
+        sentences.push(reason);
         sentences.extend(self.conditions(choice));
         (choice, sentences.join(" "))
     }
@@ -92,9 +102,10 @@ impl Findings<'_> {
             }
         }
         // A cache is mostly read, so even the refusal of every save would be a small part of all requests.
-        if let Some(refused) = self.refused_for_eviction().filter(|refused| refused.write_share >= REFUSED_SHARE_MAX) {
-            return Some(about_eviction(&refused));
-        }
+        self.refused_for_eviction().filter(|refused| refused.write_share >= REFUSED_SHARE_MAX).map(|refused| about_eviction(&refused))
+    }
+
+    fn against_speed_of_weft(&self) -> Option<String> {
         if self.cure.forecast.busiest_shard_multiple().tier > NO_RELIEF {
             let reason = "Behind weft the busiest shard would have about as much to do as one server, or more: these shards would add \
                           memory, but no speed.";
@@ -127,7 +138,8 @@ impl Findings<'_> {
     fn conditions(&self, choice: Choice) -> Vec<String> {
         let mut conditions = Vec::new();
         if choice == Choice::Weft {
-            if self.cure.forecast.busiest_shard_multiple().sidecars > NO_RELIEF {
+            let busiest = self.cure.forecast.busiest_shard_multiple();
+            if busiest.sidecars > NO_RELIEF && busiest.tier <= NO_RELIEF {
                 conditions.push("Run weft as a shared tier: through sidecars, these shards would bring no relief.".to_owned());
             }
             if let Some(refused) = self.differences.refused() {

@@ -22,8 +22,20 @@ use self::connection::Connection;
 pub use self::saved::read_log;
 use self::survey::Survey;
 
-/// Listens to `server` for `duration`, or until Ctrl-C. `copy` gets all that it hears, which may end inside a line.
-pub async fn listen(server: &NodeAddr, upstream: &UpstreamConfig, duration: Duration, copy: impl Write) -> Result<Log> {
+/// Listens to `server` for `duration`, or until Ctrl-C, and then samples its keys.
+pub async fn listen(server: &NodeAddr, upstream: &UpstreamConfig, duration: Duration) -> Result<Log> {
+    let (mut log, survey) = hear(server, upstream, duration, std::io::sink()).await?;
+    survey.sample_keys(&mut log.source).await;
+    Ok(log)
+}
+
+/// The first part of [`listen`]. `copy` gets all that it hears, which may end inside a line.
+pub(crate) async fn hear<'a>(
+    server: &'a NodeAddr,
+    upstream: &'a UpstreamConfig,
+    duration: Duration,
+    copy: impl Write,
+) -> Result<(Log, Survey<'a>)> {
     dns::prefetch(std::slice::from_ref(server)).await;
     let mut interrupts = signal(SignalKind::interrupt())?;
     let patience = upstream.connect_timeout + upstream.reply_timeout;
@@ -42,8 +54,7 @@ pub async fn listen(server: &NodeAddr, upstream: &UpstreamConfig, duration: Dura
     if let Some(reason) = early_end {
         log.source.notes.insert(0, reason);
     }
-    survey.sample_keys(&mut log.source).await;
-    Ok(log)
+    Ok((log, survey))
 }
 
 /// Reads `stream` into `log` for as long as it can, and returns why it has stopped.

@@ -6,6 +6,7 @@
 
 mod check;
 mod copy;
+mod flows;
 mod inventory;
 mod preflight;
 mod presence;
@@ -33,6 +34,8 @@ use crate::job::{self, Lasting, Retries, Share, counted, new_attempt, say};
 pub enum Order {
     /// Begin a change, and carry it out.
     Begin(Change),
+    /// Check a change, and print what it would move.
+    Preview(Change),
     /// Carry out the change that is under way.
     Resume,
     /// End it with the slots where they are.
@@ -76,6 +79,11 @@ pub fn run(config: &'static Config, order: Order, pace: Pace) -> Result<()> {
         let (layout, mover) = (fleet.layout(), new_attempt());
         let under_way = |layout: &Layout| layout.reshard.as_ref().map(drop).context("no reshard is under way");
         match order {
+            Order::Preview(change) => {
+                let planned = plan(&fleet, &layout, &change, true).await?;
+                preflight::preview(&fleet, &planned, pace.rate).await?;
+                return preflight::check(&fleet, &planned, pace.accepted).await.context("this reshard would not begin");
+            }
             Order::Begin(change) if !repeats_rules(&change, &layout) => begin(&fleet, &change, mover, pace).await?,
             Order::Begin(_) | Order::Resume => {
                 _ = fleet.amend(|layout| under_way(layout).map(|()| pace.of(layout.for_mover(mover)))).await?
@@ -143,11 +151,21 @@ fn repeats_rules(change: &Change, layout: &Layout) -> bool {
 
 async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result<()> {
     let layout = fleet.layout();
+    let planned = plan(fleet, &layout, change, false).await?;
+    preflight::check(fleet, &planned, pace.accepted).await.context("the reshard has not begun")?;
+    fleet.decide(&layout, &Pace { hold_ms: pace.hold_ms.or(Some(HOLD_MS)), ..pace }.of(planned.for_mover(mover))).await?;
+    // A proxy with clients reads the layout once a second, and only one that has connections can be waited for.
+    presence::during(fleet, &Share::whole(), sleep(Duration::from_millis(1200))).await;
+    Ok(())
+}
+
+/// The layout with which `change` begins, if it is possible.
+async fn plan(fleet: &Fleet, layout: &Layout, change: &Change, is_dry_run: bool) -> Result<Layout> {
     ensure!(!layout.is_shared(), "several pools share these servers, and a reshard cannot tell their keys apart");
     ensure!(layout.reshard.is_none(), "another reshard is under way; see --status, then use --resume or --cancel");
     layout.ensure_static().map_err(|why| Lasting(why.into()))?;
     proxies::all(fleet).await?;
-    let with_rules = fleet.register.with_accepted_rules(&layout, false).await?;
+    let with_rules = fleet.register.with_accepted_rules(layout, false).await?;
     fleet.register.ensure_moves_keys(&change.affinity).map_err(Lasting)?;
     let planned = with_rules.planned(change).map_err(Lasting)?;
     fleet.register.ensure_originals().await?;
@@ -156,17 +174,13 @@ async fn begin(fleet: &Fleet, change: &Change, mover: u64, pace: Pace) -> Result
     }
     let mut runs: Vec<String> = fleet.topology.facts().values().map(|facts| facts.run_id.clone()).collect();
     for shard in &change.add {
-        admit(fleet, shard, &mut runs).await.with_context(|| format!("cannot add `{}` at {}", shard.name, shard.address))?;
+        admit(fleet, shard, &mut runs, is_dry_run).await.with_context(|| format!("cannot add `{}` at {}", shard.name, shard.address))?;
     }
-    preflight::check(fleet, &planned, pace.accepted).await.context("the reshard has not begun")?;
-    fleet.decide(&layout, &Pace { hold_ms: pace.hold_ms.or(Some(HOLD_MS)), ..pace }.of(planned.for_mover(mover))).await?;
-    // A proxy with clients reads the layout once a second, and only one that has connections can be waited for.
-    presence::during(fleet, &Share::whole(), sleep(Duration::from_millis(1200))).await;
-    Ok(())
+    Ok(planned)
 }
 
 /// Checks that the server of `shard` is empty, and none of the servers `runs`.
-async fn admit(fleet: &Fleet, shard: &StaticShard, runs: &mut Vec<String>) -> Result<()> {
+async fn admit(fleet: &Fleet, shard: &StaticShard, runs: &mut Vec<String>, is_dry_run: bool) -> Result<()> {
     let (mut server, facts) = connect_shard(&fleet.config.upstream, shard).await?;
     ensure!(facts.run_id.is_empty() || !runs.contains(&facts.run_id), "it is the server of another shard");
     runs.push(facts.run_id);
@@ -176,7 +190,10 @@ async fn admit(fleet: &Fleet, shard: &StaticShard, runs: &mut Vec<String>) -> Re
     ensure!(count == 0, "it has {}, and a new shard must be empty", counted(count, "key", "keys"));
     let is_free = stored.is_none_or(|stored| Head::parse(&stored).is_some_and(|head| head.member == Head::REMOVED));
     ensure!(is_free, "it is a shard of other proxies; if it is not any more, empty it with FLUSHALL");
-    Ok(redis::pipe().del(KEY).cmd("SELECT").arg(fleet.register.file.databases - 1).exec_async(&mut server).await?)
+    if !is_dry_run {
+        redis::cmd("DEL").arg(KEY).exec_async(&mut server).await?;
+    }
+    Ok(redis::cmd("SELECT").arg(fleet.register.file.databases - 1).exec_async(&mut server).await?)
 }
 
 /// Carries out one step after the other, and begins a step again after a failure.

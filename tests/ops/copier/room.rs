@@ -131,3 +131,36 @@ fn a_live_restore_evicts_no_key_of_a_client() {
     assert_eq!(run.must_exit().code(), Some(1));
     assert_eq!(figure(&target.servers()[0], "evicted_keys"), 0);
 }
+
+#[test]
+fn a_dry_run_tells_what_a_reshard_would_move_and_writes_nothing() {
+    let (shards, new) = (evicting(2), evicting(1));
+    let (weft, operator) = (Weft::start(&shards), Operator::of(&shards));
+    fill(&weft, "k:");
+    weft.client().must_int("SETRANGE large 3000000 x", 3_000_001);
+    let before = layout_at(&shards.servers()[0]).map(|layout| layout.epoch);
+    let add = format!("reshard --add new={}", new.servers()[0].address());
+    limit(&new.servers()[0], 500_000);
+    operator.must_fail(&format!("{add} --dry-run"), "its `maxmemory` would lack");
+    limit(&new.servers()[0], 20_000_000);
+    let told = operator.must_run(&format!("{add} --dry-run"));
+    assert!(told.contains("its `maxmemory` would leave") && told.contains("a large key, `large` in database 0"), "{told}");
+    assert_eq!(layout_at(&shards.servers()[0]).map(|layout| layout.epoch), before);
+    new.servers()[0].client().must_int("DBSIZE", 0);
+
+    let moves = told.lines().filter(|line| line.contains("would move"));
+    let foretold: usize = moves.map(|line| line.split(' ').next().unwrap().parse::<usize>().unwrap()).sum();
+    assert!(operator.must_run(&add).contains(&format!(" {foretold} keys have moved")), "{told}");
+}
+
+#[test]
+fn a_switch_warns_if_the_source_has_little_room_to_follow() {
+    for (free, is_warned) in [(1_500_000, true), (20_000_000, false)] {
+        let (source, target) = (Shards::fixed(Flavor::main(), 1), Shards::fixed(Flavor::main(), 1));
+        let weft = Weft::start(&source);
+        fill(&weft, "k:");
+        limit(&source.servers()[0], free);
+        let told = Operator::of(&source).must_run(&format!("{} --switch --hold-ms 4000 --accept writers", to(&target)));
+        assert_eq!(told.contains("the way back ends"), is_warned, "{told}");
+    }
+}

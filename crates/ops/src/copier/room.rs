@@ -15,6 +15,7 @@ use weft_redis::resp::Info;
 
 use super::{Entry, Server, Servers};
 use crate::job::{Lasting, counted, say};
+use crate::listen::survey::memory_in_use;
 
 /// The context of a failed check. The error is also [`Lasting`].
 #[derive(Debug, thiserror::Error)]
@@ -62,13 +63,12 @@ impl Memory {
         let info = Info::new(info);
         let number = |field: &str| info.get(field).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
         let limits = [("`maxmemory`", number("maxmemory")), ("machine", number("total_system_memory"))];
-        let used = number("used_memory").saturating_sub(number("mem_not_counted_for_evict"));
-        let overhead = ["used_memory_startup", "mem_replication_backlog", "mem_clients_normal"].map(number);
+        let (used, data) = memory_in_use(info);
         Self {
             name: name.to_owned(),
             limit: limits.into_iter().find(|(_, bytes)| *bytes > 0),
             used,
-            data: overhead.into_iter().fold(used, u64::saturating_sub),
+            data,
             evicted: number("evicted_keys"),
             policy: info.get("maxmemory_policy").unwrap_or_default().to_owned(),
         }
@@ -95,10 +95,14 @@ impl Memory {
         }
     }
 
+    /// What sets its limit, and how much that leaves.
+    pub(crate) fn free(&self) -> Option<(&'static str, u64)> {
+        self.limit.map(|(limiter, limit)| (limiter, limit.saturating_sub(self.used)))
+    }
+
     /// Tells that `needed` more bytes do not fit, if they do not.
     pub(crate) fn shortage(&self, needed: u64) -> Option<String> {
-        let (limiter, limit) = self.limit?;
-        let free = limit.saturating_sub(self.used);
+        let (limiter, free) = self.free()?;
         (needed > free).then(|| format!("`{}` needs about {} KiB, and its {limiter} leaves {} KiB", self.name, needed >> 10, free >> 10))
     }
 }

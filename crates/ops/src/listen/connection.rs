@@ -1,6 +1,7 @@
 //! A connection to a server that need not be fit to be a shard. It sends no handshake but AUTH.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
+use bytes::BytesMut;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use weft_redis::resp::{ReplyScanner, Request, ServerError, Value};
 use weft_settings::config::UpstreamConfig;
@@ -37,16 +38,24 @@ impl Connection {
 
     /// The reply to `words`, which may be an error reply.
     pub(super) async fn call(&mut self, words: &[&str]) -> Result<Value> {
-        self.0.write_all(Request::new(words).bytes()).await?;
+        self.pipeline(&[Request::new(words)]).await?.pop().context("there is no reply")
+    }
+
+    /// The replies to a few `requests`.
+    pub(super) async fn pipeline(&mut self, requests: &[Request]) -> Result<Vec<Value>> {
+        self.0.write_all(&Vec::from_iter(requests.iter().map(|request| &request.bytes()[..])).concat()).await?;
         let mut scanner = ReplyScanner::new();
-        let mut reply = Vec::new();
-        loop {
-            ensure!(self.0.read_buf(&mut reply).await? > 0, "the server closed the connection");
-            ensure!(reply.len() <= REPLY_BYTES_MAX, "the reply is too long");
-            if scanner.scan(&reply)?.is_some() {
-                return Ok(Value::parse(&reply.into())?);
+        let mut input = BytesMut::new();
+        let mut replies = Vec::new();
+        while replies.len() < requests.len() {
+            if let Some(len) = scanner.scan(&input)? {
+                replies.push(Value::parse(&input.split_to(len).freeze())?);
+                continue;
             }
+            ensure!(self.0.read_buf(&mut input).await? > 0, "the server closed the connection");
+            ensure!(input.len() <= REPLY_BYTES_MAX, "the reply is too long");
         }
+        Ok(replies)
     }
 
     /// The first line of the reply to `words`, from a peer that may not speak Redis's protocol.

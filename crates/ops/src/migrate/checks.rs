@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use weft_advise::size;
 use weft_doctor::Severity::{Fatal, Warning};
 use weft_doctor::{Finding, find_shards};
 use weft_redis::slot::Slot;
@@ -83,7 +84,7 @@ pub(super) async fn before_switch(fleet: &Fleet, terms: &Terms) -> Result<()> {
     let mut serving = fleet.connect(&layout.serving(), NAME).await?;
     let selected = selected(&mut serving, &migration(&layout)?.standby).await?;
     ensure_indexes(&mut serving, &mut standby, terms).await.context("clients stay where they are")?;
-    judge(writers.chain(selected), terms).context("clients stay where they are")
+    judge(writers.chain(selected).chain(room_to_follow(&serving)), terms).context("clients stay where they are")
 }
 
 /// Scans all keys of static shards for strays. The doctor only samples them.
@@ -287,6 +288,17 @@ fn room(source: &Servers, target: &Servers) -> Option<Finding> {
         })
     });
     findings.max_by_key(|finding| finding.severity == Fatal)
+}
+
+/// A warning for each server of `serving` that will soon be too small to follow the other side.
+fn room_to_follow(serving: &Servers) -> impl Iterator<Item = Finding> {
+    serving.all.iter().filter_map(|server| {
+        let memory = server.memory();
+        let (limiter, free) = memory.free().filter(|(_, free)| *free < memory.data / 2)?;
+        let problem = format!("`{}` has {} of data, and its {limiter} leaves only {}", server.name, size(memory.data), size(free));
+        let meaning = "it follows the other side after the switch, and the way back ends when the data outgrows it";
+        Some(Warning.of("room", problem, meaning, "raise its maxmemory, or decide soon between --finish and --back"))
+    })
 }
 
 /// Fails if a server of `target` lacks a search index of `source`.

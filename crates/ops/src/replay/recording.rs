@@ -17,7 +17,7 @@ use weft_settings::config::UpstreamConfig;
 use weft_settings::node_addr::NodeAddr;
 
 use super::step::{Call, Doubt, Step};
-use crate::listen::listen;
+use crate::listen::hear;
 use crate::listen::saved::unpacked;
 
 /// A log in a file. What comes from a server or a pipe is kept in a temporary one that has no name.
@@ -47,7 +47,7 @@ impl Recording {
     /// Records `server` for `duration`, or until Ctrl-C. The replay begins afterwards, so its speed does not matter to the server.
     pub async fn of_server(server: &NodeAddr, upstream: &UpstreamConfig, duration: Duration) -> Result<Self> {
         let mut file = BufWriter::new(tempfile::tempfile().context(NO_ROOM)?);
-        let log = listen(server, upstream, duration, &mut file).await.with_context(|| format!("cannot listen to {server}"))?;
+        let (log, _) = hear(server, upstream, duration, &mut file).await.with_context(|| format!("cannot listen to {server}"))?;
         file.flush().context(NO_ROOM)?;
         Ok(Self { name: server.to_string(), file: file.into_parts().0, source: log.source, is_live: true })
     }

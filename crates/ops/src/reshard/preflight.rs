@@ -1,13 +1,14 @@
 //! Whether the shards can take the keys of a whole reshard, before it begins. Each step checks its own keys again.
 
 use anyhow::Result;
-use weft_redis::resp::{Request, Value};
-use weft_routing::slot_map::SlotMap;
-use weft_shards::topology::layout::Layout;
+use weft_advise::size;
+use weft_shards::topology::layout::{Layout, key_text};
 
-use super::sample::first_keys;
-use crate::copier::{Accepted, Indexes, Room, Servers, Tolerance, clients_keys};
+use super::flows::Flows;
+use super::sample::SAMPLE_KEYS;
+use crate::copier::{Accepted, Indexes, Room, Tolerance, clients_keys};
 use crate::fleet::Fleet;
+use crate::job::{counted, say};
 
 /// Fails if the `planned` reshard would lose keys, search indexes or compaction rules, unless that is `accepted`.
 pub(super) async fn check(fleet: &Fleet, planned: &Layout, accepted: Accepted) -> Result<()> {
@@ -20,7 +21,8 @@ pub(super) async fn check(fleet: &Fleet, planned: &Layout, accepted: Accepted) -
         }
     }
     let mut room = Room::new(&servers, Tolerance::of(accepted.room));
-    let incoming = incoming(&mut servers, &goal).await?;
+    let flows = Flows::measure(&mut servers, &goal, SAMPLE_KEYS, None).await?;
+    let incoming = (0..servers.all.len()).map(|at| flows.incoming(at));
     for (server, bytes) in servers.all.iter().zip(incoming).filter(|(_, bytes)| *bytes > 0) {
         let memory = server.memory();
         room.ensure_fits(&memory, bytes.saturating_add(memory.reserve()))?;
@@ -28,6 +30,45 @@ pub(super) async fn check(fleet: &Fleet, planned: &Layout, accepted: Accepted) -
     servers.may_drop_rules = accepted.compactions;
     servers.wanted = Box::new(move |map, shard, key| clients_keys(map, shard, key) && !clients_keys(&goal, shard, key));
     servers.search_for_rules().await
+}
+
+/// Prints what the `planned` reshard would move, and the room that would be left. It looks at every key, at most `rate` in a second.
+pub(super) async fn preview(fleet: &Fleet, planned: &Layout, rate: Option<u64>) -> Result<()> {
+    let mut servers = fleet.connect(&planned.serving(), "weft-check").await?;
+    let goal = completed(planned).map(&fleet.register.file.affinity);
+    let flows = Flows::measure(&mut servers, &goal, usize::MAX, rate).await?;
+    let name = |at: usize| &servers.all[at].name;
+    for ((from, to), flow) in &flows.between {
+        say(&format!(
+            "{} with {} would move from {} to {}",
+            counted(flow.keys as u64, "key", "keys"),
+            size(flow.bytes as u64),
+            name(*from),
+            name(*to)
+        ));
+    }
+    if flows.between.is_empty() {
+        say("no key would move");
+    }
+    for (at, server) in servers.all.iter().enumerate() {
+        let (memory, incoming, outgoing) = (server.memory(), flows.incoming(at), flows.outgoing(at));
+        let room = match memory.free() {
+            _ if goal.first_slot(server.shard).is_none() => "it would be removed".to_owned(),
+            Some((limiter, free)) if incoming > free + outgoing => format!("its {limiter} would lack {}", size(incoming - free - outgoing)),
+            Some((limiter, free)) => format!("its {limiter} would leave {}", size(free + outgoing - incoming)),
+            None => "it tells no limit".to_owned(),
+        };
+        say(&format!(
+            "{} has {} and would have {}; {room}",
+            server.name,
+            size(memory.data),
+            size((memory.data + incoming).saturating_sub(outgoing))
+        ));
+    }
+    for (bytes, db, key, at) in flows.largest.iter().rev() {
+        say(&format!("a large key, {}, takes {} and would be on {}", key_text(*db, key), size(*bytes), name(*at)));
+    }
+    Ok(())
 }
 
 /// Where the keys are after the last step of `planned`. The shards keep their positions.
@@ -39,32 +80,4 @@ fn completed(planned: &Layout) -> Layout {
     let new_rules = layout.reshard.take().and_then(|reshard| reshard.affinity);
     layout.affinity = new_rules.or(layout.affinity);
     layout
-}
-
-/// Estimates from a sample how many bytes each of `servers` gets on the way to `goal`.
-async fn incoming(servers: &mut Servers, goal: &SlotMap) -> Result<Vec<u64>> {
-    let mut incoming = vec![0.0; servers.all.len()];
-    for at in 0..servers.all.len() {
-        let mut outgoing = vec![0.0; servers.all.len()];
-        let mut total = 0.0;
-        for (db, size) in Vec::from_iter(servers.all[at].sizes()) {
-            let keys = first_keys(&mut servers.all[at], db).await?;
-            let weight = size as f64 / keys.len() as f64;
-            let errands = keys.iter().map(|key| (at, vec![Request::new(&[&b"MEMORY"[..], b"USAGE", key])])).collect();
-            for (key, (_, replies)) in keys.iter().zip(servers.send(db, errands).await?) {
-                let bytes = weight * replies.first().and_then(Value::integer).unwrap_or(0) as f64;
-                let target = servers.position(goal.locate(key).map(|(_, owner)| owner))?;
-                total += bytes;
-                if target != at && servers.wants(at, key) {
-                    outgoing[target] += bytes;
-                }
-            }
-        }
-        // One large key in the sample must not stand for more than the server has.
-        let scale = (servers.all[at].memory().data as f64 / total.max(1.0)).min(1.0);
-        for (sum, bytes) in incoming.iter_mut().zip(outgoing) {
-            *sum += scale * bytes;
-        }
-    }
-    Ok(incoming.into_iter().map(|bytes| bytes as u64).collect())
 }

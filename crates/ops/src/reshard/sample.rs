@@ -81,7 +81,7 @@ fn by_slots(layout: &Layout) -> Layout {
 }
 
 /// The first keys of database `db`. SCAN lists keys in the order of a hash that has nothing to do with slots, so they are a fair sample.
-pub(super) async fn first_keys(server: &mut Server, db: u32) -> Result<Vec<Bytes>> {
+async fn first_keys(server: &mut Server, db: u32) -> Result<Vec<Bytes>> {
     let progress = Progress::new("keys sampled", 0, None);
     let mut scan = Scan::new(&["SCAN"], &[], server).await?.within(Some(db));
     let mut keys = Vec::new();
@@ -93,4 +93,4 @@ pub(super) async fn first_keys(server: &mut Server, db: u32) -> Result<Vec<Bytes
 }
 
 /// A step that moves a hundredth of its source's keys has about 20 of them in the sample.
-const SAMPLE_KEYS: usize = 2000;
+pub(super) const SAMPLE_KEYS: usize = 2000;
