@@ -58,6 +58,10 @@ impl Allowance {
             (Some(error), _) if error == LOST || error.starts_with(b"ERR unknown ") => {
                 return Outcome::Unjudged(Doubt::UnknownCommand);
             }
+            // Few servers know the conditions of EXEC.
+            (Some(error), _) if call.name() == "exec" && error.ends_with(b"arguments for 'exec' command") => {
+                return Outcome::Unjudged(Doubt::UnknownCommand);
+            }
             _ if self.is_same(expected, found, &[]) => return Outcome::Equal,
             (_, Some(error)) if error == LOST => return Outcome::Different(Problem::Connection),
             (Some(error), _) if error.starts_with(b"NOSCRIPT") => return Outcome::Unjudged(Doubt::NoScript),

@@ -9,6 +9,7 @@ use std::time::Instant;
 use anyhow::Result;
 use bytes::Bytes;
 use weft_redis::resp::{Request, Value, is_option};
+use weft_shards::topology::layout;
 
 use super::clients::Clients;
 use super::compare::{Outcome, Problem, leaves};
@@ -116,6 +117,8 @@ impl<'a> Player<'a> {
                     call.request = Request::new(&words);
                 }
             }
+            // The outbox's relay asks this to find out whether its server is a shard.
+            "get" if call.request.arg(1) == layout::KEY.as_bytes() => call.omission = Some(Doubt::ServerState),
             "flushall" | "flushdb" if !self.terms.may_flush => call.omission = Some(Doubt::NotSent),
             // A cursor of the recorded server means nothing here. The first call of a scan runs all of it.
             "scan" | "sscan" | "hscan" | "zscan" if call.request.arg(cursor_position(call)) != b"0" => call.omission = Some(Doubt::Cursor),
