@@ -92,7 +92,7 @@ fn the_manual_and_the_completions_are_those_of_the_command_line() {
         }
         count += 1;
     }
-    assert_eq!(count, 21);
+    assert_eq!(count, 22);
 }
 
 /// What the command line does not say about itself.

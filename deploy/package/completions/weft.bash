@@ -43,6 +43,9 @@ _weft() {
             weft,outbox)
                 cmd="weft__subcmd__outbox"
                 ;;
+            weft,replay)
+                cmd="weft__subcmd__replay"
+                ;;
             weft,reshard)
                 cmd="weft__subcmd__reshard"
                 ;;
@@ -75,6 +78,9 @@ _weft() {
                 ;;
             weft__subcmd__help,outbox)
                 cmd="weft__subcmd__help__subcmd__outbox"
+                ;;
+            weft__subcmd__help,replay)
+                cmd="weft__subcmd__help__subcmd__replay"
                 ;;
             weft__subcmd__help,reshard)
                 cmd="weft__subcmd__help__subcmd__reshard"
@@ -158,7 +164,7 @@ _weft() {
 
     case "${cmd}" in
         weft)
-            opts="-h -V --config --upstream --listen --admin --take-over --accept-strays --help --version advise check doctor dev reshard migrate backup restore declare-lost outbox help"
+            opts="-h -V --config --upstream --listen --admin --take-over --accept-strays --help --version advise replay check doctor dev reshard migrate backup restore declare-lost outbox help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -188,7 +194,7 @@ _weft() {
             return 0
             ;;
         weft__subcmd__advise)
-            opts="-h --upstream --seconds --from --shards --cluster --json --help"
+            opts="-h --upstream --seconds --from --shards --maxmemory --cluster --json --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -207,6 +213,10 @@ _weft() {
                     return 0
                     ;;
                 --shards)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --maxmemory)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;
@@ -408,7 +418,7 @@ _weft() {
             return 0
             ;;
         weft__subcmd__help)
-            opts="advise check doctor dev reshard migrate backup restore declare-lost outbox help"
+            opts="advise replay check doctor dev reshard migrate backup restore declare-lost outbox help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -634,6 +644,20 @@ _weft() {
         weft__subcmd__help__subcmd__outbox__subcmd__status)
             opts=""
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 4 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        weft__subcmd__help__subcmd__replay)
+            opts=""
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
@@ -1097,8 +1121,62 @@ _weft() {
             COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
             return 0
             ;;
+        weft__subcmd__replay)
+            opts="-h --upstream --seconds --from --rdb --script --config --shards --cluster --affinity --evicting --against --server --values --json --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --upstream)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --seconds)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --from)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --rdb)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --script)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --config)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --shards)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --affinity)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --against)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --server)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
         weft__subcmd__reshard)
-            opts="-h --config --upstream --listen --admin --add --remove --weights --affinity --remove-affinity --to-slots --status --pause --resume --cancel --forget --rate --hold-ms --delete-strays --accept --help"
+            opts="-h --config --upstream --listen --admin --add --remove --weights --affinity --remove-affinity --to-slots --dry-run --status --pause --resume --cancel --forget --rate --hold-ms --delete-strays --accept --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

@@ -33,6 +33,7 @@ complete -c weft -n "__fish_weft_needs_command" -l accept-strays -d 'Start on st
 complete -c weft -n "__fish_weft_needs_command" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_needs_command" -s V -l version -d 'Print version'
 complete -c weft -n "__fish_weft_needs_command" -f -a "advise" -d 'Tell from a server\'s traffic what sharding will cost, and how to make it cheaper. Writes nothing'
+complete -c weft -n "__fish_weft_needs_command" -f -a "replay" -d 'Run recorded traffic on one server and on shards behind weft, and compare all replies and keys'
 complete -c weft -n "__fish_weft_needs_command" -f -a "check" -d 'Validate a configuration, and print it with all defaults'
 complete -c weft -n "__fish_weft_needs_command" -f -a "doctor" -d 'Check the shards for problems, and suggest fixes. Writes no key'
 complete -c weft -n "__fish_weft_needs_command" -f -a "dev" -d 'Start temporary shards with weft in front of them, for development'
@@ -46,10 +47,26 @@ complete -c weft -n "__fish_weft_needs_command" -f -a "help" -d 'Print this mess
 complete -c weft -n "__fish_weft_using_subcommand advise" -l upstream -d 'The Redis or weft to listen to, as redis://host:6379 or rediss://user@host:6379. Its password comes from WEFT_UPSTREAM_PASSWORD [env: WEFT_UPSTREAM]' -r
 complete -c weft -n "__fish_weft_using_subcommand advise" -l seconds -d 'How long to listen; Ctrl-C ends it sooner' -r
 complete -c weft -n "__fish_weft_using_subcommand advise" -l from -d 'Instead of listening, read what `redis-cli monitor` has saved. `-` is the standard input' -r -F
-complete -c weft -n "__fish_weft_using_subcommand advise" -l shards -d 'The number of shards to plan for [default: as the load needs, and at least 3]' -r
+complete -c weft -n "__fish_weft_using_subcommand advise" -l shards -d 'The number of shards to plan for [default: as load and memory need, and at least 3]' -r
+complete -c weft -n "__fish_weft_using_subcommand advise" -l maxmemory -d 'The memory of each shard to plan for, such as 4gb [default: the server\'s `maxmemory`]' -r
 complete -c weft -n "__fish_weft_using_subcommand advise" -l cluster -d 'Plan for a Redis Cluster instead of static shards'
 complete -c weft -n "__fish_weft_using_subcommand advise" -l json -d 'Print JSON'
 complete -c weft -n "__fish_weft_using_subcommand advise" -s h -l help -d 'Print help'
+complete -c weft -n "__fish_weft_using_subcommand replay" -l upstream -d 'The Redis to record, as for `weft advise`. With --from it is only asked for scripts and functions [env: WEFT_UPSTREAM]' -r
+complete -c weft -n "__fish_weft_using_subcommand replay" -l seconds -d 'How long to record; Ctrl-C begins the replay sooner' -r
+complete -c weft -n "__fish_weft_using_subcommand replay" -l from -d 'Instead of recording, read what `redis-cli monitor` has saved. `-` is the standard input' -r -F
+complete -c weft -n "__fish_weft_using_subcommand replay" -l rdb -d 'An RDB file with the data to begin with; can be repeated' -r -F
+complete -c weft -n "__fish_weft_using_subcommand replay" -l script -d 'A file with a script or a library of functions, or a folder of such files; can be repeated' -r -F
+complete -c weft -n "__fish_weft_using_subcommand replay" -l config -d 'Take the settings, the rules, and the kind and number of shards from this file. Its servers are not used' -r -F
+complete -c weft -n "__fish_weft_using_subcommand replay" -l shards -d 'The number of temporary shards [default: that of --config, or 3]' -r
+complete -c weft -n "__fish_weft_using_subcommand replay" -l affinity -d 'Add an affinity rule or a preset' -r
+complete -c weft -n "__fish_weft_using_subcommand replay" -l against -d 'Instead of temporary shards, use this empty server or proxy [env for its password: WEFT_AGAINST_PASSWORD]' -r
+complete -c weft -n "__fish_weft_using_subcommand replay" -l server -d 'The server to run [default: redis-server or valkey-server from PATH]' -r -F
+complete -c weft -n "__fish_weft_using_subcommand replay" -l cluster -d 'Make them a Redis Cluster instead of static shards'
+complete -c weft -n "__fish_weft_using_subcommand replay" -l evicting -d 'Tell weft that the shards may evict any key, as with allkeys-lru [default: as the recorded server does]'
+complete -c weft -n "__fish_weft_using_subcommand replay" -l values -d 'Show the first request of each difference and both replies, with their keys and values'
+complete -c weft -n "__fish_weft_using_subcommand replay" -l json -d 'Print JSON'
+complete -c weft -n "__fish_weft_using_subcommand replay" -s h -l help -d 'Print help'
 complete -c weft -n "__fish_weft_using_subcommand check" -l config -d 'The configuration file; the sample `proxy.yaml` documents every key' -r -F
 complete -c weft -n "__fish_weft_using_subcommand check" -l upstream -d 'Instead of --config: a server, or nodes of a cluster, as redis://host:6379 or, for TLS, rediss://user@host:6379. Other settings come from variables, such as WEFT_UPSTREAM_PASSWORD for `upstream.password` [env: WEFT_UPSTREAM]' -r
 complete -c weft -n "__fish_weft_using_subcommand check" -l listen -d 'Address or port for clients; overrides `listen` of the file [env: WEFT_LISTEN] [default: 127.0.0.1:6380]' -r
@@ -89,6 +106,7 @@ complete -c weft -n "__fish_weft_using_subcommand reshard" -l accept -d 'Continu
 indexes\t''
 room\t''"
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l to-slots -d 'Convert twemproxy\'s key distribution to slots; any other change does that too'
+complete -c weft -n "__fish_weft_using_subcommand reshard" -l dry-run -d 'Print what the change would move, and the room that each shard would have left; write nothing'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l status -d 'Print the layout and the progress'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l pause -d 'Pause the running reshard, from any machine'
 complete -c weft -n "__fish_weft_using_subcommand reshard" -l resume -d 'Continue a paused or interrupted reshard'
@@ -222,17 +240,18 @@ complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcom
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "dismiss" -d 'Close the errors of skipped or failed rows, which are then removed like any other'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "cursor" -d 'Move the cursor, after Redis or the database has lost data'
 complete -c weft -n "__fish_weft_using_subcommand outbox; and __fish_seen_subcommand_from help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "advise" -d 'Tell from a server\'s traffic what sharding will cost, and how to make it cheaper. Writes nothing'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "check" -d 'Validate a configuration, and print it with all defaults'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "doctor" -d 'Check the shards for problems, and suggest fixes. Writes no key'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "dev" -d 'Start temporary shards with weft in front of them, for development'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "reshard" -d 'Add, remove or rebalance static shards, online'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "migrate" -d 'Move all keys from static shards to a cluster or to other servers, online and reversibly'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "backup" -d 'Take a consistent backup of all shards, online'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "restore" -d 'Restore a backup or RDB files into any topology, or get some keys back'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "declare-lost" -d 'Go on without the data of a shard that is lost or has come back empty, and finish its transactions'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "outbox" -d 'Apply Redis writes that commit with a PostgreSQL transaction, exactly once'
-complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise replay check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "advise" -d 'Tell from a server\'s traffic what sharding will cost, and how to make it cheaper. Writes nothing'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise replay check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "replay" -d 'Run recorded traffic on one server and on shards behind weft, and compare all replies and keys'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise replay check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "check" -d 'Validate a configuration, and print it with all defaults'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise replay check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "doctor" -d 'Check the shards for problems, and suggest fixes. Writes no key'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise replay check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "dev" -d 'Start temporary shards with weft in front of them, for development'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise replay check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "reshard" -d 'Add, remove or rebalance static shards, online'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise replay check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "migrate" -d 'Move all keys from static shards to a cluster or to other servers, online and reversibly'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise replay check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "backup" -d 'Take a consistent backup of all shards, online'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise replay check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "restore" -d 'Restore a backup or RDB files into any topology, or get some keys back'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise replay check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "declare-lost" -d 'Go on without the data of a shard that is lost or has come back empty, and finish its transactions'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise replay check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "outbox" -d 'Apply Redis writes that commit with a PostgreSQL transaction, exactly once'
+complete -c weft -n "__fish_weft_using_subcommand help; and not __fish_seen_subcommand_from advise replay check doctor dev reshard migrate backup restore declare-lost outbox help" -f -a "help" -d 'Print this message or the help of the given subcommand(s)'
 complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "schema" -d 'Print the SQL that creates the outbox or migrates an older one, for your migrations'
 complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "run" -d 'Apply committed rows to Redis, each once and in order. Any number of relays may run'
 complete -c weft -n "__fish_weft_using_subcommand help; and __fish_seen_subcommand_from outbox" -f -a "status" -d 'Show the rows that wait and those with errors, and check the cursor'

@@ -5,7 +5,7 @@ use weft_advise::{Log, Source, Stored};
 use weft_routing::slot_map::Mode;
 
 use super::sources::heard;
-use super::{BANK, for_users, log};
+use super::{for_users, log};
 use crate::support::{Flavor, Server};
 
 const MIB: u64 = 1 << 20;
@@ -19,7 +19,7 @@ fn stored(data: u64, large: u64, step: usize) -> Stored {
 
 fn advice_for(stored: Stored) -> (Value, String) {
     let mut heard = Log::of(Source { stored, ..Source::default() });
-    heard.read(log(&for_users(BANK)).as_bytes()).unwrap();
+    heard.read(log(&for_users("MULTI; INCR hot; INCR account:$; EXEC")).as_bytes()).unwrap();
     let report = heard.report(Mode::Static, None).unwrap();
     (json!(report), report.to_string())
 }

@@ -67,7 +67,8 @@ fn it_samples_each_database_with_a_few_reads() {
     let report = heard(server.address(), &mut client, "GET a; GET b");
     assert_eq!(report["requests"], 2);
     assert!(!report["notes"].to_string().contains("SCAN failed"), "{report}");
-    assert_eq!(server.calls("scan"), 6 + 2);
+    // The names need 8 pages. The sizes take up to all 80, as the time allows.
+    assert!((8..=82).contains(&server.calls("scan")));
     assert!(!client.call("INFO errorstats").text().unwrap().contains("NOPERM"));
 }
 
