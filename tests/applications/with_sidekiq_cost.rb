@@ -26,7 +26,7 @@ def await(what)
   until yield
     raise "never: #{what}" if Time.now > deadline
 
-    sleep 0.2
+    sleep 0.01
   end
 end
 
