@@ -81,6 +81,19 @@ fn keys_go_there_back_and_there_again_and_no_client_notices() {
 }
 
 #[test]
+fn the_lag_is_a_metric_that_grows_while_no_mover_runs() {
+    let (source, target) = (Shards::fixed(Flavor::main(), 1), Shards::fixed(Flavor::main(), 2));
+    let admin = Administered::with(Weft::setup(&source));
+    let lag = || admin.metric("weft_migration_lag_seconds");
+    assert_eq!(lag(), 0.0);
+    let mut mover = Operator::of(&source).until(&to(&target), FOLLOWS);
+    eventually(PATIENCE, "the mover has reported a lag", || lag() > 0.0);
+    mover.kill();
+    let reported = lag();
+    eventually(2 * PATIENCE, "the lag grows", || lag() > reported + 1.0);
+}
+
+#[test]
 fn what_clients_have_begun_goes_on_after_each_switch() {
     let scene = Scene::start(Mode::Cluster);
     let [mut client, mut queued, mut blocked, mut watching, mut subscriber] = std::array::from_fn(|_| scene.weft.client());

@@ -4,13 +4,14 @@
 
 use std::fmt::{Display, Write as _};
 use std::sync::atomic::Ordering;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use weft_metrics::{FAILED_ASSERTIONS, Failure, Health, Latency, Snapshot, Timed};
 use weft_routing::slot_map::Shard;
 use weft_settings::config::Config;
 use weft_settings::platform::{self, ProcessUsage};
 use weft_settings::tls::Validity;
+use weft_shards::topology::layout::Migration;
 
 use super::status::Status;
 use crate::scripts::usage::Usage;
@@ -83,7 +84,7 @@ pub(super) fn text(shared: &Shared, status: &Status) -> String {
 /// The gauges without labels: name, help and value.
 pub(super) fn process_gauges(shared: &Shared, snapshot: &Snapshot) -> impl Iterator<Item = (&'static str, &'static str, f64)> {
     let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(shared.identity.started.elapsed());
-    let gauges: [(&str, &str, f64); 7] = [
+    let gauges: [(&str, &str, f64); 8] = [
         ("weft_slots_covered", "Hash slots that have a shard, of 16384.", shared.topology.current().covered() as f64),
         ("weft_client_connections", "Clients that are connected.", shared.registry.connected() as f64),
         ("weft_client_connections_max", "The limit on connected clients.", shared.registry.clients_max() as f64),
@@ -93,12 +94,28 @@ pub(super) fn process_gauges(shared: &Shared, snapshot: &Snapshot) -> impl Itera
             "The age of the oldest in-doubt transaction, or 0.",
             snapshot.doubts.oldest_age().as_secs_f64(),
         ),
+        (
+            "weft_migration_lag_seconds",
+            "How far the side of a migration that does not serve is behind; -1 during its first copy, and 0 without a migration.",
+            migration_lag(shared),
+        ),
         ("weft_workers", "Worker threads.", shared.identity.workers as f64),
         ("process_start_time_seconds", "When the process started, in seconds since 1970.", started.as_secs_f64()),
     ];
     let memory = ProcessUsage::read().map(|usage| ("process_resident_memory_bytes", "Memory in use.", usage.resident as f64));
     let descriptors = platform::open_descriptors().map(|count| ("process_open_fds", "Open file descriptors.", count as f64));
     gauges.into_iter().chain(memory).chain(descriptors)
+}
+
+/// The lag that the mover has reported, in seconds. If its next report is overdue, the lag grows with the time.
+fn migration_lag(shared: &Shared) -> f64 {
+    let Some(layout) = shared.topology.register().map(|register| register.layout()) else { return 0.0 };
+    let Some(Migration { standing, .. }) = &layout.migration else { return 0.0 };
+    if standing.progress.is_some() {
+        return -1.0;
+    }
+    let age = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_millis(standing.at_ms));
+    (Duration::from_millis(standing.lag_ms) + age.saturating_sub(2 * Migration::REPORTS)).as_secs_f64()
 }
 
 fn problems(out: &mut String, shared: &Shared, status: &Status) {
