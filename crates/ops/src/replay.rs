@@ -29,7 +29,6 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use bytes::Bytes;
 use weft_advise::{SourceKind, counted};
 use weft_redis::command::Access;
 use weft_redis::resp::Value;
@@ -170,21 +169,33 @@ impl Replay {
     async fn against(&mut self, endpoints: [Rc<Endpoint>; 2], stop: impl Future<Output = ()>) -> Result<bool> {
         dns::prefetch(std::slice::from_ref(&endpoints[TARGET].address)).await;
         let mut sides = Sides::new(endpoints.clone());
-        let mut own_libraries = None;
+        let mut is_accepted = false;
         let replay = async {
             let can_list = self.ensure_empty(&mut sides).await?;
-            own_libraries = Some(libraries(&mut sides.links[TARGET]).await?);
+            self.ensure_expendable(&mut sides).await?;
+            is_accepted = true;
             sides.compare_clocks().await?;
             self.compare(&mut sides, &mut [], can_list).await
         };
         let outcome = until(stop, replay).await;
-        if let Some(own_libraries) = own_libraries {
-            let kept = Vec::from_iter(own_libraries.into_iter().map(|library| library.name));
-            if let Err(error) = clean_up(&mut Sides::new(endpoints), &self.unsettled, &kept).await {
-                self.findings.notes.push(format!("The target may still have keys of the replay: {error:#}."));
-            }
+        if is_accepted && let Err(error) = clean_up(&mut Sides::new(endpoints), &self.unsettled).await {
+            self.findings.notes.push(format!("The target may still have keys of the replay: {error:#}."));
         }
         outcome.map_err(|error| anyhow!(format!("{error:#}").replace("WEFT_UPSTREAM_PASSWORD", AGAINST_PASSWORD)))
+    }
+
+    /// Fails if the target has functions, or is the recorded server under another name.
+    async fn ensure_expendable(&self, sides: &mut Sides) -> Result<()> {
+        let address = &sides.endpoints[TARGET].address;
+        let target = &mut sides.links[TARGET];
+        ensure!(libraries(target).await?.is_empty(), "{address} has functions, which a replay may replace; name an empty system");
+        if let Some(source) = &self.order.source
+            && let Some(id) = run_id(target).await
+        {
+            let source_id = run_id(&mut Link::new(&Rc::new(source.clone()))).await;
+            ensure!(source_id != Some(id), "{address} is the recorded server, which a replay must not write");
+        }
+        Ok(())
     }
 
     /// Fails if the target has keys. Returns whether it can list them; if not, it is asked for each key that the replay would use.
@@ -361,8 +372,14 @@ async fn find_last_writes(recording: &Recording, differences: &mut [Difference])
     Ok(())
 }
 
-/// Deletes the reference's keys and libraries from the target, and the `unsettled` keys. It `kept` the libraries that it had before.
-async fn clean_up(sides: &mut Sides, unsettled: &[Key], kept: &[Bytes]) -> Result<()> {
+/// The run ID of the server at the other end of `link`, if it tells.
+async fn run_id(link: &mut Link) -> Option<String> {
+    let info = link.call(0, &[b"INFO", b"server"]).await.ok()?;
+    String::from_utf8_lossy(info.text()?).lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned)
+}
+
+/// Deletes the reference's keys and libraries from the target, and the `unsettled` keys.
+async fn clean_up(sides: &mut Sides, unsettled: &[Key]) -> Result<()> {
     let mut listing = sides.listing(REFERENCE).await?.context("the temporary server does not answer")?;
     let mut next = Some(unsettled.to_vec());
     while let Some(keys) = next {
@@ -370,7 +387,7 @@ async fn clean_up(sides: &mut Sides, unsettled: &[Key], kept: &[Bytes]) -> Resul
         ensure!(replies.iter().all(|reply| reply.error().is_none()), "DEL has failed");
         next = sides.list(&mut listing).await?;
     }
-    for library in libraries(&mut sides.links[REFERENCE]).await?.iter().filter(|library| !kept.contains(&library.name)) {
+    for library in libraries(&mut sides.links[REFERENCE]).await? {
         sides.links[TARGET].call(0, &[b"FUNCTION", b"DELETE", &library.name]).await?;
     }
     Ok(())

@@ -80,6 +80,26 @@ fn it_refuses_a_target_with_a_key_in_any_database() {
 }
 
 #[test]
+fn it_refuses_a_target_with_functions_and_the_recorded_server_under_another_name() {
+    let (server, _relay, against) = relayed();
+    let (recorded, mut client) = (Recorded::of("FUNCTION FLUSH"), server.client());
+    assert!(recorded.printed(&format!("--upstream {} {against}", server.address()), 1).contains("is the recorded server"));
+    client.call(&["FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('mine', function() return 1 end)"]);
+    assert!(recorded.printed(&against, 1).contains("has functions"));
+    client.must_int("FCALL mine 0", 1);
+}
+
+#[test]
+fn another_order_of_an_unsorted_set_is_no_difference() {
+    let (_server, relay, against) = relayed();
+    relay.mangle(|bytes| {
+        String::from_utf8(bytes.to_vec()).map_or(bytes.to_vec(), |text| text.replace("\n11\r\n$2\r\n22\r", "\n22\r\n$2\r\n11\r").into())
+    });
+    let report = Recorded::of("SADD s 11 22; SORT s BY nosort").report(&against, 3);
+    assert_eq!(report["requests"], counts(1, 0, 1));
+}
+
+#[test]
 fn ctrl_c_ends_it_with_a_report_and_leaves_no_key() {
     let (server, relay, against) = relayed();
     relay.set(Way::Replies, ":4242\r\n", Fault::Hold);

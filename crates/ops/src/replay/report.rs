@@ -132,7 +132,7 @@ impl Report {
             let (title, place) = match group.subject {
                 Subject::Request => (format!("{} {}", group.command, group.shape), "at"),
                 Subject::Message => (format!("channel {}", group.shape), "for the subscriber of"),
-                Subject::Key => (format!("key {}", group.shape), "used at"),
+                Subject::Key => (format!("key {}", group.shape), "of them was last written at"),
             };
             let code = error.as_ref().map(|code| format!(" ({code})")).unwrap_or_default();
             let first = line.map(|line| format!("; the first {place} line {line}")).unwrap_or_default();
@@ -223,7 +223,7 @@ fn explanation(doubt: Doubt) -> &'static str {
         Doubt::Clock => "the result depends on the server's clock",
         Doubt::Expiry => "a key or a field may have expired between the runs on the two sides",
         Doubt::Random => "each server makes its own random choice",
-        Doubt::Order => "a script uses the order of a set or a hash, which is each server's own",
+        Doubt::Order => "SORT or a script uses the order of a set or a hash, which is each server's own",
         Doubt::Cursor => "a cursor is valid only at its server; the first call of a scan compares all of it",
         Doubt::Trimming => "each server trims a stream with ~ at a place of its own",
         Doubt::ServerState => "the reply describes the server itself",

@@ -173,6 +173,12 @@ impl Call {
         Some(length.filter(|_| is_option(self.request.arg(at - 1), "MAXLEN")).unwrap_or(0))
     }
 
+    /// Whether it has the option BY with a pattern that names no keys, such as `nosort`.
+    fn has_constant_weights(&self) -> bool {
+        let mut pairs = self.request.args_from(2).zip(self.request.args_from(3));
+        pairs.any(|(option, pattern)| is_option(option, "BY") && !pattern.contains(&b'*'))
+    }
+
     /// What can make its reply vary, beyond what the comparison of replies allows for.
     pub(super) fn varying_reply(&self) -> Option<Doubt> {
         match self.name() {
@@ -185,6 +191,8 @@ impl Call {
             {
                 Some(Doubt::Clock)
             }
+            // Such a pattern leaves the members of a set as they are stored.
+            "sort" | "sort_ro" if self.has_constant_weights() => Some(Doubt::Order),
             "xadd" | "xtrim" | "time" => None,
             _ if self.reads_expiry() => None,
             "memory|usage" | "client|id" | "role" | "lolwut" => Some(Doubt::ServerState),
