@@ -39,13 +39,14 @@ def peak_mib(pid: int) -> float:
     return next((int(line.split()[1]) / 1024 for line in lines if line.startswith("VmHWM:")), 0.0)
 
 
-def measure(weft: str, requests: int) -> tuple[float, float]:
+def measure(weft: str, requests: int, rules: list[str]) -> tuple[float, float]:
     """Replays so many `requests`, and returns their rate and the memory in MiB."""
     with tempfile.TemporaryDirectory() as name:
         path, output = Path(name, "monitor.log"), Path(name, "report.json")
         write_log(path, requests)
+        command = [weft, "replay", "--json", "--from", str(path), *(f"--affinity={rule}" for rule in rules)]
         began, mib = time.monotonic(), 0.0
-        with output.open("w") as file, subprocess.Popen([weft, "replay", "--json", "--from", path], stdout=file) as replay:
+        with output.open("w") as file, subprocess.Popen(command, stdout=file) as replay:
             while replay.poll() is None:
                 mib = max(mib, peak_mib(replay.pid))
                 time.sleep(0.1)
@@ -62,9 +63,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--weft", metavar="PROGRAM", required=True)
     parser.add_argument("--requests", type=int, default=REQUESTS, help="of the shorter log")
+    parser.add_argument("--affinity", metavar="RULE", action="append", default=[], help="such as 'rate:{id}:*' and 'cart:{id}:*'")
     options = parser.parse_args()
-    short_rate, short_mib = measure(options.weft, options.requests)
-    long_rate, long_mib = measure(options.weft, 10 * options.requests)
+    short_rate, short_mib = measure(options.weft, options.requests, options.affinity)
+    long_rate, long_mib = measure(options.weft, 10 * options.requests, options.affinity)
     if min(short_rate, long_rate) < RATE_MIN or long_mib > GROWTH_MAX * short_mib:
         sys.exit(f"FAILED: the limits are {RATE_MIN:,} requests a second, and {GROWTH_MAX} times the memory")
 
