@@ -205,13 +205,13 @@ impl Console {
         let shared = shared.clone();
         let inquiry = Inquiry::List { scope: Scope::Prepared, count: TRANSACTIONS_LISTED, least_age: AGE_MIN };
         // All users share the list, so it names no key.
-        let (age, list) = self.transactions.renew(async move { ask(&shared, inquiry, Sight::default()).await }).await?;
+        let (age, list) = self.transactions.renew(LIST_PAUSE_MAX, async move { ask(&shared, inquiry, Sight::default()).await }).await?;
         Some(json!({ "looked_ms_ago": millis(age), "list": *list }))
     }
 
     /// The locked ones among the keys for which requests wait, each with its reply to WEFT TXN LOCKS.
     async fn locks(&self, shared: &Shared, view: OwnerView<'_>) -> Option<Json> {
-        let (age, locked) = self.locks.renew(ask_for_locks(shared.clone())).await?;
+        let (age, locked) = self.locks.renew(LOCKS_PAUSE_MAX, ask_for_locks(shared.clone())).await?;
         let visible = locked.iter().filter(|locked| view.sight.has_key(&locked.key, Some(locked.db)));
         let keys = Vec::from_iter(visible.map(
             |locked| json!({ "key": text(&locked.key), "db": locked.db, "owners": written(|reply| view.locks(reply, &locked.owners)) }),
@@ -397,6 +397,10 @@ const CLIENTS_SHOWN: usize = 100;
 const REQUESTS_SHOWN: usize = 20;
 /// Each key that is locked costs its shard a CLIENT LIST or two.
 const LOCKS_ASKED: usize = 6;
+
+/// A look also takes long when a shard has just frozen. Then the next one is needed most, and that at a few locks costs little.
+const LIST_PAUSE_MAX: Duration = Duration::from_secs(10);
+const LOCKS_PAUSE_MAX: Duration = Duration::from_secs(2);
 const KEYS_SHOWN: usize = 10;
 const TRANSACTIONS_LISTED: usize = 100;
 

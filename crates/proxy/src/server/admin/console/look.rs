@@ -25,9 +25,13 @@ impl<T> Default for Look<T> {
 
 impl<T: Send + Sync + 'static> Look<T> {
     /// Runs `question`, if it is time for that, and returns the last answer and its age. It waits only for a short time, so a slow
-    /// answer comes with a later call.
-    pub(super) async fn renew(&self, question: impl Future<Output = Option<T>> + Send + 'static) -> Option<(Duration, Arc<T>)> {
-        if self.begin() {
+    /// answer comes with a later call. However long a look has taken, the next one follows within `pause_max`.
+    pub(super) async fn renew(
+        &self,
+        pause_max: Duration,
+        question: impl Future<Output = Option<T>> + Send + 'static,
+    ) -> Option<(Duration, Arc<T>)> {
+        if self.begin(pause_max) {
             let this = Self(Arc::clone(&self.0));
             let looking = tokio::spawn(async move {
                 let begun = Instant::now();
@@ -47,9 +51,9 @@ impl<T: Send + Sync + 'static> Look<T> {
     }
 
     /// Whether a look is due. If so, it counts as running.
-    fn begin(&self) -> bool {
+    fn begin(&self, pause_max: Duration) -> bool {
         let mut state = self.lock();
-        let is_recent = state.last.as_ref().is_some_and(|(ended, took, _)| ended.elapsed() < (*took * SHARE).clamp(PAUSE_MIN, PAUSE_MAX));
+        let is_recent = state.last.as_ref().is_some_and(|(ended, took, _)| ended.elapsed() < (*took * SHARE).max(PAUSE_MIN).min(pause_max));
         let is_due = !state.is_running && !is_recent;
         state.is_running |= is_due;
         is_due
@@ -63,8 +67,6 @@ impl<T: Send + Sync + 'static> Look<T> {
 /// One part in so many of the time is spent on looking.
 const SHARE: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
-/// A look also takes long when a shard has just frozen. Then the next one is needed most.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// An older answer is from the last time that a page was open.
 const AGE_MAX: Duration = Duration::from_secs(30);
