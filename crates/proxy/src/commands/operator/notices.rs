@@ -179,7 +179,9 @@ mod tests {
         let name = encode(proxy, &vec![request.clone(); 1000]);
         assert!(name.len() <= NAME_BYTES_MAX && name.bytes().all(|byte| byte.is_ascii_graphic()));
         assert_eq!(ProxyId::of_connection(&name), None);
-        let decoded = decode(&format!("id=7 name={name}:!:e30 age=0"));
+        let decoded = decode(&format!("id=7 name={name} age=0"));
         assert!(decoded.is_some_and(|(id, requests)| id == proxy.0 && !requests.is_empty() && requests.iter().all(|one| *one == request)));
+        let damaged = encode(proxy, std::slice::from_ref(&request)) + ":!:e30";
+        assert_eq!(decode(&format!("id=7 name={damaged} age=0")), Some((proxy.0, vec![request])));
     }
 }
