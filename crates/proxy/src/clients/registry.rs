@@ -285,6 +285,25 @@ mod tests {
     }
 
     #[test]
+    fn a_publication_is_not_lost_to_a_listing_at_the_same_moment() {
+        let registry = Arc::new(ClientRegistry::new(1));
+        let peer = Peer { addr: PeerAddr::Ip("[::1]:1".parse().unwrap()), laddr: PeerAddr::Ip("[::1]:2".parse().unwrap()), fd: 3 };
+        let (mut client, _place) = registry.admit(peer, true, Instant::now(), 0).unwrap();
+        let shared = Arc::clone(client.shared());
+        let session = std::thread::spawn(move || {
+            for db in 0..200_000 {
+                client.profile.db = db;
+                client.publish();
+                assert_eq!(client.shared().published().db, db);
+            }
+        });
+        while !session.is_finished() {
+            std::hint::black_box(shared.published());
+        }
+        session.join().unwrap();
+    }
+
+    #[test]
     fn a_client_is_killed_once_and_gone_before_its_session_has_ended() {
         let registry = Arc::new(ClientRegistry::new(1));
         let peer = Peer { addr: PeerAddr::Ip("[::1]:1".parse().unwrap()), laddr: PeerAddr::Ip("[::1]:2".parse().unwrap()), fd: 3 };

@@ -2,7 +2,7 @@
 //!
 //! `CLIENT LIST` on one worker shows the clients of all workers. Redis gets this for free from its single thread. Here a session keeps its
 //! state to itself, and *publishes* a copy of the [`Profile`] whenever it is about to wait. That costs one uncontended lock for
-//! each wake-up, and none for a command. If a reader holds the lock at that moment, the session skips the publication instead of waiting.
+//! each wake-up, and none for a command. A reader holds the lock only while it copies the profile.
 //!
 //! So a listing shows each client as of its last pause. A session publishes before it lists, so that it always sees its own present state.
 //!
@@ -10,7 +10,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, TryLockError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::Context;
 use std::time::{Duration, Instant};
 
@@ -164,11 +164,7 @@ impl ClientState {
         if !self.profile.changed {
             return;
         }
-        match self.shared.profile.try_lock() {
-            Ok(mut published) => *published = *self.profile,
-            Err(TryLockError::Poisoned(poisoned)) => *poisoned.into_inner() = *self.profile,
-            Err(TryLockError::WouldBlock) => return,
-        }
+        *self.shared.profile.lock().unwrap_or_else(PoisonError::into_inner) = *self.profile;
         self.profile.changed = false;
     }
 
