@@ -290,12 +290,15 @@ pub struct Computations {
     loader: Loader,
     /// A permit for each round that has its keys. Only these rounds have large futures, and they wait for no other request.
     rounds: Semaphore,
+    /// How many bytes of a script's writes may commit as they were called (`replay.rs`).
+    noted_bytes_max: usize,
 }
 
 impl Computations {
-    /// Creates the computations of the worker that owns `engine`.
-    pub fn new(engine: Rc<Engine>) -> Self {
+    /// Creates the computations of the worker that owns `engine`. All clients together may hold `clients_bytes_max`.
+    pub fn new(engine: Rc<Engine>, clients_bytes_max: usize) -> Self {
         Self {
+            noted_bytes_max: room::for_notes(clients_bytes_max).min(engine.shards.config.compute_bytes_max),
             shards: Rc::clone(&engine.shards),
             engine,
             sent: SentScripts::default(),

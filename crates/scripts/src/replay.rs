@@ -7,21 +7,25 @@
 //! - Before them, a RESTORE without REPLACE brings back a small value that has vanished. It fails while the key exists.
 //! - After them, a PEXPIREAT with NX gives such a key its expiry. It changes nothing if the key has one.
 //!
-//! Neither causes a notification unless the key has vanished. A key whose writes might have another result at commit is left out, and
-//! [commits as usual](crate::copy::written). So are the keys that are computed from it.
+//! Neither causes a notification unless the key has vanished. [`fields`] does the same for the fields of a hash. A key whose writes might have
+//! another result at commit is left out, and [commits as usual](crate::copy::written). So are the keys that are computed from it.
+
+mod fields;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
 use std::ops::RangeInclusive;
 
+use bytes::Bytes;
 use weft_redis::command::{self, Effect, Flags, Part, ValueType};
-use weft_redis::dump::Format;
+use weft_redis::dump::{self, Format};
 use weft_redis::resp::Request;
 use weft_routing::route::{self, Routed};
 use weft_shards::upstream::{give_way, reply_room};
 use weft_txn::{ExecError, Shards};
 
-use crate::call::{Call, Calls};
+use self::fields::{ExpiringFields, FieldExpiry, on_fields};
+use crate::call::{CUT, Call, Calls};
 use crate::copy::compute_shard::Worked;
 use crate::copy::image::{Image, Item, Name, with_key};
 use crate::copy::written::{FAR_MS, Outcome, may_hide_fields, with_reply_ignored};
@@ -46,8 +50,17 @@ struct Log<'a> {
     period: RangeInclusive<i64>,
     /// A shard may evict any key.
     evicts: bool,
+    /// The hashes that had expiring fields before the run, or have after it.
+    hashes: BTreeMap<Name, Hash>,
     writes: Vec<Write>,
     left_out: BTreeSet<Name>,
+}
+
+struct Hash {
+    before: ExpiringFields,
+    after: ExpiringFields,
+    /// The fields that the calls have written.
+    written: BTreeSet<Bytes>,
 }
 
 /// One command at commit.
@@ -64,6 +77,17 @@ enum Action {
     Run(Request),
     /// Sets a time to live that has outlasted the run. It has the milliseconds, unless the call has named a point in time.
     Expire(Option<i64>),
+}
+
+/// A time to live, as a call has set it.
+#[derive(Clone, Copy)]
+enum Expiry {
+    /// The call has deleted the key or the field.
+    Passed,
+    /// At this time, which is after the run.
+    At(i64),
+    /// After so many milliseconds, which are more than the run has taken.
+    After(i64),
 }
 
 impl Computations {
@@ -103,7 +127,14 @@ impl Computations {
         let bytes = worked.written_bytes() + items.iter().map(Item::bytes).sum::<usize>();
         reply_room::can_afford((1 + room::COPIES) * bytes).ok_or(Setback::NoRoom)?;
         let has_one_version = has_one_version(&self.shards);
-        let mut log = Log { keys: BTreeMap::new(), period: began_ms..=now_ms, evicts, writes: Vec::new(), left_out: BTreeSet::new() };
+        let mut log = Log {
+            keys: BTreeMap::new(),
+            period: began_ms..=now_ms,
+            evicts,
+            hashes: BTreeMap::new(),
+            writes: Vec::new(),
+            left_out: BTreeSet::new(),
+        };
         for (item, after) in items.iter().zip(&worked.after) {
             let has_expired = item.expires_ms().is_some_and(|expires_ms| expires_ms <= now_ms);
             if has_expired && job.tries == 0 {
@@ -111,10 +142,11 @@ impl Computations {
             }
             // Another version may lack an option, or compute other digits.
             let has_other_version = !has_one_version && !item.is_opaque && worked.version != Some(item.version);
-            if has_expired || has_other_version || may_lose_elements(item) {
+            let after = after.as_ref().and_then(Option::as_ref);
+            if has_expired || has_other_version || log.add_fields(item, after).is_none() {
                 log.left_out.insert(item.name());
             }
-            log.keys.insert(item.name(), (item, after.as_ref().and_then(Option::as_ref)));
+            log.keys.insert(item.name(), (item, after));
         }
         let mut calls = Calls::of(job.commands, job.proto, Some(worked), &worked.looks);
         while let Some(call) = calls.next(|_| false).await? {
@@ -128,10 +160,29 @@ impl Computations {
 }
 
 impl Log<'_> {
+    /// Notes the expiring fields of `item`, whose copy was `after` in the end. `None` if it may have expiring elements that weft cannot read.
+    fn add_fields(&mut self, item: &Item, after: Option<&Image>) -> Option<()> {
+        if item.copy.iter().filter_map(|copy| dump::format(copy.dump()?)).any(Format::is_unknown) {
+            return None;
+        }
+        let hash = Hash { before: ExpiringFields::of(item.copy.as_ref())?, after: ExpiringFields::of(after)?, written: BTreeSet::new() };
+        if !hash.before.is_empty() || !hash.after.is_empty() {
+            self.hashes.insert(item.name(), hash);
+        }
+        Some(())
+    }
+
     /// Adds the writes of `call`. `None` if no commands do the same.
     fn add(&mut self, call: &Call, review: &Review) -> Option<()> {
         let writer = call.id.0;
         let is_write = |name: &Name| command::effect(&call.request, &call.frame, &name.1) > Effect::Nothing;
+        if is_repeatable_module_write(call) {
+            let written = Vec::from_iter(call.written.iter().filter(|name| is_write(name)).cloned());
+            if !written.is_empty() {
+                self.writes.push(Write { writer, action: Action::Run(call.request.clone()), written, read: Vec::new() });
+            }
+            return Some(());
+        }
         let mut keys = Vec::from_iter(call.keys.iter().map(|at| (*at, (call.db, call.request.arg_bytes(*at)))));
         // weft may not know where the keys of a call are, or one may be in another database.
         if !call.written.is_subset(&keys.iter().map(|(_, name)| name.clone()).collect()) {
@@ -156,6 +207,9 @@ impl Log<'_> {
                 let actions = self.actions(call, at, &name, review)?;
                 let write = |action| Write { writer, action, written: vec![name.clone()], read: Vec::new() };
                 self.writes.extend(actions.into_iter().map(write));
+                if let (ValueType::Hash, Some(hash)) = (call.touch.kind, self.hashes.get_mut(&name)) {
+                    hash.written.extend(call.elements()?.map(Bytes::copy_from_slice));
+                }
             }
         }
         Some(())
@@ -165,6 +219,9 @@ impl Log<'_> {
     fn actions(&self, call: &Call, at: usize, name: &Name, review: &Review) -> Option<Vec<Action>> {
         let key = &name.1[..];
         let run = |words: &[&[u8]]| Action::Run(with_key(words, key));
+        if let Some(expiry) = FieldExpiry::of(call) {
+            return self.field_expiry(call, name, expiry);
+        }
         let action = match call.name {
             "del" | "unlink" => run(&[call.arg(0)]),
             "mset" | "msetnx" => run(&[b"SET", call.arg(at + 1)]),
@@ -177,7 +234,8 @@ impl Log<'_> {
             "pexpire" => self.expiry(call, key, b"px", 2)?,
             "expireat" => self.expiry(call, key, b"exat", 2)?,
             "pexpireat" => self.expiry(call, key, b"pxat", 2)?,
-            "hsetex" if call.is(call.behind(2, "fnx fxx keepttl"), "fields") => Action::Run(call.request.clone()),
+            "hsetex" if call.is(call.behind(2, "nx xx fnx fxx keepttl"), "fields") => Action::Run(call.request.clone()),
+            "hgetex" if call.is(2, "persist") => Action::Run(call.request.clone()),
             _ if call.is_among(REPEATABLE) => Action::Run(call.request.clone()),
             _ => {
                 let trims_to = review.effects.get(name).and_then(|effects| effects.trims_to.get(&call.id));
@@ -216,22 +274,52 @@ impl Log<'_> {
         Some([Action::Run(with_key(&words, key))].into_iter().chain(expiry).collect())
     }
 
-    /// The expiry that `call` has given `key` by its word number `at`. `unit` is as in the options of SET. `None` if the key may have
-    /// expired during the run.
+    /// The expiry that `call` has given `key` by its word number `at`.
     fn expiry(&self, call: &Call, key: &[u8], unit: &[u8], at: usize) -> Option<Action> {
+        match self.read_expiry(call, unit, at)? {
+            // A SET leaves such a key to expire later, where the other commands delete it.
+            Expiry::Passed if call.name == "set" => None,
+            Expiry::Passed => Some(Action::Run(with_key(&["PEXPIRE", "0"], key))),
+            Expiry::At(_) => Some(Action::Expire(None)),
+            Expiry::After(time_ms) => Some(Action::Expire(Some(time_ms))),
+        }
+    }
+
+    /// What `call`, which sets an `expiry` of fields, has done to the hash `name`.
+    fn field_expiry(&self, call: &Call, name: &Name, expiry: FieldExpiry) -> Option<Vec<Action>> {
+        let FieldExpiry { unit, at, names, store } = expiry;
+        if names.is_empty() {
+            return Some(Vec::new());
+        }
+        let (command, time_ms) = match self.read_expiry(call, &unit, at)? {
+            Expiry::Passed => ("HPEXPIRE", 0),
+            Expiry::At(time_ms) => ("HPEXPIREAT", time_ms),
+            Expiry::After(time_ms) if time_ms < IMMINENT_MS => ("HPEXPIRE", time_ms),
+            Expiry::After(time_ms) => {
+                // The scripts may have read the exact time, which the fields show unless later calls have changed them all.
+                let possible = self.period.start().saturating_add(time_ms)..=self.period.end().saturating_add(time_ms);
+                let lasting = names.iter().filter_map(|field| self.hashes.get(name)?.after.expires_ms(field));
+                lasting.filter(|time_ms| possible.contains(time_ms)).min().map_or(("HPEXPIRE", time_ms), |exact| ("HPEXPIREAT", exact))
+            }
+        };
+        let expire = on_fields(&[command, &time_ms.to_string()], &name.1, &names);
+        Some(store.into_iter().chain([expire]).map(Action::Run).collect())
+    }
+
+    /// The time in the word number `at` of `call`. `unit` is as in the options of SET. `None` if it may have passed during the run.
+    fn read_expiry(&self, call: &Call, unit: &[u8], at: usize) -> Option<Expiry> {
         let unit = unit.to_ascii_lowercase();
         let number: i64 = str::from_utf8(call.arg(at)).ok()?.parse().ok()?;
         let time_ms = number.checked_mul(if unit.starts_with(b"p") { 1 } else { 1000 })?;
         let is_absolute = unit.ends_with(b"at");
         let has_passed = if is_absolute { time_ms < *self.period.start() } else { time_ms <= 0 };
-        // A SET leaves such a key to expire later, where the other commands delete it.
-        if has_passed && call.name != "set" {
-            return Some(Action::Run(with_key(&["PEXPIRE", "0"], key)));
+        if has_passed {
+            return Some(Expiry::Passed);
         }
         if is_absolute {
-            return (time_ms > *self.period.end()).then_some(Action::Expire(None));
+            return (time_ms > *self.period.end()).then_some(Expiry::At(time_ms));
         }
-        (time_ms > self.period.end() - self.period.start()).then_some(Action::Expire(Some(time_ms)))
+        (time_ms > self.period.end() - self.period.start()).then_some(Expiry::After(time_ms))
     }
 
     /// The keys of the commands that have several.
@@ -271,8 +359,9 @@ impl Log<'_> {
             let is_whole = items[0].partial_copy.is_none() && !items[0].is_opaque;
             return !is_whole || self.is_there_at_commit(items[0]);
         }
-        // A point in time may pass before commit, and another key would then be computed from an absent one.
-        !matches!(write.action, Action::Expire(None)) && items.iter().all(|item| self.is_there_at_commit(item))
+        // A point in time may pass before commit, and another key would then be computed from an absent key or field.
+        let has_expiring_fields = write.keys().any(|name| self.hashes.contains_key(name));
+        !has_expiring_fields && !matches!(write.action, Action::Expire(None)) && items.iter().all(|item| self.is_there_at_commit(item))
     }
 
     fn is_there_at_commit(&self, item: &Item) -> bool {
@@ -297,6 +386,14 @@ impl Log<'_> {
             }
             if item.write && may_hide_fields(item) {
                 replay.commands.push((0, staged(item, with_key(&["UNLINK"], key), false)?, Outcome::MustSucceed));
+            }
+            if let Some(hash) = self.hashes.get(name) {
+                for request in hash.before.revivals(key, &hash.written) {
+                    replay.commands.push((0, staged(item, request, false)?, Outcome::MayFail));
+                }
+                for request in hash.after.expiries(key, &hash.written) {
+                    replay.commands.push((usize::MAX, staged(item, request, false)?, Outcome::MayFail));
+                }
             }
             if let Some(after) = after.filter(|after| after.expires_ms > 0) {
                 let request = with_key(&["PEXPIREAT", &after.expires_ms.to_string(), "NX"], key);
@@ -348,9 +445,11 @@ fn computes_from_keys(call: &Call) -> bool {
     call.touch.destination().is_some() && call.name != "restore" || call.is_among("georadius georadiusbymember pfmerge sort")
 }
 
-/// Whether the value of `item` may have elements that expire.
-fn may_lose_elements(item: &Item) -> bool {
-    item.is(|format| Format::has_expiring_fields(format) || format.is_unknown(), "HPEXPIREAT")
+/// Whether `call` is a module's write whose result depends only on the value of its one key. weft need not know the command.
+fn is_repeatable_module_write(call: &Call) -> bool {
+    let name = call.arg(0).to_ascii_lowercase();
+    let is_repeatable = REPEATABLE_MODULES.iter().any(|prefix| name.starts_with(prefix.as_bytes()));
+    is_repeatable && call.id.1 != CUT && call.written.iter().all(|(db, key)| *db == call.db && key == call.arg(1))
 }
 
 /// The command that brings `item` back without its expiry, if weft has the whole value and may write the key.
@@ -361,8 +460,12 @@ fn revival(item: &Item) -> Option<Request> {
 
 /// `request` as a command at the place of `item`. A full server refuses it only if it `is_first` and needs memory.
 fn staged(item: &Item, request: Request, is_first: bool) -> Result<Routed, ExecError> {
-    let command = on_key(item, request)?;
-    let needs_memory = is_first && command.spec.flags.contains(Flags::DENYOOM);
+    let (command, is_deniable) = match command::lookup(&request) {
+        Ok(spec) => (on_key(item, request)?, spec.flags.contains(Flags::DENYOOM)),
+        // A module's write that weft has not learnt has its key where UNLINK has.
+        Err(_) => (Routed { request, ..on_key(item, with_key(&["UNLINK"], &item.key))? }, true),
+    };
+    let needs_memory = is_first && is_deniable;
     with_reply_ignored(command, needs_memory)
 }
 
@@ -370,7 +473,10 @@ fn staged(item: &Item, request: Request, is_first: bool) -> Result<Routed, ExecE
 const IMMINENT_MS: i64 = 1000;
 
 /// Further commands of one key whose result depends only on its value.
-const REPEATABLE: &str = "delex delifeq getdel getset incrbyfloat persist pfadd setnx xackdel xdelex xsetid";
+const REPEATABLE: &str = "delex delifeq getdel getset hpersist incrbyfloat persist pfadd setnx xackdel xdelex xsetid";
+
+/// How the names of such commands of modules begin.
+const REPEATABLE_MODULES: [&str; 5] = ["json.", "bf.", "vadd", "vrem", "vsetattr"];
 
 /// The options of SET that compare the value.
 const COMPARISONS: &str = "ifeq ifne ifdeq ifdne";

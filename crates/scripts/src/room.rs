@@ -29,6 +29,11 @@ pub(super) async fn begin_round(bytes: usize) -> Result<(), ExecError> {
     afford(bytes).await
 }
 
+/// How many bytes a script's notes may have, so that a weft whose clients may hold `clients_bytes_max` can still commit them.
+pub(super) fn for_notes(clients_bytes_max: usize) -> usize {
+    clients_bytes_max / (2 * (1 + COPIES))
+}
+
 /// What it takes to rearrange the elements of `replies`, which are arrays.
 pub fn of_elements(replies: &[Bytes]) -> usize {
     replies.iter().map(|reply| 2 * reply.len() + length(reply) * ELEMENT_BYTES).sum()

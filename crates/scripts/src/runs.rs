@@ -109,7 +109,7 @@ impl Computations {
                 notes_use,
                 is_group: search.is_group,
                 is_timed: hold.is_some() && self.may_replay(search, job),
-                notes_all_writes: search.notes_all_writes,
+                noted_bytes_max: search.notes_all_writes.then_some(self.noted_bytes_max),
                 limits: search.limits(job.commands, items),
             };
             let worked = match self.work(job, items, given).await {

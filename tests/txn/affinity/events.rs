@@ -2,6 +2,7 @@
 
 use weft_txn::Script;
 
+use crate::commands::write_back::SERIES;
 use crate::support::{Client, Fault, FaultProxy, Flavor, Mode, PATIENCE, Reply, STATE, Server, Shards, Way, Weft, eventually};
 
 /// A function never has a proof. This one calls each of its arguments, which is a command with blanks between its words.
@@ -24,6 +25,13 @@ const WRITES: &str = "SET @ 1|SET @ 2 EX 1000|SET @ 3 NX PX 2000000|SET @ 4 XX K
     RPUSH @ a b c|LPOP @|LMOVE @ # LEFT RIGHT|LTRIM @ 1 -1|LMPOP 2 @ # RIGHT COUNT 2|HSET @ f 1|HINCRBY @ g 2|HDEL @ f|SADD @ a b|SREM @ a|\
     SMOVE @ # b|SUNIONSTORE @ @ #|ZADD @ 1 a 2 b|ZPOPMIN @|ZUNIONSTORE @ 1 #|SORT @ ALPHA STORE #|XADD @ MAXLEN ~ 1 7-* f v|\
     XGROUP CREATE @ g 0|PFADD @ a|PFMERGE @ #|BITOP NOT @ #";
+
+/// Writes to hashes whose fields expire.
+const FIELD_WRITES: &str = "HSET @ f 1 g 2|HSETNX @ f 3|HINCRBY @ f 4|HINCRBYFLOAT @ g 0.5|HDEL @ g|DEL @|EXPIRE @ 9000|\
+    HEXPIRE @ 1000 FIELDS 2 f g|HEXPIRE @ 2000 NX FIELDS 2 f h|HPEXPIRE @ 3000000 GT FIELDS 1 g|HEXPIRE @ 500 XX FIELDS 1 f|\
+    HEXPIREAT @ 9000000000 FIELDS 1 g|HEXPIRE @ 0 FIELDS 1 f|HPEXPIREAT @ 5 FIELDS 1 g|HPERSIST @ FIELDS 2 f g|\
+    HGETEX @ EX 4000 FIELDS 2 f h|HGETEX @ PERSIST FIELDS 1 f|HGETEX @ FIELDS 1 f|HGETDEL @ FIELDS 1 f|\
+    HSETEX @ EX 5000 FIELDS 2 f 5 h 6|HSETEX @ FNX PX 6000000 FIELDS 1 g 7|HSETEX @ KEEPTTL FIELDS 1 f 8";
 
 /// A client, and a subscriber to the events of its keys.
 struct Side {
@@ -136,6 +144,7 @@ fn large_values_and_many_writes_have_the_events_of_one_server() {
         many("HSET {t}hash a-long-field-# #"),
         many("XADD {t}stream 1-* a-long-field-# #"),
         vec![format!("SET {{t}}text {} EX 1000", "x".repeat(100_000))],
+        vec![format!("SET {{t}}text {} EX 1000", "y".repeat(3_000_000))],
         few("LPOP {t}list|EXPIRE {t}list 2000|HINCRBY {t}hash f 1|XADD {t}stream MAXLEN 900 2-* f v|APPEND {t}text y|PERSIST {t}text"),
         few("DEL {t}list|SADD {t}list a|SET {t}hash 1|INCR {t}hash|RENAME {t}text {t}stream"),
     ] {
@@ -171,5 +180,82 @@ fn writes_find_a_key_that_has_expired_since_their_script_has_read_it() {
     side.client.must_reply("PEXPIRETIME {t}prolonged", expiry);
     for key in ["{t}kept", "{t}new"] {
         side.client.must_int(&["EXPIRETIME", key], 9_000_000_000);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
+fn writes_to_expiring_fields_have_the_events_and_the_result_of_one_server() {
+    let writes = Vec::from_iter(FIELD_WRITES.split('|'));
+    let padding = Vec::from_iter((0..600).map(|number| format!("HSET {{t}}large a-long-field-{number} {number}")));
+    for flavor in [Flavor::Redis8, Flavor::Valkey] {
+        let shards = Shards::fixed_with(flavor, 2, &EVENTS);
+        let (weft, plain) = (Weft::start(&shards), Server::start(flavor, &EVENTS));
+        let mut sides = [Side::new(weft.client(), weft.client()), Side::new(plain.client(), plain.client())];
+        let mut random = fastrand::Rng::with_seed(1);
+        for round in 0..200 {
+            let key = ["{t}small", "{t}large"][round % 2];
+            let commands = Vec::from_iter((0..random.usize(1..5)).map(|_| random.choice(&writes).unwrap().replace('@', key)));
+            let [through_weft, expected] = sides.each_mut().map(|side| {
+                if round % 40 == 0 {
+                    side.client.must_ok("MULTI");
+                    padding.iter().for_each(|command| side.client.must_queue(command));
+                    side.client.call("EXEC");
+                    side.events(&["t"]);
+                }
+                side.send(&[("t", commands.clone())]);
+                let outcome = (side.client.receive(), side.events(&["t"]), side.client.call(&format!("HMGET {key} f g h")));
+                let times = side.client.call(&format!("HTTL {key} FIELDS 3 f g h"));
+                // In hundreds of seconds, if the field expires.
+                let rough = |time: &Reply| match time {
+                    Reply::Integer(seconds @ 0..) => Reply::Integer(((seconds + 70) / 100).min(1000)),
+                    other => other.clone(),
+                };
+                (outcome, Vec::from_iter(times.items().unwrap().iter().map(rough)))
+            });
+            assert_eq!(through_weft, expected, "{flavor:?} {round}: {commands:?}");
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
+fn writes_find_a_field_that_has_expired_since_their_script_has_read_it() {
+    let shards = Shards::fixed_with(Flavor::Redis8, 2, &EVENTS);
+    let server = &shards.servers()[shards.shard_of("{t}")];
+    let wire = FaultProxy::start(server.address());
+    let weft = Weft::setup(&shards).through(&wire, server).start();
+    let (mut side, mut direct) = (Side::new(weft.client(), server.client()), server.client());
+    side.client.must_int("HSETEX {t}h EXAT 9000000000 FIELDS 3 kept 5 prolonged 5 unused 5", 1);
+    wire.set(Way::Requests, Script::Commit.head()[1], Fault::Hold);
+    let commands = ["HINCRBY {t}h kept 1", "HEXPIRE {t}h 10 NX FIELDS 1 kept", "HEXPIREAT {t}h 9000000001 GT FIELDS 1 prolonged"];
+    side.send(&[("t", commands.map(str::to_owned).to_vec())]);
+    wire.must_spring();
+    direct.call("HPEXPIRE {t}h 1 FIELDS 3 kept prolonged unused");
+    eventually(PATIENCE, "the fields expire", || direct.call("EXISTS {t}h") == 0.into());
+    wire.release();
+    side.client.receive();
+    side.client.must_reply("HMGET {t}h kept prolonged unused", Reply::array(["6".into(), "5".into(), Reply::Nil]));
+    side.client.must_reply("HEXPIRETIME {t}h FIELDS 2 kept prolonged", Reply::array([9_000_000_000_i64, 9_000_000_001]));
+}
+
+#[test]
+#[cfg_attr(not(feature = "all-tests"), ignore = "needs other servers")]
+fn writes_of_modules_have_the_events_of_one_server() {
+    let arguments = [&EVENTS[..], &["--loadmodule", &SERIES]].concat();
+    let shards = Shards::fixed_with(Flavor::Redis8, 2, &arguments);
+    let (weft, plain) = (Weft::start(&shards), Server::start(Flavor::Redis8, &arguments));
+    let mut sides = [Side::new(weft.client(), weft.client()), Side::new(plain.client(), plain.client())];
+    for (writes, read) in [
+        ("JSON.MSET {t}j 1 5|EXPIRE {t}j 1000", "JSON.MGET {t}j 1"),
+        ("JSON.MSET {t}j 1 6", "JSON.MGET {t}j 1"),
+        ("VADD {t}v VALUES 2 1 0 a|VADD {t}v VALUES 2 0 1 b", "VCARD {t}v"),
+        ("VREM {t}v a|VSETATTR {t}v b {}", "VCARD {t}v"),
+    ] {
+        let [through_weft, expected] = sides.each_mut().map(|side| {
+            side.send(&[("t", writes.split('|').map(str::to_owned).collect())]);
+            (side.client.receive(), side.events(&["t"]), side.client.call(read))
+        });
+        assert_eq!(through_weft, expected, "{writes}");
     }
 }

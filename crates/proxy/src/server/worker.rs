@@ -142,7 +142,7 @@ fn services(index: usize, shared: &Shared, engine: &Rc<Engine>) -> Rc<Services> 
         upstreams: Rc::clone(upstreams),
         counts: Arc::clone(&shared.counts[index]),
         engine: Rc::clone(engine),
-        computations: Computations::new(Rc::clone(engine)),
+        computations: Computations::new(Rc::clone(engine), super::allowance::clients_bytes_max(shared.config.limits.clients_bytes_max)),
         transfers: TransferQueues::default(),
         older_proxies: OlderProxies::default(),
         script_groups: HoldGroups::new(Rc::clone(&engine.waits)),

@@ -36,6 +36,7 @@ pub fn effect(request: &Request, reply: &Bytes, key: &[u8]) -> Effect {
         _ if kind <= Kind::Zero && matches!(writes, Writes::IfAny | Writes::SomeIfAny) => return Effect::Nothing,
         b"rename" | b"smove" if arg(1) == arg(2) => return Effect::Nothing,
         b"getex" if request.argc() == 2 => return Effect::Nothing,
+        b"hgetex" if is_option(arg(2), b"fields") => return Effect::Nothing,
         b"set" => is_set(request, kind),
         b"setrange" => !arg(3).is_empty(),
         b"setbit" => reply.get(1..2) != Some(arg(3)),

@@ -62,8 +62,8 @@ pub(crate) struct Given<'a> {
     pub is_group: bool,
     /// The run may be [replayed](crate::replay), which needs its times.
     pub is_timed: bool,
-    /// Scripts note many more of their writes than usual.
-    pub notes_all_writes: bool,
+    /// How many bytes of its writes a script notes, if that is more than usual.
+    pub noted_bytes_max: Option<usize>,
     pub limits: Limits,
     /// Scripts among these go by their digests, unless the compute shard `needs_texts`.
     pub sent: &'a SentScripts,
@@ -429,21 +429,15 @@ impl<'a> Script<'a> {
         // A listing must also show what the other commands have done to their copies.
         let listable = if command.views.is_empty() { &[] } else { self.items };
         let types = listable.iter().filter(|item| item.place.db == command.db).flat_map(|item| [item.key.clone(), item.type_name().into()]);
-        let lists: [(_, Words); 4] = [
+        let lists: [(_, Words); 5] = [
+            ("room", self.given.noted_bytes_max.iter().map(|bytes| bytes.to_string().into()).collect()),
             ("types", types.collect()),
             ("marks", marks.flatten().collect()),
             ("hints", hints.flat_map(|((_, id), hint)| [id.clone(), hint.encoded(&self.copies)]).collect()),
             ("pages", command.keys.iter().filter_map(|key| self.item(command, key)).flat_map(|item| item.pages.clone()).collect()),
         ];
         let is_metered = index >= sure && (self.given.meters_straight_lines || !command.is_straight_line);
-        let letters = [
-            (is_metered, 'd'),
-            (self.commands.len() > 1, 'o'),
-            (notes_use, 'u'),
-            (limits.stand_ins > 0, 's'),
-            (is_group, 'q'),
-            (self.given.notes_all_writes, 'e'),
-        ];
+        let letters = [(is_metered, 'd'), (self.commands.len() > 1, 'o'), (notes_use, 'u'), (limits.stand_ins > 0, 's'), (is_group, 'q')];
         // Lua's tables take several times the bytes of the values that a script reads and is given.
         let given = self.memory + command.request.bytes().len() + lists.iter().flat_map(|(_, list)| list).map(Bytes::len).sum::<usize>();
         let keys = command.keys.len().max(command.listed());
@@ -614,7 +608,7 @@ mod tests {
             notes_use: false,
             is_group: false,
             is_timed: false,
-            notes_all_writes: false,
+            noted_bytes_max: None,
             limits: crate::search::Limits::default(),
             sent: &SentScripts::default(),
             needs_texts: true,

@@ -49,7 +49,7 @@ function scope.open(run, described)
     -- The position of each declared key in KEYS, which the script may change.
     positions = positions,
     -- The bytes that are left for notes of writes to whole copies.
-    room = string.find(run.letters, 'e', 1, true) and 2 ^ 21 or 2 ^ 16,
+    room = lists and lists.room and tonumber(lists.room[1]) or 2 ^ 16,
   }
 
   local checks
